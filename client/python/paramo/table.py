@@ -173,19 +173,14 @@ class Table:
         >>> [(keys.tolist(), values.tolist()) for keys, values, _ in t.scan()]
         [([5], [[3.0, 4.0]])]
         """
-        context = Context("assign", self.name)
-        keys = keys_of(keys, context)
-        values = rows_of(values, "values", (len(keys), self.dim), context)
-        packed = StateLayout(self._core.info, len(keys)).pack(state)
+        part = self._assign_part(keys, values, state)
         self._await_steps(deadline)
-        return self._cluster._edit([(self._core, keys, values, packed)],
-                                   deadline)
+        return self._cluster._edit([part], deadline)
 
     def delete(self, keys: Any, *, deadline: float | None = None) -> Ack:
         """Removes the rows of `keys`, [n], with their state; missing and
         duplicate keys are ignored. Jobs and errors: as for `assign`."""
-        part = (self._core, keys_of(keys, Context("delete", self.name)),
-                np.empty(0, np.float32), {"delete": True})
+        part = self._delete_part(keys)
         self._await_steps(deadline)
         return self._cluster._edit([part], deadline)
 
@@ -308,6 +303,18 @@ class Table:
         else:
             rows = out_of(out, shape, self._pulling)
         return (self._core, checked, rows), rows
+
+    def _assign_part(self, keys: Any, values: Any,
+                     state: Mapping[str, Any] | None) -> tuple[Any, ...]:
+        context = Context("assign", self.name)
+        keys = keys_of(keys, context)
+        values = rows_of(values, "values", (len(keys), self.dim), context)
+        packed = StateLayout(self._core.info, len(keys)).pack(state)
+        return self._core, keys, values, packed
+
+    def _delete_part(self, keys: Any) -> tuple[Any, ...]:
+        return (self._core, keys_of(keys, Context("delete", self.name)),
+                np.empty(0, np.float32), {"delete": True})
 
     def _push_part(self, keys: Any, grads: Any,
                    lr_scale: float = 1.0) -> tuple[Any, ...]:

@@ -27,6 +27,9 @@ Task = Callable[[], object]
 _LEASES_SECONDS = 15.0  # five default leases
 # Release 0.3.0 chose these, for a table that also held messages.
 _MARK_DIM, _MARK_KEY = 1024, (1 << 62) + 1
+# An announcement takes as many round trips as the barriers of fewer tables.
+_ANNOUNCED_TABLES_MIN = 6
+_ANNOUNCEMENT_SLOT = 1 << 31  # between those of `gather` and of `Meeting`
 # The empty steps of each job, and the step at which it refused a change.
 _empty_steps = weakref.WeakKeyDictionary[Job, int]()
 _refused_at = weakref.WeakKeyDictionary[Job, int]()
@@ -81,6 +84,12 @@ class Team:
     def once(self, task: Task) -> None:
         """Runs `task` on the leader while the other workers wait."""
         task()
+
+    def once_for_tables(self, task: Task, tables: int) -> None:
+        """As `once`, but workers of release 0.4.0 meet once for each table."""
+        self.once(task)
+        for _ in range(tables - 1):
+            self.once(lambda: None)
 
     def gather(self, value: Any) -> list[Any]:
         """Returns the live workers' values (containers of tensors) by rank."""
@@ -164,6 +173,23 @@ class JobTeam(Team):
         if self.is_leader:
             task()
         self._job.barrier("torch-after")
+
+    def once_for_tables(self, task: Task, tables: int) -> None:
+        """Meets only once if all workers announce that they will."""
+        job, ranks = self._job, range(self.size)
+        if tables < _ANNOUNCED_TABLES_MIN:
+            return super().once_for_tables(task, tables)
+        mailbox = Mailbox(self._cluster, f"{job.name}.mail")
+        step = job.step  # joins the job
+        mark = f"{self._member.sessions(fetch=True)[0]}/{step}".encode()
+        mailbox.write(_ANNOUNCEMENT_SLOT + job.rank, mark)
+        job.barrier("torch-before")
+        marks = mailbox.read(_ANNOUNCEMENT_SLOT + rank for rank in ranks)
+        if self.is_leader:
+            task()
+        job.barrier("torch-after")
+        if list(marks.values()) != [mark] * self.size:
+            super().once_for_tables(lambda: None, tables - 1)
 
     def gather(self, value: Any) -> list[Any]:
         job, stream = self._job, io.BytesIO()

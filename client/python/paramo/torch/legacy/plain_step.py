@@ -19,7 +19,7 @@ from paramo.internal import Link
 from paramo.torch.messages import invalid, warn
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step import table_push
-from paramo.torch.table import checkpoint, gradient, translate
+from paramo.torch.table import binding, checkpoint, gradient, translate
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.translate import Group
 from paramo.torch.team import team_of, uses_ddp
@@ -79,7 +79,7 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
               for parameter in group["params"]
               if (rows := by_handle.get(id(parameter)))}
     for rows, group in tables.items():
-        rows.bind(optimizer, group)
+        binding.bind(optimizer, {rows: group})
         if rows not in _stepped.setdefault(optimizer, weakref.WeakSet()):
             _take_over(rows, optimizer, group)
             _stepped[optimizer].add(rows)
@@ -93,7 +93,7 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
         if (rows.pusher.has_own_rule and rows.owner() is None
                 and not rows.spec.pushes_in_backward and rows.gradient.get()):
             tables[rows] = optimizer.param_groups[0]
-            rows.bind(optimizer, tables[rows])
+            binding.bind(optimizer, {rows: tables[rows]})
     closure = args[1] if len(args) > 1 else kwargs.get("closure")
     if not tables or closure is None:
         _push(optimizer, tables)

@@ -15,6 +15,7 @@ from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.tenure import Tenure
+from paramo.torch.table.target import check_options
 
 
 def begin(
@@ -92,8 +93,9 @@ def _interrupted(state: RunState) -> FailedPrecondition:
 
 def _reset(state: RunState, placement: Placement, plan: StartPlan) -> None:
     """Drops nothing if the new weights could not be created."""
-    for rows in state.pipeline.tables.groups():
-        rows.target.check_options()
+    check_options(
+        state.cluster, (x.target for x in state.pipeline.tables.groups())
+    )
     placement.reset(plan)
     state.pipeline.tables.reset_moments()
 

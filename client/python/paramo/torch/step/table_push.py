@@ -13,6 +13,7 @@ from torch.optim import Optimizer
 from paramo.internal import Link
 from paramo.torch.table import gradient, translate
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.translate import Group, key_array
 
 
@@ -26,6 +27,9 @@ def parts(optimizer: Optimizer, tables: Mapping[Rows, Group]) -> list[Any]:
             for rows, (keys, _) in grads.items()
             if rows.pusher.decays(optimizer, tables[rows])
         }
+    )
+    StepCount.refresh(
+        [x.pusher.step_count for x in grads if x.pusher.has_sparse_adam]
     )
     scales, result = translate.Scales(), []
     for rows, (keys, grad) in grads.items():

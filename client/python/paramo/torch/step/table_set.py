@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import functools
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import torch
@@ -14,9 +13,8 @@ from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
 from paramo.torch.step import table_push
-from paramo.torch.table import checkpoint, translate
+from paramo.torch.table import binding, checkpoint, translate
 from paramo.torch.table.gradient import RowGradient
-from paramo.torch.table.new_tables import create_missing
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.translate import Group
@@ -65,10 +63,7 @@ class TableSet:
         """Creates the tables that do not exist yet. All workers call it."""
         if self.adopted:  # a failed load into the optimizer leaves them out
             self.list_adopted()
-        create_all = functools.cache(
-            lambda: create_missing(self._cluster, self.rules(), self.winner)
-        )
-        for rows, group in self.groups().items():
+        for rows in (groups := self.groups()):
             if rows.cluster is not self._cluster:
                 raise invalid(
                     f"{rows.name} uses another connection",
@@ -78,17 +73,20 @@ class TableSet:
             if isinstance(earlier, TableSet) and earlier is not self:
                 earlier.release(rows)
             rows.drive(self._owner, self.winner)
-            rows.bind(self._optimizer, group, create_all)
-            self._optimizer.state.get(rows.gradient.handle, {}).clear()
-        for rows in all_rows():
-            if (
-                rows.cluster is self._cluster
+        self._bind(
+            groups,
+            (
+                rows
+                for rows in all_rows()
+                if rows.cluster is self._cluster
                 and rows.pusher.has_own_rule
                 and not rows.spec.pushes_in_backward
                 and not rows.spec.is_copy
                 and (not rows.spec.is_bounded or rows in self.names)
-            ):
-                self.adopt(rows)
+            ),
+        )
+        for rows in groups:
+            self._optimizer.state.get(rows.gradient.handle, {}).clear()
 
     def rules(self) -> dict[Rows, Rule]:
         return {
@@ -117,11 +115,7 @@ class TableSet:
 
     def adopt(self, rows: Rows) -> None:
         """Drives a table that has its own rule and no optimizer."""
-        if rows.owner() is None:
-            rows.drive(self._owner, self.winner)
-            rows.bind(self._optimizer, self._optimizer.param_groups[0])
-            self.adopted.append(rows)
-            self.list_adopted()
+        self._bind({}, [rows])
 
     def list_adopted(self) -> None:
         """Puts adopted tables into the first group, for GradScaler to find."""
@@ -159,3 +153,16 @@ class TableSet:
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
             self.release(rows, closes=rows.owner() is self)
+
+    def _bind(self, groups: dict[Rows, Group], others: Iterable[Rows]) -> None:
+        """Also adopts those of `others` that have no owner."""
+        first = self._optimizer.param_groups[0]
+        free = {rows: first for rows in others if rows.owner() is None}
+        for rows in free:
+            rows.drive(self._owner, self.winner)
+        try:
+            binding.bind(self._optimizer, groups | free)
+        finally:  # the next call binds them if this one fails
+            if free:
+                self.adopted += free
+                self.list_adopted()

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 
 from paramo.cluster import Cluster
-from paramo.internal import Link
 from paramo.rules import Initializer, Rule
 from paramo.table import Table
+from paramo.table_batch import Edits, have_rows
 from paramo.torch.messages import invalid, warn, warn_resumed
 from paramo.torch.table import row_ages, translate
 from paramo.torch.table.checks import RowChecks
@@ -22,7 +23,7 @@ from paramo.torch.table.local_rows import LocalRows
 from paramo.torch.table.pusher import Pusher
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.spec import TableSpec, Winner
-from paramo.torch.table.target import Target
+from paramo.torch.table.target import Target, check_options
 from paramo.torch.table.translate import Group, array, key_array
 from paramo.torch.table.weight import TableRows
 from paramo.torch.team import team_of
@@ -187,77 +188,75 @@ class Rows:
         resumes = self.winner is Winner.CLUSTER
         awaited = resumes and table is not None and table.name != self.name
         if awaited or (table is None and self.winner is not Winner.LOCAL):
-            if (found := self.target.find()) and self._resumes(found):
+            found = self.target.find()
+            if found and self._note_rows(have_rows([found])[0]):
                 table, self.local.staged = found, None
             elif resumes and not (awaited or self.spec.is_bounded):
                 self._warn_of_similar_tables()
         self._backing = Staged(table := table or self.target.blank())
         return table
 
-    def open(self) -> Table:
-        self._backing = Bound(table := self.target.open(self.pusher))
+    def open(self, opened: Table | None = None) -> Table:
+        self._backing = Bound(table := opened or self.target.open(self.pusher))
         return table
 
-    def create(self, moments: dict[str, Any] | None = None,
-               new: Table | None = None) -> Table:
-        """Opens the table and, unless it resumes, uploads the staged rows.
-
-        Args:
-            new: the table, if this process has just created it.
-        """
-        if new is not None:
-            self._backing, self.was_resumed = Bound(new), False
-        elif self.winner is Winner.LOCAL and self.target.find():
-            self.target.check_options()
+    def create(self, moments: dict[str, Any] | None = None) -> Table:
+        """Opens the table and, unless it resumes, uploads the staged rows."""
+        if self.winner is Winner.LOCAL and self.target.find():
+            check_options(self.cluster, [self.target])
             self.cluster.drop(self.name)
-        table, staged = new or self.open(), self.local.staged
-        is_empty = new is not None and team_of(self.cluster).awaits_setup()
-        resumes = not is_empty and self._resumes(table)
-        if self.pusher.has_sparse_adam and not resumes:
-            self.pusher.step_count.load(moments or {})
-        if resumes and staged is not None and self.spec.is_bounded:
-            self._add_missing(table, *staged)
-        elif not resumes and staged is not None:
-            keys, values = staged
-            self.target.check_upload(table, len(keys))
-            if moments and len(keys) != self.count:  # with admission
-                moments = {name: x.to_dense()[keys] if getattr(x, "ndim", 0)
-                           else x for name, x in moments.items()}
-            table.assign(key_array(keys), array(values), translate.from_torch(
-                table.rule, moments or {}, values.shape))
-        self.local.staged = None
+        table, edits = self.target.open(self.pusher), Edits(self.cluster)
+        with self.uploading(table, have_rows([table])[0], moments, edits):
+            edits.send()
         return table
 
-    def bind(self, optimizer: torch.optim.Optimizer, group: Group,
-             create_all: Callable[[], dict[Rows, Table]] = dict) -> None:
-        """Creates the table for an optimizer. All workers call this.
+    @contextlib.contextmanager
+    def uploading(self, table: Table, resumes: bool,
+                  moments: dict[str, Any] | None,
+                  edits: Edits) -> Iterator[None]:
+        """Binds the table, unless the block fails to send the `edits`."""
+        staged, backing = self.local.staged, self._backing
+        self._backing = Bound(table)
+        try:
+            self._note_rows(resumes)
+            if self.pusher.has_sparse_adam and not resumes:
+                self.pusher.step_count.start(moments or {}, edits)
+            if resumes:
+                self.local.staged = None
+                if staged is not None and self.spec.is_bounded:
+                    self._add_missing(table, *staged, edits)
+            elif staged is not None:
+                keys, values = staged
+                self.target.check_upload(table, len(keys))
+                if moments and len(keys) != self.count:  # with admission
+                    moments = {
+                        name: x.to_dense()[keys] if getattr(x, "ndim", 0) else x
+                        for name, x in moments.items()}
+                edits.assign(
+                    table, key_array(keys), array(values),
+                    translate.from_torch(table.rule, moments or {},
+                                         values.shape))
+            yield
+        except BaseException:
+            self.local.staged, self._backing = staged, backing
+            raise
+        self.local.staged = None
 
-        Args:
-            create_all: returns the result of one call of `create_missing`.
-        """
+    def take_rule(self, optimizer: torch.optim.Optimizer,
+                  group: Group) -> dict[str, Any] | None:
+        """Prepares it for an optimizer. Returns the moments to upload."""
         self.check_writable()
         self.is_closed = False
         self.pusher.note_first_rate(optimizer, group)
-        if self.table is not None:
-            return
-        moments, team = None, team_of(self.cluster)
-        if not self.pusher.has_own_rule:
-            self.pusher.rule = translate.rule_of(optimizer, group)
-            if self.local.staged is not None:
-                moments = optimizer.state.get(self.gradient.handle)
-        if moments and any(isinstance(moment, Virtual)
-                           or getattr(moment, "shape", ()) == (1, 1)
-                           for moment in moments.values()):
-            moments = None  # made for the table's weight, and never used
-        if team.is_rejoining and self.target.find():
-            if self.winner is Winner.LOCAL:  # the peers are training these rows
-                self.resume()
-            self.create(moments)
-        else:
-            team.once(lambda: self.create(moments, create_all().get(self)))
-        if self.table is None:  # another worker has created it
-            self.open()
-        self.local.staged = None
+        if self.table is not None or self.pusher.has_own_rule:
+            return None
+        self.pusher.rule = translate.rule_of(optimizer, group)
+        moments: dict[str, Any] = optimizer.state.get(self.gradient.handle, {})
+        # These were made for the table's weight, and never used.
+        is_unused = any(
+            isinstance(x, Virtual) or getattr(x, "shape", ()) == (1, 1)
+            for x in moments.values())
+        return None if is_unused or self.local.staged is None else moments
 
     def pull(self, keys: Tensor, for_write: bool = False) -> Tensor:
         """Returns exact rows [n, dim] on the CPU.
@@ -336,14 +335,13 @@ class Rows:
     def _unbind(self, source: Table | None = None) -> None:
         self._backing, self.is_restored = Staged(source), False
 
-    def _add_missing(self, table: Table, keys: Tensor, values: Tensor) -> None:
+    def _add_missing(self, table: Table, keys: Tensor, values: Tensor,
+                     edits: Edits) -> None:
         """Uploads the rows by which a vocabulary has grown, or that a limit
         has dropped. Under max_rows they would displace the trained rows."""
         probes = keys[-1:].tolist() + list((self.local.padding or ())[:1])
-        if not (table._limits().max_rows
-                or table.read(probes).state["count"].all()):
-            part = table._push_part(key_array(keys), array(values))
-            Link(self.cluster).native.push([part], initial=True)
+        if not table._limits().max_rows:
+            edits.fill(table, probes, key_array(keys), array(values))
 
     def _ignores_initial_rows(self) -> bool:
         source = None if self.table else self._backing.table
@@ -352,8 +350,7 @@ class Rows:
                  "before the first step is ignored; use load_state_dict")
         return resumes
 
-    def _resumes(self, table: Table) -> bool:
-        found = next(table.scan(batch_rows=1), None) is not None
+    def _note_rows(self, found: bool) -> bool:
         if found and self.winner is None:
             warn_resumed(self.name)
         self.was_resumed = found

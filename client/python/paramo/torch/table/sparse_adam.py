@@ -8,7 +8,7 @@ the correction in its rate.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import torch
@@ -16,6 +16,7 @@ import torch
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.table import Table
+from paramo.table_batch import Edits, count_updates
 from paramo.torch.names import step_count_name
 
 _KEY = [0]
@@ -32,6 +33,7 @@ class StepCount:
     def __init__(self, cluster: Cluster, table: str) -> None:
         self._cluster = cluster
         self.name = step_count_name(table)
+        self.request: tuple[str, int, Any] = self.name, 1, {"seed": 1}
         self._table: Table | None = None
         self._known: int | None = None
         self._known_at: int | None = None  # the step of a shared job
@@ -40,22 +42,33 @@ class StepCount:
         """Returns this step's factor on the rate of `table`, and the part of
         its push that counts the step."""
         job = (member := Link(self._cluster).shared) and member.job
-        # Peers may have had gradients in the steps that this worker skipped.
-        if self._known is None or self._known_at != (job.step if job else None):
-            self._known = self.read()
+        self.refresh([self])
+        assert self._known is not None
         self._known += 1
         self._known_at = job.step + 1 if job else None
         factor = (math.sqrt(1 - table.rule_params["beta2"]**self._known)
                   / (1 - table.rule_params["beta1"]**self._known))
         return factor, self.open()._push_part(_KEY, [[0.0]])
 
+    @staticmethod
+    def refresh(counts: Sequence[StepCount]) -> None:
+        """Reads those that may be outdated, which have one connection."""
+        member = Link(counts[0]._cluster).shared if counts else None
+        step = member.job.step if member else None
+        # Peers may have had gradients in the steps that this worker skipped.
+        old = [x for x in counts if x._known is None or x._known_at != step]
+        found = count_updates([(x.open(), _KEY) for x in old])
+        for count, (known,) in zip(old, found, strict=True):
+            count._known, count._known_at = int(known), step
+
     def open(self) -> Table:
-        self._table = self._table or self._cluster.table(self.name, 1, seed=1)
+        name, dim, options = self.request
+        self._table = self._table or self._cluster.table(name, dim, **options)
         return self._table
 
-    def forget(self) -> None:
+    def forget(self, table: Table | None = None) -> None:
         """Call this when the table may have been changed or replaced."""
-        self._table = self._known = None
+        self._table, self._known = table, None
 
     def read(self) -> int:
         return int(self.open().read(_KEY).state["count"][0])
@@ -64,13 +77,20 @@ class StepCount:
         """Takes the count from an optimizer's state, the highest if it has one
         per row. Returns the state for the rows, which do not count steps."""
         self.forget()
+        self.start(state, edits := Edits(self._cluster))
+        edits.send()
         steps = torch.as_tensor(state.get("step", 0))
-        if count := int(steps.max()) if steps.numel() else 0:
-            self.open().assign(_KEY, [[0.0]], {"step": 0, "count": count})
-        else:
-            self.open().delete(_KEY)
         return {name: torch.zeros_like(steps) if name == "step" else value
                 for name, value in state.items()}
+
+    def start(self, state: Mapping[str, Any], edits: Edits) -> None:
+        """Adds the change that `load` makes."""
+        steps, self._known = torch.as_tensor(state.get("step", 0)), None
+        if count := int(steps.max()) if steps.numel() else 0:
+            counters = {"step": 0, "count": count}
+            edits.assign(self.open(), _KEY, [[0.0]], counters)
+        else:
+            edits.delete(self.open(), _KEY)
 
     def saved(self, state: dict[str, Any]) -> dict[str, Any]:
         """Returns an optimizer's state with the count as its "step"."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from paramo.cluster import Cluster, checked_limits
@@ -17,6 +17,8 @@ from paramo.torch.names import digest, find_table
 from paramo.torch.table import translate
 from paramo.torch.table.pusher import Pusher
 from paramo.torch.table.spec import TableSpec
+
+Request = tuple[str, int, dict[str, Any]]  # as `Link.create_tables` takes it
 
 
 class ModelScale(Normal):
@@ -51,41 +53,39 @@ class Target:
         name = self.helper_name("initial", digest(repr((dim, options))))
         return self._cluster.table(name, dim, **options)
 
-    def check_options(self) -> None:
-        """Raises what creating the table would, before a reset drops it."""
+    def probe(self) -> Request | None:
+        """Returns a table with its options, unless they are surely valid."""
         is_plain = isinstance(self.options.get("init"), Initializer | None)
-        if self.options.keys() - {"init", "seed"} or not is_plain:
-            name = self.helper_name("probe")
-            self._cluster.table(name, self._spec.dim, **self.options)
-            self._cluster.drop(name)
+        if is_plain and not self.options.keys() - {"init", "seed"}:
+            return None
+        return self.helper_name("probe"), self._spec.dim, self.options
 
-    def open(self, pusher: Pusher) -> Table:
-        """Creates or opens the table, and gives `pusher` the stored rule.
+    def request(self, pusher: Pusher, found: Table | None) -> Request:
+        """Describes the table to open, and gives `pusher` the stored rule.
 
         An existing table keeps its schedule, and the limits that the options do
         not name.
         """
-        options, init = dict(self.options), self.options.get("init")
-        # Another module's weight may have given the table its scale.
-        is_measured = isinstance(init, ModelScale) or (
-            self._spec.is_bounded and init == Normal(1)
-        )
-        if found := self.find():
+        options = dict(self.options)
+        if found:
             options = {"schedule": found.schedule} | options | limits_of(found)
-            if is_measured:
+            if self._is_measured():
                 options["init"] = Normal(found._core.info["initializer"][1])
             if pusher.has_sparse_adam and found.rule == "adam":
                 pusher.rule = translate.with_row_steps(pusher.rule)
             if not pusher.has_own_rule:
                 rate = found.rule_params["lr"]
                 pusher.rule = translate.with_lr(pusher.rule, rate)
+        return self.name, self._spec.dim, {"rule": pusher.rule, **options}
+
+    def open(self, pusher: Pusher) -> Table:
+        """Creates or opens the table that `request` describes."""
+        name, dim, options = self.request(pusher, found := self.find())
         try:
-            table = self._cluster.table(
-                self.name, self._spec.dim, rule=pusher.rule, **options
-            )
+            table = self._cluster.table(name, dim, **options)
         except SchemaMismatch:
-            if found or not is_measured:  # else a peer has just created it
-                if init is self._given_init:
+            if found or not self._is_measured():  # or a peer has created it
+                if self.options.get("init") is self._given_init:
                     raise
                 # Release 0.2.0 ignored the call that `Rows.set_init` follows.
                 self.options["init"] = self._given_init
@@ -96,6 +96,9 @@ class Target:
                 raise
             pusher.rule = translate.with_row_steps(pusher.rule)
             return self.open(pusher)
+        return self.alter(table)
+
+    def alter(self, table: Table) -> Table:
         return _alter(self._cluster, table, self.options)
 
     def check_upload(self, table: Table, count: int) -> None:
@@ -108,6 +111,19 @@ class Target:
                 'values. Pass "init" in table_options to confirm this; load a '
                 "checkpoint after distribute"
             )
+
+    def _is_measured(self) -> bool:
+        """Another module's weight may have given the table its scale."""
+        init = self.options.get("init")
+        is_default = self._spec.is_bounded and init == Normal(1)
+        return is_default or isinstance(init, ModelScale)
+
+
+def check_options(cluster: Cluster, targets: Iterable[Target]) -> None:
+    """Raises what creating the tables would, before a reset drops them."""
+    if probes := list(filter(None, map(Target.probe, targets))):
+        Link(cluster).create_tables(probes)
+        Link(cluster).drop_tables(name for name, _, _ in probes)
 
 
 def limits_of(table: Table) -> dict[str, Any]:

@@ -1,0 +1,111 @@
+"""Creates or opens all of an optimizer's tables with the same few requests."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from torch.optim import Optimizer
+
+from paramo.cluster import Cluster
+from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
+from paramo.internal import Link
+from paramo.rules import UncorrectedAdam
+from paramo.table import Table
+from paramo.table_batch import Edits, have_rows
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.spec import Winner
+from paramo.torch.table.target import check_options
+from paramo.torch.table.translate import Group
+from paramo.torch.team import team_of
+
+
+def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
+    """Creates the tables, which have one connection. All workers call this."""
+    moments = {x: x.take_rule(optimizer, group) for x, group in groups.items()}
+    if not (new := {x: moments[x] for x in groups if x.table is None}):
+        return
+    cluster = next(iter(new)).cluster
+    team, unbound = team_of(cluster), list(new)
+    if team.is_rejoining:
+        trained = {x: new.pop(x) for x in unbound if x.target.find()}
+        for rows in trained:
+            if rows.winner is Winner.LOCAL:  # the peers are training these rows
+                rows.resume()
+        _create(cluster, trained)
+    if new:
+        team.once_for_tables(lambda: _create(cluster, new), len(new))
+    # Another worker has created these.
+    if others := [rows for rows in unbound if rows.table is None]:
+        opened = _open(cluster, others, _list_tables(cluster))
+        for rows in others:
+            rows.open(opened[rows][0] if opened else None)
+            rows.local.staged = None
+
+
+def _create(cluster: Cluster, moments: Mapping[Rows, Any]) -> None:
+    """Does what `Rows.create` does for each table."""
+    users = collections.Counter(rows.name for rows in moments)
+    # The first user of a shared table must upload before the others look.
+    batch = [rows for rows in moments if users[rows.name] == 1]
+    present = _list_tables(cluster)
+    if reset := [
+        x.target
+        for x in batch
+        if x.name in present and x.winner is Winner.LOCAL
+    ]:
+        check_options(cluster, reset)
+        Link(cluster).settle()
+        Link(cluster).drop_tables(target.name for target in reset)
+        present -= {target.name for target in reset}
+    opened = _open(cluster, batch, present)
+    is_sole = team_of(cluster).awaits_setup()
+    asked = [x for x, (_, is_new) in opened.items() if not (is_new and is_sole)]
+    found = have_rows([opened[rows][0] for rows in asked])
+    resumes, edits = dict(zip(asked, found, strict=True)), Edits(cluster)
+    with contextlib.ExitStack() as stack:
+        for rows, (table, _) in opened.items():
+            own = table, resumes.get(rows, False), moments[rows], edits
+            stack.enter_context(rows.uploading(*own))
+        edits.send()
+    for rows in moments:
+        if rows not in opened:
+            rows.create(moments[rows])
+
+
+def _open(
+    cluster: Cluster, batch: Collection[Rows], present: set[str]
+) -> dict[Rows, tuple[Table, bool]]:
+    """Returns each table and whether it is new.
+
+    It returns none after an error that `Target.open` may resolve.
+    """
+    requests = [
+        x.target.request(
+            x.pusher, x.target.find() if x.name in present else None
+        )
+        for x in batch
+    ]
+    counts = [x.pusher.step_count for x in batch if x.pusher.has_sparse_adam]
+    try:
+        tables = Link(cluster).create_tables(
+            [*requests, *(count.request for count in counts)]
+        )
+    except SchemaMismatch:
+        return {}
+    except (FailedPrecondition, InvalidArgument) as error:
+        if UncorrectedAdam.name in str(error):  # an older cluster
+            return {}
+        raise
+    for count, (table, _) in zip(counts, tables[len(batch) :], strict=True):
+        count.forget(table)
+    return {
+        rows: (table if is_new else rows.target.alter(table), is_new)
+        for rows, (table, is_new) in zip(batch, tables, strict=False)
+    }
+
+
+def _list_tables(cluster: Cluster) -> set[str]:
+    return {table["name"] for table in cluster.tables()}
