@@ -116,6 +116,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._core = core
         self._local = local
         self._job: Job | None = None  # whose steps pulls and pushes belong to
+        self._barriers = 0  # that its workers have come to
         self._awaited: set[Future[Ack]] = set()  # by close()
         # Completes the reads that paramo.torch has put off or begun early.
         self._before_write: Callable[[], None] = lambda: None

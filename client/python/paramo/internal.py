@@ -77,6 +77,17 @@ class Link:
         """Completes the deferred lookups and the steps in flight."""
         self._cluster._before_write()
 
+    def note_barrier(self) -> None:
+        """The peers have met outside the job; see `ReusedRecords`."""
+        self._cluster._barriers += 1
+
+    def has_job(self, job: str) -> bool:
+        """Asks the coordinator."""
+        with contextlib.suppress(NotFound):
+            _core.job_sessions(self.native, job, True)
+            return True
+        return False
+
     def sessions(self, job: str) -> list[Session]:
         """Asks the coordinator about any job. A missing one has none."""
         with contextlib.suppress(NotFound):

@@ -187,6 +187,7 @@ class Job:
             DeadlineExceeded: with the ranks that are missing.
         """
         self._cluster._before_write()  # a peer may write behind the barrier
+        self._cluster._barriers += self._spec["workers"] > 1
         with self.measure("wait"):
             self._core.barrier(name, round((deadline or 0) * 1000))
 

@@ -120,20 +120,25 @@ class ProcessTeam(Team):
         return True
 
     def once(self, task: Task) -> None:
-        distributed.barrier()
+        self._barrier()
         if self.is_leader:
             task()
-        distributed.barrier()
+        self._barrier()
 
     def gather(self, value: Any) -> list[Any]:
         values = [None] * distributed.get_world_size()
         # A pickled GPU tensor would be loaded onto the sender's GPU.
         on_host = tree_map_only(Tensor, Tensor.cpu, value)
         distributed.all_gather_object(values, on_host)
+        Link(self._cluster).note_barrier()
         return values
 
     def assign(self, task: Task) -> None:
         self.once(task)
+
+    def _barrier(self) -> None:
+        distributed.barrier()
+        Link(self._cluster).note_barrier()
 
 
 class JobTeam(Team):

@@ -117,8 +117,7 @@ class OnWorkers(Placement):
         self._startup.load(plan)
 
     def renew(self) -> None:
-        self.save()
-        self._model.store.write(run={"left_at": self._state.progress.steps})
+        self._saves.save(left_at=self._state.progress.steps)
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state, member, steps = (

@@ -121,8 +121,8 @@ class Saves:
         return checksums
 
     @interrupts.protected()
-    def save(self) -> None:
-        self._write(self._replica.save(in_step=False), self.clock())
+    def save(self, **run: Any) -> None:
+        self._write(self._replica.save(in_step=False), self.clock(), **run)
 
     def save_last_residuals(self) -> None:
         """Called on each worker that leaves between two steps."""
@@ -190,7 +190,7 @@ class Saves:
         )
 
     def _write(
-        self, parts: list[bytes], clock: int, is_spare: bool = False
+        self, parts: list[bytes], clock: int, is_spare: bool = False, **run: Any
     ) -> None:
         """A start loads a spare save only if the program asks it to resume."""
         progress, records = self._progress, {}
@@ -203,6 +203,7 @@ class Saves:
             clock=clock,
             step=progress.steps,
             spare=is_spare or None,
+            **run,
         )
         fault_point("run.save.written")
         self.residuals.drop_outdated()

@@ -74,6 +74,9 @@ class RunStatus:
         self._polled_at = time.monotonic()
 
     def is_finished(self) -> bool:
+        """Reads the record anew, because its callers have waited for peers."""
+        self._polled_at = time.monotonic()
+        self._store.records.forget()
         return self._store.phase() is Phase.FINISHED
 
     def check(self) -> None:
@@ -84,7 +87,6 @@ class RunStatus:
         """Cancels the wait of a spare worker when the run finishes."""
         if time.monotonic() < self._polled_at + _POLL_SECONDS:
             return False
-        self._polled_at = time.monotonic()
         try:
             return self.is_finished()
         except ParamoError:  # the wait reports an outage itself

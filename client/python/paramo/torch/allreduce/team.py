@@ -69,6 +69,7 @@ class GroupTeam(Team):
                 begin()
 
         self.member.start(lead)
+        Link(self._cluster).note_barrier()
 
     def gather(self, value: Any) -> list[Any]:
         outcome = self.perform(Request(Kind.ROWS, data=encode(value)))

@@ -11,7 +11,6 @@ import numpy as np
 
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.internal import Link, Session
-from paramo.records import Records
 from paramo.torch.data import masks
 from paramo.torch.data.ledger import (
     WORKERS,
@@ -61,7 +60,7 @@ class StoredKeeper(Keeper):
         self._pipeline, self._model, self._peers = pipeline, model, peers
         self._cluster, self._rank = model.cluster, rank
         self._link, self._catch_up = Link(model.cluster), catch_up
-        self._records = Records(model.cluster, model.store.table)
+        self._records = model.store.records
         self._receipts: Receipts | None = None
         self._version = 0
         self._parts: dict[int, int] = {}  # by the id of a pipeline

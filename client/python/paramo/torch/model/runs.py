@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Any
 
 from paramo.errors import FailedPrecondition, NotFound
-from paramo.records import Records
 from paramo.torch.model.store import RUNS, ModelStore
 from paramo.torch.names import table_name
 
@@ -25,7 +24,7 @@ def read(store: ModelStore) -> list[Entry]:
 
 def update(store: ModelStore, change: Callable[[list[Entry]], object]) -> None:
     """Calls `change` again if another process changes the list meanwhile."""
-    records = Records(store.cluster, store.table)
+    records = store.records
     while True:
         found = records.get([RUNS]).get(RUNS)
         runs = json.loads(found.value)["runs"] if found else []

@@ -11,7 +11,7 @@ from typing import Any
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, NotFound
 from paramo.internal import Link
-from paramo.records import Records
+from paramo.reused_records import ReusedRecords
 from paramo.torch.model import stored_run
 from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.names import find_table, table_name
@@ -45,15 +45,16 @@ class ModelStore:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster, self.name = cluster, name
         self.table = table_name(f"{name}.model")
-        self._records = Records(cluster, self.table)
+        small = "manifest", "run", RUNS, ALIVE
+        self.records = ReusedRecords(cluster, self.table, small)
+        self._shown: Manifest | None = None
         self._pinned: int | None = None
         # Gets the run's record, and raises or waits if that must not change.
         self.check_run: Callable[[Mapping[str, Any]], None] | None = None
 
     def identity(self) -> int | None:
         """Changes when the model is restored, renamed or deleted."""
-        table = find_table(self.cluster, self.table)
-        return table._core.info["id"] if table else None
+        return self.records.identity()
 
     def pin(self) -> None:
         """Makes `write` raise once the name is no longer this model's."""
@@ -61,18 +62,26 @@ class ModelStore:
 
     def manifest(self) -> Manifest | None:
         """Returns that of the model of which this name is a part, if any."""
+        if not self._may_be_released():
+            if not (version := self._version("manifest")):
+                return None
+            shown = self._shown
+            if shown and (shown.name, shown.version) == (self.name, version):
+                return shown
         try:
-            return Manifest.parse(self.cluster.models.show(self.name))
+            self._shown = Manifest.parse(self.cluster.models.show(self.name))
         except NotFound:
             return None
+        return self._shown
 
     def run(self) -> dict[str, Any]:
         """Returns the fields of the run's record; none before the first run."""
-        found = self._records.get(["run"])
+        found = self.records.get(["run"])
         return json.loads(found["run"].value) if found else {}
 
     def phase(self) -> Phase | None:
-        phase = stored_run.phase(self.cluster, self.name)
+        is_released = self._may_be_released()
+        phase = is_released and stored_run.phase(self.cluster, self.name)
         phase = phase or self.run().get("phase")
         return Phase(phase) if phase else None
 
@@ -80,39 +89,40 @@ class ModelStore:
         """Returns the version of each stored value, by its tensor's name."""
         return {
             name.removeprefix(VALUE): info.version
-            for name, info in self._records.list(VALUE).items()
+            for name, info in self.records.list(VALUE).items()
         }
 
     def values(self, names: Iterable[str]) -> dict[str, bytes]:
-        found = self._records.get([VALUE + name for name in names])
+        found = self.records.get([VALUE + name for name in names])
         return {k.removeprefix(VALUE): x.value for k, x in found.items()}
 
     def names(self, prefix: str) -> list[str]:
-        return list(self._records.list(prefix))
+        return list(self.records.list(prefix))
 
     def read(self, names: Iterable[str]) -> dict[str, bytes]:
-        return {k: x.value for k, x in self._records.get(names).items()}
+        return {k: x.value for k, x in self.records.get(names).items()}
 
     def take(self, names: Collection[str]) -> dict[str, bytes]:
         """Reads and deletes records, so that only one process gets each."""
-        while found := self._records.get(names) if names else {}:
+        while found := self.records.get(names) if names else {}:
             expect = {name: x.version for name, x in found.items()}
-            if self._records.commit(dict.fromkeys(found), expect):
+            if self.records.commit(dict.fromkeys(found), expect):
                 break
         return {name: x.value for name, x in found.items()}
 
     def replica(self, count: int = 2) -> tuple[list[bytes], int] | None:
         """Returns the first parts of the workers' last save, and its clock."""
-        if saved := stored_run.replica(self.cluster, self.name, count):
-            return saved
-        found = self._records.get(["run", *REPLICA[:count]])
+        if self._may_be_released():
+            if saved := stored_run.replica(self.cluster, self.name, count):
+                return saved
+        found = self.records.get(["run", *REPLICA[:count]])
         if REPLICA[0] not in found:
             return None
         clock = json.loads(found["run"].value)["clock"]
         return [found[name].value for name in REPLICA[:count]], clock
 
     def has_replica(self) -> bool:
-        return bool(self._records.list(REPLICA[0]) or self.replica(count=0))
+        return bool(self.records.list(REPLICA[0]) or self.replica(count=0))
 
     def save_replica(
         self, parts: Sequence[bytes], others: Changes, **run: Any
@@ -154,13 +164,14 @@ class ModelStore:
                 if old and old.name != self.name:  # it was a part of that one
                     old = None
                 elif (old.version if old else 0) not in (0, expect["manifest"]):
+                    self.records.forget()
                     continue
                 place = dense or (old.dense if old else "servers")
                 new = Manifest(self.name, self.name, place, entries(old))
                 if old != dataclasses.replace(new, version=expect["manifest"]):
                     changes["manifest"] = new.encode()
             if run:
-                found = self._records.get(["run"]).get("run")
+                found = self.records.get(["run"]).get("run")
                 expect["run"] = found.version if found else 0
                 fields = json.loads(found.value) if found else {}
                 if self.check_run:
@@ -169,18 +180,22 @@ class ModelStore:
                 changes["run"] = json.dumps(
                     {k: v for k, v in fields.items() if v is not None}
                 ).encode()
-            if not changes or self._records.commit(changes, expect):
+            if not changes:
+                return
+            if version := self.records.commit(changes, expect):
+                if entries is not None and "manifest" in changes:
+                    self._shown = dataclasses.replace(new, version=version)
                 return
 
     def discard_state(self) -> None:
         """Keeps the manifest, the versions, the runs and a pending reset."""
         self._adopt()
         kept = {"manifest", "versions", RUNS, ALIVE}
-        changes = dict.fromkeys(self._records.list().keys() - kept)
+        changes = dict.fromkeys(self.records.list().keys() - kept)
         if self.phase() is Phase.RESET:
             changes["run"] = json.dumps({"phase": Phase.RESET.value}).encode()
         if changes:
-            self._records.commit(changes)
+            self.records.commit(changes)
         # Its receipts include the step.
         Link(self.cluster).drop_tables([table_name(f"{self.name}.position")])
 
@@ -188,13 +203,19 @@ class ModelStore:
         """Makes this name, that of a further optimizer, refer to `owner`."""
         self._adopt()
         fields = {"format": 1, "origin": self.name, "part_of": owner}
-        self._records.commit({"manifest": json.dumps(fields).encode()})
+        self.records.commit({"manifest": json.dumps(fields).encode()})
 
     def _version(self, name: str) -> int:
-        found = self._records.list(name).get(name)
+        found = self.records.get([name]).get(name)
         return found.version if found else 0
 
+    def _may_be_released(self) -> bool:
+        return self.records.may_have_table(stored_run.tables(self.name))
+
     def _adopt(self) -> None:
+        with self.records.reusing():  # one listing instead of three requests
+            if not self._may_be_released():
+                return
         released = [
             table
             for table in stored_run.tables(self.name)
@@ -219,6 +240,6 @@ class ModelStore:
         changes["run"] = json.dumps(run).encode()
         if not all(find_table(self.cluster, table) for table in released):
             return self._adopt()
-        self._records.commit(changes, expect)
+        self.records.commit(changes, expect)
         for table in released:
             Link(self.cluster).drop_tables([table])

@@ -36,7 +36,7 @@ class Presence:
 
     def __init__(self, store: ModelStore, label: str | None) -> None:
         self._store, self._label, self._link = store, label, Link(store.cluster)
-        self._records = Records(store.cluster, store.table)
+        self._records = store.records
         self._job = table_name(f"{store.name}-job")
         self._lock, self._stopped = threading.Lock(), threading.Event()
         self._version = 0  # of the last heartbeat
@@ -46,7 +46,8 @@ class Presence:
         self._leads: Callable[[], int] = lambda: 0
 
     def claim(self, prepare: Callable[[], None]) -> None:
-        """Makes this run the model's. One of its workers calls `prepare`.
+        """Makes this run the model's. If the model has a job, one of the run's
+        workers calls `prepare`.
 
         Raises:
             FailedPrecondition: another run is alive.
@@ -55,6 +56,8 @@ class Presence:
         while (version := self._await_end(hint)) is not None:
             if not self._store.identity():  # the scope needs the table's id
                 self._records.commit({ALIVE: b"{}"}, {ALIVE: 0})
+            elif not self._link.has_job(self._job):
+                self._commit(version, job=self._job)
             elif own := self._commit(version, is_preparing=True):
                 prepare()
                 self._commit(own, job=self._job)
@@ -147,6 +150,7 @@ class Presence:
             if is_alive and time.monotonic() >= began + is_peer * _PEER_SECONDS:
                 raise self._refusal(found, workers, hint)
             time.sleep(_POLL_SECONDS)
+            self._records.forget()
             before, (found, version) = version, self._read()
             if version != before:
                 changed_at, has_beaten = time.monotonic(), "workers" in found

@@ -43,6 +43,7 @@ from paramo.torch.step.pipeline import Pipeline
 P = TypeVar("P", bound=Placement)
 
 _OUTAGES = DeadlineExceeded, Unavailable  # a save would wait and fail as well
+_AS_IS = contextlib.nullcontext()
 
 
 class Run(Generic[P]):
@@ -93,7 +94,8 @@ class Run(Generic[P]):
         self._stop_hooks = contextlib.ExitStack()
         self._defers_stop = self._is_started = False
         try:
-            self._start()
+            with model.store.records.reusing() if model else _AS_IS:
+                self._start()
         except BaseException as error:
             if isinstance(error, PermissionDenied):
                 error.hint += (
@@ -259,6 +261,7 @@ class Run(Generic[P]):
             self.pipeline.open(state.name)
             cleanup.callback(self.pipeline.close, state.name)
         placement.join(cleanup)
+        Link(state.cluster).note_barrier()
         if state.model:
             pace = placement.make_pace(state.model, self._save_trained)
             pace.between_steps = self._stop_between_steps

@@ -93,12 +93,13 @@ class Tenure:
         if not self._has_stepped:
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
-            if self.label:
-                self.label.note_step()
-                if self._state.policy.saves_together and not team().rank:
-                    self._store.write(run={"left_at": None})
-            self._has_stepped = True
-            self._announce(team())
+            with self._store.records.reusing():
+                if self.label:
+                    self.label.note_step()
+                    if self._state.policy.saves_together and not team().rank:
+                        self._store.write(run={"left_at": None})
+                self._has_stepped = True
+                self._announce(team())
             if self._first_step and not self.label:
                 self.script.check_schedule()
 

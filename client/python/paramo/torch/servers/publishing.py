@@ -11,7 +11,6 @@ from typing import Any
 from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.internal import Link
-from paramo.records import Records
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.team import team_of
 
@@ -28,7 +27,7 @@ class StepClaim:
 
     def __init__(self, model: BoundModel) -> None:
         self._model, self._cluster = model, model.cluster
-        self._records = Records(model.cluster, model.store.table)
+        self._records = model.store.records
         self._token = secrets.token_hex(8)
         # A claim from before this worker started may never be fulfilled.
         self._inherited = self._records.get([_CLAIM]).get(_CLAIM)

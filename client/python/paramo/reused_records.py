@@ -1,0 +1,108 @@
+"""A record store that can answer several reads with one response.
+
+It is not part of the public API.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from paramo.cluster import Cluster
+from paramo.errors import NotFound
+from paramo.records import Record, Records
+
+
+class _Memory(threading.local):
+    """What one thread has read. None stands for not read yet."""
+
+    is_active = False
+    stamp: tuple[int | None, int] = None, 0  # the table's id, and the barriers
+    records: dict[str, Record] | None = None
+    tables: set[str] | None = None
+
+
+class ReusedRecords(Records):
+    """Within `reusing`, a thread reads the records `names` together, and once.
+
+    It reads them again after a barrier of the connection, after a drop, rename
+    or restore of the table, and after a commit that finds one of them changed.
+    So it sees them as of its last barrier or commit, or later.
+    """
+
+    def __init__(
+        self, cluster: Cluster, table: str, names: Collection[str]
+    ) -> None:
+        super().__init__(cluster, table)
+        self._names, self._memory = frozenset(names), _Memory()
+
+    @property
+    def is_reusing(self) -> bool:
+        return self._memory.is_active
+
+    @contextlib.contextmanager
+    def reusing(self) -> Iterator[None]:
+        """After any wait for a peer but a barrier, the block calls `forget`."""
+        was_active, self._memory.is_active = self._memory.is_active, True
+        try:
+            yield
+        finally:
+            self._memory.is_active = was_active
+            if not was_active:
+                self.forget()
+
+    def forget(self) -> None:
+        self._memory.records = self._memory.tables = None
+
+    def identity(self) -> int | None:
+        """Returns the table's id. Only a missing table takes a request."""
+        try:
+            return int(self._cluster.table(self.table)._core.info["id"])
+        except NotFound:
+            return None
+
+    def may_have_table(self, names: Iterable[str]) -> bool:
+        """False if `reusing` has found none of these tables in the cluster."""
+        if not self.is_reusing:
+            return True
+        if (memory := self._checked()).tables is None:
+            memory.tables = {x["name"] for x in self._cluster.tables()}
+        return not memory.tables.isdisjoint(names)
+
+    def get(self, names: Iterable[str]) -> dict[str, Record]:
+        names = list(names)
+        if not (self.is_reusing and self._names.issuperset(names)):
+            return super().get(names)
+        if (memory := self._checked()).records is None:
+            exists = memory.stamp[0] is not None
+            memory.records = super().get(self._names) if exists else {}
+        return {x: memory.records[x] for x in names if x in memory.records}
+
+    def commit(
+        self,
+        values: Mapping[str, bytes | None],
+        expect: Mapping[str, int] | None = None,
+    ) -> int | None:
+        known, self._memory.records = self._memory.records, None
+        if known is None:
+            return super().commit(values, expect)
+        seen = dict.fromkeys(self._names, 0)
+        seen |= {name: record.version for name, record in known.items()}
+        both = {**seen, **(expect or {})}
+        version = seen.items() <= both.items() and super().commit(values, both)
+        if not version:
+            return super().commit(values, expect)
+        for name in self._names & values.keys():
+            known.pop(name, None)
+            if (value := values[name]) is not None:
+                known[name] = Record(bytes(value), version)
+        self._memory.records = known
+        return version
+
+    def _checked(self) -> _Memory:
+        stamp = self.identity(), self._cluster._barriers
+        if stamp != self._memory.stamp:
+            self._memory.stamp = stamp
+            self.forget()
+        return self._memory
