@@ -334,8 +334,8 @@ def test_the_click_demo_reports_the_rows_that_it_stores() -> None:
     result = json.loads(done.stdout.splitlines()[-1])
     assert result["storage"] == "bf16"
     # Nearly all of 8,000 ids and 775 other features occur, with two rows each.
-    # The dense layers have 204 rows.
-    assert result["rows_stored"] == pytest.approx(2 * 8775 + 204, abs=20)
+    # The dense layers have 204 rows, and the model's records about 25.
+    assert result["rows_stored"] == pytest.approx(2 * 8775 + 204 + 25, abs=20)
     assert f"{result['rows_stored']:,}" in done.stderr
     assert "demo ctr" in refusal("demo", "fashion", "--storage=f16")
     assert "demo ctr" in refusal("demo", "debgraph", "--ids=100")
