@@ -27,8 +27,7 @@ def continue_run(name: str, cluster: Cluster | None = None) -> None:
     phase = store.phase()
     if phase and not (store.has_replica() or store.versions()):
         raise FailedPrecondition(
-            f"run {name!r} has no save, because it was killed and had no "
-            "checkpoint_steps=",
+            f"run {name!r} has no save to continue from",
             action=f"continue run {name}",
             hint=f"call paramo.torch.reset_run({name!r}), and load your own "
             "checkpoint in the workers",
