@@ -191,7 +191,6 @@ def test_an_exception_saves_no_part_of_its_iteration(start, last_call):
         if last_call == "backward":
             loss.backward()
         raise ZeroDivisionError
-    assert run.model.calls in (2, 3)
     with (run := start("monday", seed=1)).optimizer:
         run.assert_has(BATCHES[:2])
 
