@@ -7,11 +7,13 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/calls/errors.h"
+#include "client/core/calls/kept_push.h"
 #include "client/core/calls/part_form.h"
 #include "client/core/calls/planned_keys.h"
 #include "client/core/calls/wire_request.h"
 #include "client/core/compression/error_feedback.h"
 #include "client/core/compression/step_residuals.h"
+#include "common/base/fault_point.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/transport/client/data_client.h"
@@ -186,7 +188,9 @@ std::shared_ptr<Call> Core::NewCall(std::shared_ptr<Session> session,
   call->examples = options.examples;
   call->data_position = options.data_position;
   call->start = clock_.Now();
-  call->deadline = call->start + Deadline(options.deadline);
+  call->deadline = options.deadline == kUntilAnswered
+                       ? absl::InfiniteDuration()
+                       : call->start + Deadline(options.deadline);
   return call;
 }
 
@@ -281,8 +285,10 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
   if (!session.ok()) return Ready<Result<PushAck>>(session.status());
   // What opening it has left of the time; 0 would be the default.
   CallOptions rest = options;
-  rest.deadline = std::max(absl::ToChronoMilliseconds(until - clock_.Now()),
-                           std::chrono::milliseconds(1));
+  if (options.deadline != kUntilAnswered) {
+    rest.deadline = std::max(absl::ToChronoMilliseconds(until - clock_.Now()),
+                             std::chrono::milliseconds(1));
+  }
   return Push(pushes, pulls, *std::move(session), rest);
 }
 
@@ -395,6 +401,7 @@ void Core::Perform(Effects& effects) {
 }
 
 void Core::Send(const Outgoing& out) {
+  if (out.call->is_push) FaultPoint("client.push.encoding");
   Lanes& lanes = LanesTo(out.address);
   DataChannel& channel = IsBulk(out) ? *lanes.bulk : *lanes.small;
   const uint64_t id = channel.NextId();

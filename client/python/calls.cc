@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "client/core/calls/kept_push.h"
 #include "client/python/bind.h"
 #include "client/python/buffer.h"
 #include "client/python/callbacks.h"
@@ -115,6 +116,9 @@ Options OptionsOf(const py::kwargs& in) {
     if (name == "ends_step") options.ends_step = value.cast<bool>();
     if (name == "data_position") options.data_position = value.cast<uint64_t>();
     if (name == "codec") options.codec = value.cast<std::string>();
+    if (name == "is_kept" && value.cast<bool>()) {
+      options.deadline = client::kUntilAnswered;
+    }
     if (name == "deadline_ms") {
       options.deadline = std::chrono::milliseconds(value.cast<int64_t>());
     }
@@ -277,6 +281,7 @@ void BindCalls(py::module_& module) {
   py::class_<PendingStep>(module, "PendingStep")
       .def("wait_for_push",
            [](PendingStep& step) { return TupleOf(step.WaitForPush()); })
+      .def("is_answered", &PendingStep::IsAnswered)
       .def("wait_for_pull", &PendingStep::WaitForPull);
   py::class_<PendingPull>(module, "PendingPull")
       .def("report", &PendingPull::Report);

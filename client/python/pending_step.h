@@ -28,8 +28,12 @@ class PendingStep {
   // Call them in this order. A repeated call has the same result.
   PushAck WaitForPush();
   void WaitForPull();
+  // Waits until the push has a result, for at least `seconds`.
+  bool IsAnswered(double seconds);
 
  private:
+  template <typename T>
+  bool WaitBriefly(Future<T>& future);
   template <typename T>
   T Take(Future<T>& future);
 

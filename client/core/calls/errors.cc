@@ -46,6 +46,8 @@ struct Tally {
   int taken = 0;    // applied, accumulated or dropped: answered well
   int refused = 0;  // certainly not applied
   int unknown = 0;
+  bool may_have_rows = false;  // a slice with rows is taken or unknown
+  bool lacks_rows = false;     // a slice with rows is refused
 };
 
 // Whether a parcel that failed may have been applied.
@@ -110,16 +112,21 @@ void SettleResiduals(const Call& call) {
 
 Tally Count(const Call& call) {
   Tally tally;
-  ForEachPushedSlice(call,
-                     [&](const Slice&, const Progress& progress, size_t index) {
-                       ++(IsTaken(progress, index)     ? tally.taken
-                          : IsRefused(progress, index) ? tally.refused
-                                                       : tally.unknown);
-                     });
+  ForEachPushedSlice(
+      call, [&](const Slice& slice, const Progress& progress, size_t index) {
+        const bool is_refused = IsRefused(progress, index);
+        ++(IsTaken(progress, index) ? tally.taken
+           : is_refused             ? tally.refused
+                                    : tally.unknown);
+        if (slice.part == Slice::kNoPart) return;
+        (is_refused ? tally.lacks_rows : tally.may_have_rows) = true;
+      });
   return tally;
 }
 
 Applied AppliedOf(const Tally& tally) {
+  // The other shards have at most ended the step.
+  if (tally.lacks_rows && !tally.may_have_rows) return Applied::kNo;
   if (tally.unknown > 0) return Applied::kUnknown;
   if (tally.refused == 0) return Applied::kYes;
   return tally.taken == 0 ? Applied::kNo : Applied::kPartly;

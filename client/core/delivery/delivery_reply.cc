@@ -55,6 +55,12 @@ bool IsFinalFailure(absl::StatusCode code, absl::Duration waited) {
   return refused && waited >= kRefusalPatience;
 }
 
+// Whether the pushes have more time than their server is given for a request.
+bool OutlastsItsRequests(const Call& call) {
+  return call.pull_promise.has_value() ||
+         (!call.filler && call.deadline == absl::InfiniteDuration());
+}
+
 // Whether one shard has acknowledged its part of a push, while another part
 // has never been sent.
 bool IsPartlyAcknowledged(const Call& call) {
@@ -237,7 +243,7 @@ void Delivery::HandleRefusal(const std::shared_ptr<Call>& call, uint32_t index,
       return;
     case absl::StatusCode::kDeadlineExceeded:
       // The server was given less time than the pushes have.
-      if (parcel.is_pull || !call->pull_promise.has_value()) break;
+      if (parcel.is_pull || !OutlastsItsRequests(*call)) break;
       progress.left = true;
       RetryLater(*call, index, why, backoff, /*wants_map=*/false, now);
       return;

@@ -240,7 +240,9 @@ Outgoing Delivery::NewRequest(const std::shared_ptr<Call>& call,
   out.call = call;
   out.server = server;
   out.address = loads_.find(map_->servers()[server].address)->first;
-  out.timeout = call->filler ? kFillerTimeout : call->deadline - now;
+  out.timeout = call->filler ? kFillerTimeout
+                             : std::min(call->deadline - now,
+                                        absl::Milliseconds(kDeadlineMaxMs));
   if (!spare_sections_.empty()) {
     out.sections = std::move(spare_sections_.back());
     spare_sections_.pop_back();

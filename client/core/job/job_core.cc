@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/core/calls/errors.h"
+#include "client/core/calls/kept_push.h"
 #include "client/core/control/convert.h"
 #include "common/clock/deadline.h"
 #include "paramo/v1/control.pb.h"
@@ -195,7 +196,8 @@ PushPullFutures JobCore::PushPull(std::span<const PushPart> pushes,
 CallOptions JobCore::BeginPush(const StepOptions& step) {
   CallOptions call = CallOf(step);
   // Servers hold back a push this far ahead until the peers catch up.
-  if (call.deadline.count() <= 0 && spec_.sync.has_rounds() &&
+  if (call.deadline.count() <= 0 && call.deadline != kUntilAnswered &&
+      spec_.sync.has_rounds() &&
       step.clock >= ledger_->steps().visible + kRoundsAheadMax) {
     call.deadline = timeout_;
   }

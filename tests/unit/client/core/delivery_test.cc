@@ -371,6 +371,26 @@ TEST_F(DeliveryTest, Rule2_2_APushThatGivesUpIsFilledUntilItsNumberIsSettled) {
   Reply(lost, Answer(lost));  // far too late: ignored
 }
 
+TEST_F(DeliveryTest, APushWithoutADeadlineOutlastsItsRequests) {
+  auto call = Push(absl::InfiniteDuration());
+  Outgoing out = TakeOne();
+  for (const Reason reason : {Reason::kDeadline, Reason::kOverloaded}) {
+    EXPECT_EQ(out.timeout, absl::Milliseconds(kDeadlineMaxMs));
+    Advance(absl::Hours(1));
+    Reply(out, Refusal(reason == Reason::kDeadline
+                           ? absl::StatusCode::kDeadlineExceeded
+                           : absl::StatusCode::kResourceExhausted,
+                       reason));
+    AdvanceToNextWake();
+    out = TakeOne();
+    EXPECT_EQ(out.call, call);
+    EXPECT_EQ(out.sections[0].header.seq, 1u);
+  }
+  Reply(out, Answer(out));
+  ASSERT_TRUE(Done(call));
+  EXPECT_TRUE(call->progress[0].error.ok());
+}
+
 // Appended by a primary that was deposed before it could commit; then refused
 // by one that does not serve the shard yet. The new primary may commit it.
 TEST_F(DeliveryTest, Rule2_8_AnUnavailablePrimaryLeavesTheOutcomeOpen) {
