@@ -26,6 +26,7 @@ from paramo.job import Job
 from paramo.local import LocalCluster
 from paramo.models import Models
 from paramo.rules import BSP, SGD, Initializer, Rule, Schedule, Sync, Zeros
+from paramo.sender import Sender
 from paramo.snapshot import SnapshotMethods
 from paramo.step_meter import Phase, StepMeter
 from paramo.table import Ack, Table
@@ -118,6 +119,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._job: Job | None = None  # whose steps pulls and pushes belong to
         self._barriers = 0  # that its workers have come to
         self._awaited: set[Future[Ack]] = set()  # by close()
+        self._sender = Sender()
         # Completes the reads that paramo.torch has put off or begun early.
         self._before_write: Callable[[], None] = lambda: None
         # These save the state that a model's workers hold in this process.
@@ -416,12 +418,12 @@ class Cluster(GroupMethods, SnapshotMethods):
         pushes = [] if self._core.forked else list(self._awaited)
         concurrent.futures.wait(pushes)
         if not (self._core.forked or self.closed):
-            try:
-                self._before_write()
-                self._before_close()
-            except ParamoError as failed:
-                warnings.warn(f"a pending lookup or step failed: {failed}",
-                              RuntimeWarning, stacklevel=2)
+            for finish in (self._before_write, self._before_close):
+                try:
+                    finish()
+                except ParamoError as failed:
+                    warnings.warn(f"a pending lookup or step failed: {failed}",
+                                  RuntimeWarning, stacklevel=2)
         self._core.close()
         if self._local is not None and not self._core.forked:
             self._local.close()
@@ -497,19 +499,19 @@ class Cluster(GroupMethods, SnapshotMethods):
         with Phase(self._meter(), "push"):
             return _ack(caller.push(parts, **options), options["clock"])
 
-    def _push_pull(self, pushes: list[Any], pulls: list[Any],
-                   timeout: float | None) -> PushPull:
+    def _push_pull(self, pushes: list[Any], pulls: list[Any], is_kept: bool,
+                   on_thread: bool) -> PushPull:
         """Starts a push that ends the job's step, and pulls that follow it.
 
         The caller has done what `_before_write` would.
         """
-        caller, options = self._caller(None, push=True, ends_step=True)
-        if timeout:  # the core limits the push's share of it to 600 s
-            options["deadline_ms"] = max(1, round(timeout * 1000))
+        caller, options = self._caller(None, push=True, ends_step=True,
+                                       is_kept=is_kept)
         with Phase(self._meter(), "push"):
-            return PushPull(caller.push_pull(pushes, pulls, **options), pulls,
-                            lambda raw: _ack(raw, options["clock"]),
-                            self._meter())
+            call = self._sender.start(
+                lambda: caller.push_pull(pushes, pulls, **options), on_thread)
+        return PushPull(call, pulls, lambda raw: _ack(raw, options["clock"]),
+                        self._meter())
 
     def _meter(self) -> StepMeter | None:
         return job._meter if (job := self._job) else None

@@ -38,6 +38,7 @@ class Connection(Protocol):
     _core: Any
     _job: Any
     _before_write: Any
+    _sender: Any
 
     @property
     def closed(self) -> bool: ...

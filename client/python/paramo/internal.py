@@ -15,7 +15,12 @@ from paramo import _core
 from paramo.cluster import Cluster, connect
 from paramo.connection import Ack
 from paramo.dense import Dense
-from paramo.errors import FailedPrecondition, NotFound, ParamoError
+from paramo.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    NotFound,
+    ParamoError,
+)
 from paramo.futures import Future, PushPull
 from paramo.job import Job, Shards
 from paramo.row_state import State
@@ -111,19 +116,35 @@ class Link:
         return self._cluster._push_before_close(parts)
 
     def start_step(
-        self, pushes: list[Any], pulls: list[Any], timeout: float | None
+        self,
+        pushes: list[Any],
+        pulls: list[Any],
+        is_kept: bool,
+        on_thread: bool,
     ) -> PushPull:
         """Starts a push that ends the job's step, and the pulls after it.
 
         The job's next step begins even if this raises.
+
+        Args:
+            is_kept: the push has no deadline.
+            on_thread: another thread encodes and sends it.
         """
         job = self._cluster._job
         clock = job.step if job else 0
         try:
-            return self._cluster._push_pull(pushes, pulls, timeout)
+            return self._cluster._push_pull(pushes, pulls, is_kept, on_thread)
         finally:
             if job:
                 job._begin_step(clock + 1)
+
+    def describe_wait(self) -> str:
+        """Returns what the oldest call in flight waits for, and why."""
+        try:
+            self.native.flush(1)
+        except DeadlineExceeded as error:
+            return error.message.partition("still waiting: ")[2]
+        return ""
 
     def create_tables(
         self, tables: Iterable[tuple[str, int, dict[str, Any]]]
@@ -226,6 +247,9 @@ class Membership:
         self.job._is_renewable = is_renewable
         self.job._joined()
 
+    def ensure_joined(self) -> None:
+        self.job._joined()
+
     def fill_ranks(self, count: int) -> None:
         """Starts a job that lacks `count` workers, by joining in their place.
 
@@ -269,9 +293,15 @@ class Membership:
         self, clock: int, examples: int = 0, parts: list[Any] | None = None
     ) -> None:
         """Ends the steps up to `clock` on all shards. This worker's stays."""
+        self.job._cluster._sender.wait()
         self.job._core.push(
             parts or [], clock=clock, examples=examples, ends_step=True
         )
+
+    def await_rounds(self, table: Table, keys: Any, seconds: float) -> None:
+        """Returns when the keys' shards have applied this worker's steps."""
+        parts, ms = [table._pull_part(keys, None)[0]], round(seconds * 1000)
+        self.job._joined().pull(parts, clock=self.job.step, deadline_ms=ms)
 
     def begin_step(self, clock: int) -> None:
         self.job._begin_step(clock)

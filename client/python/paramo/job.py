@@ -123,6 +123,7 @@ class Job:
 
     def _leave(self, kind: type[BaseException] | None,
                error: BaseException | None) -> None:
+        self._cluster._sender.wait()
         self._cluster._job = None
         core, self._core = self._core, None
         batch, self._batch = self._batch, None

@@ -44,6 +44,7 @@ class Machine:
             "accumulate": choice([None, 2]),
             "workers": choice([2, 3]),
             "examples": 2400,
+            "run": random.Random(f"label {seed}").choice([None, "first"]),
         } | fields
         chosen.setdefault("epochs", 1 + (chosen["source"] == "sampler"))
         if chosen["placement"] in ("bsp", "hybrid"):

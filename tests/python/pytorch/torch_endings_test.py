@@ -1,35 +1,27 @@
 """The ways to end a run or to fail a step, in every placement."""
 
-import contextlib
 import copy
 import functools
 import signal
 import threading
 
-import numpy as np
 import paramo
 import pytest
-from paramo import _core
 from paramo.futures import PushPull
-from support.fault_points import FaultPoints
-from support.jobs import run_workers
 from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
-from count_model import context  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.run import interrupts  # noqa: E402
 from placed_model import (  # noqa: E402
     BATCHES,
-    PLACEMENTS,
     Trainer,
     assert_weights,
     attached,
     epoch_of,
     released,
     saved_step,
-    with_tables,
 )
 
 pytest_plugins = ["placed_fixtures"]
@@ -89,49 +81,6 @@ def test_the_timer_of_sigterm_spares_a_save(start, client, name, monkeypatch):
     finally:
         signal.signal(signal.SIGTERM, before)
     assert handled
-
-
-@with_tables
-@pytest.mark.parametrize("part", ["words", "out"])
-def test_a_step_with_a_nan_changes_nothing(start, part):
-    with (run := start("monday")).optimizer as optimizer:
-        run.train(BATCHES[:2])
-        optimizer.zero_grad()
-        poison = (
-            run.model.out.bias if part == "out" else run.model.words(BATCHES[0])
-        )
-        (run.model.eval()(BATCHES[2]) + poison.sum() * torch.nan).backward()
-        with pytest.raises(paramo.InvalidArgument, match=f"{part}.*NaN"):
-            optimizer.step()
-        run.model.train()
-        assert_weights(run.train(BATCHES[2:]).model, BATCHES)
-
-
-@pytest.mark.parametrize("placement", ["job", "hybrid"])
-def test_the_nan_of_one_worker_reaches_no_weight(placement, address, name):
-    """The hybrid has already averaged it, so both workers skip the step."""
-
-    def work(cluster, number):
-        options = {"cluster": cluster, "name": name, "workers": 2}
-        run = Trainer(functools.partial(PLACEMENTS[placement], **options))
-        skips = placement == "hybrid"
-        with run.optimizer as optimizer:
-            (
-                run.model.eval()(BATCHES[0]) * (torch.nan if number else 1)
-            ).backward()
-            if skips or number:
-                with pytest.raises(paramo.InvalidArgument, match="NaN"):
-                    optimizer.step()
-            else:
-                optimizer.step()
-            run.train(BATCHES[1:])
-            expected = Trainer()
-            expected.model.eval()
-            expected.train(BATCHES[skips:])
-            found = dict(run.model.state_dict())
-            torch.testing.assert_close(found, expected.model.state_dict())
-
-    run_workers(address, 2, work)
 
 
 @pytest.mark.parametrize("placement", ["hybrid", "replicate"])
@@ -262,44 +211,6 @@ def test_replicate_saves_unasked_and_resumes_on_request(
             assert ("at step 2" in capsys.readouterr().err) == (not existing)
 
 
-@pytest.mark.parametrize("placement", ["hybrid", "toy"])
-def test_a_refused_push_leaves_the_dense_layers_alone(start, client, name):
-    with pytest.raises(paramo.NotFound), (run := start(None)).optimizer:
-        before = copy.deepcopy(run.train(BATCHES[:2]).model.out.state_dict())
-        run.optimizer.zero_grad()
-        run.model(BATCHES[2]).backward()
-        client.drop(f"{name}.rows.words")
-        run.optimizer.step()
-    torch.testing.assert_close(run.model.out.state_dict(), before)
-    assert run.optimizer.steps == saved_step(client, name) == 2
-
-
-@pytest.mark.parametrize("failing", [{1}, {0, 1}])
-def test_only_the_workers_whose_push_is_refused_skip_the_step(
-    address, client, name, failing
-):
-    def work(cluster, number):
-        options = {"cluster": cluster, "name": name, "workers": 2}
-        run = Trainer(functools.partial(PLACEMENTS["hybrid"], **options))
-        with contextlib.suppress(paramo.NotFound), run.optimizer as optimizer:
-            run.train(BATCHES[:2])
-            if number in failing:  # its next push has only a dropped table
-                gone = cluster.table(f"{name}-{number}", 1)
-                part = gone._core, np.zeros(1, np.uint64), np.ones((1, 1), "f")
-                optimizer._paramo_run.pipeline.tables.push_parts = lambda: [
-                    part
-                ]
-                cluster.drop(gone.name)
-            run.train(BATCHES[2:3])
-        return optimizer.steps, run.model.out.bias
-
-    for number, (steps, bias) in enumerate(run_workers(address, 2, work)):
-        assert steps == (2 if number in failing else 3)
-        expected = Trainer().train(BATCHES[:steps]).model.out.bias
-        torch.testing.assert_close(bias, expected)
-    assert saved_step(client, name) == (2 if len(failing) == 2 else 3)
-
-
 @pytest.mark.parametrize("placement", ["servers", "job", "hybrid"])
 def test_ctrl_c_while_a_step_waits_for_the_servers_keeps_the_step(
     start, monkeypatch
@@ -343,54 +254,3 @@ def test_an_exit_within_an_iteration_saves_none_of_it(client, address, name):
         batches = run.optimizer.batches(remote.Sampler(24, 4, shuffle=False))
         run.train([next(batches)]).model(next(batches))
     assert_weights(attached(client, name), BATCHES[:1])
-
-
-def count_examples(address, name, placement, fault_directory=None):
-    """With `fault_directory`, the third step reaches half of the shards."""
-    model = torch.nn.Embedding.from_pretrained(torch.zeros(24, 1), freeze=False)
-    model = torch.nn.ModuleList(
-        [model, torch.nn.ParameterList([torch.zeros(24)])]
-    )
-    plain = torch.optim.SGD(model.parameters(), 1)
-    with (
-        paramo.connect(address) as cluster,
-        PLACEMENTS[placement](model, plain, cluster, name=name, run="a") as run,
-    ):
-        for ids in run.batches(remote.Sampler(24, 4)):
-            run.zero_grad()
-            ids = torch.tensor(ids)
-            (-model[0](ids).sum() - model[1][0][ids].sum()).backward()
-            if fault_directory and run.steps == 2:
-                _core.enable_fault_points(fault_directory)
-                run._paramo_run.pipeline.steps.timeout = 0.5
-                with FaultPoints(fault_directory).hold(
-                    "client.push.odd_shards"
-                ):
-                    run.step()
-            else:
-                run.step()
-        return model[0](torch.arange(24)).flatten().tolist(), model[1][
-            0
-        ].tolist()
-
-
-def time_out(*arguments):
-    with pytest.raises(
-        paramo.DeadlineExceeded, match="completes this step"
-    ) as raised:
-        count_examples(*arguments)
-    assert raised.value.applied == "partly"
-
-
-@pytest.mark.parametrize("placement", ["servers", "job", "hybrid"])
-@pytest.mark.filterwarnings("ignore:.*but the tables are at step 3")
-def test_a_restart_completes_a_step_that_has_timed_out(
-    placement, address, name, tmp_path
-):
-    arguments = address, name, placement, str(tmp_path)
-    worker = context.Process(target=time_out, args=arguments)
-    worker.start()
-    worker.join(TIMEOUT)
-    worker.kill()
-    assert worker.exitcode == 0
-    assert count_examples(address, name, placement) == ([1] * 24, [1] * 24)

@@ -50,7 +50,9 @@ class Header(NamedTuple):
     # that it knows to be unfinished, or 0.
     checksum: int
     weights_checksum: int  # of a sample of its parameters
-    size: int  # of the bytes that it has for the round's body
+    # Of the bytes that it has for the round's body; for STEP, 1 if it sends its
+    # push only during the round.
+    size: int
     identity: int  # under which it owns lanes of the data
     stop: int  # see `preemption.level`
     offers_nccl: bool  # see `Buckets.offers_nccl`
@@ -127,10 +129,18 @@ class Agenda:
                 ]
             elif len({header.checksum for header in asking}) > 1:
                 self.kind = Kind.SCHEDULE
+        if self.is_agreed_step:
+            self.clock = max(self.clock, *(x.clock + x.size for x in asking))
         total = sum(headers[x].weight for x in self.ranks)
         self.shares = [0.0] * len(headers)
         for member in self.ranks if total > 0 else ():
             self.shares[member] = headers[member].weight / total
+
+    @property
+    def is_agreed_step(self) -> bool:
+        """Whether it ends a step in which all have the same dense gradients."""
+        sums = {self.headers[rank].checksum for rank in self.ranks}
+        return self.kind == Kind.STEP and len(sums) == 1
 
     @property
     def share(self) -> float:

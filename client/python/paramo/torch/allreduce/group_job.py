@@ -7,31 +7,36 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from paramo.errors import Cancelled, FailedPrecondition
+from paramo.errors import Cancelled, FailedPrecondition, ParamoError
 from paramo.group import Group
 from paramo.internal import Membership
 from paramo.job import Job
+from paramo.torch.data.receipts import keys_on_all_shards
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import gradient
 
 _SNAPSHOT_POLL_SECONDS = 0.005
+_ROUND_SECONDS = 4.0  # half of the time for which a snapshot waits
 
 
 class GroupJob(Membership):
     """A worker is in this BSP job only while it is in the group.
 
     Each round moves all members to the highest clock among them, and a step
-    ends with a round after its pushes. A pull therefore never waits for a live
-    worker, which may itself be waiting for the group.
+    ends with a round after its pushes are sent. A pull therefore never waits
+    for a live worker, which may itself be waiting for the group.
 
     Attributes:
         session: returns this worker's, once it takes batches.
     """
 
-    def __init__(self, job: Job, group: Group, scaled: TableSet | None) -> None:
-        """`scaled` are the tables, if a `GradScaler` scales their gradients."""
+    def __init__(
+        self, job: Job, group: Group, tables: TableSet, is_scaled: bool
+    ) -> None:
+        """`is_scaled`: a `GradScaler` scales the tables' gradients."""
         super().__init__(job)
-        self._snapshots, self._scaled = group._core, scaled
+        self._snapshots, self._tables = group._core, tables
+        self._is_scaled = is_scaled
         self.session: Callable[[], int] | None = None
 
     def leave(self, kind: Any, *_: Any) -> None:
@@ -56,16 +61,17 @@ class GroupJob(Membership):
 
     def has_overflow(self) -> bool:
         """Whether a gradient that the group does not reduce is not finite."""
-        held = self._scaled.gradients().values() if self._scaled else ()
+        held = self._tables.gradients().values() if self._is_scaled else ()
         grads = gradient.get_all(list(held))
         return not gradient.all_finite([x[1] for x in grads if x])
 
     def admit_snapshot(self, save: Callable[[], object]) -> bool:
         """Lets a snapshot that waits take its cut, if `save` succeeds.
 
-        All workers have pushed the last step, and this one holds back the next.
+        All workers have sent the last step, and this one holds back the next.
         """
-        if is_saved := bool(self._snapshots.snapshot_pending() and save()):
+        is_ready = self._snapshots.snapshot_pending() and self._has_last_step()
+        if is_saved := bool(is_ready and save()):
             self._snapshots.await_snapshot(self.job.step)
         return is_saved
 
@@ -84,3 +90,15 @@ class GroupJob(Membership):
         finally:
             done.set()
             thread.join()
+
+    def _has_last_step(self) -> bool:
+        """Waits for the peers' pushes, because a cut leaves out open rounds."""
+        for rows in self._tables.groups():
+            if rows.table is not None:
+                keys = keys_on_all_shards(rows.table, rows.cluster.shards)
+                try:
+                    self.await_rounds(rows.table, keys, _ROUND_SECONDS)
+                except ParamoError:
+                    return False
+                break
+        return True

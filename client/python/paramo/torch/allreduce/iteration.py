@@ -38,6 +38,7 @@ class Iteration:
         self._is_settled = True  # the loop has finished the last iteration
         self._has_pattern = False  # `_trailing` has been observed
         self._is_torn = False  # this one has updated parameters
+        self._was_torn = False  # before the wrapped optimizer's update
         self._before_update: list[int] | None = None  # see `_versions`
         self._before_epoch_end: tuple[Position, list[Any]] | None = None
 
@@ -79,7 +80,10 @@ class Iteration:
     def begin_update(self, has_closure: bool) -> None:
         is_watched = has_closure and not self._is_torn
         self._before_update = self._versions() if is_watched else None
-        self._is_torn = True
+        self._was_torn, self._is_torn = self._is_torn, True
+
+    def undo_update(self) -> None:
+        self._is_torn = self._was_torn
 
     @contextlib.contextmanager
     def evaluating(self) -> Iterator[None]:
@@ -97,7 +101,7 @@ class Iteration:
 
     def end_step(self) -> None:
         self._marks = list(map(self._mark, self._trailing))
-        self._is_settled = self._is_torn = False
+        self._is_settled = self._is_torn = self._was_torn = False
         self._before_epoch_end = None
         self._replica.earlier_buffers.clear()
 

@@ -34,14 +34,15 @@ class Request(NamedTuple):
     checksum: int = 0
     data: bytes = b""
     is_outdated: bool = False  # its gradients belong to an earlier state
-    # Waits until its push has a response, and tells whether it has succeeded.
-    await_push: Callable[[], bool] = lambda: False
+    is_unsent: Callable[[], bool] = lambda: False  # of a STEP's push
+    # Runs after each header, and tells whether this member takes the step.
+    push: Callable[[Agenda], bool] = lambda _: False
 
 
 class Outcome(NamedTuple):
     agenda: Agenda
     parts: list[Bytes]  # the `data` of `agenda.ranks`
-    has_push: bool  # of a STEP round: the push of some member has succeeded
+    has_push: bool  # of a STEP round: some member takes the step
 
 
 class Member:
@@ -131,7 +132,7 @@ class Member:
                 if agenda is None:
                     with self.seat.waiting(self._kind(request)):
                         agenda = self.announce(self.header(request))
-                has_push = request.await_push()
+                has_push = request.push(agenda)
                 parts = self._exchange(agenda, request.data)
                 trailer = self._rounds.commit(self._trailer(agenda, has_push))
             except Aborted:
@@ -203,6 +204,8 @@ class Member:
             rates = [float(group.get("lr") or 0) for group in groups]
             checksum = zlib.crc32(repr(rates).encode())
             weights = self.replica.checksum() if self._checks_weights else 0
+        elif kind == Kind.STEP:
+            size = request.is_unsent()
         has_expired = self.job and self.job.has_expired()
         return Header(
             kind,

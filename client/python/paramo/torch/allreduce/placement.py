@@ -32,11 +32,11 @@ from paramo.torch.model.store import Phase
 from paramo.torch.names import positional_tensors, table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
-from paramo.torch.run.placement import Placement, Purpose, Step
+from paramo.torch.run.placement import Placement, Purpose, Send, Step
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
+from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
-from paramo.torch.step.steps import Flight
 
 _JOB_LEASE = 3.0
 
@@ -148,8 +148,8 @@ class OnWorkers(Placement):
     def reduce(self, step: Step) -> Push | None:
         return self.update.reduce(step)
 
-    def agree(self, step: Step, flight: Flight) -> None:
-        self.update.agree(step, flight)
+    def agree(self, step: Step, flight: Flight, send: Send) -> None:
+        self.update.agree(step, flight, send)
 
     def apply(self, step: Step) -> bool:
         if step.updates:
@@ -169,6 +169,12 @@ class OnWorkers(Placement):
         self.update.checks.after_step(self._pace.is_in_loop)
         if self._local:
             self._local.after_step(member, weight)
+
+    def after_undo(self) -> None:
+        self._saves.iteration.undo_update()
+
+    def skip(self, step: Step) -> None:
+        self._team.backward.after_step()
 
     def save_periodically(self) -> None:
         if not self._local:
@@ -298,8 +304,7 @@ class OnWorkers(Placement):
                 lease=lease,
             ).__enter__()
             is_scaled = "scaler" in state.extras
-            scaled = state.pipeline.tables if is_scaled else None
-            job = GroupJob(entered, group, scaled)
+            job = GroupJob(entered, group, state.pipeline.tables, is_scaled)
             cleanup.push(job.leave)
             job.join(is_renewable=True)
             saves.clock = lambda: entered.step

@@ -94,6 +94,10 @@ class Saves:
             self.clock(), self._step_clock + self._has_tables
         )
 
+    def note_empty_step(self) -> None:
+        """The job's clock has advanced, and no table has changed."""
+        self._step_clock = self.clock()
+
     def save_early(self, is_leader: bool) -> None:
         """Makes a save that is due, if the iteration seems to be complete.
 

@@ -13,17 +13,17 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo._core import fault_point
-from paramo.torch.allreduce.agenda import Kind
+from paramo.torch.allreduce.agenda import Agenda, Kind
 from paramo.torch.allreduce.loop_checks import LoopChecks
 from paramo.torch.allreduce.member import Request
 from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import finite
 from paramo.torch.run import interrupts
-from paramo.torch.run.placement import Step, average, weighted_mean
+from paramo.torch.run.placement import Send, Step, average, weighted_mean
 from paramo.torch.run.state import RunState
+from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
-from paramo.torch.step.steps import Flight
 from paramo.torch.tensor import samples
 
 
@@ -84,47 +84,53 @@ class Update:
         counts = not member.tally.offered.is_void
         return Push(round(weight), bool(step.updates and weight), counts)
 
-    def agree(self, step: Step, flight: Flight) -> None:
-        """Waits until all have pushed, and repairs steps that differ.
+    def agree(self, step: Step, flight: Flight, send: Send) -> None:
+        """Waits until all have pushed, and repairs gradients that differ.
 
-        The header does not wait for the push. Its response may be held until
-        the peers without a batch have read that header and ended their step.
+        With a label, the dense update and the push follow the round's header,
+        which shows that the gradients are equal. Otherwise the push is first,
+        and the trailer waits for its response. The header never does, because
+        peers without a batch end their step only when they have read it.
         """
-        pushed = functools.cache(flight.acknowledge)
         if self._team.size == 1:
             step.reject(flight.rejection)
         elif rejection := flight.rejection:  # the peers go on with the step
             step.warning = (
                 f"{rejection.message}, so the tables lack this worker's batch"
             )
+        acknowledge = functools.cache(flight.acknowledge)
+
+        def push(agenda: Agenda | None) -> bool:
+            if not self._state.label:
+                step.is_refused = not acknowledge()
+            elif agenda is None or agenda.is_agreed_step:
+                send()
+                fault_point("run.step.acknowledged")
+            return flight.is_sent and not step.is_refused
+
+        if not self._state.label:
+            send()
         grads = [p.grad for p in self._replica.parameters if step.updates]
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = step.examples / weight if step.examples and weight else 0.0
-        request = Request(Kind.STEP, False, ratio, checksum, await_push=pushed)
+        request = Request(Kind.STEP, False, ratio, checksum)._replace(
+            is_unsent=lambda: not flight.is_sent, push=push
+        )
         outcome = self._team.perform(request)
-        step.is_refused = not pushed()
-        if step.is_refused:
-            if outcome and outcome.has_push:  # some peers take the step
+        if outcome and not step.is_refused:
+            self._compare(step, outcome.agenda)
+            if not flight.is_sent:  # they are equal now
+                outcome = self._team.perform(request._replace(checksum=0))
+        if not self._member.is_current:
+            step.updates = False
+        if not flight.is_sent or not self._state.label:
+            push(None)
+        if step.is_refused and outcome:
+            if outcome.has_push:  # some peers take the step
                 self._member.fall_behind()
-            self._backward.after_step()
-        elif outcome:
-            headers = [outcome.agenda.headers[x] for x in outcome.agenda.ranks]
-            if len({header.checksum for header in headers}) > 1:
-                self._backward.reduce()
-                self._check_gradients(step)
-                step.warning = (
-                    "the workers changed the dense gradients differently, so "
-                    "they were averaged again. To clip by a norm that includes "
-                    "tables, call optimizer.average_gradients() after "
-                    "backward()"
-                )
-            elif len({header.weight for header in headers} - {0}) > 1:
-                step.warning = (
-                    "step(examples=) comes too late to weight the gradients; "
-                    "call optimizer.weigh(examples) before backward()"
-                )
-        step.updates &= self._member.is_current
+            elif self._state.label:
+                self._member.saves.note_empty_step()
 
     def apply(self, step: Step) -> None:
         fault_point("run.step.updating")
@@ -160,6 +166,21 @@ class Update:
         own = weight, pipeline.share() if weight else ({}, [])
         if ranks := self._team.gather(own):
             pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])
+
+    def _compare(self, step: Step, agenda: Agenda) -> None:
+        if not agenda.is_agreed_step:
+            self._backward.reduce()
+            self._check_gradients(step)
+            step.warning = (
+                "the workers changed the dense gradients differently, so they "
+                "were averaged again. To clip by a norm that includes tables, "
+                "call optimizer.average_gradients() after backward()"
+            )
+        elif len({agenda.headers[x].weight for x in agenda.ranks} - {0}) > 1:
+            step.warning = (
+                "step(examples=) comes too late to weight the gradients; "
+                "call optimizer.weigh(examples) before backward()"
+            )
 
     def _check_gradients(self, step: Step) -> None:
         """All workers have the same mean, and so decide alike."""

@@ -14,6 +14,7 @@ from paramo import _core
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.rules import Rule
+from paramo.table import Table
 from paramo.torch.data.ledger import Lane
 from paramo.torch.names import table_name
 
@@ -57,6 +58,10 @@ def _keys(table: int, shards: int, slot: int, part: int) -> Keys:
         if len(found) == shards:
             return keys[at]
         count *= 2
+
+
+def keys_on_all_shards(table: Table, shards: int) -> Keys:
+    return _keys(table._core.info["id"], shards, 0, _FENCE)
 
 
 class Receipts:
@@ -141,7 +146,7 @@ class Receipts:
         return _core.own_session(self._link.native)
 
     def _unused_keys(self) -> Keys:
-        return _keys(self.id, self._shards, 0, _FENCE)
+        return keys_on_all_shards(self._table, self._shards)
 
 
 def recorded_steps(cluster: Cluster, model: str) -> int:

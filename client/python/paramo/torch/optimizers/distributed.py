@@ -65,8 +65,9 @@ class DistributedOptimizer(RunOptimizer):
         run: a label of at most 200 characters; by default $PARAMO_RUN. The same
             label resumes everything. A new one applies `existing` once, and
             takes the epoch, the schedule and all options from the script.
-            With a label, a step waits for the servers up to `timeout`, but at
-            most 600 s.
+            With a label, a step that raises an error changes nothing. One that
+            waits for the servers longer than `timeout`, or 600 s, returns and
+            is completed later; other calls raise DeadlineExceeded until then.
         existing: "resume" or "reset" weights that the cluster already has, or
             "adapt" them to a changed `model`. The default resumes with a
             warning.

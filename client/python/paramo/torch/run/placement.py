@@ -22,9 +22,12 @@ from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
+from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
-from paramo.torch.step.steps import Flight
 from paramo.torch.team import Team, team_of
+
+# Sends a step's push, unless it is sent. With a label, it first calls `apply`.
+Send = Callable[[], None]
 
 
 @dataclass
@@ -35,8 +38,8 @@ class Step:
         found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
         result: of the closure.
         updates: the dense layers take this step.
-        is_refused: a shard has not taken its push, so the dense layers do not
-            take it either, and it is not counted.
+        is_refused: the tables or the dense layers have not taken it, so the
+            others do not take it either, and it is not counted.
         warning, error: is given or raised once the step is counted.
     """
 
@@ -129,10 +132,12 @@ class Placement:
             step.reject(finite.check_gradients(self._state.model))
         return Push(1 if step.examples is None else step.examples, step.updates)
 
-    def agree(self, step: Step, flight: Flight) -> None:
-        """Waits for the responses to the pushes, as the update requires."""
-        step.is_refused = not flight.acknowledge()
+    def agree(self, step: Step, flight: Flight, send: Send) -> None:
+        """Calls `send`, and waits for the pushes as the update requires."""
         step.reject(flight.rejection)
+        send()
+        if not self._state.label:
+            step.is_refused = not flight.acknowledge()
 
     def apply(self, step: Step) -> bool:
         """Returns whether the step now counts, even if its push fails.
@@ -143,6 +148,12 @@ class Placement:
 
     def count(self, step: Step) -> None:
         self._state.progress.steps += 1
+
+    def after_undo(self) -> None:
+        """The dense layers are again as they were before `apply`."""
+
+    def skip(self, step: Step) -> None:
+        """Takes the place of `count` for a step whose push has failed."""
 
     def save_periodically(self) -> None:
         """Called after each step until it restarts the interval."""

@@ -11,6 +11,7 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
+from paramo.connection import Ack
 from paramo.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -32,12 +33,15 @@ from paramo.torch.model.parts import Parts
 from paramo.torch.private import HAS_STEPPED
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption, process, start
+from paramo.torch.run.backup import Backup
 from paramo.torch.run.batches import Batches
+from paramo.torch.run.commit import Commit
 from paramo.torch.run.interrupts import DeferredInterrupt
 from paramo.torch.run.placement import Placement, Purpose, Step
 from paramo.torch.run.saver import Saver
 from paramo.torch.run.state import Interval, Policy, RunState
 from paramo.torch.run.tenure import Tenure
+from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Pipeline
 
 P = TypeVar("P", bound=Placement)
@@ -50,8 +54,8 @@ class Run(Generic[P]):
     """The constructor returns once this worker may take a step.
 
     The arguments up to `progress` are those of `RunState`. With a label, a step
-    waits for the servers up to `timeout` seconds, because some shards may
-    already have applied it.
+    waits for the servers up to `timeout` seconds, and its push goes on after
+    that, because some shards may already have applied it.
 
     Attributes:
         cleanup: runs when the worker leaves.
@@ -71,7 +75,7 @@ class Run(Generic[P]):
         existing: str | None,
         checkpoint_steps: int | None,
         label: str | None = None,
-        timeout: float | None = None,
+        timeout: float = 1800.0,
     ) -> None:
         for other in registry(cluster).runs:
             if model and other.state.model is model:  # it has begun the run
@@ -90,6 +94,9 @@ class Run(Generic[P]):
         self.tenure = Tenure(self.state, model) if model else None
         self.placement, self.cleanup = place(self.state), contextlib.ExitStack()
         self.is_open = True
+        self._backup = (
+            Backup(optimizer) if label and not self.pipeline.dense else None
+        )
         self._batches: Batches | None = None
         self._stop_hooks = contextlib.ExitStack()
         self._defers_stop = self._is_started = False
@@ -117,7 +124,10 @@ class Run(Generic[P]):
         return self._batches
 
     def step(self, step: Step) -> Any:
-        """Returns the closure's result, or else what the policy says."""
+        """Returns the closure's result, or else what the policy says.
+
+        With a label, an error leaves here only if the step has changed nothing.
+        """
         placement, pipeline, ack = self.placement, self.pipeline, None
         if step.closure and not self.state.policy.repeats_closure:
             _evaluate(step, step.closure)
@@ -126,27 +136,28 @@ class Run(Generic[P]):
             self.tenure.before_step(lambda: placement.team)
         with self._naming_errors(), DeferredInterrupt():
             push = placement.reduce(step)
-            if flight := push and pipeline.send(push, step.loss):
-                try:
-                    placement.agree(step, flight)
-                except (KeyboardInterrupt, SystemExit) as interrupt:
-                    # The push cannot be taken back, so the step is completed.
-                    step.reject(flight.rejection)
-                    step.error, flight = interrupt, None
-            counts = not step.is_refused and placement.apply(step)
+            flight = push and pipeline.prepare(push, step.loss)
+            commit = Commit(step, flight, placement, pipeline, self._backup)
+            waits = flight and self._agree(step, flight, commit)
+            counts = not step.is_refused and commit.apply()
             try:
-                ack, counts = flight and pipeline.receive(flight), True
+                if flight and waits:
+                    ack, counts = self._receive(step, flight, commit), True
             finally:
-                if counts:
-                    placement.count(step)
+                if counts and not step.is_refused:
                     # Its scheduler checks that the wrapped one has stepped.
                     vars(self.state.optimizer)[HAS_STEPPED] = True
+                    with self._deferring():
+                        placement.count(step)
+                else:
+                    placement.skip(step)
             if step.error:
                 raise step.error
         if step.warning:
             warn(step.warning)
-        if self.state.interval.is_due():
-            placement.save_periodically()
+        if self.state.interval.is_due() and not pipeline.steps.is_late:
+            with self._deferring():
+                placement.save_periodically()
         self._stop_after_step()
         returns_ack = self.state.policy.returns_ack and not step.closure
         return ack if returns_ack else step.result
@@ -186,12 +197,19 @@ class Run(Generic[P]):
         """Ends the run, or after an error only this worker's part in it."""
         if not self.is_open:
             return
+        if error is None and self.state.label and not self.state.cluster.closed:
+            try:
+                self.pipeline.steps.drain()
+            except BaseException as failed:
+                self.close(failed)
+                raise
         try:
             if error is None:
                 self._flush(is_stopping=False)
                 self.saver.save_trained(Purpose.CLOSE)
                 self._finish()
             else:
+                self.pipeline.steps.abandon()
                 # The first error is the one that the program gets.
                 others = contextlib.suppress(ParamoError)
                 with self.placement.after_error(error), others:
@@ -227,6 +245,7 @@ class Run(Generic[P]):
     def abandon(self) -> None:
         """The connection closes before the run, which stays unfinished."""
         process.release(self)
+        self.pipeline.steps.abandon()
         error = process.fatal_error()
         if self._batches and self._batches.pace.cursor.unstepped:
             error = error or SystemExit("in the middle of an iteration")
@@ -250,6 +269,49 @@ class Run(Generic[P]):
         if self.is_open:
             self._flush(is_stopping=True)
             self.saver.save_trained()
+
+    def _agree(self, step: Step, flight: Flight, commit: Commit) -> bool:
+        """Returns False if Ctrl-C has ended the wait for the responses."""
+        try:
+            self.placement.agree(step, flight, commit.send)
+        except (KeyboardInterrupt, SystemExit) as interrupt:
+            if not flight.is_sent:
+                raise
+            step.error = interrupt  # the push cannot be taken back
+            return False
+        except ParamoError as error:
+            if not (self.state.label and flight.is_sent):
+                raise
+            self._defer(error)
+        return True
+
+    def _receive(self, step: Step, flight: Flight, commit: Commit) -> Ack:
+        try:
+            ack = self.pipeline.steps.finish(flight)
+        except ParamoError as error:
+            if not self.state.label:
+                raise
+            is_refused = error is flight.error and error.applied == "no"
+            if is_refused and not step.is_refused and commit.undo():
+                step.is_refused = True
+                raise
+            ack = self._defer(error)
+        self.pipeline.mark_sent()
+        return ack
+
+    @contextlib.contextmanager
+    def _deferring(self) -> Iterator[None]:
+        try:
+            yield
+        except ParamoError as error:
+            if not self.state.label:
+                raise
+            self._defer(error)
+
+    def _defer(self, error: ParamoError) -> Ack:
+        if self.state.model:
+            self.state.model.name_parameter(error)
+        return self.pipeline.steps.defer(error)
 
     def _start(self) -> None:
         state, placement, cleanup = self.state, self.placement, self.cleanup

@@ -18,7 +18,13 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
-from paramo.torch.run.placement import Placement, Purpose, Step, weighted_mean
+from paramo.torch.run.placement import (
+    Placement,
+    Purpose,
+    Send,
+    Step,
+    weighted_mean,
+)
 from paramo.torch.run.plan import Action, StartPlan, Survey
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
@@ -29,8 +35,8 @@ from paramo.torch.servers.residuals import Residuals
 from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
+from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
-from paramo.torch.step.steps import Flight
 from paramo.torch.team import await_process_group
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.virtual import Virtual
@@ -159,8 +165,9 @@ class OnServers(Placement):
         self._saves.before_step()
         return Push(1 if step.examples is None else step.examples, is_valid)
 
-    def agree(self, step: Step, flight: Flight) -> None:
+    def agree(self, step: Step, flight: Flight, send: Send) -> None:
         step.reject(flight.rejection)
+        send()
         self._is_in_flight = True
 
     def apply(self, step: Step) -> bool:

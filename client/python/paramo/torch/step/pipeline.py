@@ -9,13 +9,13 @@ import numpy as np
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.connection import Ack
 from paramo.errors import InvalidArgument
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
 from paramo.torch.step import optimizer_state
 from paramo.torch.step.accelerated import RoundTrip
-from paramo.torch.step.steps import Flight, Steps
+from paramo.torch.step.flight import Flight
+from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import gradient
 from paramo.torch.table.gradient import Sparse
@@ -94,7 +94,7 @@ class Pipeline:
         if pushes := self._shared.pushes:
             pushes.take(marks for _, marks in shares)
 
-    def send(self, push: Push, loss: Any) -> Flight:
+    def prepare(self, push: Push, loss: Any) -> Flight:
         dense, pushes = self.dense, self._shared.pushes
         parts = pushes.before_push(self, push.counts) if pushes else []
         examples, rejection = push.examples, None
@@ -103,23 +103,25 @@ class Pipeline:
             grads += dense.push_parts() if dense else []
             if rejection := _check_finite(grads):
                 examples, grads = 0, []
-                for rows in self.tables.groups():
-                    rows.pusher.step_count.forget()
+                self._forget_step_counts()
             parts += grads
         pull = dense.plan_pull() if dense else None
         self.is_sending = True
         try:
-            flight = self.steps.send(parts, pull, examples, loss)
+            flight = self.steps.prepare(parts, pull, examples, loss)
         finally:
             self.is_sending = False
         flight.rejection = rejection
         return flight
 
-    def receive(self, flight: Flight) -> Ack:
-        ack = self.steps.finish(flight)
+    def discard(self, flight: Flight) -> None:
+        """Leaves a prepared push nothing but the end of the job's step."""
+        flight.parts, flight.examples = [], 0
+        self._forget_step_counts()
+
+    def mark_sent(self) -> None:
         for rows in self.tables.adopted:  # the program may never zero them
             rows.gradient.mark_sent()
-        return ack
 
     def save_moments(self) -> dict[str, Any]:
         self.steps.drain()
@@ -140,6 +142,10 @@ class Pipeline:
         optimizer_state.load(
             self.cluster, self._optimizer, self.dense, self.tables, state
         )
+
+    def _forget_step_counts(self) -> None:
+        for rows in self.tables.groups():
+            rows.pusher.step_count.forget()
 
 
 def _check_finite(parts: list[Any]) -> InvalidArgument | None:

@@ -99,7 +99,14 @@ class Reads:
         self.source: Source | None = None
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
+        # Raises the error of a step that has returned, or completes the step.
+        self.deferred: Callable[[], None] | None = None
         Link(cluster).on_write(self.settle)
+
+    def raise_deferred(self) -> None:
+        if self.deferred:
+            self.deferred()
+            self.deferred = None
 
     def read(self, output: Output) -> Tensor:
         """Returns the output's values, after a pull if that is needed."""
@@ -158,6 +165,7 @@ class Reads:
 
     def _resolve(self, outputs: Sequence[Output]) -> None:
         """Gives each output its rows, or an error that concerns it alone."""
+        self.raise_deferred()
         errors = inputs.read_all([x.bags for x in outputs])
         source, missing = self.source, {}
         for output in outputs:

@@ -5,28 +5,32 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections import deque
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.connection import Ack
 from paramo.errors import (
+    DeadlineExceeded,
     InvalidArgument,
     NotFound,
     ParamoError,
     ResourceExhausted,
 )
-from paramo.futures import PushPull
 from paramo.internal import Link, Membership
 from paramo.job import _loss_value
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
+from paramo.torch.step.flight import Flight
 from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.reads import Source, reads
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
 _RESTART = "start the program again, which completes this step exactly once"
+_LABEL = "with run=, a step that raises an error changes nothing"
+_KEPT = "the worker keeps sending the push, so the loop may try again"
+# Of the first wait for a push without a deadline, and of each further one.
+_WAIT_SECONDS_MAX, _RETRY_SECONDS_MAX = 600.0, 30.0
 
 
 class Lookahead(Source, Protocol):
@@ -37,43 +41,6 @@ class Lookahead(Source, Protocol):
     def plan(self, step: int) -> list[Lookups]: ...
 
 
-@dataclass
-class Flight:
-    """One step, from its push until its results are taken."""
-
-    number: int
-    member: Membership | None
-    examples: int
-    loss: float | None
-    dense: Any  # the memory of the dense layers' pull, if there is one
-    lookups: list[Lookups]
-    staleness: int
-    clock: int = 0
-    token: object = None  # of the membership, when it was sent
-    call: PushPull | None = None  # None: Ctrl-C came while it was being sent
-    error: ParamoError | None = None
-    rejection: ParamoError | None = None  # why it has no gradients
-
-    def acknowledge(self) -> bool:
-        """Waits for the response to the push. Returns False if a shard has
-        certainly not taken it. `Steps.finish` raises errors."""
-        assert self.call is not None
-        try:
-            self.call.ack()
-        except ParamoError as failed:
-            self.error = failed
-        fault_point("run.step.acknowledged")
-        if self.error is None or self.outlives(self.error):
-            return True
-        return self.error.applied not in ("no", "partly")
-
-    def outlives(self, error: ParamoError) -> bool:
-        """Whether the step failed only because a renewable lease expired."""
-        member = self.member
-        return bool(member and member.token and (
-            member.was_renewed(self.token) or member.survives(error)))
-
-
 class Steps:
     """The steps of one optimizer that are sent and not yet received.
 
@@ -81,7 +48,8 @@ class Steps:
     is completed by the next call.
 
     Attributes:
-        timeout: of a step, in seconds. None is the connection's deadline.
+        timeout: in seconds. With it, a push has no deadline, and only the waits
+            for it time out. Otherwise it has the connection's deadline.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -94,6 +62,7 @@ class Steps:
         self.lead = 0  # the highest staleness so far
         self.lookahead: Lookahead | None = None
         self._reads = reads(cluster)
+        self._reads.raise_deferred()
         self._reads.drains = [x for x in self._reads.drains if x()] + [
             weakref.WeakMethod(self.drain)]
 
@@ -101,11 +70,17 @@ class Steps:
     def staleness(self) -> int:
         return self.lookahead.staleness if self.lookahead else 0
 
-    def send(self, parts: list[Any], dense: Any, examples: int,
-             loss: Any) -> Flight:
-        """Pushes `parts`, ends the job's step, and starts the pulls."""
+    @property
+    def is_late(self) -> bool:
+        """Whether a wait for the oldest step in flight has timed out."""
+        return bool(self._flights) and self._flights[0].is_late
+
+    def prepare(self, parts: list[Any], dense: Any, examples: int,
+                loss: Any) -> Flight:
+        """Does the parts of sending a step that may raise an error."""
         ahead, member = self.lookahead, self._link.member
         loss = _loss_value(loss) if member else None
+        self._reads.raise_deferred()
         if ahead is not None and ahead is self._reads.source:
             self._reads.pull()
             self.catch_up()
@@ -116,24 +91,35 @@ class Steps:
             # The program may change its gradients while they are in flight.
             parts = [(*part[:2], part[2].copy(), *part[3:]) for part in parts]
         self.count += 1
-        flight = Flight(self.count, member, examples, loss, dense,
-                        ahead.plan(self.count) if ahead else [], staleness)
+        lookups = ahead.plan(self.count) if ahead else []
         if member:
-            member.weigh(examples)
+            member.ensure_joined()
+        return Flight(self.count, member, member and member.token, parts,
+                      examples, loss, dense, lookups, staleness)
+
+    def send(self, flight: Flight) -> None:
+        """Pushes its parts, ends the job's step, and starts the pulls."""
+        parts, flight.parts, dense = flight.parts, [], flight.dense
+        if member := flight.member:
+            if member.token is not flight.token:  # peers train its batches
+                self._warn_of_expiry(member)
+                parts, flight.examples = [], 0
+            member.weigh(flight.examples)
             flight.clock, flight.token = member.job.step, member.token
         pulls = [*(dense.parts() if dense else ()),
                  *(lookup.part() for lookup in flight.lookups)]
         fault_point("run.step.pushing")
         with self._reads.lock:
             self._flights.append(flight)
-            flight.call = self._link.start_step(parts, pulls, self.timeout)
+            flight.is_sent = True
+            flight.call = self._link.start_step(
+                parts, pulls, self.timeout is not None, flight.staleness > 0)
         fault_point("run.step.pushed")
-        return flight
 
     def finish(self, flight: Flight) -> Ack:
         """With a staleness of k, it returns the `Ack` of the step k before."""
         staleness = 0 if flight.error else flight.staleness
-        self.receive(flight.number - staleness, None if staleness else flight)
+        self.receive(flight.number - staleness, flight)
         if flight.error and not staleness:  # another thread received it
             raise flight.error
         fault_point("run.step.received")
@@ -141,10 +127,20 @@ class Steps:
             flight.member.report(flight.loss, flight.examples)
         return self._ack
 
-    def receive(self, number: int, fresh: Flight | None = None) -> None:
+    def defer(self, error: ParamoError) -> Ack:
+        """Leaves an error of a step that was taken to the next call.
+
+        That call drops a push's timeout if the response has arrived by then.
+        """
+        if not self.is_late or self._flights[0].is_acknowledged:
+            self._unreported = self._unreported or error
+        self._reads.deferred = self.catch_up
+        return self._ack
+
+    def receive(self, number: int, sent: Flight | None = None) -> None:
         """Waits for the steps up to `number`, and takes their results.
 
-        The program has not run since `fresh` was sent.
+        The program has not run since the step that `sent` belongs to.
         """
         with self._reads.lock:
             if error := self._unreported:
@@ -152,12 +148,18 @@ class Steps:
                 raise error
             while self._flights and self._flights[0].number <= number:
                 flight = self._flights[0]
+                self._await(flight, is_in_step=sent is not None)
                 try:
-                    self._take(flight, flight is fresh)
+                    self._take(flight, flight is sent)
                 except ParamoError as failed:
+                    if self.timeout and isinstance(failed, DeadlineExceeded):
+                        if flight.is_acknowledged:  # the next call pulls again
+                            flight.is_late = True
+                            raise
                     self._flights.popleft()
-                    if flight.outlives(failed):
-                        self._warn_of_expiry(flight)
+                    if flight.member and flight.outlives(failed):
+                        if not flight.is_acknowledged:
+                            self._warn_of_expiry(flight.member)
                         flight.error = None
                         continue
                     flight.error = failed
@@ -176,9 +178,45 @@ class Steps:
     def drain_quietly(self) -> None:
         """Keeps an error for the next call, because the caller cannot raise."""
         try:
-            self.drain()
+            if not self.is_late:
+                self.drain()
         except ParamoError as error:
-            self._unreported = error
+            self.defer(error)
+
+    def abandon(self) -> None:
+        """Stops waiting for late pushes, because the run ends with an error.
+
+        They may still be applied until the worker leaves its job. Without a
+        job, the connection's next run therefore cannot begin before them.
+        """
+        late = list(self._flights) if self.is_late else []
+
+        def check() -> None:
+            for x in late:
+                is_member = x.member is None or x.member.token is x.token
+                if is_member and x.call and not x.call.is_answered(0):
+                    raise self._timeout_error()
+
+        self._unreported, self._reads.deferred = None, check if late else None
+        if late:
+            self._flights.clear()
+
+    def _await(self, flight: Flight, is_in_step: bool) -> None:
+        """Raises DeadlineExceeded if a push without a deadline is late."""
+        if self.timeout is None or flight.call is None:
+            return
+        limit = _RETRY_SECONDS_MAX if flight.is_late else _WAIT_SECONDS_MAX
+        if not flight.is_answered(min(self.timeout, limit)):
+            if not is_in_step:  # otherwise the next call reports this timeout
+                flight.restart_timer()
+            raise self._timeout_error()
+
+    def _timeout_error(self) -> DeadlineExceeded:
+        restart = f"; or {_RESTART}" if registry(self._cluster).pushes else ""
+        return DeadlineExceeded(
+            "an earlier step has not reached all shards: "
+            + self._link.describe_wait(),
+            action="complete a step", applied="unknown", hint=_KEPT + restart)
 
     def _take(self, flight: Flight, fresh: bool) -> None:
         if flight.call is None:
@@ -187,7 +225,13 @@ class Steps:
         if flight.error is not None:
             raise flight.error
         self._ack = flight.call.ack()
-        flight.call.wait()
+        try:
+            flight.call.wait()
+        except DeadlineExceeded:
+            if not flight.is_late:
+                raise
+            self._pull_again(flight)
+            return
         self._accept(flight.dense, fresh)
         for lookup in flight.lookups:
             lookup.receive()
@@ -200,23 +244,24 @@ class Steps:
                  "flight, so the changed elements lack those steps. This loop "
                  "continues with staleness=0")
 
-    def _warn_of_expiry(self, flight: Flight) -> None:
-        member = flight.member
-        if member and flight.error and not registry(self._cluster).pushes:
+    def _warn_of_expiry(self, member: Membership) -> None:
+        if not registry(self._cluster).pushes:
             warn(f"this worker's lease in job {member.job.name} expired during "
                  "a push, so the tables may lack one of its batches")
 
     def _recover(self, flight: Flight, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
         pushes = registry(self._cluster).pushes
-        if pushes and error.applied in ("partly", "unknown"):
-            error.hint = "; ".join(filter(None, [error.hint, _RESTART]))
+        if error.applied in ("partly", "unknown"):
+            times_out = isinstance(error, DeadlineExceeded) and not self.timeout
+            hints = error.hint, _RESTART * bool(pushes), _LABEL * times_out
+            error.hint = "; ".join(filter(None, hints))
         if self._flights:
             return  # a later step ends this one too, and pulls
         if isinstance(error, (InvalidArgument, NotFound, ResourceExhausted)):
             with contextlib.suppress(ParamoError):  # keep the first error
                 self._complete(flight)
-        elif flight.member and flight.call and not flight.call.acknowledged:
+        elif flight.member and flight.call and not flight.is_acknowledged:
             flight.member.begin_step(flight.clock)
 
     def _complete(self, flight: Flight) -> None:
@@ -225,6 +270,9 @@ class Steps:
             self._cluster.flush()
         elif flight.member.token is not None:
             flight.member.end_step(flight.clock, flight.examples)
+        self._pull_again(flight)
+
+    def _pull_again(self, flight: Flight) -> None:
         if flight.dense and (dense := flight.dense.again()).parts():
             self._link.pull(dense.parts())
             self._accept(dense, fresh=False)

@@ -1,0 +1,78 @@
+"""Undoes an update of the dense layers that a worker holds."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.optim import Optimizer
+
+from paramo.torch import private
+from paramo.torch.table.rows import by_handle
+
+# Of parameters and moments. A larger copy might not fit on the device.
+BYTES_MAX = 256 << 20
+
+
+class Backup:
+    """Copies an optimizer's parameters, moments and options before a step."""
+
+    def __init__(self, optimizer: Optimizer) -> None:
+        self._optimizer = optimizer
+        self._tensors: list[Tensor] = []
+        self._copies: list[Tensor] | None = None
+        self._versions: list[int] = []
+        self._state: dict[Tensor, dict[str, Any]] = {}
+        self._options: list[dict[str, Any]] = []
+
+    @torch.no_grad()
+    def take(self) -> None:
+        groups, state = self._optimizer.param_groups, self._optimizer.state
+        self._options = [dict(group) for group in groups]
+        dense = [p for x in groups for p in x["params"] if _is_updated(p)]
+        self._state = {
+            p: {
+                key: list(value) if isinstance(value, list) else value
+                for key, value in state.get(p, {}).items()
+            }
+            for p in dense
+        }
+        values = (x for own in self._state.values() for x in own.values())
+        tensors = [*dense, *filter(torch.is_tensor, values)]
+        tensors = [x for x in tensors if x.layout == torch.strided]
+        self._tensors = tensors
+        self._versions = list(map(private.version, tensors))
+        if sum(x.nbytes for x in tensors) > BYTES_MAX:
+            self._copies = None
+        elif self._copies and _layout(self._copies) == _layout(tensors):
+            private.foreach_copy(self._copies, tensors)
+        else:
+            self._copies = [x.detach().clone() for x in tensors]
+
+    @torch.no_grad()
+    def restore(self) -> bool:
+        """Returns False if the state has changed and was too large to copy."""
+        tensors, optimizer = self._tensors, self._optimizer
+        if self._copies is not None:
+            for tensor, copy in zip(tensors, self._copies, strict=True):
+                tensor.copy_(copy)
+        elif self._versions != list(map(private.version, tensors)):
+            return False
+        for parameter, own in self._state.items():
+            optimizer.state.pop(parameter, None)
+            if own:
+                optimizer.state[parameter] = own
+        groups = optimizer.param_groups
+        for group, options in zip(groups, self._options, strict=False):
+            group.update(options)
+        return True
+
+
+def _is_updated(parameter: Tensor) -> bool:
+    is_trained = parameter.requires_grad or parameter.grad is not None
+    return is_trained and id(parameter) not in by_handle
+
+
+def _layout(tensors: list[Tensor]) -> list[Any]:
+    return [(x.shape, x.dtype, x.device) for x in tensors]
