@@ -17,6 +17,8 @@ from support.lookup_models import (  # noqa: E402
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
+from paramo.torch import private  # noqa: E402
+from paramo.torch.step import id_copies  # noqa: E402
 
 LOOPS = ["plain", "prefetch", "prefetch on the device", "accumulate", "clip"]
 
@@ -82,27 +84,59 @@ def test_calls_give_the_same_bits_however_they_are_pulled(uses_all):
 @needs_counts
 @pytest.mark.parametrize("mode", [None, "sum", "mean"])
 def test_operators_do_not_grow_with_tables_of_equal_width(client, name, mode):
-    """Only a call itself has operators: it copies its ids, and puts NaN into
-    its output."""
-
     def count(tables):
         model = nn.ModuleList(
             nn.EmbeddingBag(9, 4, mode=mode) if mode else nn.Embedding(9, 4)
             for _ in range(tables)
         ).to(DEVICE)
-        ids = torch.tensor([[1, 2], [2, 8]]).to(DEVICE)
         with remote.distribute(
             model, sgd(model), client, name=f"{name}-{tables}", tables=["*"]
         ) as optimizer:
-            with counting() as calls:
-                outputs = [table(ids) for table in (*model, *model)]
-            with counting() as rest:
-                torch.cat(outputs).square().sum().backward()
-                optimizer.step()
-        assert calls.operators == 2 * len(outputs)
-        return rest.operators
+            for size in (4, 3):  # the first step shows which outputs it needs
+                optimizer.zero_grad()
+                ids = torch.randint(9, (size, tables, 2)).to(DEVICE)
+                with counting() as counts:
+                    outputs = [x(ids[:, i]) for i, x in enumerate(model)]
+                    outputs += [x(ids[:, 0]) for x in model]
+                    torch.cat(outputs).square().sum().backward()
+                    optimizer.step()
+        return counts.operators
 
-    assert 0 < count(1) == count(5)
+    assert 0 < count(2) == count(26)
+
+
+@needs_counts
+def test_an_unfilled_output_holds_nan(client, name, monkeypatch):
+    """The test device's new memory would hold NaN anyway."""
+    model = nn.Embedding(9, 2, sparse=True).to(DEVICE)
+    with remote.distribute(model, sgd(model), client, name=name):
+        monkeypatch.setattr(torch, "empty", torch.zeros)
+        for sizes in [(2, 4), (2, 3), (3, 1, 2)]:
+            outputs = [model(torch.arange(x).to(DEVICE)) for x in sizes]
+            with private.without_dispatch():
+                raw = torch.cat(outputs).cpu()
+            assert raw.shape == (sum(sizes), 2) and raw.isnan().all()
+            assert torch.cat(outputs).isfinite().all()
+
+
+@pytest.mark.parametrize("margin", [0, 16, 1024])
+@pytest.mark.parametrize("mode", [torch.enable_grad, torch.inference_mode])
+def test_each_call_keeps_its_ids(client, name, mode, margin, monkeypatch):
+    def calls(model, ids):
+        views = ids[1], ids[:, 2], ids.T[1:], ids[:0], ids[2, 1].expand(3)
+        outputs = [model(x) for x in views]
+        ids.add_(12)
+        outputs += [model(x) for x in (*views, ids.int()[:, 1])]
+        ids.zero_()
+        return [x.cpu() for x in outputs]
+
+    monkeypatch.setattr(id_copies, "_MARGIN_BYTES", margin)
+    model = nn.Embedding(24, 2, sparse=True)
+    expected = calls(model, torch.arange(12).view(3, 4))
+    with remote.distribute(model.to(DEVICE), sgd(model), client, name=name):
+        with mode():
+            found = calls(model, torch.arange(12).to(DEVICE).view(3, 4))
+        torch.testing.assert_close(found, expected)
 
 
 @needs_counts

@@ -11,6 +11,7 @@ import torch
 from torch import Tensor
 
 from paramo.torch.messages import invalid
+from paramo.torch.step import id_copies
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import transfer
 
@@ -66,7 +67,7 @@ class Bags:
     used: int
     weights: Tensor | None = None
     learns_weights = False
-    unread: Sequence[Tensor] = ()
+    unread: Sequence[id_copies.IdCopy] = ()
     uploaded: Sequence[Tensor] = ()
 
     def __init__(
@@ -94,10 +95,9 @@ class Bags:
             )
         if self.is_cpu:
             self.read(ids, None if offsets is None else offsets.cpu())
-        elif offsets is None:
-            self.unread = [ids.clone()]
         else:
-            self.unread = [ids.clone(), offsets.to(self.device, copy=True)]
+            given = [ids] if offsets is None else [ids, offsets.to(self.device)]
+            self.unread = [id_copies.take(x) for x in given]
 
     def read(self, ids: Tensor, offsets: Tensor | None = None) -> None:
         """Copies and checks these host tensors."""
@@ -168,7 +168,7 @@ class Bags:
 def read_all(calls: Sequence[Bags]) -> dict[Bags, Exception]:
     """Downloads what is unread, in one copy. Returns the calls' errors."""
     calls = [bags for bags in calls if bags.unread]
-    hosts = iter(transfer.download_all([x for y in calls for x in y.unread]))
+    hosts = iter(id_copies.download([x for y in calls for x in y.unread]))
     errors = {}
     for bags in calls:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import math
 import threading
 import weakref
@@ -14,7 +15,7 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.internal import Link
-from paramo.torch.step import inputs, pooling
+from paramo.torch.step import blanks, inputs, pooling
 from paramo.torch.step.calls import Pooling
 from paramo.torch.step.lookup import Lookup, Lookups, Wanted
 from paramo.torch.step.output import Graph, Output
@@ -96,6 +97,9 @@ class Reads:
         self._waiting: list[_Unfilled] = []
         # Float32 host buffers that still hold NaN and that no tensor uses.
         self.spare: list[Tensor] = []
+        self._blanks = collections.defaultdict[Any, blanks.Blanks](
+            blanks.Blanks
+        )
         self.source: Source | None = None
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
@@ -138,6 +142,8 @@ class Reads:
                 self._resolve([x.output for x in waiting])
                 _fill(x for x in waiting if x not in skipped)
             self._waiting = []
+            for own in self._blanks.values():
+                own.end_group()
 
     def settle(self) -> None:
         """Completes all reads and steps, because rows are about to change."""
@@ -152,11 +158,12 @@ class Reads:
     def _blank(self, output: Output) -> Tensor:
         """Code that reads the memory without telling PyTorch must not find
         plausible values there."""
-        spare, bags = self.spare.pop() if self.spare else None, output.bags
+        if not (bags := output.bags).is_cpu:
+            return self._blanks[blanks.kind(output)].take(output)
+        spare = self.spare.pop() if self.spare else None
         if (
             spare is not None
             and spare.shape == (*bags.shape, bags.rows.dim)
-            and bags.is_cpu
             and output.dtype is torch.float32
             and spare.is_inference() == torch.is_inference_mode_enabled()
         ):
