@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from paramo import _core
 from paramo.cluster import Cluster, connect
@@ -266,6 +266,13 @@ class Membership:
         native = self.job._cluster._core
         job_id, rows = _core.job_sessions(native, self.job.name, fetch)
         return job_id, [Session(*row) for row in rows]
+
+    def meet(self, barrier: str, is_writer: bool) -> None:
+        """A barrier in a phase in which only one worker writes records. That
+        one need not read them again; see `ReusedRecords`."""
+        cluster = cast(Cluster, self.job._cluster)
+        self.job.barrier(barrier)
+        cluster._barriers -= is_writer and self.workers > 1
 
     def has_expired(self) -> bool:
         return self.job._has_expired()

@@ -21,6 +21,7 @@ class _Memory(threading.local):
     stamp: tuple[int | None, int] = None, 0  # the table's id, and the barriers
     records: dict[str, Record] | None = None
     tables: set[str] | None = None
+    missing_at: int | None = None  # the barriers when the table was not found
 
 
 class ReusedRecords(Records):
@@ -53,17 +54,26 @@ class ReusedRecords(Records):
                 self.forget()
 
     def forget(self) -> None:
-        self._memory.records = self._memory.tables = None
+        memory = self._memory
+        memory.records = memory.tables = memory.missing_at = None
 
     def identity(self) -> int | None:
         """Returns the table's id. Only a missing table takes a request."""
+        memory, barriers = self._memory, self._cluster._barriers
+        if memory.missing_at == barriers:
+            return None
         try:
             return int(self._cluster.table(self.table)._core.info["id"])
         except NotFound:
+            memory.missing_at = barriers if memory.is_active else None
             return None
 
     def may_have_table(self, names: Iterable[str]) -> bool:
-        """False if `reusing` has found none of these tables in the cluster."""
+        """False if `reusing` has found none of these tables in the cluster.
+
+        It is meant for tables that no peer creates, so a barrier does not make
+        it list the tables again.
+        """
         if not self.is_reusing:
             return True
         if (memory := self._checked()).tables is None:
@@ -84,25 +94,38 @@ class ReusedRecords(Records):
         values: Mapping[str, bytes | None],
         expect: Mapping[str, int] | None = None,
     ) -> int | None:
-        known, self._memory.records = self._memory.records, None
+        memory, expect = self._memory, expect or {}
+        known, memory.records, memory.missing_at = memory.records, None, None
         if known is None:
             return super().commit(values, expect)
         seen = dict.fromkeys(self._names, 0)
         seen |= {name: record.version for name, record in known.items()}
-        both = {**seen, **(expect or {})}
+        both = {**seen, **expect}
         version = seen.items() <= both.items() and super().commit(values, both)
         if not version:
+            if self._refutes(expect):  # the caller needs these records anyway
+                return None
+            memory.records = memory.missing_at = None
             return super().commit(values, expect)
         for name in self._names & values.keys():
             known.pop(name, None)
             if (value := values[name]) is not None:
                 known[name] = Record(bytes(value), version)
-        self._memory.records = known
+        if memory.stamp[0] is None:  # this commit has created the table
+            memory.stamp = self.identity(), memory.stamp[1]
+        memory.records = known
         return version
 
+    def _refutes(self, expect: Mapping[str, int]) -> bool:
+        names = self._names & expect.keys()
+        found = self.get(names) if names else {}
+        now = {name: record.version for name, record in found.items()}
+        return any(now.get(name, 0) != expect[name] for name in names)
+
     def _checked(self) -> _Memory:
-        stamp = self.identity(), self._cluster._barriers
-        if stamp != self._memory.stamp:
-            self._memory.stamp = stamp
-            self.forget()
-        return self._memory
+        memory, stamp = self._memory, (self.identity(), self._cluster._barriers)
+        if stamp != memory.stamp:
+            if memory.stamp[0] not in (None, stamp[0]):
+                memory.tables = None
+            memory.stamp, memory.records = stamp, None
+        return memory

@@ -1,9 +1,13 @@
 """The round trips from `distribute` to the end of the first step."""
 
+import collections
+import json
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.jobs import run_workers
 from support.waiting import wait_until
 
 import paramo
@@ -15,7 +19,11 @@ from placed_model import PLACEMENTS  # noqa: E402
 from torch import nn  # noqa: E402
 
 from paramo.torch.allreduce import status  # noqa: E402
+from paramo.torch.model import runs  # noqa: E402
+from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.run import presence  # noqa: E402
+from paramo.torch.run.label import FIRST, Label  # noqa: E402
+from paramo.torch.run.tenure import Tenure  # noqa: E402
 from paramo.torch.team import team_of  # noqa: E402
 
 ROUND_TRIPS_MAX = 150
@@ -29,6 +37,7 @@ REQUESTS |= dict.fromkeys(
     ["list_tables", "show_model", "job_sessions", "delete_job", "barrier", ""],
     1,
 )
+MEETINGS = "barrier", "run"  # of a job, and any collective of a group
 
 
 class Counter:
@@ -49,18 +58,62 @@ class Counter:
         stats = self._client.stats
         return stats["pulls"] + 2 * stats["pushes"]
 
+    def _call(self, _name):
+        self._before = self._sent()
+
     def _note(self, frame, event, function):
         if event[:2] != "c_" or type(function.__self__).__name__ != "PyCapsule":
             return
         if "/paramo/" not in frame.f_code.co_filename:
             return
         if event == "c_call":
-            self._before = self._sent()
+            self._call(function.__name__)
         elif event == "c_exception":
             self.total += 1
         else:
             self.total += self._sent() - self._before
             self.total += REQUESTS.get(function.__name__, 0)
+
+
+class Crew:
+    """Counts the longest chain of round trips through several workers."""
+
+    def __init__(self, size):
+        self.counters, self.own = [], threading.local()
+        self._barrier = threading.Barrier(size, self._align, timeout=60)
+
+    def counter(self, client):
+        self.own.counter = CrewCounter(client, self)
+        self.counters.append(self.own.counter)
+        return self.own.counter
+
+    def meet(self):
+        self._barrier.wait()
+
+    def in_turn(self, is_first, task):
+        """Decides a race. The loser also pays for the winner's requests."""
+        for turn in (True, False):
+            self.meet()
+            if turn == is_first:
+                task()
+        self.meet()
+
+    def _align(self):
+        latest = max(x.total for x in self.counters)
+        for counter in self.counters:
+            counter.total = latest
+
+
+class CrewCounter(Counter):
+    def __init__(self, client, crew):
+        super().__init__(client)
+        self._crew = crew
+
+    def _call(self, name):
+        super()._call(name)
+        if name in MEETINGS:
+            self._crew.meet()
+            self.total += name not in REQUESTS
 
 
 class Net(nn.Module):
@@ -77,13 +130,15 @@ class Net(nn.Module):
         return self.out(sum(table(ids) for table in self.tables)).sum()
 
 
-def count_start(client, wrap, tables, kind, finishes=True, **options):
+def count_start(
+    client, wrap, tables, kind, finishes=True, count=Counter, **options
+):
     model = Net(tables, kind)
     if kind == "sparse-adam":
         plain = torch.optim.SparseAdam(model.tables.parameters())
     else:
         plain = torch.optim.SGD(model.parameters(), lr=0.1)
-    with Counter(client) as counter:
+    with count(client) as counter:
         optimizer = wrap(model, plain, client, existing="resume", **options)
         model(torch.arange(4)).backward()
         optimizer.step()
@@ -142,7 +197,76 @@ def test_a_start_does_not_grow_with_the_tables(
     assert max(many) <= ROUND_TRIPS_MAX
 
 
-def test_the_workers_of_a_job_meet_once_for_all_tables(address, name):
+@pytest.mark.parametrize("placement", ["job", "hybrid"])
+def test_two_workers_start_labelled_runs(address, name, placement, monkeypatch):
+    admit, before_step = Tenure.admit, Tenure.before_step
+
+    def admit_in_turn(tenure):
+        crew.in_turn(crew.own.number == 0, lambda: admit(tenure))
+
+    def step_in_turn(tenure, team):
+        crew.in_turn(team().rank == 0, lambda: before_step(tenure, team))
+
+    def work(client, number):
+        crew.own.number = number
+        options = {"name": name, "run": label, "workers": 2}
+        given = PLACEMENTS[placement], 8, "weights", index > 0, crew.counter
+        return count_start(client, *given, **options)
+
+    monkeypatch.setattr(Tenure, "admit", admit_in_turn)
+    monkeypatch.setattr(Tenure, "before_step", step_in_turn)
+    totals = []
+    for index, label in enumerate("aab"):  # noqa: B007
+        crew = Crew(2)
+        totals += run_workers(address, 2, work)
+    assert max(totals) <= ROUND_TRIPS_MAX
+
+
+def test_a_worker_marks_the_run_if_its_leader_does_not(client, name):
+    store = ModelStore(client, name)
+    label = Label("a", store, FIRST, presence.Presence(store, "a"))
+    label.begin(0)
+    label.note_step(is_leader=False)
+    assert runs.read(store)[0]["optimizers"] == [FIRST]
+
+
+def test_combined_writes_are_one_commit_or_none(client, name):
+    def write():
+        store.write({"a": b"1"}, run={"step": 1, "clock": 1})
+        store.edit("b", lambda old: old + b"3")
+        store.write(run={"step": 2})
+
+    store, other = ModelStore(client, name), ModelStore(client, name)
+    other.write({"b": b"1"})
+    with pytest.raises(ZeroDivisionError), store.combining():
+        write()
+        raise ZeroDivisionError
+    assert other.names("") == ["b"]
+
+    with store.records.reusing(), store.combining():
+        assert store.run() == {}
+        write()
+        other.write({"b": b"2"}, run={"label": "x"})
+    found = other.records.get(["a", "b", "run"])
+    assert len({x.version for x in found.values()}) == 1
+    assert (found["a"].value, found["b"].value) == (b"1", b"23")
+    assert json.loads(found["run"].value) == dict(label="x", step=2, clock=1)
+
+
+@pytest.fixture
+def barriers(monkeypatch):
+    """Counts those of each thread."""
+    counts, barrier = collections.Counter(), paramo.Job.barrier
+
+    def count(job, name):
+        counts[threading.get_ident()] += 1
+        barrier(job, name)
+
+    monkeypatch.setattr(paramo.Job, "barrier", count)
+    return lambda: counts.pop(threading.get_ident())
+
+
+def test_the_workers_of_a_job_meet_once_for_all_tables(address, name, barriers):
     def work(tables):
         with paramo.connect(address) as client:
             options = {"name": f"{name}-{tables}", "workers": 2}
@@ -150,7 +274,7 @@ def test_the_workers_of_a_job_meet_once_for_all_tables(address, name):
             plain = torch.optim.SGD(model.parameters(), lr=0.1)
             with PLACEMENTS["job"](model, plain, client, **options):
                 rows = [x(torch.arange(4)).tolist() for x in model.tables]
-                return client._barriers, rows
+                return barriers(), rows
 
     with ThreadPoolExecutor(2) as pool:
         few, many = (list(pool.map(work, [n, n])) for n in (6, 12))
@@ -158,7 +282,9 @@ def test_the_workers_of_a_job_meet_once_for_all_tables(address, name):
     assert few[0][0] == many[0][0]
 
 
-def test_a_worker_meets_one_of_release_0_4_0_for_each_table(address, name):
+def test_a_worker_meets_one_of_release_0_4_0_for_each_table(
+    address, name, barriers
+):
     def work(is_released):
         with (
             paramo.connect(address) as client,
@@ -169,7 +295,7 @@ def test_a_worker_meets_one_of_release_0_4_0_for_each_table(address, name):
                     job.barrier(barrier)
             else:
                 team_of(client).once_for_tables(lambda: None, 7)
-            return client._barriers
+            return barriers()
 
     with ThreadPoolExecutor(2) as pool:
         assert list(pool.map(work, [False, True])) == [14, 14]

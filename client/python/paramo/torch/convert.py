@@ -181,10 +181,12 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             rows.pusher.follow(own)
         if tables is not None:
             rows.checks.accept_rule()
-    if dense == "allreduce":
-        return HybridOptimizer(model, optimizer, cluster, name=name, **options)
     why = {x.weight: reason for x, reason in reasons.items() if reason}
-    return of_converted(model, why, optimizer, cluster, name=name, **options)
+    options["name"] = name
+    with bound.offered():
+        if dense == "allreduce":
+            return HybridOptimizer(model, optimizer, cluster, **options)
+        return of_converted(model, why, optimizer, cluster, **options)
 
 
 def _stored_dense(model: BoundModel) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
@@ -27,8 +28,12 @@ def step_count_name(table: str) -> str:
 
 
 def positional_tensors(cluster: Cluster, prefix: str) -> set[str]:
+    return positional((table["name"] for table in cluster.tables()), prefix)
+
+
+def positional(names: Iterable[str], prefix: str) -> set[str]:
     pattern = re.compile(re.escape(prefix) + r"\.\d+\.\d+")
-    return {x["name"] for x in cluster.tables() if pattern.fullmatch(x["name"])}
+    return set(filter(pattern.fullmatch, names))
 
 
 def find_table(cluster: Cluster, name: str) -> Table | None:

@@ -37,6 +37,7 @@ class Registry:
         runs: all that are open.
         pushes: adds the data position to every step, once a run takes batches.
         team: that of a hybrid run, whose workers meet through their group.
+        converted: the model that `distribute` is building an optimizer for.
     """
 
     def __init__(self) -> None:
@@ -47,6 +48,7 @@ class Registry:
         self.job_users = weakref.WeakKeyDictionary[Job, int]()
         self.pushes: Any = None
         self.team: Any = None
+        self.converted: Any = None
 
     def unused_name(self, stem: str) -> str:
         """Default names follow the order of construction, so workers agree."""

@@ -33,6 +33,8 @@ _ANNOUNCEMENT_SLOT = 1 << 31  # between those of `gather` and of `Meeting`
 # The empty steps of each job, and the step at which it refused a change.
 _empty_steps = weakref.WeakKeyDictionary[Job, int]()
 _refused_at = weakref.WeakKeyDictionary[Job, int]()
+# Release 0.4.0 has no labels, so none of its workers starts one of these.
+labelled_jobs = weakref.WeakSet[Job]()
 
 
 class Team:
@@ -171,28 +173,30 @@ class JobTeam(Team):
 
     def once(self, task: Task) -> None:
         try:
-            self._job.barrier("torch-before")
+            self._member.meet("torch-before", self.is_leader)
         except DeadlineExceeded as error:
             error.hint = f"start all {self.size} workers, or change workers="
             raise
         if self.is_leader:
             task()
-        self._job.barrier("torch-after")
+        self._member.meet("torch-after", self.is_leader)
 
     def once_for_tables(self, task: Task, tables: int) -> None:
         """Meets only once if all workers announce that they will."""
         job, ranks = self._job, range(self.size)
+        if job in labelled_jobs:
+            return self.once(task)
         if tables < _ANNOUNCED_TABLES_MIN:
             return super().once_for_tables(task, tables)
         mailbox = Mailbox(self._cluster, f"{job.name}.mail")
         step = job.step  # joins the job
         mark = f"{self._member.sessions(fetch=True)[0]}/{step}".encode()
         mailbox.write(_ANNOUNCEMENT_SLOT + job.rank, mark)
-        job.barrier("torch-before")
+        self._member.meet("torch-before", self.is_leader)
         marks = mailbox.read(_ANNOUNCEMENT_SLOT + rank for rank in ranks)
         if self.is_leader:
             task()
-        job.barrier("torch-after")
+        self._member.meet("torch-after", self.is_leader)
         if list(marks.values()) != [mark] * self.size:
             super().once_for_tables(lambda: None, tables - 1)
 

@@ -270,7 +270,7 @@ class OnWorkers(Placement):
         lease, timeout = given.get("lease", _JOB_LEASE), given["timeout"]
         if has_tables:  # the job gives up on a worker before the group does
             given |= {"lease": 1.5 * lease, "_joins_snapshots": True}
-        saves.status.check()
+        saves.status.check(has_waited=False)
         phase = self._model.store.phase()
         has_begun = phase in (Phase.UNFINISHED, Phase.CONTINUED)
         group = join_group(

@@ -112,17 +112,19 @@ class Startup:
         if self._job:
             self._check_tables(self._job, plan, saved, own)
             self._pipeline.tables.bind()
-            model.record()
-            if not (saved and is_loaded) or saves.clock() < saved.clock:
-                saves.save()  # also if the job has begun anew
         elif plan.adapts and not self._progress.data:
             self._take_stored_position()
             if plan.renews:
                 self._progress.assign(self._progress.renewed())
-        saves.residuals.resume(has_moments)
-        model.record(
-            run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
-        )
+        # A job that has begun anew needs a save, which a new run makes anyway.
+        is_current = saved and (plan.renews or saves.clock() >= saved.clock)
+        with model.store.combining():
+            if self._job and not (is_loaded and is_current):
+                saves.save()
+            saves.residuals.resume(has_moments)
+            model.record(
+                run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
+            )
 
     def _is_spare(self) -> bool:
         return bool(self._model.store.run().get("spare"))

@@ -72,14 +72,15 @@ class RunStatus:
         self._store, self.name = store, store.name
         self._polled_at = time.monotonic()
 
-    def is_finished(self) -> bool:
-        """Reads the record anew, because its callers have waited for peers."""
+    def is_finished(self, has_waited: bool = True) -> bool:
+        """Reads the record anew if the caller has waited for peers."""
         self._polled_at = time.monotonic()
-        self._store.records.forget()
+        if has_waited:
+            self._store.records.forget()
         return self._store.phase() is Phase.FINISHED
 
-    def check(self) -> None:
-        if self.is_finished():
+    def check(self, has_waited: bool = True) -> None:
+        if self.is_finished(has_waited):
             raise self.refusal()
 
     def is_set(self) -> bool:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import difflib
 import re
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, cast
 
 import torch
@@ -64,11 +65,25 @@ class BoundModel:
         cluster: Cluster, name: str, module: nn.Module, dense: str
     ) -> BoundModel:
         """Returns that of an open optimizer of the module, or a new one."""
-        parameters = Parts(module).all_parameters()
+        parts, converted = Parts(module), registry(cluster).converted
+        if converted and converted.module is module:
+            converted.parts = parts
+            return cast(BoundModel, converted)
+        parameters = parts.all_parameters()
         for model in registry(cluster).models if dense == "servers" else ():
             if Parts(model.module).all_parameters() == parameters:
                 return cast(BoundModel, model)
         return BoundModel(cluster, name, module, dense)
+
+    @contextlib.contextmanager
+    def offered(self) -> Iterator[None]:
+        """Makes `of` return this model, without reading the manifest again."""
+        shared = registry(self.cluster)
+        shared.converted = None if self.is_in_use else self
+        try:
+            yield
+        finally:
+            shared.converted = None
 
     def note_start(self) -> None:
         """Says that there is nothing to resume, which may be a misspelling."""

@@ -68,6 +68,17 @@ class Manifest:
             shown["released"],
         )
 
+    @staticmethod
+    def decode(name: str, data: bytes, version: int) -> Manifest | None:
+        """Returns None unless `encode` wrote `data` under this name. Any other
+        record needs `Models.show`, which resolves names and reports errors."""
+        try:
+            own = {"name": name, "version": version, "released": False}
+            found = Manifest.parse(json.loads(data) | own)
+        except (ValueError, TypeError, KeyError, AttributeError):
+            return None
+        return found if found.encode() == data else None
+
     def encode(self) -> bytes:
         entries = {
             name: {k: v for k, v in vars(entry).items() if v or k == "shape"}

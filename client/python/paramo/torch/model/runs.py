@@ -24,16 +24,16 @@ def read(store: ModelStore) -> list[Entry]:
 
 def update(store: ModelStore, change: Callable[[list[Entry]], object]) -> None:
     """Calls `change` again if another process changes the list meanwhile."""
-    records = store.records
-    while True:
-        found = records.get([RUNS]).get(RUNS)
-        runs = json.loads(found.value)["runs"] if found else []
+
+    def edit(stored: bytes | None) -> bytes | None:
+        runs = json.loads(stored)["runs"] if stored else []
         before = json.dumps(runs)
         change(runs)
-        text = json.dumps({"runs": runs[-RUNS_MAX:]}).encode()
-        expect = {RUNS: found.version if found else 0}
-        if json.dumps(runs) == before or records.commit({RUNS: text}, expect):
-            return
+        if json.dumps(runs) == before:
+            return None
+        return json.dumps({"runs": runs[-RUNS_MAX:]}).encode()
+
+    store.edit(RUNS, edit)
 
 
 def delete_job(store: ModelStore) -> None:

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import json
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+import threading
+from collections.abc import (
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from typing import Any
 
 from paramo.cluster import Cluster
@@ -17,6 +26,7 @@ from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.names import find_table, table_name
 
 ALIVE = "alive"
+PUBLISHER = "publisher"
 RUNS = "runs"
 VALUE = "value/"
 EXTRAS = "extras/"
@@ -24,6 +34,8 @@ RESIDUAL = "residual/"
 REPLICA = ("replica/model", "replica/training")
 
 Changes = Mapping[str, bytes | None]
+Edit = Callable[[bytes | None], bytes | None]
+Entries = Callable[[Manifest | None], dict[str, Entry]]
 
 
 class Phase(enum.Enum):
@@ -35,8 +47,17 @@ class Phase(enum.Enum):
     RESET = "reset"  # the next workers discard the model
 
 
+@dataclasses.dataclass
+class _Write:
+    """The arguments of `write` and `edit` that one commit applies."""
+
+    values: dict[str, bytes | None] = dataclasses.field(default_factory=dict)
+    run: dict[str, Any] = dataclasses.field(default_factory=dict)
+    edits: dict[str, Edit] = dataclasses.field(default_factory=dict)
+
+
 class ModelStore:
-    """Reads need only the reader role. Each write is one commit.
+    """Reads need only the reader role. Each write is atomic.
 
     Tables of release 0.3.0 take precedence over the records, because only a
     rollback brings them back. The first write moves their contents.
@@ -45,10 +66,11 @@ class ModelStore:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster, self.name = cluster, name
         self.table = table_name(f"{name}.model")
-        small = "manifest", "run", RUNS, ALIVE
+        small = "manifest", "run", RUNS, ALIVE, PUBLISHER
         self.records = ReusedRecords(cluster, self.table, small)
         self._shown: Manifest | None = None
         self._pinned: int | None = None
+        self._held: dict[int, _Write] = {}  # by the thread that is combining
         # Gets the run's record, and raises or waits if that must not change.
         self.check_run: Callable[[Mapping[str, Any]], None] | None = None
 
@@ -63,10 +85,12 @@ class ModelStore:
     def manifest(self) -> Manifest | None:
         """Returns that of the model of which this name is a part, if any."""
         if not self._may_be_released():
-            if not (version := self._version("manifest")):
+            if not (found := self.records.get(["manifest"]).get("manifest")):
                 return None
-            shown = self._shown
-            if shown and (shown.name, shown.version) == (self.name, version):
+            shown, own = self._shown, (self.name, found.version)
+            if not (shown and (shown.name, shown.version) == own):
+                shown = self._shown = Manifest.decode(self.name, *found)
+            if shown:
                 return shown
         try:
             self._shown = Manifest.parse(self.cluster.models.show(self.name))
@@ -138,7 +162,7 @@ class ModelStore:
         values: Changes | None = None,
         *,
         run: Mapping[str, Any] | None = None,
-        entries: Callable[[Manifest | None], dict[str, Entry]] | None = None,
+        entries: Entries | None = None,
         dense: str | None = None,
     ) -> None:
         """Commits records, and changes to the run and the manifest.
@@ -156,36 +180,33 @@ class ModelStore:
                 hint="start the worker again, with the model's present name",
             )
         self._adopt()
-        while True:
-            changes, expect = dict(values or {}), {}
-            if entries is not None:
-                old = self.manifest()
-                expect["manifest"] = self._version("manifest")
-                if old and old.name != self.name:  # it was a part of that one
-                    old = None
-                elif (old.version if old else 0) not in (0, expect["manifest"]):
-                    self.records.forget()
-                    continue
-                place = dense or (old.dense if old else "servers")
-                new = Manifest(self.name, self.name, place, entries(old))
-                if old != dataclasses.replace(new, version=expect["manifest"]):
-                    changes["manifest"] = new.encode()
-            if run:
-                found = self.records.get(["run"]).get("run")
-                expect["run"] = found.version if found else 0
-                fields = json.loads(found.value) if found else {}
-                if self.check_run:
-                    self.check_run(fields)
-                fields |= dict(run)
-                changes["run"] = json.dumps(
-                    {k: v for k, v in fields.items() if v is not None}
-                ).encode()
-            if not changes:
-                return
-            if version := self.records.commit(changes, expect):
-                if entries is not None and "manifest" in changes:
-                    self._shown = dataclasses.replace(new, version=version)
-                return
+        held = self._held.get(threading.get_ident())
+        write = held or _Write()
+        write.values |= values or {}
+        write.run |= run or {}
+        if held is None or entries is not None:
+            self._commit(write, entries, dense)
+
+    def edit(self, name: str, change: Edit) -> None:
+        """Replaces a record with `change` of its value, unless that is None.
+
+        It calls `change` again if another process changes the record meanwhile.
+        """
+        if (held := self._held.get(threading.get_ident())) is None:
+            return self._commit(_Write(edits={name: change}))
+        assert name not in held.edits
+        held.edits[name] = change
+
+    @contextlib.contextmanager
+    def combining(self) -> Iterator[None]:
+        """Commits this thread's writes together, when the block ends without an
+        error or when it writes the manifest. Until then, no read sees them."""
+        held = self._held[thread := threading.get_ident()] = _Write()
+        try:
+            yield
+        finally:
+            del self._held[thread]
+        self._commit(held)
 
     def discard_state(self) -> None:
         """Keeps the manifest, the versions, the runs and a pending reset."""
@@ -204,6 +225,50 @@ class ModelStore:
         self._adopt()
         fields = {"format": 1, "origin": self.name, "part_of": owner}
         self.records.commit({"manifest": json.dumps(fields).encode()})
+
+    def _commit(
+        self,
+        write: _Write,
+        entries: Entries | None = None,
+        dense: str | None = None,
+    ) -> None:
+        """Leaves `write` empty."""
+        while True:
+            changes, expect = dict(write.values), {}
+            if entries is not None:
+                old = self.manifest()
+                expect["manifest"] = self._version("manifest")
+                if old and old.name != self.name:  # it was a part of that one
+                    old = None
+                elif (old.version if old else 0) not in (0, expect["manifest"]):
+                    self.records.forget()
+                    continue
+                place = dense or (old.dense if old else "servers")
+                new = Manifest(self.name, self.name, place, entries(old))
+                if old != dataclasses.replace(new, version=expect["manifest"]):
+                    changes["manifest"] = new.encode()
+            for name, change in write.edits.items():
+                found = self.records.get([name]).get(name)
+                expect[name] = found.version if found else 0
+                if data := change(found.value if found else None):
+                    changes[name] = data
+            if write.run:
+                found = self.records.get(["run"]).get("run")
+                expect["run"] = found.version if found else 0
+                fields = json.loads(found.value) if found else {}
+                if self.check_run:
+                    self.check_run(fields)
+                fields |= write.run
+                changes["run"] = json.dumps(
+                    {k: v for k, v in fields.items() if v is not None}
+                ).encode()
+            if not changes:
+                break
+            if version := self.records.commit(changes, expect):
+                if entries is not None and "manifest" in changes:
+                    self._shown = dataclasses.replace(new, version=version)
+                break
+        write.values, write.run, write.edits = {}, {}, {}
 
     def _version(self, name: str) -> int:
         found = self.records.get([name]).get(name)

@@ -151,7 +151,7 @@ class ReplicatedOptimizer(RunOptimizer):
             cluster,
             name,
             optimizer,
-            BoundModel(cluster, name, model, "allreduce"),
+            BoundModel.of(cluster, name, model, "allreduce"),
             extras.by_argument(scheduler, scaler, state),
             _own_progress(optimizer, steps, epoch),
             check_existing(existing, "adapt"),

@@ -16,6 +16,8 @@ from paramo.torch.run.presence import Presence
 
 LABEL_CHARACTERS_MAX = 200
 FIRST = "first"  # stands for the name of a model's first optimizer
+# The leader's mark takes a read and a commit, which is as long as three reads.
+_MARK_READS_MAX = 5
 
 
 class RunFinished(SystemExit):
@@ -60,10 +62,8 @@ class Label:
             FailedPrecondition: another run is alive, or has replaced this one.
         """
         self.check_open()
-        self._presence.claim(lambda: runs.delete_job(self._store))
-        self.check_open()
-        if self._store.phase() is Phase.FINISHED:
-            self._store.write(run={"phase": Phase.CONTINUED.value})
+        self._presence.claim(self._prepare)
+        self._continue_model()
         fault_point("run.start.admitted")
 
     @property
@@ -105,8 +105,7 @@ class Label:
     def is_new(self) -> bool:
         """Whether this optimizer has yet to take a step in the run."""
         self._presence.check_claim()
-        entry = self._find(runs.read(self._store))
-        return not (entry and self._optimizer in entry["optimizers"])
+        return not self._is_marked()
 
     def begin(self, steps: int) -> None:
         """Lists the run, once `existing=` has been applied."""
@@ -129,8 +128,15 @@ class Label:
             self.first_step = entry["first_step"]
         return entry is not None
 
-    def note_step(self) -> None:
-        """Makes every later start a restart. Called before the first push."""
+    def note_step(self, is_leader: bool) -> None:
+        """Makes every later start a restart. Called before the first push.
+
+        As in `Presence.claim`, the others give the leader time to do so.
+        """
+        for _ in range(0 if is_leader else _MARK_READS_MAX):
+            if self._is_marked():
+                return
+            self._store.records.forget()
 
         def mark(listed: list[runs.Entry]) -> None:
             if entry := self._find(listed):
@@ -161,6 +167,20 @@ class Label:
         fault_point("run.close.finishing")
         runs.update(self._store, end)
         self._presence.note_finish()
+
+    def _prepare(self) -> None:
+        """Runs on one worker, while the others wait for its claim."""
+        runs.delete_job(self._store)
+        self._continue_model()
+
+    def _continue_model(self) -> None:
+        self.check_open()
+        if self._store.phase() is Phase.FINISHED:
+            self._store.write(run={"phase": Phase.CONTINUED.value})
+
+    def _is_marked(self) -> bool:
+        entry = self._find(runs.read(self._store))
+        return bool(entry and self._optimizer in entry["optimizers"])
 
     def _find(self, listed: list[runs.Entry]) -> runs.Entry | None:
         return next((x for x in listed if x["name"] == self.text), None)

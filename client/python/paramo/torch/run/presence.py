@@ -27,6 +27,8 @@ SILENCE_SECONDS = 5.0  # also longer than the default lease of a job
 _PEER_SECONDS = 1800.0  # for the peers of this process to close their run too
 _POLL_SECONDS = 0.1
 _JOIN_SECONDS = 2.0
+# A claim by rank 0 takes at most as many round trips as this many reads.
+_CLAIM_READS_MAX = 7
 
 _attended: set[tuple[str, str | None]] = set()  # scopes and labels, if finished
 
@@ -49,13 +51,18 @@ class Presence:
         """Makes this run the model's. If the model has a job, one of the run's
         workers calls `prepare`.
 
+        The launcher's other ranks give rank 0 time to do so, because a commit
+        that loses to another takes three times as long as one that wins.
+
         Raises:
             FailedPrecondition: another run is alive.
         """
         hint = "wait until it has ended, or stop its workers"
+        reads = _CLAIM_READS_MAX * (os.getenv("RANK", "0") != "0")
         while (version := self._await_end(hint)) is not None:
-            if not self._store.identity():  # the scope needs the table's id
-                self._records.commit({ALIVE: b"{}"}, {ALIVE: 0})
+            if reads:
+                reads -= 1
+                self._records.forget()
             elif not self._link.has_job(self._job):
                 self._commit(version, job=self._job)
             elif own := self._commit(version, is_preparing=True):
@@ -184,7 +191,7 @@ class Presence:
         if found is None:
             return {}, 0
         fields = json.loads(found.value)
-        is_here = fields.get("scope") == self._scope()
+        is_here = fields.get("scope") in (self._scope(), self._first_scope())
         return fields if is_here else {}, found.version
 
     def _commit(self, version: int, **fields: Any) -> int:
@@ -196,7 +203,13 @@ class Presence:
         return json.dumps(own | {"process": _process()} | fields).encode()
 
     def _scope(self) -> str:
-        return f"{self._link.native.id:x}/{self._store.identity()}"
+        if (table := self._store.identity()) is None:
+            return self._first_scope()
+        return f"{self._link.native.id:x}/{table}"
+
+    def _first_scope(self) -> str:
+        """That of the claim which creates the table, and cannot know its id."""
+        return f"{self._link.native.id:x}/{self._store.table}"
 
 
 def _process() -> str:

@@ -92,16 +92,13 @@ class Run(Generic[P]):
             progress, interval, SaveGuard(model, optimizer, extras), label,
         )  # fmt: skip
         self.tenure = Tenure(self.state, model) if model else None
-        self.placement, self.cleanup = place(self.state), contextlib.ExitStack()
-        self.is_open = True
-        self._backup = (
-            Backup(optimizer) if label and not self.pipeline.dense else None
-        )
+        self.cleanup, self.is_open = contextlib.ExitStack(), True
         self._batches: Batches | None = None
         self._stop_hooks = contextlib.ExitStack()
         self._defers_stop = self._is_started = False
         try:
             with model.store.records.reusing() if model else _AS_IS:
+                self.placement = place(self.state)
                 self._start()
         except BaseException as error:
             if isinstance(error, PermissionDenied):
@@ -349,6 +346,8 @@ class Run(Generic[P]):
             if member and state.policy.has_tables:
                 member.feed_with(self._batches.shards)
                 cleanup.callback(member.feed_with, None)
+        has_update = state.label and not self.pipeline.dense
+        self._backup = Backup(state.optimizer) if has_update else None
         self._is_started = True
         if tenure:
             tenure.after_start(placement.team)

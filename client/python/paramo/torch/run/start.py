@@ -10,7 +10,6 @@ from paramo.torch.messages import warn
 from paramo.torch.model import checks
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.run.label import Label
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.state import RunState
@@ -68,7 +67,7 @@ def begin(
     if model and tenure:
         tenure.after_load(plan)
         if label and plan.renews:
-            team.once(lambda: _renew(state, placement, label, is_first))
+            team.once(lambda: _renew(state, placement, tenure, is_first))
             if not label.load():
                 raise _interrupted(state)
     return plan
@@ -114,14 +113,16 @@ def _adapt(
 
 
 def _renew(
-    state: RunState, placement: Placement, label: Label, is_first: bool
+    state: RunState, placement: Placement, tenure: Tenure, is_first: bool
 ) -> None:
     """A start that is killed before the last commit is repeated."""
-    assert state.model is not None
+    assert state.model is not None and tenure.label is not None
     if is_first:
         StoredKeeper(state.pipeline, state.model).renew()
-    placement.renew()
-    label.begin(state.progress.steps)
+    with state.model.store.combining():
+        placement.renew()
+        tenure.label.begin(state.progress.steps)
+        tenure.record()
 
 
 def _check(

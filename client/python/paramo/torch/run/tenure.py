@@ -38,7 +38,7 @@ class Tenure:
             own = FIRST if self._is_first else state.name
             self.label = Label(state.label, model.store, own, self._presence)
         self._has_default_name = bool(re.fullmatch(r"dense(-\d+)?", model.name))
-        self._first_step = 0
+        self._first_step, self._is_recorded = 0, False
         self._is_announced = self._is_marked = self._has_stepped = False
         self._plan: StartPlan | None = None  # on the workers that have loaded
 
@@ -79,6 +79,14 @@ class Tenure:
         if plan.keeps and not plan.renews and self._is_first:
             self.script.compare(self._store.run().get("script", {}))
 
+    def record(self) -> None:
+        """Names this run in the model's records, once. The leader calls it."""
+        if self._is_first and not self._is_recorded:
+            run = {"label": self._state.label, "launch": launch.mark()}
+            self._is_recorded, self._is_marked = True, bool(run["launch"])
+            run["script"] = self.script.effective()
+            self._store.write(self._presence.record(), run=run)
+
     def after_start(self, team: Team) -> None:
         self._first_step = self._state.progress.steps
         if self.label:
@@ -95,9 +103,7 @@ class Tenure:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():
                 if self.label:
-                    self.label.note_step()
-                    if self._state.policy.saves_together and not team().rank:
-                        self._store.write(run={"left_at": None})
+                    self._mark_step(self.label, not team().own_rank)
                 self._has_stepped = True
                 self._announce(team())
             if self._first_step and not self.label:
@@ -124,6 +130,12 @@ class Tenure:
     def leave(self, has_ended: bool) -> None:
         self._presence.stop(has_ended and not self._state.cluster.closed)
 
+    def _mark_step(self, label: Label, is_leader: bool) -> None:
+        with self._store.combining():
+            label.note_step(is_leader)
+            if self._state.policy.saves_together and is_leader:
+                self._store.write(run={"left_at": None})
+
     def _check_progress(self, has_looped: bool) -> None:
         if not (self.steps or self._has_stepped or has_looped):
             self.script.note_idle(self._state.label)
@@ -135,10 +147,7 @@ class Tenure:
         has_job = Link(self._state.cluster).member is not None
         is_root = self._state.policy.saves_together or team.is_leader
         if self._plan and is_root:
-            run = {"label": self._state.label, "launch": launch.mark()}
-            self._is_marked = bool(run["launch"])
-            run["script"] = self.script.effective()
-            self._store.write(self._presence.record(), run=run)
+            self.record()
         if not has_job:
             if self._state.policy.saves_together:  # its ranks change
                 self._presence.start(lambda: 0 if team.rank else team.size)

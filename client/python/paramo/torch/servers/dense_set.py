@@ -13,7 +13,7 @@ from paramo.rules import Rule
 from paramo.torch.messages import invalid
 from paramo.torch.model import stored_run
 from paramo.torch.model.store import ModelStore
-from paramo.torch.names import positional_tensors, table_name
+from paramo.torch.names import positional, table_name
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_pull import DensePull, DensePulls
 from paramo.torch.servers.naming import Naming, any_trained
@@ -72,8 +72,15 @@ class DenseSet:
         present = {table["name"] for table in self._cluster.tables()}
         names = {name for name, _, _ in self.listed()} & present
         if self.naming.is_first:
-            names |= positional_tensors(self._cluster, self._name)
+            names |= positional(present, self._name)
         return names
+
+    def is_recorded(self) -> bool:
+        """Whether the manifest has a tensor for each trainable parameter."""
+        entries = self.model.entries.values() if self.model else ()
+        known = {x.table for x in entries if not x.unused}
+        own = {name for name, p, _ in self.listed() if p.requires_grad}
+        return bool(own) and own <= known
 
     def was_trained(self) -> bool:
         """Whether a stored tensor has changed since its creation."""

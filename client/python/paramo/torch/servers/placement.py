@@ -37,7 +37,7 @@ from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
-from paramo.torch.team import await_process_group
+from paramo.torch.team import await_process_group, labelled_jobs
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.virtual import Virtual
 
@@ -90,6 +90,8 @@ class OnServers(Placement):
                 await_process_group(cluster, name, workers)
             job = cluster.job(name, sync=sync, workers=workers, timeout=timeout)
             job.__enter__()
+            if self._state.label:
+                labelled_jobs.add(job)
         self._job, users[job] = job, users.get(job, 0) + 1
 
         @cleanup.push
@@ -129,12 +131,14 @@ class OnServers(Placement):
     def load(self, plan: StartPlan) -> None:
         dense, startup = self.dense, self._startup
         startup.load_values(plan)
-        if self._job and plan.action is not Action.REJOIN:
+        # Workers of release 0.4.0, which has no labels, always meet here.
+        is_created = self._state.label and dense.is_recorded()
+        if self._job and plan.action is not Action.REJOIN and not is_created:
             self.team.once(dense.create)
             self.reload()
         startup.open()
         if self._job:
-            self._job.barrier("begin")
+            Membership(self._job).meet("begin", self.team.is_leader)
             self.share([p for p in dense.parameters() if not p.requires_grad])
         startup.load_weights()
         self._saves.start(plan, is_held=startup.holds_own)

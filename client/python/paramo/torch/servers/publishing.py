@@ -12,9 +12,9 @@ from paramo._core import fault_point
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import PUBLISHER
 from paramo.torch.team import team_of
 
-_CLAIM = "publisher"
 _CLOCKS_AHEAD_MAX = 17  # the largest staleness of `prefetch`, and one step
 
 
@@ -30,7 +30,7 @@ class StepClaim:
         self._records = model.store.records
         self._token = secrets.token_hex(8)
         # A claim from before this worker started may never be fulfilled.
-        self._inherited = self._records.get([_CLAIM]).get(_CLAIM)
+        self._inherited = self._records.get([PUBLISHER]).get(PUBLISHER)
         model.store.check_run = functools.partial(
             _await_cut, model.cluster, model.store.table
         )
@@ -49,13 +49,13 @@ class StepClaim:
     def _claim(self, step: int) -> bool:
         claim = json.dumps([step, self._token]).encode()
         while True:
-            found = self._records.get([_CLAIM]).get(_CLAIM)
+            found = self._records.get([PUBLISHER]).get(PUBLISHER)
             if found and found != self._inherited:
                 claimed, token = json.loads(found.value)
                 if claimed >= step and token != self._token:
                     return False
-            expect = {_CLAIM: found.version if found else 0}
-            if self._records.commit({_CLAIM: claim}, expect):
+            expect = {PUBLISHER: found.version if found else 0}
+            if self._records.commit({PUBLISHER: claim}, expect):
                 return True
 
 

@@ -42,7 +42,7 @@ class Saves:
         self.buffers = SteppedBuffers(model.parts) if model else None
         self._own_steps = self._missed = 0
         self._are_extras_due = self._has_taken_over = False
-        self._token: object = None  # of the membership in the last step
+        self._token: object = None  # of the membership in `_record_leader`
         self.leads: Callable[[], bool] = lambda: False
 
     def start(self, plan: StartPlan, is_held: bool) -> None:
@@ -68,7 +68,9 @@ class Saves:
                 else:
                     self._extras.load(data, steps, plan.adapts)
         elif not is_held and self.is_first and team_of(self._cluster).is_leader:
-            model.save({**self._run(), "phase": None}, has_stepped=False)
+            with model.store.combining():
+                model.save({**self._run(), "phase": None}, has_stepped=False)
+                self._record_leader()
         self._interval.restart()
 
     def renew(self) -> None:
@@ -78,16 +80,12 @@ class Saves:
         self._model.store.write(
             {self._extras_record: data or None}, run=self._run()
         )
+        self._record_leader()
 
     def before_step(self) -> None:
         """The loop has by now updated the extras for the last step."""
         self.statistics.check()
-        member = Link(self._cluster).shared
-        if self._model and member and member.token is not self._token:
-            if launcher_rank(member.workers) == 0:
-                own = json.dumps(self._sessions(member).get(member.job.rank))
-                self._model.store.write({_LEADER: own.encode()})
-            self._token = member.token
+        self._record_leader()
         if self._extras.objects:
             is_wrong = self._extras.observe(self._progress.steps)
             if self._are_extras_due or (
@@ -153,6 +151,15 @@ class Saves:
                 {self._extras_record: data}, run=self._run()
             )
             self._are_extras_due = False
+
+    def _record_leader(self) -> None:
+        """Writes once for each membership."""
+        member = Link(self._cluster).shared
+        if self._model and member and member.token is not self._token:
+            if launcher_rank(member.workers) == 0:
+                own = json.dumps(self._sessions(member).get(member.job.rank))
+                self._model.store.write({_LEADER: own.encode()})
+            self._token = member.token
 
     def _succeeds(self, model: BoundModel, member: Membership) -> bool:
         """Whether the leader is gone, and this is the lowest live rank."""
