@@ -14,11 +14,13 @@ from support.replicas import (  # noqa: E402
     WAIT,
     Net,
     assert_matches,
+    await_save,
     await_size,
     batch_of,
     die,
     in_threads,
     member_of,
+    step_and_save,
     train,
     wrap,
 )
@@ -140,7 +142,7 @@ def train_wide(model, optimizer, members, end):
                     total.backward()
             else:
                 total.backward()
-        optimizer.step()
+        step_and_save(optimizer)
 
 
 def powersgd(cluster, name, **options):
@@ -248,6 +250,7 @@ class Scheduled:
             self.optimizer.zero_grad()
             self.scaler.scale(self.model.bias.sum()).backward()
             self.scaler.step(self.optimizer)
+            await_save(self.optimizer)
             self.scaler.update()
             self.count.bias.data += 1
             if self.optimizer.steps % epoch == 0:

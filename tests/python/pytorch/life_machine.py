@@ -19,7 +19,7 @@ from life_model import (
 )
 from life_runs import RunActions
 from life_versions import VersionActions
-from support.replicas import WAIT, die
+from support.replicas import WAIT, die, step_and_save
 
 import paramo
 import paramo.torch
@@ -274,7 +274,7 @@ class Machine:
             for batch in batches:
                 optimizer.zero_grad()
                 model(batch).backward()
-                optimizer.step()
+                step_and_save(optimizer)
 
         self.on_workers(work)
         for seed in seeds:

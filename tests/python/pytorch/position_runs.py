@@ -5,7 +5,7 @@ import itertools
 import pytest
 import torch
 from count_model import WAIT
-from support.replicas import die
+from support.replicas import die, step_and_save
 
 import paramo
 import paramo.torch
@@ -46,7 +46,7 @@ def plain_model(cluster, name, placement="servers", **options):
 def step(model, optimizer, ids):
     optimizer.zero_grad()
     (-model(torch.as_tensor(ids) % 50).sum()).backward()
-    optimizer.step()
+    step_and_save(optimizer)
 
 
 def kill(optimizer):

@@ -21,6 +21,7 @@ from placed_model import (  # noqa: E402
     attached,
     saved_step,
 )
+from support.replicas import await_save  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
 
@@ -145,7 +146,8 @@ def test_a_checkpoint_has_the_last_step(start, client, name, address):
 
 def test_a_run_saves_at_its_interval(start, client, name):
     with start("reset", checkpoint_steps=4) as run:
-        run.train(BATCHES[:5])
+        for ids in BATCHES[:5]:
+            await_save(run.train([ids]).optimizer)
         assert saved_step(client, name) == 4
 
 

@@ -83,8 +83,20 @@ def train(model: Any, optimizer: Any, scheduler: Any, member: int, end: int):
         optimizer.zero_grad()
         optimizer.weigh(len(batch[0]))
         model(batch).backward()
-        optimizer.step()
+        step_and_save(optimizer)
         scheduler.step()
+
+
+def await_save(optimizer: Any) -> None:
+    """Returns once the periodic saves that have begun are stored."""
+    optimizer._paramo_run.state.model.writer.wait()
+
+
+def step_and_save(optimizer: Any) -> None:
+    """Takes a step whose save, if one is due, is not put off to a later one."""
+    await_save(optimizer)
+    optimizer.step()
+    await_save(optimizer)
 
 
 def member_of(optimizer: Any) -> Any:

@@ -68,7 +68,7 @@ class OnWorkers(Placement):
             period = options.local_steps, options.outer
             self._local = LocalSteps(self.replica.parameters, *period)
             self.replica.extras.append(self._local)
-        self._saves = Saves(self._model.store, self.replica, state)
+        self._saves = Saves(self._model, self.replica, state)
         self._is_interrupted = False
 
     @property

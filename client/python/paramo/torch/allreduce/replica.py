@@ -130,7 +130,11 @@ class Replica:
                 group["params"] = full
 
     def save(self, in_step: bool) -> list[bytes]:
-        """Returns two parts: the model, and what only training needs.
+        """Returns the encoded parts of `parts`."""
+        return list(map(encode, self.parts(in_step)))
+
+    def parts(self, in_step: bool) -> list[Any]:
+        """Returns the model, and what only training needs, without a copy.
 
         `in_step` leaves out the forward pass's changes to the buffers.
         """
@@ -151,7 +155,7 @@ class Replica:
             training["factors"] = factors
         agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
         tensors |= {name: self.buffers[name] for name in agreed}
-        return [encode(tensors), encode(training)]
+        return [tensors, training]
 
     def load(
         self, tensors: dict[str, Tensor], training: Any, moments: bool = True

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable
 
 from paramo.errors import DeadlineExceeded, Unavailable
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.messages import warn
 from paramo.torch.model.store import ModelStore
 from paramo.torch.model.values import decode, encode
+from paramo.torch.model.writer import Writer
 
 _PREFIX = "replica/residual/"  # followed by STEPS/WORKER
 
@@ -21,8 +23,10 @@ class Residuals:
     record that a kill has prevented is missing from it; none counts twice.
     """
 
-    def __init__(self, store: ModelStore, replica: Replica) -> None:
-        self._store, self._replica = store, replica
+    def __init__(
+        self, store: ModelStore, writer: Writer, replica: Replica
+    ) -> None:
+        self._store, self._writer, self._replica = store, writer, replica
         self._worker = uuid.uuid4().hex  # ranks change
         self._saved: tuple[int, int] | None = None  # steps and deliveries
 
@@ -31,25 +35,25 @@ class Residuals:
         buckets = self._replica.buckets
         return buckets is not None and buckets.is_compressed
 
-    def save(self) -> None:
-        """Called between steps, on all workers."""
-        steps, buckets = self._replica.progress.steps, self._replica.buckets
-        # Before its first reduction, a worker has only what is already stored.
-        if not (buckets and buckets.deliveries):
-            return
-        now = steps, buckets.deliveries
-        if now != self._saved and (residuals := buckets.residuals()):
-            name = f"{_PREFIX}{steps}/{self._worker}"
-            try:
-                self._store.write({name: encode(residuals)})
-                self._saved = now
-            except (DeadlineExceeded, Unavailable) as error:
-                warn(f"skipping the residuals of step {steps}: {error}")
-
-    def drop_outdated(self) -> None:
-        """Called after a save of the replica."""
-        if self.exist:
+    def start_save(self) -> None:
+        """Called between steps, on all workers. It never waits."""
+        if not self._writer.is_busy(_PREFIX) and (task := self._prepare()):
             steps = self._replica.progress.steps
+            self._writer.start(_PREFIX, f"the residuals of step {steps}", task)
+
+    def save(self) -> None:
+        """As `start_save`, but it returns when they are stored."""
+        self._writer.wait()
+        try:
+            if task := self._prepare():
+                task()
+        except (DeadlineExceeded, Unavailable) as error:
+            steps = self._replica.progress.steps
+            warn(f"skipping the residuals of step {steps}: {error}")
+
+    def drop_outdated(self, steps: int) -> None:
+        """Called after a save of the replica at `steps`."""
+        if self.exist:
             self._drop([k for k, x in self._stored().items() if x < steps])
 
     def resume(self, is_wanted: bool) -> None:
@@ -62,6 +66,23 @@ class Residuals:
                 for data in self._store.read([name]).values():
                     buckets.add_residuals(decode(data))
         self._drop([name for name in stored if name not in own])
+
+    def _prepare(self) -> Callable[[], None] | None:
+        """Copies the residuals, and returns the task that stores them."""
+        steps, buckets = self._replica.progress.steps, self._replica.buckets
+        # Before its first reduction, a worker has only what is already stored.
+        if not (buckets and buckets.deliveries):
+            return None
+        now = steps, buckets.deliveries
+        if now == self._saved or not (residuals := buckets.residuals()):
+            return None
+
+        def write() -> None:
+            name = f"{_PREFIX}{steps}/{self._worker}"
+            self._store.write({name: encode(residuals)})
+            self._saved = now
+
+        return write
 
     def _stored(self) -> dict[str, int]:
         return {

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import time
-import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -19,14 +18,19 @@ from paramo.torch.allreduce.iteration import Iteration
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.residuals import Residuals
 from paramo.torch.allreduce.status import RunStatus
+from paramo.torch.data.position import Position
 from paramo.torch.data.stored import RECORD
 from paramo.torch.messages import warn
-from paramo.torch.model.store import ModelStore, Phase
-from paramo.torch.model.values import decode
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import Check, Phase
+from paramo.torch.model.values import copy_state, decode, encode, is_same_state
+from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
+_OUTAGES = DeadlineExceeded, Unavailable
+_KIND = "replica"  # of the writer's tasks
 
 
 class Save(NamedTuple):
@@ -42,14 +46,17 @@ class Save(NamedTuple):
 
 
 class Saves:
-    """Attributes:
-    clock: returns the job's clock; without a job, the steps.
-    owner: the incarnation of this worker's group.
+    """The model's writer stores periodic saves. All others wait for it.
+
+    Attributes:
+        clock: returns the job's clock; without a job, the steps.
+        owner: the incarnation of this worker's group.
     """
 
     def __init__(
-        self, store: ModelStore, replica: Replica, state: RunState
+        self, model: BoundModel, replica: Replica, state: RunState
     ) -> None:
+        store, self._writer = model.store, model.writer
         self._store, self._replica, self._guard = store, replica, state.guard
         self._interval, self._has_tables = (
             state.interval,
@@ -58,11 +65,13 @@ class Saves:
         self._label = state.label
         self._progress, self.status = replica.progress, RunStatus(store)
         self.iteration = Iteration(replica, bool(state.interval.every))
-        self.residuals = Residuals(store, replica)
+        self.residuals = Residuals(store, model.writer, replica)
         self.clock: Callable[[], int] = lambda: replica.progress.steps
         self.owner = ""
         self._step_clock = 0  # before this step's pushes
-        self._early: list[int] = []  # checksums of a save since the last step
+        # The clock and the parts of a save since the last step.
+        self._early: list[Any] | None = None
+        self._is_owed = False  # a save was due while the last one was written
 
     def read(self) -> Save | None:
         saved = self._store.replica()
@@ -79,12 +88,18 @@ class Saves:
     def at_boundary(self, is_leader: bool) -> None:
         """Called when the replica has the state with which a step begins."""
         self.iteration.begin()
+        early, self._early = self._early, None
         if self._interval.is_due():
-            self.residuals.save()
-            if is_leader:
-                self.try_save()
+            self.residuals.start_save()
+            self._is_owed |= is_leader and not (
+                early and is_same_state(early, self._state())
+            )
+        if self._is_owed and is_leader and not self._writer.is_busy(_KIND):
+            self._is_owed = False
+            self._start_save()
         self._interval.restart()
-        self._early, self._step_clock = [], self.clock()
+        self._step_clock = self.clock()
+        self._writer.report(_OUTAGES)
 
     def end_step(self) -> None:
         fault_point("run.step.updated")
@@ -99,34 +114,38 @@ class Saves:
         self._step_clock = self.clock()
 
     def save_early(self, is_leader: bool) -> None:
-        """Makes a save that is due, if the iteration seems to be complete.
+        """Begins a save that is due, if the iteration seems to be complete.
 
-        `at_boundary` repeats it if the loop still changes something.
+        `at_boundary` repeats it if the loop still changes something. That
+        repetition may have to wait, and no further early save overtakes it.
         """
-        if self._interval.is_due():
-            self.residuals.save()
-            if is_leader and not self._early and self.iteration.is_complete():
-                self._early = self.try_save()
+        if not self._interval.is_due():
+            return
+        self.residuals.start_save()
+        is_taken = self._early or self._is_owed or self._writer.is_busy(_KIND)
+        if is_leader and not is_taken and self.iteration.is_complete():
+            self._early = self._start_save()
 
     @interrupts.protected()
-    def try_save(self) -> list[int]:
-        """Returns the checksums of the save, or none if it failed."""
+    def try_save(self) -> bool:
+        """Saves for a snapshot, and returns whether that has succeeded."""
+        self._writer.wait()
         if not self._guard.allows():
-            return []
-        parts = self._replica.save(in_step=True)
-        checksums = [self.clock(), *map(zlib.crc32, parts)]
+            return False
         try:
-            if checksums != self._early:
-                self._write(parts, self.clock())
-        except (DeadlineExceeded, Unavailable) as error:
+            self._write(self._replica.parts(in_step=True), self.clock())
+        except _OUTAGES as error:
             steps = self._progress.steps
             warn(f"skipping the checkpoint of step {steps}: {error}")
-            return []
-        return checksums
+            return False
+        self._is_owed = False
+        return True
 
     @interrupts.protected()
     def save(self, **run: Any) -> None:
-        self._write(self._replica.save(in_step=False), self.clock(), **run)
+        self._writer.wait()
+        self._write(self._replica.parts(in_step=False), self.clock(), **run)
+        self._is_owed = False
 
     def save_last_residuals(self) -> None:
         """Called on each worker that leaves between two steps."""
@@ -143,6 +162,7 @@ class Saves:
             shares_buffers: the workers have agreed on them in the last step.
         """
         replica = self._replica
+        self._writer.wait()
         if not (
             (is_leader or preemption.is_exiting())
             # The tables have the step, so an older save would fit even less.
@@ -154,7 +174,7 @@ class Saves:
         try:
             if self._store.run().get("clock", 0) < self._step_clock:
                 is_spare = not (preemption.is_exiting() or self._is_expected())
-                parts = replica.save(shares_buffers)
+                parts = replica.parts(shares_buffers)
                 self._write(parts, self._step_clock, is_spare)
             if self._has_tables and self._label:  # the next run deletes the job
                 self._store.write(run={"left_at": self._progress.steps})
@@ -193,24 +213,52 @@ class Saves:
             self._store.has_replica() and not self._store.run().get("spare")
         )
 
+    def _state(self) -> list[Any]:
+        return [self.clock(), self._replica.parts(in_step=True)]
+
+    @interrupts.protected()
+    def _start_save(self) -> list[Any] | None:
+        """Returns its copy of `_state`, or None if that is not finite."""
+        if not self._guard.allows():
+            return None
+        clock, parts = copied = list(copy_state(self._state()))
+
+        def check(run: Mapping[str, Any]) -> None:
+            self.check_owner(run)
+            if run.get("clock", 0) > clock:  # another member has saved since
+                raise Superseded
+
+        self._writer.start(
+            _KIND,
+            f"the checkpoint of step {self._progress.steps}",
+            lambda: self._write(parts, clock, check=check),
+        )
+        return copied
+
     def _write(
-        self, parts: list[bytes], clock: int, is_spare: bool = False, **run: Any
+        self,
+        parts: list[Any],
+        clock: int,
+        is_spare: bool = False,
+        check: Check | None = None,
+        **run: Any,
     ) -> None:
         """A start loads a spare save only if the program asks it to resume."""
-        progress, records = self._progress, {}
+        progress, records = Position(**parts[1]["progress"]), {}
+        fault_point("run.save.writing")
         if progress.data:  # for a successor with another placement
             records[RECORD] = progress.ledger().encode().encode()
-        fault_point("run.save.writing")
         self._store.save_replica(
-            parts,
+            list(map(encode, parts)),
             records,
+            check,
             clock=clock,
             step=progress.steps,
             spare=is_spare or None,
             **run,
         )
         fault_point("run.save.written")
-        self.residuals.drop_outdated()
+        self.residuals.drop_outdated(progress.steps)
 
 
 def patiently(task: Callable[[], None], timeout: float) -> None:

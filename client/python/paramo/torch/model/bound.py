@@ -7,7 +7,7 @@ import dataclasses
 import difflib
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, cast
 
 import torch
@@ -21,7 +21,8 @@ from paramo.torch.model import numbered, values
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, fits, shape_of
 from paramo.torch.model.publisher import Publisher
-from paramo.torch.model.store import VALUE, ModelStore
+from paramo.torch.model.store import VALUE, Check, ModelStore
+from paramo.torch.model.writer import Writer
 from paramo.torch.names import step_count_name, table_name
 from paramo.torch.registry import registry
 from paramo.torch.table.rows import Rows
@@ -52,7 +53,7 @@ class BoundModel:
         self.name = self.store.name
         self.is_copy = bool(self.stored and self.stored.origin != self.name)
         self.values = values.Values(self.store)
-        self.publisher = Publisher(self.store)
+        self.publisher, self.writer = Publisher(self.store), Writer()
         self.trained: set[Tensor] = set()
 
     @property
@@ -149,45 +150,49 @@ class BoundModel:
 
         self.store.write(entries=merge, dense=self.dense, **others)
 
-    def save(
-        self,
-        run: Mapping[str, Any],
-        *,
-        thorough: bool = True,
-        has_stepped: bool = True,
-        if_changed: bool = False,
-    ) -> None:
+    def save(self, run: Mapping[str, Any], *, has_stepped: bool = True) -> None:
         """Saves the changed values that no optimizer trains, and `run`.
 
         Args:
             has_stepped: before that, parameters that need a gradient may still
                 get an optimizer, and are left out.
-            if_changed: `run` alone is not worth a request.
         """
+        self.writer.wait()
         skipped = set(self.trained)
         if not has_stepped:
             skipped |= {p for p in self.parts.names if p.requires_grad}
-        changed = self.values.changed(self.parts, skipped, thorough)
-        records, tensors, replaced = {}, {}, []
-        for name, data in changed.items():
-            if (entry := self.entries.get(name)) and entry.table:
-                tensor = self.parts.tensors[name]
-                if entry.placement == "servers" and fits(entry.shape, tensor):
-                    tensors[entry.table] = data
-                    continue
-                replaced.append(name)
-            records[VALUE + name] = data
-        if changed or not if_changed:
-            self.store.write(records, run=run)
-        for table, data in tensors.items():
-            value = torch.atleast_1d(values.decode(data)).float()
-            Link(self.cluster).open_tensor(table).assign({"": value})
-        for name, data in changed.items():
-            self.values.mark_saved(name, self.parts.tensors[name], data)
-        if replaced:
-            self.record(forget=replaced)
-        if thorough and has_stepped:
+        self._store_values(self.values.copy(self.parts, skipped, True), run)
+        if has_stepped:
             self._drop_outdated_values()
+
+    def prepare_save(
+        self,
+        run: Mapping[str, Any],
+        check: Check | None = None,
+        if_changed: bool = False,
+    ) -> Callable[[], None]:
+        """Copies the values, and returns a task that does the rest of `save`.
+
+        It assigns those that have a tensor on the servers at once, because an
+        optimizer may train that tensor again from the next step on.
+
+        Args:
+            check: as for `ModelStore.write`.
+            if_changed: `run` alone is not worth a request.
+        """
+        copies = dict(self.values.copy(self.parts, self.trained, False))
+        held = [k for k, x in self.entries.items() if x.table and k in copies]
+        self._store_values([(k, copies.pop(k)) for k in held], {}, True)
+
+        def write() -> None:
+            changed = self.values.changed(copies.items())
+            if changed or not if_changed:
+                records = {VALUE + k: data for k, (data, _) in changed.items()}
+                self.store.write(records, run=run, check=check)
+            for name, stored in changed.items():
+                self.values.mark_stored(name, *stored)
+
+        return write
 
     def reset(self, names: Collection[str], with_state: bool) -> None:
         """Drops the tables of these entries, except the module's own tables.
@@ -308,6 +313,32 @@ class BoundModel:
             elif entry.placement == "stored" and name not in new:
                 new[name] = dataclasses.replace(entry, unused=True)
         return new
+
+    def _store_values(
+        self,
+        copies: Iterable[tuple[str, values.Copy]],
+        run: Mapping[str, Any],
+        if_changed: bool = False,
+    ) -> None:
+        changed = self.values.changed(copies)
+        records, tensors, replaced = {}, {}, []
+        for name, (data, _) in changed.items():
+            if (entry := self.entries.get(name)) and entry.table:
+                tensor = self.parts.tensors[name]
+                if entry.placement == "servers" and fits(entry.shape, tensor):
+                    tensors[entry.table] = data
+                    continue
+                replaced.append(name)
+            records[VALUE + name] = data
+        if changed or not if_changed:
+            self.store.write(records, run=run)
+        for table, data in tensors.items():
+            value = torch.atleast_1d(values.decode(data)).float()
+            Link(self.cluster).open_tensor(table).assign({"": value})
+        for name, stored in changed.items():
+            self.values.mark_stored(name, *stored)
+        if replaced:
+            self.record(forget=replaced)
 
     def _drop_outdated_values(self) -> None:
         """Deletes the records of values that have since got a table."""

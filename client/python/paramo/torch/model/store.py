@@ -36,6 +36,8 @@ REPLICA = ("replica/model", "replica/training")
 Changes = Mapping[str, bytes | None]
 Edit = Callable[[bytes | None], bytes | None]
 Entries = Callable[[Manifest | None], dict[str, Entry]]
+# Gets the run's record, and raises or waits if that must not change.
+Check = Callable[[Mapping[str, Any]], None]
 
 
 class Phase(enum.Enum):
@@ -54,6 +56,7 @@ class _Write:
     values: dict[str, bytes | None] = dataclasses.field(default_factory=dict)
     run: dict[str, Any] = dataclasses.field(default_factory=dict)
     edits: dict[str, Edit] = dataclasses.field(default_factory=dict)
+    check: Check | None = None
 
 
 class ModelStore:
@@ -71,8 +74,7 @@ class ModelStore:
         self._shown: Manifest | None = None
         self._pinned: int | None = None
         self._held: dict[int, _Write] = {}  # by the thread that is combining
-        # Gets the run's record, and raises or waits if that must not change.
-        self.check_run: Callable[[Mapping[str, Any]], None] | None = None
+        self.check_run: Check | None = None
 
     def identity(self) -> int | None:
         """Changes when the model is restored, renamed or deleted."""
@@ -81,6 +83,16 @@ class ModelStore:
     def pin(self) -> None:
         """Makes `write` raise once the name is no longer this model's."""
         self._pinned = self.identity()
+
+    def check_name(self) -> None:
+        """Raises if the name is no longer this model's; it sends no request."""
+        if self._pinned not in (None, self.identity()):
+            raise FailedPrecondition(
+                f"model {self.name!r} was renamed, restored or deleted while "
+                "this worker trained it",
+                action=f"save model {self.name}",
+                hint="start the worker again, with the model's present name",
+            )
 
     def manifest(self) -> Manifest | None:
         """Returns that of the model of which this name is a part, if any."""
@@ -149,13 +161,17 @@ class ModelStore:
         return bool(self.records.list(REPLICA[0]) or self.replica(count=0))
 
     def save_replica(
-        self, parts: Sequence[bytes], others: Changes, **run: Any
+        self,
+        parts: Sequence[bytes],
+        others: Changes,
+        check: Check | None = None,
+        **run: Any,
     ) -> None:
         """Replaces all saved values with the result of `Replica.save`."""
         values = dict.fromkeys(VALUE + name for name in self.versions())
         saved = dict(zip(REPLICA, parts, strict=True))
         run |= {"moments": None, "progress": None}
-        self.write({**values, **saved, **others}, run=run)
+        self.write({**values, **saved, **others}, run=run, check=check)
 
     def write(
         self,
@@ -164,6 +180,7 @@ class ModelStore:
         run: Mapping[str, Any] | None = None,
         entries: Entries | None = None,
         dense: str | None = None,
+        check: Check | None = None,
     ) -> None:
         """Commits records, and changes to the run and the manifest.
 
@@ -171,19 +188,15 @@ class ModelStore:
             values, run: None deletes a record or a field.
             entries: derives the entries from the manifest. It is called again
                 if another process changes that meanwhile.
+            check: takes the place of `check_run`.
         """
-        if self._pinned not in (None, self.identity()):
-            raise FailedPrecondition(
-                f"model {self.name!r} was renamed, restored or deleted while "
-                "this worker trained it",
-                action=f"save model {self.name}",
-                hint="start the worker again, with the model's present name",
-            )
+        self.check_name()
         self._adopt()
         held = self._held.get(threading.get_ident())
         write = held or _Write()
         write.values |= values or {}
         write.run |= run or {}
+        write.check = check or write.check
         if held is None or entries is not None:
             self._commit(write, entries, dense)
 
@@ -256,8 +269,9 @@ class ModelStore:
                 found = self.records.get(["run"]).get("run")
                 expect["run"] = found.version if found else 0
                 fields = json.loads(found.value) if found else {}
-                if self.check_run:
-                    self.check_run(fields)
+                self.check_name()  # the record may be that of a successor
+                if check := write.check or self.check_run:
+                    check(fields)
                 fields |= write.run
                 changes["run"] = json.dumps(
                     {k: v for k, v in fields.items() if v is not None}

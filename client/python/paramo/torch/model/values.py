@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 import io
 import zlib
-from collections.abc import Collection, Iterable, Mapping
-from typing import Any
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -35,12 +36,21 @@ def decode(data: Any) -> Any:
     return torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
 
 
+def copy_state(state: Any) -> Any:
+    """Copies an argument of `encode` to the host, for another thread."""
+    return private.tree_map_only(object, _copy_leaf, state)
+
+
+def is_same_state(copied: Any, state: Any) -> bool:
+    """Whether a result of `copy_state` still equals `state`."""
+    (old, before), (new, now) = map(private.tree_flatten, (copied, state))
+    return before == now and all(map(_is_same_leaf, old, new))
+
+
 def encode_tensor(tensor: Tensor) -> bytes | None:
     """Returns None for a tensor that has no plain values of its own."""
-    if nn.parameter.is_lazy(tensor) or tensor.is_meta:
-        return None
-    plain = tensor.detach().cpu().clone()  # a view would save all its storage
-    return encode(plain) if type(plain) is Tensor else None
+    plain = _copy_tensor(tensor)
+    return None if plain is None else encode(plain)
 
 
 def read(
@@ -83,6 +93,13 @@ def put(name: str, tensor: Any, values: Tensor) -> None:
         )
 
 
+class Copy(NamedTuple):
+    """A tensor's values on the host, and its version when they were taken."""
+
+    values: Tensor
+    version: tuple[int, int]
+
+
 class Values:
     """Buffers, frozen parameters, and parameters outside all optimizers.
 
@@ -117,21 +134,24 @@ class Values:
     def forget_loads(self) -> None:
         self._displaced.clear()
 
-    def mark_saved(self, name: str, tensor: Tensor, data: bytes = b"") -> None:
-        """`data` is the encoded tensor, if the caller has it."""
-        if encoded := data or encode_tensor(tensor):
-            self._saved[name] = zlib.crc32(encoded), _version(tensor)
+    def mark_saved(self, name: str, tensor: Tensor) -> None:
+        if encoded := encode_tensor(tensor):
+            self.mark_stored(name, encoded, _version(tensor))
 
-    def changed(
+    def mark_stored(
+        self, name: str, data: bytes, version: tuple[int, int]
+    ) -> None:
+        self._saved[name] = zlib.crc32(data), version
+
+    def copy(
         self, parts: Parts, skipped: Collection[Tensor], thorough: bool
-    ) -> dict[str, bytes]:
-        """Returns the values that differ from the cluster's, encoded.
+    ) -> Iterator[tuple[str, Copy]]:
+        """Yields the values that may differ from the cluster's.
 
         Without `thorough`, it misses writes to a parameter through `.data`.
         """
-        changed = {}
         for name, tensor in parts.dense():
-            checksum, version = self._saved.get(name, (None, None))
+            _, version = self._saved.get(name, (None, None))
             if tensor in skipped:
                 self._saved.pop(name, None)
             elif (
@@ -139,10 +159,46 @@ class Values:
                 or tensor not in parts.names
                 or version != _version(tensor)
             ):
-                data = encode_tensor(tensor)
-                if data and zlib.crc32(data) != checksum:
-                    changed[name] = data
+                if (plain := _copy_tensor(tensor)) is not None:
+                    yield name, Copy(plain, _version(tensor))
+
+    def changed(
+        self, copies: Iterable[tuple[str, Copy]]
+    ) -> dict[str, tuple[bytes, tuple[int, int]]]:
+        """Returns those that do differ, encoded and with their versions."""
+        changed = {}
+        for name, (plain, version) in copies:
+            checksum, _ = self._saved.get(name, (None, None))
+            if zlib.crc32(data := encode(plain)) != checksum:
+                changed[name] = data, version
         return changed
+
+
+def _copy_tensor(tensor: Tensor) -> Tensor | None:
+    if nn.parameter.is_lazy(tensor) or tensor.is_meta:
+        return None
+    plain = tensor.detach()  # a view would save all its storage
+    plain = plain.clone() if plain.is_cpu else plain.cpu()
+    return plain if type(plain) is Tensor else None
+
+
+def _copy_leaf(leaf: Any) -> Any:
+    if not isinstance(leaf, Tensor):
+        return copy.deepcopy(leaf)
+    plain = _copy_tensor(leaf) if _is_plain(leaf) else None
+    # Serializing a subclass, such as a table's weight, may send requests.
+    return decode(encode(leaf)) if plain is None else plain
+
+
+def _is_same_leaf(old: Any, new: Any) -> bool:
+    if isinstance(old, Tensor) and isinstance(new, Tensor):
+        is_dense = new.layout == torch.strided and not new.is_meta
+        return _is_plain(new) and is_dense and old.equal(new.cpu())
+    return type(old) is type(new) and np.array_equal(old, new)
+
+
+def _is_plain(tensor: Tensor) -> bool:
+    return type(tensor) in (Tensor, nn.Parameter)
 
 
 def _version(tensor: Tensor) -> tuple[int, int]:

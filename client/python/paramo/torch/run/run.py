@@ -36,7 +36,7 @@ from paramo.torch.run import preemption, process, start
 from paramo.torch.run.backup import Backup
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.commit import Commit
-from paramo.torch.run.interrupts import DeferredInterrupt
+from paramo.torch.run.interrupts import DeferredInterrupt, protected
 from paramo.torch.run.placement import Placement, Purpose, Step
 from paramo.torch.run.saver import Saver
 from paramo.torch.run.state import Interval, Policy, RunState
@@ -223,6 +223,7 @@ class Run(Generic[P]):
         was_open, self.is_open = self.is_open, False
         has_unsent = error is None and self.pipeline.tables.has_unsent()
         try:
+            self._await_saves()
             if was_open and self.tenure and self._is_started:
                 is_alone = error is None or self.placement.team.size == 1
                 self.tenure.leave(is_alone and not isinstance(error, _OUTAGES))
@@ -247,6 +248,7 @@ class Run(Generic[P]):
         if self._batches and self._batches.pace.cursor.unstepped:
             error = error or SystemExit("in the middle of an iteration")
         try:
+            self._await_saves()
             with contextlib.ExitStack() as stack:
                 if error:
                     stack.enter_context(self.placement.after_error(error))
@@ -333,6 +335,8 @@ class Run(Generic[P]):
             )
             placement.begin(cleanup)
         cleanup.push(self._stop_hooks)
+        if state.model:
+            cleanup.callback(state.model.writer.finish)
         if state.policy.has_tables:
             self.pipeline.adopt_bags()
             shared.savers.add(self.saver)
@@ -362,6 +366,11 @@ class Run(Generic[P]):
             return
         if not any(x.state.model is model and x is not self for x in others):
             self.tenure.finish(self.batches.has_looped)
+
+    @protected()
+    def _await_saves(self) -> None:
+        if self.state.model:
+            self.state.model.writer.wait()
 
     def _save_trained(self) -> None:
         self.saver.save_trained()

@@ -77,6 +77,9 @@ class Saver:
                 return model.publisher.start(request)
 
     def _prepare(self, purpose: Purpose) -> bool:
+        if model := self._state.model:
+            with interrupts.protected():
+                model.writer.finish()
         if self._state.interval.every or purpose is not Purpose.CLOSE:
             if error := self._state.guard.error():
                 raise error

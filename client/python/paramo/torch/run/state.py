@@ -61,6 +61,10 @@ class Interval:
     def restart(self) -> None:
         self._last = self._progress.steps
 
+    def expire(self) -> None:
+        """Makes a save due now."""
+        self._last = self._progress.steps - (self.every or 0)
+
 
 @dataclass(frozen=True)
 class RunState:

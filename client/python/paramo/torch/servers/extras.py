@@ -44,18 +44,19 @@ class Extras:
         return True
 
     def save(self, steps: int) -> bytes:
-        groups = self._optimizer.param_groups
-        return encode(
-            {
-                "objects": {
-                    key: (type(extra).__name__, extra.state_dict())
-                    for key, extra in self.objects.items()
-                },
-                "rates": [group["lr"] for group in groups],
-                "line": self._line,
-                "steps": steps,
-            }
-        )
+        return encode(self.state(steps))
+
+    def state(self, steps: int) -> dict[str, Any]:
+        """Returns what `save` encodes, without a copy."""
+        return {
+            "objects": {
+                key: (type(extra).__name__, extra.state_dict())
+                for key, extra in self.objects.items()
+            },
+            "rates": [group["lr"] for group in self._optimizer.param_groups],
+            "line": self._line,
+            "steps": steps,
+        }
 
     def load(self, data: bytes, steps: int, adapts: bool) -> None:
         """Objects that the save lacks keep the program's state.

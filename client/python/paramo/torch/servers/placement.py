@@ -185,9 +185,7 @@ class OnServers(Placement):
             self._pace.after_step()
 
     def save_periodically(self) -> None:
-        self._state.interval.restart()
-        if self._saves.is_chosen():
-            self._saves.save(thorough=False)
+        self._saves.save_periodically()
 
     def can_save(self, purpose: Purpose) -> bool:
         pipeline, dense = self._state.pipeline, self.dense

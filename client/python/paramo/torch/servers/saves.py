@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from paramo._core import fault_point
@@ -11,7 +13,9 @@ from paramo.internal import Link, Membership
 from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.statistics import FiniteStatistics
-from paramo.torch.model.store import EXTRAS
+from paramo.torch.model.store import EXTRAS, Check
+from paramo.torch.model.values import copy_state, encode
+from paramo.torch.model.writer import Superseded, Writer
 from paramo.torch.run import interrupts
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
@@ -20,10 +24,14 @@ from paramo.torch.servers.extras import Extras
 from paramo.torch.team import launcher_rank, team_of
 
 _LEADER = "leader"  # the record of the session that the launcher's rank 0 has
+# Steps go on during a save, so their number alone does not show a stall.
+_STALL_SECONDS = 10.0
 
 
 class Saves:
     """The leader saves. Once it is gone, the lowest live rank does.
+
+    The model's writer stores periodic saves. All others wait for it.
 
     Attributes:
         is_first: this is the model's first optimizer, which records the steps.
@@ -35,13 +43,19 @@ class Saves:
         self._cluster, model = state.cluster, state.model
         self._model, self.is_first = model, is_first
         self._progress, self._interval = state.progress, state.interval
-        self._guard = state.guard
+        self._guard, self._pipeline = state.guard, state.pipeline
+        self._writer = model.writer if model else Writer()
+        self._kind = f"values/{state.name}"  # of the writer's tasks
         self._extras = Extras(state.optimizer, state.extras)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
         self.buffers = SteppedBuffers(model.parts) if model else None
         self._own_steps = self._missed = 0
         self._are_extras_due = self._has_taken_over = False
+        self._seen = 0, time.monotonic()  # the stored step, and since when
+        # The writer's tasks also use these four.
+        self._is_postponed = self._is_superseded = False
+        self._extras_lock, self._extras_saves = threading.Lock(), 0
         self._token: object = None  # of the membership in `_record_leader`
         self.leads: Callable[[], bool] = lambda: False
 
@@ -88,10 +102,10 @@ class Saves:
         self._record_leader()
         if self._extras.objects:
             is_wrong = self._extras.observe(self._progress.steps)
-            if self._are_extras_due or (
-                is_wrong and (team_of(self._cluster).is_leader or self.leads())
-            ):
+            if is_wrong and (team_of(self._cluster).is_leader or self.leads()):
                 self.save_extras()
+            elif self._are_extras_due:
+                self._start_extras()
 
     def miss_step(self) -> None:
         """The peers have taken a step without this worker."""
@@ -112,17 +126,33 @@ class Saves:
         assert self.buffers is not None
         self.buffers.remember()
         is_early = own < (self._interval.every or 0) and own & (own - 1) == 0
-        if is_early and not self._interval.is_due():
+        if self._is_postponed or self._writer.has_failed:
+            self._interval.expire()
+        if is_early and not (self._interval.is_due() or self._writer.is_busy()):
             if team_of(self._cluster).is_leader and self._guard.allows():
-                model.save(self._run(), thorough=False, if_changed=True)
+                model.prepare_save(self._run(), if_changed=True)()
+
+    def save_periodically(self) -> None:
+        """The save stays due while the previous one is being written."""
+        if self._writer.is_busy(self._kind):
+            return
+        self._interval.restart()
+        self._is_postponed = False
+        self._writer.report()
+        if self.is_chosen():
+            self._start_save()
 
     def is_chosen(self) -> bool:
         """Any worker also takes over if the saves have stopped for long."""
         if self._model is None or team_of(self._cluster).is_leader:
             return self._model is not None
-        behind = self._progress.steps - self._model.store.run().get("step", 0)
-        if self._interval.every and behind >= 2 * self._interval.every:
-            return True
+        stored, now = self._model.store.run().get("step", 0), time.monotonic()
+        if stored != self._seen[0]:
+            self._seen = stored, now
+        behind, every = self._progress.steps - stored, self._interval.every
+        if every and behind >= 2 * every:
+            if now >= self._seen[1] + _STALL_SECONDS:
+                return True
         member = Link(self._cluster).shared
         is_needed = behind > 0 or self._has_taken_over
         self._has_taken_over = bool(
@@ -131,25 +161,29 @@ class Saves:
         return self._has_taken_over
 
     @interrupts.protected()
-    def save(self, thorough: bool = True) -> None:
+    def save(self) -> None:
         assert self._model is not None
+        self._writer.wait()
         self.statistics.check()
         self.catch_up()
         if not self._guard.allows():
             return
         fault_point("run.save.writing")
-        self._model.save(self._run(), thorough=thorough)
+        self._model.save(self._run())
         fault_point("run.save.written")
-        self._are_extras_due = True
-        if thorough:
-            self.save_extras()
+        self.save_extras()
 
     def save_extras(self) -> None:
+        """Peers may need them in the next step, so this overtakes the writer.
+
+        It then leaves the run's step to the writer's tasks.
+        """
         if self._model and self._extras.objects and self._guard.allows():
             data = self._extras.save(self._progress.steps)
-            self._model.store.write(
-                {self._extras_record: data}, run=self._run()
-            )
+            run = None if self._writer.is_busy() else self._run()
+            with self._extras_lock:
+                self._extras_saves += 1
+                self._model.store.write({self._extras_record: data}, run=run)
             self._are_extras_due = False
 
     def _record_leader(self) -> None:
@@ -160,6 +194,66 @@ class Saves:
                 own = json.dumps(self._sessions(member).get(member.job.rank))
                 self._model.store.write({_LEADER: own.encode()})
             self._token = member.token
+
+    @interrupts.protected()
+    def _start_save(self) -> None:
+        assert self._model is not None
+        self.statistics.check()
+        self.catch_up()
+        if not self._guard.allows():
+            return
+        self._model.store.check_name()
+        # Several workers may take over at one step, and one of them suffices.
+        check = self._check(yields=not team_of(self._cluster).is_leader)
+        write = self._model.prepare_save(self._run(), check)
+
+        def task() -> None:
+            self._is_superseded = False
+            fault_point("run.save.writing")
+            write()
+            fault_point("run.save.written")
+
+        subject = f"the checkpoint of step {self._progress.steps}"
+        self._writer.start(self._kind, subject, task)
+        self._are_extras_due = True
+
+    def _start_extras(self) -> None:
+        """Completes a periodic save, once the loop has updated the extras."""
+        if not (self._model and self._guard.allows()):
+            return
+        store, steps = self._model.store, self._progress.steps
+        state = copy_state(self._extras.state(steps))
+        run, check, saves = self._run(), self._check(), self._extras_saves
+
+        def task() -> None:
+            records = {self._extras_record: encode(state)}
+            with self._extras_lock:
+                if saves == self._extras_saves and not self._is_superseded:
+                    store.write(records, run=run, check=check)
+
+        subject = f"the extras of step {steps}"
+        self._writer.start(self._extras_record, subject, task)
+        self._are_extras_due = False
+
+    def _check(self, yields: bool = False) -> Check:
+        """Returns what replaces the wait of `StepClaim` in a task.
+
+        Args:
+            yields: a stored save of the same step also supersedes this one.
+        """
+        steps, member = self._progress.steps, Link(self._cluster).shared
+        clock = member.job.step if member else 0
+        # These rounds may be open. Without dense layers, no pull ends a step.
+        ahead = self._pipeline.steps.lead + (not self._pipeline.dense.remotes)
+
+        def check(run: Mapping[str, Any]) -> None:
+            # The save could get into the version of an earlier step.
+            is_ahead = 0 < clock - run.get("published", clock) <= ahead
+            if is_ahead or run.get("step", 0) + yields > steps:
+                self._is_superseded, self._is_postponed = True, is_ahead
+                raise Superseded
+
+        return check
 
     def _succeeds(self, model: BoundModel, member: Membership) -> bool:
         """Whether the leader is gone, and this is the lowest live rank."""
