@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from paramo.torch.allreduce.agenda import Kind
 from paramo.torch.allreduce.member import Member, Request
@@ -13,6 +15,8 @@ class GroupKeeper(Keeper):
     """A change to the ledger is a round, which the lowest rank wins.
 
     It needs no fence, because a member that is behind has no part in a round.
+    The lanes' states and ends travel in a round that gathers those of all
+    workers. Its kind is ROWS, which a run without tables has no other use for.
 
     Args:
         size, rank: the `workers` and the `rank` that the program has passed.
@@ -44,7 +48,7 @@ class GroupKeeper(Keeper):
         return Ledger.decode(self._known)
 
     def commit(self, ledger: Ledger) -> bool:
-        if self._catch_up():
+        if self._catch_up() or self.has_news():
             return False
         data = ledger.encode()
         outcome = self._member.perform(Request(Kind.LEDGER, data=data.encode()))
@@ -53,6 +57,19 @@ class GroupKeeper(Keeper):
         self._known = data
         return True
 
+    def store_state(self, lane: Lane, state: list[Any]) -> bool:
+        """Each member's `Tally` adds the gathered states to its ledger."""
+        if self._catch_up():
+            return False
+        return bool(self._gather(states=[[lane.claim, state]]))
+
+    def share_ends(
+        self, ledger: Ledger, own: dict[int, int], epoch: int
+    ) -> dict[int, int]:
+        notes = self._gather(epoch=epoch, ends=list(own.items()))
+        same = [note for note in notes if note.get("epoch") == epoch]
+        return {claim: end for note in same for claim, end in note["ends"]}
+
     def has_news(self) -> bool:
         return self._tally.ledger() != self._known
 
@@ -60,3 +77,9 @@ class GroupKeeper(Keeper):
         offsets = self._tally.offsets()
         for lane in lanes:
             lane.advance(offsets.get(lane.claim, 0))
+
+    def _gather(self, **note: Any) -> list[dict[str, Any]]:
+        """Returns the round's notes, or none if this member is behind."""
+        request = Request(Kind.ROWS, data=json.dumps(note).encode())
+        outcome = self._member.perform(request)
+        return [json.loads(bytes(x)) for x in outcome.parts] if outcome else []

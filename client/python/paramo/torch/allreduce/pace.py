@@ -52,6 +52,7 @@ class GroupPace(Pace):
         self.counted = CountedLoader(state.progress, size, rank)
         self._size = size
         self._tally.make_offer = self._offer
+        self._tally.keeps_ledger = not self._job
         self._token = self._job and self._job.token  # when it got its lanes
         self._rehearses = False  # see `Seat.open`
         self._thread, self._work = 0, (0, 0)  # when the loop began

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -36,6 +37,7 @@ class Tally:
         offered: the last request for gradients that this worker has made.
         has_lost: a copy or a round may have discarded some of its batches.
         stops: the workers that got SIGTERM stop after the current step.
+        keeps_ledger: the run has no tables; see `GroupKeeper`.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -43,7 +45,7 @@ class Tally:
         self.make_offer: Callable[[], Offer] = lambda: Offer({})
         self.headers: Sequence[Header] = ()
         self.offered, self.extra = Offer({}), b""
-        self.has_lost = self.stops = False
+        self.has_lost = self.stops = self.keeps_ledger = False
         self._newer: str | None = None
         self._pending: dict[
             int, int
@@ -79,12 +81,9 @@ class Tally:
         if agenda.rank in agenda.behind:
             self.note_state()
         elif agenda.kind == Kind.LEDGER:
-            text = parts[0].tobytes().decode()
-            if agenda.headers[agenda.rank].is_current:
-                self._replica.progress.data, self._newer = text, None
-                self.keep(Ledger.decode(text))
-            else:
-                self._newer = text
+            self._take_ledger(agenda, parts[0].tobytes().decode())
+        elif agenda.kind == Kind.ROWS and self.keeps_ledger:
+            self._take_states(agenda, parts)
         elif agenda.kind == Kind.GRADIENTS and agenda.rank in agenda.ranks:
             asking = [agenda.headers[rank] for rank in agenda.ranks]
             data = b"".join([*(x.marks for x in asking), *map(bytes, parts)])
@@ -114,3 +113,19 @@ class Tally:
             for header in self.headers
             if (header.kind == Kind.FINISH) == have_finished
         ]
+
+    def _take_ledger(self, agenda: Agenda, text: str) -> None:
+        if agenda.headers[agenda.rank].is_current:
+            self._replica.progress.data, self._newer = text, None
+            self.keep(Ledger.decode(text))
+        else:
+            self._newer = text
+
+    def _take_states(self, agenda: Agenda, parts: list[Bytes]) -> None:
+        notes = (json.loads(bytes(part)) for part in parts)
+        states = dict(x for note in notes for x in note.get("states", ()))
+        if states and (text := self.ledger()):
+            ledger = Ledger.decode(text)
+            for lane in ledger.lanes:
+                lane.state = states.get(lane.claim, lane.state)
+            self._take_ledger(agenda, ledger.encode())

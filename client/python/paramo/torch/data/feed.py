@@ -63,7 +63,9 @@ class Feed:
         """Stores a loader's state as of the last step."""
         source = self._source
         if isinstance(source, LoaderSource) and self._cursor.held:
-            self._change(self._synced_epoch, False, source.record)
+            held = set(self._cursor.held)
+            self._change(self._synced_epoch, False, lambda *_: None)
+            self._store_state(source, held)
 
     def current(self) -> Ledger:
         """Returns the ledger with all progress, and without owners."""
@@ -72,8 +74,9 @@ class Feed:
         ledger, held = self._keeper.read(), self._cursor.held
         self._keeper.fold(ledger, [x for x in ledger.lanes if x.owner])
         if isinstance(self._source, LoaderSource):
-            turn = Turn(self._roster, held, ledger.epoch, False, False)
-            self._source.record(ledger, turn)
+            for lane in ledger.lanes:
+                if lane.claim in held:
+                    lane.state = self._source.state_of(lane)
         return ledger.released()
 
     def _next(self, loop: Loop, epoch: int) -> Any:
@@ -160,9 +163,25 @@ class Feed:
         """Returns whether this worker may have something new to read."""
         held, before = self._cursor.held, set(self._cursor.held)
         was_due = is_idle and source.is_due(held.values(), self._ledger)
-        plan = functools.partial(planner.plan, source, self._adapts)
-        self._change(epoch, is_idle, plan)
+        self._change(epoch, is_idle, functools.partial(self._plan, source))
+        if isinstance(source, LoaderSource):
+            if source.is_due(held.values(), self._ledger):
+                self._store_state(source, before)
         return bool(held.keys() - before or (was_due and held))
+
+    def _plan(self, source: Source, ledger: Ledger, turn: Turn) -> None:
+        ends = source.ends(ledger, turn) if ledger.data == source.data else {}
+        if ends and len(turn.roster.members) > 1:
+            ends = self._keeper.share_ends(ledger, ends, turn.epoch) | ends
+        planner.plan(source, self._adapts, ledger, turn._replace(ends=ends))
+
+    def _store_state(self, source: LoaderSource, claims: set[int]) -> None:
+        """Follows `_change`. The loader has read only the lanes of `claims`."""
+        for claim in claims & self._cursor.held.keys():
+            lane = self._cursor.held[claim].lane
+            if (state := source.state_of(lane)) and state != lane.state:
+                if self._keeper.store_state(lane, state):
+                    lane.state = state
 
     def _change(
         self, epoch: int, is_idle: bool, change: Callable[[Ledger, Turn], None]
@@ -176,7 +195,7 @@ class Feed:
             for lane in ended:
                 lane.give(None)
             is_between = not cursor.unstepped
-            turn = Turn(roster, cursor.held, epoch, is_idle, is_between)
+            turn = Turn(roster, cursor.held, epoch, is_idle, is_between, {})
             change(ledger, turn)
             if ledger.encode() == before or keeper.commit(ledger):
                 break

@@ -168,7 +168,22 @@ class Keeper(Protocol):
         """Fails if the ledger has changed since the last `read`."""
 
     def fold(self, ledger: Ledger, lanes: Sequence[Lane]) -> None:
-        """Moves the recorded progress into the lanes' offsets and covers."""
+        """Moves the recorded progress into the lanes' offsets and covers.
+
+        It also sets the states that their owners have stored.
+        """
+
+    def store_state(self, lane: Lane, state: list[Any]) -> bool:
+        """Stores a loader's state without a commit. Returns whether it has."""
+
+    def share_ends(
+        self, ledger: Ledger, own: dict[int, int], epoch: int
+    ) -> dict[int, int]:
+        """Posts this worker's `Source.ends`, and returns those of the peers.
+
+        One commit can then end the lanes of all workers. Otherwise N workers
+        that finish together would make N commits, in up to N * N / 2 attempts.
+        """
 
     def has_news(self) -> bool:
         """Whether the ledger is known to have changed, without a request."""

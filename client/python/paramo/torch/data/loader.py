@@ -102,35 +102,40 @@ class LoaderSource:
         self._is_alone = False
         self.data = {"kind": "loader"}
 
+    def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
+        """The number is the lane's next epoch. `break` also ends a lane."""
+        for lane in ledger.lanes:
+            if lane.owner == turn.roster.me:
+                held = turn.held.get(lane.claim)
+                has_ended = bool(held and held.is_drained and turn.is_idle)
+                if lane.epoch < turn.epoch + has_ended:
+                    return {lane.claim: turn.epoch + has_ended}
+        return {}
+
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         roster, epoch = turn.roster, turn.epoch
         self._is_alone = len(roster.members) == 1
         if not any(lane.owner for lane in ledger.lanes):
             self._check_size(ledger, roster.size)
-        lane = self._own_lane(ledger, turn)
-        held = turn.held.get(lane.claim)
-        has_ended = bool(held and held.is_drained and turn.is_idle)
-        if lane.epoch < epoch + has_ended:
-            lane.epoch, lane.offset = epoch + has_ended, 0
-            lane.covers, lane.state = [], None
-            lane.give(roster.me)
-        elif held and self.is_due([held], ledger):
-            self.record(ledger, turn)
+        own = self._own_lane(ledger, turn)
+        for lane in ledger.lanes:
+            begins = turn.ends.get(lane.claim, epoch if lane is own else 0)
+            if lane.epoch < begins:
+                lane.epoch, lane.offset = begins, 0
+                lane.covers, lane.state = [], None
+                lane.give(lane.owner)
         epochs = {lane.owner: lane.epoch for lane in ledger.lanes}
         reached = min(epochs.get(member, 0) for member in roster.members)
         if reached > ledger.epoch:
             self._warn_of_untrained(ledger, reached)
             ledger.epoch = reached
 
-    def record(self, ledger: Ledger, turn: Turn) -> None:
-        """Adds the state that a restart needs besides the offset."""
-        for lane in ledger.lanes:
-            if lane.claim not in turn.held:
-                continue
-            if offset := self._pass.last_checked(lane.offset):
-                lane.state, self._opening = self._pass.stored(offset), None
-            elif self._opening:
-                lane.state = self._opening
+    def state_of(self, lane: Lane) -> list[Any] | None:
+        """Returns the state that a restart needs besides the lane's offset."""
+        if offset := self._pass.last_checked(lane.offset):
+            self._opening = None
+            return self._pass.stored(offset)
+        return self._opening or lane.state
 
     def is_due(self, held: Iterable[Held], ledger: Ledger) -> bool:
         return any(map(self._is_outdated, held))
@@ -184,6 +189,8 @@ class LoaderSource:
         if point is None:
             stored = held.lane.state if is_begun else None
             point = Point.decode(stored) if stored else Point()
+            if point.offset > max(held.read, 1):  # its steps were lost
+                point = Point()
         self.close()
         self._pass = LoaderPass(loader, last.has_state, point, held.read)
         if is_begun and not point.checks:

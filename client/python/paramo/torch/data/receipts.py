@@ -22,6 +22,7 @@ Keys = NDArray[np.uint64]
 
 # A float holds an integer of 24 bits: two for the tag, and three for the value.
 _SHIFTS = np.array([0, 24, 0, 24, 48], np.uint64)
+WIDTH = len(_SHIFTS)  # of a row
 STEPS_KEY = 2**24 - 1  # of the row that has the model's step
 _FENCE = 255  # a part that no optimizer has
 
@@ -48,10 +49,15 @@ def shards_of(table: int, keys: Keys, shards: int) -> NDArray[np.uint32]:
     return np.frombuffer(_core.shards_of_keys(table, keys, shards), np.uint32)
 
 
+def first_key(slot: int, part: int) -> int:
+    """Returns the start of the 2**24 keys of a slot and part."""
+    return ((slot << 8 | part) + 1) << 24
+
+
 @functools.lru_cache(maxsize=16384)
 def _keys(table: int, shards: int, slot: int, part: int) -> Keys:
     """Returns the first key on each shard, of the range of a slot and part."""
-    first, count = ((slot << 8 | part) + 1) << 24, 8 * shards
+    first, count = first_key(slot, part), 8 * shards
     while True:
         keys = np.arange(first, first + count, dtype=np.uint64)
         found, at = np.unique(shards_of(table, keys, shards), return_index=True)
@@ -74,7 +80,7 @@ class Receipts:
     def __init__(self, cluster: Cluster, model: str) -> None:
         self._link = Link(cluster)
         self._table = cluster.table(
-            table_of(model), len(_SHIFTS), rule=_Latest(), seed=1
+            table_of(model), WIDTH, rule=_Latest(), seed=1
         )
         self.id: int = self._table._core.info["id"]
         self._shards = cluster.shards
@@ -91,10 +97,10 @@ class Receipts:
             notes: further rows, by keys below 2**24.
         """
         keys = [np.array(list(notes), np.uint64)]
-        rows = [_pack(*note) for note in notes.values()]
+        rows = [pack(*note) for note in notes.values()]
         for mark in marks:
             keys.append(_keys(self.id, self._shards, mark.slot, part))
-            rows.append(_pack(mark.claim, mark.offset).repeat(self._shards, 0))
+            rows.append(pack(mark.claim, mark.offset).repeat(self._shards, 0))
         if not rows:
             return []
         return [(self._table._core, np.concatenate(keys), np.concatenate(rows))]
@@ -121,15 +127,21 @@ class Receipts:
         self, keys: Keys, in_job: bool
     ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         """Returns tags and values; `in_job` waits as the policy demands."""
+        rows = self.pull(keys, in_job)
+        digits = (rows.astype(np.uint64) << _SHIFTS).astype(np.int64)
+        return digits[:, :2].sum(1), digits[:, 2:].sum(1)
+
+    def pull(self, keys: Keys, in_job: bool) -> NDArray[np.float32]:
         part, rows = self._table._pull_part(keys, None)
         if in_job:
             self._link.pull([part])
         else:
             self._link.native.pull([part])
-        digits = (np.asarray(rows).astype(np.uint64) << _SHIFTS).astype(
-            np.int64
-        )
-        return digits[:, :2].sum(1), digits[:, 2:].sum(1)
+        return np.asarray(rows)
+
+    def push(self, keys: Keys, rows: NDArray[np.float32]) -> None:
+        """Replaces rows [n, WIDTH], outside the job's steps."""
+        self._link.native.push([(self._table._core, keys, rows)])
 
     def await_rounds(self) -> None:
         """Returns when every shard has applied this worker's steps."""
@@ -157,6 +169,6 @@ def recorded_steps(cluster: Cluster, model: str) -> int:
     return int(Receipts(cluster, model).read(keys, in_job=False)[1][0])
 
 
-def _pack(tag: int, value: int) -> NDArray[np.float32]:
+def pack(tag: int, value: int) -> NDArray[np.float32]:
     numbers = np.array([[tag, tag, value, value, value]], np.uint64)
     return ((numbers >> _SHIFTS) & np.uint64(2**24 - 1)).astype(np.float32)

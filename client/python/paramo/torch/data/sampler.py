@@ -190,12 +190,21 @@ class DatasetSource:
                 f"for a worker without a batch. {fix}, or use optimizer.mean"
             )
 
+    def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
+        """The number is the lane's size."""
+        found = {}
+        for lane in ledger.lanes:
+            if held := turn.held.get(lane.claim):
+                size = Span(*lane.key).size
+                if max(lane.offset, held.handed * turn.is_idle) >= size:
+                    found[lane.claim] = size
+        return found
+
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         if ledger.epoch < turn.epoch:
             ledger.clear(turn.epoch)
         for lane in ledger.lanes:
-            if turn.is_idle and lane.claim in turn.held:
-                lane.advance(turn.held[lane.claim].handed)
+            lane.advance(turn.ends.get(lane.claim, 0))
         self._drop_complete(ledger)
         is_restart = not any(lane.owner for lane in ledger.lanes)
         if ledger.lanes and is_restart:

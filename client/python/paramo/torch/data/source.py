@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
@@ -62,6 +62,7 @@ class Turn(NamedTuple):
         held: by claim.
         is_idle: it has nothing more to read.
         is_between_steps: each batch that the loop has received is in a step.
+        ends: the `Source.ends` of this worker and of its peers.
     """
 
     roster: Roster
@@ -69,6 +70,7 @@ class Turn(NamedTuple):
     epoch: int
     is_idle: bool
     is_between_steps: bool
+    ends: Mapping[int, int]
 
 
 class Source(Protocol):
@@ -79,6 +81,12 @@ class Source(Protocol):
 
     data: dict[str, Any]
     break_ends_epoch: bool
+
+    def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
+        """Returns the worker's finished lanes that the ledger has as open.
+
+        Each claim has the number with which any worker's `plan` ends the lane.
+        """
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         """Assigns lanes without an owner, adds lanes, and ends the epoch.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import time
 from collections.abc import Callable, Sequence
@@ -12,6 +13,7 @@ import numpy as np
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.internal import Link, Session
 from paramo.torch.data import masks
+from paramo.torch.data.lane_rows import LaneRows
 from paramo.torch.data.ledger import (
     WORKERS,
     Cover,
@@ -79,6 +81,10 @@ class StoredKeeper(Keeper):
         if self._receipts is None:
             self._receipts = Receipts(self._cluster, self._model.name)
         return self._receipts
+
+    @functools.cached_property
+    def _rows(self) -> LaneRows:
+        return LaneRows(self.receipts)
 
     @property
     def scope(self) -> str:
@@ -176,6 +182,16 @@ class StoredKeeper(Keeper):
         text, expected = ledger.encode().encode(), {RECORD: self._version}
         return bool(self._records.commit({RECORD: text}, expected))
 
+    def store_state(self, lane: Lane, state: list[Any]) -> bool:
+        self._model.store.check_name()
+        self._rows.store_state(lane, state)
+        return True
+
+    def share_ends(
+        self, ledger: Ledger, own: dict[int, int], epoch: int
+    ) -> dict[int, int]:
+        return self._rows.share_ends(ledger.lanes, own, epoch)
+
     def load(self, text: str, only_if_absent: bool = False) -> None:
         """Takes the position of a checkpoint, unless peers are training."""
         ledger = self.read()
@@ -212,6 +228,8 @@ class StoredKeeper(Keeper):
                     covers.append(Cover(upto, source, part, have, layout))
             lane.covers += [x for x in covers if x not in lane.covers]
             lane.advance(offset)
+        if ledger.data.get("kind") == "loader":
+            self._rows.load_states(lanes)
 
     def _layout(self) -> dict[str, Any]:
         tables: dict[str, int] = {}

@@ -188,6 +188,17 @@ class StreamSource:
         self._due_at, self._has_listed = 0.0, False
         self.data = {"kind": "stream"}
 
+    def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
+        """The number is the offset at which the partition has ended."""
+        return {
+            lane.claim: held.handed
+            for lane in ledger.lanes
+            if (held := turn.held.get(lane.claim))
+            and held.is_drained
+            and turn.is_idle
+            and lane.epoch <= turn.epoch
+        }
+
     def plan(self, ledger: Ledger, turn: Turn) -> None:
         me, epoch = turn.roster.me, turn.epoch
         ledger.epoch = epoch
@@ -201,9 +212,8 @@ class StreamSource:
                 ledger.cursor = epoch + 1
         names = {lane.key for lane in ledger.lanes if lane.state is None}
         for lane in ledger.lanes:
-            held = turn.held.get(lane.claim)
-            if held and held.is_drained and turn.is_idle:
-                lane.advance(held.handed)
+            if lane.claim in turn.ends and lane.epoch <= epoch:
+                lane.advance(turn.ends[lane.claim])
                 lane.epoch = epoch + 1
             if lane.owner == me and lane.key not in names:
                 if reader := self._readers.get(lane.claim):
