@@ -146,7 +146,7 @@ def test_a_change_after_the_step_is_saved(start, client, name, placement):
 
 
 @released
-def test_a_failed_save_is_reported_by_a_step(run, held, placement, monkeypatch):
+def test_a_failed_save_is_reported_after_a_step(run, held, placement, monkeypatch):
     def fail(*_, **__):
         raise paramo.Unavailable("the servers are down")
 
@@ -159,7 +159,7 @@ def test_a_failed_save_is_reported_by_a_step(run, held, placement, monkeypatch):
     else:
         reported = pytest.raises(paramo.Unavailable, match="are down")
     with reported:
-        run.train(DATA[6:7])
+        run.train(DATA[6:7]).optimizer.zero_grad()
     assert run.optimizer.steps == 7
 
 
