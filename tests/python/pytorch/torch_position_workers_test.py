@@ -9,6 +9,7 @@ import sys
 import numpy as np
 import pytest
 from support.processes import TORCH_PYTHON, spawn
+from support.waiting import wait_until
 
 import paramo
 
@@ -19,6 +20,7 @@ from count_model import PLACEMENTS, WAIT, Program  # noqa: E402
 from position_runs import Stopped, numbers, plain_model, step  # noqa: E402
 from support.replicas import in_threads  # noqa: E402
 
+from paramo.internal import Link  # noqa: E402
 from paramo.torch import Sampler  # noqa: E402
 from paramo.torch.data.order import Order  # noqa: E402
 
@@ -189,9 +191,14 @@ os._exit(0)
 """
 
 
-def test_the_end_of_an_epoch_adds_no_steps_to_a_resumed_run(address):
+def test_the_end_of_an_epoch_adds_no_steps_to_a_resumed_run(address, client):
+    def has_expired():
+        return not any(x.is_live for x in Link(client).sessions("unclosed-job"))
+
     command = [*TORCH_PYTHON, "-c", UNCLOSED_EPOCH, address]
     for expected in (b"0 5\n", b"5 10\n"):
+        # Beside a live member, a worker would train without awaiting its peer.
+        wait_until(has_expired, period=0.1)
         workers = [spawn(command, stdout=subprocess.PIPE) for _ in range(2)]
         assert [x.communicate()[0] for x in workers] == [expected] * 2
 
