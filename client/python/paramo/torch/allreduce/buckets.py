@@ -107,7 +107,7 @@ class Buckets:
         compress: str | None,
         timeout: float,
     ) -> None:
-        self._group, self._parameters = group, parameters
+        self.group, self._parameters = group, parameters
         self._bucket_bytes = bucket_bytes
         # Peers must cut the same buckets, whenever each moves its model.
         self._devices = [p.device for p in parameters]
@@ -161,7 +161,7 @@ class Buckets:
                     "omit it; it is for models of up to 32 bits",
                 )
             bucket.compressor = CompressedAllReduce(
-                self._group, str(self._compress), bucket.shapes
+                self.group, str(self._compress), bucket.shapes
             )
 
     def fill(self, index: int) -> bool:
@@ -180,7 +180,7 @@ class Buckets:
         for bucket in self._buckets[self._reduced : count]:
             for index in list(bucket.missing):
                 self.fill(index)
-            if self._group.size > 1 or bucket.compressor or agenda.scale != 1:
+            if self.group.size > 1 or bucket.compressor or agenda.scale != 1:
                 self._average(bucket, agenda)
             self._reduced += 1
 
@@ -253,7 +253,7 @@ class Buckets:
     def _average(self, bucket: _Bucket, agenda: Agenda) -> None:
         """Blocks until the result is on the device, for any stream to read."""
         flat, nccl = bucket.flat, None
-        if agenda.tries_nccl and self._group.size > 1 and not self._compress:
+        if agenda.tries_nccl and self.group.size > 1 and not self._compress:
             nccl = self._link.connect(flat.device.index)
         with bucket.own_stream() as stream:
             if agenda.scale == 0:
@@ -268,7 +268,7 @@ class Buckets:
             if bucket.compressor is not None:
                 bucket.compressor.average(bucket.split(host), self.deliveries)
             else:
-                self._group.all_reduce(host, "mean")
+                self.group.all_reduce(host, "mean")
             if not flat.is_cpu:
                 flat.copy_(host)
 

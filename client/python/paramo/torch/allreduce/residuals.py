@@ -77,9 +77,13 @@ class Residuals:
         if now == self._saved or not (residuals := buckets.residuals()):
             return None
 
+        rank = buckets.group.rank
+
         def write() -> None:
             name = f"{_PREFIX}{steps}/{self._worker}"
-            self._store.write({name: encode(residuals)})
+            data = encode(residuals)
+            self._store.await_turn(rank)
+            self._store.write({name: data})
             self._saved = now
 
         return write

@@ -7,6 +7,7 @@ import dataclasses
 import enum
 import json
 import threading
+import time
 from collections.abc import (
     Callable,
     Collection,
@@ -32,6 +33,8 @@ VALUE = "value/"
 EXTRAS = "extras/"
 RESIDUAL = "residual/"
 REPLICA = ("replica/model", "replica/training")
+_READS_PER_TURN = 8  # a commit takes about half as long
+_TURN_SECONDS_MAX = 10.0
 
 Changes = Mapping[str, bytes | None]
 Edit = Callable[[bytes | None], bytes | None]
@@ -199,6 +202,17 @@ class ModelStore:
         write.check = check or write.check
         if held is None or entries is not None:
             self._commit(write, entries, dense)
+
+    def await_turn(self, rank: int) -> None:
+        """Spreads commits that all workers make at one step over time.
+
+        Commits compete, so N simultaneous ones take up to N * N / 2 attempts.
+        """
+        if rank:
+            start = time.monotonic()
+            self.records.get([ALIVE])
+            turn = _READS_PER_TURN * (time.monotonic() - start)
+            time.sleep(min(rank * turn, _TURN_SECONDS_MAX))
 
     def edit(self, name: str, change: Edit) -> None:
         """Replaces a record with `change` of its value, unless that is None.

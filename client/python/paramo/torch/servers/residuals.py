@@ -47,6 +47,7 @@ class Residuals:
             for key, remote in self._remotes().items()
         }
         if records:
+            self._model.store.await_turn(self._rank)
             self._model.store.write(records, run={"moments": None})
 
     def _remotes(self) -> dict[str, RemoteParameter]:
