@@ -7,6 +7,7 @@ import threading
 import paramo
 import pytest
 from paramo import _core
+from paramo.futures import PushPull
 from support.jobs import run_workers
 from support.storage_cluster import StorageCluster
 from support.waiting import TIMEOUT, wait_until
@@ -14,7 +15,7 @@ from support.waiting import TIMEOUT, wait_until
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.internal import Membership  # noqa: E402
-from placed_model import PLACEMENTS, Trainer  # noqa: E402
+from placed_model import BATCHES, PLACEMENTS, Trainer  # noqa: E402
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +73,32 @@ def test_the_next_passes_run_while_the_push_is_held(
         assert run_workers(nodes.address, workers, work) == [12] * workers
     finally:
         holds[0].release()
+
+
+def test_a_small_step_without_a_job_follows_the_push_before(
+    nodes, name, monkeypatch
+):
+    """On a shard that its push misses, its pull would overtake that push."""
+
+    def release(call, seconds):
+        hold.release()
+        return is_answered(call, seconds)
+
+    is_answered = PushPull.is_answered
+    with paramo.connect(nodes.address) as cluster:
+        run = start("servers", cluster, name=name).train(BATCHES[:4])
+        batches = iter(run.optimizer.prefetch(BATCHES[4:], staleness=2))
+        with run.optimizer, nodes.faults.hold("server.push.received") as hold:
+            run.train([next(batches)])
+            hold.wait()
+            monkeypatch.setattr(PushPull, "is_answered", release)
+            run.optimizer.zero_grad()
+            run.optimizer.step()  # it has no gradient, and only pulls
+            with pytest.raises(OSError):  # the step has released the push
+                hold.allow()
+            batches.close()
+            expected = Trainer().train(BATCHES[:5]).model.out.bias
+            torch.testing.assert_close(run.model.out.bias, expected)
 
 
 def test_a_snapshot_of_the_hybrid_waits_for_a_peers_push(

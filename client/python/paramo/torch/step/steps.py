@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import weakref
 from collections import deque
 from typing import Any, Protocol
@@ -31,6 +32,7 @@ _LABEL = "with run=, a step that raises an error changes nothing"
 _KEPT = "the worker keeps sending the push, so the loop may try again"
 # Of the first wait for a push without a deadline, and of each further one.
 _WAIT_SECONDS_MAX, _RETRY_SECONDS_MAX = 600.0, 30.0
+_ROWS_PER_SHARD = 20  # on average; a push then misses a shard once in 10^8
 
 
 class Lookahead(Source, Protocol):
@@ -88,6 +90,8 @@ class Steps:
             self._reads.settle()
         if staleness := self.staleness:
             self.lead = max(self.lead, staleness)
+            if member is None:
+                self._keep_order(parts)
             # The program may change its gradients while they are in flight.
             parts = [(*part[:2], part[2].copy(), *part[3:]) for part in parts]
         self.count += 1
@@ -200,6 +204,19 @@ class Steps:
         self._unreported, self._reads.deferred = None, check if late else None
         if late:
             self._flights.clear()
+
+    def _keep_order(self, parts: list[Any]) -> None:
+        """Lets the pulls of a small step see the steps before it.
+
+        A pull waits for earlier pushes only on the shards that its own push
+        reaches. In a job, every push reaches all shards.
+        """
+        rows = sum(len(part[2]) for part in parts if part[1] is not None)
+        if rows < _ROWS_PER_SHARD * self._cluster.shards:
+            for flight in list(self._flights):
+                self._await(flight, is_in_step=False)
+                if flight.call:
+                    flight.call.is_answered(math.inf)
 
     def _await(self, flight: Flight, is_in_step: bool) -> None:
         """Raises DeadlineExceeded if a push without a deadline is late."""
