@@ -21,7 +21,7 @@ import numpy as np
 import paramo
 
 sys.path.append(str(Path(__file__).parents[2] / "python"))
-from private_network import Network  # noqa: E402
+from support.private_network import Network  # noqa: E402
 
 DATA = Path("/usr/share/datasets/fashion-mnist")
 HOSTS = ["192.0.2.1", "192.0.2.2"]

@@ -37,7 +37,7 @@ import paramo
 import paramo.torch
 
 sys.path.append(str(Path(__file__).parents[2] / "python"))
-from storage_cluster import StorageCluster
+from support.storage_cluster import StorageCluster
 
 Figures = dict[str, float]
 
