@@ -167,7 +167,8 @@ absl::Status ServerStorage::StartWatching() {
       [this](const absl::Status& status) {
         context_.troubles.NoteFailure({health::Activity::kMerge},
                                       status.message(), health::kRetryPatience);
-      });
+      },
+      [this] { return write_behind_->Stats().dirty_rows > 0; });
   if (options_.scrub_interval > absl::ZeroDuration()) {
     scrubber_ = std::make_unique<RowScrubber>(
         *rows_, RowScrubber::Options{options_.scrub_interval,

@@ -26,10 +26,12 @@ constexpr int kPollsUntilIdle = 20;
 }  // namespace
 
 Merger::Merger(RowStore& store, std::function<bool(uint64_t)> may_write,
-               std::function<void(const absl::Status&)> on_failure)
+               std::function<void(const absl::Status&)> on_failure,
+               std::function<bool()> expects_flush)
     : store_(store),
       may_write_(std::move(may_write)),
-      on_failure_(std::move(on_failure)) {
+      on_failure_(std::move(on_failure)),
+      expects_flush_(std::move(expects_flush)) {
   for (int i = 0; i < kThreads; ++i) {
     threads_.emplace_back([this, i] { Run(/*reclaims=*/i == 0); });
   }
@@ -55,7 +57,8 @@ void Merger::Run(bool reclaims) {
         before == ingests ? std::min(quiet_polls + 1, kPollsUntilIdle) : 0;
     // A test that finishes the merges does not wait for the quiet polls.
     const bool hurried = merging_ == 0 && IsFaultPointHeld("server.merge.turn");
-    const bool idle = hurried || quiet_polls == kPollsUntilIdle;
+    const bool idle =
+        hurried || (quiet_polls == kPollsUntilIdle && !AwaitsNextFlush());
     const RowStore::MergeLimits limits = {
         .waste_bytes = idle ? kIdleWasteBytes : kBusyWasteBytes,
         .may_write = may_write_,
@@ -75,6 +78,14 @@ void Merger::Run(bool reclaims) {
     if (failing && on_failure_) on_failure_(merged.status());
     if (failing || !*merged) Pause(failing ? kRetryInterval : kPollInterval);
   }
+}
+
+// During training, passes are further apart than the quiet polls, and each one
+// replaces the rows that a compaction would have moved. A disk that is short of
+// space does not wait for that.
+bool Merger::AwaitsNextFlush() const {
+  return expects_flush_ && expects_flush_() &&
+         (!may_write_ || may_write_(2 * kBusyWasteBytes));
 }
 
 // A pass that frees nothing reads as much as one that does, so it is followed

@@ -217,6 +217,26 @@ TEST_F(RowStoreMerge, MergerPaysOffTheDebtInTheBackground) {
   EXPECT_EQ(store_->merge_debt(), 0);
 }
 
+TEST_F(RowStoreMerge, MergerCompactsLittleWasteOnlyWhenNoFlushIsExpected) {
+  ASSERT_TRUE(store_
+                  ->Ingest({WithColdUse(MakeFlush(1, 0, 0, 10, 1), 10),
+                            MakeFlush(2, 0, 0, kMergeRows, 1)})
+                  .ok());
+  ASSERT_TRUE(store_->DropTable(2).ok());
+  std::atomic<bool> expects_flush = true;
+  std::atomic<int> polls = 0;
+  const Merger merger(*store_, /*may_write=*/nullptr, /*on_failure=*/nullptr,
+                      [&] {
+                        ++polls;
+                        return expects_flush.load();
+                      });
+  // One of the two threads has then asked, looked for merges and asked again.
+  ASSERT_TRUE(WaitUntil([&] { return polls >= 3; }));
+  EXPECT_EQ(store_->Stats().bytes_merged, 0U);
+  expects_flush = false;
+  EXPECT_TRUE(ShrinksTo(dir_.path(), kEntryFileBytes));
+}
+
 // 200,000 keys need 250 KB of filters at the usual 10 bits per key.
 TEST(RowStoreIndex, StaysWithinItsBudgetAndFindsEveryRow) {
   const RowStoreOptions kOptions = {.index_bytes_max = 100'000};
