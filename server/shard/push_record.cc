@@ -112,6 +112,7 @@ absl::Status DecodePush(const Rope& payload, const ShardTables& tables,
   task.keys = absl::MakeSpan(task.data->keys);
   task.rows = absl::MakeSpan(task.data->rows);
   DecodeError error = ListParts(task);
+  for (const TablePart& part : task.parts) tables.PrefetchTable(part.table());
   for (TablePart& part : task.parts) {
     if (part.rejected()) {
       task.reply.parts.push_back({static_cast<uint32_t>(&part - &task.parts[0]),

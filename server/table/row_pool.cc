@@ -42,6 +42,10 @@ uint32_t RowPool::Allocate() {
     for (Bits* bits : {&live_, &dirty_, &flushing_}) bits->push_back(0);
   }
   if (row < uses_.size()) uses_[row] = {};
+  // These misses overlap with filling the record. New keys come in groups, and
+  // the next one usually gets the next slot.
+  __builtin_prefetch(&live_[row / 64], /*rw=*/1);
+  Prefetch(arena_.Row(row), 2 * stride_);
   return row;
 }
 

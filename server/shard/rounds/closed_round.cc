@@ -8,21 +8,39 @@
 #include "common/base/latest_rule.h"
 
 namespace paramo {
+namespace {
+
+// RoundMean reads the fields of each table in turn, and other shards have used
+// the cache since the last round. Prefetching lets those misses overlap.
+Round PrefetchTables(Round round, const ShardTables& tables) {
+  if (round.steps.empty()) return round;
+  // Workers usually push to the same tables, so one step is enough.
+  const WorkerStep& step = round.steps.begin()->second;
+  for (const Contribution& contribution : step.contributions) {
+    for (const ContributedRows& part : contribution.parts) {
+      tables.PrefetchTable(part.table);
+    }
+  }
+  return round;
+}
+
+}  // namespace
 
 ClosedRound::ClosedRound(Round round, WorkerClock clock, Lsn lsn,
                          const JobContext& context)
     : context_(context),
       clock_(clock),
       lsn_(lsn),
-      mean_(std::move(round), [&](TableId id) -> RoundMean::TableInfo {
-        const TableShard* table = context.tables.Find(id);
-        if (table == nullptr) return {};
-        most_rows_ = std::max(most_rows_, table->rows());
-        return {
-            .dim = table->config().dim,
-            .takes_latest = table->config().rule->info().name == kLatestRule,
-            .newest_lsn = table->newest_lsn()};
-      }) {}
+      mean_(PrefetchTables(std::move(round), context.tables),
+            [&](TableId id) -> RoundMean::TableInfo {
+              const TableShard* table = context.tables.Find(id);
+              if (table == nullptr) return {};
+              most_rows_ = std::max(most_rows_, table->rows());
+              return {.dim = table->config().dim,
+                      .takes_latest =
+                          table->config().rule->info().name == kLatestRule,
+                      .newest_lsn = table->newest_lsn()};
+            }) {}
 
 Lsn ClosedRound::NewestLsnBefore(const TableShard& table) const {
   const RoundMean::TableInfo* info = mean_.Find(table.config().id);
