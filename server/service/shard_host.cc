@@ -11,6 +11,7 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/base/together.h"
+#include "common/mem/prefetch.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
@@ -33,6 +34,16 @@ bool IsTakenOver(const ShardConfig& config, const ReplicaId& self) {
   return !config.in_sync.empty() &&
          std::ranges::count(config.in_sync, self.server, &ReplicaId::server) ==
              0;
+}
+
+// A tick reads a few fields from all over a shard and its replica, after rows
+// have taken their place in the cache. This lets those misses overlap.
+template <typename T>
+[[gnu::always_inline]] inline void PrefetchFields(const T& object) {
+  constexpr size_t kStep = 1024;  // the most that Prefetch takes
+  for (size_t at = 0; at < sizeof(T); at += kStep) {
+    Prefetch(reinterpret_cast<const char*>(&object) + at, sizeof(T) - at);
+  }
 }
 
 }  // namespace
@@ -463,6 +474,7 @@ void ShardHost::Tick() {
     if (FaultPointsAreOn() && turns.Advance(shards())) active_at = clock_.Now();
     const Together together;  // one message per peer for all heartbeats
     for (Shard* shard : shards()) {
+      PrefetchFields(*shard);
       // Its requests may be waiting for other shards.
       if (shard->ClaimUnfinishedRound()) shard->Post([] {});
       shard->PostToReplica([this, shard, waiting](Replica&, absl::Duration) {
@@ -488,6 +500,7 @@ bool ShardHost::NeedsCopy(const Shard& shard) const {
 }
 
 void ShardHost::TickShard(Shard& shard, bool waiting) {
+  PrefetchFields(shard.replica());
   const Lsn last = shard.replica().last();
   if (std::exchange(ticked_lsns_[shard.id()], last) != last ||
       !shard.replica().IsIdle()) {
