@@ -110,9 +110,14 @@ std::vector<RowIndex::Entry> RowIndex::Entries(const Part& part,
 
 // With room for 30 % more, which keeps the memory below 8 bytes per row: a
 // group has 10.5 rows when its part is full, 105 / 13 in a new one.
+//
+// A small part doubles instead, which takes at most 1.4 KiB more. Growth reads
+// every row's key, and with many tables most parts are small for a long time.
 RowIndex::Part RowIndex::MakePart(absl::Span<const Entry> entries) {
+  constexpr size_t kDoubledRowsMax = 336;  // for 64 groups, or 4 KiB
+  const size_t tenths = entries.size() <= kDoubledRowsMax ? 20 : 13;
   Part part;
-  part.group_count = static_cast<uint32_t>(entries.size() * 13 / 105 + 1);
+  part.group_count = static_cast<uint32_t>(entries.size() * tenths / 105 + 1);
   const size_t bytes = part.group_count * sizeof(Group);
   part.block = AllocateBlock(bytes);
   std::memset(static_cast<void*>(part.block.get()), 0, bytes);

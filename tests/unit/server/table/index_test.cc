@@ -94,6 +94,19 @@ TEST_F(RowIndexTest, CostsAtMostEightBytesPerRow) {
   }
 }
 
+// It is full at 10, 21, 52, 105 and 220 rows, and then has 2, 5, 10, 21 and 42
+// groups.
+TEST_F(RowIndexTest, ASmallIndexDoubles) {
+  int growths = 0;
+  for (Key key = 0; key < 400; ++key) {
+    const size_t bytes = index_.bytes();
+    Add(key);
+    growths += index_.bytes() > bytes ? 1 : 0;
+  }
+  EXPECT_EQ(growths, 5);
+  EXPECT_EQ(index_.bytes(), 42U * 64);
+}
+
 // What is built anew holds the strand.
 TEST_F(RowIndexTest, GrowsByPartsHoweverLargeItIs) {
   for (Key key = 0; key < 300'000; ++key) {
