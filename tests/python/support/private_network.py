@@ -44,13 +44,17 @@ class Host:
     def start(self, *command, **options):
         return self._network.start([*self._enter, *command], **options)
 
-    def serve(self, role, *flags):
-        """Starts a coordinator or server; returns it and its ready file."""
-        ready = self._network.folder / f"{role}.ready"
+    def serve(self, role, *flags, name=None, **options):
+        """Starts a coordinator or server; returns it and its ready file.
+
+        Its files in the network's folder are named by `name`, or its role.
+        """
+        data = self._network.folder / (name or role)
+        ready = data.with_suffix(".ready")
         ready.unlink(missing_ok=True)
         process = self.start(
             binary(f"paramo-{role}"), "--insecure-listen", "--ready-file",
-            ready, "--data-dir", self._network.folder / role, *flags)
+            ready, "--data-dir", data, *flags, **options)
         wait_until(lambda: ready.exists() or process.poll() is not None)
         return process, dict(line.split("=")
                              for line in ready.read_text().split())
