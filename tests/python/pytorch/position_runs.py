@@ -13,7 +13,7 @@ import paramo.torch
 MARKS = [
     pytest.mark.leases_expire,
     pytest.mark.filterwarnings(
-        "ignore:.*of which a deleted job leaves no record",
+        "ignore:.*may have other steps, of which",
         "ignore:'set_vital' is deprecated",  # in torchdata
     ),
 ]

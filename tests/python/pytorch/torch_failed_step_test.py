@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import functools
+import itertools
 import threading
 
 import numpy as np
@@ -176,6 +177,7 @@ def test_a_restart_completes_a_late_step(placement, address, name, faults):
                     run._paramo_run.pipeline.steps.timeout = 0.3
                     held.enter_context(faults.hold("client.push.odd_shards"))
                 run.step()
+            assert run.steps == 6 or placement == "hybrid"
             return model[0](torch.arange(24)).flatten().tolist(), dense[
                 0
             ].tolist()
@@ -183,6 +185,19 @@ def test_a_restart_completes_a_late_step(placement, address, name, faults):
     with pytest.raises(paramo.DeadlineExceeded, match="completes this step"):
         count_examples(is_torn=True)
     assert count_examples(is_torn=False) == ([1] * 24, [1] * 24)
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid"])
+def test_a_stale_loop_outlives_a_late_step(start, faults):
+    with (run := start("a")).optimizer as optimizer:
+        batches = iter(optimizer.prefetch([WIDE[2]] * 9, staleness=1))
+        run.train(itertools.islice(batches, 4)).optimizer.state_dict()
+        with half_of_the_shards(faults, run):
+            run.train(itertools.islice(batches, 2))
+            ids = next(batches)
+            with pytest.raises(paramo.DeadlineExceeded):
+                run.train([ids])
+        assert run.train([ids]).train(batches).optimizer.steps == 9
 
 
 @pytest.mark.parametrize("placement", ["servers"])

@@ -39,7 +39,7 @@ SETTINGS = [
 ]
 # The machine checks the results that these warn about.
 EXPECTED_WARNINGS = pytest.mark.filterwarnings(
-    "ignore:.*of which a deleted job leaves no record",
+    "ignore:.*may have other steps, of which",
     "ignore:.*so it keeps the program's values",
     "ignore:running statistics differ between workers",
     "ignore:run .* took no step, so it stays unfinished",

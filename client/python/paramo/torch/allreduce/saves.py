@@ -29,6 +29,9 @@ from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
+# A step waits so long for the save of so small a model, which a kill right
+# after that step then does not lose.
+_SMALL_BYTES, _SMALL_SECONDS = 64 << 10, 0.25
 _OUTAGES = DeadlineExceeded, Unavailable
 _KIND = "replica"  # of the writer's tasks
 
@@ -233,6 +236,8 @@ class Saves:
             f"the checkpoint of step {self._progress.steps}",
             lambda: self._write(parts, clock, check=check),
         )
+        if sum(x.nbytes for x in parts[0].values()) <= _SMALL_BYTES:
+            self._writer.wait(_SMALL_SECONDS)
         return copied
 
     def _write(

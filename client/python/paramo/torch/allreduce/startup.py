@@ -203,8 +203,9 @@ class Startup:
             warn_resumed(name)
         if tables != max(own, steps):
             source = "their save" if own <= steps else "this worker's file"
+            cause = "a new run" if plan.renews else "a deleted job"
             doubt = (
-                "may have other steps, of which a deleted job leaves no record"
+                f"may have other steps, of which {cause} leaves no record"
                 if tables is None
                 else f"are at step {tables}"
             )

@@ -24,7 +24,7 @@ Keys = NDArray[np.uint64]
 _SHIFTS = np.array([0, 24, 0, 24, 48], np.uint64)
 WIDTH = len(_SHIFTS)  # of a row
 STEPS_KEY = 2**24 - 1  # of the row that has the model's step
-_FENCE = 255  # a part that no optimizer has
+_FENCE, _STEPS = 255, 251  # parts that no optimizer has
 
 
 @dataclass(frozen=True)
@@ -94,10 +94,15 @@ class Receipts:
         """Returns the share of a push that records `marks` on every shard.
 
         Args:
-            notes: further rows, by keys below 2**24.
+            notes: further rows, by keys below 2**24. Every shard also gets the
+                value of `STEPS_KEY`.
         """
         keys = [np.array(list(notes), np.uint64)]
         rows = [pack(*note) for note in notes.values()]
+        if STEPS_KEY in notes:
+            keys.append(self._step_keys())
+            row = pack(self._step_tag(), notes[STEPS_KEY][1])
+            rows.append(row.repeat(self._shards, 0))
         for mark in marks:
             keys.append(_keys(self.id, self._shards, mark.slot, part))
             rows.append(pack(mark.claim, mark.offset).repeat(self._shards, 0))
@@ -143,6 +148,14 @@ class Receipts:
         """Replaces rows [n, WIDTH], outside the job's steps."""
         self._link.native.push([(self._table._core, keys, rows)])
 
+    def steps(self) -> tuple[int, int]:
+        """Returns the model's step, and how many steps some shards lack."""
+        keys = np.append(self._step_keys(), np.uint64(STEPS_KEY))
+        tags, steps = self.read(keys, in_job=True)  # BSP then gives one round
+        if (tags[:-1] != self._step_tag()).any():  # a copy, or a first step
+            return int(steps[-1]), 0
+        return int(steps.max()), int(np.ptp(steps[:-1]))
+
     def await_rounds(self) -> None:
         """Returns when every shard has applied this worker's steps."""
         self.read(self._unused_keys(), in_job=True)
@@ -157,16 +170,21 @@ class Receipts:
             self._table.delete(self._unused_keys()[:1])
         return _core.own_session(self._link.native)
 
+    def _step_keys(self) -> Keys:
+        return _keys(self.id, self._shards, 0, _STEPS)
+
+    def _step_tag(self) -> int:
+        return self.id << 16 | self._shards
+
     def _unused_keys(self) -> Keys:
         return keys_on_all_shards(self._table, self._shards)
 
 
-def recorded_steps(cluster: Cluster, model: str) -> int:
-    """Returns the step of the last batch, which a save may lack, or 0."""
+def recorded_steps(cluster: Cluster, model: str) -> tuple[int, int]:
+    """As `Receipts.steps`, or zeros. A save may lack these steps."""
     if all(table["name"] != table_of(model) for table in cluster.tables()):
-        return 0
-    keys = np.array([STEPS_KEY], np.uint64)
-    return int(Receipts(cluster, model).read(keys, in_job=False)[1][0])
+        return 0, 0
+    return Receipts(cluster, model).steps()
 
 
 def pack(tag: int, value: int) -> NDArray[np.float32]:

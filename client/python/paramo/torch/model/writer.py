@@ -56,8 +56,8 @@ class Writer:
         threading.Thread(target=run, name="paramo-save", daemon=False).start()
         self._last = self._ends[kind] = end
 
-    def wait(self) -> None:
-        self._last.wait()
+    def wait(self, seconds: float | None = None) -> None:
+        self._last.wait(seconds)
 
     def report(self, tolerated: Errors = ()) -> None:
         """Raises the error of a failed task, or warns if it is `tolerated`."""

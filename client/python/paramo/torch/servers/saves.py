@@ -74,7 +74,11 @@ class Saves:
             if member and run.get("job") == member.job.name:
                 steps += max(member.first_clock - run["job_step"], 0)
             if self.is_first:
-                steps = max(steps, recorded_steps(self._cluster, model.name))
+                last, torn = recorded_steps(self._cluster, model.name)
+                steps = max(steps, last)
+                # `batches` repeats the torn steps, and they count only once.
+                is_one_series = not member or member.is_bsp or member.workers == 1
+                steps -= torn * (is_one_series and not plan.renews)
             self._progress.steps = steps
             if data := self._read_extras():
                 if plan.renews:

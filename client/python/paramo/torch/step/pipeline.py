@@ -96,6 +96,7 @@ class Pipeline:
 
     def prepare(self, push: Push, loss: Any) -> Flight:
         dense, pushes = self.dense, self._shared.pushes
+        self.steps.settle()  # a timeout must not leave the batch marked
         parts = pushes.before_push(self, push.counts) if pushes else []
         examples, rejection = push.examples, None
         if push.has_gradients:

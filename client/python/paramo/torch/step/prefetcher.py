@@ -164,7 +164,7 @@ class Prefetcher:
             while self._coming or self._read():
                 self._begin(self._coming.popleft())
                 self._start_early()
-                steps.receive(self._current.step)
+                steps.receive_for_loop(self._current.step)
                 self._finish_early(self._current)
                 yield self._current.value
         finally:

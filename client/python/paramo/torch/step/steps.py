@@ -29,7 +29,8 @@ from paramo.torch.step.reads import Source, reads
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
 _RESTART = "start the program again, which completes this step exactly once"
 _LABEL = "with run=, a step that raises an error changes nothing"
-_KEPT = "the worker keeps sending the push, so the loop may try again"
+_KEPT = ("the worker keeps sending the push, so the loop may try its batch "
+         "again. A batch that it skips is not trained")
 # Of the first wait for a push without a deadline, and of each further one.
 _WAIT_SECONDS_MAX, _RETRY_SECONDS_MAX = 600.0, 30.0
 _ROWS_PER_SHARD = 20  # on average; a push then misses a shard once in 10^8
@@ -77,17 +78,20 @@ class Steps:
         """Whether a wait for the oldest step in flight has timed out."""
         return bool(self._flights) and self._flights[0].is_late
 
-    def prepare(self, parts: list[Any], dense: Any, examples: int,
-                loss: Any) -> Flight:
-        """Does the parts of sending a step that may raise an error."""
-        ahead, member = self.lookahead, self._link.member
-        loss = _loss_value(loss) if member else None
+    def settle(self) -> None:
+        """Waits for the lookups and the steps that a new step must follow."""
         self._reads.raise_deferred()
-        if ahead is not None and ahead is self._reads.source:
+        if self.lookahead is not None and self.lookahead is self._reads.source:
             self._reads.pull()
             self.catch_up()
         else:
             self._reads.settle()
+
+    def prepare(self, parts: list[Any], dense: Any, examples: int,
+                loss: Any) -> Flight:
+        """Follows `settle`, and does the rest that may raise an error."""
+        ahead, member = self.lookahead, self._link.member
+        loss = _loss_value(loss) if member else None
         if staleness := self.staleness:
             self.lead = max(self.lead, staleness)
             if member is None:
@@ -171,6 +175,17 @@ class Steps:
                     raise
                 self._flights.popleft()
 
+    def receive_for_loop(self, number: int) -> None:
+        """With a timeout, it leaves errors to the loop's body. An error of the
+        iterator would end the loop, even if the program catches it."""
+        if self.timeout is None:
+            self.receive(number)
+        elif not (self.is_late or self._unreported):
+            try:
+                self.receive(number)
+            except ParamoError as error:
+                self.defer(error)
+
     def catch_up(self) -> None:
         """Receives the steps that are older than the staleness allows."""
         if self._flights or self._unreported:
@@ -214,19 +229,21 @@ class Steps:
         rows = sum(len(part[2]) for part in parts if part[1] is not None)
         if rows < _ROWS_PER_SHARD * self._cluster.shards:
             for flight in list(self._flights):
-                self._await(flight, is_in_step=False)
-                if flight.call:
-                    flight.call.is_answered(math.inf)
+                if flight.call and not flight.is_answered(self._limit(flight)):
+                    return  # `finish` reports the timeout
 
     def _await(self, flight: Flight, is_in_step: bool) -> None:
         """Raises DeadlineExceeded if a push without a deadline is late."""
         if self.timeout is None or flight.call is None:
             return
-        limit = _RETRY_SECONDS_MAX if flight.is_late else _WAIT_SECONDS_MAX
-        if not flight.is_answered(min(self.timeout, limit)):
+        if not flight.is_answered(self._limit(flight)):
             if not is_in_step:  # otherwise the next call reports this timeout
                 flight.restart_timer()
             raise self._timeout_error()
+
+    def _limit(self, flight: Flight) -> float:
+        limit = _RETRY_SECONDS_MAX if flight.is_late else _WAIT_SECONDS_MAX
+        return min(self.timeout, limit) if self.timeout else math.inf
 
     def _timeout_error(self) -> DeadlineExceeded:
         restart = f"; or {_RESTART}" if registry(self._cluster).pushes else ""
