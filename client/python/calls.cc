@@ -7,7 +7,6 @@
 #include <utility>
 #include <vector>
 
-#include "client/core/calls/kept_push.h"
 #include "client/python/bind.h"
 #include "client/python/buffer.h"
 #include "client/python/callbacks.h"
@@ -17,6 +16,7 @@
 #include "client/python/pending_pull.h"
 #include "client/python/pending_step.h"
 #include "client/python/wait.h"
+#include "common/base/kept_push.h"
 #include "paramo/cluster.h"
 #include "paramo/compression.h"
 #include "paramo/job.h"
@@ -117,7 +117,7 @@ Options OptionsOf(const py::kwargs& in) {
     if (name == "data_position") options.data_position = value.cast<uint64_t>();
     if (name == "codec") options.codec = value.cast<std::string>();
     if (name == "is_kept" && value.cast<bool>()) {
-      options.deadline = client::kUntilAnswered;
+      options.deadline = kUntilAnswered;
     }
     if (name == "deadline_ms") {
       options.deadline = std::chrono::milliseconds(value.cast<int64_t>());

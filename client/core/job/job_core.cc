@@ -8,8 +8,8 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/core/calls/errors.h"
-#include "client/core/calls/kept_push.h"
 #include "client/core/control/convert.h"
+#include "common/base/kept_push.h"
 #include "common/clock/deadline.h"
 #include "paramo/v1/control.pb.h"
 
