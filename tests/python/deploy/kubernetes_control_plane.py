@@ -90,7 +90,10 @@ class ControlPlane:
         self._start("kube-controller-manager", *flags,
                     f"--controllers={CONTROLLERS}",
                     "--pvclaimbinder-sync-period=1s")
-        self._start("kube-scheduler", *flags)
+        # The scheduler can miss the binding of a pod's claim (Kubernetes issue
+        # 73216). By default it then looks at that pod again after five minutes.
+        self._start("kube-scheduler", *flags,
+                    "--pod-max-in-unschedulable-pods-duration=1s")
 
     def close(self):
         self._server.close()

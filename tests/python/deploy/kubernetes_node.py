@@ -13,6 +13,7 @@ import os
 import re
 import shlex
 import subprocess
+import time
 import zlib
 from pathlib import Path
 
@@ -91,8 +92,12 @@ class Pod:
 
     def exec(self, *command):
         """Returns the command's output, or None if it fails."""
-        process = self.host.start(*self._in_container(command), text=True,
-                                  stdout=subprocess.PIPE)
+        pid = self.process.pid
+        with contextlib.suppress(OSError):
+            if os.readlink(f"/proc/{pid}/root") == "/":  # it is still mounting
+                return None
+        enter = "nsenter", f"--target={pid}", "--mount", *self._as_user(command)
+        process = self.host.start(*enter, text=True, stdout=subprocess.PIPE)
         output, _ = process.communicate(timeout=TIMEOUT)
         return None if process.returncode else output
 
@@ -122,7 +127,7 @@ class Pod:
             self._started = self._started or self.probe("startup")
             assert not self._started or self.probe("liveness"), self.name
             self._report("Running", self._started and not self._pending
-                         and self.probe("readiness"))
+                         and self._is_ready())
         elif code and self._is_hook:
             self._report("Failed")
         else:
@@ -131,6 +136,14 @@ class Pod:
                 self._start_next_container()
             else:
                 self._report("Succeeded")
+
+    def _is_ready(self):
+        """A command is costly, so it runs at a kubelet's pace once it passes."""
+        probe = self._container.get("readinessProbe", {})
+        if self.ready and "exec" in probe and time.monotonic() < self._probe_at:
+            return True
+        self._probe_at = time.monotonic() + probe.get("periodSeconds", 10)
+        return self.probe("readiness")
 
     def _stop(self, code):
         if not self._stopping:
@@ -214,7 +227,7 @@ class Pod:
         return folder
 
     def _in_container(self, command):
-        root, user = self._image.root, self.spec["securityContext"]
+        root = self._image.root
         mounts = [(root, "/", "bind,ro"), ("/proc", "/proc", "rbind")]
         mounts += [(source, path, "bind,ro")
                    for path, source in self._image.borrowed.items()]
@@ -230,9 +243,13 @@ class Pod:
             folder.mkdir(parents=True, exist_ok=True)
             target.touch()
             script.append(["mount", "-no", options, str(source), str(target)])
-        script.append([
-            "exec", "chroot", f"--groups={user['fsGroup']}",
-            f"--userspec={user['runAsUser']}:{user['runAsGroup']}", str(root),
-            "/usr/bin/env", "-i", *map("=".join, self.env.items()), *command])
+        script.append(["exec", *self._as_user(command)])
         return ["unshare", "--mount", "sh", "-ec",
                 "\n".join(map(shlex.join, script))]
+
+    def _as_user(self, command):
+        user = self.spec["securityContext"]
+        return ["chroot", f"--groups={user['fsGroup']}",
+                f"--userspec={user['runAsUser']}:{user['runAsGroup']}",
+                str(self._image.root), "/usr/bin/env", "-i",
+                *map("=".join, self.env.items()), *command]

@@ -265,6 +265,9 @@ class Release:
 def release(nodes):
     release = Release(nodes)
     yield release
+    for pod in release.api.get(f"{release.path}/pods")["items"]:
+        if "nodeName" not in pod["spec"]:
+            print(f"--- {pod['metadata']['name']} has no node\n{pod['status']}")
     for pod in release.pods(deleted=True) + release.pods():
         pod.process.kill()
         print(f"--- {pod.name} at {pod.ip}\n{pod.log.read_text()[-2000:]}")
