@@ -138,7 +138,7 @@ class Pod:
                 self._report("Succeeded")
 
     def _is_ready(self):
-        """A command is costly, so it runs at a kubelet's pace once it passes."""
+        """A command is costly, so it follows its period once it passes."""
         probe = self._container.get("readinessProbe", {})
         if self.ready and "exec" in probe and time.monotonic() < self._probe_at:
             return True

@@ -146,7 +146,7 @@ def test_a_change_after_the_step_is_saved(start, client, name, placement):
 
 
 @released
-def test_a_failed_save_is_reported_after_a_step(run, held, placement, monkeypatch):
+def test_a_failed_save_is_reported_later(run, held, placement, monkeypatch):
     def fail(*_, **__):
         raise paramo.Unavailable("the servers are down")
 

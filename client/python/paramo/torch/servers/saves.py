@@ -77,8 +77,8 @@ class Saves:
                 last, torn = recorded_steps(self._cluster, model.name)
                 steps = max(steps, last)
                 # `batches` repeats the torn steps, and they count only once.
-                is_one_series = not member or member.is_bsp or member.workers == 1
-                steps -= torn * (is_one_series and not plan.renews)
+                is_shared = member and member.workers > 1 and not member.is_bsp
+                steps -= 0 if is_shared or plan.renews else torn
             self._progress.steps = steps
             if data := self._read_extras():
                 if plan.renews:
