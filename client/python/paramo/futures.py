@@ -121,7 +121,7 @@ class PushPull:
         return self._ack is not None
 
     def is_answered(self, seconds: float) -> bool:
-        """Waits so long for the result of the push."""
+        """Waits up to `seconds`, and returns whether the push has a result."""
         with Phase(self._meter, "push"):
             return bool(self._call().is_answered(seconds))
 

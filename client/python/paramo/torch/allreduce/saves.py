@@ -29,8 +29,8 @@ from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
-# A step waits so long for the save of so small a model, which a kill right
-# after that step then does not lose.
+# A step waits briefly for the save of a small model, so that the save survives
+# a kill right after that step.
 _SMALL_BYTES, _SMALL_SECONDS = 64 << 10, 0.25
 _OUTAGES = DeadlineExceeded, Unavailable
 _KIND = "replica"  # of the writer's tasks

@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 from paramo.torch import private
 from paramo.torch.table.rows import by_handle
 
-# Of parameters and moments. A larger copy might not fit on the device.
+# The limit for parameters and moments. A larger copy might not fit on a device.
 BYTES_MAX = 256 << 20
 
 

@@ -31,7 +31,7 @@ _RESTART = "start the program again, which completes this step exactly once"
 _LABEL = "with run=, a step that raises an error changes nothing"
 _KEPT = ("the worker keeps sending the push, so the loop may try its batch "
          "again. A batch that it skips is not trained")
-# Of the first wait for a push without a deadline, and of each further one.
+# The limits of the first wait for a push without a deadline, and of later ones.
 _WAIT_SECONDS_MAX, _RETRY_SECONDS_MAX = 600.0, 30.0
 _ROWS_PER_SHARD = 20  # on average; a push then misses a shard once in 10^8
 
