@@ -263,22 +263,41 @@ def expected(batches):
 def with_adagrad(wrap, **options):
     model = Net().eval()
     plain = torch.optim.Adagrad(model.parameters(), 0.1)
-    return model, plain, wrap(model, plain, run="a", **options)
+    return model, plain, wrap(model, plain, **{"run": "a", **options})
 
 
 @pytest.mark.parametrize("placement", ["hybrid", "replicate"])
 @pytest.mark.parametrize("goes_on", [True, False])
-def test_an_error_of_the_wrapped_optimizer_changes_nothing(wrap, goes_on):
-    model, plain, optimizer = with_adagrad(wrap)
+@pytest.mark.parametrize("label", [None, "a"])
+def test_an_error_of_the_wrapped_optimizer_changes_nothing(
+    wrap, goes_on, label
+):
+    options = {"run": label, "existing": "resume"}
+    model, plain, optimizer = with_adagrad(wrap, **options)
     with contextlib.suppress(ZeroDivisionError), optimizer:
         train(model, optimizer, BATCHES[:2])
         with fail(plain), pytest.raises(MemoryError):
             train(model, optimizer, BATCHES[:1])
         train(model, optimizer, BATCHES[2 : 2 + goes_on])
         raise ZeroDivisionError
-    model, plain, optimizer = with_adagrad(wrap)
+    model, plain, optimizer = with_adagrad(wrap, **options)
     with optimizer:
         found = train(model, optimizer, BATCHES[optimizer.steps :])
+        torch.testing.assert_close(dict(found), expected(BATCHES))
+
+
+@pytest.mark.parametrize("placement", ["servers", "job"])
+def test_the_next_call_raises_the_error_of_a_post_hook(wrap):
+    model, plain, optimizer = with_adagrad(wrap)
+    with optimizer:
+        with fail(plain):
+            model(BATCHES[0]).backward()
+            optimizer.step()
+        with pytest.raises(MemoryError):
+            optimizer.zero_grad()
+        with fail(plain, "pre"), pytest.raises(MemoryError):
+            train(model, optimizer, BATCHES[1:])
+        found = train(model, optimizer, BATCHES[1:])
         torch.testing.assert_close(dict(found), expected(BATCHES))
 
 
@@ -299,9 +318,12 @@ def test_a_state_too_large_to_copy_is_saved_only_if_whole(
 
 
 @pytest.mark.parametrize("failing_workers", [{1}, {0, 1}])
-def test_the_peers_of_a_failed_optimizer_go_on(address, name, failing_workers):
+@pytest.mark.parametrize("label", [None, "a"])
+def test_the_peers_of_a_failed_optimizer_go_on(
+    address, name, failing_workers, label
+):
     def work(cluster, number):
-        options = {"cluster": cluster, "name": name, "workers": 2}
+        options = {"cluster": cluster, "name": name, "workers": 2, "run": label}
         model, plain, optimizer = with_adagrad(PLACEMENTS["hybrid"], **options)
         with optimizer:
             train(model, optimizer, BATCHES[:2])

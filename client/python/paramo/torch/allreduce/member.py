@@ -93,6 +93,10 @@ class Member:
         return self._rounds.is_current
 
     @property
+    def has_released_peer(self) -> bool:
+        return self._rounds.has_released_member
+
+    @property
     def is_open(self) -> bool:
         return not self.group._closed
 

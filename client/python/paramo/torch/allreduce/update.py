@@ -87,11 +87,12 @@ class Update:
     def agree(self, step: Step, flight: Flight, send: Send) -> None:
         """Waits until all have pushed, and repairs gradients that differ.
 
-        With a label, the dense update and the push follow the round's header,
-        which shows that the gradients are equal. Otherwise the push is first,
+        The dense update and the push follow the round's header, which shows
+        that the gradients are equal. Beside release 0.4.0 the push is first,
         and the trailer waits for its response. The header never does, because
         peers without a batch end their step only when they have read it.
         """
+        step.updates_first &= not self._member.has_released_peer
         if self._team.size == 1:
             step.reject(flight.rejection)
         elif rejection := flight.rejection:  # the peers go on with the step
@@ -101,14 +102,14 @@ class Update:
         acknowledge = functools.cache(flight.acknowledge)
 
         def push(agenda: Agenda | None) -> bool:
-            if not self._state.label:
+            if not step.updates_first:
                 step.is_refused = not acknowledge()
             elif agenda is None or agenda.is_agreed_step:
                 send()
                 fault_point("run.step.acknowledged")
             return flight.is_sent and not step.is_refused
 
-        if not self._state.label:
+        if not step.updates_first:
             send()
         grads = [p.grad for p in self._replica.parameters if step.updates]
         checksum = samples.checksum(x for x in grads if x is not None)
@@ -124,12 +125,12 @@ class Update:
                 outcome = self._team.perform(request._replace(checksum=0))
         if not self._member.is_current:
             step.updates = False
-        if not flight.is_sent or not self._state.label:
+        if not flight.is_sent or not step.updates_first:
             push(None)
         if step.is_refused and outcome:
             if outcome.has_push:  # some peers take the step
                 self._member.fall_behind()
-            elif self._state.label:
+            elif step.updates_first:
                 self._member.saves.note_empty_step()
 
     def apply(self, step: Step) -> None:

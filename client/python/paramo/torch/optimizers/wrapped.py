@@ -1,5 +1,6 @@
 """Keeps a wrapped optimizer's own methods consistent with its wrapper."""
 
+import functools
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -43,6 +44,30 @@ def link(wrapper: Any, tables: TableSet) -> None:
     plain_step.release(tables.groups())
     for hooks in (PRE_HOOKS, POST_HOOKS):
         setattr(wrapper, hooks, getattr(inner, hooks))
+
+
+def with_hooks(step: Callable[..., Any]) -> Callable[..., Any]:
+    """Runs the step hooks around a wrapper's `step`, as PyTorch does.
+
+    The servers cannot undo a step, so the run defers the error of a post-hook.
+    """
+
+    @functools.wraps(step)
+    def hooked(wrapper: Any, *args: Any, **kwargs: Any) -> Any:
+        results = []
+
+        def record(*args: Any, **kwargs: Any) -> Any:
+            results.append(step(*args, **kwargs))
+            return results[0]
+
+        try:
+            return Optimizer.profile_hook_step(record)(wrapper, *args, **kwargs)
+        except Exception as error:
+            if not (results and wrapper._paramo_run.defer_hook_error(error)):
+                raise
+            return results[0]
+
+    return hooked
 
 
 class _AfterLoad:

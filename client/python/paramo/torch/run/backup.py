@@ -10,6 +10,7 @@ from torch.optim import Optimizer
 
 from paramo.torch import private
 from paramo.torch.table.rows import by_handle
+from paramo.torch.tensor import sharded
 
 # The limit for parameters and moments. A larger copy might not fit on a device.
 BYTES_MAX = 256 << 20
@@ -27,10 +28,15 @@ class Backup:
         self._options: list[dict[str, Any]] = []
 
     @torch.no_grad()
+    def fits(self) -> bool:
+        """Whether `restore` can undo the next update."""
+        return sum(x.nbytes for x in self._list()[1]) <= BYTES_MAX
+
+    @torch.no_grad()
     def take(self) -> None:
         groups, state = self._optimizer.param_groups, self._optimizer.state
         self._options = [dict(group) for group in groups]
-        dense = [p for x in groups for p in x["params"] if _is_updated(p)]
+        dense, tensors = self._list()
         self._state = {
             p: {
                 key: list(value) if isinstance(value, list) else value
@@ -38,9 +44,6 @@ class Backup:
             }
             for p in dense
         }
-        values = (x for own in self._state.values() for x in own.values())
-        tensors = [*dense, *filter(torch.is_tensor, values)]
-        tensors = [x for x in tensors if x.layout == torch.strided]
         self._tensors = tensors
         self._versions = list(map(private.version, tensors))
         if sum(x.nbytes for x in tensors) > BYTES_MAX:
@@ -67,6 +70,20 @@ class Backup:
         for group, options in zip(groups, self._options, strict=False):
             group.update(options)
         return True
+
+    def release(self) -> None:
+        """Leaves a device's memory to the next forward pass."""
+        if self._copies and not all(x.is_cpu for x in self._copies):
+            self._copies = None
+
+    def _list(self) -> tuple[list[Tensor], list[Tensor]]:
+        """Returns the parameters, and the memory of them and their moments."""
+        groups, state = self._optimizer.param_groups, self._optimizer.state
+        dense = [p for x in groups for p in x["params"] if _is_updated(p)]
+        values = (x for p in dense for x in state.get(p, {}).values())
+        tensors = [*dense, *filter(torch.is_tensor, values)]
+        strided = (x for x in tensors if x.layout == torch.strided)
+        return dense, list(map(sharded.local_part, strided))
 
 
 def _is_updated(parameter: Tensor) -> bool:

@@ -12,8 +12,8 @@ from paramo.torch.step.pipeline import Pipeline
 class Commit:
     """Each effect takes place at most once.
 
-    A push cannot be taken back. With a `backup`, the dense layers therefore
-    take the step first, and the push has no gradients if that update fails.
+    A push cannot be taken back. If the step `updates_first`, the push therefore
+    follows the dense update, and has no gradients if that update fails.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class Commit:
         step, flight = self._step, self._flight
         if flight is None or flight.is_sent:
             return
-        if self._backup:
+        if step.updates_first:
             try:
                 self.apply()
             except Exception as error:  # the peers still wait for the push

@@ -26,7 +26,7 @@ from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
 from paramo.torch.team import Team, team_of
 
-# Sends a step's push, unless it is sent. With a label, it first calls `apply`.
+# Sends a step's push, unless it is sent. It may first call `apply`.
 Send = Callable[[], None]
 
 
@@ -38,6 +38,7 @@ class Step:
         found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
         result: of the closure.
         updates: the dense layers take this step.
+        updates_first: they do so before the push, which cannot be undone.
         is_refused: the tables or the dense layers have not taken it, so the
             others do not take it either, and it is not counted.
         warning, error: is given or raised once the step is counted.
@@ -50,6 +51,7 @@ class Step:
     grad_scale: Any = None
     result: Any = None
     updates: bool = True
+    updates_first: bool = False
     is_refused: bool = False
     warning: str | None = None
     error: BaseException | None = None
@@ -136,7 +138,7 @@ class Placement:
         """Calls `send`, and waits for the pushes as the update requires."""
         step.reject(flight.rejection)
         send()
-        if not self._state.label:
+        if not step.updates_first:
             step.is_refused = not flight.acknowledge()
 
     def apply(self, step: Step) -> bool:

@@ -85,7 +85,8 @@ class Run(Generic[P]):
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
         self.pipeline = Pipeline(cluster, optimizer, names)
-        self.pipeline.steps.timeout = timeout if label else None
+        self._defers_errors = bool(label) or policy.defers_errors
+        self.pipeline.steps.timeout = timeout if self._defers_errors else None
         interval = Interval(checkpoint_steps, progress)
         self.state = RunState(
             policy, cluster, name, optimizer, model, extras, self.pipeline,
@@ -123,7 +124,8 @@ class Run(Generic[P]):
     def step(self, step: Step) -> Any:
         """Returns the closure's result, or else what the policy says.
 
-        With a label, an error leaves here only if the step has changed nothing.
+        An error leaves here only if the step has changed nothing. Without a
+        label, released programs also get the errors of a step that is under way.
         """
         placement, pipeline, ack = self.placement, self.pipeline, None
         if step.closure and not self.state.policy.repeats_closure:
@@ -131,7 +133,7 @@ class Run(Generic[P]):
         pipeline.steps.catch_up()
         if self.tenure:
             self.tenure.before_step(lambda: placement.team)
-        with self._naming_errors(), DeferredInterrupt():
+        with self._naming_errors(), DeferredInterrupt(), self._undoing(step):
             push = placement.reduce(step)
             flight = push and pipeline.prepare(push, step.loss)
             commit = Commit(step, flight, placement, pipeline, self._backup)
@@ -158,6 +160,12 @@ class Run(Generic[P]):
         self._stop_after_step()
         returns_ack = self.state.policy.returns_ack and not step.closure
         return ack if returns_ack else step.result
+
+    def defer_hook_error(self, error: Exception) -> bool:
+        """Leaves an error after a whole step to the next call, if it may."""
+        if self._defers_errors:
+            self.pipeline.steps.defer(error)
+        return self._defers_errors
 
     def state_dict(self) -> dict[str, Any]:
         policy, progress = self.state.policy, self.state.progress
@@ -194,7 +202,8 @@ class Run(Generic[P]):
         """Ends the run, or after an error only this worker's part in it."""
         if not self.is_open:
             return
-        if error is None and self.state.label and not self.state.cluster.closed:
+        is_connected = not self.state.cluster.closed
+        if error is None and self._defers_errors and is_connected:
             try:
                 self.pipeline.steps.drain()
             except BaseException as failed:
@@ -279,7 +288,7 @@ class Run(Generic[P]):
             step.error = interrupt  # the push cannot be taken back
             return False
         except ParamoError as error:
-            if not (self.state.label and flight.is_sent):
+            if not (self._defers_errors and flight.is_sent):
                 raise
             self._defer(error)
         return True
@@ -288,11 +297,13 @@ class Run(Generic[P]):
         try:
             ack = self.pipeline.steps.finish(flight)
         except ParamoError as error:
-            if not self.state.label:
-                raise
-            is_refused = error is flight.error and error.applied == "no"
+            # An error that is raised at once must not count a torn step.
+            missed = ("no",) if self._defers_errors else ("no", "partly")
+            is_refused = error is flight.error and error.applied in missed
             if is_refused and not step.is_refused and commit.undo():
                 step.is_refused = True
+                raise
+            if not self._defers_errors:
                 raise
             ack = self._defer(error)
         self.pipeline.mark_sent()
@@ -303,9 +314,24 @@ class Run(Generic[P]):
         try:
             yield
         except ParamoError as error:
-            if not self.state.label:
+            if not self._defers_errors:
                 raise
             self._defer(error)
+
+    @contextlib.contextmanager
+    def _undoing(self, step: Step) -> Iterator[None]:
+        """Without a label, a refused push must leave the dense layers alone,
+        even if they are too large for a copy."""
+        if backup := self._backup:
+            has_push = self.state.policy.has_tables
+            step.updates_first = self._defers_errors or (
+                has_push and backup.fits()
+            )
+        try:
+            yield
+        finally:
+            if backup:
+                backup.release()
 
     def _defer(self, error: ParamoError) -> Ack:
         if self.state.model:
@@ -350,8 +376,7 @@ class Run(Generic[P]):
             if member and state.policy.has_tables:
                 member.feed_with(self._batches.shards)
                 cleanup.callback(member.feed_with, None)
-        has_update = state.label and not self.pipeline.dense
-        self._backup = Backup(state.optimizer) if has_update else None
+        self._backup = None if self.pipeline.dense else Backup(state.optimizer)
         self._is_started = True
         if tenure:
             tenure.after_start(placement.team)

@@ -33,6 +33,8 @@ class Policy:
             the position. Otherwise the ledger has it.
         stops_at_forward: outside `batches`, SIGTERM waits for the next forward
             pass, which shows that the loop has stepped its scheduler.
+        defers_errors: as with a label, a step that may have reached a shard is
+            completed, and the next call raises its error.
     """
 
     has_tables: bool = True
@@ -42,6 +44,7 @@ class Policy:
     resumes_all: bool = True
     owns_epoch: bool = False
     stops_at_forward: bool = False
+    defers_errors: bool = False
 
 
 class Interval:

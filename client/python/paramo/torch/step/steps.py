@@ -59,7 +59,7 @@ class Steps:
         self._cluster, self._link = cluster, Link(cluster)
         self._flights: deque[Flight] = deque()
         self._ack = _NO_ACK
-        self._unreported: ParamoError | None = None
+        self._unreported: Exception | None = None
         self.timeout: float | None = None
         self.count = 0  # of steps sent
         self.lead = 0  # the highest staleness so far
@@ -135,12 +135,13 @@ class Steps:
             flight.member.report(flight.loss, flight.examples)
         return self._ack
 
-    def defer(self, error: ParamoError) -> Ack:
+    def defer(self, error: Exception) -> Ack:
         """Leaves an error of a step that was taken to the next call.
 
         That call drops a push's timeout if the response has arrived by then.
         """
-        if not self.is_late or self._flights[0].is_acknowledged:
+        is_own = isinstance(error, ParamoError)
+        if not (is_own and self.is_late) or self._flights[0].is_acknowledged:
             self._unreported = self._unreported or error
         self._reads.deferred = self.catch_up
         return self._ack
@@ -199,7 +200,7 @@ class Steps:
         try:
             if not self.is_late:
                 self.drain()
-        except ParamoError as error:
+        except Exception as error:
             self.defer(error)
 
     def abandon(self) -> None:

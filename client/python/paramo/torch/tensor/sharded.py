@@ -1,0 +1,25 @@
+"""Reads a `DTensor`, without importing its package for other programs."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from torch import Tensor
+
+
+def is_sharded(tensor: Any) -> bool:
+    package = sys.modules.get("torch.distributed.tensor")
+    return isinstance(tensor, getattr(package, "DTensor", ()))
+
+
+def local_part(tensor: Any) -> Tensor:
+    """Returns the values that this rank holds, without copying them."""
+    part: Tensor = tensor.to_local() if is_sharded(tensor) else tensor
+    return part
+
+
+def whole(tensor: Any) -> Tensor:
+    """Returns all values. All ranks of the tensor's mesh must call this."""
+    full: Tensor = tensor.full_tensor() if is_sharded(tensor) else tensor
+    return full
