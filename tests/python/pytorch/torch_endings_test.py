@@ -254,3 +254,12 @@ def test_an_exit_within_an_iteration_saves_none_of_it(client, address, name):
         batches = run.optimizer.batches(remote.Sampler(24, 4, shuffle=False))
         run.train([next(batches)]).model(next(batches))
     assert_weights(attached(client, name), BATCHES[:1])
+
+
+def test_an_exception_keeps_its_traceback(start):
+    def fail():
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError) as caught, start("a").optimizer:
+        fail()
+    assert caught.traceback[-1].name == "fail"

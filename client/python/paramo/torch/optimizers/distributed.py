@@ -90,7 +90,7 @@ class DistributedOptimizer(RunOptimizer):
     """
 
     _paramo_run: Run[OnServers]
-    profile_hook_step = staticmethod(wrapped.with_hooks)
+    profile_hook_step: Any = staticmethod(wrapped.with_hooks)
 
     def __init__(self, optimizer: torch.optim.Optimizer,
                  cluster: Cluster | None = None, *, sync: Sync | None = None,

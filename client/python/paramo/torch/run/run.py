@@ -125,7 +125,7 @@ class Run(Generic[P]):
         """Returns the closure's result, or else what the policy says.
 
         An error leaves here only if the step has changed nothing. Without a
-        label, released programs also get the errors of a step that is under way.
+        label, released programs also get those of a step that is under way.
         """
         placement, pipeline, ack = self.placement, self.pipeline, None
         if step.closure and not self.state.policy.repeats_closure:
@@ -237,7 +237,8 @@ class Run(Generic[P]):
                 is_alone = error is None or self.placement.team.size == 1
                 self.tenure.leave(is_alone and not isinstance(error, _OUTAGES))
             kind = None if error is None else type(error)
-            self.cleanup.__exit__(kind, error, None)
+            trace = None if error is None else error.__traceback__
+            self.cleanup.__exit__(kind, error, trace)
             if was_open and error is None and self.state.model:
                 self.state.model.publisher.wait()
         finally:
