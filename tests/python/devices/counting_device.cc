@@ -40,6 +40,7 @@ class Allocator final : public c10::Allocator {
     return {data, data, &c10::free_cpu, device_};
   }
   void copy_data(void* to, const void* from, size_t bytes) const override {
+    operators += !device_.is_cpu();  // a write to a lazy clone or its source
     default_copy_data(to, from, bytes);
   }
 
@@ -133,10 +134,11 @@ class Operands {
     for (const auto& [device, host] : storages_) {
       if (device.is_alias_of(storage)) return host;
     }
-    storages_.emplace_back(storage,
-                           Storage(Storage::use_byte_size_t(), storage.nbytes(),
-                                   {storage.mutable_data(), Device(c10::kCPU)},
-                                   c10::GetCPUAllocator(), /*resizable=*/true));
+    void* data = const_cast<void*>(storage.data());  // see `PrepareWrite`
+    storages_.emplace_back(
+        storage, Storage(Storage::use_byte_size_t(), storage.nbytes(),
+                         {data, Device(c10::kCPU)}, c10::GetCPUAllocator(),
+                         /*resizable=*/true));
     return storages_.back().second;
   }
 
@@ -172,7 +174,9 @@ class Operands {
 
  private:
   static c10::DataPtr Clone(const Storage& storage) {
-    return device_allocator.clone(storage.data(), storage.nbytes());
+    c10::DataPtr copy = device_allocator.allocate(storage.nbytes());
+    if (copy) std::memcpy(copy.get(), storage.data(), storage.nbytes());
+    return copy;
   }
 
   Storage ToDevice(const Storage& storage) {
@@ -224,12 +228,24 @@ bool Computes(const c10::FunctionSchema& schema) {
          name != "aten::resize_";
 }
 
+// Separates a tensor from its lazy clones, as a kernel that writes to it does.
+Tensor PrepareWrite(const Tensor& tensor) {
+  if (tensor.defined() && tensor.has_storage()) tensor.storage().mutable_data();
+  return tensor;
+}
+
 void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   const std::string& name = op.schema().name();
   const size_t count = op.schema().arguments().size();
   const size_t first = stack->size() - count;
   if (ReadsData(name, torch::jit::last(*stack, count))) Wait();
   operators += Computes(op.schema());
+  for (size_t i = 0; i < count; ++i) {
+    const c10::AliasInfo* alias = op.schema().arguments()[i].alias_info();
+    if (alias != nullptr && alias->isWrite()) {
+      MapTensors((*stack)[first + i], PrepareWrite);
+    }
+  }
   Operands operands;
   for (size_t i = first; i < stack->size(); ++i) {
     c10::IValue& value = (*stack)[i];
@@ -254,6 +270,7 @@ void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
 
 Tensor CopyFrom(const Tensor& from, const Tensor& to, bool non_blocking) {
   if (to.numel() == 0) return to;
+  PrepareWrite(to);
   Operands operands;
   const Tensor source = operands.ToHost(from);
   if (from.is_cpu() || to.is_cpu()) {

@@ -1,5 +1,7 @@
 """Lookups whose ids are on a device."""
 
+import dataclasses
+
 import pytest
 
 import paramo
@@ -81,28 +83,96 @@ def test_calls_give_the_same_bits_however_they_are_pulled(uses_all):
     torch.testing.assert_close(others, [alone, alone], rtol=0, atol=0)
 
 
+def arguments(case, size, tables):
+    """Returns those of each table's call."""
+    ids = torch.randint(9, (size, tables, 2))
+    weights = torch.rand(ids.shape, dtype=torch.float32)
+    if "views" in case:
+        all_ids, all_weights = (x.to(DEVICE).unbind(1) for x in (ids, weights))
+    else:
+        all_ids = [x.contiguous().to(DEVICE) for x in ids.unbind(1)]
+        all_weights = [x.contiguous().to(DEVICE) for x in weights.unbind(1)]
+    calls = []
+    for ids, weights in zip(all_ids, all_weights, strict=True):
+        offsets = None
+        if "offsets" in case:
+            ids, weights = ids.flatten(), weights.flatten()
+            offsets = torch.arange(size).to("cpu" if "host" in case else DEVICE)
+        weights = weights.detach().requires_grad_("learned" in case)
+        calls.append((ids, offsets, weights if "weights" in case else None))
+    return [x[:1] for x in calls] if "sequence" in case else calls
+
+
 @needs_counts
-@pytest.mark.parametrize("mode", [None, "sum", "mean"])
-def test_operators_do_not_grow_with_tables_of_equal_width(client, name, mode):
+@pytest.mark.parametrize(
+    "case",
+    [
+        "sequence views",
+        "sequence no_grad",
+        "mean views",
+        "mean offsets",
+        "host offsets inference_mode",
+        "weights views",
+        "weights no_grad",
+        "learned weights offsets",
+    ],
+)
+def test_operators_do_not_grow_with_tables_of_equal_width(client, name, case):
     def count(tables):
+        mode = "mean" if "mean" in case else "sum"
         model = nn.ModuleList(
-            nn.EmbeddingBag(9, 4, mode=mode) if mode else nn.Embedding(9, 4)
+            nn.Embedding(9, 4)
+            if "sequence" in case
+            else nn.EmbeddingBag(9, 4, mode=mode)
             for _ in range(tables)
         ).to(DEVICE)
+        grad_mode = getattr(torch, case.split()[-1], torch.enable_grad)
         with remote.distribute(
             model, sgd(model), client, name=f"{name}-{tables}", tables=["*"]
         ) as optimizer:
-            for size in (4, 3):  # the first step shows which outputs it needs
+            for size in (3, 4):  # the first step shows which outputs it needs
                 optimizer.zero_grad()
-                ids = torch.randint(9, (size, tables, 2)).to(DEVICE)
-                with counting() as counts:
-                    outputs = [x(ids[:, i]) for i, x in enumerate(model)]
-                    outputs += [x(ids[:, 0]) for x in model]
-                    torch.cat(outputs).square().sum().backward()
+                calls = arguments(case, size, 2 * tables)
+                with counting() as forward, grad_mode():
+                    pairs = zip([*model, *model], calls, strict=True)
+                    loss = (
+                        torch.cat([x(*y) for x, y in pairs], 1).square().sum()
+                    )
+                with counting() as backward:
+                    if loss.requires_grad:
+                        loss.backward()
+                with counting() as step:
                     optimizer.step()
-        return counts.operators
+        assert forward.operators > 0
+        return [dataclasses.astuple(x) for x in (forward, backward, step)]
 
-    assert 0 < count(2) == count(26)
+    assert count(2) == count(16)
+
+
+@pytest.mark.parametrize("where", ["cpu", DEVICE], ids=["host", "device"])
+def test_weights_of_several_calls_get_their_gradients(client, name, where):
+    """The last id of the second call is in no bag, and the third is empty."""
+
+    def gradients(model, where, ends):
+        ids = torch.tensor([1, 0, 2, 3]).to(where)
+        leaves = [
+            torch.linspace(1, x, 4).requires_grad_() for x in (2, 3, 4, 5)
+        ]
+        weights = [x.to(where) * 1 for x in leaves]
+        outputs = [
+            model(ids[:n], torch.tensor([0, min(end, 2), end]).to(where), x[:n])
+            for x, end, n in zip(weights, (4, 3, 0, 4), ends, strict=True)
+        ]
+        loss = torch.cat(outputs[:3]).square().sum() * outputs[3].sum()
+        alone = torch.autograd.grad(loss, leaves[1], retain_graph=True)
+        return alone, torch.autograd.grad(loss, leaves)
+
+    model = nn.EmbeddingBag(
+        4, 2, mode="sum", padding_idx=0, include_last_offset=True, sparse=True
+    )
+    expected = gradients(model, "cpu", (4, 3, 0, 4))
+    with remote.distribute(model.to(where), sgd(model), client, name=name):
+        torch.testing.assert_close(gradients(model, where, [4] * 4), expected)
 
 
 @needs_counts
@@ -119,24 +189,66 @@ def test_an_unfilled_output_holds_nan(client, name, monkeypatch):
             assert torch.cat(outputs).isfinite().all()
 
 
-@pytest.mark.parametrize("margin", [0, 16, 1024])
+@pytest.mark.parametrize("limit", [None, "_SHARED_BYTES_MAX", "_SPREAD_MAX"])
 @pytest.mark.parametrize("mode", [torch.enable_grad, torch.inference_mode])
-def test_each_call_keeps_its_ids(client, name, mode, margin, monkeypatch):
+def test_each_call_keeps_its_ids(client, name, mode, limit, monkeypatch):
     def calls(model, ids):
         views = ids[1], ids[:, 2], ids.T[1:], ids[:0], ids[2, 1].expand(3)
         outputs = [model(x) for x in views]
         ids.add_(12)
         outputs += [model(x) for x in (*views, ids.int()[:, 1])]
+        ids.data[1].sub_(3)
+        outputs += [model(x) for x in views]
+        ids.copy_(torch.arange(5, 17).view(3, 4))
+        outputs.append(model(ids))
         ids.zero_()
-        return [x.cpu() for x in outputs]
+        return [x.cpu() for x in (*outputs, ids)]
 
-    monkeypatch.setattr(id_copies, "_MARGIN_BYTES", margin)
+    if limit:
+        monkeypatch.setattr(id_copies, limit, 0)
     model = nn.Embedding(24, 2, sparse=True)
     expected = calls(model, torch.arange(12).view(3, 4))
     with remote.distribute(model.to(DEVICE), sgd(model), client, name=name):
         with mode():
             found = calls(model, torch.arange(12).to(DEVICE).view(3, 4))
         torch.testing.assert_close(found, expected)
+
+
+def test_a_call_keeps_its_offsets_and_weights(client, name):
+    def call(model, where):
+        given = [0, 1, 2], [0, 2], [1.0, 2.0, 3.0]
+        tensors = [torch.tensor(x).to(where) for x in given]
+        output = model(*tensors)
+        for tensor in tensors:
+            tensor.data.zero_()
+        return output.cpu()
+
+    model = nn.EmbeddingBag(3, 2, mode="sum", sparse=True)
+    expected = call(model, "cpu")
+    with remote.distribute(model.to(DEVICE), sgd(model), client, name=name):
+        torch.testing.assert_close(call(model, DEVICE), expected)
+
+
+@needs_counts
+@pytest.mark.parametrize("has_graph", [False, True])
+def test_a_reused_buffer_keeps_its_address(
+    client, name, has_graph, monkeypatch
+):
+    """With a CUDA graph, it does so even before the output's use."""
+    monkeypatch.setattr(id_copies, "_has_graphs", False)
+    if has_graph:
+        monkeypatch.setattr(id_copies, "_capture_begin", lambda _: None)
+        torch.cuda.CUDAGraph.capture_begin(None)
+    model = nn.Embedding(3, 2, sparse=True).to(DEVICE)
+    ids = torch.arange(3).to(DEVICE)
+    address, expected = ids.data_ptr(), model(ids).cpu()
+    with remote.distribute(model, sgd(model), client, name=name):
+        output = model(ids)
+        if not has_graph:
+            output.sum()
+        ids.zero_()
+        torch.testing.assert_close(output.cpu(), expected)
+    assert ids.data_ptr() == address
 
 
 @needs_counts

@@ -276,3 +276,23 @@ def test_access_to_memory_can_be_forbidden():
             tensor.data_ptr()
     private.forbid_access(tensor, None)
     assert tensor.data_ptr()
+
+
+def test_a_write_moves_the_source_of_a_lazy_clone():
+    clone = private.lazy_clone(source := torch.ones(2))
+    address = private.data_address(source)
+    source.data[1:].zero_()
+    assert (
+        private.data_address(clone) == address != private.data_address(source)
+    )
+    assert clone.tolist() == [1, 1]
+
+
+def test_a_node_can_run_last():
+    order, x = [], torch.ones(1, requires_grad=True)
+    first, second = x * 2, x * 3
+    first.register_hook(lambda _: order.append(1))
+    second.register_hook(lambda _: order.append(2))
+    private.run_last(second.grad_fn)
+    (first + second).backward()
+    assert order == [1, 2]

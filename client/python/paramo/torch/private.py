@@ -31,6 +31,9 @@ swap_impl: Any = _C._swap_tensor_impl
 # The only operator that `tensor.data = value` calls.
 DATA_CHECK: Any = _aten._has_compatible_shallow_copy_type.default
 to_dlpack: Any = _C._to_dlpack
+# The result shares its source's memory until something writes to either.
+lazy_clone: Any = torch._lazy_clone
+data_address: Any = _C._data_address  # unlike `data_ptr`, it is not a write
 foreach_copy: Any = torch._foreach_copy_
 foreach_norm: Any = torch._foreach_norm
 foreach_sub: Any = torch._foreach_sub
@@ -67,6 +70,11 @@ def version(tensor: Tensor) -> int:
 
 def base_of(tensor: Tensor) -> Tensor:
     return tensor if tensor._base is None else tensor._base
+
+
+def run_last(node: Any) -> None:
+    """Makes a backward pass prefer all other nodes that are ready."""
+    node._set_sequence_nr(0)
 
 
 def values_of(tensor: Tensor) -> Tensor:

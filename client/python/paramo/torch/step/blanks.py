@@ -28,27 +28,36 @@ class Blanks:
         # The elements of each call's buffer, by the group's first table.
         self._sizes = weakref.WeakKeyDictionary[Rows, list[int]]()
         self._own: list[int] = []  # those of the current group
-        self._ready: list[Tensor] = []
+        self._ready: dict[int, Tensor] = {}
         self._calls = 0
 
     def take(self, output: Output) -> Tensor:
         bags, index = output.bags, self._calls
         if not index:
             self._own = self._sizes.setdefault(bags.rows, [])
-            self._ready = _prepare(self._own, output)
         self._calls += 1
         shape = *bags.shape, bags.rows.dim
-        size = math.prod(shape)
+        own, size = self._own, math.prod(shape)
+        if index == len(own):
+            own.append(size)
         # The sizes of sequences vary, so a buffer may be somewhat too large.
-        if index < len(self._ready) and size <= self._own[index] <= 2 * size:
-            return self._ready[index].resize_(shape)
-        self._own[index : index + 1] = [size]
-        return output.buffer().fill_(math.nan)
+        if not size <= (old := own[index]) <= 2 * size:
+            for later in range(index, len(own)):
+                if own[later] == old:  # the size of the batch has changed
+                    own[later] = size
+                    self._ready.pop(later, None)
+        if index not in self._ready:
+            lacking = [
+                x for x in range(index, len(own)) if x not in self._ready
+            ]
+            buffers = _prepare([own[x] for x in lacking], output)
+            self._ready.update(zip(lacking, buffers, strict=True))
+        return self._ready.pop(index).resize_(shape)
 
     def end_group(self) -> None:
         if self._calls:
             del self._own[self._calls :]
-        self._ready, self._calls = [], 0
+        self._ready, self._calls = {}, 0
 
 
 def kind(output: Output) -> tuple[Any, ...]:
@@ -58,10 +67,10 @@ def kind(output: Output) -> tuple[Any, ...]:
 
 
 def _prepare(sizes: list[int], like: Output) -> list[Tensor]:
-    if len(sizes) < 2:
-        return []
     options: Any = {"dtype": like.dtype, "device": like.bags.device}
-    buffers = [torch.empty(size, **options) for size in sizes]
     source = torch.full((sum(sizes),), math.nan, **options)
+    if len(sizes) == 1:
+        return [source]
+    buffers = [torch.empty(size, **options) for size in sizes]
     torch.split_with_sizes_copy(source, sizes, out=buffers)
     return buffers

@@ -28,10 +28,8 @@ def fill(outputs: Sequence[tuple[Pooling, Tensor]]) -> None:
         if out.numel():
             kinds.setdefault(call.kind(), []).append((call, out))
     for own in kinds.values():
-        calls = [call for call, _ in own]
-        joined = _Joined(calls)
-        pooled = joined.pool(joined.rows(), joined_weights(calls))
-        _upload_for_weights([x for x in calls if x.bags.learns_weights])
+        joined = _Joined([call for call, _ in own])
+        pooled = joined.pool(joined.rows())
         with torch.inference_mode(any(out.is_inference() for _, out in own)):
             outs = [out.data.view(-1, joined.dim) for _, out in own]
             torch.split_with_sizes_copy(
@@ -49,43 +47,42 @@ def sum_gradients(tables: Sequence[TableGradients]) -> list[Tensor]:
     return [next(sums[table.calls[0].kind()]) for table in tables]
 
 
-def weight_gradient(call: Pooling, grad: Tensor) -> Tensor:
-    """Returns the gradient of the per-sample weights, on any device."""
-    assert call.bags.weights is not None
-    joined = _Joined([call])
-    with torch.enable_grad():
-        weights = call.bags.weights.detach().requires_grad_()
-        used = weights.flatten()[: call.bags.used]
-        pooled = joined.pool(joined.rows(), used, call.bags.uploaded)
-        if not pooled.requires_grad:
-            return torch.zeros_like(weights)
-        return torch.autograd.grad(pooled, weights, grad.detach().float())[0]
+def weight_gradients(
+    grads: Sequence[tuple[Pooling, Tensor]], like: Tensor
+) -> list[Tensor]:
+    """Takes calls of one kind on any device, with their outputs' gradients.
+    Returns those of their per-sample weights, with the type of `like`."""
+    joined = _Joined([call for call, _ in grads])
+    all_bags = [call.bags for call, _ in grads]
+    sums = joined.weight_gradient(_matrix([x for _, x in grads], joined.dim))
+    sizes = [len(x.ids) for x in all_bags]
+    if len(sums) < sum(sizes):  # some ids follow the end of their last bag
+        zeros, used = sums.new_zeros(max(sizes)), [x.used for x in all_bags]
+        pairs = zip(sums.split(used), sizes, strict=True)
+        sums = torch.cat([y for x, n in pairs for y in (x, zeros[len(x) : n])])
+    parts = zip(sums.to(like).split(sizes), all_bags, strict=True)
+    return [part.view(bags.ids_shape) for part, bags in parts]
 
 
-def _upload_for_weights(calls: Sequence[Pooling]) -> None:
-    """Makes one copy, where `weight_gradient` would make one for each call."""
-    if calls:
-        with torch.inference_mode(False):
-            hosts = [x for y in calls for x in _Joined([y]).arguments(True)]
-            parts = transfer.upload_all(hosts, calls[0].bags.device)
-        for index, call in enumerate(calls):
-            call.bags.uploaded = parts[2 * index : 2 * index + 2]
+def _matrix(grads: Sequence[Tensor], dim: int) -> Tensor:
+    """Returns float32 [outputs of all calls, dim]."""
+    parts = [x.detach() for x in grads]
+    if len({x.shape[1:] for x in parts}) > 1 or parts[0].dim() < 2:
+        parts = [x.reshape(-1, dim) for x in parts]  # this may copy each part
+    return torch.cat(parts).reshape(-1, dim).float()
 
 
 def _sum_kind(tables: Sequence[TableGradients]) -> Sequence[Tensor]:
-    calls = [call for table in tables for call in table.calls]
-    joined = _Joined(calls)
-    grad = torch.cat(
-        [x.detach().reshape(-1, joined.dim) for y in tables for x in y.grads]
-    )
+    joined = _Joined([call for table in tables for call in table.calls])
+    grad = _matrix([x for table in tables for x in table.grads], joined.dim)
     rows = (
         joined.rows()
         if joined.mode == "max"
         else joined.zeros(joined.padding + 1)
     )
     with torch.enable_grad():
-        pooled = joined.pool(rows.requires_grad_(), joined_weights(calls))
-        [sums] = torch.autograd.grad(pooled, rows, grad.float())
+        pooled = joined.pool(rows.requires_grad_())
+        [sums] = torch.autograd.grad(pooled, rows, grad)
     lookups = [table.calls[0].lookup for table in tables]
     return [sums.narrow(0, joined.firsts[x], len(x.key_array)) for x in lookups]
 
@@ -114,38 +111,55 @@ class _Joined:
         parts = [lookup.on(self._device) for lookup in self.firsts]
         return torch.cat([*parts, self.zeros(1)]).to(self.dtype).float()
 
-    def arguments(self, pads: bool) -> list[Tensor]:
-        """Returns the indices and, for bags, the offsets, on the host."""
-        arrays = [np.concatenate([self._indices(x, pads) for x in self._calls])]
-        if self.mode is not None:
-            arrays.append(bounds(self._calls)[:-1])
-        return [torch.from_numpy(x) for x in arrays]
+    def pool(self, rows: Tensor) -> Tensor:
+        """Returns [outputs of all calls, dim]."""
+        if not any(x.bags.used for x in self._calls):
+            count = sum(math.prod(x.bags.shape) for x in self._calls)
+            return rows[:0].sum(0).expand(count, -1)
+        # An `Embedding` returns its padding row, which only gets no gradient.
+        padding = self._padding(self.mode is not None or rows.requires_grad)
+        return self._pool(rows, padding, *self._upload(padding))
 
-    def pool(
+    def weight_gradient(self, grad: Tensor) -> Tensor:
+        """Returns [used ids of all calls], for the gradient of `pool`."""
+        if not any(x.bags.used for x in self._calls):
+            return grad.new_empty(0)
+        padding = self._padding(True)
+        ids, offsets, weights = self._upload(padding)
+        with torch.enable_grad():
+            weights = weights.detach().requires_grad_()
+            pooled = self._pool(self.rows(), padding, ids, offsets, weights)
+            return torch.autograd.grad(pooled, weights, grad)[0]
+
+    def _padding(self, matters: bool) -> int | None:
+        has_key = any(x.bags.padding_idx is not None for x in self._calls)
+        return self.padding if matters and has_key else None
+
+    def _upload(self, padding: int | None) -> list[Tensor]:
+        """Returns the indices, and any offsets and weights, after one copy."""
+        calls, pads = self._calls, padding is not None
+        arrays = [np.concatenate([self._indices(x, pads) for x in calls])]
+        if self.mode is not None:
+            arrays.append(bounds(calls)[:-1])
+        hosts = [torch.from_numpy(x) for x in arrays]
+        if (weights := joined_weights(calls)) is not None:
+            hosts.append(weights)
+        return transfer.upload_all(hosts, self._device)
+
+    def _pool(
         self,
         rows: Tensor,
-        weights: Tensor | None,
-        uploaded: Sequence[Tensor] = (),
+        padding: int | None,
+        ids: Tensor,
+        offsets: Tensor | None = None,
+        weights: Tensor | None = None,
     ) -> Tensor:
-        """Returns [outputs of all calls, dim]."""
-        calls = self._calls
-        # An `Embedding` returns its padding row, which only gets no gradient.
-        pads = (self.mode is not None or rows.requires_grad) and any(
-            x.bags.padding_idx is not None for x in calls
-        )
-        if not any(x.bags.used for x in calls):
-            count = sum(math.prod(x.bags.shape) for x in calls)
-            return rows[:0].sum(0).expand(count, -1)
-        ids, *offsets = uploaded or transfer.upload_all(
-            self.arguments(pads), self._device
-        )
-        padding = self.padding if pads else None
         if self.mode is None:
             return functional.embedding(ids, rows, padding)
         return functional.embedding_bag(
             ids,
             rows,
-            offsets[0],
+            offsets,
             mode=self.mode,
             per_sample_weights=weights,
             padding_idx=padding,

@@ -1,12 +1,15 @@
-"""Copies the ids of many calls on a device with one operator.
+"""Keeps the arguments of a call on a device, without an operator.
 
-A program may change its ids after a call, so the call needs a copy. The ids of
-a batch are usually views of one tensor, such as the columns of a matrix or the
-features of a `KeyedJaggedTensor`. Their calls share one copy of that tensor.
+A program may overwrite its ids after a call, so the call needs a copy. That
+copy is lazy: it shares the tensor's memory, and PyTorch gives the program's
+tensor new memory before anything writes to it, also through `data` or a view.
 """
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import threading
 import weakref
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -17,80 +20,122 @@ from torch import Tensor
 from paramo.torch import private
 from paramo.torch.tensor import transfer
 
-# Copied on each side of a call's ids. It holds the other features of a batch,
-# and spares a data set that is on the device as a whole.
-_MARGIN_BYTES = 4 << 20
-# A download includes the gaps between the ids, so wider strides share nothing.
-_STRIDE_MAX = 256
+# A write copies a tensor's whole storage, which may hold a data set.
+_SHARED_BYTES_MAX = 1 << 30
+# A download includes the gaps between strided ids, up to this factor.
+_SPREAD_MAX = 256
 
 
-class _Window:
-    """A flat copy of the elements from `start` on, of a tensor's storage."""
+class _Memory:
+    """Holds a storage that never changes, and that `source` may share."""
 
-    def __init__(self, values: Tensor, start: int, base: Tensor) -> None:
-        self.values, self.start = values, start
-        self._base = base  # its id is part of the key in `_windows`
+    def __init__(self, tensor: Tensor, source: Any = None) -> None:
+        self.tensor, self._source = tensor, source
 
-    def has(self, start: int, end: int) -> bool:
-        return self.start <= start and end <= self.start + len(self.values)
+    def __del__(self) -> None:
+        del self.tensor
+        if self._source is not None:
+            # This ends the sharing, during which `record_stream` has no effect.
+            self._source.data_ptr()
 
 
 class IdCopy(NamedTuple):
-    """The elements from `start` to `end` of a window, and their layout."""
+    """A tensor's layout in a `_Memory`."""
 
-    window: _Window
-    start: int
-    end: int
+    memory: _Memory
     shape: Sequence[int]
     strides: Sequence[int]
+    offset: int
+
+    def view(self) -> Tensor:
+        tensor = self.memory.tensor
+        if type(tensor) is not Tensor:  # a subclass is never shared
+            return tensor
+        return tensor.as_strided(self.shape, self.strides, self.offset)
 
 
-# A window lasts until all its calls are downloaded.
-_windows = weakref.WeakValueDictionary[Any, _Window]()
+_lock = threading.Lock()  # a lazy clone changes its source's storage
+_shared = weakref.WeakValueDictionary[Any, _Memory]()
+_has_graphs = False
 
 
-def take(ids: Tensor) -> IdCopy:
-    """Returns the present values of a tensor on a device."""
-    span = 1 + sum(
-        (size - 1) * stride
-        for size, stride in zip(ids.shape, ids.stride(), strict=True)
-    )
-    # Autograd relies on the version too, but other code need not maintain it.
-    has_version = torch.is_grad_enabled() and not ids.is_inference()
-    is_dense = 0 < span <= _STRIDE_MAX * ids.numel()
-    if not (has_version and is_dense and type(ids) is Tensor):
-        own = ids.clone(memory_format=torch.contiguous_format)
-        window = _Window(own.view(-1), 0, own)
-        return IdCopy(window, 0, own.numel(), own.shape, own.stride())
-    start = int(ids.storage_offset())
-    window = _window_of(ids, start, start + span)
-    start -= window.start
-    return IdCopy(window, start, start + span, ids.shape, ids.stride())
+def take(tensor: Tensor) -> IdCopy:
+    """Returns the present values of a tensor."""
+    tensor = tensor.detach()
+    if (memory := _share(tensor)) is None:
+        tensor = tensor.clone(memory_format=torch.contiguous_format)
+        memory = _Memory(tensor)
+    offset = int(tensor.storage_offset())
+    return IdCopy(memory, tensor.shape, tensor.stride(), offset)
 
 
-def download(copies: Sequence[IdCopy]) -> list[Tensor]:
-    """Returns the values on the host, after one copy per device."""
-    used: dict[_Window, tuple[int, int]] = {}
-    for window, start, end, _, _ in copies:
-        low, high = used.get(window, (start, end))
-        used[window] = min(low, start), max(high, end)
-    parts = [x.values[low:high] for x, (low, high) in used.items()]
-    hosts = dict(zip(used, transfer.download_all(parts), strict=True))
-    return [
-        hosts[window][start - used[window][0] :].as_strided(shape, strides)
-        for window, start, _, shape, strides in copies
-    ]
+def download(tensors: Sequence[Tensor]) -> list[Tensor]:
+    """As `transfer.download_all`, but strided views of one storage, such as the
+    columns of a matrix, are downloaded as one range and need no operator."""
+    strided: dict[Any, list[int]] = {}
+    for index, x in enumerate(tensors):
+        if _stream_of(x) is not None and not x.is_contiguous():
+            key = x.untyped_storage(), x.dtype
+            strided.setdefault(key, []).append(index)
+    parts, starts = dict(enumerate(tensors)), {}
+    for indices in strided.values():
+        own = [tensors[index] for index in indices]
+        start = min(int(x.storage_offset()) for x in own)
+        size = max(map(_end, own)) - start
+        if size <= _SPREAD_MAX * sum(x.numel() for x in own):
+            for index in indices:
+                del parts[index]
+                starts[index] = indices[0], start
+            parts[indices[0]] = own[0].as_strided((size,), (1,), start)
+    downloaded = transfer.download_all(list(parts.values()))
+    hosts = dict(zip(parts, downloaded, strict=True))
+    results = dict(hosts)
+    for index, (first, start) in starts.items():
+        x = tensors[index]
+        values = hosts[first][int(x.storage_offset()) - start :]
+        results[index] = values.as_strided(x.shape, x.stride())
+    return [results[index] for index in range(len(tensors))]
 
 
-def _window_of(ids: Tensor, start: int, end: int) -> _Window:
-    base, storage = private.base_of(ids), ids.untyped_storage()
-    stream = transfer.current_stream(ids.device)
-    key = id(base), private.version(ids), storage.data_ptr(), ids.dtype, stream
-    window = _windows.get(key)
-    if window is None or not window.has(start, end):
-        margin = _MARGIN_BYTES // ids.itemsize
-        start = max(start - margin, 0)
-        end = min(end + margin, storage.nbytes() // ids.itemsize)
-        values = ids.as_strided((end - start,), (1,), start).clone()
-        window = _windows[key] = _Window(values, start, base)
-    return window
+def _share(tensor: Tensor) -> _Memory | None:
+    """Returns None where a lazy copy would not be safe."""
+    stream = _stream_of(tensor)
+    # PyTorch separates a lazy copy from its source on the default stream.
+    if stream is None or stream.stream_id or _has_graphs or not tensor.numel():
+        return None
+    # PyTorch refuses memory that it has not allocated, and wrapped tensors.
+    with _lock, contextlib.suppress(RuntimeError):
+        storage = tensor.untyped_storage()
+        if storage.nbytes() > _SHARED_BYTES_MAX:
+            return None
+        key = id(storage), private.data_address(tensor), tensor.dtype
+        if (memory := _shared.get(key)) is None:  # a write changes the address
+            memory = _shared[key] = _Memory(private.lazy_clone(tensor), storage)
+        return memory
+    return None
+
+
+def _stream_of(tensor: Tensor) -> Any:
+    is_plain = type(tensor) is Tensor and not tensor.is_cpu
+    return transfer.current_stream(tensor.device) if is_plain else None
+
+
+def _end(tensor: Tensor) -> int:
+    pairs = zip(tensor.shape, tensor.stride(), strict=True)
+    last = sum((size - 1) * stride for size, stride in pairs)
+    return int(tensor.storage_offset()) + last + 1
+
+
+_capture_begin = torch.cuda.CUDAGraph.capture_begin
+
+
+@functools.wraps(_capture_begin)
+def _note_capture(*args: Any, **kwargs: Any) -> Any:
+    """A CUDA graph reads and writes fixed addresses without telling PyTorch, so
+    a process that has one makes real copies."""
+    global _has_graphs
+    _has_graphs = True
+    return _capture_begin(*args, **kwargs)
+
+
+torch.cuda.CUDAGraph.capture_begin = _note_capture  # type: ignore[method-assign]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NoReturn
 
 import numpy as np
@@ -13,7 +13,6 @@ from torch import Tensor
 from paramo.torch.messages import invalid
 from paramo.torch.step import id_copies
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import transfer
 
 Integers = npt.NDArray[np.int64]
 
@@ -35,7 +34,7 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
 
 def host_integers(tensors: Sequence[Tensor]) -> list[Integers]:
     """Returns flat copies, after at most one download."""
-    return [_integers(x) for x in transfer.download_all(tensors)]
+    return [_integers(x) for x in id_copies.download(tensors)]
 
 
 def _integers(tensor: Tensor) -> Integers:
@@ -50,12 +49,10 @@ class Bags:
 
     Attributes:
         shape: of the output, without the width of a row.
-        unread: the ids and any offsets, until `read` gets their host copies.
+        unread: the arguments of `read`, until it gets their host copies.
         ids, offsets: flat, on the host, once they are read.
         used: how many of those ids precede the end of the last bag.
-        weights: float32, on the ids' device.
-        learns_weights: those need a gradient.
-        uploaded: the indices and offsets for that gradient, on a device.
+        weights: float32, on the host, once they are read.
 
     Raises:
         ValueError, RuntimeError, IndexError: as PyTorch does for these
@@ -66,9 +63,7 @@ class Bags:
     offsets: Integers | None = None
     used: int
     weights: Tensor | None = None
-    learns_weights = False
-    unread: Sequence[id_copies.IdCopy] = ()
-    uploaded: Sequence[Tensor] = ()
+    unread: Mapping[str, id_copies.IdCopy] = {}
 
     def __init__(
         self,
@@ -88,20 +83,24 @@ class Bags:
         self.shape: tuple[int, ...] = self.ids_shape
         if mode is not None:
             self.shape = (self._count(offsets, weights),)
-        if weights is not None:
-            self.learns_weights = weights.requires_grad
-            self.weights = weights.detach().to(
-                self.device, torch.float32, copy=True
-            )
         if self.is_cpu:
-            self.read(ids, None if offsets is None else offsets.cpu())
+            self.read(ids, None if offsets is None else offsets.cpu(), weights)
         else:
-            given = [ids] if offsets is None else [ids, offsets.to(self.device)]
-            self.unread = [id_copies.take(x) for x in given]
+            given = {"ids": ids, "offsets": offsets, "weights": weights}
+            self.unread = {
+                k: id_copies.take(x) for k, x in given.items() if x is not None
+            }
 
-    def read(self, ids: Tensor, offsets: Tensor | None = None) -> None:
+    def read(
+        self,
+        ids: Tensor,
+        offsets: Tensor | None = None,
+        weights: Tensor | None = None,
+    ) -> None:
         """Copies and checks these host tensors."""
-        self.ids, self.unread = _integers(ids), ()
+        self.ids, self.unread = _integers(ids), {}
+        if weights is not None:
+            self.weights = weights.detach().to("cpu", torch.float32, copy=True)
         self.used = len(self.ids)
         if offsets is not None:
             starts = self.offsets = _integers(offsets)
@@ -168,11 +167,13 @@ class Bags:
 def read_all(calls: Sequence[Bags]) -> dict[Bags, Exception]:
     """Downloads what is unread, in one copy. Returns the calls' errors."""
     calls = [bags for bags in calls if bags.unread]
-    hosts = iter(id_copies.download([x for y in calls for x in y.unread]))
+    hosts = iter(
+        id_copies.download([x.view() for y in calls for x in y.unread.values()])
+    )
     errors = {}
     for bags in calls:
         try:
-            bags.read(*[next(hosts) for _ in bags.unread])
+            bags.read(**{name: next(hosts) for name in bags.unread})
         except Exception as error:
             errors[bags] = error
     return errors

@@ -12,13 +12,13 @@ from typing import Any, cast
 
 import torch
 from torch import Tensor
-from torch.autograd.function import once_differentiable
 
 from paramo.torch import private
-from paramo.torch.step import averaging, device_pooling, pooling
+from paramo.torch.step import averaging, pooling
 from paramo.torch.step.calls import Pooling
 from paramo.torch.step.inputs import Bags
 from paramo.torch.step.lookup import Lookup
+from paramo.torch.step.sample_weights import SampleWeights, stand_in
 from paramo.torch.table import accumulate
 from paramo.torch.tensor import transfer
 
@@ -83,6 +83,7 @@ class Graph:
 
     def __init__(self) -> None:
         self._summed: Any = None  # the output of the current `_Sum`
+        self._weights = SampleWeights()
 
     def attach(
         self, output: Output, values: Tensor, weights: Tensor | None
@@ -93,10 +94,10 @@ class Graph:
         if weights is None or not weights.requires_grad:
             return self._of_table(output, values)
         # Separate nodes, so that autograd.grad can leave out either one.
-        zero = torch.zeros((), dtype=values.dtype, device=values.device)
-        rows = self._of_table(output, zero.expand(values.shape))
-        result: Tensor = _Weigh.apply(rows, weights, (output, values))
-        return result
+        rows = self._of_table(output, stand_in(values))
+        if self._weights.has_run:  # this releases what a pass has left
+            self._weights = SampleWeights()
+        return self._weights.attach(output, values, rows, weights)
 
     def _of_table(self, output: Output, values: Tensor) -> Tensor:
         weight = output.bags.rows.gradient.handle
@@ -160,19 +161,3 @@ class _Sum(torch.autograd.Function):
         with torch.no_grad(), transfer.between(x.stream for x, _ in grads):
             for receive, share in shares.items():
                 receive(pooling.sum_gradients(share))
-
-
-class _Weigh(torch.autograd.Function):
-    @staticmethod
-    def forward(
-        ctx: Any, _rows: Tensor, weights: Tensor, given: tuple[Output, Tensor]
-    ) -> Tensor:
-        ctx.output, values = given
-        ctx.like = weights.device, weights.dtype
-        return values
-
-    @staticmethod
-    @once_differentiable
-    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor, Tensor, None]:
-        own = device_pooling.weight_gradient(ctx.output.pooling(), grad)
-        return grad, own.to(*ctx.like), None

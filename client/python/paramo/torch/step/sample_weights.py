@@ -1,0 +1,101 @@
+"""Computes the gradients of all calls' per-sample weights together.
+
+Each call has two nodes. The first only hands over the output's gradient. The
+second leads to the weights, and runs as late as autograd allows. The earliest
+of those serves all calls that have handed over by then, so any order is right.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+import torch
+from torch import Tensor
+from torch.autograd.function import once_differentiable
+
+from paramo.torch import private
+from paramo.torch.step import device_pooling
+from paramo.torch.step.calls import Pooling
+from paramo.torch.tensor import transfer
+
+
+class Call(Protocol):
+    """The part of `Output` that is needed here."""
+
+    stream: Any
+
+    def pooling(self) -> Pooling: ...
+
+
+def stand_in(values: Tensor) -> Tensor:
+    """Returns a tensor of the same shape, whose elements are never read."""
+    element = torch.empty((), dtype=values.dtype, device=values.device)
+    return element.expand(values.shape)
+
+
+class SampleWeights:
+    """Serves the calls that precede one backward pass."""
+
+    def __init__(self) -> None:
+        self.has_run = False
+        # Each key of these two includes the number of the backward pass.
+        self._handed: dict[Any, dict[Call, Tensor]] = {}
+        self._results: dict[tuple[int, Call], Tensor] = {}
+
+    def attach(
+        self, call: Call, values: Tensor, rows: Tensor, weights: Tensor
+    ) -> Tensor:
+        """Returns `values` as a function of `rows` and `weights`."""
+        like = torch.empty(0, dtype=weights.dtype, device=weights.device)
+        given = self, call, like, values
+        late = _ToWeights.apply(weights, given)
+        private.run_last(late.grad_fn)
+        result: Tensor = _HandOver.apply(rows, late, given)
+        return result
+
+    def hand_over(self, call: Call, like: Tensor, grad: Tensor) -> None:
+        self.has_run = True
+        self._handed.setdefault(_group(call, like), {})[call] = grad
+
+    def gradient(self, call: Call, like: Tensor) -> Tensor:
+        task = private.backward_pass_id()
+        if (task, call) not in self._results:
+            handed = self._handed.pop(_group(call, like))
+            with transfer.between(x.stream for x in handed):
+                found = device_pooling.weight_gradients(
+                    [(x.pooling(), grad) for x, grad in handed.items()], like
+                )
+            keys = [(task, x) for x in handed]
+            self._results.update(zip(keys, found, strict=True))
+        return self._results.pop((task, call))
+
+
+def _group(call: Call, like: Tensor) -> Any:
+    kind = call.pooling().kind()
+    return private.backward_pass_id(), kind, like.device, like.dtype
+
+
+class _HandOver(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx: Any, _rows: Tensor, _late: Tensor, given: Any) -> Tensor:
+        ctx.shared, ctx.call, ctx.like, values = given
+        result: Tensor = values
+        return result
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor, Tensor, None]:
+        ctx.shared.hand_over(ctx.call, ctx.like, grad)
+        return grad, grad, None
+
+
+class _ToWeights(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx: Any, _weights: Tensor, given: Any) -> Tensor:
+        ctx.shared, ctx.call, ctx.like, values = given
+        return stand_in(values)
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, _: Tensor) -> tuple[Tensor, None]:
+        return ctx.shared.gradient(ctx.call, ctx.like), None
