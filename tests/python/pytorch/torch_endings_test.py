@@ -23,6 +23,7 @@ from placed_model import (  # noqa: E402
     released,
     saved_step,
 )
+from support.replicas import await_save  # noqa: E402
 
 pytest_plugins = ["placed_fixtures"]
 
@@ -73,7 +74,7 @@ def test_the_timer_of_sigterm_spares_a_save(start, client, name, monkeypatch):
     before = signal.signal(signal.SIGTERM, lambda *_: handled.append(True))
     try:
         with (run := start("monday")).optimizer:
-            run.train(BATCHES[:3])
+            await_save(run.train(BATCHES[:3]).optimizer)
             monkeypatch.setattr(ModelStore, "write", slow_write)
             monkeypatch.setattr(interrupts.Alarm, "__init__", count_alarm)
             run.optimizer.checkpoint()

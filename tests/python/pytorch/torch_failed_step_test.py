@@ -26,6 +26,7 @@ from placed_model import (  # noqa: E402
     saved_step,
     with_tables,
 )
+from support.replicas import await_save  # noqa: E402
 
 pytest_plugins = ["placed_fixtures"]
 WIDE = [
@@ -45,6 +46,7 @@ def faults():
 @contextlib.contextmanager
 def half_of_the_shards(faults, run):
     """The other half gets no push in the block, and waits time out soon."""
+    await_save(run.optimizer)
     steps = run.optimizer._paramo_run.pipeline.steps
     timeout, steps.timeout = steps.timeout, 0.1
     with faults.hold("client.push.odd_shards"):

@@ -13,10 +13,12 @@ from count_model import WAIT  # noqa: E402
 
 START_POINTS = [x for x in point_names() if x.startswith("run.start.")]
 END_POINTS = [x for x in point_names() if x.startswith("run.close.")]
+# torch_periodic_test.py covers the last one, which needs a scheduler.
+OTHER_POINTS = [*START_POINTS, *END_POINTS, "run.save.extras"]
 RUN_POINTS = [
     name
     for name in point_names()
-    if name.startswith("run.") and name not in START_POINTS + END_POINTS
+    if name.startswith("run.") and name not in OTHER_POINTS
 ]
 PLAIN = {
     "source": "sampler",

@@ -1,6 +1,8 @@
 """Steps continue while a periodic save is written."""
 
 import functools
+import shutil
+import tempfile
 
 import pytest
 from support.jobs import run_workers
@@ -14,6 +16,7 @@ from placed_model import (  # noqa: E402
     PLACEMENTS,
     Trainer,
     attached,
+    epoch_of,
     released,
     saved_step,
 )
@@ -22,6 +25,7 @@ from support.replicas import await_save  # noqa: E402
 from paramo.torch import DifferenceWarning  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.model.values import decode  # noqa: E402
+from paramo.torch.model.writer import Writer  # noqa: E402
 
 pytest_plugins = ["placed_fixtures"]
 pytestmark = pytest.mark.filterwarnings("ignore:.*buffers of the save")
@@ -82,6 +86,116 @@ def test_steps_pass_a_blocked_save(run, held, client, name, placement):
     assert_saved(client, name, placement, 4)
     await_save(run.train(DATA[9:10]).optimizer)
     assert saved_step(client, name) == (9 if placement in ON_WORKERS else 10)
+
+
+@pytest.mark.parametrize("placement", ["servers", "job"])
+@pytest.mark.parametrize("point", ["run.save.writing", "run.save.extras"])
+def test_steps_pass_the_saves_of_the_first_steps(
+    start, faults, client, name, point
+):
+    """They are those of the buffers, and of the scheduler's first course."""
+    with (run := start("monday")).optimizer, faults.hold(point) as hold:
+        run.train(DATA[:5])
+        hold.wait()
+        hold.release()
+        await_save(run.optimizer)
+        tensors, count = saved_state(client, name, "servers")
+        assert (tensors["calls"], count, saved_step(client, name)) == (4, 1, 4)
+
+
+@pytest.mark.parametrize("placement", ["job"])
+def test_epochs_pass_the_save_of_the_last_one(wrap, faults, address, name):
+    def work(cluster, _):
+        run = Trainer(functools.partial(wrap, cluster=cluster, workers=2))
+        with run.optimizer as optimizer:
+            for _ in range(3):
+                for ids in optimizer.batches(paramo.torch.Sampler(24, 4)):
+                    run.train([ids])
+            hold.wait()
+            optimizer.mean(0)
+            hold.allow(100)
+            await_save(optimizer)
+            optimizer.mean(0)
+            return optimizer.steps, saved_step(cluster, name)
+
+    with faults.hold("run.save.writing") as hold:
+        assert run_workers(address, 2, work) == [(9, 9)] * 2
+
+
+@pytest.mark.parametrize("placement", ["job"])
+def test_an_idle_peer_follows_a_scheduler_before_its_save(
+    wrap, faults, address
+):
+    """Rank 1 has one batch. Rank 0 then steps its scheduler twice a step."""
+
+    def work(cluster, _):
+        run = Trainer(functools.partial(wrap, cluster=cluster, workers=2))
+        with run.optimizer as optimizer:
+            saves = optimizer._paramo_run.placement._saves
+            saves.save_extras = lambda: None  # as in the middle of an epoch
+            for ids in optimizer.batches(DATA[: 1 if optimizer.rank else 4]):
+                if optimizer.steps:
+                    run.scheduler.step()
+                run.train([ids])
+            optimizer.mean(0)
+            hold.allow(100)
+            return run.scheduler.last_epoch
+
+    with faults.hold("run.save.extras") as hold:
+        assert run_workers(address, 2, work) == [7, 7]
+
+
+@pytest.fixture
+def kill(monkeypatch, tmp_path):
+    """Ends a run as a kill would, if none of its tasks has been committed."""
+    (files := tmp_path / "files").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(files))
+    monkeypatch.setattr(Writer, "start", lambda *_: None)
+
+    def kill(run, keeps_host):
+        shutil.copytree(files, left := tmp_path / "left")
+        own = run.optimizer._paramo_run
+        own.placement.save_last = lambda: None
+        own.leave(ZeroDivisionError())
+        shutil.rmtree(files)
+        left.rename(files) if keeps_host else files.mkdir()
+        return files
+
+    return kill
+
+
+@pytest.mark.filterwarnings("ignore:the dense layers of .* resume from")
+@pytest.mark.filterwarnings("ignore:.*took no step")
+@pytest.mark.parametrize("placement", ON_WORKERS)
+@pytest.mark.parametrize("keeps_host", [False, True])
+def test_a_restart_commits_a_small_replica(
+    start, kill, client, name, keeps_host
+):
+    """The save of step 2 begins in step 3, after the scheduler's update."""
+    run = start("monday", checkpoint_steps=2).train(DATA[:3])
+    files = kill(run, keeps_host)
+    with start("monday", seed=1).optimizer as optimizer:
+        assert optimizer.steps == 2 * keeps_host and not any(files.iterdir())
+        if keeps_host:
+            assert saved_step(client, name) == 2
+
+
+@pytest.mark.parametrize("placement", ["job"])
+@pytest.mark.parametrize("keeps_host", [False, True])
+def test_a_restart_finds_an_unpredicted_scheduler(start, kill, keeps_host):
+    """Another host needs the pushes of a loop over `batches`."""
+    run = start("monday")
+    for _ in range(5):
+        run.scheduler.optimizer._opt_called = True
+        run.scheduler.step()
+    if keeps_host:
+        run.train(DATA[:3])
+    else:
+        with pytest.raises(ZeroDivisionError):
+            epoch_of(run, until=3)
+    kill(run, keeps_host)
+    with (run := start("monday")).optimizer as optimizer:
+        assert (optimizer.steps, run.scheduler.last_epoch) == (3, 8)
 
 
 @pytest.mark.parametrize("placement", ["job", *ON_WORKERS])

@@ -10,7 +10,7 @@ import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
-from support.replicas import WAIT, die, in_threads  # noqa: E402
+from support.replicas import WAIT, await_save, die, in_threads  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.utils.data import DataLoader  # noqa: E402
 
@@ -141,6 +141,7 @@ def test_another_process_publishes_while_workers_train(
         with join(model, cluster, name, placement, checkpoint_steps=7) as run:
             while not done.is_set():
                 model.step(run, EXAMPLES)
+                await_save(run)  # or the next step could overtake it
                 if run.steps == 8:
                     started.set()
 

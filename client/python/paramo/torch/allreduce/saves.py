@@ -22,6 +22,7 @@ from paramo.torch.data.position import Position
 from paramo.torch.data.stored import RECORD
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.spill import Spill, is_small
 from paramo.torch.model.store import Check, Phase
 from paramo.torch.model.values import copy_state, decode, encode, is_same_state
 from paramo.torch.model.writer import Superseded
@@ -29,9 +30,6 @@ from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
-# A step waits briefly for the save of a small model, so that the save survives
-# a kill right after that step.
-_SMALL_BYTES, _SMALL_SECONDS = 64 << 10, 0.25
 _OUTAGES = DeadlineExceeded, Unavailable
 _KIND = "replica"  # of the writer's tasks
 
@@ -65,7 +63,7 @@ class Saves:
             state.interval,
             state.policy.has_tables,
         )
-        self._label = state.label
+        self._label, self._spill = state.label, Spill(store)
         self._progress, self.status = replica.progress, RunStatus(store)
         self.iteration = Iteration(replica, bool(state.interval.every))
         self.residuals = Residuals(store, model.writer, replica)
@@ -77,6 +75,7 @@ class Saves:
         self._is_owed = False  # a save was due while the last one was written
 
     def read(self) -> Save | None:
+        self._recover()
         saved = self._store.replica()
         return saved and Save(
             decode(saved[0][0]), decode(saved[0][1]), saved[1]
@@ -94,9 +93,10 @@ class Saves:
         early, self._early = self._early, None
         if self._interval.is_due():
             self.residuals.start_save()
-            self._is_owed |= is_leader and not (
-                early and is_same_state(early, self._state())
-            )
+            is_saved = early and is_same_state(early, self._state())
+            if is_leader and not is_saved:
+                self._is_owed = True
+                self._keep_on_host()
         if self._is_owed and is_leader and not self._writer.is_busy(_KIND):
             self._is_owed = False
             self._start_save()
@@ -125,9 +125,10 @@ class Saves:
         if not self._interval.is_due():
             return
         self.residuals.start_save()
-        is_taken = self._early or self._is_owed or self._writer.is_busy(_KIND)
-        if is_leader and not is_taken and self.iteration.is_complete():
-            self._early = self._start_save()
+        if is_leader and not self._early and self.iteration.is_complete():
+            self._keep_on_host()
+            if not (self._is_owed or self._writer.is_busy(_KIND)):
+                self._early = self._start_save()
 
     @interrupts.protected()
     def try_save(self) -> bool:
@@ -219,12 +220,33 @@ class Saves:
     def _state(self) -> list[Any]:
         return [self.clock(), self._replica.parts(in_step=True)]
 
+    def _keep_on_host(self) -> None:
+        if is_small(state := self._state()) and not self._guard.error():
+            self._spill.put(self.owner, state)
+
+    def _recover(self) -> None:
+        """Commits a save of the last group that a kill has interrupted."""
+        owner = self._store.run().get("owner")
+
+        def commit(state: list[Any]) -> None:
+            def check(run: Mapping[str, Any]) -> None:
+                is_open = run.get("phase") == Phase.UNFINISHED.value
+                is_older = run.get("clock", -1) < state[0]
+                if not (is_open and is_older and run.get("owner") == owner):
+                    raise Superseded
+
+            self._write(state[1], state[0], check=check)
+
+        if owner:
+            self._spill.recover(owner, commit)
+
     @interrupts.protected()
     def _start_save(self) -> list[Any] | None:
         """Returns its copy of `_state`, or None if that is not finite."""
         if not self._guard.allows():
             return None
         clock, parts = copied = list(copy_state(self._state()))
+        serial = self._spill.serial
 
         def check(run: Mapping[str, Any]) -> None:
             self.check_owner(run)
@@ -234,10 +256,8 @@ class Saves:
         self._writer.start(
             _KIND,
             f"the checkpoint of step {self._progress.steps}",
-            lambda: self._write(parts, clock, check=check),
+            lambda: self._write(parts, clock, check=check, serial=serial),
         )
-        if sum(x.nbytes for x in parts[0].values()) <= _SMALL_BYTES:
-            self._writer.wait(_SMALL_SECONDS)
         return copied
 
     def _write(
@@ -246,9 +266,14 @@ class Saves:
         clock: int,
         is_spare: bool = False,
         check: Check | None = None,
+        serial: int | None = None,
         **run: Any,
     ) -> None:
-        """A start loads a spare save only if the program asks it to resume."""
+        """A start loads a spare save only if the program asks it to resume.
+
+        Args:
+            serial: that of the spill when a task's `parts` were copied.
+        """
         progress, records = Position(**parts[1]["progress"]), {}
         fault_point("run.save.writing")
         if progress.data:  # for a successor with another placement
@@ -262,6 +287,7 @@ class Saves:
             spare=is_spare or None,
             **run,
         )
+        self._spill.drop(self._spill.serial if serial is None else serial)
         fault_point("run.save.written")
         self.residuals.drop_outdated(progress.steps)
 

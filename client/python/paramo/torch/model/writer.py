@@ -16,7 +16,7 @@ class Superseded(Exception):
 
 
 class Writer:
-    """Runs tasks one at a time and in order, on threads that delay the exit.
+    """Runs tasks one at a time and in order, on a thread that delays the exit.
 
     A task works on a copy of the state. It may use records, but no call that
     belongs to a job or completes steps. Only the training thread calls this
@@ -24,9 +24,9 @@ class Writer:
     """
 
     def __init__(self) -> None:
-        self._last = threading.Event()  # is set when the last task has ended
-        self._last.set()
-        self._ends: dict[str, threading.Event] = {}
+        self._changed = threading.Condition()  # guards the next two
+        self._waiting: dict[str, tuple[str, Callable[[], None]]] = {}  # by kind
+        self._running: str | None = None  # a kind, while there is a thread
         self._failures: deque[tuple[str, Exception]] = deque()
 
     @property
@@ -35,29 +35,32 @@ class Writer:
 
     def is_busy(self, kind: str | None = None) -> bool:
         """Whether a task of this kind, or of any kind, has not ended."""
-        end = self._last if kind is None else self._ends.get(kind)
-        return end is not None and not end.is_set()
+        with self._changed:
+            if kind is None:
+                return self._running is not None
+            return kind == self._running or kind in self._waiting
 
     def start(self, kind: str, subject: str, task: Callable[[], None]) -> None:
-        """`subject` names what the task saves, for the warning of `report`."""
-        previous, end = self._last, threading.Event()
+        """Discards any task of this kind that is still waiting for its turn.
 
-        def run() -> None:
-            try:
-                previous.wait()
-                task()
-            except Superseded:
-                pass
-            except Exception as error:
-                self._failures.append((subject, error))
-            finally:
-                end.set()
+        `subject` names what the task saves, for the warning of `report`.
+        """
+        with self._changed:
+            if self._running is None:
+                threading.Thread(
+                    target=self._run,
+                    args=(subject, task),
+                    name="paramo-save",
+                    daemon=False,
+                ).start()
+                self._running = kind
+            else:
+                self._waiting.pop(kind, None)
+                self._waiting[kind] = subject, task
 
-        threading.Thread(target=run, name="paramo-save", daemon=False).start()
-        self._last = self._ends[kind] = end
-
-    def wait(self, seconds: float | None = None) -> None:
-        self._last.wait(seconds)
+    def wait(self) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: self._running is None)
 
     def report(self, tolerated: Errors = ()) -> None:
         """Raises the error of a failed task, or warns if it is `tolerated`."""
@@ -75,3 +78,17 @@ class Writer:
         """
         self.wait()
         self.report((Exception,))
+
+    def _run(self, subject: str, task: Callable[[], None]) -> None:
+        while True:
+            try:
+                task()
+            except Superseded:
+                pass
+            except Exception as error:
+                self._failures.append((subject, error))
+            with self._changed:
+                self._running = next(iter(self._waiting), None)
+                if self._running is None:
+                    return self._changed.notify_all()
+                subject, task = self._waiting.pop(self._running)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import ReduceLROnPlateau
@@ -11,6 +11,14 @@ from paramo.torch.messages import invalid
 from paramo.torch.model.extras import is_scheduler, with_own_options
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import HAS_STEPPED
+
+
+class Course(NamedTuple):
+    """A scheduler's `last_epoch` after `steps`, and what each step adds."""
+
+    steps: int
+    epoch: int
+    rate: int
 
 
 class Extras:
@@ -43,6 +51,15 @@ class Extras:
         self._line = count - rate * steps, rate
         return True
 
+    def course(self, steps: int) -> Course | None:
+        """Returns None unless stepping a scheduler can reproduce it."""
+        if not (self._line and self._can_step()):
+            return None
+        base, rate = self._line
+        epoch = base + rate * steps
+        is_count = isinstance(epoch, int) and epoch >= 0
+        return Course(steps, epoch, rate) if is_count else None
+
     def save(self, steps: int) -> bytes:
         return encode(self.state(steps))
 
@@ -58,15 +75,21 @@ class Extras:
             "steps": steps,
         }
 
-    def load(self, data: bytes, steps: int, adapts: bool) -> None:
+    def load(
+        self, data: bytes | None, noted: Course | None, steps: int, adapts: bool
+    ) -> None:
         """Objects that the save lacks keep the program's state.
+
+        Args:
+            noted: the last course that a push has had.
 
         Raises:
             InvalidArgument: one has another class, unless the run `adapts`.
         """
-        saved = decode(data)
-        if self._restore(saved, adapts):
-            self._catch_up(saved["line"], steps)
+        saved = decode(data) if data else {}
+        if not saved or self._restore(saved, adapts):
+            if not self._take(noted, saved.get("steps", 0), steps):
+                self._catch_up(saved.get("line"), steps)
 
     def load_all_but_schedule(self, data: bytes) -> None:
         """For a new run, whose schedulers and options are the script's."""
@@ -78,14 +101,29 @@ class Extras:
                         with_own_options(own.state_dict(), state)
                     )
 
-    def follow(self, data: bytes | None, since: int, steps: int) -> None:
+    def follow(
+        self, data: bytes | None, noted: Course | None, since: int, steps: int
+    ) -> None:
         """Catches up with the steps that the peers took after `since`."""
         saved = decode(data) if data else {}
         if since < saved.get("steps", since) <= steps:
             self._restore(saved, adapts=True)
             self._line, since = saved["line"], saved["steps"]
         if since < steps and self._scheduler is not None:
-            self._catch_up(self._line, steps)
+            if not self._take(noted, since, steps):
+                self._catch_up(self._line, steps)
+
+    def _can_step(self) -> bool:
+        is_plateau = isinstance(self._scheduler, ReduceLROnPlateau)
+        return hasattr(self._scheduler, "last_epoch") and not is_plateau
+
+    def _take(self, noted: Course | None, since: int, steps: int) -> bool:
+        """Follows the course unless the state of `since` is more recent."""
+        if not (noted and since <= noted.steps <= steps and self._can_step()):
+            return False
+        base = noted.epoch - noted.rate * noted.steps
+        self._step_to((base, noted.rate), steps)
+        return True
 
     def _restore(self, saved: dict[str, Any], adapts: bool) -> bool:
         """Returns whether the save has the scheduler."""
@@ -108,9 +146,11 @@ class Extras:
         return "scheduler" in states
 
     def _catch_up(self, line: tuple[int, int] | None, steps: int) -> None:
-        if not (line and line[1]):
-            return
+        if line and line[1]:
+            self._step_to(line, steps)
+
+    def _step_to(self, line: tuple[int, int], steps: int) -> None:
         self._line = line
         vars(self._optimizer)[HAS_STEPPED] = True  # or the scheduler warns
-        for _ in range(line[0] + steps - self._scheduler.last_epoch):
+        for _ in range(line[0] + line[1] * steps - self._scheduler.last_epoch):
             self._scheduler.step()

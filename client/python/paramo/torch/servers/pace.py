@@ -43,7 +43,6 @@ class JobPace(Pace):
 
     Args:
         all_saves: returns those of all the connection's optimizers.
-        save: makes a checkpoint.
     """
 
     keeper: StoredKeeper
@@ -54,13 +53,12 @@ class JobPace(Pace):
         model: BoundModel,
         saves: Saves,
         all_saves: Callable[[], list[Saves]],
-        save: Callable[[], None],
         meeting: Meeting,
     ) -> None:
         keeper = StoredKeeper(state.pipeline, model)
         super().__init__(state.pipeline, state.progress, keeper)
         self._cluster, self._link = state.cluster, Link(state.cluster)
-        self._saves, self._all_saves, self._save = saves, all_saves, save
+        self._saves, self._all_saves = saves, all_saves
         self._is_behind = self.averages = False
         self._empty_rounds, self._meeting = 0, meeting
         self._at_begin: list[object] | None = None  # until the second batch
@@ -124,7 +122,7 @@ class JobPace(Pace):
     def _save_step(self) -> None:
         """Keeps a resumed run from counting the empty rounds as steps."""
         self._empty_rounds = 0
-        self._save()
+        self._saves.save_clock()
 
     def _sit_out(
         self, member: Membership, epoch: int, is_unfinished: bool
@@ -171,6 +169,8 @@ class JobPace(Pace):
     def _notes(self, is_main: bool) -> Notes:
         member, epoch = self._link.shared, self.cursor.epoch
         notes: Notes = {}
+        for saves in self._all_saves():
+            notes |= saves.note.take()
         if is_main and self._saves.is_first:
             notes[STEPS_KEY] = 0, self._progress.steps + 1
         if member is None or epoch is None or member.policy == "async":

@@ -107,7 +107,7 @@ class OnServers(Placement):
             places = (x.placement for x in registry(model.cluster).savers)
             return [x._saves for x in places if isinstance(x, OnServers)]
 
-        saves = self._saves, all_saves, save
+        saves = self._saves, all_saves
         self._pace = JobPace(self._state, model, *saves, self._meeting)
         return self._pace
 
@@ -137,6 +137,7 @@ class OnServers(Placement):
             self.team.once(dense.create)
             self.reload()
         startup.open()
+        self._saves.recover(plan)
         if self._job:
             Membership(self._job).meet("begin", self.team.is_leader)
             self.share([p for p in dense.parameters() if not p.requires_grad])

@@ -12,15 +12,17 @@ from paramo._core import fault_point
 from paramo.internal import Link, Membership
 from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.spill import Spill, is_small
 from paramo.torch.model.statistics import FiniteStatistics
 from paramo.torch.model.store import EXTRAS, Check
-from paramo.torch.model.values import copy_state, encode
+from paramo.torch.model.values import copy_state, decode, encode
 from paramo.torch.model.writer import Superseded, Writer
 from paramo.torch.run import interrupts
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.buffers import SteppedBuffers
 from paramo.torch.servers.extras import Extras
+from paramo.torch.servers.schedule_note import ScheduleNote
 from paramo.torch.team import launcher_rank, team_of
 
 _LEADER = "leader"  # the record of the session that the launcher's rank 0 has
@@ -31,7 +33,8 @@ _STALL_SECONDS = 10.0
 class Saves:
     """The leader saves. Once it is gone, the lowest live rank does.
 
-    The model's writer stores periodic saves. All others wait for it.
+    The model's writer stores the saves that the program has not asked for. All
+    others wait for it.
 
     Attributes:
         is_first: this is the model's first optimizer, which records the steps.
@@ -48,6 +51,9 @@ class Saves:
         self._kind = f"values/{state.name}"  # of the writer's tasks
         self._extras = Extras(state.optimizer, state.extras)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
+        self.note = ScheduleNote(self._cluster, self._extras_record)
+        self._spill = Spill(model.store) if model else None
+        self._spill_key: Any = None  # in a job
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
         self.buffers = SteppedBuffers(model.parts) if model else None
         self._own_steps = self._missed = 0
@@ -58,6 +64,29 @@ class Saves:
         self._extras_lock, self._extras_saves = threading.Lock(), 0
         self._token: object = None  # of the membership in `_record_leader`
         self.leads: Callable[[], bool] = lambda: False
+
+    def recover(self, plan: StartPlan) -> None:
+        """Commits what a kill has interrupted, before any worker's `start`."""
+        member = Link(self._cluster).member
+        if not (self._model and self._spill and member):
+            return
+        store = self._model.store
+        self._spill_key = member.sessions(fetch=True)[0], self._extras_record
+
+        def commit(kept: dict[str, Any]) -> None:
+            def check(run: Mapping[str, Any]) -> None:
+                if _order(run) > _order(kept["run"]):
+                    raise Superseded
+
+            if not plan.keeps or plan.renews:
+                return
+            if (state := kept["extras"]) is not None:
+                data = self._read_extras()
+                if not data or decode(data).get("steps", 0) <= state["steps"]:
+                    store.write({self._extras_record: encode(state)})
+            store.write(run=kept["run"], check=check)
+
+        self._spill.recover(self._spill_key, commit)
 
     def start(self, plan: StartPlan, is_held: bool) -> None:
         """Continues from the last save, or makes the first one.
@@ -73,18 +102,21 @@ class Saves:
             steps = run.get("step", 0)
             if member and run.get("job") == member.job.name:
                 steps += max(member.first_clock - run["job_step"], 0)
-            if self.is_first:
+            last = torn = 0
+            if self.is_first or self._extras.objects:
                 last, torn = recorded_steps(self._cluster, model.name)
+            if self.is_first:
                 steps = max(steps, last)
                 # `batches` repeats the torn steps, and they count only once.
                 is_shared = member and member.workers > 1 and not member.is_bsp
                 steps -= 0 if is_shared or plan.renews else torn
             self._progress.steps = steps
-            if data := self._read_extras():
-                if plan.renews:
-                    self._extras.load_all_but_schedule(data)
-                else:
-                    self._extras.load(data, steps, plan.adapts)
+            data = self._read_extras()
+            if data and plan.renews:
+                self._extras.load_all_but_schedule(data)
+            elif self._extras.objects and not plan.renews:
+                noted = self.note.read(model.name) if last else None
+                self._extras.load(data, noted, steps, plan.adapts)
         elif not is_held and self.is_first and team_of(self._cluster).is_leader:
             with model.store.combining():
                 model.save({**self._run(), "phase": None}, has_stepped=False)
@@ -105,11 +137,13 @@ class Saves:
         self.statistics.check()
         self._record_leader()
         if self._extras.objects:
-            is_wrong = self._extras.observe(self._progress.steps)
+            is_wrong = self._extras.observe(steps := self._progress.steps)
             if is_wrong and (team_of(self._cluster).is_leader or self.leads()):
-                self.save_extras()
+                self.note.set(self._extras.course(steps))
+                self._keep_on_host()
+                self._start_extras(is_periodic=False)
             elif self._are_extras_due:
-                self._start_extras()
+                self._start_extras(is_periodic=True)
 
     def miss_step(self) -> None:
         """The peers have taken a step without this worker."""
@@ -118,8 +152,9 @@ class Saves:
 
     def catch_up(self) -> None:
         missed, self._missed, steps = self._missed, 0, self._progress.steps
-        if missed and self._extras.objects:
-            self._extras.follow(self._read_extras(), steps - missed, steps)
+        if missed and self._model and self._extras.objects:
+            noted, data = self.note.read(self._model.name), self._read_extras()
+            self._extras.follow(data, noted, steps - missed, steps)
 
     def after_step(self) -> None:
         """Also saves early, because running statistics change most at first."""
@@ -132,9 +167,9 @@ class Saves:
         is_early = own < (self._interval.every or 0) and own & (own - 1) == 0
         if self._is_postponed or self._writer.has_failed:
             self._interval.expire()
-        if is_early and not (self._interval.is_due() or self._writer.is_busy()):
-            if team_of(self._cluster).is_leader and self._guard.allows():
-                model.prepare_save(self._run(), if_changed=True)()
+        if is_early and not self._interval.is_due():
+            if team_of(self._cluster).is_leader:
+                self._start_values(is_early=True)
 
     def save_periodically(self) -> None:
         """The save stays due while the previous one is being written."""
@@ -144,7 +179,14 @@ class Saves:
         self._is_postponed = False
         self._writer.report()
         if self.is_chosen():
-            self._start_save()
+            self._start_values(is_early=False)
+
+    def save_clock(self) -> None:
+        """Saves between two iterations, after rounds that were not steps."""
+        if self._pipeline.steps.count and self.is_chosen():
+            self._start_values(is_early=False)
+            self._keep_on_host()
+            self._start_extras(is_periodic=True)
 
     def is_chosen(self) -> bool:
         """Any worker also takes over if the saves have stopped for long."""
@@ -176,9 +218,11 @@ class Saves:
         self._model.save(self._run())
         fault_point("run.save.written")
         self.save_extras()
+        if self._spill:
+            self._spill.drop(self._spill.serial)
 
     def save_extras(self) -> None:
-        """Peers may need them in the next step, so this overtakes the writer.
+        """Peers read them after the next round, so this overtakes the writer.
 
         It then leaves the run's step to the writer's tasks.
         """
@@ -199,8 +243,17 @@ class Saves:
                 self._model.store.write({_LEADER: own.encode()})
             self._token = member.token
 
+    def _keep_on_host(self) -> None:
+        """A restart in a job has all its steps, however old the save is."""
+        if self._spill and self._spill_key and not self._guard.error():
+            state = self._extras.state(self._progress.steps)
+            fits = self._extras.objects and is_small(state)
+            kept = {"extras": state if fits else None, "run": self._run()}
+            self._spill.put(self._spill_key, kept)
+
     @interrupts.protected()
-    def _start_save(self) -> None:
+    def _start_values(self, is_early: bool) -> None:
+        """An early save has no extras, and is only made for changed values."""
         assert self._model is not None
         self.statistics.check()
         self.catch_up()
@@ -209,7 +262,7 @@ class Saves:
         self._model.store.check_name()
         # Several workers may take over at one step, and one of them suffices.
         check = self._check(yields=not team_of(self._cluster).is_leader)
-        write = self._model.prepare_save(self._run(), check)
+        write = self._model.prepare_save(self._run(), check, is_early)
 
         def task() -> None:
             self._is_superseded = False
@@ -218,25 +271,35 @@ class Saves:
             fault_point("run.save.written")
 
         subject = f"the checkpoint of step {self._progress.steps}"
-        self._writer.start(self._kind, subject, task)
-        self._are_extras_due = True
+        self._writer.start("early " * is_early + self._kind, subject, task)
+        self._are_extras_due |= not is_early
 
-    def _start_extras(self) -> None:
-        """Completes a periodic save, once the loop has updated the extras."""
-        if not (self._model and self._guard.allows()):
+    def _start_extras(self, is_periodic: bool) -> None:
+        """Called once the loop has updated the extras.
+
+        Args:
+            is_periodic: they complete the last save, and are dropped with it.
+        """
+        if not (self._model and self._spill and self._guard.allows()):
             return
         store, steps = self._model.store, self._progress.steps
-        state = copy_state(self._extras.state(steps))
+        state = self._extras.objects and copy_state(self._extras.state(steps))
         run, check, saves = self._run(), self._check(), self._extras_saves
+        spill, serial = self._spill, self._spill.serial
 
         def task() -> None:
-            records = {self._extras_record: encode(state)}
-            with self._extras_lock:
-                if saves == self._extras_saves and not self._is_superseded:
-                    store.write(records, run=run, check=check)
+            if is_periodic and self._is_superseded:
+                return
+            if state:
+                fault_point("run.save.extras")
+                records = {self._extras_record: encode(state)}
+                with self._extras_lock:
+                    if saves == self._extras_saves:
+                        store.write(records, run=run, check=check)
+            spill.drop(serial)
 
-        subject = f"the extras of step {steps}"
-        self._writer.start(self._extras_record, subject, task)
+        kind = "periodic " * is_periodic + self._extras_record
+        self._writer.start(kind, f"the extras of step {steps}", task)
         self._are_extras_due = False
 
     def _check(self, yields: bool = False) -> Check:
@@ -289,3 +352,7 @@ class Saves:
             "job": job.name if job else None,
             "job_step": job.step if job else None,
         }
+
+
+def _order(run: Mapping[str, Any]) -> tuple[int, int]:
+    return run.get("step") or 0, run.get("job_step") or 0

@@ -1,0 +1,45 @@
+"""Lets a step's push say that a scheduler has left its predicted course.
+
+The save that says the same is written in the background. A peer that has sat
+out the step, or a restarted worker, may read the extras before that.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+import numpy as np
+
+from paramo.cluster import Cluster
+from paramo.torch.data.pushes import Notes
+from paramo.torch.data.receipts import STEPS_KEY, Receipts
+from paramo.torch.servers.extras import Course
+
+_KEYS = 1 << 20  # below `STEPS_KEY`, and far above the keys of ranks
+
+
+class ScheduleNote:
+    """One row of the receipts, for the extras in the record of this name."""
+
+    def __init__(self, cluster: Cluster, record: str) -> None:
+        self._cluster = cluster
+        self._key = STEPS_KEY - 1 - zlib.crc32(record.encode()) % _KEYS
+        self._unsent: Notes = {}
+
+    def set(self, course: Course | None) -> None:
+        self._unsent = {}
+        if course:
+            value = 2 * course.epoch + course.rate
+            self._unsent[self._key] = course.steps + 1, value
+
+    def take(self) -> Notes:
+        """Returns the row for the next push, once."""
+        notes, self._unsent = self._unsent, {}
+        return notes
+
+    def read(self, model: str) -> Course | None:
+        """The model must have receipts."""
+        keys = np.array([self._key], np.uint64)
+        tags, values = Receipts(self._cluster, model).read(keys, in_job=True)
+        steps = int(tags[0]) - 1
+        return Course(steps, *divmod(int(values[0]), 2)) if steps >= 0 else None
