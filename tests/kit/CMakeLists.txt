@@ -4,3 +4,11 @@ paramo_library(tests/kit COLD
   DEPS paramo::client_cli paramo::common_base)
 target_compile_definitions(paramo_tests_kit PRIVATE
   PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin")
+
+# For tests that keep their files in memory. A sanitizer must be loaded first.
+if(NOT PARAMO_SANITIZE)
+  add_library(sparse_files MODULE sparse_files_preload.cc)
+  target_link_options(sparse_files PRIVATE -Wl,--as-needed)
+  set_target_properties(sparse_files PROPERTIES
+    LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
+endif()

@@ -10,6 +10,7 @@ endforeach()
 # paramo_test() appends the tests of each GoogleTest program to the same list.
 set(names_file ${CMAKE_CURRENT_BINARY_DIR}/names.cmake)
 file(CONFIGURE OUTPUT ${names_file} @ONLY
-  CONTENT "list(APPEND paramo_tests \"@names@\")\n")
+  CONTENT "list(APPEND paramo_tests \"@names@\")
+set(sparse_files \"@PROJECT_BINARY_DIR@/tests/libsparse_files.so\")\n")
 set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES
   ${names_file} ${CMAKE_CURRENT_SOURCE_DIR}/apply.cmake)

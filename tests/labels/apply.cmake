@@ -57,9 +57,13 @@ function(in_memory)
   execute_process(COMMAND stat --file-system "--format=%a * %S" /dev/shm
     OUTPUT_VARIABLE bytes OUTPUT_STRIP_TRAILING_WHITESPACE ERROR_QUIET)
   math(EXPR gibibytes "(0${bytes}) >> 30")
+  set(changes PARAMO_TEST_MEMORY_DIR=set:/dev/shm TMPDIR=set:/dev/shm)
+  # LD_PRELOAD cannot express a path with one of its separators.
+  if(EXISTS "${sparse_files}" AND NOT sparse_files MATCHES "[ :]")
+    list(APPEND changes LD_PRELOAD=path_list_append:${sparse_files})
+  endif()
   if(matches AND gibibytes GREATER_EQUAL 8 AND NOT DEFINED ENV{TMPDIR})
-    set_tests_properties(${matches} PROPERTIES ENVIRONMENT_MODIFICATION
-      "PARAMO_TEST_MEMORY_DIR=set:/dev/shm;TMPDIR=set:/dev/shm")
+    set_tests_properties(${matches} PROPERTIES ENVIRONMENT_MODIFICATION "${changes}")
   endif()
 endfunction()
 

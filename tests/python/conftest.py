@@ -59,6 +59,16 @@ def pytest_collection_finish(session):
         # This runs after the exit handlers of pytest and multiprocessing, which
         # expect their folders, and not in a fork.
         Finalize(None, shutil.rmtree, (folder, True), exitpriority=-1000)
+        _skip_preallocation()
+
+
+def _skip_preallocation():
+    """Makes child processes load tests/kit/sparse_files_preload.cc."""
+    build = os.path.dirname(os.environ.get("PARAMO_BIN", ""))
+    library = f"{build}/tests/libsparse_files.so"
+    # LD_PRELOAD cannot express a path with one of its separators.
+    if os.path.exists(library) and not set(library) & set(" :"):
+        os.environ.setdefault("LD_PRELOAD", library)
 
 
 @pytest.fixture
