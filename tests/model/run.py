@@ -19,7 +19,10 @@ MUTANTS = ("3_1_JOIN", "3_1_LEAVE", "3_2", "3_3_EPOCH", "3_3_TAIL",
            "3_4", "2_1")
 # No history within the bounds is longer; one that is would be an error.
 DEPTH = 1000
-COMPILE = ("cc", "-DSAFETY", "-DNOREDUCE", "-DMEMLIM=4096")
+# The states have few constant bytes, so compressing them only costs time.
+COMPILE = ("cc", "-DSAFETY", "-DNOREDUCE", "-DNOCOMP", "-DMEMLIM=4096")
+# The search reads its hash table at random, which huge pages make cheaper.
+HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
 
 
 def build(model, work, switch):
@@ -39,7 +42,7 @@ def search(program):
     start = time.monotonic()
     ran = subprocess.run([program, f"-m{DEPTH}", "-w24"], check=True,
                          cwd=os.path.dirname(program), text=True,
-                         stdout=subprocess.PIPE)
+                         env=os.environ | HUGE_PAGES, stdout=subprocess.PIPE)
     failed = re.search(r"pan:1: (.*) \(at depth (\d+)\)", ran.stdout)
     return {
         "errors": int(re.search(r"errors: (\d+)", ran.stdout)[1]),
