@@ -107,6 +107,7 @@ def serve(owner):
 
 def _preload():
     import atexit
+    import weakref
 
     gc.disable()
     packages = []
@@ -119,6 +120,10 @@ def _preload():
     for name in sys.modules.keys() - {"__main__"}:
         if name.partition(".")[0] not in sys.stdlib_module_names:
             packages.append(name)
+    # PyTorch's finalizers would remove each of its Python kernels.
+    for finalizer in gc.get_objects():
+        if type(finalizer) is weakref.finalize:
+            finalizer.atexit = False
     _skip_earlier_destructors()
     gc.freeze()
     gc.enable()
