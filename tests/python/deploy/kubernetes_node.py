@@ -124,6 +124,9 @@ class Pod:
         if deleting:
             self._stop(code)
         elif code is None:
+            if self.ready and time.monotonic() < self._probed_at + 1:
+                return  # A kubelet's probes are rarer still.
+            self._probed_at = time.monotonic()
             self._started = self._started or self.probe("startup")
             assert not self._started or self.probe("liveness"), self.name
             self._report("Running", self._started and not self._pending

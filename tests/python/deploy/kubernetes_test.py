@@ -82,7 +82,8 @@ with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
 # Runs a program that pauses after each epoch, when it prints. A worker would
 # otherwise train at full speed while it waits for the next event of the test.
 PACED = """
-import os, runpy, sys, time
+import gc, os, runpy, sys, time
+gc.set_threshold(100_000)  # Collections slow down the import of PyTorch.
 def print_and_pause(text):
     print(text, flush=True)
     time.sleep(1 if "ended" in text else 0)
@@ -93,6 +94,8 @@ runpy.run_path(sys.argv[0], {"print": print_and_pause}, "__main__")
 
 # Evaluates the served version of deploy/helm/example/train.py.
 SCORER = """
+import gc
+gc.set_threshold(100_000)
 import os, runpy, paramo.torch
 example = runpy.run_path(os.environ["PROGRAM"])
 model = example["Recommender"]()
