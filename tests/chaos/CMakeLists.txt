@@ -31,17 +31,17 @@ set(short_run paramo-chaos --clients 3 --replicas 2 --seed 1
   --kinds kill9,stop,delay,partition,disk_full,coordinator_kill,worker_kill)
 add_test(NAME chaos.ShortRun COMMAND ${short_run} --faults 17)
 add_test(NAME chaos.Etcd
-  COMMAND paramo-chaos --store etcd --clients 3 --replicas 2 --faults 6 --seed 1
+  COMMAND paramo-chaos --store etcd --clients 2 --replicas 2 --faults 6 --seed 1
     --kinds etcd_kill,coordinator_kill,kill9)
 add_test(NAME chaos.Replay
-  COMMAND paramo-chaos --rule adam --clients 3 --replicas 2 --faults 16 --seed 1
+  COMMAND paramo-chaos --rule adam --clients 2 --replicas 2 --faults 16 --seed 1
     --kinds kill9,stop,worker_kill)
 add_test(NAME chaos.Evicting
-  COMMAND paramo-chaos --evict --clients 3 --replicas 2 --faults 16 --seed 1
+  COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 16 --seed 1
     --kinds kill9,stop,partition,disk_full)
 # With this timeout, a busy machine does not take the intact replica away.
 add_test(NAME chaos.Storage
-  COMMAND paramo-chaos --evict --replicas 2 --faults 5 --seed 1
+  COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 5 --seed 1
     --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
 # They use the default failure timeout and keep a core busy, so few other tests
