@@ -1,9 +1,10 @@
-# paramo_start_quickly(TARGET [SHARED_ABSEIL])
+# paramo_start_quickly(TARGET [SHARED_ABSEIL] [LINKED_CURL])
 #   In a build with tests, links gRPC, protobuf and Abseil statically. A test run
 #   starts these programs several thousand times, and loading the fifty shared
 #   libraries is half of each start. Distributed builds have no tests, and keep
 #   the shared libraries, so that they get the system's security updates.
 #   SHARED_ABSEIL: the program exchanges Abseil's objects with its modules.
+#   LINKED_CURL: the program loads libcurl at its start instead of its first use.
 function(paramo_start_quickly target)
   if(NOT (PARAMO_BUILD_TESTS AND PARAMO_LLD AND CMAKE_BUILD_TYPE STREQUAL Release))
     return()
@@ -19,6 +20,13 @@ function(paramo_start_quickly target)
   endforeach()
   if(NOT SHARED_ABSEIL IN_LIST ARGN)
     file(GLOB abseil ${folder}/libabsl_*.a)
+  endif()
+  if(NOT LINKED_CURL IN_LIST ARGN)
+    if(NOT TARGET paramo_lazy_curl)
+      add_library(paramo_lazy_curl OBJECT ${PROJECT_SOURCE_DIR}/tests/kit/lazy_curl.cc)
+      target_link_libraries(paramo_lazy_curl PRIVATE CURL::libcurl ${CMAKE_DL_LIBS})
+    endif()
+    target_link_libraries(${target} PRIVATE paramo_lazy_curl)
   endif()
   # LLD takes each symbol from the first library that has it, even from one that
   # precedes the objects, and then drops the shared libraries as unused.

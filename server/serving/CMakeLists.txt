@@ -9,4 +9,5 @@ paramo_library(server/serving
 paramo_binary(paramo-serve
   SOURCES serve_main.cc
   DEPS paramo::server_serving paramo::common_config)
-paramo_start_quickly(paramo-serve)
+# An image gets libcurl only if one of its programs names it.
+paramo_start_quickly(paramo-serve LINKED_CURL)
