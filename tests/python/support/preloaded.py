@@ -6,11 +6,13 @@ Importing PyTorch takes longer than most test programs. This command stands in
 for `python`: the fork gets its arguments, environment, directory and open
 files, and the command exits as the fork does. It forwards SIGTERM and SIGINT,
 and the fork is killed if the command is. Other signals, namespaces and limits
-do not reach the fork. Paramo itself is not preloaded. The fork's exit finalizes
-the program and Paramo as usual, but does not free the preloaded packages.
+do not reach the fork. The fork's exit finalizes the program and Paramo as
+usual, but does not free the other preloaded packages.
 
-The first command starts the server. The server ends with the process that
-$PRELOADED_FOR names, which by default is the parent of the command.
+The first command starts the server, which imports `paramo` (not `paramo.torch`)
+from that command's $PYTHONPATH and does not notice later edits. The server ends
+with the process that $PRELOADED_FOR names, which by default is the parent of
+the command.
 """
 
 import contextlib
@@ -78,11 +80,13 @@ def _start_server(listener, owner):
     import subprocess
 
     environment = {"OMP_NUM_THREADS": "1", **os.environ, "PYTHONPATH": ""}
+    environment.pop("PARAMO_FAULT_DIR", None)
+    path = os.environ.get("PYTHONPATH", "")
     # The shell exits at once. CTest then does not count the server among the
     # processes that it kills when this command times out.
     subprocess.run(
         ["sh", "-c", '"$@" 0<&1 >/dev/null &', "sh"]
-        + [sys.executable, __file__, "--serve", owner],
+        + [sys.executable, __file__, "--serve", owner, path],
         env=environment,
         stdout=listener.fileno(),
         stderr=subprocess.DEVNULL,
@@ -90,11 +94,11 @@ def _start_server(listener, owner):
     )
 
 
-def serve(owner):
+def serve(owner, path):
     """Returns a request in each fork, and never returns in the server."""
     listener, ended = socket.socket(fileno=0), os.pidfd_open(owner)
     os.setpgid(0, 0)
-    _preload()
+    _preload(path)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     while ended not in select.select([listener, ended], [], [])[0]:
         with listener.accept()[0] as client:
@@ -105,7 +109,7 @@ def serve(owner):
     os._exit(0)
 
 
-def _preload():
+def _preload(path):
     import atexit
     import weakref
 
@@ -125,6 +129,11 @@ def _preload():
         if type(finalizer) is weakref.finalize:
             finalizer.atexit = False
     _skip_earlier_destructors()
+    own_path = sys.path[:]
+    sys.path[1:1] = filter(None, path.split(":"))
+    with contextlib.suppress(ImportError):
+        import paramo  # noqa: F401
+    sys.path[:] = own_path
     gc.freeze()
     gc.enable()
 
@@ -191,6 +200,9 @@ def become(arguments, environment, directory, numbers, files):
         sys.modules["torch"].default_generator.seed()
     if "numpy.random" in sys.modules:
         sys.modules["numpy.random"].seed()
+    if "paramo" in sys.modules and environment.get("PARAMO_FAULT_DIR"):
+        core = sys.modules["paramo._core"]  # reads the variable when it loads
+        core.enable_fault_points(environment["PARAMO_FAULT_DIR"])
     is_unbuffered = bool(environment.get("PYTHONUNBUFFERED"))
     while arguments[0] in ("-u", "-B"):
         is_unbuffered |= arguments.pop(0) == "-u"
@@ -224,6 +236,6 @@ def _run(first, *rest):
 
 if __name__ == "__main__":
     if sys.argv[1] == "--serve":
-        become(*serve(int(sys.argv[2])))
+        become(*serve(int(sys.argv[2]), sys.argv[3]))
     else:
         run_in_fork(sys.argv[1:])

@@ -22,7 +22,7 @@ PIPED = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
 THRIFTY_GO = {"GOMAXPROCS": "1", "GOGC": "400"}
 
 # The command `python` for programs that import PyTorch; see preloaded.py.
-TORCH_PYTHON = [sys.executable, preloaded.__file__]
+TORCH_PYTHON = [sys.executable, "-S", preloaded.__file__]
 _PYTHON_FILE = "PRELOADED_PYTHON_FILE"
 os.environ.setdefault(preloaded.OWNER, str(os.getpid()))
 
