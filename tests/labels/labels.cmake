@@ -38,7 +38,8 @@ area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3)
 area(storage integration_log server_log server_store server_table
   "cluster.*(Budget|Damaged|DataDirectory|Kill|Restart|SmallLog)"
   bad_input.Database bad_input.Store chaos.Evicting fuzz.stored_runs)
-area(tools bench integration_chaos layers tests_ "[a-z0-9_.]*sanitiz")
+area(tools bench integration_chaos layers tests_ "[a-z0-9_.]*sanitiz"
+  soak.combinations)
 area(torch pytorch/ python.replica_ python.replica$ python.federated_torch
   soak.model_life soak.example_counts python.devices)
 area(training e2e.Debgraph e2e.Demo e2e.Training server_agreement server_sync

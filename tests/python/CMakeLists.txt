@@ -78,8 +78,16 @@ paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
 paramo_soak_test(model_life COMMAND ${soak} pytorch/torch_life_test.py)
-paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py
-  pytorch/torch_fault_points_test.py)
+paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py)
+# The combinations of parameters that the default run leaves out.
+foreach(file ${files} ${position_files})
+  file(STRINGS ${file} has_more REGEX "@covering|mark.soak")
+  if(has_more)
+    get_filename_component(name ${file} NAME_WE)
+    string(REPLACE _test "" name ${name})
+    paramo_soak_test(combinations.${name} COMMAND ${pytest} -m soak ${file})
+  endif()
+endforeach()
 paramo_soak_test(federated COMMAND ${soak} federated/federated_fault_test.py
   federated/federated_worker_test.py)
 paramo_soak_test(upgrade LABEL upgrade COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)

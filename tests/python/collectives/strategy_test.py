@@ -8,6 +8,7 @@ import subprocess
 
 import numpy as np
 import pytest
+from support.combinations import covering
 from support.local_cluster import PatientCluster
 from support.processes import freeze, spawn
 from support.waiting import TIMEOUT, wait_until
@@ -181,11 +182,9 @@ def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
 # Momentum is then not comparable: it holds the last few gradients, which jump
 # when a small change of the weights switches a ReLU.
 @pytest.mark.leases_expire
-@pytest.mark.parametrize(
-    ("strategy", "tolerance"), [("allreduce", 1e-5), ("hybrid", 0.01)]
-)
-@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
-def test_rank_0_fails_and_is_replaced(job, strategy, tolerance, fault):
+@covering(strategy=STRATEGIES, fault=[signal.SIGSTOP, signal.SIGKILL])
+def test_rank_0_fails_and_is_replaced(job, strategy, fault):
+    tolerance = 0.01 if strategy == "hybrid" else 1e-5
     job.write(strategy)
     victim, *survivors = job.start_slowly()
     victim.send_signal(fault)

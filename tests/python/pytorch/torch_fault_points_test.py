@@ -74,8 +74,10 @@ def test_each_example_is_trained_once(tmp_path, placement):
     ("placement", "existing"),
     [
         ("bsp", "reset"),
-        ("bsp", "resume"),
+        pytest.param("bsp", "resume", marks=pytest.mark.soak),
         ("hybrid", "reset"),
+        pytest.param("hybrid", "resume", marks=pytest.mark.soak),
+        pytest.param("replicate", "reset", marks=pytest.mark.soak),
         ("replicate", "resume"),
     ],
 )
@@ -92,10 +94,3 @@ def test_a_label_applies_existing_once(tmp_path, placement, existing):
         with paramo.connect(nodes.address, timeout=WAIT) as cluster:
             runs = cluster.models.show(machine.program.name)["runs"]
     assert [x["finished"] for x in runs] == [True] * (1 + len(START_POINTS))
-
-
-@pytest.mark.parametrize(
-    ("placement", "existing"), [("hybrid", "resume"), ("replicate", "reset")]
-)
-def soak_a_label_applies_existing_once(tmp_path, placement, existing):
-    test_a_label_applies_existing_once(tmp_path, placement, existing)

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+from support.combinations import covering
 from support.waiting import wait_until
 
 import paramo
@@ -121,21 +122,19 @@ def test_hashed_tables_and_bags_share_the_calls(client, name, native_calls):
         bags.zero_grad()
 
 
-@pytest.mark.parametrize("accumulate", [1, 3])
-@pytest.mark.parametrize(
-    "options",
-    [
-        {},
-        {"sync": paramo.BSP()},
-        {"sync": paramo.SSP(1)},
-        {"dense": "allreduce"},
-        {"sync": paramo.BSP(), "table_options": ADMISSION},
-        {"sync": paramo.BSP(), "table_options": {"codec": "bf16"}},
-    ],
-    ids=["alone", "bsp", "ssp", "hybrid", "admission", "codec"],
-)
-def test_prefetch_gives_the_same_bits(client, name, options, accumulate):
-    data, results = batches(12), []
+PREFETCHED = {
+    "alone": {},
+    "bsp": {"sync": paramo.BSP()},
+    "ssp": {"sync": paramo.SSP(1)},
+    "hybrid": {"dense": "allreduce"},
+    "admission": {"sync": paramo.BSP(), "table_options": ADMISSION},
+    "codec": {"sync": paramo.BSP(), "table_options": {"codec": "bf16"}},
+}
+
+
+@covering(setting=list(PREFETCHED), accumulate=[1, 3])
+def test_prefetch_gives_the_same_bits(client, name, setting, accumulate):
+    options, data, results = PREFETCHED[setting], batches(12), []
     for prefetches in (False, True):
         model = Tables()
         with distributed(model, client, name, **options) as optimizer:

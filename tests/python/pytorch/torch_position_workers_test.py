@@ -8,6 +8,7 @@ import sys
 
 import numpy as np
 import pytest
+from support.combinations import covering
 from support.processes import TORCH_PYTHON, spawn
 from support.waiting import wait_until
 
@@ -67,8 +68,7 @@ def interleaved(workers):
     return [x for step in steps for batch in step for x in batch]
 
 
-@pytest.mark.parametrize("source", ["sampler", "stream"])
-@pytest.mark.parametrize("placement", PLACEMENTS)
+@covering(placement=PLACEMENTS, source=["sampler", "stream"])
 def test_three_workers_train_each_example_once(
     address, client, placement, source
 ):

@@ -6,6 +6,7 @@ import sys
 
 import numpy as np
 import pytest
+from support.combinations import covering
 from support.jobs import summary
 from support.processes import PIPED, finish
 from support.waiting import TIMEOUT, wait_until
@@ -50,8 +51,7 @@ def output_of(process):
 
 
 @pytest.mark.leases_expire
-@pytest.mark.parametrize("at_once", [True, False])
-@pytest.mark.parametrize("stop_at", [(3, 3), (4, 3)])
+@covering(at_once=[True, False], stop_at=[(4, 3), (3, 3)])
 def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
                                         at_once):
     """With (4, 3), rank 0 has an acknowledged step in the open round."""
