@@ -86,7 +86,7 @@ import gc, os, runpy, sys, time
 gc.set_threshold(100_000)  # Collections slow down the import of PyTorch.
 def print_and_pause(text):
     print(text, flush=True)
-    time.sleep(1 if "ended" in text else 0)
+    time.sleep(3 if "ended" in text else 0)
 sys.argv.pop(0)
 sys.path[0] = os.path.dirname(sys.argv[0])
 runpy.run_path(sys.argv[0], {"print": print_and_pause}, "__main__")
@@ -149,6 +149,7 @@ class Release:
 
     def __init__(self, nodes):
         self.nodes, self.api = nodes, nodes.api
+        self.poll_seconds = 0.3  # Limits the load of polling.
         self.namespace = self.api.call("POST", "namespaces", {"metadata": {
             "generateName": "test-",
             "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
@@ -187,7 +188,7 @@ class Release:
 
     def run_until(self, condition):
         def step():
-            time.sleep(0.3)  # Limits the load of polling.
+            time.sleep(self.poll_seconds)
             self.nodes.sync(self.namespace)
             return condition()
         return wait_until(step)
@@ -453,6 +454,7 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
         command[0], "-c", PACED, *command[1:], "--epochs=1000000"]
     release.apply(shards=2, replicationFactor=1, server={"replicas": 1},
                   **example)
+    release.poll_seconds = 1  # Most waits are for an import of PyTorch.
     victim, survivor = release.run_until(both_train)
     release.api.call("DELETE", f"{release.path}/pods/{victim.name}")
     release.run_until(lambda: victim.deleted)
