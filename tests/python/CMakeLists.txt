@@ -41,8 +41,9 @@ paramo_python_test(torch_position ${pytest_with_torch} ${position_files})
 foreach(file ${files})
   get_filename_component(name ${file} NAME_WE)
   string(REPLACE _test "" name ${name})
+  # A file that only starts PyTorch programs also shares the import this way.
   file(STRINGS ${file} imports_torch
-    REGEX "import (paramo.)?torch|(importorskip|require).\"(paramo.)?torch|from (paramo.)?torch")
+    REGEX "import (paramo.)?torch|(importorskip|require).\"(paramo.)?torch|from (paramo.)?torch|TORCH_PYTHON|torch_python")
   set(command ${pytest} ${file})
   if(imports_torch)
     set(command ${pytest_with_torch} ${file})
