@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 from support.dockerfile import Image, read_stages
@@ -12,8 +11,13 @@ if os.geteuid() != 0 or not shutil.which("busybox"):
     pytest.skip("an image needs root and busybox", allow_module_level=True)
 
 
-def test_the_default_target_runs_the_programs(tmp_path: Path) -> None:
-    image = Image(tmp_path)
+@pytest.fixture(scope="module")
+def image(tmp_path_factory: pytest.TempPathFactory) -> Image:
+    """The stage `runtime`. Neither target adds a file to it."""
+    return Image(tmp_path_factory.mktemp("image"))
+
+
+def test_the_default_target_runs_the_programs(image: Image) -> None:
     image.apply(list(read_stages())[-1])
     assert "certs" in image.run(*image.command)
     assert image.run("id", "-un") == "paramo\n"
@@ -22,8 +26,7 @@ def test_the_default_target_runs_the_programs(tmp_path: Path) -> None:
     image.run("touch", "/tmp/a", "/var/tmp/a", "/var/lib/paramo/a")
 
 
-def test_the_cuda_target_refuses_a_base_without_cuda(tmp_path: Path) -> None:
-    image = Image(tmp_path)
+def test_the_cuda_target_refuses_a_base_without_cuda(image: Image) -> None:
     with pytest.raises(subprocess.CalledProcessError) as failure:
         image.apply("cuda")
     assert "needs a BASE with the CUDA toolkit" in failure.value.stderr
