@@ -107,9 +107,12 @@ def train(model, make, features, data, share=slice(None), wrap=None):
     return weights
 
 
-@pytest.mark.parametrize("workers", [1, 2])
-@pytest.mark.parametrize("seed",
-                         range(int(os.getenv("PARAMO_TORCH_SEEDS", "14"))))
+# By default each seed runs once, and each optimizer with both worker counts.
+@pytest.mark.parametrize(("seed", "workers"), [
+    pytest.param(seed, workers, marks=(
+        () if workers == 1 + seed // len(OPTIMIZERS) % 2 else pytest.mark.soak))
+    for seed in range(int(os.getenv("PARAMO_TORCH_SEEDS", "14")))
+    for workers in (1, 2)])
 def test_random_loop_matches_pytorch(address, name, seed, workers):
     rng = random.Random(seed)
     torch.manual_seed(seed)
