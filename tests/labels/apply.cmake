@@ -49,6 +49,14 @@ function(cost value)
   endif()
 endfunction()
 
+# Like cost(), but only one test of all such calls runs at a time.
+function(cost_in_turn value)
+  find_tests(${ARGN})
+  if(matches)
+    set_tests_properties(${matches} PROPERTIES COST ${value} RESOURCE_LOCK computing)
+  endif()
+endfunction()
+
 # Keeps the temporary files of GoogleTest programs in memory, if there is room.
 # Journaling and syncing them takes a seventh of the processor time.
 function(in_memory)

@@ -69,6 +69,11 @@ cost(90 coordinators etcd_kv transport.Stall bad_input.DeadlineTest
   python.storage_damage$ python.storage_loss$)
 # These are long, and would otherwise finish alone.
 cost(60 python.kubernetes$)
-cost(40 e2e.Demo e2e.Training model cluster python.parallel$ python.strategy$
+cost(40 e2e.Demo e2e.Training cluster python.parallel$ python.strategy$
   python.compression_worker$ python.torch_fault_points$
   "python.storage_[^dl]")
+# These never wait. One at a time, they use the processor time that the waiting
+# tests leave after the chaos tests, and that the unit tests leave at the end.
+cost_in_turn(80 model python.install$ python.storage_memory$ python.daily_runs$
+  python.lake_files$ "python.(cuda_)?image$" device.Emulated)
+cost_in_turn(29 python.site$ python.surface$ python.checks$)
