@@ -26,9 +26,12 @@ class LoadedClusterTest : public ::testing::Test {
   // What is pushed again and again.
   virtual Result<PushAck> PushOnce() = 0;
 
-  // One push at a time; none may fail.
+  // One push at a time; none may fail. The load runs at full speed at its
+  // start, and during and after WaitForPushes, so that a fault which follows
+  // meets a push in flight. It pauses while a test waits for anything else.
   void StartLoad() {
     stop_.store(false);
+    hurry_until_.store(pushed_.load() + kBurstPushes);
     load_ = std::thread([this] {
       while (!stop_.load()) {
         const absl::Time start = absl::Now();
@@ -36,7 +39,7 @@ class LoadedClusterTest : public ::testing::Test {
         ASSERT_TRUE(ack.ok()) << ack.status().ToString();
         const int64_t took = absl::ToInt64Microseconds(absl::Now() - start);
         if (took > worst_us_.load()) worst_us_.store(took);
-        pushed_.fetch_add(1);
+        if (pushed_.fetch_add(1) >= hurry_until_.load()) absl::SleepFor(kPause);
       }
     });
   }
@@ -46,6 +49,7 @@ class LoadedClusterTest : public ::testing::Test {
   }
   void WaitForPushes(int more) {
     const int before = pushed_.load();
+    hurry_until_.store(before + more + kBurstPushes);
     EXPECT_TRUE(WaitUntil([&] { return pushed_.load() >= before + more; }))
         << "the load stands still";
   }
@@ -73,9 +77,13 @@ class LoadedClusterTest : public ::testing::Test {
   std::unique_ptr<Cluster> client_;
 
  private:
+  static constexpr int kBurstPushes = 300;
+  static constexpr absl::Duration kPause = absl::Milliseconds(5);
+
   std::thread load_;
   std::atomic<bool> stop_{false};
   std::atomic<int> pushed_{0};
+  std::atomic<int> hurry_until_{0};  // a value of pushed_
   std::atomic<int64_t> worst_us_{0};
 };
 

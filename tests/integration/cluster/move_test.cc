@@ -72,6 +72,7 @@ TEST_F(MoveTest, ATransferCostsNoPush) {
   WaitForPushes(20);
   const double before = TakeWorstMs();
   for (int shard = 0; shard < 16; ++shard) {
+    WaitForPushes(1);  // each transfer meets the load at full speed
     EXPECT_TRUE(WaitUntil([&] { return Transfer(shard); })) << shard;
   }
   std::printf("longest push of 16 transfers: %.1f ms (%.1f ms without)\n",
