@@ -29,15 +29,7 @@ bool MayStaySparse(int fd) {
 }
 
 int Allocate(int fd, int mode, off_t offset, off_t bytes) {
-  struct stat file = {};
-  if ((mode & ~FALLOC_FL_KEEP_SIZE) == 0 && bytes > 0 && MayStaySparse(fd) &&
-      fstat(fd, &file) == 0) {
-    // An unlinked file is a ReservedSpace, which fills a sparse file by
-    // writing. After this error it continues without a reserve.
-    if (file.st_nlink == 0) {
-      errno = EPERM;
-      return -1;
-    }
+  if ((mode & ~FALLOC_FL_KEEP_SIZE) == 0 && bytes > 0 && MayStaySparse(fd)) {
     // Allocating only the last byte gives the file the requested size.
     offset += bytes - 1;
     bytes = 1;
@@ -48,6 +40,14 @@ int Allocate(int fd, int mode, off_t offset, off_t bytes) {
 }  // namespace
 
 extern "C" int fallocate(int fd, int mode, off_t offset, off_t len) {
+  // Only ReservedSpace calls this on an unlinked file, and it would fill a
+  // sparse file by writing. After this error it continues without a reserve.
+  struct stat file = {};
+  if (mode == 0 && MayStaySparse(fd) && fstat(fd, &file) == 0 &&
+      file.st_nlink == 0) {
+    errno = EPERM;
+    return -1;
+  }
   return Allocate(fd, mode, offset, len);
 }
 

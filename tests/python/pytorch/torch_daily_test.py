@@ -25,6 +25,7 @@ from placed_model import (  # noqa: E402
     released,
     shared,
 )
+from support.replicas import await_save  # noqa: E402
 from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR  # noqa: E402
 
 pytest_plugins = ["placed_fixtures"]
@@ -152,7 +153,7 @@ def test_heartbeats_are_not_among_the_programs_requests(
 
     monkeypatch.setattr(presence, "BEAT_SECONDS", 0.01)
     with (run := start(None)).optimizer:
-        run.train(BATCHES[:1])
+        await_save(run.train(BATCHES[:1]).optimizer)
         before, first = client.stats, version()
         wait_until(lambda: version() > first + 2)
         assert client.stats == before
