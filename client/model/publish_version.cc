@@ -197,6 +197,13 @@ class PublishAttempt {
     if (manifest.origin == model.name && !manifest.worker_job.empty()) {
       return CheckPaused(snapshot, manifest.worker_job);
     }
+    if (model.dense == "external" &&
+        (!model.step || model.step != version_.step)) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "the cluster does not have the dense layers of model ",
+          Printable(model.name),
+          " at the step of its tables; call optimizer.publish() on all ranks"));
+    }
     if (model.dense != "allreduce") return absl::OkStatus();
     if (!saved.records.contains("replica/model")) {
       return absl::FailedPreconditionError(absl::StrCat(

@@ -119,7 +119,8 @@ absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
 absl::StatusOr<std::optional<uint64_t>> ReadSavedStep(
     BlobStore& store, const v1::Manifest& snapshot, const SavedModel& saved) {
   const ModelInfo& info = saved.model.info;
-  if (info.dense != "servers" || !info.step) return info.step;
+  const bool has_receipts = info.dense == "servers" || info.dense == "external";
+  if (!has_receipts || !info.step) return info.step;
   const auto receipts =
       client::FindTable(snapshot, TableName(info.name, ".position"));
   if (receipts.ok()) {

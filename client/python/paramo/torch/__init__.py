@@ -15,6 +15,7 @@ from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import (DenseEmbeddingWarning, DenseTrafficWarning,
                                    DifferenceWarning)
 from paramo.torch.optimizers.distributed import DistributedOptimizer
+from paramo.torch.optimizers.external import ExternalOptimizer
 from paramo.torch.run.label import RunFinished
 from paramo.torch.serving import Attached, DensePart, attach
 from paramo.torch.embedding import Embedding, EmbeddingBag
@@ -22,6 +23,7 @@ from paramo.torch.embedding import Embedding, EmbeddingBag
 __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DenseTrafficWarning",
            "DifferenceWarning",
            "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
+           "ExternalOptimizer",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
            "RunFinished",
            "Sampler", "Stream", "attach", "continue_run", "distribute",

@@ -5,17 +5,21 @@ PyTorch has no hook for these cases:
 - DDP must not reduce or broadcast a table that the program built itself.
 - Checkpoints that release 0.3.0 wrote through `torch.distributed.checkpoint`
   have other keys than a direct `state_dict`.
+- With dense="external", the ranks must clip by one norm and keep one loss
+  scale, and Accelerate must not read and load the tables' moments.
 """
 
 import inspect
 import sys
 from collections.abc import Iterator
 from types import FrameType
+from typing import Any
 
 import torch
 from torch import distributed, nn
 
 _CHECKPOINT = "torch.distributed.checkpoint."
+_FSDP = "torch.distributed.fsdp."
 _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 _CLIPPING = "torch.nn.utils.clip_grad."
 _LIBRARIES = (*_REDUCERS, "paramo.torch.", "torch._", "torch.amp.", "torch.fx.",
@@ -43,6 +47,11 @@ def reducer_lists_parameters() -> bool:
             and not _module(frame).startswith(_CHECKPOINT))
 
 
+def fsdp_lists_parameters() -> bool:
+    frame = _consumer() if _FSDP[:-1] in sys.modules else None
+    return frame is not None and _module(frame).startswith(_FSDP)
+
+
 def ddp_broadcasts_parameters() -> bool:
     """Whether DDP is listing the parameters that it copies from rank 0."""
     return (distributed.is_available() and distributed.is_initialized()
@@ -54,6 +63,25 @@ def in_distributed_checkpoint() -> bool:
     """Inspects the stack only in a program that has imported that package."""
     return _CHECKPOINT[:-1] in sys.modules and any(
         _module(frame).startswith(_CHECKPOINT) for frame in _stack())
+
+
+def clips_gradients() -> bool:
+    return any(_module(frame) == _CLIPPING for frame in _stack())
+
+
+def accelerate_prepares() -> bool:
+    """Whether Accelerate is moving an optimizer's state to its device."""
+    return "accelerate" in sys.modules and any(
+        (_module(x), x.f_code.co_name) == ("accelerate.optimizer.", "__init__")
+        for x in _stack())
+
+
+def scaler_in_step() -> tuple[Any, Any] | None:
+    """Returns the `GradScaler` whose `step` is running, and its optimizer."""
+    for frame in _stack():
+        if frame.f_code is torch.amp.GradScaler.step.__code__:
+            return frame.f_locals["self"], frame.f_locals["optimizer"]
+    return None
 
 
 def _consumer() -> FrameType | None:

@@ -11,6 +11,8 @@ from paramo.default_cluster import default_cluster
 from paramo.rules import Sync
 from paramo.torch import ddp
 from paramo.torch.embedding import set_deferring, to_table
+from paramo.torch.external import order
+from paramo.torch.external.ranks import Ranks
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import find_table, positional_tensors, table_name
@@ -18,6 +20,7 @@ from paramo.torch.optimizers.distributed import (
     DistributedOptimizer,
     of_converted,
 )
+from paramo.torch.optimizers.external import ExternalOptimizer
 from paramo.torch.optimizers.hybrid import HybridOptimizer
 from paramo.torch.registry import registry
 from paramo.torch.run import process
@@ -27,6 +30,7 @@ from paramo.torch.table import combined, meta, selection, translate
 from paramo.torch.table import table_options as per_table
 from paramo.torch.table.selection import Tables
 from paramo.torch.team import uses_ddp
+from paramo.torch.tensor import sharded
 
 Existing = Literal["resume", "reset", "adapt"] | None
 
@@ -44,6 +48,21 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                checkpoint_steps: int | None = 200, compress: str | None = None,
                scheduler: Any = None, scaler: Any = None, state: Any = (),
                **options: Any) -> HybridOptimizer: ...
+
+
+@overload
+def distribute(model: nn.Module, optimizer: optim.Optimizer,
+               cluster: Cluster | None = None, *, name: str | None = None,
+               tables: Tables | None = None,
+               table_options: Mapping[str, Any] | None = None,
+               defer: bool | Literal["always"] = True,
+               dense: Literal["external"],
+               sync: Sync | None = None, workers: int | None = None,
+               run: str | None = None,
+               existing: Existing = None, timeout: float = 1800.0,
+               checkpoint_steps: int | None = 200, compress: str | None = None,
+               scheduler: Any = None, scaler: Any = None, state: Any = (),
+               **options: Any) -> ExternalOptimizer: ...
 
 
 @overload
@@ -72,7 +91,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
                existing: Existing = None, timeout: float = 1800.0,
                checkpoint_steps: int | None = 200, compress: str | None = None,
                scheduler: Any = None, scaler: Any = None, state: Any = (),
-               **options: Any) -> DistributedOptimizer | HybridOptimizer:
+               **options: Any
+               ) -> DistributedOptimizer | HybridOptimizer | ExternalOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
@@ -113,12 +133,15 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             once a C++ extension is loaded that takes tensors without being a
             registered operator, unless this is "always".
         dense: with "allreduce", the workers keep the dense layers and run
-            their optimizer, and the result is a `HybridOptimizer`.
+            their optimizer, and the result is a `HybridOptimizer`. With
+            "external", they stay with DDP, FSDP2 or another wrapper of PyTorch,
+            and the result is an `ExternalOptimizer`.
         options: further arguments of the result's class. That class also
             describes the remaining arguments and the errors.
     """
-    if dense not in ("servers", "allreduce"):
-        raise invalid(f"dense is {dense!r}", 'use "servers" or "allreduce"')
+    if dense not in ("servers", "allreduce", "external"):
+        raise invalid(f"dense is {dense!r}",
+                      'use "servers", "allreduce" or "external"')
     if not isinstance(defer, bool) and defer != "always":
         raise invalid(f"defer is {defer!r}", 'use True, False or "always"')
     options.update(sync=sync, workers=workers, existing=existing, state=state,
@@ -137,6 +160,10 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     optimizer = combined.unwrap(optimizer)
     for group in optimizer.param_groups if dense == "servers" else ():
         translate.rule_of(optimizer, group)
+    if dense == "external":
+        tables, table_options = order.own_choices(
+            model, Ranks(cluster), tables, table_options or {})
+        order.check_before(model, optimizer, tables)
     bound = BoundModel.of(cluster, name, model, dense)
     resets = existing == "reset"
     reasons = selection.choose(model, optimizer, tables,
@@ -147,8 +174,12 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
-    ddp.guard(model, weights, lambda: uses_ddp(cluster))
-    for parameter in meta.materialize(model, weights):
+    if dense == "external":
+        order.keep_from_ddp(model, weights)
+    else:
+        ddp.guard(model, weights, lambda: uses_ddp(cluster))
+    kept = weights | set(filter(sharded.is_sharded, model.parameters()))
+    for parameter in meta.materialize(model, kept):
         optimizer.state.pop(parameter, None)
     functions = meta.initializers(model)
     plain = selection.plain_names(model)
@@ -184,6 +215,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     why = {x.weight: reason for x, reason in reasons.items() if reason}
     options["name"] = name
     with bound.offered():
+        if dense == "external":
+            return ExternalOptimizer(model, optimizer, cluster, **options)
         if dense == "allreduce":
             return HybridOptimizer(model, optimizer, cluster, **options)
         return of_converted(model, why, optimizer, cluster, **options)

@@ -12,11 +12,17 @@ from torch.nn.parallel import DistributedDataParallel
 from paramo.torch import private
 from paramo.torch.messages import invalid
 
+_REMOVE = (
+    "remove it: distribute(..., sync=paramo.BSP(), workers=N) averages the "
+    'gradients itself. To keep it, pass dense="external" and wrap afterwards'
+)
+
 
 def guard(
     model: nn.Module,
     tables: Collection[Tensor] = (),
     refuses_dense: Callable[[], bool] | None = None,
+    hint: str = _REMOVE,
 ) -> None:
     """Refuses a wrapper in `model` now, and one around it when it is called.
 
@@ -24,30 +30,38 @@ def guard(
         tables: the weights that become tables. A later wrapper ignores them.
         refuses_dense: tells at that call whether a wrapper of only other
             parameters is an error. By default it is.
+        hint: for a wrapper that holds a table.
 
     Raises:
         InvalidArgument: the model contains such a wrapper.
     """
     if not (distributed.is_available() and distributed.is_initialized()):
         return
-    _check(model.modules(), tables, refuses_dense is None)
-    if tables:
-        names = [name for name, p in model.named_parameters() if p in tables]
-        # DDP puts a dot before the names of the model's own parameters.
-        vars(model)[private.DDP_IGNORED] = [
-            *getattr(model, private.DDP_IGNORED, ()),
-            *names,
-            *(f".{name}" for name in names),
-        ]
+    _check(model.modules(), tables, refuses_dense is None, hint)
+    ignore(model, tables)
 
     def check(modules: Iterable[Any]) -> None:
-        _check(modules, tables, refuses_dense is None or refuses_dense())
+        _check(modules, tables, refuses_dense is None or refuses_dense(), hint)
 
     _FirstCall(check).watch(model)
 
 
+def ignore(module: nn.Module, tables: Collection[Tensor]) -> None:
+    """Makes a later wrapper of `module` leave out these weights."""
+    if names := [name for name, p in module.named_parameters() if p in tables]:
+        # DDP puts a dot before the names of the model's own parameters.
+        vars(module)[private.DDP_IGNORED] = [
+            *getattr(module, private.DDP_IGNORED, ()),
+            *names,
+            *(f".{name}" for name in names),
+        ]
+
+
 def _check(
-    modules: Iterable[Any], tables: Collection[Tensor], refuses_dense: bool
+    modules: Iterable[Any],
+    tables: Collection[Tensor],
+    refuses_dense: bool,
+    hint: str,
 ) -> None:
     reduced = {
         parameter
@@ -57,15 +71,14 @@ def _check(
     }
     if not reduced.isdisjoint(tables):
         raise invalid(
-            "DistributedDataParallel already holds the embeddings",
-            "remove it: distribute(..., sync=paramo.BSP(), workers=N) averages "
-            "the gradients itself",
+            "DistributedDataParallel already holds the embeddings", hint
         )
     if reduced and refuses_dense:
         raise invalid(
             "DistributedDataParallel already averages this model's gradients",
             "remove it, and pass workers= instead; distribute also needs "
-            'sync=paramo.BSP() or dense="allreduce"',
+            'sync=paramo.BSP() or dense="allreduce". To keep it, pass '
+            'dense="external"',
         )
 
 

@@ -23,6 +23,7 @@ _aten: Any = torch.ops.aten
 
 TensorBase: Any = _C.TensorBase  # has the attributes that subclasses override
 no_torch_function: Any = _C._disabled_torch_function_impl
+without_functions: Any = _C.DisableTorchFunctionSubclass
 without_dispatch: Any = _C._DisableTorchDispatch
 make_subclass: Any = Tensor._make_subclass
 make_wrapper_subclass: Any = Tensor._make_wrapper_subclass
@@ -52,6 +53,7 @@ NormBase: Any = nn.modules.batchnorm._NormBase
 active_ddp: Any = DistributedDataParallel._get_active_ddp_module
 CALL = "_call_impl"  # the method of a module that runs its hooks and `forward`
 COMPILED = "_orig_mod"  # the child of the result of `torch.compile`
+RECOMPUTED = "_checkpoint_wrapped_module"  # the child of `checkpoint_wrapper`
 DDP_IGNORED = "_ddp_params_and_buffers_to_ignore"
 DDP_REDUCED = "_module_parameters"
 IN_BACKWARD = "_in_backward_optimizers"  # of a parameter
@@ -97,6 +99,24 @@ def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
         for key in held
         if key not in module._non_persistent_buffers_set
     ]
+
+
+def fsdp_meshes(module: Any) -> list[Any]:
+    """Returns those over which `fully_shard` averages a module's gradients."""
+    if not hasattr(module, "_get_fsdp_state"):
+        return []
+    state = module._get_fsdp_state()
+    groups = getattr(state, "_fsdp_param_groups", None)
+    if groups is None:  # earlier releases have at most one
+        groups = filter(None, [state._fsdp_param_group])
+    return [group.mesh_info.mesh for group in groups]
+
+
+def mark_overflow(scaler: Any, optimizer: Any) -> None:
+    """Makes the next `update` of a `GradScaler` lower its scale."""
+    state = scaler._per_optimizer_states[id(optimizer)]
+    for found in state["found_inf_per_device"].values():
+        found.fill_(1)
 
 
 def forbid_access(tensor: Tensor, message: str | None) -> None:

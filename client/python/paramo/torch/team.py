@@ -38,7 +38,15 @@ labelled_jobs = weakref.WeakSet[Job]()
 
 
 class Team:
-    """A worker without peers, and the interface of the other teams."""
+    """A worker without peers, and the interface of the other teams.
+
+    Attributes:
+        keeps_rows: the tables ignore a checkpoint that the program loads.
+        snapshots: takes them for `state_dict`, if the workers share them.
+    """
+
+    keeps_rows = False
+    snapshots: Any = None
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -92,6 +100,14 @@ class Team:
         self.once(task)
         for _ in range(tables - 1):
             self.once(lambda: None)
+
+    def once_for(self, table: str, task: Task) -> None:
+        """As `once`, among the workers that have the table of this name."""
+        self.once(task)
+
+    def write_alike(self, table: str, task: Task) -> None:
+        """Follows `prepare_assign`. The `task` of any one worker suffices."""
+        task()
 
     def gather(self, value: Any) -> list[Any]:
         """Returns the live workers' values (containers of tensors) by rank."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
 from torch import Tensor, nn
-from torch.optim import Optimizer
 
 from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce.buckets import Buckets
@@ -20,6 +18,7 @@ from paramo.torch.model.parts import DenseTensors
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.run.state import RunState
+from paramo.torch.step.table_set import hiding_tables
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import samples
 
@@ -106,28 +105,9 @@ class Replica:
         if devices == self._devices:
             return
         self._devices = devices
-        with self.dense_optimizer() as optimizer:
+        with hiding_tables(self.optimizer) as optimizer:
             # Loading puts each tensor where the optimizer expects it.
             optimizer.load_state_dict(optimizer.state_dict())
-
-    @contextlib.contextmanager
-    def dense_optimizer(self) -> Iterator[Optimizer]:
-        """Hides the tables from the optimizer."""
-        optimizer = self.optimizer
-        lists = [group["params"] for group in optimizer.param_groups]
-        tables = {p for x in lists for p in x if id(p) in by_handle}
-        if not tables:
-            yield optimizer
-            return
-        state = {p: optimizer.state.pop(p, {}) for p in tables}
-        for group in optimizer.param_groups:
-            group["params"] = [p for p in group["params"] if p not in tables]
-        try:
-            yield optimizer
-        finally:
-            optimizer.state.update(state)
-            for group, full in zip(optimizer.param_groups, lists, strict=False):
-                group["params"] = full
 
     def save(self, in_step: bool) -> list[bytes]:
         """Returns the encoded parts of `parts`."""
@@ -142,7 +122,7 @@ class Replica:
             entry.name: self.tensors[entry.name].detach()
             for entry in self.state.entries
         }
-        with self.dense_optimizer() as optimizer:
+        with hiding_tables(self.optimizer) as optimizer:
             training = {
                 "signature": self.signature(),
                 "groups": self.groups(),
@@ -162,7 +142,7 @@ class Replica:
     ) -> None:
         """Takes the decoded parts of `save`."""
         listed = list(self._positions)
-        with self.dense_optimizer() as optimizer:
+        with hiding_tables(self.optimizer) as optimizer:
             # The run may have unfrozen layers since the script's first lines.
             for added in training["groups"][len(optimizer.param_groups) :]:
                 optimizer.add_param_group(
@@ -209,7 +189,7 @@ class Replica:
                 own = with_own_options(own, saved.pop(found[0])[1])
             extras.append(own)
         names = [optimizer, *(type(x).__name__ for x in self.extras)]
-        with self.dense_optimizer() as dense:
+        with hiding_tables(self.optimizer) as dense:
             options = with_own_options(
                 dense.state_dict(), training["optimizer"]
             )

@@ -22,6 +22,7 @@ from paramo.torch.model import finite
 from paramo.torch.run import interrupts
 from paramo.torch.run.placement import Send, Step, average, weighted_mean
 from paramo.torch.run.state import RunState
+from paramo.torch.step import table_set
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
 from paramo.torch.tensor import samples
@@ -143,7 +144,7 @@ class Update:
         result: Any
         self._iteration.begin_update(has_closure=bool(closure))
         try:
-            with self._replica.dense_optimizer() as optimizer:
+            with table_set.hiding_tables(self._state.optimizer) as optimizer:
                 if closure:
                     result = optimizer.step(closure)
                 else:
@@ -199,20 +200,10 @@ class Update:
         return None if loss is None else average(self.mean, loss, weight)
 
     def _unscale(self, step: Step) -> bool:
-        """Does GradScaler's part of a step; returns False to skip the step."""
-        if step.found_inf is None:
-            return True
-        if "scaler" not in self._state.extras and not self._team.local:
+        is_unknown = "scaler" not in self._state.extras and not self._team.local
+        if step.found_inf is not None and is_unknown:
             warn("pass the GradScaler as scaler=, so that a joiner gets it")
-        if bool(step.found_inf):
-            return False
-        if step.grad_scale is not None:
-            inverse = 1 / float(step.grad_scale)
-            for group in self._state.optimizer.param_groups:
-                for parameter in group["params"]:
-                    if (grad := parameter.grad) is not None:
-                        grad.mul_(inverse)
-        return True
+        return step.unscale(self._state.optimizer)
 
     def _after_other_step(self, name: str, other: Optimizer, *_: Any) -> None:
         self._iteration.begin_other_update(other)  # after a closure

@@ -65,6 +65,11 @@ class Cursor:
     def unmask(self, part: int) -> None:
         self.mask = frozenset(x for x in self.mask if x.part != part)
 
+    def clear(self) -> None:
+        """Forgets all lanes, because the ledger has been replaced."""
+        self.held.clear()
+        self.mask, self.unstepped = frozenset(), 0
+
     def rewind(self) -> None:
         """Forgets the batches that were read ahead."""
         for held in self.held.values():

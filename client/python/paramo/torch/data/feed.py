@@ -19,6 +19,7 @@ from paramo.torch.messages import invalid
 _POLL_SECONDS = 0.1  # of the ledger, while a peer's change is awaited
 _PAUSE_SECONDS_MIN = 0.002
 _END = object()
+IDLE = object()  # stands for a batch that a polled worker does not have
 
 
 class Feed:
@@ -45,7 +46,7 @@ class Feed:
         try:
             self._sync(source, epoch, is_idle=False)
             while (batch := self._next(loop, epoch)) is not _END:
-                for ticket in self._tickets.popleft():
+                for ticket in () if batch is IDLE else self._tickets.popleft():
                     self._cursor.hand_out(ticket)
                 yield batch
                 if self._source is not source:
@@ -101,6 +102,11 @@ class Feed:
                         continue
                 return batch
             self._batches = None
+            if pace.is_polled:
+                asks = not pace.reads_only and (cursor.held or self._may_poll())
+                if asks and self._sync(source, epoch, is_idle=True):
+                    continue
+                return IDLE if self._ledger.epoch <= epoch else _END
             is_fresh = pause == 0 and has_waited and not self._may_poll()
             if not is_fresh and self._sync(source, epoch, is_idle=True):
                 continue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from paramo.torch.data.loader import LoaderSource
@@ -18,6 +18,7 @@ class Loop:
     """Attributes:
     loader: without its prefetching.
     accumulate: the batches of a step, if the loop takes lists of them.
+    tap: sees the loop's items as they are read.
     """
 
     def __init__(
@@ -28,6 +29,7 @@ class Loop:
             check_count("accumulate", accumulate)
         self._wrapped, self.loader = loader, unwrap(loader)
         self.accumulate = accumulate
+        self.tap: Callable[[Iterator[Any]], Iterator[Any]] = iter
         self.source: Source
         if isinstance(self.loader, Stream):
             self.source = StreamSource(self.loader)
@@ -58,6 +60,7 @@ class Loop:
             yield tickets, values
 
     def prefetched(self, items: Iterator[Any]) -> Iterator[Any]:
+        items = self.tap(items)
         if isinstance(self._wrapped, PrefetchedLoader):
             return self._wrapped.over(items, self.accumulate is not None)
         return items

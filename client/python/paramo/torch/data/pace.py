@@ -46,9 +46,12 @@ class Pace:
     Attributes:
         between_steps: may stop the run. It is told whether the worker is idle.
         pause_max: seconds between two calls of `wait`.
+        is_polled: the feed yields `IDLE` instead of calling `wait`.
+        reads_only: it does so without asking for further data.
     """
 
     pause_max = 0.1
+    is_polled = reads_only = False
     between_steps: Callable[[bool], None]
 
     def __init__(
@@ -74,6 +77,10 @@ class Pace:
         if self.pushes:
             registry(self._pipeline.cluster).pushes = self.pushes
         return None
+
+    def around(self, loop: Loop, batches: Epoch) -> Epoch:
+        """Returns the batches that the loop gets, given this worker's own."""
+        return batches
 
     def after_batch(self) -> None:
         """The loop has asked for its next batch."""

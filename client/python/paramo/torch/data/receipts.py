@@ -156,6 +156,10 @@ class Receipts:
             return int(steps[-1]), 0
         return int(steps.max()), int(np.ptp(steps[:-1]))
 
+    def set_steps(self, steps: int) -> None:
+        """Replaces the model's step, while no worker pushes."""
+        self._link.native.push(self.part([], 0, {STEPS_KEY: (0, steps)}))
+
     def await_rounds(self) -> None:
         """Returns when every shard has applied this worker's steps."""
         self.read(self._unused_keys(), in_job=True)

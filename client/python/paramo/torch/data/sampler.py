@@ -86,6 +86,18 @@ class Sampler:
     def __bool__(self) -> bool:
         return True
 
+    def _share_among(self, workers: int) -> None:
+        """Sets `workers`, for a run whose workers all take every step."""
+        if self.workers is None and workers > 1:
+            if self._was_measured:
+                warn(
+                    f"len(loader) has counted the batches of all {workers} "
+                    f"workers. Pass workers={workers} to the Sampler"
+                )
+            least = self.batch_size * workers if self.drop_last else 1
+            check_count("the data set's length", self.examples, least)
+            self.workers = workers
+
     def _count(self) -> int:
         whole, rest = divmod(
             self.examples, self.batch_size * (self.workers or 1)

@@ -83,7 +83,7 @@ class Adaptation:
         model.resume_tables()
         for name, rows in parts.tables.items():
             self._adapt_table(name, rows, tables.get(rows))
-        own = {*parts.tensors, *parts.tables}
+        own = {*parts.tensors, *parts.tables, *model.foreign}
         for name in self._entries.keys() - own:
             if name[0] not in "@~":
                 self._note("removed", name)

@@ -35,6 +35,7 @@ class BoundModel:
         dense: the placement of the dense layers.
         stored: the manifest as last read or written.
         trained: the parameters that open optimizers keep on the servers.
+        foreign: the names of the entries that other pipeline stages have.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class BoundModel:
         self.values = values.Values(self.store)
         self.publisher, self.writer = Publisher(self.store), Writer()
         self.trained: set[Tensor] = set()
+        self.foreign: frozenset[str] = frozenset()
 
     @property
     def is_in_use(self) -> bool:
@@ -285,7 +287,7 @@ class BoundModel:
         self, old: Mapping[str, Entry], tensors: Mapping[str, Entry]
     ) -> dict[str, Entry]:
         new: dict[str, Entry] = {}
-        local = "stored" if self.dense == "servers" else "workers"
+        local = "workers" if self.dense == "allreduce" else "stored"
         for name, tensor in self.parts.dense():
             if (entry := old.get(name)) and entry.table:
                 new[name] = dataclasses.replace(entry, unused=False)
@@ -305,7 +307,7 @@ class BoundModel:
             )
         taken = {entry.table for entry in new.values()}
         for name, entry in old.items():
-            if name.startswith("@"):  # outside the module
+            if name[0] == "@" or name in self.foreign:  # outside the module
                 new.setdefault(name, entry)
             elif entry.table and entry.table not in taken:
                 key = f"~{entry.table}" if name in new else name

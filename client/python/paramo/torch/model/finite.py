@@ -14,13 +14,15 @@ from paramo.model_state import is_running_statistic
 from paramo.torch import private
 from paramo.torch.messages import rejected_gradient, warn
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.tensor import transfer
+from paramo.torch.tensor import sharded, transfer
 
 
-def check_gradients(model: BoundModel) -> InvalidArgument | None:
-    """Returns an error if a dense parameter's gradient is not finite."""
-    grads = {
-        name: private.values_of(parameter.grad)
+def check_gradients(
+    model: BoundModel, others: Mapping[str, Tensor] | None = None
+) -> InvalidArgument | None:
+    """Returns an error if a dense gradient or one of `others` is not finite."""
+    grads = dict(others or {}) | {
+        name: private.values_of(sharded.local_part(parameter.grad))
         for parameter, name in model.parts.names.items()
         if parameter.grad is not None
     }

@@ -39,7 +39,7 @@ class Manifest:
 
     Attributes:
         origin: the name under which it was written; that differs in a copy.
-        dense: "servers" or "allreduce".
+        dense: "servers", "allreduce" or "external".
         version: of its record, or 0.
         released: it was read from the tables of release 0.3.0.
     """

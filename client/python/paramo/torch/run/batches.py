@@ -59,8 +59,10 @@ class Batches:
 
     def one_epoch(self, loop: Loop) -> Iterator[Any]:
         pace, progress, epoch = self.pace, self._progress, self.epoch
-        preemption.watch(self._watched)
+        if self._state.policy.handles_sigterm:
+            preemption.watch(self._watched)
         batches = pace.begin(loop, epoch) or self.feed.run(loop, epoch)
+        batches = pace.around(loop, batches)
         pace.is_in_loop, steps = True, None
         try:
             with (

@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError
@@ -61,6 +62,18 @@ class Step:
         if error:
             self.error, self.updates = error, False
 
+    def unscale(self, optimizer: Optimizer) -> bool:
+        """Does GradScaler's part of a step; returns False to skip the step."""
+        if self.found_inf is not None and bool(self.found_inf):
+            return False
+        if self.grad_scale is not None:
+            inverse = 1 / float(self.grad_scale)
+            for group in optimizer.param_groups:
+                for parameter in group["params"]:
+                    if (grad := parameter.grad) is not None:
+                        grad.mul_(inverse)
+        return True
+
 
 class Purpose(enum.Enum):
     """Of a save that the program has asked for."""
@@ -68,6 +81,7 @@ class Purpose(enum.Enum):
     CHECKPOINT = enum.auto()
     PUBLISH = enum.auto()
     CLOSE = enum.auto()
+    SNAPSHOT = enum.auto()  # which only this worker may be taking
 
 
 class Placement:

@@ -409,7 +409,8 @@ class Run(Generic[P]):
     def _stop_after_step(self) -> None:
         """Within a loop over batches, `_stop_between_steps` comes soon."""
         state = self.state
-        preemption.watch(self)
+        if state.policy.handles_sigterm:
+            preemption.watch(self)
         if not (preemption.level() and preemption.steps_last(self)):
             return
         pushes = state.policy.has_tables and registry(state.cluster).pushes

@@ -52,7 +52,7 @@ class Saver:
         if threading.get_ident() != self._thread:
             yield
             return
-        self.save_trained()
+        self.save_trained(Purpose.SNAPSHOT)
         with self.placement.paused():
             yield
 

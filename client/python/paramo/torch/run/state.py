@@ -35,6 +35,7 @@ class Policy:
             pass, which shows that the loop has stepped its scheduler.
         defers_errors: as with a label, a step that may have reached a shard is
             completed, and the next call raises its error.
+        handles_sigterm: otherwise that signal is left to the program.
     """
 
     has_tables: bool = True
@@ -45,6 +46,7 @@ class Policy:
     owns_epoch: bool = False
     stops_at_forward: bool = False
     defers_errors: bool = False
+    handles_sigterm: bool = True
 
 
 class Interval:

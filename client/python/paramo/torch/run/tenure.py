@@ -96,6 +96,12 @@ class Tenure:
         if self.label or has_written or self._state.policy.saves_together:
             self._announce(team)
 
+    def move_start(self, first_step: int, is_leader: bool) -> None:
+        """A checkpoint has given the model another step."""
+        self._first_step = first_step
+        if self.label and is_leader:
+            self.label.begin(first_step)
+
     def before_step(self, team: Callable[[], Team]) -> None:
         """Without a label, a process that only predicts writes nothing."""
         if not self._has_stepped:

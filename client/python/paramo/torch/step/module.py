@@ -41,8 +41,9 @@ class TableModule(nn.Module):
                          ) -> Iterator[tuple[str, nn.Parameter]]:
         # DDP collects what it reduces with recurse=False, and must not wait
         # for gradients of the tables.
-        if recurse or not (self._hides_from_ddp
-                           and callers.reducer_lists_parameters()):
+        if recurse or not (callers.reducer_lists_parameters()
+                           if self._hides_from_ddp
+                           else callers.fsdp_lists_parameters()):
             yield from super().named_parameters(prefix, recurse,
                                                 remove_duplicate)
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -166,3 +167,24 @@ class TableSet:
             if free:
                 self.adopted += free
                 self.list_adopted()
+
+
+@contextlib.contextmanager
+def hiding_tables(
+    optimizer: torch.optim.Optimizer,
+) -> Iterator[torch.optim.Optimizer]:
+    """Leaves the optimizer only its dense parameters during the block."""
+    lists = [group["params"] for group in optimizer.param_groups]
+    tables = {p for x in lists for p in x if id(p) in by_handle}
+    if not tables:
+        yield optimizer
+        return
+    state = {p: optimizer.state.pop(p, {}) for p in tables}
+    for group in optimizer.param_groups:
+        group["params"] = [p for p in group["params"] if p not in tables]
+    try:
+        yield optimizer
+    finally:
+        optimizer.state.update(state)
+        for group, full in zip(optimizer.param_groups, lists, strict=False):
+            group["params"] = full

@@ -57,6 +57,18 @@ class Resizable(Tensor):
         return super().new_empty(*args, **kwargs).as_subclass(Resizable)
 
 
+def stored_tables(rows: Rows) -> list[str]:
+    """Returns those that a snapshot of the rows needs."""
+    if rows.source().rule == "uncorrected_adam":
+        return [rows.name, rows.pusher.step_count.open().name]
+    return [rows.name]
+
+
+def reference_to(snapshot: str, url: str, rows: Rows) -> Tensor:
+    text = json.dumps([snapshot, url, rows.name]).encode()
+    return torch.tensor(list(text), dtype=torch.uint8, device="cpu")
+
+
 def save_rows(rows: Rows, snapshots: str | None,
               metadata: dict[str, Any]) -> dict[str, Tensor]:
     """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows.
@@ -65,15 +77,13 @@ def save_rows(rows: Rows, snapshots: str | None,
     plain module ignores it.
     """
     if snapshots is not None and rows.source().name == rows.name:
+        shared = team_of(rows.cluster).snapshots
+        if shared and rows in shared.stores:
+            return {"snapshot": shared.reference(rows)}
         name = f"torch-{uuid.uuid4().hex}"
         rows.source()._await_steps(None)
-        tables = [rows.name]
-        if rows.source().rule == "uncorrected_adam":
-            tables.append(rows.pusher.step_count.open().name)
-        rows.cluster.snapshot(name, snapshots, tables=tables)
-        reference = json.dumps([name, str(snapshots), rows.name]).encode()
-        return {"snapshot": torch.tensor(list(reference), dtype=torch.uint8,
-                                         device="cpu")}
+        rows.cluster.snapshot(name, snapshots, tables=stored_tables(rows))
+        return {"snapshot": reference_to(name, str(snapshots), rows)}
     stored = rows.stored(_INLINE_BYTES_MAX)
     if stored is None:
         return {}
@@ -109,9 +119,12 @@ def _restore(rows: Rows, snapshot: str, url: str, table: str) -> None:
 def load_rows(rows: Rows, entries: dict[str, Tensor],
               metadata: dict[str, Any]) -> None:
     rows.check_writable()
+    if (team := team_of(rows.cluster)).keeps_rows:
+        return
     if "snapshot" in entries:
         name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
-        team_of(rows.cluster).once(lambda: _restore(rows, name, url, table))
+        team.once_for(rows.spec.declared,
+                      lambda: _restore(rows, name, url, table))
         rows.note_restore()
         return
     values = entries.get("weight", entries.get("values", torch.empty(0)))

@@ -302,13 +302,9 @@ class Rows:
             self.local.staged = keys, values
         elif team_of(self.cluster).prepare_assign():
             self.local.staged, self.was_loaded = None, True
-            # Deleting first leaves room for the new rows under max_rows.
-            for batch in table.scan():
-                found = torch.from_numpy(batch.keys.view("int64"))
-                table.delete(key_array(found[~torch.isin(found, keys)]))
-            state = None if newest_first is None else row_ages.loaded_counters(
-                table, keys, newest_first.cpu())
-            table.assign(key_array(keys), array(values), state)
+            team_of(self.cluster).write_alike(
+                self.spec.declared,
+                lambda: _replace_rows(table, keys, values, newest_first))
 
     def write(self, keys: Tensor, values: Tensor) -> None:
         """Sets some rows; before the first step, the rows to start from."""
@@ -362,3 +358,14 @@ class Rows:
             warn(f"the cluster has no table {self.name!r} to resume, so all "
                  f"rows have initial values. It has {', '.join(names)}; to "
                  "read a model that distribute trains, call attach")
+
+
+def _replace_rows(table: Table, keys: Tensor, values: Tensor,
+                  newest_first: Tensor | None) -> None:
+    """Deleting first leaves room for the new rows under max_rows."""
+    for batch in table.scan():
+        found = torch.from_numpy(batch.keys.view("int64"))
+        table.delete(key_array(found[~torch.isin(found, keys)]))
+    state = None if newest_first is None else row_ages.loaded_counters(
+        table, keys, newest_first.cpu())
+    table.assign(key_array(keys), array(values), state)

@@ -18,6 +18,7 @@ from paramo.torch.table import translate
 Tables = str | nn.Module | Iterable[str | nn.Module]
 
 _WARN_BYTES = 1 << 20
+_HIDES_CHILD = "_paramo_hides_child"
 _PLAIN = (nn.Embedding, nn.EmbeddingBag)
 # A table adds these to its module.
 _TABLE_ATTRIBUTES = ("cluster", "flush", "_embed", "_look_up", "_settle")
@@ -34,10 +35,19 @@ def plain_names(model: nn.Module) -> dict[str, str]:
     for path in list(modules)[1:]:
         parent, _, own = path.rpartition(".")
         hidden = own == private.COMPILED or (
-            own == "module" and isinstance(modules[parent], wrappers))
+            own == "module" and isinstance(modules[parent], wrappers)) or (
+            own == private.RECOMPUTED and _HIDES_CHILD in vars(modules[parent]))
         names[path] = (names[parent] if hidden
                        else f"{names[parent]}.{own}".lstrip("."))
     return names
+
+
+def hide_recomputation(model: nn.Module) -> None:
+    """Leaves `checkpoint_wrapper` out of this model's plain names. Released
+    placements have stored their names with it."""
+    for module in model.modules():
+        if private.RECOMPUTED in dict(module.named_children()):
+            vars(module)[_HIDES_CHILD] = True
 
 
 def parameter_names(model: nn.Module) -> dict[Tensor, str]:

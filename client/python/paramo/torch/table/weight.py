@@ -215,6 +215,7 @@ class TableWeight(Virtual, nn.Parameter):
     # The object that `grad` returns, once the program has read or assigned it.
     _shown: Tensor | None = None
     when_optimized: Callable[[], None] | None = None
+    on_read: Callable[[Tensor | None], Tensor | None] | None = None  # of `grad`
 
     @property
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -231,7 +232,7 @@ class TableWeight(Virtual, nn.Parameter):
         if held is not None and self._shown is None:
             with torch.inference_mode(False):
                 self._shown = held.tensor()
-        return self._shown
+        return self.on_read(self._shown) if self.on_read else self._shown
 
     @grad.setter
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]

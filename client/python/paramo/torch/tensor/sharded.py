@@ -19,6 +19,17 @@ def local_part(tensor: Any) -> Tensor:
     return part
 
 
+def like(values: Tensor, tensor: Any) -> Tensor:
+    """Shards all values as `tensor` is. All ranks of its mesh call this."""
+    package = sys.modules["torch.distributed.tensor"]
+    made: Tensor = package.distribute_tensor(
+        values.to(tensor.device, tensor.dtype),
+        tensor.device_mesh,
+        tensor.placements,
+    )
+    return made
+
+
 def whole(tensor: Any) -> Tensor:
     """Returns all values. All ranks of the tensor's mesh must call this."""
     full: Tensor = tensor.full_tensor() if is_sharded(tensor) else tensor

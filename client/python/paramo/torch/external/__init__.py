@@ -1,0 +1,1 @@
+"""Dense layers that PyTorch's own wrappers train: `dense="external"`."""

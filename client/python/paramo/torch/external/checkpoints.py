@@ -1,0 +1,168 @@
+"""The optimizer's part of the program's own checkpoints."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+import torch
+
+from paramo.torch.data.ledger import Ledger
+from paramo.torch.data.position import PLACEMENT, without_position
+from paramo.torch.external.placement import External
+from paramo.torch.messages import invalid, warn
+from paramo.torch.model import extras
+from paramo.torch.model.values import decode, encode
+from paramo.torch.run.run import Run
+from paramo.torch.table import checkpoint
+from paramo.torch.table.rows import Rows, by_handle
+
+# The only key in a table's state. `torch.distributed.checkpoint` loads only the
+# keys that it finds, so the moments are serialized into one `Resizable` tensor.
+MOMENTS = "moments"
+
+
+class Checkpoints:
+    """Saving needs no peer. All ranks load, between two loops over batches.
+
+    Attributes:
+        tables_ahead: their steps since the last checkpoint that was loaded.
+    """
+
+    def __init__(self, run: Run[External]) -> None:
+        self._run, self._state, self._place = run, run.state, run.placement
+        self.tables_ahead = 0
+        # With `flatten_optimizer_state_dict`, PyTorch loads only present keys.
+        run.state.optimizer.param_groups[0][PLACEMENT] = None
+        run.cleanup.callback(self._remove_key)
+
+    def save(self) -> dict[str, Any]:
+        state, tenure = self._state, self._run.tenure
+        assert tenure is not None
+        state.pipeline.tables.bind()
+        self._place.settle()
+        saved = state.optimizer.state_dict()
+        for index, rows in self._tables().items():
+            is_inline = rows not in self._place.snapshots.stores
+            moments = checkpoint.save_moments(rows) if is_inline else {}
+            data = torch.frombuffer(
+                bytearray(encode(moments)), dtype=torch.uint8
+            )
+            packed = data.as_subclass(checkpoint.Resizable)
+            saved["state"][index] = {MOMENTS: packed}
+        own = {
+            "run": state.label,
+            "steps": state.progress.steps,
+            "run_steps": tenure.steps,
+            "epoch": state.progress.epoch,
+            "ledger": self._run.batches.feed.current().encode(),
+            "extras": {k: x.state_dict() for k, x in state.extras.items()},
+        }
+        text = base64.b64encode(encode(own)).decode()
+        saved["param_groups"][0][PLACEMENT] = text
+        return saved
+
+    def load(self, saved: dict[str, Any]) -> None:
+        """Also takes the state of a plain optimizer, which has no position."""
+        state, team = self._state, self._place.team
+        if self._run.batches.pace.is_in_loop:
+            raise invalid(
+                "a checkpoint is loaded inside a loop over optimizer.batches",
+                "leave that loop, load it again, and begin another loop",
+            )
+        text = saved["param_groups"][0].get(PLACEMENT)
+        own = decode(base64.b64decode(text)) if isinstance(text, str) else None
+        is_same_run = own is None or state.label in (None, own["run"])
+        if own and team.keeps_rows:
+            self._report_lead(own["steps"])
+        state.pipeline.tables.bind()
+        self._load_dense(without_position(saved), is_same_run)
+        keys = [x for group in saved["param_groups"] for x in group["params"]]
+        for index, rows in self._tables().items():
+            if not team.keeps_rows:
+                self._load_moments(rows, saved["state"].get(keys[index], {}))
+        self._place.note_checkpoint()
+        if own:
+            self._load_extras(own["extras"], is_same_run)
+            if not team.keeps_rows:
+                self._load_position(own, is_same_run)
+
+    def _report_lead(self, steps: int) -> None:
+        now = self._state.progress.steps
+        if now < steps:
+            raise invalid(
+                f"the checkpoint is of step {steps}, but the cluster's tables "
+                f"are only at step {now}",
+                "leave out keep_tables=True, to load the checkpoint's tables",
+            )
+        self.tables_ahead = now - steps
+        if self.tables_ahead:
+            warn(
+                f"the tables stay at step {now}, {self.tables_ahead} step(s) "
+                "ahead of the checkpoint. The dense layers lack those batches"
+            )
+
+    def _load_dense(self, saved: dict[str, Any], takes_options: bool) -> None:
+        optimizer = self._state.optimizer
+        groups = optimizer.param_groups
+        sizes = [len(group["params"]) for group in saved["param_groups"]]
+        if sizes != [len(group["params"]) for group in groups]:
+            raise invalid(
+                "the saved parameter groups have other sizes",
+                "build the optimizer as it was when it was saved",
+            )
+        if not takes_options:
+            saved = extras.with_own_options(optimizer.state_dict(), saved)
+        keys = [x for group in saved["param_groups"] for x in group["params"]]
+        tables = {keys[index] for index in self._tables()}
+        dense = {k: x for k, x in saved["state"].items() if k not in tables}
+        optimizer.load_state_dict({**saved, "state": dense})
+        # TorchRec's containers share the groups with their members.
+        for group, loaded in zip(groups, optimizer.param_groups, strict=True):
+            group.update(loaded)
+        optimizer.param_groups = groups
+
+    def _load_moments(self, rows: Rows, saved: dict[str, Any]) -> None:
+        rows.checks.moments_loaded()
+        if MOMENTS in saved and rows in self._place.snapshots.stores:
+            return  # its snapshot has them
+
+        def load() -> None:
+            packed = saved.get(MOMENTS)
+            moments = saved if packed is None else decode(packed.cpu().numpy())
+            checkpoint.load_moments(rows, moments)
+
+        self._place.team.once_for(rows.spec.declared, load)
+        rows.pusher.step_count.forget()
+
+    def _load_extras(self, saved: dict[str, Any], is_same_run: bool) -> None:
+        for name, extra in self._state.extras.items():
+            if name not in saved:
+                warn(f"the checkpoint has no {name}=, which starts anew")
+            elif is_same_run:
+                extra.load_state_dict(saved[name])
+            elif not extras.is_scheduler(extra):
+                own = extra.state_dict()
+                extra.load_state_dict(extras.with_own_options(own, saved[name]))
+
+    def _load_position(self, own: dict[str, Any], is_same_run: bool) -> None:
+        """Another run's checkpoint is the start of this run."""
+        ledger, tenure = Ledger.decode(own["ledger"]), self._run.tenure
+        assert tenure is not None
+        epoch = max(own["epoch"], ledger.epoch)
+        if not is_same_run:
+            ledger, epoch = ledger.renewed(), 0
+        self._place.move_to(own["steps"], epoch, ledger)
+        taken = own["run_steps"] if is_same_run and self._state.label else 0
+        tenure.move_start(own["steps"] - taken, self._place.team.is_leader)
+        self._place.team.ranks.barrier()
+
+    def _tables(self) -> dict[int, Rows]:
+        """Returns them by their position among all groups' parameters."""
+        groups = self._state.optimizer.param_groups
+        listed = (p for group in groups for p in group["params"])
+        found = enumerate(by_handle.get(id(p)) for p in listed)
+        return {index: rows for index, rows in found if rows}
+
+    def _remove_key(self) -> None:
+        self._state.optimizer.param_groups[0].pop(PLACEMENT, None)

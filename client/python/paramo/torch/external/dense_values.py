@@ -1,0 +1,98 @@
+"""Stores whole dense layers with the model, for versions and later runs."""
+
+from __future__ import annotations
+
+import functools
+
+import torch
+from torch import Tensor, nn
+
+from paramo.errors import FailedPrecondition
+from paramo.torch.external.team import RankTeam
+from paramo.torch.messages import invalid
+from paramo.torch.model import values
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.parts import Parts
+from paramo.torch.model.store import VALUE
+from paramo.torch.tensor import samples, sharded
+
+
+class DenseValues:
+    """The field `step` of the run's record is the step of the stored values. It
+    is absent while they are not all of one step of the present tables."""
+
+    def __init__(self, model: BoundModel, team: RankTeam) -> None:
+        self._model, self._team = model, team
+
+    def size(self) -> int:
+        """Returns the bytes of all stages' values. All ranks call it."""
+        own = sum(tensor.nbytes for tensor in self._tensors().values())
+        is_first = self._team.ranks.rank == self._team.layout.stage[0]
+        return int(self._team.ranks.reduce([own * is_first])[0])
+
+    @torch.no_grad()
+    def load(self) -> None:
+        """Reads one tensor at a time, so that a rank needs no room for all."""
+        for name, tensor in self._tensors().items():
+            for whole in values.read(self._model.store, {}, [name]).values():
+                if sharded.is_sharded(tensor) and whole.shape == tensor.shape:
+                    tensor.copy_(sharded.like(whole, tensor))
+                else:
+                    values.put(name, tensor, whole)
+
+    @torch.no_grad()
+    def save(self, step: int) -> None:
+        """All ranks call it, and one of each stage writes.
+
+        Raises:
+            FailedPrecondition: a parameter is not finite.
+            InvalidArgument: two stages use one name for different parameters.
+        """
+        ranks, layout = self._team.ranks, self._team.layout
+        copies, sums = {}, {}
+        for name, tensor in self._tensors().items():
+            whole = sharded.whole(tensor)
+            if isinstance(tensor, nn.Parameter) and not layout.index:
+                is_finite = bool(whole.isfinite().all())
+                sums[name] = samples.checksum([whole]) if is_finite else None
+            if ranks.rank == layout.stage[0]:
+                copies[name] = values.Copy(whole.detach().cpu().clone(), (0, 0))
+        _check(ranks.gather(sums))
+        for stage in layout.stages:
+            done = step if stage is layout.stages[-1] else None
+            ranks.run_on(stage[0], functools.partial(self._write, copies, done))
+
+    def _write(self, copies: dict[str, values.Copy], step: int | None) -> None:
+        model = self._model
+        changed = model.values.changed(copies.items())
+        records = {VALUE + name: data for name, (data, _) in changed.items()}
+        model.store.write(records, run={"step": step})
+        for name, stored in changed.items():
+            model.values.mark_stored(name, *stored)
+
+    def _tensors(self) -> dict[str, Tensor]:
+        found = Parts(self._model.module).dense()
+        return {
+            name: tensor
+            for name, tensor in found
+            if not (nn.parameter.is_lazy(tensor) or tensor.is_meta)
+        }
+
+
+def _check(ranks: list[dict[str, int | None]]) -> None:
+    """Takes the checksums of each rank's parameters, or None for a NaN."""
+    seen: dict[str, int] = {}
+    for name, checksum in (pair for sums in ranks for pair in sums.items()):
+        if checksum is None:
+            raise FailedPrecondition(
+                f"{name} holds a NaN or an infinity, so the model keeps its "
+                "last save",
+                action="save the model",
+                hint="load a checkpoint",
+            )
+        if seen.setdefault(name, checksum) != checksum:
+            raise invalid(
+                f"two ranks have different parameters called {name}",
+                "give each stage's layers the names that they have in the "
+                "whole model, and all ranks of a stage the same initial values",
+            )

@@ -1,0 +1,135 @@
+"""Lets PyTorch's clipping and scaling handle a table beside sharded layers.
+
+Each rank has only its own gradient of a table. If it clipped by that norm, the
+ranks would scale their dense gradients differently, and their layers diverge.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.torch import callers, private
+from paramo.torch.external.team import RankTeam
+from paramo.torch.messages import warn
+from paramo.torch.table import gradient
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import sharded, transfer
+from paramo.torch.tensor.sparse_rows import SparseRows
+from paramo.torch.tensor.virtual import Virtual
+
+_DIFFERENCE = (
+    "clipping computes a table's norm from one number per rank, as if no two "
+    "ranks used the same row, so the norm can differ from that of one process"
+)
+
+
+class SharedGradient(Virtual):
+    """The `grad` of a table. `shared_norm` takes the order of the norm."""
+
+    shared_norm: Callable[[float], float]
+
+    @classmethod
+    def __torch_function__(
+        cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        name, kwargs = getattr(func, "__name__", ""), kwargs or {}
+        with private.without_functions():
+            if name in ("linalg_vector_norm", "_foreach_norm"):
+                if callers.clips_gradients():
+                    return _norms(*args[:2], **kwargs)
+            if "_foreach_" in name and isinstance(args[0], list | tuple):
+                if name.endswith("_") and not any(map(_is_list, args[1:])):
+                    return _apply_apart(func, args, kwargs)
+            return func(*map(_plain_scalar, args), **kwargs)
+
+
+class Norms:
+    """Exchanges one number per table, once in each clipping call."""
+
+    def __init__(self, team: RankTeam, tables: Iterable[Rows]) -> None:
+        self._team = team
+        self._tables = sorted(tables, key=lambda rows: rows.spec.declared)
+        self._unused: dict[tuple[Rows, float], float] = {}
+        for rows in self._tables:
+            rows.gradient.handle.on_read = functools.partial(self._show, rows)
+
+    def forget(self) -> None:
+        self._unused.clear()
+
+    def close(self) -> None:
+        for rows in self._tables:
+            rows.gradient.handle.on_read = None
+
+    def _show(self, rows: Rows, grad: Any) -> Any:
+        """A rank that has not used a table must still join the exchange."""
+        weight = rows.gradient.handle
+        if grad is None and weight.requires_grad and callers.clips_gradients():
+            keys = torch.empty(0, dtype=torch.int64, device="cpu")
+            values = torch.empty(0, rows.dim, device=weight.device)
+            grad = SparseRows(rows.count, keys, values).tensor()
+        if type(grad) is Virtual:
+            vars(grad)["shared_norm"] = functools.partial(self._norm, rows)
+            grad.__class__ = SharedGradient
+        return grad
+
+    def _norm(self, rows: Rows, order: float) -> float:
+        if (rows, order) not in self._unused:
+            self._exchange(rows, order)
+        return self._unused.pop((rows, order))
+
+    def _exchange(self, asked: Rows, order: float) -> None:
+        team, layout = self._team, self._team.layout
+        holders = {
+            x: layout.holders.get(x.spec.declared, layout.stage)
+            for x in self._tables
+        }
+        tables = [x for x in self._tables if holders[x] == holders[asked]]
+        if len(holders[asked]) > len(layout.sharers):
+            warn(_DIFFERENCE)
+        power = 1.0 if order == math.inf else order
+        own = [x**power * layout.pushes for x in own_norms(tables, order)]
+        totals = team.ranks.reduce(own, order != math.inf, holders[asked])
+        for rows, total in zip(tables, totals, strict=True):
+            self._unused[rows, order] = total ** (1 / power) / team.size
+
+
+def own_norms(tables: list[Rows], order: float) -> list[float]:
+    """Returns those of this rank's gradients, after one download at most."""
+    norms = [
+        torch.linalg.vector_norm(x[1].double(), order) if x else torch.zeros(())
+        for x in gradient.get_all([rows.gradient for rows in tables])
+    ]
+    return [norm.item() for norm in transfer.download_all(norms)]
+
+
+def _norms(tensors: Any, ord: float = 2.0) -> Any:  # noqa: A002
+    if _is_list(tensors):
+        return [_norms(tensor, ord) for tensor in tensors]
+    if not isinstance(tensors, SharedGradient):
+        return torch.linalg.vector_norm(tensors, ord)
+    norm = tensors.shared_norm(float(ord))
+    return torch.tensor(norm, dtype=tensors.dtype, device=tensors.device)
+
+
+def _apply_apart(func: Any, args: Any, kwargs: Any) -> None:
+    """A `DTensor` refuses to be in one list with other tensors."""
+    for kind in dict.fromkeys(map(type, args[0])):
+        others = map(_plain_scalar, args[1:])
+        alike = [x for x in args[0] if type(x) is kind]
+        is_sharded = sharded.is_sharded(alike[0])
+        func(alike, *(args[1:] if is_sharded else others), **kwargs)
+
+
+def _is_list(value: Any) -> bool:
+    return isinstance(value, list | tuple)
+
+
+def _plain_scalar(value: Any) -> Any:
+    is_scalar = isinstance(value, Tensor) and not value.dim()
+    return sharded.whole(value) if is_scalar else value

@@ -1,0 +1,161 @@
+"""Gives every worker a batch in every step, as PyTorch's collectives need."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from paramo.torch.data.feed import IDLE
+from paramo.torch.data.ledger import Roster
+from paramo.torch.data.loader import LoaderSource
+from paramo.torch.data.loop import Loop
+from paramo.torch.data.pace import Epoch, Pace
+from paramo.torch.data.pushes import Notes
+from paramo.torch.data.receipts import STEPS_KEY
+from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.external.ranks import Ballot
+from paramo.torch.external.relay import Relay
+from paramo.torch.external.team import RankTeam
+from paramo.torch.messages import warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.state import RunState
+
+_PAUSE_SECONDS = 0.01
+_END = object()
+_REPEATS = (
+    "the workers have unequally many batches, so a step repeats a batch to "
+    "give each of them one. A paramo.torch.Sampler divides the examples evenly"
+)
+
+
+class ReaderKeeper(StoredKeeper):
+    """The readers own the lanes. They start together, and end together."""
+
+    _roster: Roster
+
+    def meet(self, team: RankTeam) -> None:
+        """Called on all ranks, once they have joined the job."""
+        names = team.gather(super().roster().me)
+        readers = tuple(names[rank] for rank in team.layout.readers)
+        own = readers[team.rank]
+        self._roster = Roster(own, readers, team.size, team.rank, True)
+
+    def roster(self) -> Roster:
+        return self._roster
+
+    def is_gone(self, owner: str) -> bool:
+        return owner not in self._roster.members
+
+
+class LockstepPace(Pace):
+    """A reader without a batch borrows one, until no reader has any.
+
+    The lender's step records that batch in the position.
+    """
+
+    keeper: ReaderKeeper
+    is_polled = True
+
+    def __init__(
+        self, state: RunState, model: BoundModel, team: RankTeam
+    ) -> None:
+        keeper = ReaderKeeper(state.pipeline, model)
+        super().__init__(state.pipeline, state.progress, keeper)
+        self._team = team
+        self.relay: Relay | None = None  # during a loop
+
+    @property
+    def workers(self) -> int:
+        return self._team.size
+
+    def around(self, loop: Loop, batches: Epoch) -> Epoch:
+        relay = self.relay = Relay(self._team, loop)
+        try:
+            while (batch := self._next(loop, batches, relay)) is not _END:
+                yield batch
+        finally:
+            self.relay = None if self.relay is relay else self.relay
+            relay.close()
+            batches.close()
+
+    def _next(self, loop: Loop, batches: Epoch, relay: Relay) -> Any:
+        team = self._team
+        batch: Any = IDLE
+        while True:
+            if team.is_reader and batch is IDLE:
+                batch = self._read(loop, batches, relay)
+            has_batch = batch is not IDLE and batch is not _END
+            own = Ballot(
+                fetches=1,
+                length=has_batch and (len(batch) if loop.accumulate else 1),
+                lacks_batch=team.is_reader and not has_batch,
+                ends_epoch=batch is _END,
+            )
+            if (result := team.ranks.vote(own)).steps:
+                continue  # the peers skip the step that this rank has left out
+            if result.length:
+                break
+            if result.ends_epoch:
+                return _END
+            time.sleep(_PAUSE_SECONDS)
+        borrowed = []
+        if result.lacks_batch:
+            borrowed = self._balance(loop, batches, relay, has_batch)
+        [batch] = relay.share(borrowed) or [relay.taken]
+        if not loop.accumulate:
+            return batch
+        # FSDP communicates in every forward pass, so the lists must be equal.
+        length = result.length
+        if result.lacks_batch:
+            length = team.ranks.vote(Ballot(length=len(batch))).length
+        if len(batch) < length:
+            warn(_REPEATS)
+            return list(itertools.islice(itertools.cycle(batch), length))
+        return batch
+
+    def _read(self, loop: Loop, batches: Epoch, relay: Relay) -> Any:
+        """Waits for a loader that is still skipping its trained batches."""
+        while (batch := next(batches, _END)) is IDLE:
+            is_seeking = isinstance(loop.source, LoaderSource) and any(
+                not held.is_drained for held in self.cursor.held.values()
+            )
+            if not is_seeking or self.reads_only:
+                return batch
+            time.sleep(_PAUSE_SECONDS)
+        if batch is not _END:
+            relay.note_take(batch)
+        return batch
+
+    def _balance(
+        self, loop: Loop, batches: Epoch, relay: Relay, has_batch: bool
+    ) -> list[Any]:
+        """Returns the batch that this rank has borrowed, if any."""
+        team, ranks = self._team, self._team.ranks
+        have = ranks.gather(has_batch)
+        lenders = [rank for rank in team.layout.readers if have[rank]]
+        borrowers = [rank for rank in team.layout.readers if not have[rank]]
+        for borrower, lender in zip(borrowers, itertools.cycle(lenders)):
+            if ranks.rank == borrower:
+                return [ranks.receive(lender)]
+            if ranks.rank == lender:
+                # It keeps the last one, whose rows `prefetch` has pulled.
+                ranks.send(relay.taken, borrower)
+                with self._only_reading():
+                    if self._read(loop, batches, relay) is not relay.taken:
+                        warn(_REPEATS)
+        return []
+
+    @contextlib.contextmanager
+    def _only_reading(self) -> Iterator[None]:
+        self.reads_only = True
+        try:
+            yield
+        finally:
+            self.reads_only = False
+
+    def _notes(self, is_main: bool) -> Notes:
+        is_counted = is_main and self._team.is_reader
+        return {STEPS_KEY: (0, self._progress.steps + 1)} if is_counted else {}

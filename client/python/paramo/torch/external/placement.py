@@ -1,0 +1,306 @@
+"""Dense layers that PyTorch trains: the ranks share only a job for tables."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from torch import Tensor
+from torch.optim import SGD
+
+from paramo.cluster import Cluster
+from paramo.internal import Link
+from paramo.rules import BSP
+from paramo.torch.data.ledger import Ledger
+from paramo.torch.data.receipts import recorded_steps
+from paramo.torch.data.stored import RECORD
+from paramo.torch.external.dense_values import DenseValues
+from paramo.torch.external.gradients import Norms
+from paramo.torch.external.layout import Layout, Role
+from paramo.torch.external.pace import LockstepPace
+from paramo.torch.external.ranks import Ranks
+from paramo.torch.external.snapshots import Snapshots
+from paramo.torch.external.team import RankTeam
+from paramo.torch.external.update import Update
+from paramo.torch.messages import invalid, warn
+from paramo.torch.model import runs
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.names import table_name
+from paramo.torch.registry import registry
+from paramo.torch.run.placement import (
+    Placement,
+    Purpose,
+    Send,
+    Step,
+    weighted_mean,
+)
+from paramo.torch.run.plan import StartPlan, Survey
+from paramo.torch.run.state import RunState
+from paramo.torch.step.flight import Flight
+from paramo.torch.step.pipeline import Push
+
+# `close` stores dense layers of at most this size without being asked to.
+CLOSE_BYTES_MAX = 1 << 30
+_EXPIRY_SECONDS = 12.0  # beyond the lease, for the ranks of the last attempt
+_POLL_SECONDS = 0.1
+
+
+@dataclass(frozen=True)
+class Options:
+    """Of `ExternalOptimizer`."""
+
+    mesh: Any
+    workers: int | None
+    keep_tables: bool
+    lease: float
+    timeout: float
+
+
+class External(Placement):
+    """Each start has a new job, which all ranks join."""
+
+    def __init__(self, state: RunState, options: Options) -> None:
+        super().__init__(state)
+        assert state.model is not None
+        self._model, self._options = state.model, options
+        ranks = Ranks(state.cluster)
+        role = Role.of(state.model.module, options.mesh, ranks.rank)
+        found = ranks.gather((role, state.name, state.label))
+        roles, *others = zip(*found, strict=True)
+        for argument, given in zip(("name", "run"), others, strict=True):
+            if len(set(given)) > 1:
+                raise invalid(
+                    f"the ranks have different values of {argument}=: "
+                    + ", ".join(map(repr, list(dict.fromkeys(given))[:4])),
+                    "pass the same one on all ranks",
+                )
+        layout = Layout(roles, ranks.rank)
+        self._team = RankTeam(state.cluster, ranks, layout)
+        if options.workers not in (None, self._team.size):
+            raise invalid(
+                f"workers is {options.workers}, but the {ranks.size} rank(s) "
+                f"divide the data into {self._team.size} part(s)",
+                "leave out workers=",
+            )
+        state.model.foreign = layout.foreign_names()
+        self._dense = DenseValues(state.model, self._team)
+        self.update = Update(state, state.model, self._team)
+        self._job = table_name(f"{state.name}-job")
+        self._has_dense = False  # of the tables' step, from the cluster
+        self._counts = False  # all ranks take part in the current step
+        self._needs_checkpoint = True  # until the first step
+
+    @property
+    def team(self) -> RankTeam:
+        return self._team
+
+    def join(self, cleanup: contextlib.ExitStack) -> None:
+        team, shared = self._team, registry(self._state.cluster)
+        if Link(self._state.cluster).member is not None:
+            raise invalid(
+                'dense="external" needs a connection without another job',
+                "close the other optimizer, or pass a cluster of its own",
+            )
+        team.ranks.open_groups(team.layout.groups())
+        cleanup.callback(team.ranks.close)
+        shared.team = team
+        cleanup.callback(setattr, shared, "team", None)
+        team.ranks.run_on(team.layout.leader, self._delete_job)
+
+    def make_pace(
+        self, model: BoundModel, save: Callable[[], None]
+    ) -> LockstepPace:
+        self._pace = LockstepPace(self._state, model, self._team)
+        return self._pace
+
+    def survey(self) -> Survey:
+        model, layout = self._model, self._team.layout
+        self.reload()
+        for rows in model.parts.tables.values():
+            holders = layout.holders[rows.spec.declared]
+            if self._is_started_by_other_stage(holders):
+                rows.resume()
+        is_stored = not model.entries.keys().isdisjoint(model.parts.tables)
+        is_stored |= self._team.is_leader and bool(model.stored)
+        # An adaptation moves the dense layers of another placement to records.
+        self._has_dense = bool(
+            model.stored and model.stored.dense != "external"
+        )
+        return Survey(
+            is_stored, lambda: bool(self._stored_steps()), resets_untrained=True
+        )
+
+    def reset(self, plan: StartPlan) -> None:
+        if self._team.is_leader:
+            self._model.reset(list(self._model.entries), with_state=True)
+
+    def reload(self) -> None:
+        self._model.reload()
+
+    def load(self, plan: StartPlan) -> None:
+        state, run = self._state, {}
+        state.progress.steps = self._stored_steps()
+        state.pipeline.tables.bind()
+        self._pace.keeper.receipts.set_steps(state.progress.steps)
+        if self._has_dense and plan.keeps:
+            run = {"step": state.progress.steps, "phase": None}
+        self._model.record(run=run)
+
+    def renew(self) -> None:
+        pass
+
+    def begin(self, cleanup: contextlib.ExitStack) -> None:
+        state, team, options = self._state, self._team, self._options
+        tables, ranks = state.pipeline.tables, team.ranks
+        tables.keep_rows()
+        self.reload()
+        self._model.resume_tables()
+        tables.bind()
+        for stage in team.layout.stages[team.layout.pushing_stages :]:
+            ranks.run_on(stage[0], self._model.record)
+        self._model.store.pin()
+        job = state.cluster.job(
+            self._job,
+            sync=BSP(),
+            workers=ranks.size,
+            timeout=options.timeout,
+            lease=options.lease,
+        )
+        cleanup.enter_context(job)
+        self._pace.keeper.meet(team)
+        registry(state.cluster).pushes = self._pace.pushes
+        found = ranks.run_on(team.layout.leader, self._read_progress)
+        state.progress.steps, state.progress.epoch, self._has_dense, token = (
+            found
+        )
+        if self._has_dense:
+            self._dense.load()
+        team.settle = self.settle
+        team.keeps_rows = options.keep_tables and state.progress.steps > 0
+        team.snapshots = self.snapshots = Snapshots(
+            state, self._model, team, token, options.timeout
+        )
+        self._norms = Norms(team, tables.groups())
+        cleanup.callback(self._norms.close)
+        refuse = self.update.refuse_own_step
+        cleanup.enter_context(state.optimizer.register_step_pre_hook(refuse))
+
+    def reduce(self, step: Step) -> Push | None:
+        self._norms.forget()
+        if self._needs_checkpoint:
+            self._needs_checkpoint = False
+            self._warn_of_missing_checkpoint()
+        push = self.update.reduce(step)
+        self._counts = push is not None
+        if push and self._pace.relay and not self._team.is_reader:
+            self._pace.relay.share()  # the batches that the step reads ahead
+        return push
+
+    def agree(self, step: Step, flight: Flight, send: Send) -> None:
+        if self._pace.relay and self._team.is_reader:
+            self._pace.relay.share()
+        self.update.rejection = flight.rejection
+        send()
+
+    def apply(self, step: Step) -> bool:
+        if step.updates:
+            self.update.apply()
+        return self._counts
+
+    def can_save(self, purpose: Purpose) -> bool:
+        """Only `publish`, `checkpoint` and `close` are calls of all ranks."""
+        if purpose is Purpose.SNAPSHOT or not self._team.ranks.are_connected:
+            return False
+        self.settle()
+        if purpose is Purpose.CLOSE:
+            has_trained = self._state.pipeline.steps.count > 0
+            return has_trained and self._dense.size() <= CLOSE_BYTES_MAX
+        return True
+
+    @contextlib.contextmanager
+    def saving(self, purpose: Purpose) -> Iterator[bool]:
+        self._dense.save(self._state.progress.steps)
+        yield self._team.is_leader
+
+    def save(self) -> None:
+        pass
+
+    def blocks(self, cluster: Cluster) -> bool:
+        return self._team.ranks.size == 1 or cluster is self._state.cluster
+
+    def mean(self, values: Tensor, weight: float) -> Tensor:
+        """Under pipelining, the stages without a value pass a weight of 0."""
+        return weighted_mean(self._team.gather((values, weight)), values)
+
+    def settle(self) -> None:
+        """Waits until all shards have applied the steps so far."""
+        Link(self._state.cluster).settle()
+        self._pace.keeper.settle()
+
+    def note_checkpoint(self) -> None:
+        self._needs_checkpoint = False
+
+    def move_to(self, steps: int, epoch: int, ledger: Ledger) -> None:
+        """Gives the model the position of a checkpoint. All ranks call it."""
+
+        def write() -> None:
+            position = {RECORD: ledger.encode().encode()}
+            self._model.store.write(position, run={"step": None})
+            self._pace.keeper.receipts.set_steps(steps)
+
+        self.settle()
+        self._team.ranks.barrier()
+        self._team.ranks.run_on(self._team.layout.leader, write)
+        self._team.writes += 1
+        self._pace.cursor.clear()
+        self._state.progress.steps, self._state.progress.epoch = steps, epoch
+
+    def _is_started_by_other_stage(self, holders: tuple[int, ...]) -> bool:
+        layout = self._team.layout
+        earlier = layout.stages[: layout.stages.index(layout.stage)]
+        return any(stage[0] in holders for stage in earlier)
+
+    def _delete_job(self) -> None:
+        """The ranks restart together, so a live member is a dead predecessor,
+        unless it outlives its lease."""
+        link = Link(self._state.cluster)
+        deadline = time.monotonic() + self._options.lease + _EXPIRY_SECONDS
+        while time.monotonic() < deadline and any(
+            session.is_live for session in link.sessions(self._job)
+        ):
+            time.sleep(_POLL_SECONDS)
+        runs.delete_job(self._model.store)
+
+    def _stored_steps(self) -> int:
+        recorded = recorded_steps(self._state.cluster, self._model.name)[0]
+        return max(recorded, int(self._model.store.run().get("step", 0)))
+
+    def _read_progress(self) -> tuple[int, int, bool, str]:
+        """A pull in the new job follows the last round of the old one."""
+        steps, epoch = self._stored_steps(), self._pace.keeper.read().epoch
+        has_dense = self._model.store.run().get("step") == steps
+        return steps, epoch, has_dense, secrets.token_hex(8)
+
+    def _warn_of_missing_checkpoint(self) -> None:
+        state, steps = self._state, self._state.progress.steps
+        if not steps:
+            return
+        load = (
+            "Load a checkpoint of the model and the optimizer after distribute"
+        )
+        if not self._has_dense:
+            warn(
+                f"the tables of {state.name!r} resume at step {steps}, but the "
+                f"dense layers start from the program's values. {load}"
+            )
+        elif not isinstance(state.optimizer, SGD) or any(
+            group["momentum"] for group in state.optimizer.param_groups
+        ):
+            warn(
+                f"{state.name!r} resumes at step {steps}, but the dense "
+                f"layers' moments start anew. {load}"
+            )

@@ -1,0 +1,161 @@
+"""Makes all ranks take a step, or skip it, together."""
+
+from __future__ import annotations
+
+import math
+import zlib
+from typing import Any
+
+from paramo._core import fault_point
+from paramo.errors import Aborted, ParamoError
+from paramo.torch import callers, private
+from paramo.torch.external import gradients, order
+from paramo.torch.external.layout import MESH_HINT
+from paramo.torch.external.ranks import Ballot
+from paramo.torch.external.team import RankTeam
+from paramo.torch.messages import invalid, rejected_gradient, warn
+from paramo.torch.model import finite
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.placement import Step
+from paramo.torch.run.state import RunState
+from paramo.torch.step import table_set
+from paramo.torch.step.pipeline import Push
+from paramo.torch.table import gradient
+from paramo.torch.tensor import samples, sharded
+
+_NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much
+
+
+class Update:
+    """The ranks vote before the dense update, and again before the push.
+
+    Attributes:
+        rejection: why this rank's push has no gradients, if it has none.
+    """
+
+    def __init__(
+        self, state: RunState, model: BoundModel, team: RankTeam
+    ) -> None:
+        self._state, self._model, self._team = state, model, team
+        self._names = dict(model.parts.names)
+        self._is_checked = self._is_applying = False
+        self.rejection: ParamoError | None = None
+
+    def reduce(self, step: Step) -> Push | None:
+        """Returns None if a peer has gone on to its next batch."""
+        state, ranks, layout = self._state, self._team.ranks, self._team.layout
+        if not self._is_checked:
+            module = self._model.module
+            order.check_first_step(module, state.optimizer, self._names)
+        state.pipeline.tables.bind()
+        overflows = not step.unscale(state.optimizer)
+        error = None if overflows else self._check_gradients()
+        failed = (ranks.rank + 1) * bool(error)
+        result = ranks.vote(Ballot(0, 1, overflows, failed))
+        if result.overflows and (found := callers.scaler_in_step()):
+            private.mark_overflow(*found)  # all ranks keep the same scale
+        step.updates = not any(
+            (result.fetches, result.overflows, result.failed_rank)
+        )
+        if result.fetches:
+            warn("a rank has left out step(), so all ranks skip that step")
+            return None
+        if result.failed_rank and not result.overflows:
+            subject = f"a gradient of rank {result.failed_rank - 1}"
+            step.reject(error or rejected_gradient(subject))
+        if step.updates and not self._is_checked:
+            self._compare_ranks()
+            self._is_checked = True
+        if step.updates and layout.pushes and layout.pushing_stages > 1:
+            self._scale_rows(layout.pushing_stages)
+        return Push(int(layout.pushes), step.updates and layout.pushes)
+
+    def apply(self) -> None:
+        """Steps the wrapped optimizer, and raises if that fails on any rank."""
+        ranks, error = self._team.ranks, None
+        fault_point("run.step.updating")
+        try:
+            if self.rejection:
+                raise self.rejection
+            self.step_dense()
+        except Exception as failed:
+            error = failed
+        own = Ballot(steps=1, failed_rank=(ranks.rank + 1) * bool(error))
+        if rank := ranks.vote(own).failed_rank:
+            raise error or Aborted(
+                f"the optimizer of rank {rank - 1} has raised an error",
+                action="take a step",
+                applied="no",
+                hint="see the log of that rank",
+            )
+
+    def step_dense(self) -> None:
+        self._is_applying = True
+        try:
+            with table_set.hiding_tables(self._state.optimizer) as optimizer:
+                optimizer.step()
+        finally:
+            self._is_applying = False
+
+    def refuse_own_step(self, *_: Any) -> None:
+        if not self._is_applying:
+            raise invalid(
+                "this optimizer was wrapped, and its own step() would leave "
+                "out the tables",
+                "call step() on the optimizer that Paramo returned",
+            )
+
+    def _check_gradients(self) -> ParamoError | None:
+        tables = self._state.pipeline.tables
+        grads = [rows.gradient for rows in tables.groups()]
+        found = zip(tables.groups(), gradient.get_all(grads), strict=True)
+        held = {tables.names.get(k, k.name): x[1] for k, x in found if x}
+        return finite.check_gradients(self._model, held)
+
+    def _scale_rows(self, factor: int) -> None:
+        """A round averages over all ranks that push, but stages must add up."""
+        for rows in self._state.pipeline.tables.groups():
+            if held := rows.gradient.get():
+                rows.gradient.set((held[0], held[1] * factor))
+
+    def _compare_ranks(self) -> None:
+        """Notices a missing wrapper and a wrong mesh, in the first update."""
+        layout, tables = self._team.layout, self._state.pipeline.tables
+        grads = [p.grad for p in self._names if not sharded.is_sharded(p)]
+        ordered = sorted(tables.groups(), key=lambda rows: rows.spec.declared)
+        used = gradient.get_all([rows.gradient for rows in ordered])
+        own = (
+            samples.checksum(x for x in grads if x is not None),
+            [x and zlib.crc32(x[0].sort()[0].numpy().tobytes()) for x in used],
+            sum(gradients.own_norms(ordered, 2)),
+        )
+        dense, keys, norms = zip(*self._team.gather(own), strict=True)
+        for worker in layout.workers:
+            for stage in layout.stages:
+                first, *others = (x for x in worker if x in stage)
+                if any(keys[x] != keys[first] for x in others):
+                    raise invalid(
+                        f"ranks {[first, *others]} share a batch, but have "
+                        "looked up different ids",
+                        "give them the same batch and the same random seed, "
+                        f"or {MESH_HINT}",
+                    )
+                if not all(_is_close(norms[x], norms[first]) for x in others):
+                    warn(
+                        f"ranks {[first, *others]} share a batch, but have "
+                        "different table gradients; only the first one's count"
+                    )
+        same_place = (
+            [x for x in worker if x in layout.stage][0]
+            for worker in layout.workers
+        )
+        if len({dense[x] for x in same_place}) > 1:
+            warn(
+                "the ranks have different dense gradients, so their layers "
+                "diverge. Wrap them in DistributedDataParallel or fully_shard. "
+                f"If some ranks share a batch, {MESH_HINT}"
+            )
+
+
+def _is_close(first: float, second: float) -> bool:
+    return math.isclose(first, second, rel_tol=_NORM_TOLERANCE)

@@ -1,0 +1,41 @@
+"""Lightning, Accelerate and Transformers keep their DDP beside the tables."""
+
+import warnings
+
+import pytest
+from support.rank_pool import RankPool
+
+torch = pytest.importorskip("torch")
+from external_model import STEPS, one_process, stored_weights  # noqa: E402
+
+pytest_plugins = ["external_fixtures"]
+
+
+@pytest.fixture
+def fresh_ranks(tmp_path_factory):
+    """The frameworks keep their ranks in global variables."""
+    pool = RankPool(tmp_path_factory.mktemp("ranks"), "external_frameworks")
+    yield pool
+    pool.close()
+
+
+def train(framework, *arguments, kills):
+    import external_frameworks
+
+    warnings.filterwarnings("ignore", "clipping computes a table's norm")
+    getattr(external_frameworks, f"with_{framework}")(*arguments, kills)
+
+
+@pytest.mark.leases_expire
+@pytest.mark.parametrize(
+    ("framework", "before", "after"),
+    [("lightning", 4, 2), ("accelerate", 2, 4), ("transformers", 4, 2)],
+)
+def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
+    fresh_ranks, kill_and_restart, address, name, tmp_path,
+    framework, before, after,
+):  # fmt: skip
+    call = train, framework, address, name, tmp_path
+    kill_and_restart(fresh_ranks, before, after, *call)
+    expected = dict(one_process(STEPS * 2))
+    torch.testing.assert_close(stored_weights(address, name), expected)

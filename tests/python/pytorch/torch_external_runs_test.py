@@ -1,0 +1,248 @@
+"""With dense="external": checkpoints, runs, uneven data and failed servers."""
+
+import collections
+import contextlib
+import os
+import signal
+
+import paramo
+import pytest
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+import torch.distributed.checkpoint as dcp  # noqa: E402
+from external_model import (  # noqa: E402
+    STEPS,
+    Stack,
+    one_process,
+    stored_weights,
+)
+from torch import distributed, nn  # noqa: E402
+from torch.distributed.checkpoint import state_dict as states  # noqa: E402
+from torch.nn.parallel import DistributedDataParallel  # noqa: E402
+
+pytest_plugins = ["external_fixtures"]
+
+
+def train(run, folder=None, saves_at=None, fails_at=None):
+    optimizer = run.optimizer
+    while optimizer.epoch < 1:
+        for ids in optimizer.batches(run.loader()):
+            run.step(ids)
+            if optimizer.steps == saves_at:
+                run.save(folder)
+            if optimizer.steps == fails_at:
+                raise ZeroDivisionError
+    return run.weights()
+
+
+def train_days(kind, address, name, folder):
+    """Tuesday fails once before, and once after, its first checkpoint."""
+    with Stack(kind, address, name, run="monday") as run:
+        train(run, folder / "monday", saves_at=6)
+    with pytest.raises(remote.RunFinished):
+        Stack(kind, address, name, run="monday")
+    for source, fails_at in ("monday", 7), ("monday", 10), ("tuesday", None):
+        with (
+            pytest.raises(ZeroDivisionError)
+            if fails_at
+            else contextlib.nullcontext(),
+            Stack(kind, address, name, run="tuesday", existing="resume") as run,
+        ):
+            run.load(folder / source)
+            weights = train(run, folder / "tuesday", 8, fails_at)
+            assert run.optimizer.run_steps == 6
+    return weights
+
+
+@pytest.mark.parametrize("kind", ["ddp", "fsdp"])
+def test_a_new_run_starts_from_the_checkpoint_of_the_last(
+    ranks, address, cluster, name, tmp_path, kind
+):
+    for found in ranks.run(2, train_days, kind, address, name, tmp_path):
+        torch.testing.assert_close(found, dict(one_process(STEPS, STEPS)))
+    listed = cluster.models.show(name)["runs"]
+    assert [(x["name"], x["first_step"], x["last_step"]) for x in listed] == [
+        ("monday", 0, 6),
+        ("tuesday", 6, 12),
+    ]
+
+
+def resume_without_checkpoint(kind, address, name):
+    with Stack(kind, address, name, run="b", existing="resume") as run:
+        weights = run.weights()
+        with pytest.warns(match="moments start anew"):
+            run.step(run.own(STEPS[0]))
+        return weights
+
+
+def train_once(kind, address, name, **options):
+    with Stack(kind, address, name, run="a", **options) as run:
+        return train(run)
+
+
+def test_a_closed_model_is_whole_in_the_cluster(
+    ranks, address, cluster, name, tmp_path
+):
+    ranks.run(2, train_once, "pp-tied", address, name)
+    expected = dict(one_process(STEPS))
+    torch.testing.assert_close(stored_weights(address, name), expected)
+    assert cluster.models.publish(name, tmp_path).step == 6
+    for found in ranks.run(4, resume_without_checkpoint, "tp", address, name):
+        torch.testing.assert_close(found, expected)
+
+
+def fail_after_checkpoint(address, name, folder):
+    with pytest.raises(ZeroDivisionError), Stack("ddp", address, name) as run:
+        run.optimizer.checkpoint()
+        train(run, folder, saves_at=2, fails_at=5)
+
+
+def keep_tables(address, name, folder):
+    options = {"existing": "resume", "keep_tables": True}
+    with (
+        pytest.raises(ZeroDivisionError),
+        Stack("fsdp", address, name, **options) as run,
+    ):
+        with pytest.warns(match=r"stay at step 5, 3 step\(s\) ahead"):
+            run.load(folder)
+        optimizer, weights = run.optimizer, run.weights()
+        assert (optimizer.steps, optimizer.tables_ahead) == (5, 3)
+        assert optimizer.position() == {"epoch": 0, "examples": 40}
+        raise ZeroDivisionError
+    with Stack("ddp", address, name, existing="resume") as run:
+        with pytest.warns(match="resume at step 5, but the dense layers start"):
+            train(run)
+        assert run.optimizer.steps == 6
+    return weights
+
+
+def test_the_newer_tables_can_stay(ranks, address, cluster, name, tmp_path):
+    ranks.run(2, fail_after_checkpoint, address, name, tmp_path / "saved")
+    with pytest.raises(paramo.FailedPrecondition, match="optimizer.publish"):
+        cluster.models.publish(name, tmp_path / "versions")
+    tables = {"items.weight": one_process(STEPS[:5])["items.weight"]}
+    for found in ranks.run(2, keep_tables, address, name, tmp_path / "saved"):
+        torch.testing.assert_close(found, {**one_process(STEPS[:2]), **tables})
+
+
+def roll_back_hashed_rows(address, name, folder, in_snapshots):
+    """Returns the outputs after three steps, and again after two rollbacks."""
+
+    def state():
+        found = states.get_state_dict(model, optimizer)
+        return dict(zip(("model", "optimizer"), found, strict=True))
+
+    def finish(saves):
+        for ids in keys[optimizer.steps :]:
+            if saves:
+                path = folder / str(optimizer.steps)
+                saving = dcp.async_save(
+                    state(), checkpoint_id=path, process_group=group
+                )
+            optimizer.zero_grad()
+            model(ids[optimizer.rank]).square().sum().backward()
+            optimizer.step()
+            if saves:
+                saving.result()
+        return model(keys).detach()
+
+    keys = torch.tensor([[3, 1 << 40], [5, 1 << 41], [3, -7]])
+    options = {"snapshots": folder / "rows"} if in_snapshots else {}
+    with paramo.connect(address) as cluster:
+        options |= {"cluster": cluster, "name": name, "rule": paramo.Adam(0.1)}
+        table = remote.Embedding(None, 2, **options)
+        model = DistributedDataParallel(nn.Sequential(table, nn.Linear(2, 1)))
+        plain = torch.optim.Adam(model.parameters(), 0.1)
+        with remote.distribute(
+            model, plain, cluster, name=name, dense="external"
+        ) as optimizer:
+            group = distributed.new_group()
+            results = [finish(saves=True)]
+            for step in "02":
+                dcp.load(loaded := state(), checkpoint_id=folder / step)
+                states.set_state_dict(
+                    model,
+                    optimizer,
+                    model_state_dict=loaded["model"],
+                    optim_state_dict=loaded["optimizer"],
+                )
+                results.append(finish(saves=False))
+            return results
+
+
+@pytest.mark.parametrize("in_snapshots", [False, True])
+def test_hashed_rows_and_moments_return_to_an_asynchronous_checkpoint(
+    ranks, address, name, tmp_path, in_snapshots
+):
+    arguments = address, name, tmp_path, in_snapshots
+    for first, *others in ranks.run(2, roll_back_hashed_rows, *arguments):
+        torch.testing.assert_close(others, [first, first])
+
+
+def count_visits(address, name, source, mesh_shape):
+    """Each row counts the visits of one example, divided by the workers."""
+    mesh = distributed.init_device_mesh(
+        "cpu", mesh_shape, mesh_dim_names=("data", "copies")
+    )
+    model = nn.Embedding(12, 1, _weight=torch.zeros(12, 1))
+    plain, seen = torch.optim.SGD(model.parameters(), 2), []
+    with (
+        paramo.connect(address) as cluster,
+        remote.distribute(
+            model,
+            plain,
+            cluster,
+            name=name,
+            dense="external",
+            mesh=mesh["data"],
+        ) as optimizer,
+    ):
+        if source == "loader":
+            data = list(
+                torch.arange(12).split([10, 2])[optimizer.rank].split(2)
+            )
+        else:  # one worker has no partition
+            data = remote.Stream(
+                ["only"],
+                lambda _, offset: ((x, x + 1) for x in range(offset, 12)),
+                batch_size=2,
+                follow=False,
+            )
+        for _ in range(2):
+            for ids in optimizer.batches(optimizer.prefetch(data)):
+                optimizer.zero_grad()
+                (-model(ids).sum()).backward()
+                optimizer.step()
+                seen += ids.tolist()
+        return seen, model(torch.arange(12)).flatten().tolist()
+
+
+@pytest.mark.parametrize("mesh_shape", [(2, 1), (2, 2)])
+@pytest.mark.parametrize(("source", "visits"), [("loader", 2), ("stream", 1)])
+def test_a_worker_without_data_borrows_batches(
+    ranks, address, name, source, visits, mesh_shape
+):
+    copies = mesh_shape[1]
+    arguments = address, name, source, mesh_shape
+    results = ranks.run(2 * copies, count_visits, *arguments)
+    assert all(rows == [visits] * 12 for _, rows in results)
+    seen = collections.Counter(x for own, _ in results for x in own)
+    assert seen == dict.fromkeys(range(12), visits * copies)
+
+
+def train_with_a_failing_server(address, name, victim):
+    with Stack("fsdp", address, name, lease=60) as run:
+        for ids in run.optimizer.batches(run.optimizer.prefetch(run.loader())):
+            if run.optimizer.steps == 2 and run.optimizer.rank:
+                os.kill(victim, signal.SIGKILL)
+            run.step(ids)
+        return run.weights()
+
+
+def test_a_server_failure_is_invisible(ranks, name):
+    with paramo.LocalCluster(servers=2, shards=4) as local:
+        pids = [x["pid"] for x in local.processes if "server" in x["process"]]
+        arguments = local.address, name, pids[0]
+        for found in ranks.run(2, train_with_a_failing_server, *arguments):
+            torch.testing.assert_close(found, dict(one_process(STEPS)))

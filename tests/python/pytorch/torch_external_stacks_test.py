@@ -1,0 +1,71 @@
+"""With dense="external", each of PyTorch's wrappers equals one process."""
+
+import paramo
+import pytest
+from support.rank_pool import die
+
+torch = pytest.importorskip("torch")
+from external_model import (  # noqa: E402
+    STEPS,
+    Stack,
+    is_last_rank,
+    one_process,
+    stored_weights,
+)
+
+pytest_plugins = ["external_fixtures"]
+
+
+def train(kind, address, name, folder, kills, **options):
+    """Saves in the first of two epochs, or continues from that checkpoint."""
+    with Stack(kind, address, name, run="a", **options) as run:
+        optimizer, loader = run.optimizer, run.loader()
+        if not kills:
+            run.load(folder / "checkpoint")
+        while optimizer.epoch < 2:
+            for ids in optimizer.batches(optimizer.prefetch(loader)):
+                if kills and optimizer.steps == 7 and is_last_rank():
+                    optimizer._paramo_run.pipeline.steps.send = lambda _: die()
+                run.step(ids)
+                if optimizer.steps == 3:
+                    run.save(folder / "checkpoint")
+        published = optimizer.publish(folder / "versions").result()
+        return optimizer.size, optimizer.run_steps, published and published.step
+
+
+@pytest.mark.leases_expire
+@pytest.mark.parametrize(
+    ("kind", "before", "after", "workers", "in_snapshots"),
+    [
+        ("ddp", 2, 4, 4, False),
+        ("ddp", 4, 2, 2, True),
+        ("ddp-dense", 2, 4, 4, True),
+        ("fsdp", 4, 2, 2, False),
+        ("fsdp", 2, 4, 4, True),
+        ("fsdp-dense", 4, 2, 2, True),
+        ("hsdp", 4, 2, 2, False),
+        ("hsdp-dense", 2, 4, 4, True),
+        ("tp", 2, 4, 2, False),
+        ("tp", 4, 2, 1, True),
+        ("pp", 4, 2, 1, False),
+        ("pp", 2, 4, 2, True),
+        ("pp-tied", 2, 4, 2, False),
+        ("pp-tied", 4, 2, 1, True),
+    ],
+)
+def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
+    ranks, kill_and_restart, address, name, tmp_path,
+    kind, before, after, workers, in_snapshots,
+):  # fmt: skip
+    """The kill is in the next epoch, after the peers have pushed."""
+    options = {"snapshots": tmp_path / "rows"} if in_snapshots else {}
+    call = train, kind, address, name, tmp_path
+    results = kill_and_restart(
+        ranks, before, after, *call, table_options=options
+    )
+    assert results == [(workers, 12, 12)] + [(workers, 12, None)] * (after - 1)
+    is_tied, store = kind != "pp", tmp_path / "versions"
+    found = stored_weights(address, name, is_tied, version=1, store=store)
+    torch.testing.assert_close(found, one_process(STEPS * 2, is_tied=is_tied))
+    if in_snapshots:  # all ranks share one, and the load takes none
+        assert len(paramo.SnapshotStore(tmp_path / "rows").list()) == 1

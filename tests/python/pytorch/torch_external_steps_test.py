@@ -1,0 +1,311 @@
+"""With dense="external", the ranks take, clip and skip each step together."""
+
+import contextlib
+import copy
+import warnings
+
+import paramo
+import pytest
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+from external_model import (  # noqa: E402
+    ROWS,
+    STEPS,
+    Net,
+    Stack,
+    is_last_rank,
+    loss_of,
+    one_process,
+    plain_optimizer,
+)
+from torch import distributed, nn  # noqa: E402
+from torch.distributed.fsdp import fully_shard  # noqa: E402
+from torch.nn.parallel import DistributedDataParallel  # noqa: E402
+from torch.utils._python_dispatch import TorchDispatchMode  # noqa: E402
+
+pytest_plugins = ["external_fixtures"]
+
+
+def assert_all_equal(results, expected, **tolerance):
+    for found in results:
+        own = {key: expected[key] for key in found}
+        torch.testing.assert_close(found, own, **tolerance)
+    assert set().union(*results) == set(expected)
+
+
+def accumulate(kind, address, name):
+    with Stack(kind, address, name) as run:
+        optimizer, loader = run.optimizer, run.loader(batch=4)
+        for first, last in optimizer.batches(
+            optimizer.prefetch(loader), accumulate=2
+        ):
+            optimizer.zero_grad()
+            with getattr(run.module, "no_sync", contextlib.nullcontext)():
+                run.backward(first, lambda loss: loss / 2)
+            run.backward(last, lambda loss: loss / 2)
+            optimizer.step()
+            run.scheduler.step()
+        return run.weights()
+
+
+@pytest.mark.parametrize(("kind", "size"), [("ddp", 2), ("tp", 4)])
+def test_accumulation_equals_one_process(ranks, address, name, kind, size):
+    results = ranks.run(size, accumulate, kind, address, name)
+    assert_all_equal(results, one_process(STEPS))
+
+
+def with_autocast(address, name):
+    with Stack("ddp", address, name) as run:
+        for ids in STEPS:  # the same on both ranks, so 16-bit sums are too
+            run.optimizer.zero_grad()
+            with torch.autocast("cpu"):
+                loss = loss_of(run.module(ids=ids))
+            loss.backward()
+            run.optimizer.step()
+        return run.weights()
+
+
+def test_autocast_equals_one_process(ranks, address, name):
+    model = Net()
+    plain, _ = plain_optimizer(model)
+    for ids in STEPS:
+        plain.zero_grad()
+        with torch.autocast("cpu"):
+            loss = loss_of(model(ids=ids))
+        loss.backward()
+        plain.step()
+    results = ranks.run(2, with_autocast, address, name)
+    assert_all_equal(results, model.state_dict())
+
+
+def poison(run):
+    """Gives only the last rank's table a gradient that is not finite."""
+    if is_last_rank():
+        (run.model.items(STEPS[0]).sum() * torch.inf).backward()
+
+
+def with_scaler(kind, address, name, unscales):
+    scaler = torch.amp.GradScaler("cpu", init_scale=64)
+    with Stack(kind, address, name) as run:
+        for index, ids in enumerate(STEPS):
+            run.optimizer.zero_grad()
+            run.backward(run.own(ids), scaler.scale)
+            if index == 2:
+                poison(run)
+            if unscales:
+                scaler.unscale_(run.optimizer)
+            scaler.step(run.optimizer)
+            scaler.update()
+            run.scheduler.step()
+        assert scaler.get_scale() == 32
+        return run.weights()
+
+
+@pytest.mark.parametrize(
+    ("kind", "unscales"), [("ddp", False), ("fsdp", True), ("tp", False)]
+)
+def test_an_overflow_on_one_rank_skips_the_step_on_all(
+    ranks, address, name, kind, unscales
+):
+    results = ranks.run(2, with_scaler, kind, address, name, unscales)
+    assert_all_equal(results, one_process([*STEPS[:2], None, *STEPS[3:]]))
+
+
+def fail_on_one_rank(kind, address, name):
+    def refuse(*_):
+        if is_last_rank():
+            raise MemoryError
+
+    with Stack(kind, address, name) as run:
+        optimizer = run.optimizer
+        for index, ids in enumerate(optimizer.batches(run.loader())):
+            optimizer.zero_grad()
+            run.backward(ids)
+            with contextlib.ExitStack() as stack:
+                if index == 1:
+                    poison(run)
+                    error = pytest.raises(paramo.InvalidArgument, match="NaN")
+                    stack.enter_context(error)
+                elif index == 2:
+                    stack.enter_context(
+                        run.plain.register_step_post_hook(refuse)
+                    )
+                    own = MemoryError if is_last_rank() else paramo.Aborted
+                    stack.enter_context(pytest.raises(own))
+                elif index == 4 and is_last_rank():
+                    continue
+                elif index == 4:
+                    skips = pytest.warns(match="left out step")
+                    stack.enter_context(skips)
+                optimizer.step()
+            if index not in (1, 2, 4):
+                run.scheduler.step()
+        return run.weights()
+
+
+@pytest.mark.parametrize("kind", ["ddp", "fsdp"])
+def test_all_ranks_skip_a_step_that_one_fails_or_leaves_out(
+    ranks, address, name, kind
+):
+    results = ranks.run(2, fail_on_one_rank, kind, address, name)
+    assert_all_equal(results, one_process([STEPS[x] for x in (0, 3, 5)]))
+
+
+def clip(model, foreach=None):
+    nn.utils.clip_grad_norm_(model.parameters(), 0.05, foreach=foreach)
+
+
+def disjoint(ids):
+    """The two workers' halves of the result have different ids."""
+    return torch.cat([x % 16 + 16 * i for i, x in enumerate(ids.chunk(2))])
+
+
+def with_clipping(kind, address, name, foreach):
+    with Stack(kind, address, name) as run:
+        with pytest.warns(remote.DifferenceWarning, match="number per rank"):
+            for ids in STEPS:
+                run.optimizer.zero_grad()
+                run.backward(run.own(disjoint(ids)))
+                clip(run.model, foreach)
+                run.optimizer.step()
+                run.scheduler.step()
+        run.optimizer.zero_grad()
+        if is_last_rank():  # the others have no gradient at all
+            run.model.items(torch.tensor([1])).sum().backward()
+        with warnings.catch_warnings(action="ignore"):
+            norm = nn.utils.clip_grad_norm_(run.model.items.parameters(), 9)
+        assert norm == 1  # four ones, from one of two workers
+        run.optimizer.zero_grad()
+        return run.weights()
+
+
+@pytest.mark.parametrize(
+    ("kind", "foreach"),
+    [("ddp", None), ("ddp", True), ("fsdp", None), ("fsdp", True)],
+)
+def test_clipping_equals_one_process_if_the_ranks_use_other_rows(
+    ranks, address, name, kind, foreach
+):
+    results = ranks.run(2, with_clipping, kind, address, name, foreach)
+    expected = one_process(list(map(disjoint, STEPS)), after_backward=clip)
+    assert_all_equal(results, expected)
+
+
+class Traffic(TorchDispatchMode):
+    """Counts the values that this rank gives to collectives."""
+
+    count = 0
+
+    def __torch_dispatch__(self, func, types, args=(), kwargs=None):
+        if "c10d" in func.namespace:
+            leaves = torch.utils._pytree.tree_leaves(args)
+            self.count += sum(x.numel() for x in leaves if torch.is_tensor(x))
+        return func(*args, **kwargs or {})
+
+
+def count_traffic(address, name):
+    with Stack("ddp", address, name) as run, pytest.warns(match="one number"):
+        counts = []
+        for ids in STEPS[0], STEPS[0][:1], torch.cat(STEPS):
+            with Traffic() as traffic:
+                run.optimizer.zero_grad()
+                run.backward(ids)
+                clip(run.model)
+                run.optimizer.step()
+            counts.append(traffic.count)
+        return counts[-1], sum(p.numel() for p in run.model.parameters())
+
+
+def test_no_table_gradient_passes_between_ranks(ranks, address, name):
+    """They exchange the dense gradients, one norm and two ballots."""
+    for count, parameters in ranks.run(2, count_traffic, address, name):
+        assert count == parameters - ROWS * 4 + 1 + 2 * 7
+
+
+def prefetch_on_sharers(address, name):
+    with Stack("tp", address, name) as run:
+        optimizer, calls = run.optimizer, []
+        loader = optimizer.prefetch(run.loader(2), staleness=1)
+        for ids in optimizer.batches(loader):
+            optimizer.zero_grad()
+            before = run.cluster.stats["calls"]
+            run.backward(ids)
+            calls.append(run.cluster.stats["calls"] - before)
+            optimizer.step()
+        return calls[4:], run.weights()
+
+
+def test_ranks_that_share_a_batch_prefetch_the_same_rows(ranks, address, name):
+    results = ranks.run(2, prefetch_on_sharers, address, name)
+    (calls, first), (other_calls, second) = results
+    assert calls == other_calls == [0] * 20
+    assert first["head.weight"].equal(second["head.weight"])
+
+
+def in_wrong_order(address, name):
+    def start(model, plain=None, **options):
+        plain = plain or plain_optimizer(model)[0]
+        options |= {"name": name, "existing": "reset", "dense": "external"}
+        return remote.distribute(model, plain, cluster, **options)
+
+    def refused(cause):
+        shown = f"(?s){cause}.*1. parallelize_module.*4. DistributedData"
+        return pytest.raises(paramo.InvalidArgument, match=shown)
+
+    mesh = distributed.init_device_mesh("cpu", (2,))
+    with paramo.connect(address) as cluster:
+        with refused("already holds the embeddings"):
+            start(DistributedDataParallel(Net()))
+        for tables in None, "items":
+            with refused("has already sharded 'items'"):
+                start(fully_shard(Net(), mesh=mesh), tables=tables)
+        plain, _ = plain_optimizer(model := Net())
+        fully_shard(model.body, mesh=mesh)
+        with refused("sharding has since replaced"):
+            start(model, plain)
+        for part in "", "body":
+            with refused("after distribute"), start(model := Net()) as run:
+                fully_shard(model.get_submodule(part), mesh=mesh)
+                loss_of(model(ids=STEPS[0])).backward()
+                run.step()
+        with refused("already holds"), start(model := Net()):
+            DistributedDataParallel(nn.Sequential(model))(None)
+        with pytest.warns(match="layers diverge"), start(model := Net()) as run:
+            loss_of(model(ids=STEPS[run.rank])).backward()
+            run.step()
+            for parameter in model.body.parameters(), model.head.parameters():
+                nn.utils.vector_to_parameters(torch.zeros(99), parameter)
+        with pytest.raises(paramo.InvalidArgument, match="values of run="):
+            start(Net(), run=f"day {distributed.get_rank()}")
+    with (
+        pytest.raises(paramo.InvalidArgument, match="different ids"),
+        Stack("tp", address, name, existing="reset") as run,
+    ):
+        run.step(STEPS[distributed.get_rank()])
+
+
+def test_a_wrong_order_of_calls_shows_the_right_one(ranks, address, name):
+    ranks.run(2, in_wrong_order, address, name)
+
+
+def train_alone(address, name):
+    model = Net()
+    plain, scheduler = plain_optimizer(model)
+    with (
+        paramo.connect(address) as cluster,
+        remote.distribute(model, plain, cluster, name=name, dense="external")
+        as optimizer,
+    ):  # fmt: skip
+        for ids in optimizer.batches(STEPS):
+            optimizer.zero_grad()
+            loss_of(model(ids=ids)).backward()
+            optimizer.step()
+            scheduler.step()
+        with pytest.raises(paramo.InvalidArgument, match="was wrapped"):
+            plain.step()
+        return copy.deepcopy(dict(model.state_dict()))
+
+
+def test_one_process_needs_no_process_group(address, name):
+    assert_all_equal([train_alone(address, name)], one_process(STEPS))

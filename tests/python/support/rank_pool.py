@@ -1,0 +1,112 @@
+"""Runs functions on the ranks of a Gloo process group, in reused processes."""
+
+import datetime
+import itertools
+import os
+import pickle
+import signal
+import sys
+import traceback
+import warnings
+from multiprocessing import forkserver
+from typing import NamedTuple
+from unittest import mock
+
+from support.processes import fork_context
+from support.waiting import TIMEOUT
+
+
+class Failed(NamedTuple):
+    """The result of a rank that has raised an error, or was killed."""
+
+    kind: str
+    trace: str
+
+
+class RankPool:
+    """`modules` are imported once, for all ranks."""
+
+    def __init__(self, folder, *modules):
+        self._context = fork_context(*modules)
+        # The fork server looks for them without this process's `sys.path`.
+        with mock.patch.dict(os.environ, PYTHONPATH=os.pathsep.join(sys.path)):
+            forkserver.ensure_running()
+        self._stores = (folder / f"store{x}" for x in itertools.count())
+        self._ranks = {}
+
+    def close(self):
+        while self._ranks:
+            process, _ = self._ranks.popitem()[1]
+            process.kill()
+            process.join()
+
+    def start(self, size, function, *args, **options):
+        """Returns a function that waits for each rank's result or `Failed`.
+
+        Paramo's warnings are errors.
+        """
+        call = next(self._stores), size, function, args, options
+        for rank in range(size):
+            self._pipe(rank).send(call)
+        return lambda: [self._result(rank) for rank in range(size)]
+
+    def has_ended(self, rank):
+        return self._ranks[rank][1].poll()
+
+    def run(self, size, function, *args, **options):
+        results = self.start(size, function, *args, **options)()
+        errors = [x.trace for x in results if isinstance(x, Failed)]
+        assert not errors, "\n".join(errors)
+        return results
+
+    def _pipe(self, rank):
+        if rank not in self._ranks:
+            own, other = self._context.Pipe()
+            process = self._context.Process(target=_serve, args=(rank, other))
+            process.start()
+            other.close()
+            self._ranks[rank] = process, own
+        return self._ranks[rank][1]
+
+    def _result(self, rank):
+        process, pipe = self._ranks[rank]
+        if not pipe.poll(TIMEOUT):
+            self.close()
+            raise TimeoutError(f"rank {rank} has not returned")
+        try:
+            result = pickle.loads(pipe.recv_bytes())
+        except EOFError:
+            result = Failed("killed", f"rank {rank} was killed")
+        if isinstance(result, Failed):
+            process.join()
+            del self._ranks[rank]
+        return result
+
+
+def die():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _serve(rank, pipe):
+    from torch import distributed
+
+    timeout = datetime.timedelta(seconds=TIMEOUT)
+    while True:
+        store, size, function, args, options = pipe.recv()
+        distributed.init_process_group(
+            "gloo", f"file://{store}", timeout, size, rank
+        )
+        try:
+            with warnings.catch_warnings():
+                warnings.filterwarnings("error", module="paramo")
+                result = function(*args, **options)
+                if distributed.is_initialized():
+                    distributed.barrier()
+        except BaseException as error:
+            result = Failed(type(error).__name__, traceback.format_exc())
+            pipe.send_bytes(pickle.dumps(result))
+            # Only the end of the process closes all connections to its peers.
+            os._exit(1)
+        if distributed.is_initialized():
+            distributed.destroy_process_group()
+        pipe.send_bytes(pickle.dumps(result))  # `send` would share tensors
