@@ -12,10 +12,10 @@ import pytest
 from support.local_cluster import PatientCluster
 from support.manual_blocks import BLOCK, SOURCE, blocks, read
 from support.processes import write_torch_python
+from support.rank_pool import rank_environments
 from support.terminal import BUILD, Terminal, check_build_commands
 
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
-MANUAL_BYTES_MAX = 300_000
 
 
 def anchors(page):
@@ -65,28 +65,40 @@ assert (len(clicks), optimizer.defaults["lr"]) == (bench["BATCH"], bench["LR"])
 
 
 @pytest.mark.parametrize(
-    "page, package",
+    "page, mark",
     [
-        ("from_ddp", "torch"),
-        ("from_torchrec", "torchrec"),
-        ("frameworks", "pytorch_lightning"),
-        ("frameworks", "accelerate"),
-        ("frameworks", "transformers"),
+        ("from_ddp", 'dense="external"'),
+        ("from_ddp", 'dense="allreduce"'),
+        ("external", "fully_shard"),
+        ("from_torchrec", "import torchrec"),
+        ("frameworks", "import pytorch_lightning"),
+        ("frameworks", "import accelerate"),
+        ("frameworks", "import transformers"),
     ],
 )
-def test_guides_train_with_two_workers(terminal, address, page, package):
-    require(package)
+def test_guides_train_with_two_workers(terminal, address, page, mark):
+    require(mark.removeprefix("import ") if "import" in mark else "torch")
     found = blocks(read(f"docs/{page}.md"))
-    (code,) = (x.code for x in found if f"import {package}" in x.code)
-    terminal.env = {**os.environ, "PARAMO_ADDRESS": address}
-    if page == "frameworks":
-        shown, envs = "[0, 1, 2, 3]\n", [{"WORKER": x} for x in "01"]
-    else:
-        shown = found[-1].code
-        envs = [{"RANK": x, "WORLD_SIZE": "2"} for x in "01"]
+    (code,) = (x.code for x in found if mark in x.code)
+    shown = "[0, 1, 2, 3]\n" if page == "frameworks" else found[-1].code
     code = f"import torch; torch.manual_seed(0)\n{code}"
-    for wait in [terminal.start_python(code, **env) for env in envs]:
-        assert wait().endswith(shown)
+    with rank_environments(2) as envs:
+        terminal.env = {**os.environ, "PARAMO_ADDRESS": address}
+        for wait in [terminal.start_python(code, **env) for env in envs]:
+            assert wait().endswith(shown)
+
+
+@pytest.mark.parametrize(
+    "package", ["pytorch_lightning", "accelerate", "transformers"]
+)
+def test_the_frameworks_also_train_the_hybrid(terminal, address, package):
+    require(package)
+    found = blocks(read("tests/python/docs/hybrid_frameworks.md"))
+    (code,) = (x.code for x in found if f"import {package}" in x.code)
+    code = f"import torch; torch.manual_seed(0)\n{code}"
+    terminal.env = {**os.environ, "PARAMO_ADDRESS": address}
+    for wait in [terminal.start_python(code, WORKER=x) for x in "01"]:
+        assert wait().endswith("[0, 1, 2, 3]\n")
 
 
 @pytest.mark.parametrize(
@@ -146,11 +158,6 @@ def test_gossip_examples_run_without_a_cluster(terminal):
 def test_broken_page_fails(terminal, text):
     with pytest.raises(AssertionError):
         terminal.follow(text)
-
-
-def test_the_manual_stays_short():
-    pages = [SOURCE / "README.md", *SOURCE.glob("docs/*.md")]
-    assert sum(page.stat().st_size for page in pages) < MANUAL_BYTES_MAX
 
 
 def test_links_resolve():

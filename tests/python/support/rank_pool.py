@@ -1,5 +1,6 @@
 """Runs functions on the ranks of a Gloo process group, in reused processes."""
 
+import contextlib
 import datetime
 import itertools
 import os
@@ -81,6 +82,25 @@ class RankPool:
             process.join()
             del self._ranks[rank]
         return result
+
+
+@contextlib.contextmanager
+def rank_environments(size):
+    """Yields each rank's variables, and hosts their store as `torchrun` does."""
+    from torch import distributed
+
+    store = distributed.TCPStore("127.0.0.1", 0, is_master=True)
+    shared = {
+        "MASTER_ADDR": "127.0.0.1",
+        "MASTER_PORT": str(store.port),
+        "TORCHELASTIC_USE_AGENT_STORE": "True",
+        "TORCHELASTIC_RESTART_COUNT": "0",
+        "TORCHELASTIC_RUN_ID": str(store.port),
+        "GROUP_RANK": "0",
+        **dict.fromkeys(["WORLD_SIZE", "LOCAL_WORLD_SIZE"], str(size)),
+    }
+    ranks = map(str, range(size))
+    yield [shared | {"RANK": x, "LOCAL_RANK": x} for x in ranks]
 
 
 def die():
