@@ -164,7 +164,8 @@ int Main(int argc, char** argv) {
             "(docs/gpu.md)")
       .Unit("DEVICE");
   config.Address("listen", options.network.listen,
-                 "other workers connect here (docs/strategies.md)");
+                 "other workers connect here; chosen automatically by default "
+                 "(docs/strategies.md)");
   config
       .Text("advertise", options.network.advertise,
             "tell other workers this address instead")

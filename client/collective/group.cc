@@ -3,7 +3,9 @@
 
 #include <atomic>
 #include <optional>
+#include <string>
 #include <utility>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "client/collective/rendezvous_internal.h"
@@ -12,7 +14,6 @@
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/transport/server/advertise.h"
-#include "common/transport/server/insecure.h"
 
 namespace paramo {
 namespace collective {
@@ -34,8 +35,9 @@ const char* HintFor(Code code) {
       return "check that all members run and make the same calls, or raise the "
              "timeout";
     case Code::kUnavailable:
-      return "members on different hosts need a listen address that their "
-             "peers can reach";
+      return "members listen beyond loopback only with --tls-dir, or with "
+             "--insecure-listen on a trusted network; if peers cannot reach "
+             "the address that a member chooses, set --listen HOST:PORT";
     default:
       return "see docs/collectives.md";
   }
@@ -240,19 +242,34 @@ class RingGroup final : public RingCalls<Group> {
   Assignment current_;
 };
 
-absl::StatusOr<std::unique_ptr<Group>> Listen(const client::Control& control,
+// A member on the coordinator's host may reach it through loopback. The servers
+// then show on which network the other members are.
+std::vector<std::string> ClusterAddresses(client::Core& core) {
+  std::vector<std::string> addresses = core.control().addresses();
+  if (const std::shared_ptr<const ShardMap> map = core.view().map()) {
+    for (const ServerLocation& server : map->servers()) {
+      addresses.push_back(server.address);
+    }
+  }
+  return addresses;
+}
+
+absl::StatusOr<std::unique_ptr<Group>> Listen(client::Core& core,
                                               const GroupOptions& options) {
   if (options.timeout.count() <= 0)
     return absl::InvalidArgumentError("timeout must be positive");
-  PARAMO_RETURN_IF_ERROR(CheckListen(
-      options.listen, options.insecure_listen || control.tls() != nullptr));
+  const client::Control& control = core.control();
+  const std::vector<std::string> peers = ClusterAddresses(core);
+  const bool may_expose = options.insecure_listen || control.tls() != nullptr;
+  PARAMO_ASSIGN_OR_RETURN(
+      const std::string listen,
+      ChooseListenAddress(options.listen, may_expose, peers));
   PARAMO_ASSIGN_OR_RETURN(
       auto endpoint,
-      link::Endpoint::Listen(options.listen, {control.tls(), options.name}));
+      link::Endpoint::Listen(listen, {control.tls(), options.name}));
   PARAMO_ASSIGN_OR_RETURN(
       const Address address,
-      ChooseAdvertisedAddress(options.advertise, endpoint.address(),
-                              control.addresses()));
+      ChooseAdvertisedAddress(options.advertise, endpoint.address(), peers));
   return std::make_unique<RingGroup>(
       std::make_shared<Member>(options, control, address.ToString()),
       std::move(endpoint));
@@ -263,7 +280,7 @@ absl::StatusOr<std::unique_ptr<Group>> Listen(const client::Control& control,
 
 Result<std::unique_ptr<Group>> Group::Join(Cluster& cluster,
                                            GroupOptions options) {
-  auto group = collective::Listen(cluster.core().control(), options);
+  auto group = collective::Listen(cluster.core(), options);
   if (!group.ok()) return collective::ToStatus(group.status(), options.name);
   PARAMO_RETURN_IF_ERROR((*group)->Reform(options.step));
   return *std::move(group);

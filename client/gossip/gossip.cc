@@ -17,7 +17,6 @@
 #include "common/hash/hash128.h"
 #include "common/tls/credentials.h"
 #include "common/transport/server/advertise.h"
-#include "common/transport/server/insecure.h"
 
 namespace paramo {
 namespace gossip {
@@ -145,12 +144,13 @@ absl::StatusOr<std::unique_ptr<Gossip>> OpenPeer(GossipOptions options,
   }
   PARAMO_ASSIGN_OR_RETURN(const auto tls,
                           tls::Credentials::Open(options.tls_dir));
-  PARAMO_RETURN_IF_ERROR(
-      CheckListen(options.listen, options.insecure_listen || tls != nullptr));
+  const bool may_expose = options.insecure_listen || tls != nullptr;
   PARAMO_ASSIGN_OR_RETURN(
-      auto endpoint,
-      link::Endpoint::Listen(options.listen,
-                             {.credentials = tls, .group = options.name}));
+      const std::string listen,
+      ChooseListenAddress(options.listen, may_expose, seeds));
+  PARAMO_ASSIGN_OR_RETURN(
+      auto endpoint, link::Endpoint::Listen(
+                         listen, {.credentials = tls, .group = options.name}));
   PARAMO_ASSIGN_OR_RETURN(
       const Address address,
       ChooseAdvertisedAddress(options.advertise, endpoint.address(), seeds));

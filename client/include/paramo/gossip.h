@@ -50,8 +50,10 @@ struct GossipOptions {
   // no progress. Such a peer is then left out until it continues.
   std::chrono::milliseconds timeout = std::chrono::minutes(5);
 
-  // Any address but loopback requires tls_dir or insecure_listen.
-  std::string listen = "127.0.0.1:0";
+  // Any address but loopback requires tls_dir or insecure_listen. With one of
+  // those, the default is this host's address on the route to the seeds.
+  // Otherwise, and without seeds, it is loopback.
+  std::string listen = {};
   std::string advertise = {};  // host:port; empty = derived from listen
   std::string tls_dir = {};    // see docs/security.md; empty = plaintext
   bool insecure_listen = false;

@@ -36,8 +36,9 @@ struct GroupOptions {
   // How long a call waits for live or missing peers without progress.
   std::chrono::milliseconds timeout = std::chrono::minutes(5);
   // Where peers connect. Any address but loopback requires TLS or
-  // insecure_listen.
-  std::string listen = "127.0.0.1:0";
+  // insecure_listen. With one of those, the default is this host's address on
+  // the route to the cluster, and otherwise it is loopback.
+  std::string listen = {};
   std::string advertise = {};  // host:port; empty = derived from listen
   bool insecure_listen = false;
   // A waiting call polls this every 20 ms on its own thread. If it returns

@@ -190,6 +190,15 @@ _BY_REASON: dict[str, type[ParamoError]] = {
     "dimensions": SchemaMismatch,
 }
 
+# Groups share their errors with the programs, which have flags.
+_ARGUMENTS = {
+    "--insecure-listen": "insecure_listen=True",
+    "--tls-dir": "tls_dir=",
+    "--listen ": "listen=",
+    "--advertise ": "advertise=",
+    "--advertise": "advertise=",
+}
+
 
 def _rebuild(kind: type[ParamoError], fields: dict[str, Any]) -> ParamoError:
     return kind(**fields)
@@ -206,4 +215,8 @@ def _of_core(**fields: Any) -> ParamoError:
     if (kind is DeadlineExceeded and fields["reason"] == "deadline"
             and fields["message"].startswith("job ")):
         kind = StaleRead
+    if fields["action"].startswith(("collective of group ", "gossip in ")):
+        for flag, argument in _ARGUMENTS.items():
+            for key in ("message", "hint"):
+                fields[key] = fields[key].replace(flag, argument)
     return kind(**fields)

@@ -56,7 +56,9 @@ class Gossip:
         failure_timeout: seconds after which a silent peer is unreachable.
         timeout: seconds to wait for the group to form, and for a reachable
             peer that makes no progress.
-        listen: host:port at which peers connect.
+        listen: host:port at which peers connect. With TLS or `insecure_listen`,
+            the default is this host's address on the route to the seeds.
+            Otherwise, and without seeds, it is loopback.
         advertise: host:port to tell the peers, if it differs.
         tls_dir: certificates for mutual TLS. Default: $PARAMO_TLS_DIR.
         insecure_listen: allows plaintext on an address other than loopback.
@@ -76,7 +78,7 @@ class Gossip:
                  seeds: Iterable[str] = (), topology: str = "exponential",
                  asynchronous: bool = False, same_start: bool | None = None,
                  clip: float | None = None, failure_timeout: float = 5.0,
-                 timeout: float = 300.0, listen: str = "127.0.0.1:0",
+                 timeout: float = 300.0, listen: str | None = None,
                  advertise: str = "",
                  tls_dir: str | os.PathLike[str] | None = None,
                  insecure_listen: bool = False, step: int = 0,
@@ -110,7 +112,7 @@ class Gossip:
             "clip": 0 if clip is None else _positive(clip, "clip"),
             "failure_timeout_ms": _ms(failure_timeout, "failure_timeout"),
             "timeout_ms": _ms(timeout, "timeout"),
-            "listen": str(listen),
+            "listen": str(listen or ""),
             "advertise": str(advertise),
             "tls_dir": os.fsencode(tls_dir),
             "insecure_listen": bool(insecure_listen),

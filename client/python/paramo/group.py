@@ -43,7 +43,7 @@ class GroupMethods:
     def group(self, name: str, size: int, *, rank: int | None = None,
               state: Any = (), min_size: int = 1,
               max_size: int | None = None, lease: float = 3.0,
-              timeout: float = 300.0, listen: str = "127.0.0.1:0",
+              timeout: float = 300.0, listen: str | None = None,
               advertise: str = "", insecure_listen: bool = False,
               step: int = 0, kinds: Mapping[str, str] | None = None,
               signature: str = "", _joins_snapshots: bool = False,
@@ -63,10 +63,11 @@ class GroupMethods:
             max_size: further joiners wait as spares. Default: `size`.
             lease: seconds within which a silent member aborts its peers' calls.
             timeout: seconds that a call waits for live or missing peers.
-            listen: host:port at which peers connect.
+            listen: host:port at which peers connect. With TLS or
+                `insecure_listen`, the default is this host's address on the
+                route to the cluster, and otherwise it is loopback.
             advertise: host:port to tell the peers, if it differs.
-            insecure_listen: allows a `listen` address other than loopback
-                without TLS.
+            insecure_listen: allows an address other than loopback without TLS.
             step: how many steps `state` has had, if it is from a checkpoint.
             kinds: globs of tensors that are not shared, as in
                 {"0.head": "local"}; see `paramo.model_state.ModelState`.
@@ -89,7 +90,7 @@ class GroupMethods:
             "rank": None if rank is None else _unsigned(rank, "rank"),
             "lease_ms": _milliseconds(lease, "lease"),
             "timeout_ms": _milliseconds(timeout, "timeout"),
-            "listen": str(listen),
+            "listen": str(listen or ""),
             "advertise": str(advertise),
             "insecure_listen": bool(insecure_listen),
             "step": _unsigned(step, "step", bits=64),

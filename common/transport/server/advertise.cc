@@ -5,6 +5,7 @@
 #include <netdb.h>
 #include <sys/socket.h>
 
+#include <algorithm>
 #include <memory>
 #include <set>
 
@@ -12,6 +13,7 @@
 #include "absl/strings/str_join.h"
 #include "common/base/descriptor.h"
 #include "common/base/status.h"
+#include "common/transport/server/insecure.h"
 
 namespace paramo {
 namespace {
@@ -82,6 +84,11 @@ absl::StatusOr<Address> ParseAdvertise(const std::string& advertise) {
       "port at which other hosts reach this process"));
 }
 
+bool NamesLoopback(const std::string& peer) {
+  const absl::StatusOr<Address> address = ParseAddress(peer);
+  return address.ok() && IsLoopback(*address);
+}
+
 }  // namespace
 
 bool IsWildcard(const Address& address) {
@@ -115,6 +122,23 @@ absl::StatusOr<Address> ChooseAdvertisedAddress(
       "addresses (",
       absl::StrJoin(hosts, ", "),
       "); name the one that other hosts use with --advertise HOST:PORT"));
+}
+
+absl::StatusOr<std::string> ChooseListenAddress(
+    const std::string& listen, bool may_expose,
+    const std::vector<std::string>& peers) {
+  if (!listen.empty()) {
+    PARAMO_RETURN_IF_ERROR(CheckListen(listen, may_expose));
+    return listen;
+  }
+  // Members that share a host can reach each other there in any case.
+  const Address loopback = {"127.0.0.1", 0};
+  if (!may_expose || std::ranges::all_of(peers, NamesLoopback)) {
+    return loopback.ToString();
+  }
+  return ChooseAdvertisedAddress(/*advertise=*/"", {"::", 0}, peers)
+      .value_or(loopback)
+      .ToString();
 }
 
 }  // namespace paramo

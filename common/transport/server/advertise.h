@@ -26,4 +26,14 @@ absl::StatusOr<Address> ChooseAdvertisedAddress(
     const std::string& advertise, const Address& bound,
     const std::vector<std::string>& peers);
 
+// Returns the host:port on which a member of a group listens. That is `listen`,
+// unless it is empty. The default has port 0. Its host follows rules 3 to 5
+// above if `may_expose` is set and one of `peers` is not a loopback address.
+// Otherwise, and if no rule applies, the host is 127.0.0.1.
+//
+// Errors: as CheckListen
+absl::StatusOr<std::string> ChooseListenAddress(
+    const std::string& listen, bool may_expose,
+    const std::vector<std::string>& peers);
+
 }  // namespace paramo
