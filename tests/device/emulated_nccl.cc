@@ -37,6 +37,7 @@ struct ncclComm {
   // A call reaches its stream on the second poll of the communicator.
   std::function<cudaError_t()> pending = [] { return cudaSuccess; };
   int polls = 0;
+  bool has_exchanged = false;
   // Queued work refers to this weakly, and does nothing after an abort.
   std::shared_ptr<bool> alive = std::make_shared<bool>();
   uint64_t thread = paramo::emulator::ThreadNumber();
@@ -46,6 +47,7 @@ namespace paramo::emulator {
 namespace {
 
 std::deque<World> worlds;
+std::map<int, ncclResult_t> transport_errors;  // by rank
 
 // Before NCCL 2.27, a nonblocking communicator points at thread-local state of
 // its previous caller. A call from another thread leaks or uses freed memory.
@@ -97,6 +99,7 @@ ncclResult_t Exchange(ncclComm_t comm, cudaStream_t stream, const void* input,
   };
   comm->pending = [=] { return Enqueue(stream, work); };
   comm->polls = 0;
+  comm->has_exchanged = true;
   return ncclInProgress;
 }
 
@@ -131,6 +134,14 @@ Consume ReduceTo(void* out, size_t first, size_t count, ncclDataType_t type,
 
 extern "C" {
 
+// Makes all exchanges of `rank` fail with `error`, until that is ncclSuccess.
+// Connecting still succeeds, because NCCL 2.22 and later open their transports
+// only in the first collective.
+void EmulatorBreakTransport(int rank, ncclResult_t error) {
+  const auto lock = Lock();
+  transport_errors[rank] = error;
+}
+
 const char* ncclGetErrorString(ncclResult_t) { return "emulated error"; }
 const char* ncclGetLastError(ncclComm_t) { return ""; }
 
@@ -161,6 +172,9 @@ ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
   if (!comm->pending) return ncclSuccess;
   if (comm->world.joined < comm->size || ++comm->polls < 2) {
     *state = ncclInProgress;
+  } else if (const ncclResult_t error = transport_errors[comm->rank];
+             comm->has_exchanged && error != ncclSuccess) {
+    *state = error;
   } else if (InjectFailure() ||
              std::exchange(comm->pending, nullptr)() != cudaSuccess) {
     *state = ncclRemoteError;

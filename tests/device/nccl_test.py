@@ -15,6 +15,7 @@ import paramo
 from paramo.nccl_link import NcclLink
 
 MEMCPY_ON_DEVICE, MEMCPY_DEFAULT = 3, 4
+NCCL_SYSTEM_ERROR, NCCL_REMOTE_ERROR = 2, 6
 
 
 class GpuArray:
@@ -268,6 +269,54 @@ def test_emulated_failure_to_connect_is_not_repeated(cuda, on_ranks):
     refused, together = [], threading.Barrier(3, timeout=60)
     on_ranks(body)
     assert len(refused) == 1
+
+
+@pytest.mark.parametrize(
+    "error, attempts", [(NCCL_SYSTEM_ERROR, 1), (NCCL_REMOTE_ERROR, 3)]
+)
+def test_emulated_transport_error_sends_all_ranks_to_the_ring(
+    cuda, on_ranks, capsys, error, attempts
+):
+    def body(group, _):
+        link, first = NcclLink(group, timeout=60), group.generation
+        array = GpuArray(cuda, [group.rank])
+        assert cuda.cudaDeviceSynchronize() == 0
+        while group.all_reduce(np.array([link.is_usable(group.rank)]), "min"):
+            assert group.generation - first < attempts
+            together.wait()
+            with pytest.raises(paramo.Aborted):
+                link.connect(group.rank)
+                link.average(array)
+            group.reform()
+        assert group.generation - first == attempts
+
+    together = threading.Barrier(3, timeout=60)
+    cuda.EmulatorBreakTransport(1, error)
+    try:
+        on_ranks(body)
+    finally:
+        cuda.EmulatorBreakTransport(1, 0)
+    assert "unavailable: NCCL" in capsys.readouterr().err
+
+
+def test_aborts_between_completed_rounds_keep_nccl(cuda, on_ranks):
+    def body(group, _):
+        link, array = NcclLink(group, timeout=60), GpuArray(cuda, [1])
+        assert cuda.cudaDeviceSynchronize() == 0
+        for _ in range(4):
+            link.connect(group.rank)
+            link.average(array)
+            link.note_success()
+            together.wait()
+            group.abort()
+            for _ in range(4):  # one for each bucket of a backward pass
+                with pytest.raises(paramo.Aborted):
+                    link.average(array)
+            group.reform()
+        assert link.is_usable(group.rank)
+
+    together = threading.Barrier(min(cuda.gpus, 3), timeout=60)
+    on_ranks(body)
 
 
 @pytest.mark.parametrize("synchronize", [True, False])

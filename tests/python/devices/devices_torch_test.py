@@ -240,6 +240,41 @@ def test_workers_without_nccl_use_the_ring(
     assert "over the CPU ring" in capsys.readouterr().err
 
 
+def test_a_late_error_of_nccl_repeats_the_round_over_the_ring(
+    address, name, monkeypatch, capsys
+):
+    class Failing:
+        """The emulator cannot reach this device's memory. Like a transport
+        that NCCL opens on demand, this fails in one rank's second bucket."""
+
+        def __init__(self, group, *_, **__):
+            self.rank = group.rank
+
+        def all_reduce(self, array, _):
+            array.fill_(float("nan"))
+            calls[self.rank] += 1
+            if self.rank == 1 and calls[1] == 2:
+                raise paramo.ParamoError("unhandled system error")
+
+    calls = [0, 0]
+    monkeypatch.setattr("paramo.nccl_link.Nccl", Failing)
+    monkeypatch.setattr(
+        "paramo.torch.allreduce.buckets._NCCL_DEVICE_TYPE", DEVICE.type
+    )
+
+    def work(cluster, member):
+        model = MovingNet(seed=member).to(DEVICE)
+        own = {"name": name, "workers": 2, "rank": member, "bucket_bytes": 40}
+        optimizer, scheduler = wrap(model, cluster, True, **own)
+        with optimizer:
+            train(model, optimizer, scheduler, member, 2)
+            return on_host(model)
+
+    assert_matches(in_threads(address, 2, work), reference(True, [(0, 1)] * 2))
+    assert calls[1] == 2
+    assert "unhandled system error" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("joiner", [DEVICE, "cpu"], ids=str)
 def test_a_run_survives_a_joiner_without_nccl(
     address, name, joiner, monkeypatch

@@ -200,6 +200,7 @@ class Buckets:
                 gradients alone.
         """
         self.deliveries += 1
+        self._link.note_success()
         kinds = [] if held is None else held.tolist()
         for index, bucket in self._bucket_of.items() if kinds else ():
             parameter, kind = self._parameters[index], kinds[index]
@@ -262,7 +263,7 @@ class Buckets:
                 flat.mul_(agenda.scale)
             if nccl is not None:
                 stream.synchronize()
-                nccl.all_reduce(flat, "mean")
+                self._link.average(flat)
                 return
             host = transfer.download(flat)
             if bucket.compressor is not None:
