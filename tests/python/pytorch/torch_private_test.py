@@ -9,7 +9,7 @@ import pytest
 torch = pytest.importorskip("torch")
 from torch import distributed, nn  # noqa: E402
 
-from paramo.torch import private  # noqa: E402
+from paramo.torch import callers, private  # noqa: E402
 
 PACKAGE = Path(private.__file__).parent
 
@@ -164,6 +164,20 @@ def test_an_uncompiled_function_compiles_those_that_it_calls():
 
     compiled = torch.compile(lambda x: outer(x), backend="eager")
     assert compiled(torch.zeros(1)) == (1, False)
+
+
+def test_a_compiled_graph_runs_within_its_package():
+    @torch.library.custom_op("paramo_test::is_within", mutates_args=())
+    def is_within(x: torch.Tensor) -> torch.Tensor:
+        return x + callers.is_within(private.COMPILED_RUNTIME)
+
+    is_within.register_fake(torch.empty_like)
+    compiled = torch.compile(lambda x: is_within(x), backend="aot_eager")
+    assert (is_within(torch.zeros(1)), compiled(torch.zeros(1))) == (0, 1)
+
+
+def test_fake_tensors_are_made_within_their_package():
+    assert private.FakeTensor.__module__.startswith(f"{private.FAKE_TENSORS}.")
 
 
 def test_modules_have_these_parts():

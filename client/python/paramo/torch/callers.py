@@ -7,6 +7,8 @@ PyTorch has no hook for these cases:
   have other keys than a direct `state_dict`.
 - With dense="external", the ranks must clip by one norm and keep one loss
   scale, and Accelerate must not read and load the tables' moments.
+- TorchRec's wrappers may be built after `distribute`.
+- A compiled graph and its guards read the same attribute of a deferred output.
 """
 
 import inspect
@@ -52,6 +54,12 @@ def fsdp_lists_parameters() -> bool:
     return frame is not None and _module(frame).startswith(_FSDP)
 
 
+def lister() -> str:
+    """Returns the module that is running `parameters()`, or ""."""
+    frame = _consumer()
+    return "" if frame is None else _module(frame)
+
+
 def ddp_broadcasts_parameters() -> bool:
     """Whether DDP is listing the parameters that it copies from rank 0."""
     return (distributed.is_available() and distributed.is_initialized()
@@ -61,8 +69,12 @@ def ddp_broadcasts_parameters() -> bool:
 
 def in_distributed_checkpoint() -> bool:
     """Inspects the stack only in a program that has imported that package."""
-    return _CHECKPOINT[:-1] in sys.modules and any(
-        _module(frame).startswith(_CHECKPOINT) for frame in _stack())
+    return _CHECKPOINT[:-1] in sys.modules and is_within(_CHECKPOINT[:-1])
+
+
+def is_within(package: str) -> bool:
+    """Whether a function of this package is among the callers."""
+    return any(_module(frame).startswith(f"{package}.") for frame in _stack())
 
 
 def clips_gradients() -> bool:

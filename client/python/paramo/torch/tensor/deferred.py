@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor
 
-from paramo.torch import private
+from paramo.torch import callers, private
 
 _aten: Any = torch.ops.aten
 # These read no values, so their results can wait too.
@@ -37,11 +37,16 @@ class Deferred(Tensor):
     """Owns its memory like any tensor, and calls `wait` before it is read.
 
     Every PyTorch operator reaches `__torch_dispatch__`, whether Python, C++ or
-    TorchScript calls it, and returns a plain tensor.
+    TorchScript calls it, and returns a plain tensor unless that is a view. To
+    `torch.compile` it is a wrapper of `_memory`, which a compiled graph gets in
+    its place.
     """
 
     __torch_function__: Any = private.no_torch_function
     _wait: Callable[[], None] | None = None
+    _alias: Tensor | None = None  # the compiler needs one identity
+    _is_traced = False  # `_alias` is the compiler's tensor, and has no values
+    _was_result = False  # see `_is_result`
 
     @staticmethod
     def over(buffer: Tensor, wait: Callable[[], None] | None) -> Deferred:
@@ -55,25 +60,71 @@ class Deferred(Tensor):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def __torch_dispatch__(cls, func: Any, types: Any,
                            args: Any = (), kwargs: Any = None) -> Any:
-        if func in _JOINS and len(types) == 1 and not kwargs:
+        if func in _JOINS and len(types) == 1 and not kwargs and any(
+                getattr(x, "_wait", None) for x in args[0]):
             with private.without_dispatch():
                 joined = _join(func is _aten.stack.default, *args)
             if joined is not None:
                 return joined
         wait = args[0]._wait if func in _RESHAPES else None
-        if wait is None:
-            wait_for((*args, *kwargs.values()) if kwargs else args)
-        if len(types) > 1:  # another subclass must see the operator too
+        is_traced = wait is None and wait_for(
+            (*args, *kwargs.values()) if kwargs else args)
+        if is_traced and _stays_traced(func, args[0]):
+            result = func(args[0]._memory, **(kwargs or {}))
+            return _traced(result, result.size(), result.stride(), False)
+        if is_traced or len(types) > 1:  # another subclass must see it too
             args, kwargs = private.tree_map_only(Deferred, Deferred._plain,
                                                  (args, kwargs or {}))
             return func(*args, **kwargs)
         with private.without_dispatch():
             result = func(*args, **(kwargs or {}))
-        return result if wait is None else Deferred.over(result, wait)
+        if wait is None and not _tracks_base(func, args):
+            return result
+        if isinstance(result, list):
+            return [Deferred.over(x, None) for x in result]
+        return Deferred.over(result, wait)
+
+    def __tensor_flatten__(self) -> Any:
+        return ["_memory"], self._is_traced and _is_result(self)
+
+    @staticmethod
+    def __tensor_unflatten__(inner: dict[str, Tensor], is_result: bool,
+                             size: Any, stride: Any) -> Tensor:
+        memory = inner["_memory"]
+        if type(memory) is Tensor:  # a compiled graph has returned it
+            return memory
+        return _traced(memory, size, stride, is_result)
+
+    def _is_view(self) -> bool:
+        """The compiler fails on a subclass's view that merges dynamic sizes.
+
+        Views keep this class so that they give the same answer.
+        """
+        return False
+
+    @property
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def _memory(self) -> Tensor:
+        """A plain tensor over this memory, which is filled for a graph.
+
+        Guards read it as well, and need only its sizes. A wait there would end
+        the group of lookups at each graph break, and hide the pull's errors.
+        """
+        if self._is_traced:
+            return self._plain()
+        if self._wait is not None and callers.is_within(
+                private.COMPILED_RUNTIME):
+            wait_for([self])
+        with private.without_dispatch():
+            alias = self._alias
+            if alias is None or not alias.is_set_to(self):
+                alias = self._alias = private.make_subclass(Tensor, self)
+        return alias
 
     def detach(self) -> Tensor:
         """Keeps the class, as `nn.Parameter` requires of a subclass."""
-        return Deferred.over(Tensor.detach(self), None)
+        plain = Tensor.detach(self)
+        return plain if self._is_traced else Deferred.over(plain, None)
 
     # The remaining methods reach the memory without an operator.
 
@@ -95,11 +146,13 @@ class Deferred(Tensor):
         return self
 
     def map_(self, tensor: Tensor, callable: Any) -> Tensor:
-        self._plain().map_(_aten.alias.default(tensor), callable)
+        self._plain().map_(Tensor.detach(tensor), callable)
         return self
 
     def untyped_storage(self) -> Any:
-        return self._plain().untyped_storage()
+        is_described = callers.is_within(private.FAKE_TENSORS)  # reads no value
+        plain = self._memory if is_described else self._plain()
+        return plain.untyped_storage()
 
     def __dlpack__(self, *args: Any, **kwargs: Any) -> Any:
         return self._plain().__dlpack__(*args, **kwargs)
@@ -125,8 +178,42 @@ class Deferred(Tensor):
         return plain.requires_grad_(self.requires_grad)
 
     def _plain(self) -> Tensor:
-        plain: Tensor = _aten.alias.default(self)
+        if wait_for([self]):
+            return cast(Tensor, self._alias)
+        with private.without_dispatch():
+            plain: Tensor = _aten.alias.default(self)
         return plain
+
+
+def _traced(memory: Tensor, size: Any, stride: Any,
+            is_result: bool) -> Deferred:
+    """Returns the stand-in for an output with which the compiler traces."""
+    tensor: Deferred = private.make_wrapper_subclass(
+        Deferred, size, stride, memory.storage_offset(), dtype=memory.dtype,
+        device=memory.device)
+    tensor._alias, tensor._is_traced = memory, True
+    tensor._was_result = is_result
+    return tensor
+
+
+def _is_result(traced: Deferred) -> bool:
+    """Whether it is, or is derived from, a value inside a traced graph."""
+    is_input = isinstance(traced._memory, private.FakeTensor)
+    return traced._was_result or not is_input
+
+
+def _stays_traced(func: Any, first: Any) -> bool:
+    """The compiler detaches its inputs, and clones those that a graph changes.
+    Both must keep their class. It also detaches a result to predict the class
+    of its gradient, which will be plain."""
+    return func is _aten.clone.default or (
+        func is _aten.detach.default and not _is_result(first))
+
+
+def _tracks_base(func: Any, args: Any) -> bool:
+    """Whether autograd records the first argument as the result's base."""
+    return (func.is_view and func is not _aten.detach.default
+            and not args[0].is_inference())
 
 
 def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
@@ -164,11 +251,15 @@ def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
     return result
 
 
-def wait_for(values: Any) -> None:
+def wait_for(values: Any) -> bool:
+    """Returns whether one of them stands for an output in the compiler."""
+    is_traced = False
     for value in values:
         if isinstance(value, Deferred):
+            is_traced |= value._is_traced
             if value._wait is not None:
                 value._wait()
                 value._wait = None
         elif isinstance(value, (list, tuple)):
-            wait_for(value)
+            is_traced |= wait_for(value)
+    return is_traced
