@@ -9,7 +9,7 @@ from torch import nn, optim
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.rules import Sync
-from paramo.torch import ddp
+from paramo.torch import ddp, foreign
 from paramo.torch.embedding import set_deferring, to_table
 from paramo.torch.external import order
 from paramo.torch.external.ranks import Ranks
@@ -154,10 +154,11 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             table_options=table_options, defer=defer, dense=dense)
         return cast(DistributedOptimizer,
                     accelerated.insert(optimizer, wrap, options))
+    foreign.check_model(model, dense)
     cluster = cluster or default_cluster()
     process.make_room(cluster, name, options["run"], optimizer)
     name = name or registry(cluster).unused_name("dense")
-    optimizer = combined.unwrap(optimizer)
+    optimizer = combined.unwrap(optimizer, dense)
     for group in optimizer.param_groups if dense == "servers" else ():
         translate.rule_of(optimizer, group)
     if dense == "external":
@@ -169,6 +170,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     reasons = selection.choose(model, optimizer, tables,
                                () if resets else _stored_dense(bound))
     weights = {x.weight for x, reason in reasons.items() if reason is None}
+    combined.check_unclipped(optimizer, weights)
     extras = per_table.by_module(model, table_options or {}, weights)
     per_table.review_shared(table_options or {}, weights)
     for group in optimizer.param_groups:

@@ -14,6 +14,7 @@ from paramo.cluster import Cluster
 from paramo.default_cluster import lazy_cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.table import Table
+from paramo.torch import foreign
 from paramo.torch.legacy import extensions, plain_step
 from paramo.torch.messages import check_existing, invalid, warn
 from paramo.torch.names import digest, table_name
@@ -153,6 +154,11 @@ class _SingleTable(TableModule):
         return (f"{self.num_embeddings}, {self.embedding_dim}, "
                 f"name={self._rows[''].name!r}")
 
+    def _check_keys(self, ids: Tensor) -> None:
+        if not isinstance(ids, Tensor):
+            foreign.check_loop()  # a pipeline traces the model with proxies
+        check_keys(self._rows[""], ids)
+
     def _look_up(self, bags: Bags, weights: Tensor | None = None) -> Tensor:
         rows = bags.rows
         handle = rows.gradient.handle
@@ -252,7 +258,7 @@ class Embedding(_SingleTable, nn.Embedding):
         """Returns [..., dim] for integer keys of any shape, or nested ones."""
         if self._served:
             return cast(Tensor, self._served.embed(input))
-        check_keys(self._rows[""], input)
+        self._check_keys(input)
         if input.is_nested:
             return jagged.embed(input, self._embed)
         return self._embed(input)
@@ -289,7 +295,7 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
         if self._served:
             return cast(Tensor, self._served.pool("", input, offsets,
                                                   per_sample_weights))
-        check_keys(self._rows[""], input)
+        self._check_keys(input)
         if input.is_nested:
             input, offsets, per_sample_weights = jagged.bags(
                 input, per_sample_weights, self.include_last_offset)

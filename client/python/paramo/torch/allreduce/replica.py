@@ -19,6 +19,7 @@ from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
 from paramo.torch.run.state import RunState
 from paramo.torch.step.table_set import hiding_tables
+from paramo.torch.table import combined
 from paramo.torch.table.rows import by_handle
 from paramo.torch.tensor import samples
 
@@ -76,7 +77,8 @@ class Replica:
 
     def signature(self) -> str:
         """Returns `name: value` lines on which all workers must agree."""
-        kinds = [type(x).__name__ for x in (self.optimizer, *self.extras)]
+        kinds = [combined.kind_of(self.optimizer)]
+        kinds += [type(x).__name__ for x in self.extras]
         names = {id(x): name for name, x in self.state.tensors().items()}
         order = ",".join(names[id(p)] for p in self.parameters)
         return (

@@ -16,6 +16,7 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import REPLICA, Phase
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
+from paramo.torch.table import combined
 
 
 class Startup:
@@ -145,8 +146,9 @@ class Startup:
         own = [dict(group) for group in optimizer.param_groups]
         self._replica.load(saved.tensors, saved.training, has_moments)
         if adapts:  # only the rate is state of the run
+            kept = {"params", "lr", "initial_lr", combined.WARMUP}
             for group, given in zip(optimizer.param_groups, own, strict=False):
-                for key in given.keys() - {"params", "lr", "initial_lr"}:
+                for key in given.keys() - kept:
                     group[key] = given[key]
             self._saves.save()
 

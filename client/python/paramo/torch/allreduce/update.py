@@ -25,6 +25,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.step import table_set
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
+from paramo.torch.table import combined
 from paramo.torch.tensor import samples
 
 
@@ -46,7 +47,8 @@ class Update:
 
     def watch_optimizers(self, cleanup: contextlib.ExitStack) -> None:
         """Follows the steps of the wrapped optimizer and those in `state=`."""
-        hooks = [self._state.optimizer.register_step_pre_hook(self._refuse)]
+        members = combined.members_of(self._state.optimizer)
+        hooks = [x.register_step_pre_hook(self._refuse) for x in members]
         for name, other in self._state.extras.items():
             if isinstance(other, Optimizer) and not self._team.local:
                 before = self._iteration.begin_other_update

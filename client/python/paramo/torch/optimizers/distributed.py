@@ -17,6 +17,7 @@ from paramo.default_cluster import default_cluster
 from paramo.internal import Link
 from paramo.job import Job
 from paramo.rules import Sync
+from paramo.torch import foreign
 from paramo.torch.data.position import Position
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.model import extras
@@ -32,6 +33,7 @@ from paramo.torch.run.state import Policy
 from paramo.torch.servers.placement import OnServers, untrained
 from paramo.torch.step import optimizer_state
 from paramo.torch.table import combined, translate
+from paramo.torch.team import team_of
 
 _DENSE_OPTIONS = inspect.signature(Cluster.dense).parameters.keys()
 
@@ -110,8 +112,9 @@ class DistributedOptimizer(RunOptimizer):
         if compress not in (None, "none"):
             _core.PushCompressor(str(compress), 0)  # raises before joining
             options["compress"] = compress
-        optimizer = combined.unwrap(optimizer)
+        optimizer = combined.unwrap(optimizer, "servers")
         for group in optimizer.param_groups:
+            foreign.check_whole(group["params"])
             translate.rule_of(optimizer, group)
         given = extras.by_argument(scheduler, scaler, state)
         label = label_of(run)
@@ -124,6 +127,9 @@ class DistributedOptimizer(RunOptimizer):
         self.param_groups, self.optimizer = optimizer.param_groups, optimizer
         vars(self)["state"] = optimizer_state.AbsentState(optimizer)
         cluster = cluster or default_cluster()
+        if model is not None:
+            is_alone = workers == team_of(cluster).size == 1
+            foreign.check_batch_norm(model, "servers", is_alone)
         process.make_room(cluster, name, label, optimizer)
         self.name = name or registry(cluster).unused_name("dense")
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense

@@ -19,7 +19,6 @@ from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.optimizers.replicated import ReplicatedOptimizer
 from paramo.torch.run.batches import Batches
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
-from paramo.torch.table import combined
 
 T = TypeVar("T")
 
@@ -58,8 +57,6 @@ class HybridOptimizer(ReplicatedOptimizer):
         given = [f"{x}=" for x in _UNSUPPORTED if options.get(x) is not None]
         if sync not in (None, BSP()):
             given.append(f"sync={sync!r}")
-        if isinstance(optimizer, combined.Combined):
-            given.append("a CombinedOptimizer of several optimizers")
         if given:
             raise invalid(
                 f'dense="allreduce" does not support {given[0]}',

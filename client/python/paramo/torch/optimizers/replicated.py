@@ -16,7 +16,7 @@ from torch.optim import Optimizer
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.errors import Cancelled
-from paramo.torch import ddp, private
+from paramo.torch import ddp, foreign, private
 from paramo.torch.allreduce.local_steps import Outer
 from paramo.torch.allreduce.placement import OnWorkers, Options
 from paramo.torch.data.position import Position
@@ -30,6 +30,7 @@ from paramo.torch.run.launch import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
 from paramo.torch.step import accelerated
+from paramo.torch.table import combined
 from paramo.torch.table.rows import by_handle
 
 _GROUP_OPTIONS = {"rank", "lease", "listen", "advertise", "insecure_listen"}
@@ -129,12 +130,15 @@ class ReplicatedOptimizer(RunOptimizer):
         # The base class would copy what this one shares with `optimizer`.
         policy = self._paramo_policy
         _check_arguments(model, optimizer, policy, local_steps, outer, network)
+        optimizer = combined.unwrap(optimizer, "allreduce")
         self.optimizer, self.name = optimizer, name
         cluster = cluster or default_cluster()
         label = label_of(run)
         if workers is None and max_workers is not None and not label:
             workers = 1  # the others join later
         network["size"] = check_count("workers", count_workers(workers, label))
+        is_alone = (max_workers or network["size"]) == 1
+        foreign.check_batch_norm(model, "allreduce", is_alone)
         if label and checkpoint_steps is None:
             checkpoint_steps = 200
         process.make_room(cluster, name, label, optimizer)
@@ -291,6 +295,7 @@ def _check_arguments(
             f"got a {type(model).__name__} and a {type(optimizer).__name__}",
             "pass a torch.nn.Module and then its torch.optim.Optimizer",
         )
+    foreign.check_model(model, "allreduce")
     ddp.guard(model)
     if outer is not None and (local_steps is None or not callable(outer)):
         raise invalid(

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 
 from paramo.internal import Link
+from paramo.torch import foreign
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.checks import check_shareable
 from paramo.torch.run import launch
@@ -105,6 +106,8 @@ class Tenure:
     def before_step(self, team: Callable[[], Team]) -> None:
         """Without a label, a process that only predicts writes nothing."""
         if not self._has_stepped:
+            if model := self._state.model:  # it may have been wrapped since
+                foreign.check_model(model.module, model.dense)
             if self._state.model and team().size > 1:
                 check_shareable(self._state.model.module)
             with self._store.records.reusing():

@@ -11,7 +11,7 @@ import torch
 from torch import nn
 
 from paramo.cluster import Cluster
-from paramo.torch import callers
+from paramo.torch import callers, foreign
 from paramo.torch.messages import invalid, warn
 from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint
@@ -48,6 +48,8 @@ class TableModule(nn.Module):
                                                 remove_duplicate)
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        if not self._hides_from_ddp:
+            foreign.check_not_sharding()
         if not (self._hides_from_ddp and callers.ddp_broadcasts_parameters()):
             yield from super().named_modules(*args, **kwargs)
 

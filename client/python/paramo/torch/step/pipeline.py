@@ -10,6 +10,7 @@ from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.errors import InvalidArgument
+from paramo.torch import foreign
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
 from paramo.torch.step import optimizer_state
@@ -79,6 +80,7 @@ class Pipeline:
             module._attach()
 
     def zero_grad(self, set_to_none: bool = True) -> None:
+        foreign.check_loop()
         self.steps.catch_up()
         self.tables.zero_grad(set_to_none)
         self._optimizer.zero_grad(set_to_none)

@@ -14,7 +14,7 @@ from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
 from paramo.torch.step import table_push
-from paramo.torch.table import binding, checkpoint, translate
+from paramo.torch.table import binding, checkpoint, combined, translate
 from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.spec import Winner
@@ -64,7 +64,10 @@ class TableSet:
         """Creates the tables that do not exist yet. All workers call it."""
         if self.adopted:  # a failed load into the optimizer leaves them out
             self.list_adopted()
-        for rows in (groups := self.groups()):
+        groups = self.groups()
+        handles = (rows.gradient.handle for rows in groups)
+        combined.check_unclipped(self._optimizer, handles)
+        for rows in groups:
             if rows.cluster is not self._cluster:
                 raise invalid(
                     f"{rows.name} uses another connection",

@@ -12,7 +12,7 @@ from torch import Tensor, nn, optim
 
 from paramo.torch import private
 from paramo.torch.messages import DenseEmbeddingWarning, invalid
-from paramo.torch.table import translate
+from paramo.torch.table import combined, translate
 
 # Patterns of module names as in `named_modules`, or the modules themselves.
 Tables = str | nn.Module | Iterable[str | nn.Module]
@@ -157,7 +157,7 @@ def choose(model: nn.Module, optimizer: optim.Optimizer,
             reason = "the cluster has it as a dense parameter"
         elif reason is None and not weight.is_meta:
             reason = _default_reason(module, optimizer, groups.get(weight))
-            could_be = reason is not None
+            could_be = bool(reason) and not combined.clips(optimizer, weight)
         reasons[module] = reason
         size = 4 * weight.numel()
         if (reason and wanted is None and weight in groups
@@ -182,6 +182,8 @@ def _default_reason(module: Any, optimizer: optim.Optimizer,
         optimizer, group = own, own.param_groups[0]
     if group is None:
         return "the optimizer does not hold it"
+    if combined.clips(optimizer, module.weight):
+        return "GradientClippingOptimizer clips its gradient"
     rule = translate.rule_of(optimizer, group)
     if own or module.sparse or not translate.updates_unused_rows(rule, group):
         return None
