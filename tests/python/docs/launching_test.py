@@ -14,7 +14,7 @@ from transport.network_test import network as network
 
 from paramo.local import binary
 
-PLACEMENTS = ["allreduce"]
+PLACEMENTS = ["external", "allreduce"]
 HOSTS = {"host1": "192.0.2.1", "host2": "192.0.2.2"}
 
 

@@ -16,6 +16,7 @@ from external_model import (
     EXAMPLES,
     STEPS,
     Net,
+    Stack,
     is_last_rank,
     loss_of,
     plain_optimizer,
@@ -23,6 +24,7 @@ from external_model import (
 from support.rank_pool import die
 from torch import distributed
 from torch.utils.data import DataLoader
+from torchrec.optim import clipping, keyed, warmup
 
 Trainer = transformers.Trainer  # that package imports on first use
 KILL_STEP = len(STEPS) + 2
@@ -136,3 +138,51 @@ def with_lightning(address, name, folder, kills):
     loader = DataLoader(EXAMPLES, batch, sampler=sampler)
     path = None if kills else folder / "saved.ckpt"
     trainer.fit(Module(name, kills), loader, ckpt_path=path)
+
+
+def torchrec_optimizer(model):
+    """Warms up all rates, and clips the dense gradients."""
+
+    def keyed_by(kind, parameters):
+        return keyed.KeyedOptimizerWrapper(parameters, lambda x: kind(x, 0.05))
+
+    dense = dict(model.named_parameters())
+    table = keyed_by(torch.optim.SGD, {"items": dense.pop("items.weight")})
+    norm = clipping.GradientClipping.NORM
+    clipped = clipping.GradientClippingOptimizer(
+        keyed_by(torch.optim.RMSprop, dense),
+        norm,
+        0.5,
+        enable_global_grad_clip=True,
+        param_to_pgs={
+            x: [distributed.group.WORLD]
+            for x in dense.values()
+            if isinstance(x, distributed.tensor.DTensor)
+        },
+    )
+    stages = [warmup.WarmupStage(warmup.WarmupPolicy.LINEAR, 20, 0.1)]
+    both = keyed.CombinedOptimizer([table, clipped])
+    return warmup.WarmupOptimizer(both, stages, lr=0.01), None
+
+
+def with_torchrec(address, name, folder, kills):
+    """Its optimizers are around FSDP2's parameters, and then around DDP's."""
+    kind, make = "fsdp" if kills else "ddp", torchrec_optimizer
+    with Stack(kind, address, name, make=make, run="a") as run:
+        optimizer = run.optimizer
+        run.save(folder / "start") if kills else run.load(folder / "saved")
+        for ids in (STEPS * 2)[optimizer.steps :]:
+            if kills and optimizer.steps == KILL_STEP and is_last_rank():
+                die()
+            run.step(run.own(ids))
+            if optimizer.steps == 3:
+                run.save(folder / "saved")
+
+
+def plain_torchrec():
+    optimizer, _ = torchrec_optimizer(model := Net())
+    for ids in STEPS * 2:
+        optimizer.zero_grad()
+        loss_of(model(ids=ids)).backward()
+        optimizer.step()
+    return model.state_dict()

@@ -50,9 +50,9 @@ def is_last_rank():
     return distributed.get_rank() == distributed.get_world_size() - 1
 
 
-def plain_optimizer(model, lr=0.1):
+def plain_optimizer(model):
     """The epsilon keeps rounding errors of tiny gradients small."""
-    plain = torch.optim.Adagrad(model.parameters(), lr, eps=1e-3)
+    plain = torch.optim.Adagrad(model.parameters(), 0.1, eps=1e-3)
     return plain, torch.optim.lr_scheduler.ExponentialLR(plain, 0.9)
 
 
@@ -94,12 +94,12 @@ class Stack(contextlib.ExitStack):
     three have two workers, under FSDP2.
     """
 
-    def __init__(self, kind, address, name, lr=0.1, **options):
+    def __init__(self, kind, address, name, make=plain_optimizer, **options):
         super().__init__()
         self.kind, self.is_pipelined = kind, kind.startswith("pp")
         self.model = self.module = Net(is_tied=kind != "pp")
         self._shard(distributed.get_world_size())
-        self.plain, self.scheduler = plain_optimizer(self.model, lr)
+        self.plain, self.scheduler = make(self.model)
         self.cluster = self.enter_context(paramo.connect(address))
         options = {"tables": ["items"], "lease": 0.5, **options}
         self.optimizer = remote.distribute(
@@ -134,7 +134,8 @@ class Stack(contextlib.ExitStack):
         self.optimizer.zero_grad()
         self.backward(ids)
         self.optimizer.step()
-        self.scheduler.step()
+        if self.scheduler:
+            self.scheduler.step()
 
     def save(self, folder, save=dcp.save):
         return save(self._state(), checkpoint_id=folder)

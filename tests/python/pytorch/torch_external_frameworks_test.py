@@ -1,4 +1,4 @@
-"""Lightning, Accelerate and Transformers keep their DDP beside the tables."""
+"""Lightning, Accelerate, Transformers and TorchRec's optimizers keep working."""
 
 import warnings
 
@@ -26,10 +26,21 @@ def train(framework, *arguments, kills):
     getattr(external_frameworks, f"with_{framework}")(*arguments, kills)
 
 
+def plain_torchrec():
+    import external_frameworks
+
+    return external_frameworks.plain_torchrec()
+
+
 @pytest.mark.leases_expire
 @pytest.mark.parametrize(
     ("framework", "before", "after"),
-    [("lightning", 4, 2), ("accelerate", 2, 4), ("transformers", 4, 2)],
+    [
+        ("lightning", 4, 2),
+        ("accelerate", 2, 4),
+        ("transformers", 4, 2),
+        ("torchrec", 4, 2),
+    ],
 )
 def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
     fresh_ranks, kill_and_restart, address, name, tmp_path,
@@ -38,4 +49,6 @@ def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
     call = train, framework, address, name, tmp_path
     kill_and_restart(fresh_ranks, before, after, *call)
     expected = dict(one_process(STEPS * 2))
+    if framework == "torchrec":
+        expected = dict(*fresh_ranks.run(1, plain_torchrec))
     torch.testing.assert_close(stored_weights(address, name), expected)

@@ -79,6 +79,20 @@ def test_autocast_equals_one_process(ranks, address, name):
     assert_all_equal(results, model.state_dict())
 
 
+def compiled(kind, address, name):
+    with Stack(kind, address, name) as run:
+        run.module = torch.compile(run.module, backend="aot_eager")
+        for ids in run.optimizer.prefetch(list(map(run.own, STEPS))):
+            run.step(ids)
+        return run.weights()
+
+
+@pytest.mark.parametrize("kind", ["ddp", "fsdp-dense"])
+def test_a_compiled_model_equals_one_process(ranks, address, name, kind):
+    results = ranks.run(2, compiled, kind, address, name)
+    assert_all_equal(results, one_process(STEPS))
+
+
 def poison(run):
     """Gives only the last rank's table a gradient that is not finite."""
     if is_last_rank():

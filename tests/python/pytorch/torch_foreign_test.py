@@ -188,17 +188,31 @@ def test_a_clipped_table_is_refused(client, name, model):
         start("allreduce", model, all_clipped(model), client, name)
 
 
-@pytest.mark.parametrize("placement", PLACEMENTS)
-def test_a_pipeline_is_refused(client, name, placement):
+@pytest.mark.parametrize("placement", ["servers", "allreduce", "external"])
+def test_a_pipeline_for_sharded_tables_is_refused(client, name, placement):
     model, given = with_bags("cpu")
     ids = torch.tensor([1])
     batch = torchrec.KeyedJaggedTensor(["f"], ids, lengths=ids)
     pipelines = torchrec.distributed.train_pipeline
     with start(placement, model, given, client, name) as optimizer:
-        for kind in ("TrainPipelineSparseDist", "TrainPipelineBase"):
-            pipeline = getattr(pipelines, kind)(model, optimizer, ids.device)
-            with refused("pipeline.*batches.*prefetch"):
-                pipeline.progress(iter([batch] * 3))
+        pipeline = pipelines.TrainPipelineSparseDist(
+            model, optimizer, ids.device
+        )
+        with refused("pipeline.*batches.*prefetch"):
+            pipeline.progress(iter([batch] * 3))
+
+
+def test_the_basic_pipeline_trains_as_in_release_0_4(client, name):
+    class WithLoss(nn.Sequential):
+        def forward(self, ids):
+            return (super().forward(ids).sum(),) * 2
+
+    model = WithLoss(nn.Embedding(1, 1, _weight=torch.zeros(1, 1)))
+    given, ids = optim.SGD(model.parameters(), 1), torch.tensor([0])
+    with start("servers", model, given, client, name) as optimizer:
+        kind = torchrec.distributed.train_pipeline.TrainPipelineBase
+        pipeline, batches = kind(model, optimizer, ids.device), iter([ids] * 9)
+        assert [pipeline.progress(batches).item() for _ in "ab"] == [0, -1]
 
 
 @pytest.mark.usefixtures("process_group")

@@ -77,6 +77,12 @@ def is_within(package: str) -> bool:
     return any(_module(frame).startswith(f"{package}.") for frame in _stack())
 
 
+def objects_within(package: str) -> list[Any]:
+    """Returns those of this package's methods that are among the callers."""
+    frames = (x for x in _stack() if _module(x).startswith(f"{package}."))
+    return [frame.f_locals.get("self") for frame in frames]
+
+
 def clips_gradients() -> bool:
     return any(_module(frame) == _CLIPPING for frame in _stack())
 

@@ -75,9 +75,15 @@ def check_not_sharding() -> None:
 
 
 def check_loop() -> None:
-    """Raises InvalidArgument if a TorchRec pipeline is the caller."""
+    """Raises InvalidArgument if a TorchRec pipeline is the caller.
+
+    `TrainPipelineBase` only copies batches, and released programs may use it.
+    """
     package = _TORCHREC + "train_pipeline"
-    if package in sys.modules and callers.is_within(package):
+    if package in sys.modules and any(
+        is_instance(x, package, "TrainPipelineSparseDist")
+        for x in callers.objects_within(package)
+    ):
         raise invalid(
             "a TorchRec train pipeline is driving the training",
             "remove it, and loop over optimizer.batches(optimizer.prefetch("

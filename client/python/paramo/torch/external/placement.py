@@ -42,6 +42,7 @@ from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
+from paramo.torch.table import combined
 
 # `close` stores dense layers of at most this size without being asked to.
 CLOSE_BYTES_MAX = 1 << 30
@@ -186,8 +187,9 @@ class External(Placement):
         )
         self._norms = Norms(team, tables.groups())
         cleanup.callback(self._norms.close)
-        refuse = self.update.refuse_own_step
-        cleanup.enter_context(state.optimizer.register_step_pre_hook(refuse))
+        for member in combined.members_of(state.optimizer):
+            hook = member.register_step_pre_hook(self.update.refuse_own_step)
+            cleanup.enter_context(hook)
 
     def reduce(self, step: Step) -> Push | None:
         self._norms.forget()

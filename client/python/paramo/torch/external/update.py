@@ -6,6 +6,8 @@ import math
 import zlib
 from typing import Any
 
+from torch.optim import Optimizer
+
 from paramo._core import fault_point
 from paramo.errors import Aborted, ParamoError
 from paramo.torch import callers, private
@@ -20,7 +22,7 @@ from paramo.torch.run.placement import Step
 from paramo.torch.run.state import RunState
 from paramo.torch.step import table_set
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table import gradient
+from paramo.torch.table import combined, gradient
 from paramo.torch.tensor import samples, sharded
 
 _NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much
@@ -77,7 +79,7 @@ class Update:
         try:
             if self.rejection:
                 raise self.rejection
-            self.step_dense()
+            self._step_dense([self._state.optimizer])
         except Exception as failed:
             error = failed
         own = Ballot(steps=1, failed_rank=(ranks.rank + 1) * bool(error))
@@ -89,13 +91,12 @@ class Update:
                 hint="see the log of that rank",
             )
 
-    def step_dense(self) -> None:
-        self._is_applying = True
-        try:
-            with table_set.hiding_tables(self._state.optimizer) as optimizer:
-                optimizer.step()
-        finally:
-            self._is_applying = False
+    def create_moments(self) -> None:
+        """Takes the step at rate 0 with which PyTorch prepares a checkpoint.
+
+        It leaves out TorchRec's wrappers, whose warm-up would advance.
+        """
+        self._step_dense(combined.members_of(self._state.optimizer))
 
     def refuse_own_step(self, *_: Any) -> None:
         if not self._is_applying:
@@ -104,6 +105,15 @@ class Update:
                 "out the tables",
                 "call step() on the optimizer that Paramo returned",
             )
+
+    def _step_dense(self, optimizers: list[Optimizer]) -> None:
+        self._is_applying = True
+        try:
+            with table_set.hiding_tables(self._state.optimizer):
+                for optimizer in optimizers:
+                    optimizer.step()
+        finally:
+            self._is_applying = False
 
     def _check_gradients(self) -> ParamoError | None:
         tables = self._state.pipeline.tables

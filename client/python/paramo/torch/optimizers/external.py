@@ -124,7 +124,7 @@ class ExternalOptimizer(RunOptimizer):
         if name == "state" and found and callers.in_distributed_checkpoint():
             tables = self._paramo_run.pipeline.tables.groups()
             keys = {rows.gradient.handle: {MOMENTS: None} for rows in tables}
-            return found | keys  # PyTorch may load only the keys that it finds
+            return {**found, **keys}  # PyTorch may load only present keys
         return found
 
     @property
@@ -152,7 +152,7 @@ class ExternalOptimizer(RunOptimizer):
             Aborted: the wrapped optimizer has raised an error on another rank.
         """
         if callers.in_distributed_checkpoint():  # it creates the dense moments
-            return self._paramo_run.placement.update.step_dense()
+            return self._paramo_run.placement.update.create_moments()
         if not self._paramo_run.is_open:
             raise invalid("the optimizer is closed", "call distribute again")
         return self._paramo_step(closure, None, loss)

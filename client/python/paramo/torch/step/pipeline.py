@@ -80,7 +80,8 @@ class Pipeline:
             module._attach()
 
     def zero_grad(self, set_to_none: bool = True) -> None:
-        foreign.check_loop()
+        if self.tables.names:
+            foreign.check_loop()
         self.steps.catch_up()
         self.tables.zero_grad(set_to_none)
         self._optimizer.zero_grad(set_to_none)
