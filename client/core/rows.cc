@@ -75,6 +75,9 @@ std::vector<Slot> SlotsOf(const TableSpec& spec) {
   if (rule == "adam" || rule == "adamw" || rule == "uncorrected_adam") {
     return {{"mean", dim}, {"mean_square", dim}};
   }
+  if (rule == "partial_rowwise_adam") {
+    return {{"mean", dim}, {"mean_square", 1}};
+  }
   if (rule == "ftrl") return {{"z", dim}, {"n", dim}};
   return {};
 }

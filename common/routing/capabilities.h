@@ -26,6 +26,7 @@ enum class Capability {
   kRefresh,        // SECTION_FLAG_REFRESH
   kSearchFilters,  // TopKRequest.allow and exclude
   kRowLimits,      // TableSpec.max_rows; altered admission and expiry
+  kRuleOptions,    // optional_rule_params.h; rule partial_rowwise_adam
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

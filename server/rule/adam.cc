@@ -20,7 +20,7 @@ RuleEntry AdamEntry() {
           LearningRate(0.001),
           KeptShare("beta1", 0.9, "share of the mean that is kept"),
           KeptShare("beta2", 0.999, "share of the mean square that is kept"),
-          Epsilon(1e-8)}};
+          Epsilon(1e-8), WeightDecay()}};
   return {std::move(info),
           [](const RuleInfo& info,
              const RuleParamValues& values) -> std::unique_ptr<Rule> {
@@ -29,7 +29,8 @@ RuleEntry AdamEntry() {
                                   .beta2 = values.at("beta2"),
                                   .eps = values.at("eps"),
                                   .decay = 0};
-            return std::make_unique<ElementwiseRule<AdamKernel>>(info, adam);
+            return std::make_unique<ElementwiseRule<AdamKernel>>(
+                info, adam, values.at("weight_decay"));
           }};
 }
 

@@ -48,8 +48,11 @@ constexpr uint32_t RowSlotsOf() {
 template <class Kernel>
 class ElementwiseRule final : public Rule {
  public:
-  ElementwiseRule(RuleInfo info, Kernel kernel)
-      : info_(std::move(info)), kernel_(kernel) {
+  // The kernel gets g + `weight_decay` w in place of the gradient g.
+  ElementwiseRule(RuleInfo info, Kernel kernel, double weight_decay = 0)
+      : info_(std::move(info)),
+        kernel_(kernel),
+        weight_decay_(static_cast<float>(weight_decay)) {
     PARAMO_CHECK(info_.SlotFloats(/*dim=*/9) == StateFloats(9) - 9);
   }
 
@@ -78,13 +81,18 @@ class ElementwiseRule final : public Rule {
   }
 
   // A row is changed in place; what it was is kept beside it, and put back if
-  // some of it is not finite. Room for Adam on a tensor's block of 4,096
-  // values; wider rows pay one allocation per call.
-  static constexpr size_t kStackFloats = 3 * 4096;
+  // some of it is not finite. Room for Adam and a decayed gradient on a
+  // tensor's block of 4,096 values; wider rows pay one allocation per call.
+  static constexpr size_t kStackFloats = 4 * 4096;
 
   // `Lanes` is ScalarLanes or a Highway tag of f32.
   template <class Lanes>
   uint32_t ForEachRow(const RuleBatch& batch) const;
+
+  // Writes grad + weight_decay_ value to `out`, and returns `out`.
+  template <class Lanes>
+  const float* AddDecay(const float* grad, const float* value, uint32_t dim,
+                        float* out) const;
 
   // Each takes `state` one step on, leaves what it was in `before`, and returns
   // whether it is finite.
@@ -99,6 +107,7 @@ class ElementwiseRule final : public Rule {
 
   const RuleInfo info_;
   const Kernel kernel_;
+  const float weight_decay_;
 };
 
 template <class Kernel>
@@ -108,8 +117,8 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
   alignas(64) float on_stack[kStackFloats];
   std::unique_ptr<float[]> on_heap;
   float* before = on_stack;
-  if (floats > kStackFloats) {
-    on_heap.reset(new float[floats]);
+  if (floats + batch.dim > kStackFloats) {
+    on_heap.reset(new float[floats + batch.dim]);
     before = on_heap.get();
   }
 
@@ -130,7 +139,11 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
         step = kernel_.AtStep(number, batch.lr_scale);
       }
     }
-    if (Row<Lanes>(step, state, batch.grads[i], batch.dim, before)) {
+    const float* grad = batch.grads[i];
+    if (weight_decay_ != 0) {
+      grad = AddDecay<Lanes>(grad, state, batch.dim, before + floats);
+    }
+    if (Row<Lanes>(step, state, grad, batch.dim, before)) {
       if (Kernel::kCountsSteps) header->step = step_number;
     } else {
       std::memcpy(state, before, floats * sizeof(float));
@@ -139,6 +152,27 @@ uint32_t ElementwiseRule<Kernel>::ForEachRow(const RuleBatch& batch) const {
     }
   }
   return skipped;
+}
+
+template <class Kernel>
+template <class Lanes>
+const float* ElementwiseRule<Kernel>::AddDecay(const float* grad,
+                                               const float* value, uint32_t dim,
+                                               float* out) const {
+  size_t i = 0;
+  if constexpr (!std::is_same_v<Lanes, ScalarLanes>) {
+    const Lanes d;
+    const auto decay = hn::Set(d, weight_decay_);
+    for (; i + hn::Lanes(d) <= dim; i += hn::Lanes(d)) {
+      const auto sum =
+          hn::MulAdd(decay, hn::LoadU(d, value + i), LoadFloats(d, grad + i));
+      hn::StoreU(sum, d, out + i);
+    }
+  }
+  for (; i < dim; ++i) {
+    out[i] = std::fma(weight_decay_, value[i], LoadFloat(grad, i));
+  }
+  return out;
 }
 
 template <class Kernel>

@@ -48,13 +48,15 @@ RuleEntry NesterovEntry() {
                 .slots = {{"velocity"}},
                 .params = {LearningRate(0.01),
                            KeptShare("momentum", 0.9,
-                                     "share of the velocity that is kept")}};
+                                     "share of the velocity that is kept"),
+                           WeightDecay()}};
   return {std::move(info),
           [](const RuleInfo& info,
              const RuleParamValues& values) -> std::unique_ptr<Rule> {
             const Nesterov nesterov{.lr = values.at("lr"),
                                     .momentum = values.at("momentum")};
-            return std::make_unique<ElementwiseRule<Nesterov>>(info, nesterov);
+            return std::make_unique<ElementwiseRule<Nesterov>>(
+                info, nesterov, values.at("weight_decay"));
           }};
 }
 

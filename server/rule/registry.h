@@ -24,6 +24,7 @@ RuleEntry AdamwEntry();
 RuleEntry FtrlEntry();
 RuleEntry MomentumEntry();
 RuleEntry NesterovEntry();
+RuleEntry PartialRowwiseAdamEntry();
 RuleEntry RmspropEntry();
 RuleEntry RowwiseAdagradEntry();
 RuleEntry SgdEntry();
@@ -60,6 +61,24 @@ inline RuleParam Epsilon(double default_value) {
           .min = 1e-30,
           .max = 1,
           .help = "added to the root; bounds early steps"};
+}
+
+// The coupled (L2) form of weight decay, which ElementwiseRule applies.
+inline RuleParam WeightDecay() {
+  return {.name = "weight_decay",
+          .default_value = 0,
+          .min = 0,
+          .max = 1e6,
+          .help = "times the value, added to the gradient of each step"};
+}
+
+// It replaces a sum of 0, so new, expired and reset rows need no other start.
+inline RuleParam InitialAccumulator() {
+  return {.name = "initial_accumulator_value",
+          .default_value = 0,
+          .min = 0,
+          .max = 1e30,
+          .help = "what the sum of squares starts from"};
 }
 
 }  // namespace paramo

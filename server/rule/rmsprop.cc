@@ -55,14 +55,15 @@ RuleEntry RmspropEntry() {
       .params = {
           LearningRate(0.01),
           KeptShare("rho", 0.99, "share of the mean square that is kept"),
-          Epsilon(1e-8)}};
+          Epsilon(1e-8), WeightDecay()}};
   return {std::move(info),
           [](const RuleInfo& info,
              const RuleParamValues& values) -> std::unique_ptr<Rule> {
             const Rmsprop rmsprop{.lr = values.at("lr"),
                                   .rho = values.at("rho"),
                                   .eps = values.at("eps")};
-            return std::make_unique<ElementwiseRule<Rmsprop>>(info, rmsprop);
+            return std::make_unique<ElementwiseRule<Rmsprop>>(
+                info, rmsprop, values.at("weight_decay"));
           }};
 }
 

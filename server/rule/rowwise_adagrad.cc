@@ -32,6 +32,7 @@ struct RowwiseAdagrad {
 
   double lr;
   double eps;
+  double initial;  // stands for a = 0
 
   Step AtStep(uint32_t, double lr_scale) const {
     return {.lr = static_cast<float>(lr * lr_scale),
@@ -41,6 +42,7 @@ struct RowwiseAdagrad {
 
   Step AtRow(Step step, double sum_of_squares, uint32_t dim,
              float* row_slots) const {
+    if (row_slots[0] == 0) row_slots[0] = static_cast<float>(initial);
     row_slots[0] += static_cast<float>(sum_of_squares / dim);
     step.inverse = 1 / (std::sqrt(row_slots[0]) + step.eps);
     return step;
@@ -55,14 +57,17 @@ RuleEntry RowwiseAdagradEntry() {
                     "a' = a + (sum of g^2) / dim, one number per row; "
                     "w' = w - lr g / (sqrt(a') + eps)",
                 .slots = {{.name = "square_sum", .per_row = true}},
-                .params = {LearningRate(0.01), Epsilon(1e-10)}};
+                .params = {LearningRate(0.01), Epsilon(1e-10), WeightDecay(),
+                           InitialAccumulator()}};
   return {std::move(info),
           [](const RuleInfo& info,
              const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const RowwiseAdagrad rule{.lr = values.at("lr"),
-                                      .eps = values.at("eps")};
-            return std::make_unique<ElementwiseRule<RowwiseAdagrad>>(info,
-                                                                     rule);
+            const RowwiseAdagrad rule{
+                .lr = values.at("lr"),
+                .eps = values.at("eps"),
+                .initial = values.at("initial_accumulator_value")};
+            return std::make_unique<ElementwiseRule<RowwiseAdagrad>>(
+                info, rule, values.at("weight_decay"));
           }};
 }
 

@@ -14,11 +14,17 @@ namespace {
 
 // The registry: one line per rule, in order of name.
 constexpr RuleEntry (*kRules[])() = {
-    AdagradEntry,  AdamEntry,
-    AdamwEntry,    FtrlEntry,
-    MomentumEntry, NesterovEntry,
-    RmspropEntry,  RowwiseAdagradEntry,
-    SgdEntry,      UncorrectedAdamEntry,
+    AdagradEntry,
+    AdamEntry,
+    AdamwEntry,
+    FtrlEntry,
+    MomentumEntry,
+    NesterovEntry,
+    PartialRowwiseAdamEntry,
+    RmspropEntry,
+    RowwiseAdagradEntry,
+    SgdEntry,
+    UncorrectedAdamEntry,
 };
 
 // Levenshtein distance, for suggestions. Both words are short: `text` is cut

@@ -44,8 +44,8 @@ RuleEntry UncorrectedAdamEntry() {
                                         .beta2 = values.at("beta2"),
                                         .eps = values.at("eps"),
                                         .decay = 0}};
-            return std::make_unique<ElementwiseRule<UncorrectedAdam>>(info,
-                                                                      rule);
+            return std::make_unique<ElementwiseRule<UncorrectedAdam>>(
+                info, rule, values.at("weight_decay"));
           }};
 }
 

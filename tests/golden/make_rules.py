@@ -86,8 +86,12 @@ def momentum(w, slots, g, t, p):
     return fma(np.full_like(w, -F(p["lr"])), v, w), [v]
 
 
+def accumulated(a, p):
+    return np.where(a == 0, F(p.get("initial_accumulator_value", 0)), a)
+
+
 def adagrad(w, slots, g, t, p):
-    a = fma(g, g, slots[0])
+    a = fma(g, g, accumulated(slots[0], p))
     direction = g / (np.sqrt(a) + F(p["eps"]))
     return fma(np.full_like(w, -F(p["lr"])), direction, w), [a]
 
@@ -102,7 +106,7 @@ def square_sum(g):
 
 
 def rowwise_adagrad(w, slots, g, t, p):
-    a = slots[0] + F(square_sum(g) / g.size)
+    a = accumulated(slots[0], p) + F(square_sum(g) / g.size)
     inverse = F(1) / (np.sqrt(a) + F(p["eps"]))
     return fma(np.full_like(w, -F(p["lr"])), g * inverse, w), [a]
 
@@ -147,10 +151,24 @@ def uncorrected_adam(w, slots, g, t, p):
     return fma(np.full_like(w, -F(p["lr"])), direction, w), [m, v]
 
 
+def partial_rowwise_adam(w, slots, g, t, p):
+    m = fma(np.full_like(w, F(p["beta1"])), slots[0], F(1 - p["beta1"]) * g)
+    added = F(1 - p["beta2"]) * np.array([square_sum(g) / g.size], F)
+    v = fma(np.full_like(added, F(p["beta2"])), slots[1], added)
+    rate = F(p["lr"] / (1 - power(p["beta1"], t)))
+    scale = F(1 / (1 - power(p["beta2"], t)))
+    inverse = F(1) / (np.sqrt(v * scale) + F(p["eps"]))
+    keep = F(1 - p["lr"] * p["weight_decay"])
+    return fma(np.full_like(w, -rate), m * inverse, keep * w), [m, v]
+
+
+DECOUPLED = ("adamw", "partial_rowwise_adam")  # others add decay to g
+
 # Per rule: the step, slots of one float per element, slots of one per row.
 RULES = {"adagrad": (adagrad, 1, 0), "adam": (adam, 2, 0),
          "adamw": (adamw, 2, 0), "ftrl": (ftrl, 2, 0),
          "momentum": (momentum, 1, 0), "nesterov": (nesterov, 1, 0),
+         "partial_rowwise_adam": (partial_rowwise_adam, 1, 1),
          "rmsprop": (rmsprop, 1, 0), "rowwise_adagrad": (rowwise_adagrad, 0, 1),
          "sgd": (sgd, 0, 0), "uncorrected_adam": (uncorrected_adam, 2, 0)}
 
@@ -186,6 +204,22 @@ CASES = [
      19, 12, 1.0),
     ("uncorrected_adam", dict(lr=0.1, beta1=0.0, beta2=0.5, eps=1e-3),
      8, 5, 0.3),
+    ("partial_rowwise_adam", dict(lr=0.001, beta1=0.9, beta2=0.999, eps=1e-8,
+                                  weight_decay=0.0), 19, 6, 1.0),
+    ("partial_rowwise_adam", dict(lr=0.5, beta1=0.8, beta2=0.9, eps=1e-3,
+                                  weight_decay=0.3), 11, 5, 0.7),
+    ("sgd", dict(lr=0.01, weight_decay=0.3), 11, 5, 0.7),
+    ("momentum", dict(lr=0.01, momentum=0.9, weight_decay=0.3), 11, 5, 0.7),
+    ("nesterov", dict(lr=0.01, momentum=0.9, weight_decay=0.3), 11, 5, 0.7),
+    ("rmsprop", dict(lr=0.01, rho=0.9, eps=1e-8, weight_decay=0.3), 11, 5, 0.7),
+    ("adam", dict(lr=0.1, beta1=0.9, beta2=0.999, eps=1e-8, weight_decay=0.3),
+     11, 5, 0.7),
+    ("uncorrected_adam", dict(lr=0.1, beta1=0.9, beta2=0.999, eps=1e-8,
+                              weight_decay=0.3), 11, 5, 0.7),
+    ("adagrad", dict(lr=0.5, eps=1e-10, weight_decay=0.3,
+                     initial_accumulator_value=0.1), 11, 5, 0.7),
+    ("rowwise_adagrad", dict(lr=0.5, eps=1e-10, weight_decay=30.0,
+                             initial_accumulator_value=1000.0), 11, 5, 0.7),
 ]
 
 
@@ -214,6 +248,8 @@ def main():
             g = (random.standard_normal(dim) * scale).astype(F)
             g[t % dim] = 0
             print("g", words(g))
+            if params.get("weight_decay") and name not in DECOUPLED:
+                g = fma(np.full_like(w, F(params["weight_decay"])), w, g)
             w, slots = rule(w, slots, g, t, params)
         print("w'", words(w))
         for slot in slots:

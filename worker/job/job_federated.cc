@@ -71,6 +71,7 @@ absl::Status CheckFederated(const YamlNode& root, const JobFile& job) {
       {data.Find("partition"), "set simulation.partition"},
       {data.Find("batches_per_data_shard"), "remove it"},
       {optimizer.Find("clipping"), "see federated.privacy.clip"},
+      {optimizer.Find("weight_decay"), "remove it"},
   };
   for (const auto& [node, advice] : unused) {
     if (node == nullptr) continue;

@@ -110,6 +110,11 @@ absl::Status CheckAveraging(const YamlNode& root, const JobFile& job) {
         "would bound a sum of several steps' gradients; leave it out, or "
         "leave out averaging");
   }
+  if (const YamlNode* decay = optimizer.Find("weight_decay")) {
+    return decay->Error(
+        "local steps have no weight decay; set averaging.weight_decay, which "
+        "acts once per round");
+  }
   const size_t steps = job.averaging.local_steps;
   if (job.worker_batch() % steps != 0) {
     return averaging->Find("local_steps")

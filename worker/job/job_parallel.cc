@@ -97,10 +97,11 @@ absl::Status CheckPipeline(const YamlNode& root, const JobFile& job) {
 }
 
 absl::Status CheckTensorParallel(const YamlNode& root, const JobFile& job) {
-  if (job.rule == "rowwise_adagrad" || job.clipping.norm > 0) {
+  if (job.rule == "rowwise_adagrad" || job.rule == "partial_rowwise_adam" ||
+      job.clipping.norm > 0) {
     return root.Find("optimizer")
         ->Error(
-            "rowwise_adagrad and clipping.norm act on whole blocks, which "
+            "row-wise rules and clipping.norm act on whole blocks, which "
             "strategy tensor splits; use adagrad, clipping.value or strategy "
             "pipeline");
   }

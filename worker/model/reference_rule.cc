@@ -22,6 +22,9 @@ struct ReferenceRule::RowStep {
   float Float(const char* name) const { return static_cast<float>(At(name)); }
   double scaled_lr() const { return At("lr") * factor; }
   float lr() const { return static_cast<float>(scaled_lr()); }
+  float Accumulated(size_t i) const {
+    return first[i] == 0 ? Float("initial_accumulator_value") : first[i];
+  }
 };
 
 void ReferenceRule::Sgd(const RowStep& s) {
@@ -53,7 +56,7 @@ void ReferenceRule::Nesterov(const RowStep& s) {
 void ReferenceRule::Adagrad(const RowStep& s) {
   const float lr = s.lr(), eps = s.Float("eps");
   for (size_t i = 0; i < s.w.size(); ++i) {
-    s.first[i] = std::fma(s.g[i], s.g[i], s.first[i]);
+    s.first[i] = std::fma(s.g[i], s.g[i], s.Accumulated(i));
     const float ratio = s.g[i] / (std::sqrt(s.first[i]) + eps);
     s.w[i] = std::fma(-lr, ratio, s.w[i]);
   }
@@ -62,7 +65,7 @@ void ReferenceRule::Adagrad(const RowStep& s) {
 // Mudigere et al. 2021: one accumulator for the whole row.
 void ReferenceRule::RowwiseAdagrad(const RowStep& s) {
   const double mean = SumOfSquares(s.g) / static_cast<double>(s.dim);
-  s.first[0] += static_cast<float>(mean);
+  s.first[0] = s.Accumulated(0) + static_cast<float>(mean);
   const float inverse = 1 / (std::sqrt(s.first[0]) + s.Float("eps"));
   const float lr = s.lr();
   for (size_t i = 0; i < s.w.size(); ++i) {
@@ -105,6 +108,25 @@ void ReferenceRule::Adam(const RowStep& s) {
   }
 }
 
+// As FBGEMM's PARTIAL_ROWWISE_ADAM: AdamW with one mean square for the row.
+void ReferenceRule::PartialRowwiseAdam(const RowStep& s) {
+  const double beta1 = s.At("beta1"), beta2 = s.At("beta2");
+  const double mean = SumOfSquares(s.g) / static_cast<double>(s.dim);
+  const float added = static_cast<float>(1 - beta2) * static_cast<float>(mean);
+  s.second[0] = std::fma(s.Float("beta2"), s.second[0], added);
+  const auto scale = static_cast<float>(1 / (1 - std::pow(beta2, s.count)));
+  const float inverse = 1 / (std::sqrt(s.second[0] * scale) + s.Float("eps"));
+  const auto rate =
+      static_cast<float>(s.scaled_lr() / (1 - std::pow(beta1, s.count)));
+  const auto left =
+      static_cast<float>(1 - s.scaled_lr() * s.At("weight_decay"));
+  const float keep = s.Float("beta1"), add = static_cast<float>(1 - beta1);
+  for (size_t i = 0; i < s.w.size(); ++i) {
+    s.first[i] = std::fma(keep, s.first[i], add * s.g[i]);
+    s.w[i] = std::fma(-rate, s.first[i] * inverse, left * s.w[i]);
+  }
+}
+
 // McMahan et al. 2013, Alg. 1: first is z, second is n. The factor scales the
 // gradient in z (docs/rules.md).
 void ReferenceRule::Ftrl(const RowStep& s) {
@@ -125,16 +147,17 @@ void ReferenceRule::Ftrl(const RowStep& s) {
 
 ReferenceRule::Step ReferenceRule::StepOf(const std::string& rule) {
   PARAMO_CHECK(FindRuleSchema(rule) != nullptr);
-  static const auto* const kSteps =
-      new std::map<std::string, Step>{{"adagrad", &Adagrad},
-                                      {"adam", &Adam},
-                                      {"adamw", &Adam},
-                                      {"ftrl", &Ftrl},
-                                      {"momentum", &Momentum},
-                                      {"nesterov", &Nesterov},
-                                      {"rmsprop", &Rmsprop},
-                                      {"rowwise_adagrad", &RowwiseAdagrad},
-                                      {"sgd", &Sgd}};
+  static const auto* const kSteps = new std::map<std::string, Step>{
+      {"adagrad", &Adagrad},
+      {"adam", &Adam},
+      {"adamw", &Adam},
+      {"ftrl", &Ftrl},
+      {"momentum", &Momentum},
+      {"nesterov", &Nesterov},
+      {"partial_rowwise_adam", &PartialRowwiseAdam},
+      {"rmsprop", &Rmsprop},
+      {"rowwise_adagrad", &RowwiseAdagrad},
+      {"sgd", &Sgd}};
   return kSteps->at(rule);
 }
 
@@ -145,8 +168,12 @@ ReferenceRule::ReferenceRule(const std::string& rule,
   for (const auto& parameter : FindRuleSchema(rule)->parameters) {
     parameters_.try_emplace(parameter.name, parameter.default_value);
   }
+  if (rule != "adamw" && step_ != &PartialRowwiseAdam && step_ != &Ftrl) {
+    coupled_decay_ = static_cast<float>(parameters_.at("weight_decay"));
+    parameters_.erase("weight_decay");  // Adam would take it for adamw's
+  }
   if (step_ != &Sgd) first_.resize(rows * dim);
-  if (step_ == &Adam || step_ == &Ftrl) second_.resize(rows * dim);
+  if (slot_floats() > dim) second_.resize(rows * dim);
 }
 
 void ReferenceRule::Apply(size_t row, absl::Span<const float> gradient,
@@ -156,6 +183,13 @@ void ReferenceRule::Apply(size_t row, absl::Span<const float> gradient,
   auto memory = [&](std::vector<float>& of) {
     return of.empty() ? nullptr : &of[row * dim_];
   };
+  std::vector<float> decayed;
+  if (coupled_decay_ != 0) {
+    for (size_t i = 0; i < values.size(); ++i) {
+      decayed.push_back(std::fma(coupled_decay_, values[i], gradient[i]));
+    }
+    gradient = decayed;
+  }
   step_({parameters_, factor, ++steps_[row], dim_, gradient, values,
          memory(first_), memory(second_)});
 }
@@ -163,6 +197,7 @@ void ReferenceRule::Apply(size_t row, absl::Span<const float> gradient,
 size_t ReferenceRule::slot_floats() const {
   if (step_ == &Sgd) return 0;
   if (step_ == &RowwiseAdagrad) return 1;
+  if (step_ == &PartialRowwiseAdam) return dim_ + 1;
   return step_ == &Adam || step_ == &Ftrl ? 2 * dim_ : dim_;
 }
 
@@ -179,7 +214,7 @@ uint64_t ReferenceRule::AppendState(size_t row,
   for (size_t i = 0; i < slot_floats(); ++i) {
     slots.push_back((i < dim_ ? first_ : second_)[row * dim_ + i % dim_]);
   }
-  return step_ == &Adam ? steps_[row] : 0;
+  return step_ == &Adam || step_ == &PartialRowwiseAdam ? steps_[row] : 0;
 }
 
 // FTRL computes its weights from z, so zeros would erase them.

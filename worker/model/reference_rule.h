@@ -48,12 +48,14 @@ class ReferenceRule {
   static void RowwiseAdagrad(const RowStep& s);
   static void Rmsprop(const RowStep& s);
   static void Adam(const RowStep& s);
+  static void PartialRowwiseAdam(const RowStep& s);
   static void Ftrl(const RowStep& s);
   static Step StepOf(const std::string& rule);
 
   const Step step_;
   const size_t dim_;
   Parameters parameters_;
+  float coupled_decay_ = 0;    // times the value, added to the gradient
   std::vector<float> first_;   // [rows, dim]: velocity, sum of squares, mean, z
   std::vector<float> second_;  // [rows, dim]: adam's mean square, ftrl's n
   std::vector<uint32_t> steps_;  // of each row

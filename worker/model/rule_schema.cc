@@ -27,11 +27,13 @@ Parameter Penalty(const char* name, double default_value) {
 }  // namespace
 
 const std::vector<RuleSchema>& RuleSchemas() {
+  const Parameter decay = Penalty("weight_decay", 0);
+  const Parameter initial = {"initial_accumulator_value", 0, 0, 1e30};
   static const auto* const kSchemas = new std::vector<RuleSchema>{
-      {"adagrad", {LearningRate(0.01), Epsilon(1e-10)}},
+      {"adagrad", {LearningRate(0.01), Epsilon(1e-10), decay, initial}},
       {"adam",
        {LearningRate(0.001), KeptShare("beta1", 0.9), KeptShare("beta2", 0.999),
-        Epsilon(1e-8)}},
+        Epsilon(1e-8), decay}},
       {"adamw",
        {LearningRate(0.001), KeptShare("beta1", 0.9), KeptShare("beta2", 0.999),
         Epsilon(1e-8), KeptShare("weight_decay", 0.01)}},
@@ -40,11 +42,15 @@ const std::vector<RuleSchema>& RuleSchemas() {
         Penalty("beta", 1),
         Penalty("l1", 0),
         Penalty("l2", 0)}},
-      {"momentum", {LearningRate(0.01), KeptShare("momentum", 0.9)}},
-      {"nesterov", {LearningRate(0.01), KeptShare("momentum", 0.9)}},
-      {"rmsprop", {LearningRate(0.01), KeptShare("rho", 0.99), Epsilon(1e-8)}},
-      {"rowwise_adagrad", {LearningRate(0.01), Epsilon(1e-10)}},
-      {"sgd", {LearningRate(0.01)}}};
+      {"momentum", {LearningRate(0.01), KeptShare("momentum", 0.9), decay}},
+      {"nesterov", {LearningRate(0.01), KeptShare("momentum", 0.9), decay}},
+      {"partial_rowwise_adam",
+       {LearningRate(0.001), KeptShare("beta1", 0.9), KeptShare("beta2", 0.999),
+        Epsilon(1e-8), KeptShare("weight_decay", 0)}},
+      {"rmsprop",
+       {LearningRate(0.01), KeptShare("rho", 0.99), Epsilon(1e-8), decay}},
+      {"rowwise_adagrad", {LearningRate(0.01), Epsilon(1e-10), decay, initial}},
+      {"sgd", {LearningRate(0.01), decay}}};
   return *kSchemas;
 }
 

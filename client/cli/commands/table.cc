@@ -71,7 +71,7 @@ int RunTableCreate(const Args& args) {
   config
       .Choice("rule", table.rule,
               {"sgd", "momentum", "nesterov", "adagrad", "rowwise_adagrad",
-               "rmsprop", "adam", "adamw", "ftrl"},
+               "rmsprop", "adam", "adamw", "partial_rowwise_adam", "ftrl"},
               "how gradients change rows")
       .FlagOnly();
   config.Texts("param", table.params, "of the rule; repeat for more")

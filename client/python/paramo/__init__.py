@@ -32,8 +32,9 @@ from paramo.records import Record, RecordInfo, Records
 from paramo.row_state import RowBatch
 from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           Constant, Initializer, Momentum, Nesterov, Normal,
-                          RMSprop, Round, RowwiseAdagrad, Rule, Schedule, Sync,
-                          UncorrectedAdam, Uniform, Xavier, Zeros)
+                          PartialRowwiseAdam, RMSprop, Round, RowwiseAdagrad,
+                          Rule, Schedule, Sync, UncorrectedAdam, Uniform,
+                          Xavier, Zeros)
 from paramo.serving import Lookup, Replicas, ServedTable, ServedVersion
 from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
                              SnapshotProgress, SnapshotSchedule, SnapshotStore)
@@ -67,6 +68,7 @@ __all__ = [
     "Initializer", "InvalidArgument", "Job", "LocalCluster", "LocalReplicas",
     "Lookup", "Models", "Momentum",
     "Nccl", "Nesterov", "Normal", "NotFound", "ParamoError", "PermissionDenied",
+    "PartialRowwiseAdam",
     "RMSprop", "Record", "RecordInfo", "Records", "Replicas",
     "ResourceExhausted", "RestorePlan", "Round", "RowBatch",
     "RowwiseAdagrad",

@@ -8,6 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import ClassVar
 
+# Clusters before release 0.5.0 refuse these, unless their default is not 0.
+_OMITTED_IF_ZERO = ("weight_decay", "initial_accumulator_value")
+
 
 @dataclass(frozen=True)
 class Rule:
@@ -17,13 +20,16 @@ class Rule:
 
     def params(self) -> dict[str, float]:
         return {field.name: float(getattr(self, field.name))
-                for field in fields(self)}
+                for field in fields(self)
+                if field.name not in _OMITTED_IF_ZERO or field.default
+                or getattr(self, field.name)}
 
 
 @dataclass(frozen=True)
 class SGD(Rule):
     name: ClassVar[str] = "sgd"
     lr: float = 0.01
+    weight_decay: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -31,6 +37,7 @@ class Momentum(Rule):
     name: ClassVar[str] = "momentum"
     lr: float = 0.01
     momentum: float = 0.9
+    weight_decay: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -38,6 +45,7 @@ class Nesterov(Rule):
     name: ClassVar[str] = "nesterov"
     lr: float = 0.01
     momentum: float = 0.9
+    weight_decay: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -45,6 +53,8 @@ class Adagrad(Rule):
     name: ClassVar[str] = "adagrad"
     lr: float = 0.01
     eps: float = 1e-10
+    weight_decay: float = 0.0
+    initial_accumulator_value: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -52,6 +62,8 @@ class RowwiseAdagrad(Rule):
     name: ClassVar[str] = "rowwise_adagrad"
     lr: float = 0.01
     eps: float = 1e-10
+    weight_decay: float = 0.0
+    initial_accumulator_value: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -60,6 +72,7 @@ class RMSprop(Rule):
     lr: float = 0.01
     rho: float = 0.99
     eps: float = 1e-8
+    weight_decay: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -69,6 +82,7 @@ class Adam(Rule):
     beta1: float = 0.9
     beta2: float = 0.999
     eps: float = 1e-8
+    weight_decay: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -90,6 +104,19 @@ class UncorrectedAdam(Rule):
     beta1: float = 0.9
     beta2: float = 0.999
     eps: float = 1e-8
+    weight_decay: float = 0.0
+
+
+@dataclass(frozen=True)
+class PartialRowwiseAdam(Rule):
+    """AdamW with one mean square per row, which halves its state."""
+
+    name: ClassVar[str] = "partial_rowwise_adam"
+    lr: float = 0.001
+    beta1: float = 0.9
+    beta2: float = 0.999
+    eps: float = 1e-8
+    weight_decay: float = 0.0
 
 
 @dataclass(frozen=True)

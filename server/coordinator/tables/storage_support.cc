@@ -9,6 +9,7 @@
 #include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/tables/optional_rule_params.h"
 
 namespace paramo {
 namespace {
@@ -27,9 +28,25 @@ bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
   });
 }
 
+// Returns the part of `rule` that needs Capability::kRuleOptions, or "".
+std::string NewRuleOption(const v1::UpdateRule& rule) {
+  if (rule.name() == "partial_rowwise_adam") return "rule partial_rowwise_adam";
+  for (const std::string& name : OptionalRuleParams(rule.name())) {
+    const auto param = rule.params().find(name);
+    if (param != rule.params().end() && param->second != 0) {
+      return absl::StrCat("the rule parameter ", name);
+    }
+  }
+  return "";
+}
+
 // Returns an option of `spec` that `server` lacks, or "".
 template <typename Server>
 std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
+  if (std::string option = NewRuleOption(spec.rule());
+      !option.empty() && !HasCapability(server, Capability::kRuleOptions)) {
+    return option;
+  }
   if (spec.max_rows() > 0 && !HasCapability(server, Capability::kRowLimits)) {
     return "max_rows and alterable admission and expiry";
   }
@@ -49,6 +66,7 @@ std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
 }
 
 const char* FirstReleaseWith(const v1::TableSpec& spec) {
+  if (!NewRuleOption(spec.rule()).empty()) return "0.5.0";
   return spec.rule().name() == kLatestRule || spec.max_rows() > 0 ? "0.4.0"
                                                                   : "0.3.0";
 }
@@ -77,6 +95,7 @@ bool SupportsAllTables(const v1::RegisterServerRequest& server) {
   return HasCapability(server, Capability::k16BitStorage) &&
          HasCapability(server, Capability::kUncorrectedAdam) &&
          HasCapability(server, Capability::kRowLimits) &&
+         HasCapability(server, Capability::kRuleOptions) &&
          HasCapability(server, Capability::kLatestRule);
 }
 

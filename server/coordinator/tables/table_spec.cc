@@ -13,6 +13,7 @@
 #include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/coordinator/tables/optional_rule_params.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -148,6 +149,16 @@ std::string ShapeText(const v1::TableSpec& spec) {
   return absl::StrCat("[", absl::StrJoin(spec.tensor().shape(), ", "), "]");
 }
 
+// Returns the parameters of a normalised rule, with the ones that it omits.
+std::map<std::string, double> AllParams(const v1::UpdateRule& rule) {
+  std::map<std::string, double> params(rule.params().begin(),
+                                       rule.params().end());
+  for (const std::string& name : OptionalRuleParams(rule.name())) {
+    params.try_emplace(name, 0);
+  }
+  return params;
+}
+
 }  // namespace
 
 absl::StatusOr<std::string> NormaliseRule(const RuleCheck& check,
@@ -159,6 +170,9 @@ absl::StatusOr<std::string> NormaliseRule(const RuleCheck& check,
                                        rule->params().end());
   absl::StatusOr<CheckedRule> checked = check(rule->name(), params);
   if (!checked.ok()) return Annotate(checked.status(), "rule");
+  for (const std::string& name : OptionalRuleParams(rule->name())) {
+    if (checked->params[name] == 0) checked->params.erase(name);
+  }
   rule->mutable_params()->clear();
   for (const auto& [name, value] : checked->params) {
     (*rule->mutable_params())[name] = value;
@@ -219,9 +233,10 @@ std::string DescribeDifference(const v1::TableSpec& there,
   difference.Compare("tensor", ShapeText(there), ShapeText(asked));
   difference.Compare("rule.name", there.rule().name(), asked.rule().name());
   if (there.rule().name() == asked.rule().name()) {
-    for (const auto& [name, value] : there.rule().params()) {
-      auto other = asked.rule().params().find(name);
-      if (other == asked.rule().params().end()) continue;
+    const std::map<std::string, double> asked_params = AllParams(asked.rule());
+    for (const auto& [name, value] : AllParams(there.rule())) {
+      auto other = asked_params.find(name);
+      if (other == asked_params.end()) continue;
       difference.Compare(absl::StrCat("rule.params.", name), value,
                          other->second);
     }

@@ -43,7 +43,8 @@ def days(tmp_path, monkeypatch):
         )
 
 
-@pytest.mark.parametrize("rule", ["sgd", "rowwise_adagrad", "adam", "ftrl"])
+@pytest.mark.parametrize("rule", ["sgd", "rowwise_adagrad", "adam", "ftrl",
+                                  "partial_rowwise_adam"])
 def test_a_file_continues_as_if_training_had_not_ended(rule, address, name):
     data = PRICE | {"file": "a", "partition": "contiguous"}
     keys = {"job": name, "model": DEEP, "optimizer": {"rule": rule, "lr": 0.05}}

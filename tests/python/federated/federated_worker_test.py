@@ -104,6 +104,7 @@ def test_images_are_scaled_alike_at_every_site(worker, tmp_path, address, name):
 @pytest.mark.parametrize("job, status, message", [
     ({"workers": 2}, 78, "set federated.sites"),
     ({"optimizer": {"rule": "adam", "lr": 1}}, 78, "federated.server"),
+    ({"optimizer": JOB["optimizer"] | {"weight_decay": 1}}, 78, "not apply"),
     ({"federated": {"sites": 3, "rounds": 1, "secure": True,
                     "reducer": "median"}}, 78, "reveals only the sum"),
     ({"data": JOB["data"] | {"scaling": "standard"}}, 78, "its own mean"),

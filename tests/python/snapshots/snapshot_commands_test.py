@@ -22,7 +22,7 @@ from support.snapshots import (
 from support.waiting import wait_until
 
 RULES = [paramo.SGD, paramo.Momentum, paramo.Adagrad, paramo.RowwiseAdagrad,
-         paramo.RMSprop, paramo.Adam, paramo.FTRL]
+         paramo.RMSprop, paramo.Adam, paramo.FTRL, paramo.PartialRowwiseAdam]
 
 
 @pytest.fixture

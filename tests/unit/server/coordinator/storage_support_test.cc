@@ -86,6 +86,31 @@ TEST_F(StorageSupportTest, KeepsANewRuleFromAnOldServer) {
   EXPECT_FALSE(CheckServerSupportsTables(state, old).ok());
 }
 
+TEST(RuleSupportTest, AnOldServerHoldsOnlyTablesWithoutNewRuleOptions) {
+  const auto refusal = [](const std::string& rule, const std::string& param,
+                          double value) {
+    v1::ClusterState state;
+    v1::UpdateRule& stored =
+        *state.add_tables()->mutable_spec()->mutable_rule();
+    stored.set_name(rule);
+    (*stored.mutable_params())[param] = value;
+    v1::RegisterServerRequest server;
+    server.set_build(kBuild);
+    EXPECT_TRUE(CheckServerSupportsTables(state, server).ok());
+    server.set_build("paramo 0.4.0");
+    EXPECT_FALSE(SupportsAllTables(server));
+    return std::string(CheckServerSupportsTables(state, server).message());
+  };
+  EXPECT_EQ(refusal("sgd", "weight_decay", 0), "");
+  EXPECT_EQ(refusal("adamw", "weight_decay", 0.1), "");
+  EXPECT_THAT(refusal("sgd", "weight_decay", 0.1),
+              AllOf(HasSubstr("weight_decay"), HasSubstr("0.5.0")));
+  EXPECT_THAT(refusal("adagrad", "initial_accumulator_value", 0.1),
+              HasSubstr("initial_accumulator_value"));
+  EXPECT_THAT(refusal("partial_rowwise_adam", "lr", 0.1),
+              HasSubstr("rule partial_rowwise_adam"));
+}
+
 TEST_F(StorageSupportTest, TheLatestAdvertisedListDecidesAfterARestart) {
   ASSERT_TRUE(Register(kBuild, {"bundles"}).ok());
   ASSERT_TRUE(Open().ok());

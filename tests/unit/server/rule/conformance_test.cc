@@ -58,7 +58,7 @@ class RuleConformance : public testing::TestWithParam<std::string> {
   }
 };
 
-TEST_P(RuleConformance, EveryWidthEqualsScalarAtEveryTailAndAlignment) {
+void ExpectEveryWidthEqualsScalar(const Rule& rule) {
   constexpr uint32_t kWidest = 0;  // this machine's own width: Apply
   std::vector<uint32_t> dims = {100, 127, 128, 683, 2049, 4097};
   for (uint32_t dim = 1; dim <= 70; ++dim) dims.push_back(dim);
@@ -66,7 +66,7 @@ TEST_P(RuleConformance, EveryWidthEqualsScalarAtEveryTailAndAlignment) {
     BitGen gen(11);
     for (const uint32_t dim : dims) {
       constexpr size_t kRows = 7;  // more than are prefetched ahead
-      TestRows vector(kRows, dim, SlotFloats(dim));
+      TestRows vector(kRows, dim, rule.info().SlotFloats(dim));
       FillRows(gen, vector);
       TestRows scalar(vector);
       for (size_t misalignment = 0; misalignment < 4; ++misalignment) {
@@ -79,15 +79,27 @@ TEST_P(RuleConformance, EveryWidthEqualsScalarAtEveryTailAndAlignment) {
                               .lr_scale = misalignment == 0 ? 1 : 0.3};
         RuleBatch twin = batch;
         twin.rows = scalar.rows();
-        EXPECT_EQ(lanes == kWidest ? rule_->Apply(batch)
-                                   : rule_->ApplyAtWidth(batch, lanes),
+        EXPECT_EQ(lanes == kWidest ? rule.Apply(batch)
+                                   : rule.ApplyAtWidth(batch, lanes),
                   0u);
-        EXPECT_EQ(rule_->ApplyScalar(twin), 0u);
+        EXPECT_EQ(rule.ApplyScalar(twin), 0u);
         ASSERT_EQ(vector.bytes(), scalar.bytes())
             << "dim " << dim << " lanes " << lanes;
       }
     }
   }
+}
+
+TEST_P(RuleConformance, EveryWidthEqualsScalarAtEveryTailAndAlignment) {
+  ExpectEveryWidthEqualsScalar(*rule_);
+}
+
+TEST_P(RuleConformance, EveryWidthEqualsScalarWithAllOptions) {
+  std::map<std::string, double> options;
+  for (const RuleParam& param : rule_->info().params) {
+    if (param.default_value == 0) options[param.name] = 0.1;
+  }
+  ExpectEveryWidthEqualsScalar(*MustMake(GetParam(), options));
 }
 
 TEST_P(RuleConformance, ScaleScalesTheStep) {

@@ -24,7 +24,7 @@ TEST(MakeRule, UnknownRuleNamesAllAndTheNearest) {
       AllOf(HasSubstr("unknown rule \"adagard\""),
             HasSubstr("did you mean \"adagrad\"?"),
             HasSubstr("rules: adagrad, adam, adamw, ftrl, momentum, nesterov, "
-                      "rmsprop, rowwise_adagrad, sgd")));
+                      "partial_rowwise_adam, rmsprop, rowwise_adagrad, sgd")));
   EXPECT_THAT(Refusal("", {}), HasSubstr("rules: "));
 }
 

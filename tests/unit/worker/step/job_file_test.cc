@@ -113,8 +113,9 @@ TEST(JobFile, ReadsAsyncAndHyperParameters) {
 }
 
 TEST(JobFile, KnowsEveryRule) {
-  for (const char* rule : {"adagrad", "adam", "adamw", "ftrl", "momentum",
-                           "nesterov", "rmsprop", "rowwise_adagrad", "sgd"}) {
+  for (const char* rule :
+       {"adagrad", "adam", "adamw", "ftrl", "momentum", "nesterov",
+        "partial_rowwise_adam", "rmsprop", "rowwise_adagrad", "sgd"}) {
     const std::string text = absl::StrReplaceAll(kGood, {{"momentum", rule}});
     auto job = ParseJobFile(text, "job.yaml");
     ASSERT_TRUE(job.ok()) << job.status();
@@ -211,6 +212,9 @@ TEST(JobFile, RefusesAveragingThatCannotBe) {
             "averaging.rule"},
            {absl::StrReplaceAll(four, {{"sync: bsp", "sync: ssp:2"}}),
             "set sync to bsp"},
+           {absl::StrReplaceAll(
+                four, {{"lr: 0.05", "lr: 0.05\n  weight_decay: 0.1"}}),
+            "set averaging.weight_decay"},
            {absl::StrReplaceAll(
                 four, {{"lr: 0.05", "lr: 0.05\n  clipping: {norm: 1}"}}),
             "clipping"}}) {
