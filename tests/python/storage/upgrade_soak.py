@@ -52,6 +52,27 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
             line = sys.stdin.readline()
             print(count, flush=True)
 """
+# Trains each named model for three steps with decay, and prints its rows.
+TRAINER = """
+import sys
+import paramo.torch
+import torch
+with paramo.connect(sys.argv[1], timeout=120) as client:
+    for name in sys.argv[2:]:
+        rows = torch.nn.Embedding.from_pretrained(torch.ones(3, 2), False)
+        model = torch.nn.Sequential(rows)
+        plain = torch.optim.Adagrad(rows.parameters(), 0.1, weight_decay=0.3)
+        with paramo.torch.distribute(model, plain, client, name=name,
+                                     tables="0",
+                                     existing="resume") as optimizer:
+            for ids in [0, 1], [1], [0, 0]:
+                optimizer.zero_grad()
+                model(torch.tensor(ids)).square().sum().backward()
+                optimizer.step()
+            print(model(torch.arange(3)).tolist())
+"""
+NEW_RULES = [paramo.SGD(weight_decay=0.1), paramo.PartialRowwiseAdam(),
+             paramo.RowwiseAdagrad(initial_accumulator_value=0.1)]
 
 
 class MixedCluster(RecoveryCluster):
@@ -126,6 +147,56 @@ def test_mixed_replicas_are_identical(tmp_path, coordinator):
             train(client, seed=5)
             client.restore("mixed", tmp_path / "snapshots", overwrite=True)
             assert contents(client) == before
+
+
+def train_with_decay(version, nodes, *names):
+    old = {"PYTHONPATH": str(RELEASED / "python")}
+    return subprocess.run(
+        [sys.executable, "-c", TRAINER, nodes.address, *names],
+        env=os.environ | (old if version == "released" else {}),
+        capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("old", ["coordinator", "server-1"])
+def test_weight_decay_passes_through_an_upgrade(tmp_path, old):
+    coordinator, server = ("released" if name == old else "current"
+                           for name in ("coordinator", "server-1"))
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as(coordinator, [server, "current"], replicas=2)
+        *_, first, second = train_with_decay(
+            "released", nodes, "a", "b", "b").stdout.splitlines()
+        assert train_with_decay("current", nodes, "c").stdout.strip() == first
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            for rule in NEW_RULES:
+                with pytest.raises(paramo.ParamoError, match=(
+                        "has no parameter|unknown rule|upgrade it to 0.5.0")):
+                    client.table("t", dim=1, rule=rule)
+        nodes.upgrade(old)
+        resumed = train_with_decay("current", nodes, "a", "c", "d")
+        assert resumed.stdout.splitlines()[:2] == [second] * 2
+        assert "weight_decay" in train_with_decay("released", nodes, "d").stderr
+
+
+def test_new_rules_have_equal_replicas_after_a_kill(tmp_path):
+    def read(client):
+        batches = [client.table(rule.name).read(KEYS) for rule in NEW_RULES]
+        return [x.values.tobytes() for x in batches]
+
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as("current", ["current", "current"], replicas=2)
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            for rule in NEW_RULES * 3:
+                table = client.table(rule.name, dim=DIM, rule=rule,
+                                     init=paramo.Normal(1))
+                table.push(KEYS, table.pull(KEYS) ** 2)
+            before = read(client)
+            nodes.kill(*nodes.servers)
+            nodes.start_servers()
+            for server in "1", "2":
+                nodes.wait_for_replicas(2)
+                nodes.cli("server", "drain", server)
+                assert read(client) == before
+                nodes.cli("server", "undrain", server)
 
 
 def test_a_released_server_applies_a_filter(tmp_path):

@@ -22,7 +22,7 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import fits, shape_of
 from paramo.torch.model.store import REPLICA, VALUE
 from paramo.torch.names import find_table, step_count_name, table_name
-from paramo.torch.table import row_ages, selection
+from paramo.torch.table import row_ages, selection, translate
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.target import limits_of
@@ -143,7 +143,8 @@ class Adaptation:
         shrinks = rows.spec.is_bounded and (rows.count or 0) < (
             (entry and entry.shape[0]) or 0
         )
-        if old and weight is None and not shrinks and _opens(rows):
+        is_same = old and not shrinks and translate.has_options(old, rule)
+        if is_same and weight is None and _opens(rows):
             return self._note("kept", name)
         self._replaced.add(name)
         self._records[VALUE + name] = None
@@ -202,11 +203,7 @@ def changes_only_options(
 
 
 def has_rule(table: Table, rule: Rule) -> bool:
-    """The rate does not count, because each push scales it."""
-    return table.rule == rule.name and all(
-        key == "lr" or table.rule_params.get(key) == value
-        for key, value in rule.params().items()
-    )
+    return table.rule == rule.name and translate.has_options(table, rule)
 
 
 def _opens(rows: Rows) -> bool:

@@ -44,10 +44,10 @@ class DistributedOptimizer(RunOptimizer):
     With `sync`, all workers start from the values of rank 0, which is $RANK if
     $WORLD_SIZE is the number of workers.
 
-    It rejects `dampening`, `lr_decay`, `amsgrad`, `centered`,
-    `initial_accumulator_value` and RMSprop's `momentum`. `SparseAdam` keeps its
-    step count in a second table, `TABLE.steps`; include that in a snapshot of
-    selected tables. Gradient hooks see only the worker's own gradient.
+    It rejects `dampening`, `lr_decay`, `amsgrad`, `centered` and RMSprop's
+    `momentum`. `SparseAdam` keeps its step count in a second table,
+    `TABLE.steps`; include that in a snapshot of selected tables. Gradient hooks
+    see only the worker's own gradient.
 
     Weights that the program modifies are uploaded at the next step, and a
     loaded model with tables at once. With several workers, an upload takes one

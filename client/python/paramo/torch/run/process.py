@@ -16,6 +16,7 @@ from paramo.errors import Cancelled
 from paramo.internal import Link
 from paramo.torch.messages import invalid
 from paramo.torch.run.state import RunState
+from paramo.torch.table import placeholder
 
 
 class OpenRun(Protocol):
@@ -93,4 +94,5 @@ def _place(cluster: Cluster) -> tuple[int, int, int]:
 
 
 def _parameters(optimizer: Optimizer) -> set[Tensor]:
-    return {p for group in optimizer.param_groups for p in group["params"]}
+    groups = placeholder.complete(optimizer).param_groups
+    return {p for group in groups for p in group["params"]}

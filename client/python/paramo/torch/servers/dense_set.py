@@ -179,9 +179,10 @@ class DenseSet:
                     "add parameters with add_param_group",
                 )
             rule = translate.rule_of(self._optimizer, group)
-            if rule.name == "rowwise_adagrad":
+            if rule.name in translate.ROW_SLOTS:
+                kind = type(translate.member(self._optimizer, group))
                 raise invalid(
-                    "RowWiseAdagrad holds a dense parameter",
+                    f"{kind.__name__} holds a dense parameter",
                     "give it only embeddings that are tables",
                 )
             if rates.get(name):
@@ -252,10 +253,7 @@ class DenseSet:
         changed, modified = [], self.modified()
         for parameter, remote in self.remotes.items():
             state = self._optimizer.state.pop(parameter, None)
-            if not state or not any(
-                torch.is_tensor(value) and value.any()
-                for value in state.values()
-            ):
+            if not state or not translate.is_started(state, remote.rule):
                 state = None
             if state or remote in modified:
                 changed.append((remote, state))

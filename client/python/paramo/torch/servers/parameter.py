@@ -102,7 +102,7 @@ def read_moments(cluster: Cluster, remotes: Sequence[RemoteParameter]
                  ) -> dict[Tensor, dict[str, Tensor]]:
     """Returns the cluster's optimizer state in PyTorch's format."""
     states = Link(cluster).read_states([x.tensor for x in remotes])
-    return {x.parameter: translate.to_torch(x.rule.name, state,
+    return {x.parameter: translate.to_torch(x.rule.name, x.rule.params(), state,
                                             x.parameter.shape)
             for x, state in zip(remotes, states, strict=True)}
 

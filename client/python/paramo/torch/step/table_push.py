@@ -11,7 +11,8 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.internal import Link
-from paramo.torch.table import gradient, translate
+from paramo.torch.messages import warn
+from paramo.torch.table import decay, gradient, translate
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.translate import Group, key_array
@@ -25,7 +26,7 @@ def parts(optimizer: Optimizer, tables: Mapping[Rows, Group]) -> list[Any]:
         {
             rows: keys
             for rows, (keys, _) in grads.items()
-            if rows.pusher.decays(optimizer, tables[rows])
+            if rows.pusher.decays(rows.source(), optimizer, tables[rows])
         }
     )
     StepCount.refresh(
@@ -39,12 +40,25 @@ def parts(optimizer: Optimizer, tables: Mapping[Rows, Group]) -> list[Any]:
             state = ruler[0].state.setdefault(rows.gradient.handle, {})
             rows.checks.check_step(state, rule, ruler[1])
             scale = scales.of(rule, *ruler)
-            decayed = weights.get(rows)
-            grad = translate.effective_gradient(grad, decayed, rule, ruler[1])
+            if (stored := decay.stored(rows.source())) and rows in weights:
+                _warn_of_partial_decay(rows, stored)
+            grad = translate.effective_gradient(
+                grad, weights.get(rows), rule, ruler[1], stored
+            )
         else:
             scale = pusher.own_scale(rows.name, tables[rows])
         result += pusher.parts(rows.source(), keys, grad, scale)
     return result
+
+
+def _warn_of_partial_decay(rows: Rows, stored: float) -> None:
+    if (member := Link(rows.cluster).shared) and member.is_bsp:
+        warn(
+            f"the servers apply weight_decay={stored:g} to {rows.name}, and "
+            "the optimizer has another. A row that only some workers use gets "
+            "only their share of the difference. To change the table, start a "
+            'new run= or pass existing="adapt"'
+        )
 
 
 def _pull(keys: Mapping[Rows, Tensor]) -> dict[Rows, Tensor]:

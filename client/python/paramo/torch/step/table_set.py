@@ -95,7 +95,7 @@ class TableSet:
     def rules(self) -> dict[Rows, Rule]:
         return {
             rows: (rows.pusher.has_own_rule and rows.pusher.rule)
-            or translate.rule_of(self._optimizer, group)
+            or translate.table_rule_of(self._optimizer, group)
             for rows, group in self.groups().items()
         }
 

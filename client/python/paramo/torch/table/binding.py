@@ -15,6 +15,7 @@ from paramo.internal import Link
 from paramo.rules import UncorrectedAdam
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
+from paramo.torch.table import decay
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.target import check_options
@@ -96,7 +97,8 @@ def _open(
     except SchemaMismatch:
         return {}
     except (FailedPrecondition, InvalidArgument) as error:
-        if UncorrectedAdam.name in str(error):  # an older cluster
+        # An older cluster lacks these.
+        if UncorrectedAdam.name in str(error) or decay.PARAM in str(error):
             return {}
         raise
     for count, (table, _) in zip(counts, tables[len(batch) :], strict=True):

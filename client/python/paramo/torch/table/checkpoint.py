@@ -177,7 +177,8 @@ def _stored_moments(rows: Rows) -> dict[str, Tensor]:
     # Adam counts steps per row, which PyTorch's format cannot hold.
     if (state and not rows.pusher.has_own_rule and not state["step"].any()
             and (ids := _dense_keys(rows, state["keys"])) is not None):
-        return translate.to_torch(table.rule, table.read(ids).state,
+        return translate.to_torch(table.rule, table.rule_params,
+                                  table.read(ids).state,
                                   torch.Size([len(ids), rows.dim]))
     return state
 
@@ -185,7 +186,8 @@ def _stored_moments(rows: Rows) -> dict[str, Tensor]:
 def save_moments_in_fixed_keys(rows: Rows) -> dict[str, Any]:
     """Always has PyTorch's keys; see `in_one_entry`."""
     table = rows.source()
-    names = list(translate.to_torch(table.rule, table.read([0]).state,
+    names = list(translate.to_torch(table.rule, table.rule_params,
+                                    table.read([0]).state,
                                     torch.Size([1, rows.dim])))
     state: dict[str, Any] = save_moments(rows)
     if not names or state.keys() == set(names):

@@ -47,7 +47,7 @@ class RowChecks:
             warn(f"{self._name}: moments and weight decay advance only in the "
                  "rows that a step uses" + (
                      ", and the bias correction counts each row's own steps"
-                     if rule.name in ("adam", "adamw") else "")
+                     if rule.name in translate.COUNTING else "")
                  + ". Pass rule= or tables= to accept this, or keep "
                  "torch.nn's module as a dense parameter")
 

@@ -12,6 +12,7 @@ from torch.optim import Optimizer
 from paramo.torch.foreign import is_instance
 from paramo.torch.messages import invalid
 from paramo.torch.private import IN_BACKWARD
+from paramo.torch.table import placeholder
 
 # The iteration and the stage of each WarmupOptimizer. As an option of group 0,
 # they are saved, copied and restored together with the rate.
@@ -175,7 +176,7 @@ def _walk(optimizer: Any) -> Iterator[Any]:
     """Yields each part after the parts that it contains."""
     for child in _children(optimizer) or ():
         yield from _walk(child)
-    yield optimizer
+    yield placeholder.complete(optimizer)
 
 
 def _children(optimizer: Any) -> list[Any] | None:

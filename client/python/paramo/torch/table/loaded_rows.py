@@ -16,7 +16,7 @@ from paramo.rules import Constant, Initializer, Normal, Uniform, Xavier, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.translate import key_array
+from paramo.torch.table.translate import INITIAL_SUM, key_array
 
 
 def limits_of(rows: Rows) -> RowLimits:
@@ -67,12 +67,15 @@ def choose_values(
 def choose_moments(
     rows: Rows, keys: Tensor, slots: dict[str, Any]
 ) -> tuple[Tensor, dict[str, Any]]:
-    """Leaves out rows with zero moments, unless a stored one needs the step."""
+    """Leaves out rows with initial moments, unless a stored one needs them."""
     table = rows.source()
     if table._limits() == RowLimits():
         return keys, slots
     chosen = has_moments(table, slots)
-    if slots.get("step"):
+    if initial := table.rule_params.get(INITIAL_SUM):
+        # TorchRec starts from a mean over the row, which is rounded.
+        chosen &= ~np.isclose(slots["square_sum"], initial, atol=0).all(1)
+    if initial or slots.get("step"):
         chosen |= _read(table, keys)[0].numpy()
     return keys[chosen], {
         name: x[chosen] if np.ndim(x) else x for name, x in slots.items()

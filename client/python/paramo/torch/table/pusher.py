@@ -10,10 +10,10 @@ from torch.optim import Optimizer
 
 from paramo import _core
 from paramo.row_state import with_lr_scale
-from paramo.rules import AdamW, Rule, UncorrectedAdam
+from paramo.rules import Rule, UncorrectedAdam
 from paramo.table import Table
 from paramo.torch.messages import warn
-from paramo.torch.table import translate
+from paramo.torch.table import decay, translate
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.translate import Group, array, key_array
 
@@ -50,7 +50,8 @@ class Pusher:
     def follow(self, optimizer: Optimizer) -> None:
         """Takes the place of an optimizer that steps in the backward pass."""
         self._followed, self.has_own_rule = optimizer, True
-        self.rule = translate.rule_of(optimizer, optimizer.param_groups[0])
+        group = optimizer.param_groups[0]
+        self.rule = translate.table_rule_of(optimizer, group)
 
     def note_first_rate(self, optimizer: Optimizer, group: Group) -> None:
         if not self._first_lr:
@@ -68,11 +69,11 @@ class Pusher:
             return self._followed, self._followed.param_groups[0]
         return None if self.has_own_rule else (optimizer, group)
 
-    def decays(self, optimizer: Optimizer, group: Group) -> bool:
-        """Whether the push adds weight decay to the gradient."""
-        ruler = self.ruled_by(optimizer, group)
-        is_coupled = ruler and not isinstance(self.rule, AdamW)
-        return bool(ruler and is_coupled and ruler[1].get("weight_decay"))
+    def decays(self, table: Table, optimizer: Optimizer, group: Group) -> bool:
+        """Whether the push makes up for weight decay that `table` lacks."""
+        if (ruler := self.ruled_by(optimizer, group)) is None:
+            return False
+        return decay.coupled(table.rule, ruler[1]) != decay.stored(table)
 
     def own_scale(self, name: str, group: Group) -> float:
         """Returns the factor by which a schedule changes the own rule."""

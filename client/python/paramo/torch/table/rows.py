@@ -250,7 +250,7 @@ class Rows:
         self.pusher.note_first_rate(optimizer, group)
         if self.table is not None or self.pusher.has_own_rule:
             return None
-        self.pusher.rule = translate.rule_of(optimizer, group)
+        self.pusher.rule = translate.table_rule_of(optimizer, group)
         moments: dict[str, Any] = optimizer.state.get(self.gradient.handle, {})
         # These were made for the table's weight, and never used.
         is_unused = any(

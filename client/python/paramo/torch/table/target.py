@@ -14,7 +14,7 @@ from paramo.rules import Initializer, Normal, UncorrectedAdam
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import warn
 from paramo.torch.names import digest, find_table
-from paramo.torch.table import translate
+from paramo.torch.table import decay, translate
 from paramo.torch.table.pusher import Pusher
 from paramo.torch.table.spec import TableSpec
 
@@ -63,8 +63,8 @@ class Target:
     def request(self, pusher: Pusher, found: Table | None) -> Request:
         """Describes the table to open, and gives `pusher` the stored rule.
 
-        An existing table keeps its schedule, and the limits that the options do
-        not name.
+        An existing table keeps its schedule, an optimizer's weight decay, and
+        the limits that the options do not name.
         """
         options = dict(self.options)
         if found:
@@ -76,7 +76,10 @@ class Target:
             if not pusher.has_own_rule:
                 rate = found.rule_params["lr"]
                 pusher.rule = translate.with_lr(pusher.rule, rate)
-        return self.name, self._spec.dim, {"rule": pusher.rule, **options}
+        rule = pusher.rule
+        if found and decay.is_of_group(rule):
+            rule = decay.with_group_decay(rule, decay.stored(found))
+        return self.name, self._spec.dim, {"rule": rule, **options}
 
     def open(self, pusher: Pusher) -> Table:
         """Creates or opens the table that `request` describes."""
@@ -84,6 +87,8 @@ class Target:
         try:
             table = self._cluster.table(name, dim, **options)
         except SchemaMismatch:
+            if not found and decay.is_of_group(pusher.rule) and self.find():
+                return self.open(pusher)  # a peer has just created it
             if found or not self._is_measured():  # or a peer has created it
                 if self.options.get("init") is self._given_init:
                     raise
@@ -91,10 +96,8 @@ class Target:
                 self.options["init"] = self._given_init
             return self.open(pusher)
         except (FailedPrecondition, InvalidArgument) as error:
-            is_unknown = UncorrectedAdam.name in str(error)  # an older cluster
-            if not (pusher.has_sparse_adam and is_unknown):
+            if not _avoid_new_option(pusher, str(error)):
                 raise
-            pusher.rule = translate.with_row_steps(pusher.rule)
             return self.open(pusher)
         return self.alter(table)
 
@@ -117,6 +120,16 @@ class Target:
         init = self.options.get("init")
         is_default = self._spec.is_bounded and init == Normal(1)
         return is_default or isinstance(init, ModelScale)
+
+
+def _avoid_new_option(pusher: Pusher, refusal: str) -> bool:
+    """Gives `pusher` a rule that an older cluster has, if there is one."""
+    rule = pusher.rule
+    if pusher.has_sparse_adam and UncorrectedAdam.name in refusal:
+        pusher.rule = translate.with_row_steps(rule)
+    elif decay.is_of_group(rule) and decay.PARAM in refusal:
+        pusher.rule = decay.with_group_decay(rule, 0)
+    return pusher.rule != rule
 
 
 def check_options(cluster: Cluster, targets: Iterable[Target]) -> None:

@@ -8,14 +8,21 @@ import torch
 from torch import Tensor, optim
 
 from paramo import rules
+from paramo.table import Table
 from paramo.torch.messages import invalid
 from paramo.torch.private import IN_BACKWARD
+from paramo.torch.table import decay, placeholder
 from paramo.torch.table.combined import Combined
 
 Group = dict[str, Any]
 
-_UNSUPPORTED = ("dampening", "lr_decay", "amsgrad", "centered",
-                "initial_accumulator_value")
+_UNSUPPORTED = ("dampening", "lr_decay", "amsgrad", "centered")
+INITIAL_SUM = "initial_accumulator_value"
+# The slot that has one number per row, by rule.
+ROW_SLOTS = {"rowwise_adagrad": "square_sum",
+             "partial_rowwise_adam": "mean_square"}
+# The rules that count the steps of each row.
+COUNTING = ("adam", "adamw", "partial_rowwise_adam")
 # PyTorch's name for each slot, by rule.
 _SLOTS = {
     "momentum": {"velocity": "momentum_buffer"},
@@ -26,6 +33,7 @@ _SLOTS = {
     "adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
     "adamw": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
     "uncorrected_adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
+    "partial_rowwise_adam": {"mean": "exp_avg", "mean_square": "exp_avg_sq"},
 }
 
 
@@ -37,8 +45,12 @@ def member(optimizer: optim.Optimizer, group: Group) -> optim.Optimizer:
 
 
 def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
-    """Returns the group's rule. Steps scale its rate, which is never zero."""
-    kind = type(member(optimizer, group))
+    """Returns the group's rule. Steps scale its rate, which is never zero.
+
+    It lacks coupled weight decay, which a worker adds to a dense gradient.
+    """
+    kind = type(own := member(optimizer, group))
+    initial = own.defaults.get(INITIAL_SUM, 0.0)  # PyTorch ignores a group's
     lr = float(group.get("initial_lr", group.get("lr")) or 1)
     if not any(group.get(option) for option in _UNSUPPORTED):
         if kind is optim.SGD:
@@ -46,10 +58,13 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
             momentum = group["momentum"]
             return rule(lr, momentum) if momentum else rules.SGD(lr)
         if kind is optim.Adagrad:
-            return rules.Adagrad(lr, group["eps"])
+            return rules.Adagrad(lr, group["eps"], 0.0, initial)
         if (kind.__module__, kind.__name__) == (
                 "torchrec.optim.rowwise_adagrad", "RowWiseAdagrad"):
-            return rules.RowwiseAdagrad(lr, group["eps"])
+            return rules.RowwiseAdagrad(lr, group["eps"], 0.0, initial)
+        if placeholder.is_partial_rowwise_adam(kind):
+            return rules.PartialRowwiseAdam(lr, group["beta1"], group["beta2"],
+                                            group["eps"], group["weight_decay"])
         if kind is optim.RMSprop and not group["momentum"]:
             return rules.RMSprop(lr, group["alpha"], group["eps"])
         if kind in (optim.Adam, optim.AdamW, optim.SparseAdam):
@@ -66,15 +81,32 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
         f"the servers have no rule for {kind.__name__}"
         + (f" with {causes}" if causes else ""),
         "use SGD, Adagrad, Adam, AdamW, momentum-free RMSprop or TorchRec's "
-        "RowWiseAdagrad, without "
+        "RowWiseAdagrad or PartialRowWiseAdam, without "
         f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
         "give each embedding a rule=")
+
+
+def table_rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
+    """Returns the rule of a new table, which includes the weight decay."""
+    rule = rule_of(optimizer, group)
+    return decay.with_group_decay(rule, decay.coupled(rule.name, group))
+
+
+def has_options(table: Table, rule: rules.Rule) -> bool:
+    """Ignores the rate, which each push scales, and a decay that is left
+    entirely to the workers."""
+    ignored = {"lr"}
+    if decay.is_of_group(rule) and not decay.stored(table):
+        ignored.add(decay.PARAM)
+    stored, wanted = table.rule_params, rule.params()
+    return all(stored.get(key, 0) == wanted.get(key, 0)
+               for key in (stored.keys() | wanted.keys()) - ignored)
 
 
 def optimizer_in_backward(parameter: Tensor) -> optim.Optimizer | None:
     """Returns the optimizer that `_apply_optimizer_in_backward` attached."""
     attached: list[optim.Optimizer] = vars(parameter).get(IN_BACKWARD, [])
-    return attached[0] if attached else None
+    return placeholder.complete(attached[0]) if attached else None
 
 
 def with_lr(rule: Any, lr: float) -> rules.Rule:
@@ -91,6 +123,8 @@ def with_row_steps(rule: Any) -> Any:
 def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
     """Returns the factor that gives `stored` the group's learning rate."""
     lr = stored.params()["lr"]
+    if decay.is_of_group(stored):  # the workers make up for a change
+        stored = decay.with_group_decay(stored, 0)
     if stored not in (with_lr(wanted, lr), with_lr(with_row_steps(wanted), lr)):
         raise invalid(
             f"the optimizer changed to {wanted}; the servers have {stored}",
@@ -114,13 +148,12 @@ class Scales:
 
 
 def effective_gradient(grad: Tensor, weights: Any, rule: rules.Rule,
-                       group: Group) -> Tensor:
-    """Applies the options that the servers' rules lack."""
+                       group: Group, stored_decay: float = 0.0) -> Tensor:
+    """Applies the options that the servers' rule lacks."""
     if group.get("maximize"):
         grad = -grad
-    if group.get("weight_decay") and not isinstance(rule, rules.AdamW):
-        grad = grad.add(weights.detach().to(grad.device),
-                        alpha=group["weight_decay"])
+    if remainder := decay.coupled(rule.name, group) - stored_decay:
+        grad = grad.add(weights.detach().to(grad.device), alpha=remainder)
     return grad
 
 
@@ -130,12 +163,27 @@ def updates_unused_rows(rule: rules.Rule, group: Group) -> bool:
             or bool(group.get("weight_decay")))
 
 
-def to_torch(rule: str, state: Mapping[str, Any],
+def is_started(state: Mapping[str, Any], rule: rules.Rule) -> bool:
+    """Whether PyTorch's state differs from that of a new optimizer."""
+    initial = rule.params().get(INITIAL_SUM)
+    return any((value != initial if initial and name == "sum" else value).any()
+               for name, value in state.items() if torch.is_tensor(value))
+
+
+def _slot_shapes(rule: str, shape: torch.Size
+                 ) -> list[tuple[str, str, torch.Size]]:
+    """Returns each slot with PyTorch's name and shape."""
+    return [(slot, name, torch.Size([shape[0], 1])
+             if slot == ROW_SLOTS.get(rule) else shape)
+            for slot, name in _SLOTS.get(rule, {}).items()]
+
+
+def to_torch(rule: str, params: Mapping[str, float], state: Mapping[str, Any],
              shape: torch.Size) -> dict[str, Tensor]:
-    if rule == "rowwise_adagrad":
-        shape = torch.Size([shape[0], 1])
-    moments = {name: torch.from_numpy(state[slot]).reshape(shape)
-               for slot, name in _SLOTS.get(rule, {}).items()}
+    moments = {name: torch.from_numpy(state[slot]).reshape(own)
+               for slot, name, own in _slot_shapes(rule, shape)}
+    if initial := params.get(INITIAL_SUM):  # the servers take 0 for it
+        moments["sum"] = moments["sum"].where(moments["sum"] != 0, initial)
     if moments and "momentum_buffer" not in moments:
         moments["step"] = torch.tensor(float(state["step"].max()), device="cpu")
     return moments
@@ -144,13 +192,11 @@ def to_torch(rule: str, state: Mapping[str, Any],
 def from_torch(rule: str, state: Mapping[str, Any],
                shape: torch.Size) -> dict[str, Any]:
     """Returns the state for an assign; missing moments are zero."""
-    if rule == "rowwise_adagrad":
-        shape = torch.Size([shape[0], 1])
     slots: dict[str, Any] = {
-        slot: array(torch.zeros(shape, device="cpu") if state.get(name) is None
-                    else state[name].to_dense().reshape(shape).cpu())
-        for slot, name in _SLOTS.get(rule, {}).items()}
-    if rule in ("adam", "adamw"):
+        slot: array(torch.zeros(own, device="cpu") if state.get(name) is None
+                    else state[name].to_dense().reshape(own).cpu())
+        for slot, name, own in _slot_shapes(rule, shape)}
+    if rule in COUNTING:
         slots["step"] = int(state.get("step", 0))
     return slots
 
