@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import struct
 from typing import Any, cast
 
 from paramo.cluster import Cluster
@@ -74,6 +75,12 @@ class GroupTeam(Team):
     def gather(self, value: Any) -> list[Any]:
         outcome = self.perform(Request(Kind.ROWS, data=encode(value)))
         return list(map(decode, outcome.parts)) if outcome else []
+
+    def weighted_values(self, value: float) -> list[tuple[float, float]]:
+        """Returns each member's value, and the weight of its gradients."""
+        weight = self.backward.counted_weight
+        parts = self.member.share(struct.pack("<d", value), weight)
+        return [(struct.unpack("<d", x.tobytes())[0], w) for x, w in parts]
 
     def prepare_assign(self) -> bool:
         if Link(self._cluster).member is None:  # while the tables are opened

@@ -200,6 +200,30 @@ class DistributedOptimizer(RunOptimizer):
         """
         self._paramo_run.placement.average_gradients(int(examples))
 
+    def clip_grad_norm_(self, max_norm: float, norm_type: float = 2.0, *,
+                        examples: int = 1) -> Tensor:
+        """Clips all its gradients by one norm, without exchanging them.
+
+        All workers of a BSP job call it, and each sends only its own norm. They
+        get the same result: the norm that the mean gradient would have if no
+        two workers had a gradient for the same element. That differs from
+        PyTorch's; see docs/rules.md. It is exact for one worker, under other
+        policies than BSP, and after `average_gradients`.
+
+        Args:
+            norm_type: a positive order, or inf.
+            examples: as in `step`.
+
+        Returns:
+            The norm before clipping, as a scalar on the CPU.
+
+        Raises:
+            InvalidArgument: `norm_type` is not positive.
+        """
+        norm = self._paramo_run.placement.clip(float(max_norm),
+                                               float(norm_type), int(examples))
+        return torch.tensor(norm, device="cpu")
+
     def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
         """Copies tensors, or a module's buffers and frozen parameters, from
         rank 0, or the lowest rank left. All workers call it in one step."""

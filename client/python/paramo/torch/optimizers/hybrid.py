@@ -18,6 +18,7 @@ from paramo.torch.model import extras
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.optimizers.replicated import ReplicatedOptimizer
 from paramo.torch.run.batches import Batches
+from paramo.torch.step import clipping
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader
 
 T = TypeVar("T")
@@ -42,6 +43,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         has_tables=True,
         repeats_closure=False,
     )
+    _paramo_averaged_at = -1  # the step of the last `average_gradients`
 
     def __init__(
         self,
@@ -114,3 +116,31 @@ class HybridOptimizer(ReplicatedOptimizer):
         are those of `weigh`; `examples` is accepted as in `step`.
         """
         self._paramo_run.placement.update.average_rows()
+        self._paramo_averaged_at = self._paramo_run.pipeline.steps.count
+
+    def clip_grad_norm_(
+        self,
+        max_norm: float,
+        norm_type: float = 2.0,
+        *,
+        examples: int | None = None,
+    ) -> Tensor:
+        """As `DistributedOptimizer.clip_grad_norm_`.
+
+        The dense layers' part of the norm is exact. The weights are those of
+        `weigh`; `examples` is accepted as in `step`.
+        """
+        run, order = self._paramo_run, float(norm_type)
+        team = run.placement.team
+        team.check_open()
+        team.backward.before_step()  # averages the dense gradients
+        tables = run.pipeline.tables.gradients().values()
+        dense = clipping.dense_gradients(run.state.optimizer)
+        of_tables = clipping.own_norm(tables, [], order)
+        if self._paramo_averaged_at != run.pipeline.steps.count:
+            workers = team.weighted_values(of_tables)
+            of_tables = clipping.norm_of_mean(workers, order)
+        of_dense = clipping.own_norm([], dense, order)
+        norm = clipping.combine([of_tables, of_dense], order)
+        clipping.scale(tables, dense, float(max_norm), norm)
+        return torch.tensor(norm, device="cpu")

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import time
+import weakref
 from typing import Any
 
 from paramo.cluster import Cluster
 from paramo.errors import DeadlineExceeded
 from paramo.internal import Link
+from paramo.job import Job
 from paramo.records import Mailbox
 from paramo.torch.model.values import decode, encode
 
 _FIRST_SLOT = 1 << 32  # those below belong to `JobTeam.gather`
 _STEPS = 32  # more than the staleness of `prefetch`
 _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.0005, 0.05
+# The step of a job's last call, and the call's number within it. The optimizers
+# of a job share its slots.
+_last_calls = weakref.WeakKeyDictionary[Job, tuple[int, int]]()
 
 
 class Meeting:
@@ -28,7 +33,6 @@ class Meeting:
             Link(cluster),
             timeout,
         )
-        self._call = -1, 0  # the step, and the number of a call within it
         self._job_id: int | None = None
 
     def excuse(self) -> None:
@@ -43,9 +47,10 @@ class Meeting:
         step, rank, mailbox = member.job.step, member.job.rank, self._mailbox()
         if member.is_rejoining:
             return [value]
-        self._call = step, (self._call[1] + 1) * (self._call[0] == step)
-        tag, found, absent = (self._job(), *self._call), {rank: value}, {rank}
-        mailbox.write(_slot(rank, self._call), encode((tag, value)))
+        earlier, number = _last_calls.get(member.job, (-1, 0))
+        call = _last_calls[member.job] = step, (number + 1) * (earlier == step)
+        tag, found, absent = (self._job(), *call), {rank: value}, {rank}
+        mailbox.write(_slot(rank, call), encode((tag, value)))
         deadline, pause = time.monotonic() + self._timeout, _PAUSE_SECONDS_MIN
         while True:
             live = {
@@ -54,9 +59,9 @@ class Meeting:
             missing = live - found.keys() - absent
             # A peer posts its value before it is excused from a later step.
             excuses = mailbox.read(map(_slot, missing))
-            posts = mailbox.read(_slot(x, self._call) for x in missing)
+            posts = mailbox.read(_slot(x, call) for x in missing)
             for peer in missing:
-                post = posts.get(_slot(peer, self._call))
+                post = posts.get(_slot(peer, call))
                 if post and (message := decode(post))[0] == tag:
                     found[peer] = message[1]
                 elif excuse := excuses.get(_slot(peer)):
@@ -68,7 +73,8 @@ class Meeting:
                 return [found[x] for x in sorted(found)]
             if time.monotonic() > deadline:
                 raise DeadlineExceeded(
-                    f"ranks {sorted(missing)} have not called mean()",
+                    f"ranks {sorted(missing)} have not called mean() or "
+                    "clip_grad_norm_()",
                     action=f"average in job {member.job.name}",
                     hint="call it at the same point on all workers",
                 )

@@ -35,6 +35,7 @@ from paramo.torch.servers.residuals import Residuals
 from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
+from paramo.torch.step import clipping
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
 from paramo.torch.team import await_process_group, labelled_jobs
@@ -279,6 +280,18 @@ class OnServers(Placement):
             parameter.grad = mean
         pipeline.set_mean([rank[2] for rank in ranks], counts)
         self._checks.averaged = True
+
+    def clip(self, max_norm: float, order: float, examples: int) -> float:
+        tables = self._state.pipeline.tables.gradients().values()
+        dense = clipping.dense_gradients(self._state.optimizer)
+        norm = clipping.own_norm(tables, dense, order)
+        member = Link(self._state.cluster).shared
+        if member and member.is_bsp and not self._checks.averaged:
+            workers = self._meeting.gather((norm, examples))
+            norm = clipping.norm_of_mean(workers, order)
+        clipping.scale(tables, dense, max_norm, norm)
+        self._checks.clipped = True
+        return norm
 
     def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
         if isinstance(source, nn.Module):

@@ -23,6 +23,7 @@ _DENSE_ROUND_BYTES_HIGH = 16_000_000
 class StepChecks:
     """Attributes:
     averaged: `average_gradients` was called since the last step.
+    clipped: so was `clip_grad_norm_`.
     buffers_checked: the program knows that buffers differ among workers.
     """
 
@@ -32,11 +33,13 @@ class StepChecks:
         self._model = state.model.module if state.model else None
         self._buffers = BufferChecks(state, dense)
         self.averaged = self.buffers_checked = self._is_stale = False
+        self.clipped = False
         self._watched: Rows | None = None
         self._sized = 0  # dense parameters at the last check of the traffic
 
     def before_step(self, tables: TableSet, is_first: bool) -> None:
         averaged, self.averaged = self.averaged, False
+        clipped, self.clipped = self.clipped, False
         remotes = self._dense.remotes
         if tables.adopted and len(list(registry(self._cluster).pipelines)) > 1:
             warn(
@@ -60,7 +63,7 @@ class StepChecks:
         if not (member := Link(self._cluster).shared):
             return
         self._buffers.before_step(member, self.buffers_checked)
-        if not averaged and (
+        if not (averaged or clipped) and (
             self._dense.gradients.has_changes()
             or any(x.gradient.modified() for x in tables.groups())
         ):

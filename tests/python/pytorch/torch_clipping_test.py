@@ -1,0 +1,208 @@
+"""`optimizer.clip_grad_norm_` combines the workers' norms."""
+
+import math
+
+import pytest
+from support.jobs import run_workers
+from support.lookup_models import count_waits
+
+import paramo
+from paramo.records import Mailbox
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+remote = pytest.importorskip("paramo.torch")
+nn = torch.nn
+assert_close = torch.testing.assert_close
+
+PLACEMENTS = {
+    "servers": {"sync": paramo.BSP()},
+    "hybrid": {"dense": "allreduce"},
+}
+EXAMPLES = 1, 3
+
+
+@pytest.fixture(params=PLACEMENTS)
+def placement(request):
+    return request.param
+
+
+class Model(nn.Module):
+    def __init__(self):
+        super().__init__()
+        weight = torch.linspace(-1, 1, 1000 * 16).reshape(1000, 16)
+        self.rows = nn.Embedding.from_pretrained(weight, freeze=False)
+        self.top = nn.Parameter(torch.linspace(1, 2, 16))
+
+    def forward(self, ids, columns=slice(None)):
+        """Only `columns` of the dense layer get a gradient."""
+        rows = self.rows(torch.tensor(ids))
+        return (rows - 2).square().sum() + self.top[columns].square().sum()
+
+
+def sgd(model):
+    return torch.optim.SGD(model.parameters(), lr=0.1)
+
+
+def weights(model):
+    return model.rows.weight[:].detach().clone(), model.top.detach().clone()
+
+
+def in_pytorch(batches, max_norm, order):
+    model = Model()
+    optimizer, norms = sgd(model), []
+    for _ in range(2):
+        optimizer.zero_grad()
+        for batch, examples in zip(batches, EXAMPLES, strict=True):
+            (model(*batch) * examples / sum(EXAMPLES)).backward()
+        parameters = model.parameters()
+        norms.append(nn.utils.clip_grad_norm_(parameters, max_norm, order))
+        optimizer.step()
+    return norms, weights(model)
+
+
+@pytest.fixture
+def on_two_workers(address, name, placement):
+    def run(batches, clip):
+        def work(cluster, rank):
+            model, results = Model(), []
+            with remote.distribute(
+                model,
+                sgd(model),
+                cluster,
+                name=name,
+                workers=2,
+                **PLACEMENTS[placement],
+            ) as optimizer:
+                for _ in range(2):
+                    optimizer.zero_grad()
+                    if placement == "hybrid":
+                        optimizer.weigh(EXAMPLES[rank])
+                    model(*batches[rank]).backward()
+                    results.append(clip(optimizer, cluster, EXAMPLES[rank]))
+                    optimizer.step(examples=EXAMPLES[rank])
+                return results, weights(model)
+
+        return run_workers(address, 2, work)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "max_norm, order", [(1, 2), (1, 1), (1, math.inf), (1000, 2)]
+)
+def test_it_equals_pytorchs_if_no_rows_are_shared(
+    on_two_workers, placement, max_norm, order
+):
+    # The hybrid has averaged the dense gradient, so that may overlap.
+    columns = slice(8 if placement == "servers" else 4, 16)
+    batches = ([1, 2, 2], slice(8)), ([500, 999], columns)
+    first, second = on_two_workers(
+        batches,
+        lambda optimizer, _, examples: optimizer.clip_grad_norm_(
+            max_norm, order, examples=examples
+        ),
+    )
+    assert_close(first, second, rtol=0, atol=0)
+    assert_close(first, in_pytorch(batches, max_norm, order))
+
+
+def test_it_equals_pytorchs_after_averaging(on_two_workers):
+    def clip(optimizer, _, examples):
+        optimizer.average_gradients(examples)
+        return optimizer.clip_grad_norm_(1, examples=examples)
+
+    batches = ([1, 2, 2],), ([2, 3],)
+    assert_close(on_two_workers(batches, clip)[0], in_pytorch(batches, 1, 2))
+
+
+def test_it_moves_no_rows(on_two_workers, placement, monkeypatch):
+    write, written = Mailbox.write, []
+
+    def record(mailbox, slot, data):
+        written.append(len(data))
+        write(mailbox, slot, data)
+
+    def clip(optimizer, cluster, examples):
+        waits = count_waits(cluster)
+        team = optimizer._paramo_run.placement.team
+        group = team.member.group if placement == "hybrid" else None
+        before = waits(), group.bytes_sent if group else 0
+        optimizer.clip_grad_norm_(1, examples=examples)
+        after = waits(), group.bytes_sent if group else 0
+        return after[0] - before[0], after[1] - before[1]
+
+    monkeypatch.setattr(Mailbox, "write", record)
+    batch = (list(range(1000)),)  # a gradient of 64,000 bytes
+    for steps, _ in on_two_workers([batch, batch], clip):
+        round_trips, group_bytes = steps[1]
+        assert round_trips == (placement == "servers")  # writes the message
+        assert group_bytes < 1000
+    # The message is mostly the envelope of torch.save.
+    assert max(written, default=0) < 2000
+
+
+def test_a_worker_without_batches_does_not_hold_up_its_peer(
+    address, name, placement
+):
+    def work(cluster, rank):
+        model, norms = Model(), []
+        with remote.distribute(
+            model,
+            sgd(model),
+            cluster,
+            name=name,
+            workers=2,
+            **PLACEMENTS[placement],
+        ) as optimizer:
+            for ids in optimizer.batches([[rank]] * (1 + 2 * rank)):
+                optimizer.zero_grad()
+                model(ids).backward()
+                own = nn.utils.get_total_norm(
+                    [x.grad for x in model.parameters()]
+                )
+                norms.append((own, optimizer.clip_grad_norm_(1)))
+                optimizer.step()
+        return norms
+
+    _, (_, *alone) = run_workers(address, 2, work)
+    assert len(alone) == 2
+    for own, combined in alone:
+        assert_close(combined, own)
+
+
+def test_two_optimizers_clip_in_one_step(address, name):
+    def work(cluster, rank):
+        parameters = [nn.Parameter(torch.zeros(1)) for _ in range(2)]
+        first, second = (
+            remote.DistributedOptimizer(
+                torch.optim.SGD([parameter], lr=1),
+                cluster,
+                name=f"{name}-{index}",
+                sync=paramo.BSP(),
+                workers=2,
+            )
+            for index, parameter in enumerate(parameters)
+        )
+        with first, second:
+            ((6, 8)[rank] * (parameters[0] + 2 * parameters[1])).backward()
+            return [x.clip_grad_norm_(1).item() for x in (first, second)]
+
+    assert run_workers(address, 2, work) == [[5, 10]] * 2
+
+
+def test_one_worker_clips_hashed_keys_and_sparse_gradients(cluster, name):
+    local = nn.Embedding.from_pretrained(
+        torch.zeros(2, 1), freeze=False, sparse=True
+    )
+    hashed = remote.Embedding(
+        None, 1, cluster=cluster, name=name, init=paramo.Zeros()
+    )
+    model, keys = nn.ModuleList([local, hashed]), torch.tensor([10**12] * 4)
+    with remote.DistributedOptimizer(sgd(model), cluster, name=name) as wrapped:
+        (local(torch.tensor([1] * 3)).sum() + hashed(keys).sum()).backward()
+        with pytest.raises(paramo.InvalidArgument, match="norm_type"):
+            wrapped.clip_grad_norm_(1, 0)
+        assert wrapped.clip_grad_norm_(1) == 5  # of 3 and 4
+        wrapped.step()
+        assert local.weight[1].item() == pytest.approx(-0.06)
+        assert hashed(keys[:1]).item() == pytest.approx(-0.08)
