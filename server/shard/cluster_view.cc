@@ -14,9 +14,24 @@
 #include "google/protobuf/io/coded_stream.h"
 #include "google/protobuf/io/zero_copy_stream_impl_lite.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/rule/last_block.h"
 
 namespace paramo {
 namespace {
+
+absl::StatusOr<std::unique_ptr<Rule>> ReadRule(const v1::TableSpec& spec) {
+  const std::map<std::string, double> params(spec.rule().params().begin(),
+                                             spec.rule().params().end());
+  PARAMO_ASSIGN_OR_RETURN(std::unique_ptr<Rule> rule,
+                          MakeRule(spec.rule().name(), params));
+  if (spec.has_tensor() && spec.rule().name() == "rowwise_adagrad" &&
+      params.contains("weight_decay")) {
+    uint64_t elements = 1;
+    for (const uint64_t size : spec.tensor().shape()) elements *= size;
+    return IgnoreUnusedElements(std::move(rule), elements);
+  }
+  return rule;
+}
 
 // What happens to gradients and learning rates besides the rule.
 absl::Status ReadGradientOptions(const v1::TableSpec& spec,
@@ -186,9 +201,7 @@ absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(
   config->version = table.version();
   config->name = spec.name();
   config->dim = spec.dim();
-  std::map<std::string, double> params(spec.rule().params().begin(),
-                                       spec.rule().params().end());
-  PARAMO_ASSIGN_OR_RETURN(config->rule, MakeRule(spec.rule().name(), params));
+  PARAMO_ASSIGN_OR_RETURN(config->rule, ReadRule(spec));
   config->initializer.kind =
       static_cast<Initializer::Kind>(spec.initializer().kind());
   config->initializer.a = spec.initializer().a();

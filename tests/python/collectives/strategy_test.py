@@ -151,6 +151,12 @@ def job(address, name, data, tmp_path):
             "extra": "averaging: {local_steps: 2, rule: nesterov, lr: 0.5}",
         },
         {"strategy": "hybrid"},
+        {
+            "strategy": "ps",
+            "rule": "rule: rowwise_adagrad, lr: 0.01, weight_decay: 0.1, "
+            "initial_accumulator_value: 0.1",
+            "extra": "tables: {block: 20}",  # the last one is partly unused
+        },
     ],
 )
 def test_weights_match_the_reference(job, options):
