@@ -17,9 +17,9 @@ from torch import Tensor
 from paramo.torch import callers, private
 from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import warn
-from paramo.torch.table import gradient
+from paramo.torch.step import clipping
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import sharded, transfer
+from paramo.torch.tensor import sharded
 from paramo.torch.tensor.sparse_rows import SparseRows
 from paramo.torch.tensor.virtual import Virtual
 
@@ -93,19 +93,11 @@ class Norms:
         if len(holders[asked]) > len(layout.sharers):
             warn(_DIFFERENCE)
         power = 1.0 if order == math.inf else order
-        own = [x**power * layout.pushes for x in own_norms(tables, order)]
+        norms = (clipping.own_norm([x.gradient], [], order) for x in tables)
+        own = [norm**power * layout.pushes for norm in norms]
         totals = team.ranks.reduce(own, order != math.inf, holders[asked])
         for rows, total in zip(tables, totals, strict=True):
             self._unused[rows, order] = total ** (1 / power) / team.size
-
-
-def own_norms(tables: list[Rows], order: float) -> list[float]:
-    """Returns those of this rank's gradients, after one download at most."""
-    norms = [
-        torch.linalg.vector_norm(x[1].double(), order) if x else torch.zeros(())
-        for x in gradient.get_all([rows.gradient for rows in tables])
-    ]
-    return [norm.item() for norm in transfer.download_all(norms)]
 
 
 def _norms(tensors: Any, ord: float = 2.0) -> Any:  # noqa: A002

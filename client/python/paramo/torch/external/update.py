@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 from paramo._core import fault_point
 from paramo.errors import Aborted, ParamoError
 from paramo.torch import callers, private
-from paramo.torch.external import gradients, order
+from paramo.torch.external import order
 from paramo.torch.external.layout import MESH_HINT
 from paramo.torch.external.ranks import Ballot
 from paramo.torch.external.team import RankTeam
@@ -20,7 +20,7 @@ from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.placement import Step
 from paramo.torch.run.state import RunState
-from paramo.torch.step import table_set
+from paramo.torch.step import clipping, table_set
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined, gradient
 from paramo.torch.tensor import samples, sharded
@@ -137,7 +137,7 @@ class Update:
         own = (
             samples.checksum(x for x in grads if x is not None),
             [x and zlib.crc32(x[0].sort()[0].numpy().tobytes()) for x in used],
-            sum(gradients.own_norms(ordered, 2)),
+            clipping.own_norm([rows.gradient for rows in ordered], [], 2),
         )
         dense, keys, norms = zip(*self._team.gather(own), strict=True)
         for worker in layout.workers:
