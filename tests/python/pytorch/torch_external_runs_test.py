@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import copy
 import os
 import signal
 
@@ -12,9 +13,13 @@ torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from external_model import (  # noqa: E402
+    ROWS,
     STEPS,
+    Net,
     Stack,
+    loss_of,
     one_process,
+    plain_optimizer,
     stored_weights,
 )
 from torch import distributed, nn  # noqa: E402
@@ -178,6 +183,85 @@ def test_hashed_rows_and_moments_return_to_an_asynchronous_checkpoint(
     arguments = address, name, tmp_path, in_snapshots
     for first, *others in ranks.run(2, roll_back_hashed_rows, *arguments):
         torch.testing.assert_close(others, [first, first])
+
+
+def load_in_style(address, name, folder, style):
+    """Returns the weights after two steps, a load of step 1, and the rest."""
+
+    def state():
+        if style == "direct":
+            return {"model": run.model, "optimizer": run.optimizer}
+        found = states.get_state_dict(run.model, run.optimizer, options=whole)
+        return dict(zip(("model", "optimizer"), found, strict=True))
+
+    whole = states.StateDictOptions(full_state_dict=True, cpu_offload=True)
+    options = {"snapshots": folder / "rows"} if style == "whole" else {}
+    with Stack("ddp", address, name, table_options=options) as run:
+        run.step(run.own(STEPS[0]))
+        if style == "direct":
+            dcp.save(state(), checkpoint_id=folder / "saved")
+        else:
+            saved = copy.deepcopy(state())  # only rank 0 gets it
+        run.step(run.own(STEPS[1]))
+        if style == "direct":
+            dcp.load(state(), checkpoint_id=folder / "saved")
+        else:
+            distributed.broadcast_object_list(parts := [saved])
+            states.set_state_dict(
+                run.model, run.optimizer, model_state_dict=parts[0]["model"],
+                optim_state_dict=parts[0]["optimizer"],
+            )  # fmt: skip
+        for ids in STEPS[1:]:
+            run.step(run.own(ids))
+        return run.weights()
+
+
+@pytest.mark.parametrize("style", ["direct", "whole"])
+def test_other_styles_of_checkpoints_restore_the_moments(
+    ranks, address, name, tmp_path, style
+):
+    for found in ranks.run(2, load_in_style, address, name, tmp_path, style):
+        torch.testing.assert_close(found, dict(one_process(STEPS)))
+
+
+def load_plain_moments(address, name):
+    plain, _ = plain_optimizer(model := Net())
+    loss_of(model(ids=STEPS[0])).backward()
+    plain.step()
+    saved = states.get_optimizer_state_dict(model, plain)
+    sums = saved["state"]["items.weight"]["sum"].clone()
+    options = states.StateDictOptions(True, broadcast_from_rank0=True)
+    with Stack("ddp", address, name) as run:
+        parts = run.model, run.optimizer
+        own = states.get_optimizer_state_dict(*parts)
+        with pytest.warns(match="no checkpoint has replaced the moments"):
+            states.set_optimizer_state_dict(*parts, own)
+        states.set_optimizer_state_dict(*parts, saved, options=options)
+        table = run.cluster.table(f"{name}.rows.items")
+        found = table.read(range(ROWS)).state["square_sum"]
+        assert torch.from_numpy(found).equal(sums)
+
+
+def test_a_plain_checkpoint_gives_the_tables_its_moments(ranks, address, name):
+    ranks.run(2, load_plain_moments, address, name)
+
+
+def save_without_moments(address, name, folder):
+    def stateless(model):
+        return torch.optim.SGD(model.parameters(), 0.1), None
+
+    with Stack("fsdp", address, name, make=stateless) as run:
+        run.save(folder)
+        before = run.weights()
+        run.step(run.own(STEPS[0]))
+        run.load(folder)
+        torch.testing.assert_close(run.weights(), before)
+
+
+def test_an_optimizer_without_moments_has_checkpoints(
+    ranks, address, name, tmp_path
+):
+    ranks.run(2, save_without_moments, address, name, tmp_path)
 
 
 def count_visits(address, name, source, mesh_shape):

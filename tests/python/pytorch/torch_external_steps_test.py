@@ -20,6 +20,7 @@ from external_model import (  # noqa: E402
     plain_optimizer,
 )
 from torch import distributed, nn  # noqa: E402
+from torch.distributed import pipelining  # noqa: E402
 from torch.distributed.fsdp import fully_shard  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
 from torch.utils._python_dispatch import TorchDispatchMode  # noqa: E402
@@ -301,6 +302,63 @@ def in_wrong_order(address, name):
 
 def test_a_wrong_order_of_calls_shows_the_right_one(ranks, address, name):
     ranks.run(2, in_wrong_order, address, name)
+
+
+def slip(address, name):
+    with Stack("ddp", address, name) as run:
+        with pytest.raises(paramo.InvalidArgument, match="remove join"):
+            with run.module.join():
+                run.backward(STEPS[0])
+        run.module = DistributedDataParallel(run.model)
+        nn.init.constant_(run.model.items.weight, 1 + distributed.get_rank())
+        assert (run.model.items(STEPS[0]) == 1).all()
+        run.backward(STEPS[0])
+        with pytest.warns(match="clamps its own gradient"):
+            nn.utils.clip_grad_value_(run.model.parameters(), 0.1)
+        with pytest.raises(paramo.InvalidArgument, match="optimizers="):
+            torch.optim.Adagrad(run.model.parameters()).step()
+
+
+def test_slips_are_not_silent(ranks, address, name):
+    ranks.run(2, slip, address, name)
+
+
+def train_traced(address, name):
+    class Chain(nn.Module):
+        def __init__(self, net):
+            super().__init__()
+            self.items, self.body, self.head = net.items, net.body, net.head
+
+        def forward(self, ids):
+            return self.head(self.body(self.items(ids[:, :3])).mean(1))
+
+    model, rank = Chain(Net()), distributed.get_rank()
+    split = {"head": pipelining.SplitPoint.BEGINNING}
+    pipe = pipelining.pipeline(model, (STEPS[0][:4],), split_spec=split)
+    stage = pipe.get_stage_module(rank)
+    with paramo.connect(address) as cluster:
+        options = {"name": name, "dense": "external", "tables": "items"}
+        with pytest.raises(paramo.InvalidArgument, match="traced pipeline"):
+            remote.distribute(
+                stage, plain_optimizer(stage)[0], cluster, **options
+            )
+        if not rank:
+            stage.items = model.items
+        plain, scheduler = plain_optimizer(stage)
+        with remote.distribute(stage, plain, cluster, **options) as optimizer:
+            built = pipe.build_stage(rank, torch.device("cpu"))
+            schedule = pipelining.ScheduleGPipe(built, 2, loss_fn=loss_of)
+            for ids in optimizer.batches(STEPS):
+                optimizer.zero_grad()
+                schedule.step(target=ids) if rank else schedule.step(ids)
+                optimizer.step()
+                scheduler.step()
+            return copy.deepcopy(dict(stage.state_dict()))
+
+
+def test_a_traced_pipeline_equals_one_process(ranks, address, name):
+    results = ranks.run(2, train_traced, address, name)
+    assert_all_equal(results, one_process(STEPS, is_tied=False))
 
 
 def train_alone(address, name):

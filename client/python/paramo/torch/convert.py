@@ -118,7 +118,8 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
 
     For several optimizers, call it once for each. They share a job, and those
     of one module share one model, which has the first one's name. If that
-    has a label, they also share it and, by default, its `existing`.
+    has a label, they also share it and, by default, its `existing`. With
+    dense="external", call it once, for the optimizer that holds the tables.
 
     Args:
         tables: the embeddings to convert instead, under any optimizer: modules,

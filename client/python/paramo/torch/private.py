@@ -114,6 +114,11 @@ def fsdp_meshes(module: Any) -> list[Any]:
     return [group.mesh_info.mesh for group in groups]
 
 
+def is_joining(ddp: Any) -> bool:
+    """Whether a DDP module, if there is one, runs in a `join` block."""
+    return ddp is not None and bool(ddp._join_config.enable)
+
+
 def mark_overflow(scaler: Any, optimizer: Any) -> None:
     """Makes the next `update` of a `GradScaler` lower its scale."""
     state = scaler._per_optimizer_states[id(optimizer)]

@@ -41,11 +41,12 @@ class Team:
     """A worker without peers, and the interface of the other teams.
 
     Attributes:
+        is_exclusive: only their run's optimizer may step the tables.
         keeps_rows: the tables ignore a checkpoint that the program loads.
         snapshots: takes them for `state_dict`, if the workers share them.
     """
 
-    keeps_rows = False
+    is_exclusive = keeps_rows = False
     snapshots: Any = None
 
     def __init__(self, cluster: Cluster) -> None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import base64
+import weakref
 from typing import Any
 
 import torch
+from torch import Tensor
 
+from paramo.torch import callers
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.position import PLACEMENT, without_position
 from paramo.torch.external.placement import External
@@ -14,6 +17,7 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.model import extras
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run.run import Run
+from paramo.torch.step.optimizer_state import states_by_key
 from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows, by_handle
 
@@ -32,6 +36,8 @@ class Checkpoints:
     def __init__(self, run: Run[External]) -> None:
         self._run, self._state, self._place = run, run.state, run.placement
         self.tables_ahead = 0
+        # The moments that were last given to `torch.distributed.checkpoint`.
+        self._templates = weakref.WeakValueDictionary[Rows, Tensor]()
         # With `flatten_optimizer_state_dict`, PyTorch loads only present keys.
         run.state.optimizer.param_groups[0][PLACEMENT] = None
         run.cleanup.callback(self._remove_key)
@@ -42,6 +48,10 @@ class Checkpoints:
         state.pipeline.tables.bind()
         self._place.settle()
         saved = state.optimizer.state_dict()
+        is_template = callers.in_distributed_checkpoint()
+        for group in saved["param_groups"] if is_template else ():
+            for key in group["params"]:  # PyTorch wants all states or none
+                saved["state"].setdefault(key, {})
         for index, rows in self._tables().items():
             is_inline = rows not in self._place.snapshots.stores
             moments = checkpoint.save_moments(rows) if is_inline else {}
@@ -50,6 +60,8 @@ class Checkpoints:
             )
             packed = data.as_subclass(checkpoint.Resizable)
             saved["state"][index] = {MOMENTS: packed}
+            if is_template:
+                self._templates[rows] = packed
         own = {
             "run": state.label,
             "steps": state.progress.steps,
@@ -70,6 +82,7 @@ class Checkpoints:
                 "a checkpoint is loaded inside a loop over optimizer.batches",
                 "leave that loop, load it again, and begin another loop",
             )
+        saved = {**saved, "state": states_by_key(saved)}
         text = saved["param_groups"][0].get(PLACEMENT)
         own = decode(base64.b64decode(text)) if isinstance(text, str) else None
         is_same_run = own is None or state.label in (None, own["run"])
@@ -115,7 +128,8 @@ class Checkpoints:
             saved = extras.with_own_options(optimizer.state_dict(), saved)
         keys = [x for group in saved["param_groups"] for x in group["params"]]
         tables = {keys[index] for index in self._tables()}
-        dense = {k: x for k, x in saved["state"].items() if k not in tables}
+        states = saved["state"].items()
+        dense = {key: x for key, x in states if x and key not in tables}
         optimizer.load_state_dict({**saved, "state": dense})
         # TorchRec's containers share the groups with their members.
         for group, loaded in zip(groups, optimizer.param_groups, strict=True):
@@ -124,6 +138,13 @@ class Checkpoints:
 
     def _load_moments(self, rows: Rows, saved: dict[str, Any]) -> None:
         rows.checks.moments_loaded()
+        if saved.keys() - {MOMENTS}:  # those of a plain optimizer
+            saved = {key: x for key, x in saved.items() if key != MOMENTS}
+        elif saved and saved[MOMENTS] is self._templates.get(rows):
+            warn(
+                f"no checkpoint has replaced the moments of {rows.name}. Load "
+                "a checkpoint of the plain model before distribute"
+            )
         if MOMENTS in saved and rows in self._place.snapshots.stores:
             return  # its snapshot has them
 

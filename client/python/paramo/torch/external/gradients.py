@@ -27,12 +27,17 @@ _DIFFERENCE = (
     "clipping computes a table's norm from one number per rank, as if no two "
     "ranks used the same row, so the norm can differ from that of one process"
 )
+_CLAMPED = (
+    "each worker clamps its own gradient of a table, before the servers "
+    "average them, so the result can differ from that of one process"
+)
 
 
 class SharedGradient(Virtual):
     """The `grad` of a table. `shared_norm` takes the order of the norm."""
 
     shared_norm: Callable[[float], float]
+    is_partial: bool  # other workers have the rest of the gradient
 
     @classmethod
     def __torch_function__(
@@ -43,6 +48,10 @@ class SharedGradient(Virtual):
             if name in ("linalg_vector_norm", "_foreach_norm"):
                 if callers.clips_gradients():
                     return _norms(*args[:2], **kwargs)
+            if "clamp" in name or "clip" in name:
+                grads = filter(_is_partial, private.tree_leaves(args))
+                if next(grads, None) is not None:
+                    warn(_CLAMPED)
             if "_foreach_" in name and isinstance(args[0], list | tuple):
                 if name.endswith("_") and not any(map(_is_list, args[1:])):
                     return _apply_apart(func, args, kwargs)
@@ -75,6 +84,7 @@ class Norms:
             grad = SparseRows(rows.count, keys, values).tensor()
         if type(grad) is Virtual:
             vars(grad)["shared_norm"] = functools.partial(self._norm, rows)
+            vars(grad)["is_partial"] = self._team.size > 1
             grad.__class__ = SharedGradient
         return grad
 
@@ -116,6 +126,10 @@ def _apply_apart(func: Any, args: Any, kwargs: Any) -> None:
         alike = [x for x in args[0] if type(x) is kind]
         is_sharded = sharded.is_sharded(alike[0])
         func(alike, *(args[1:] if is_sharded else others), **kwargs)
+
+
+def _is_partial(value: Any) -> bool:
+    return isinstance(value, SharedGradient) and value.is_partial
 
 
 def _is_list(value: Any) -> bool:

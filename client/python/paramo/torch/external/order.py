@@ -9,7 +9,7 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from paramo.errors import InvalidArgument
-from paramo.torch import ddp
+from paramo.torch import ddp, private
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.messages import invalid
 from paramo.torch.step.module import TableModule
@@ -52,6 +52,12 @@ def check_before(
     """Called before the embeddings become tables."""
     selection.hide_recomputation(model)
     names = selection.embedding_names(model)
+    if tables and not names:
+        raise invalid(
+            "tables= names embeddings, but no rank's module has one",
+            "pass the module with the nn.Embedding. In a traced pipeline "
+            "stage, first assign the original embedding to its attribute",
+        )
     split = {
         x: name for x, name in names.items() if sharded.is_sharded(x.weight)
     }
@@ -75,7 +81,7 @@ def check_before(
 
 def keep_from_ddp(model: nn.Module, tables: Collection[Tensor]) -> None:
     """A later DDP may wrap the model or any module in it."""
-    ddp.guard(model, tables, lambda: False, ORDER)
+    ddp.guard(model, tables, _refuse_join, ORDER)
     for module in model.modules():
         if module is not model and not isinstance(module, TableModule):
             ddp.ignore(module, tables)
@@ -93,6 +99,17 @@ def check_first_step(
                     "the optimizer no longer trains it",
                     ORDER,
                 )
+
+
+def _refuse_join() -> bool:
+    """Called in the first forward pass. Any other use of DDP is accepted."""
+    if private.is_joining(private.active_ddp()):
+        raise invalid(
+            "a rank that has joined under DDP's join() would leave out step()",
+            "remove join(), and loop over optimizer.batches(loader), which "
+            "evens out the ranks' batches",
+        )
+    return False
 
 
 def _held(optimizer: Optimizer) -> set[Tensor]:

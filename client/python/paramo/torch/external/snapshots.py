@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from torch import Tensor
@@ -23,21 +23,26 @@ from paramo.torch.table.rows import Rows
 _POLL_SECONDS = 0.05
 
 
-class LateReference:
-    """Becomes the tensor of a reference when it is saved or copied.
+class LateReference(tuple[int, ...]):
+    """Has the bytes of a reference once it is saved, copied or iterated.
 
     `torch.distributed.checkpoint` needs a state dict to load into, and a
-    snapshot for that one would be wasted.
+    snapshot for that one would be wasted. That package accepts a tuple.
     """
 
-    def __init__(self, make: Callable[[], Tensor]) -> None:
-        self._make = functools.cache(make)
+    _make: Callable[[], Tensor]
 
-    def tolist(self) -> Any:
-        return self._make().tolist()
+    @staticmethod
+    def of(make: Callable[[], Tensor]) -> LateReference:
+        made = LateReference()
+        made._make = functools.cache(make)
+        return made
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._make().tolist())
 
     def __reduce_ex__(self, protocol: Any) -> Any:
-        return self._make().__reduce_ex__(protocol)
+        return tuple, (list(iter(self)),)
 
 
 class Snapshots:
@@ -85,7 +90,7 @@ class Snapshots:
             return checkpoint.reference_to(self._take(url), url, rows)
 
         is_late = callers.in_distributed_checkpoint()
-        return LateReference(make) if is_late else make()
+        return LateReference.of(make) if is_late else make()
 
     def _moment(self) -> tuple[int, int]:
         return self._state.progress.steps, self._team.writes

@@ -20,6 +20,8 @@ class RankTeam(Team):
         settle: waits until all shards have applied this rank's steps.
     """
 
+    is_exclusive = True
+
     def __init__(self, cluster: Cluster, ranks: Ranks, layout: Layout) -> None:
         super().__init__(cluster)
         self.ranks, self.layout, self.writes = ranks, layout, 0
@@ -67,6 +69,10 @@ class RankTeam(Team):
             self.writes += 1
             self.ranks.barrier(self.layout.stage)
         return True
+
+    def assign(self, task: Task) -> None:
+        """As under DDP, the values of the lowest rank count."""
+        self.once_for("", task)
 
     def once_for(self, table: str, task: Task) -> None:
         def run() -> None:

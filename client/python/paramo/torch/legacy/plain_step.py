@@ -79,6 +79,11 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
               for parameter in group["params"]
               if (rows := by_handle.get(id(parameter)))}
     for rows, group in tables.items():
+        if team_of(rows.cluster).is_exclusive:
+            raise invalid(
+                f"another optimizer than that of distribute steps {rows.name}",
+                "use the optimizer that distribute has returned; a Trainer "
+                "takes it as optimizers=(optimizer, scheduler)")
         binding.bind(optimizer, {rows: group})
         if rows not in _stepped.setdefault(optimizer, weakref.WeakSet()):
             _take_over(rows, optimizer, group)

@@ -219,6 +219,7 @@ class RunOptimizer(torch.optim.Optimizer):
         """Makes the model's next version, of the step that has just ended.
 
         Any or all workers call it between two steps, and one of them publishes.
+        With dense="external", all ranks must call it.
         It returns once the contents are fixed, and they are written in the
         background. The arguments are those of `Models.publish`.
 

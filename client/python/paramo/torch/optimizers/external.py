@@ -157,7 +157,9 @@ class ExternalOptimizer(RunOptimizer):
             raise invalid("the optimizer is closed", "call distribute again")
         return self._paramo_step(closure, None, loss)
 
-    def clip_grad_norm_(self, max_norm: float, norm_type: float = 2.0) -> Tensor:
+    def clip_grad_norm_(
+        self, max_norm: float, norm_type: float = 2.0
+    ) -> Tensor:
         """Calls PyTorch's function of this name on all its parameters."""
         groups = self.optimizer.param_groups
         parameters = [p for group in groups for p in group["params"]]

@@ -112,6 +112,14 @@ def save(
     return saved
 
 
+def states_by_key(state_dict: dict[str, Any]) -> dict[Any, dict[str, Any]]:
+    """`torch.distributed.checkpoint` loads a resized entry of key 0 as "0"."""
+    states = {key: dict(x) for key, x in state_dict["state"].items()}
+    for key in [x for x in states if isinstance(x, int) and str(x) in states]:
+        states[key] |= states.pop(str(key))
+    return states
+
+
 def load(
     cluster: Cluster,
     optimizer: torch.optim.Optimizer,
@@ -134,9 +142,10 @@ def load(
         group.update(options, params=group["params"])
     if not team_of(cluster).prepare_assign():
         return
+    states = states_by_key(state_dict)
     for options, parameters in zip(saved, listed, strict=True):
         for key, parameter in zip(options["params"], parameters, strict=True):
-            state = state_dict["state"].get(key, {})
+            state = states.get(key, {})
             if rows := by_handle.get(id(parameter)):
                 checkpoint.load_moments(rows, state)
             elif dense and (remote := dense.remotes.get(parameter)):

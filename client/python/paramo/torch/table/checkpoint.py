@@ -122,7 +122,7 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
     if (team := team_of(rows.cluster)).keeps_rows:
         return
     if "snapshot" in entries:
-        name, url, table = json.loads(bytes(entries["snapshot"].tolist()))
+        name, url, table = json.loads(bytes(map(int, entries["snapshot"])))
         team.once_for(rows.spec.declared,
                       lambda: _restore(rows, name, url, table))
         rows.note_restore()
