@@ -246,31 +246,37 @@ def test_a_plain_checkpoint_gives_the_tables_its_moments(ranks, address, name):
     ranks.run(2, load_plain_moments, address, name)
 
 
-def save_without_moments(address, name, folder):
-    def stateless(model):
-        return torch.optim.SGD(model.parameters(), 0.1), None
+def save_before_the_first_step(address, name, folder, kind):
+    def make(model):
+        return kind(model.parameters(), 0.01), None
 
-    with Stack("fsdp", address, name, make=stateless) as run:
+    plain, _ = make(model := Net())
+    loss_of(model(ids=STEPS[0])).backward()
+    plain.step()
+    with Stack("fsdp", address, name, make=make) as run:
         run.save(folder)
-        before = run.weights()
-        run.step(run.own(STEPS[0]))
-        run.load(folder)
-        torch.testing.assert_close(run.weights(), before)
+        for _ in range(2):
+            run.step(run.own(STEPS[0]))
+            torch.testing.assert_close(run.weights(), dict(model.state_dict()))
+            run.load(folder)
 
 
-def test_an_optimizer_without_moments_has_checkpoints(
-    ranks, address, name, tmp_path
+@pytest.mark.parametrize("kind", [torch.optim.SGD, torch.optim.Adam])
+def test_a_checkpoint_before_the_first_step_changes_nothing(
+    ranks, address, name, tmp_path, kind
 ):
-    ranks.run(2, save_without_moments, address, name, tmp_path)
+    """PyTorch takes a step to create Adam's moments, and SGD has none."""
+    ranks.run(2, save_before_the_first_step, address, name, tmp_path, kind)
 
 
 def count_visits(address, name, source, mesh_shape):
-    """Each row counts the visits of one example, divided by the workers."""
+    """Each row counts the visits of one example."""
     mesh = distributed.init_device_mesh(
         "cpu", mesh_shape, mesh_dim_names=("data", "copies")
     )
-    model = nn.Embedding(12, 1, _weight=torch.zeros(12, 1))
-    plain, seen = torch.optim.SGD(model.parameters(), 2), []
+    count = 6 * mesh_shape[0]
+    model = nn.Embedding(count, 1, _weight=torch.zeros(count, 1))
+    plain, seen = torch.optim.SGD(model.parameters(), mesh_shape[0]), []
     with (
         paramo.connect(address) as cluster,
         remote.distribute(
@@ -282,7 +288,10 @@ def count_visits(address, name, source, mesh_shape):
             mesh=mesh["data"],
         ) as optimizer,
     ):
-        if source == "loader":
+        if source == "uneven":
+            parts = torch.arange(24).split([2, 20, 0, 2])
+            data = list(parts[optimizer.rank].split(2)) * (optimizer.rank != 2)
+        elif source == "loader":
             data = list(
                 torch.arange(12).split([10, 2])[optimizer.rank].split(2)
             )
@@ -299,7 +308,7 @@ def count_visits(address, name, source, mesh_shape):
                 (-model(ids).sum()).backward()
                 optimizer.step()
                 seen += ids.tolist()
-        return seen, model(torch.arange(12)).flatten().tolist()
+        return seen, model(torch.arange(count)).flatten().tolist()
 
 
 @pytest.mark.parametrize("mesh_shape", [(2, 1), (2, 2)])
@@ -313,6 +322,11 @@ def test_a_worker_without_data_borrows_batches(
     assert all(rows == [visits] * 12 for _, rows in results)
     seen = collections.Counter(x for own, _ in results for x in own)
     assert seen == dict.fromkeys(range(12), visits * copies)
+
+
+def test_no_batch_is_repeated_while_a_worker_has_more(ranks, address, name):
+    results = ranks.run(4, count_visits, address, name, "uneven", (4, 1))
+    assert all(rows == [2] * 24 for _, rows in results)
 
 
 def train_with_a_failing_server(address, name, victim):

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
+import copy
 import itertools
 import time
-from collections.abc import Iterator
 from typing import Any
 
 from paramo.torch.data.feed import IDLE
@@ -133,28 +132,39 @@ class LockstepPace(Pace):
         self, loop: Loop, batches: Epoch, relay: Relay, has_batch: bool
     ) -> list[Any]:
         """Returns the batch that this rank has borrowed, if any."""
-        team, ranks = self._team, self._team.ranks
-        have = ranks.gather(has_batch)
-        lenders = [rank for rank in team.layout.readers if have[rank]]
-        borrowers = [rank for rank in team.layout.readers if not have[rank]]
-        for borrower, lender in zip(borrowers, itertools.cycle(lenders)):
-            if ranks.rank == borrower:
-                return [ranks.receive(lender)]
-            if ranks.rank == lender:
-                # It keeps the last one, whose rows `prefetch` has pulled.
-                ranks.send(relay.taken, borrower)
-                with self._only_reading():
-                    if self._read(loop, batches, relay) is not relay.taken:
-                        warn(_REPEATS)
-        return []
+        readers, ranks = self._team.layout.readers, self._team.ranks
+        have, borrowed = ranks.gather(has_batch), []
+        owners = lenders = [rank for rank in readers if have[rank]]
+        borrowers = [rank for rank in readers if not have[rank]]
+        while borrowers:
+            asked = (lenders or owners)[: len(borrowers)]
+            spare = [relay.taken]
+            if not lenders:
+                warn(_REPEATS)
+            elif ranks.rank in asked:
+                spare = self._spare(loop, batches, relay)
+            gives = ranks.gather(bool(spare))
+            lenders = [rank for rank in lenders if gives[rank]]
+            for giver in (rank for rank in asked if gives[rank]):
+                borrower = borrowers.pop()
+                if ranks.rank == giver:
+                    ranks.send(spare, borrower)
+                elif ranks.rank == borrower:
+                    borrowed = ranks.receive(giver)
+        return borrowed
 
-    @contextlib.contextmanager
-    def _only_reading(self) -> Iterator[None]:
+    def _spare(self, loop: Loop, batches: Epoch, relay: Relay) -> list[Any]:
+        """Reads another batch and returns the earlier one, or returns none.
+
+        The reader keeps the later batch, whose rows `prefetch` has pulled.
+        """
+        earlier = copy.deepcopy(relay.taken)  # a loader may overwrite it
         self.reads_only = True
         try:
-            yield
+            has_another = self._read(loop, batches, relay) is relay.taken
         finally:
             self.reads_only = False
+        return [earlier] * has_another
 
     def _notes(self, is_main: bool) -> Notes:
         is_counted = is_main and self._team.is_reader

@@ -6,6 +6,7 @@ import math
 import zlib
 from typing import Any
 
+from torch import Tensor, optim
 from torch.optim import Optimizer
 
 from paramo._core import fault_point
@@ -25,6 +26,7 @@ from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined, gradient
 from paramo.torch.tensor import samples, sharded
 
+_START_AT_ZERO = optim.Adam, optim.AdamW, optim.RMSprop
 _NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much
 
 
@@ -96,7 +98,13 @@ class Update:
 
         It leaves out TorchRec's wrappers, whose warm-up would advance.
         """
-        self._step_dense(combined.members_of(self._state.optimizer))
+        members = combined.members_of(self._state.optimizer)
+        self._step_dense(members)
+        for member in members:
+            if type(member) in _START_AT_ZERO:  # the step must leave no trace
+                for value in private.tree_leaves(list(member.state.values())):
+                    if isinstance(value, Tensor):
+                        value.zero_()
 
     def refuse_own_step(self, *_: Any) -> None:
         if not self._is_applying:
