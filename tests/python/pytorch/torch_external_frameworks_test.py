@@ -1,4 +1,4 @@
-"""Lightning, Accelerate, Transformers and TorchRec's optimizers keep working."""
+"""Lightning, Accelerate, Transformers and the optimizers of TorchRec."""
 
 import warnings
 

@@ -86,7 +86,7 @@ class RankPool:
 
 @contextlib.contextmanager
 def rank_environments(size):
-    """Yields each rank's variables, and hosts their store as `torchrun` does."""
+    """Yields each rank's variables, and hosts their store like torchrun."""
     from torch import distributed
 
     store = distributed.TCPStore("127.0.0.1", 0, is_master=True)
