@@ -72,7 +72,9 @@ int RunTableCreate(const Args& args) {
       .Choice("rule", table.rule,
               {"sgd", "momentum", "nesterov", "adagrad", "rowwise_adagrad",
                "rmsprop", "adam", "adamw", "partial_rowwise_adam", "ftrl"},
-              "how gradients change rows")
+              "sgd, momentum, nesterov, [rowwise_]adagrad, rmsprop, "
+              "adam, adamw, partial_rowwise_adam, ftrl")
+      .Unit("RULE")
       .FlagOnly();
   config.Texts("param", table.params, "of the rule; repeat for more")
       .Unit("NAME=NUMBER")

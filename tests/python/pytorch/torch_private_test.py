@@ -209,6 +209,47 @@ def test_ddp_tells_what_it_reduces(tmp_path):
     assert set(getattr(ddp, private.DDP_REDUCED)) == {model.weight}
 
 
+def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
+    from torch.distributed.algorithms._checkpoint import checkpoint_wrapper
+    from torch.distributed.fsdp import fully_shard
+
+    layer, store = nn.Linear(1, 1), distributed.HashStore()
+    wrapped = checkpoint_wrapper.checkpoint_wrapper(layer)
+    assert dict(wrapped.named_children()) == {private.RECOMPUTED: layer}
+    distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
+    try:
+        mesh = distributed.init_device_mesh("cpu", (1,))
+        assert private.fsdp_meshes(layer) == []
+        assert private.fsdp_meshes(fully_shard(layer, mesh=mesh)) == [mesh]
+        ddp = nn.parallel.DistributedDataParallel(nn.Linear(1, 1))
+        assert not private.is_joining(ddp)
+        with ddp.join():
+            assert private.is_joining(ddp)
+    finally:
+        distributed.destroy_process_group()
+
+
+def test_a_marked_overflow_lowers_the_scale():
+    scaler = torch.amp.GradScaler("cpu", init_scale=4)
+    optimizer = torch.optim.SGD([weight := nn.Parameter(torch.ones(()))])
+    scaler.scale(weight).backward()
+    scaler.step(optimizer)
+    private.mark_overflow(scaler, optimizer)
+    scaler.update()
+    assert scaler.get_scale() == 2
+
+
+def test_torch_functions_can_be_disabled():
+    class Refusing(torch.Tensor):
+        @classmethod
+        def __torch_function__(cls, *_, **__):
+            raise ZeroDivisionError
+
+    tensor = torch.ones(1).as_subclass(Refusing)
+    with private.without_functions():
+        assert tensor.sum() == 1
+
+
 def test_a_parameter_names_its_optimizer_in_backward():
     from torch.distributed.optim import _apply_optimizer_in_backward
 

@@ -21,7 +21,6 @@ import torch
 from torch import distributed, nn
 
 _CHECKPOINT = "torch.distributed.checkpoint."
-_FSDP = "torch.distributed.fsdp."
 _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 _CLIPPING = "torch.nn.utils.clip_grad."
 _LIBRARIES = (*_REDUCERS, "paramo.torch.", "torch._", "torch.amp.", "torch.fx.",
@@ -47,11 +46,6 @@ def reducer_lists_parameters() -> bool:
     frame = _consumer()
     return (frame is not None and _module(frame).startswith(_REDUCERS)
             and not _module(frame).startswith(_CHECKPOINT))
-
-
-def fsdp_lists_parameters() -> bool:
-    frame = _consumer() if _FSDP[:-1] in sys.modules else None
-    return frame is not None and _module(frame).startswith(_FSDP)
 
 
 def lister() -> str:

@@ -21,6 +21,7 @@ from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows
 
 _POLL_SECONDS = 0.05
+_LOADER = "torch.distributed.checkpoint.state_dict_loader"
 
 
 class LateReference(tuple[int, ...]):
@@ -39,6 +40,8 @@ class LateReference(tuple[int, ...]):
         return made
 
     def __iter__(self) -> Iterator[int]:
+        if callers.is_within(_LOADER):  # it is about to replace this entry
+            return iter(())
         return iter(self._make().tolist())
 
     def __reduce_ex__(self, protocol: Any) -> Any:

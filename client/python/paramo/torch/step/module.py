@@ -13,6 +13,7 @@ from torch import nn
 from paramo.cluster import Cluster
 from paramo.torch import callers, foreign
 from paramo.torch.messages import invalid, warn
+from paramo.torch.registry import registry
 from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows
@@ -41,9 +42,7 @@ class TableModule(nn.Module):
                          ) -> Iterator[tuple[str, nn.Parameter]]:
         # DDP collects what it reduces with recurse=False, and must not wait
         # for gradients of the tables.
-        if recurse or not (callers.reducer_lists_parameters()
-                           if self._hides_from_ddp
-                           else callers.fsdp_lists_parameters()):
+        if recurse or not self._hides_from_caller():
             yield from super().named_parameters(prefix, recurse,
                                                 remove_duplicate)
 
@@ -52,6 +51,15 @@ class TableModule(nn.Module):
             foreign.check_not_sharding()
         if not (self._hides_from_ddp and callers.ddp_broadcasts_parameters()):
             yield from super().named_modules(*args, **kwargs)
+
+    def _hides_from_caller(self) -> bool:
+        """A late `fully_shard` would fail obscurely on a converted table. If it
+        is hidden, the next step reports the right order of calls."""
+        if self._hides_from_ddp:
+            return callers.reducer_lists_parameters()
+        team = registry(self.cluster).team
+        return bool(team and team.is_exclusive) and callers.lister().startswith(
+            "torch.distributed.fsdp.")
 
     def _apply(self, fn: Any, recurse: bool = True) -> Any:
         """Lets `to` and `to_empty` change only a weight's dtype and device."""

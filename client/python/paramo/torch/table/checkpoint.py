@@ -122,7 +122,10 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
     if (team := team_of(rows.cluster)).keeps_rows:
         return
     if "snapshot" in entries:
-        name, url, table = json.loads(bytes(map(int, entries["snapshot"])))
+        if not (reference := bytes(map(int, entries["snapshot"]))):
+            raise invalid(f"the checkpoint has no snapshot of {rows.name}",
+                          "load one of the plain model before distribute")
+        name, url, table = json.loads(reference)
         team.once_for(rows.spec.declared,
                       lambda: _restore(rows, name, url, table))
         rows.note_restore()
