@@ -6,6 +6,7 @@ from support.rank_pool import die
 
 torch = pytest.importorskip("torch")
 from external_model import (  # noqa: E402
+    BATCH,
     STEPS,
     Stack,
     is_last_rank,
@@ -17,18 +18,33 @@ pytest_plugins = ["external_fixtures"]
 
 
 def train(kind, address, name, folder, kills, **options):
-    """Saves in the first of two epochs, or continues from that checkpoint."""
-    with Stack(kind, address, name, run="a", **options) as run:
-        optimizer, loader = run.optimizer, run.loader()
+    """Saves in the first of two epochs, or continues from that checkpoint.
+
+    It accumulates and scales gradients, unless a pipeline's schedule runs the
+    backward passes.
+    """
+    count = 1 if kind.startswith("pp") else 2
+    scaler = torch.amp.GradScaler(
+        "cpu", 1, growth_interval=2, enabled=count > 1
+    )
+    with Stack(kind, address, name, run="a", scaler=scaler, **options) as run:
+        optimizer = run.optimizer
+        loader = optimizer.prefetch(run.loader(BATCH // count))
         if not kills:
             run.load(folder / "checkpoint")
         while optimizer.epoch < 2:
-            for ids in optimizer.batches(optimizer.prefetch(loader)):
+            for batches in optimizer.batches(loader, accumulate=count):
                 if kills and optimizer.steps == 7 and is_last_rank():
                     optimizer._paramo_run.pipeline.steps.send = lambda _: die()
-                run.step(ids)
+                optimizer.zero_grad()
+                for ids in batches:
+                    run.backward(ids, lambda loss: scaler.scale(loss / count))
+                scaler.step(optimizer)
+                scaler.update()
+                run.scheduler.step()
                 if optimizer.steps == 3:
                     run.save(folder / "checkpoint")
+        assert scaler.get_scale() == count**6
         published = optimizer.publish(folder / "versions").result()
         return optimizer.size, optimizer.run_steps, published and published.step
 

@@ -107,7 +107,8 @@ class External(Placement):
                 "close the other optimizer, or pass a cluster of its own",
             )
         team.ranks.open_groups(team.layout.groups())
-        cleanup.callback(team.ranks.close)
+        # After an error, destroying a group could wait for a dead peer.
+        cleanup.push(lambda kind, *_: None if kind else team.ranks.close())
         shared.team = team
         cleanup.callback(setattr, shared, "team", None)
         team.ranks.run_on(team.layout.leader, self._delete_job)
