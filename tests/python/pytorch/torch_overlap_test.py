@@ -16,6 +16,7 @@ torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.internal import Membership  # noqa: E402
 from placed_model import BATCHES, PLACEMENTS, Trainer  # noqa: E402
+from support.replicas import await_save  # noqa: E402
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +64,7 @@ def test_the_next_passes_run_while_the_push_is_held(
                 run.model(ids).backward()
                 if optimizer.steps == 5:
                     optimizer._paramo_run.pipeline.steps.drain()
+                    await_save(optimizer)  # its push must not be the held one
                     hold.wait()
                 elif optimizer.steps == 6:
                     release.wait()
@@ -87,6 +89,7 @@ def test_a_small_step_without_a_job_follows_the_push_before(
     is_answered = PushPull.is_answered
     with paramo.connect(nodes.address) as cluster:
         run = start("servers", cluster, name=name).train(BATCHES[:4])
+        await_save(run.optimizer)
         batches = iter(run.optimizer.prefetch(BATCHES[4:], staleness=2))
         with run.optimizer, nodes.faults.hold("server.push.received") as hold:
             run.train([next(batches)])
