@@ -18,6 +18,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import released_models  # noqa: E402
 from life_machine import PLACEMENTS, Machine  # noqa: E402
+from support.replicas import await_save  # noqa: E402
 from torch import nn, optim  # noqa: E402
 
 from paramo.torch import (  # noqa: E402
@@ -276,6 +277,7 @@ def test_an_outdated_trainer_saves_nothing_over_a_rollback(
         expected = train(model, optimizer)
         client.snapshot("before", tmp_path, models=[name])
         train(model, optimizer)
+        await_save(optimizer)
         with paramo.connect(address) as other:
             other.restore("before", tmp_path, overwrite=True, jobs=False)
     torch.testing.assert_close(served(client, name), expected)
@@ -287,6 +289,7 @@ def test_a_trainer_never_writes_to_the_successor_of_its_name(client, name):
     options = {"name": name, "checkpoint_steps": 1}
     with distribute(model, adagrad(model), client, **options) as optimizer:
         train(model, optimizer)
+        await_save(optimizer)
         client.models.rename(name, f"{name}-old")
         client.models.rename(f"{name}-b", name)
         with pytest.raises(paramo.FailedPrecondition, match="was renamed"):
