@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -89,9 +89,7 @@ class OnWorkers(Placement):
         self._startup = Startup(state, *parts)
         self._own_steps = state.progress.steps
 
-    def make_pace(
-        self, model: BoundModel, save: Callable[[], None]
-    ) -> GroupPace:
+    def make_pace(self, model: BoundModel) -> GroupPace:
         group, checks = self._options.group, self.update.checks
         given = group["size"], own_rank(group)
         self._pace = GroupPace(self._state, model, self._team, checks, *given)

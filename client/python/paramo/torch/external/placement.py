@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -113,9 +113,7 @@ class External(Placement):
         cleanup.callback(setattr, shared, "team", None)
         team.ranks.run_on(team.layout.leader, self._delete_job)
 
-    def make_pace(
-        self, model: BoundModel, save: Callable[[], None]
-    ) -> LockstepPace:
+    def make_pace(self, model: BoundModel) -> LockstepPace:
         self._pace = LockstepPace(self._state, model, self._team)
         return self._pace
 

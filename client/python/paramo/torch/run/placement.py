@@ -102,8 +102,7 @@ class Placement:
     def join(self, cleanup: contextlib.ExitStack) -> None:
         """Joins the peers. `cleanup` gets the error with which the run ends."""
 
-    def make_pace(self, model: BoundModel, save: Callable[[], None]) -> Pace:
-        """`save` makes a checkpoint, if this worker has trained."""
+    def make_pace(self, model: BoundModel) -> Pace:
         pipeline, progress = self._state.pipeline, self._state.progress
         return Pace(pipeline, progress, StoredKeeper(pipeline, model))
 

@@ -351,7 +351,7 @@ class Run(Generic[P]):
         placement.join(cleanup)
         Link(state.cluster).note_barrier()
         if state.model:
-            pace = placement.make_pace(state.model, self._save_trained)
+            pace = placement.make_pace(state.model)
             pace.between_steps = self._stop_between_steps
             self._batches = Batches(state, pace, existing == "adapt", self)
             feed = self._batches.feed
@@ -397,9 +397,6 @@ class Run(Generic[P]):
     def _await_saves(self) -> None:
         if self.state.model:
             self.state.model.writer.wait()
-
-    def _save_trained(self) -> None:
-        self.saver.save_trained()
 
     def _flush(self, is_stopping: bool) -> None:
         if self.state.policy.has_tables and not self.state.cluster.closed:

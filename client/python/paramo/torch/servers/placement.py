@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -103,7 +103,7 @@ class OnServers(Placement):
 
         Membership(job).join()
 
-    def make_pace(self, model: BoundModel, save: Callable[[], None]) -> JobPace:
+    def make_pace(self, model: BoundModel) -> JobPace:
         def all_saves() -> list[Saves]:
             places = (x.placement for x in registry(model.cluster).savers)
             return [x._saves for x in places if isinstance(x, OnServers)]
