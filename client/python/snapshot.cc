@@ -117,6 +117,19 @@ py::dict RestoreNamed(ClusterHandle& handle, Text name, Text url,
   }));
 }
 
+void RestoreKeepingRows(ClusterHandle& handle, Text name, Text url,
+                        const Names& tables, const py::object& progress) {
+  RestoreOptions options;
+  options.tables = tables;
+  options.jobs = false;
+  options.keep_rows = true;
+  const auto use = handle.Open();
+  RunWithProgress(progress, [&](const auto& fn) {
+    options.progress = fn;
+    return RestoreSnapshot(**use, name, url, options);
+  });
+}
+
 py::tuple PlanNamed(ClusterHandle& handle, Text name, Text url,
                     const Names& tables,
                     const std::map<std::string, std::string>& rename,
@@ -230,6 +243,7 @@ void BindSnapshot(py::module_& module) {
       .def(py::init<uint32_t, std::string, uint32_t, uint32_t>());
   module.def("create_snapshot", &CreateNamed);
   module.def("restore_snapshot", &RestoreNamed);
+  module.def("restore_keeping_rows", &RestoreKeepingRows);
   module.def("plan_restore", &PlanNamed);
   module.def("pin_snapshot", &PinStored);
   module.def("copy_snapshot", &CopyStored);

@@ -1,5 +1,6 @@
 // Restore: plan, load staging tables, publish.
 #include <algorithm>
+#include <cstdint>
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
@@ -135,6 +136,18 @@ class Staging {
   v1::PublishRestoreRequest request_;
 };
 
+// The limits stay set, because they tell a reader that the table may have lost
+// rows before the snapshot, such as that of a padding key.
+void RaiseRowLimits(v1::Manifest& manifest) {
+  for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+    v1::TableSpec& spec = *table.mutable_spec();
+    if (spec.expire_after_seconds() > 0) {
+      spec.set_expire_after_seconds(INT32_MAX);  // 68 years
+    }
+    if (spec.max_rows() > 0) spec.set_max_rows(INT64_MAX);
+  }
+}
+
 absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
                                      const std::string& url,
                                      const RestoreOptions& options) {
@@ -142,6 +155,7 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
+  if (options.keep_rows) RaiseRowLimits(manifest);
   StagedLoad load(cluster, *store, options, absl::Now());
   PARAMO_RETURN_IF_ERROR(load.Start());
   if (options.load.part > 0) {

@@ -127,6 +127,9 @@ struct RestoreOptions {
   std::vector<std::string> only_jobs = {};
   LoadOptions load = {};
   bool publish = true;  // false leaves the rows in `load.stage`
+  // Raises each table's expiry time and row limit, if it has them, so far that
+  // the cluster deletes no restored row.
+  bool keep_rows = false;
 };
 
 struct RestorePlan {
