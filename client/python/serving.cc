@@ -45,6 +45,17 @@ py::bytearray ServedBytes(const std::vector<T>& values) {
           values.size() * sizeof(T)};
 }
 
+// Lends the rows of a lookup to NumPy.
+struct ServedFloats {
+  std::vector<float> values;
+};
+
+// Returns a writable buffer. Copying a page is faster than wrapping it.
+py::object TakeServedFloats(std::vector<float>& values) {
+  if (values.size() * sizeof(float) <= 4096) return ServedBytes(values);
+  return py::cast(ServedFloats{std::move(values)});
+}
+
 std::shared_ptr<Replicas> OpenReplicas(std::string addresses, std::string model,
                                        std::optional<std::string> tls_dir) {
   // A forked child must not close its parent's connections.
@@ -79,13 +90,13 @@ py::tuple LookupServed(const Replicas& replicas, const ServingCall& call,
   for (const auto& [name, array] : keys) {
     tables.push_back({name.cast<std::string>(), borrowed.Keys(array)});
   }
-  const ServedLookup lookup =
+  ServedLookup lookup =
       ValueOrRaise(CallServing(call, [&](const auto& options) {
         return replicas.Lookup(tables, options);
       }));
   py::list parts;
-  for (const ServedRows& rows : lookup.tables) {
-    parts.append(py::make_tuple(rows.dim, ServedBytes(rows.values),
+  for (ServedRows& rows : lookup.tables) {
+    parts.append(py::make_tuple(rows.dim, TakeServedFloats(rows.values),
                                 ServedBytes(rows.found)));
   }
   return py::make_tuple(lookup.version, parts);
@@ -146,6 +157,12 @@ py::list FetchServingStatus(const Replicas& replicas, const ServingCall& call) {
 }  // namespace
 
 void BindServing(py::module_& module) {
+  py::class_<ServedFloats>(module, "ServedFloats", py::buffer_protocol())
+      .def_buffer([](ServedFloats& floats) {
+        return py::buffer_info(
+            reinterpret_cast<uint8_t*>(floats.values.data()),
+            static_cast<py::ssize_t>(floats.values.size() * sizeof(float)));
+      });
   py::class_<Replicas, std::shared_ptr<Replicas>>(module, "Replicas")
       .def(py::init(&OpenReplicas))
       .def("describe", &DescribeServed)
