@@ -34,6 +34,7 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Admin/Stats", kNode | kClients, kScoped},
     {"paramo.v1.Admin/Checksum", kClients, kScoped},
     {"paramo.v1.Admin/ListKeys", kNode | kClients, kScoped},
+    {"paramo.v1.Purger/Purge", kAdmin},
     {"paramo.v1.Search/TopK", kClients, kScoped},
     {"paramo.v1.Hints/Announce", kClients, kScoped},
 

@@ -17,6 +17,7 @@ LogBlockPool::~LogBlockPool() {
 
 void LogBlockPool::Add(const LogBuffer& buffer, size_t blocks_max) {
   buffer_ = &buffer;
+  blocks_max_ = blocks_max;
   MutexLock lock(mu_);
   for (size_t i = std::min(buffer.blocks(), blocks_max); i-- > 0;)
     kept_.push_back(buffer.Block(i));
@@ -42,6 +43,8 @@ void LogBlockPool::Give(uint8_t* block) {
   {
     MutexLock lock(mu_);
     if (IndexInBuffer(block)) {
+      if (std::erase(to_zero_, block) > 0)
+        std::fill_n(block, kLogBlockBytes, 0);
       kept_.push_back(block);
       return;
     }
@@ -51,6 +54,29 @@ void LogBlockPool::Give(uint8_t* block) {
     }
   }
   std::free(block);
+}
+
+// A block leaves the pool while it is filled, so that no append waits for that.
+void LogBlockPool::ZeroBuffer() {
+  for (size_t i = 0; buffer_ != nullptr && i < buffer_->blocks(); ++i) {
+    uint8_t* block = buffer_->Block(i);
+    bool taken = false;
+    {
+      MutexLock lock(mu_);
+      taken = std::erase(kept_, block) > 0;
+      if (!taken && i < blocks_max_) {
+        to_zero_.push_back(block);
+        continue;
+      }
+    }
+    // Writing to a block that was never used would make its pages dirty.
+    if (block[0] != 0 ||
+        std::memcmp(block, block + 1, kLogBlockBytes - 1) != 0) {
+      std::fill_n(block, kLogBlockBytes, 0);
+    }
+    MutexLock lock(mu_);
+    if (taken) kept_.insert(kept_.begin(), block);
+  }
 }
 
 namespace {

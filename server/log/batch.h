@@ -34,15 +34,20 @@ class LogBlockPool {
 
   uint8_t* Take();
   void Give(uint8_t* block);
+  // Fills the buffer's idle blocks with zeros, and each of its other blocks
+  // when it is given back.
+  void ZeroBuffer();
   std::optional<uint16_t> IndexInBuffer(const uint8_t* block) const {
     return buffer_ == nullptr ? std::nullopt : buffer_->IndexOf(block);
   }
 
  private:
   const LogBuffer* buffer_ = nullptr;  // fixed by Add
+  size_t blocks_max_ = 0;              // likewise
   Mutex mu_;
   std::vector<uint8_t*> kept_ ABSL_GUARDED_BY(mu_);  // idle, of the buffer
   std::vector<uint8_t*> idle_ ABSL_GUARDED_BY(mu_);  // kLogIdleBytesMax at most
+  std::vector<uint8_t*> to_zero_ ABSL_GUARDED_BY(mu_);  // in use, of the buffer
 };
 
 // Room within a batch for one record; in pieces where it crosses blocks.

@@ -206,6 +206,20 @@ class Log {
   // deleted while nothing in them is needed. Only grows.
   void Release(ShardId shard, Lsn lsn);
 
+  // A purge removes every record that was appended before it from all files of
+  // the log, the buffer and the spare segments included. One at a time.
+  //
+  // BeginPurge ends the current segment, and blocks on the disk. IsPurged
+  // becomes true once the earlier records are released and their segments are
+  // deleted. EndPurge must follow BeginPurge, also after an error, and makes
+  // the purge durable. No segment is recycled in between.
+  //
+  // Errors: FAILED_PRECONDITION  keep_all is set
+  //         those of SyncAppended and of the disk
+  absl::Status BeginPurge();
+  bool IsPurged() const;
+  absl::Status EndPurge();
+
   LogStats Stats() const;
   bool keeps_all() const { return options_.keep_all; }
 
@@ -348,6 +362,10 @@ class Log {
   // Likewise, the last one written with a restart mark; 0: it is synced.
   uint64_t restarted_ ABSL_GUARDED_BY(mu_) = 0;
   bool disk_full_ ABSL_GUARDED_BY(mu_) = false;  // see SetDiskFull
+  bool purging_ ABSL_GUARDED_BY(mu_) = false;
+  // Whether a purge waits for the next segment, and else where that begins.
+  bool roll_wanted_ ABSL_GUARDED_BY(mu_) = false;
+  uint64_t purge_end_ ABSL_GUARDED_BY(mu_) = 0;
   // The error of the write that the writer is retrying; otherwise OK.
   absl::Status out_of_space_ ABSL_GUARDED_BY(mu_);
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;

@@ -43,13 +43,15 @@ absl::Status Log::CheckChain(const RecordHeader& header) {
 }
 
 bool Log::SegmentIsFull() const {
-  return file_end_ >= options_.segment_bytes ||
+  return file_end_ >= options_.segment_bytes || roll_wanted_ ||
          (disk_full_ && file_end_ >= kFullDiskSegmentBytes);
 }
 
 void Log::AdvanceToNextSegment() {
   file_begin_ += file_end_;
   file_end_ = sizeof(SegmentHeader);
+  if (roll_wanted_) purge_end_ = file_begin_;
+  roll_wanted_ = false;
 }
 
 LogBatch& Log::BatchToFill() {

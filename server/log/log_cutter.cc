@@ -59,7 +59,7 @@ void Log::SetDiskFull(bool full) {
 
 bool Log::KeepsSpares() const {
   MutexLock lock(mu_);
-  return !disk_full_ && out_of_space_.ok();
+  return !disk_full_ && !purging_ && out_of_space_.ok();
 }
 
 // A slot is emptied after its file is removed, because the cutter may rename a

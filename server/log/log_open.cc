@@ -399,6 +399,7 @@ void Log::FindSpares() {
 // One that nobody reads any more.
 std::optional<size_t> Log::IdleSpare() const {
   MutexLock lock(mu_);
+  if (purging_) return std::nullopt;  // its end would keep old records
   for (size_t i = 0; i < kLogSpares; ++i) {
     if (spares_[i] != nullptr && spares_[i].use_count() == 1) return i;
   }

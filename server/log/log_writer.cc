@@ -76,10 +76,10 @@ bool Log::WriteIsDue() const {
           batch_->bytes() >= kLogWriteBytes);
 }
 
-// A segment normally ends when the next batch begins. On a full disk there may
-// be no next batch, and the newest segment is never deleted.
+// A segment normally ends when the next batch begins. On a full disk or in a
+// purge there may be no next batch, and the newest segment is never deleted.
 bool Log::EarlyRollIsDue() const {
-  return disk_full_ && batch_ == nullptr && SegmentIsFull();
+  return (disk_full_ || roll_wanted_) && batch_ == nullptr && SegmentIsFull();
 }
 
 // kEnd when everything is written and the log is stopping, or when a sync has
@@ -217,10 +217,10 @@ absl::Status Log::Roll() {
   PARAMO_RETURN_IF_ERROR(SyncWritten());
   PARAMO_RETURN_IF_ERROR(
       RetryWhileDiskFull([this] { return TryOpenSegment(); }));
-  // On a full disk, a segment that was released while it was the newest cannot
-  // wait for the next Release.
+  // On a full disk or in a purge, a segment that was released while it was the
+  // newest cannot wait for the next Release.
   MutexLock lock(mu_);
-  if (disk_full_ && !options_.keep_all) {
+  if ((disk_full_ || purging_) && !options_.keep_all) {
     cut_wanted_ = true;
     cutter_work_.NotifyOne();
   }

@@ -42,6 +42,7 @@
 #include "server/service/storage/memory_governor.h"
 #include "server/service/storage/memory_plan.h"
 #include "server/service/storage/process_memory.h"
+#include "server/service/storage/purge_service.h"
 #include "server/service/storage/server_storage.h"
 #include "server/service/storage/table_growth.h"
 #include "server/service/watched_service.h"
@@ -155,6 +156,7 @@ struct Server::Parts {
   std::unique_ptr<AdminService> admin;
   std::unique_ptr<SearchService> search;
   std::unique_ptr<SnapshotAgent> snapshots;
+  std::unique_ptr<PurgeService> purges;
   std::unique_ptr<MetricsHttp> metrics_http;
   std::unique_ptr<StartupReporter> startup_reporter;
   std::unique_ptr<ShmLanes> shm;
@@ -215,6 +217,11 @@ void Server::Parts::ReportStartup() {
       .locations = options.snapshot_locations,
       .cluster = {.addresses = absl::StrJoin(options.coordinators, ","),
                   .tls_dir = options.tls ? options.tls->directory() : ""}});
+  purges = std::make_unique<PurgeService>(PurgeService::Options{
+      .storage = storage,
+      .data_dir = options.data_dir,
+      .clock = clock,
+      .on_begin = [this](TableId id) { snapshots->RequireFullCopy(id); }});
   DataServer::Options listening;
   // No client can know a port that the kernel has yet to choose.
   const absl::StatusOr<Address> bound = ParseAddress(options.listen);
@@ -232,7 +239,7 @@ void Server::Parts::ReportStartup() {
 std::vector<SideService> Server::Parts::SideServices() {
   return {WatchService(admin->Service(), troubles),
           WatchService(search->Service(), troubles), snapshots->Service(),
-          hints.Service(), state_watch.Service()};
+          hints.Service(), state_watch.Service(), purges->Service()};
 }
 
 // Fails during local work only, and so never depends on another process.
@@ -567,6 +574,7 @@ absl::Status Server::Stop() {
   parts->state_watch.Stop();
   if (parts->data_server != nullptr) parts->data_server->Shutdown(kDrainTime);
   parts->search.reset();
+  parts->purges.reset();
   parts->snapshots.reset();
   parts->gauges.clear();
   parts->trouble_monitor.reset();

@@ -221,6 +221,11 @@ class Shard final : public ReplicaListener, public FlushSource {
   // outdated copy if it holds a table that was dropped to make room.
   void MakeRoomFor(const v1::ShardState& state);
 
+  // Whether this server has no copy of the shard from before a record that a
+  // primary applied in `epoch` of `history`. Starts to delete such a copy if
+  // the shard's configuration no longer names this server.
+  bool CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn);
+
   // ---- Snapshots (strand; used by server/snapshot) --------------------------
 
   // Queues the pushes and round closes beyond `limits`, which the server's

@@ -146,6 +146,27 @@ void Shard::MakeRoomFor(const v1::ShardState& state) {
   }
 }
 
+// The copy lacks a record that is committed, so no acknowledgement that it has
+// sent can make a primary take it for caught up (rule 3.13).
+bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
+  if (view_ == nullptr || replaying() || !checkpoints_.may_flush())
+    return false;
+  if (replica_->history() == history && applied() >= lsn) return true;
+  const ShardConfig& newest = view_->shards[options_.id].config;
+  const auto is_here = [this](const ReplicaId& replica) {
+    return replica.server == options_.self.server;
+  };
+  if (newest.epoch < epoch || newest.history != history || newest.fencing ||
+      replica_->role() != Role::kNone ||
+      std::any_of(newest.in_sync.begin(), newest.in_sync.end(), is_here) ||
+      std::any_of(newest.learners.begin(), newest.learners.end(), is_here)) {
+    return false;
+  }
+  if (replica_->last() == 0 && !checkpoints_.rows_lost()) return true;
+  OnVoid();
+  return false;
+}
+
 void Shard::Wiped() {
   PARAMO_CHECK(ReplaceState(nullptr, {}).ok());
   checkpoints_.FinishWipe();

@@ -142,6 +142,7 @@ absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
       }
     }
     snapshot_ids_.push_back(request.snapshot_id());
+    ++cut_count_;
     if (snapshot_ids_.size() > kSnapshotIdsMax) snapshot_ids_.pop_front();
   }
   // Also after a failure: the writer finishes the captures that have started.
@@ -239,11 +240,24 @@ absl::Status SnapshotAgent::ForEachShard(const v1::CapturePlan& plan,
 std::vector<TableId> SnapshotAgent::TablesWithUnknownParent(
     const v1::CapturePlan& plan) const {
   std::vector<TableId> tables;
-  if (absl::c_linear_search(snapshot_ids_, plan.parent_id())) return tables;
+  const auto parent =
+      std::find(snapshot_ids_.rbegin(), snapshot_ids_.rend(), plan.parent_id());
+  // Counted from 1; 0 if it is unknown.
+  const uint64_t parent_cut =
+      parent == snapshot_ids_.rend()
+          ? 0
+          : cut_count_ - static_cast<uint64_t>(parent - snapshot_ids_.rbegin());
   for (const auto& [table, incremental] : plan.tables()) {
-    if (incremental) tables.push_back(table);
+    const auto erased = erased_at_.find(table);
+    const uint64_t too_old = erased == erased_at_.end() ? 0 : erased->second;
+    if (incremental && parent_cut <= too_old) tables.push_back(table);
   }
   return tables;
+}
+
+void SnapshotAgent::RequireFullCopy(TableId table) {
+  MutexLock lock(mu_);
+  erased_at_[table] = cut_count_;
 }
 
 void SnapshotAgent::EndHoldsIf(

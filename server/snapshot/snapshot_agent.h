@@ -47,6 +47,10 @@ class SnapshotAgent {
 
   SideService Service();
 
+  // From now on, a snapshot copies `table` in full unless its parent is cut
+  // after this call, so that it shares no file with a row that was erased.
+  void RequireFullCopy(TableId table);
+
  private:
   using ShardStep = absl::FunctionRef<void(Shard&, ShardCut&)>;
 
@@ -75,6 +79,7 @@ class SnapshotAgent {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   // The tables for which the plan wants changes since a snapshot that this
   // process took no part in. Its lsns may be those of a copy of the cluster.
+  // A parent from before RequireFullCopy counts as unknown too.
   std::vector<TableId> TablesWithUnknownParent(
       const v1::CapturePlan& plan) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void EndHoldsIf(absl::FunctionRef<bool(uint64_t, const Holding&)> matches)
@@ -96,6 +101,8 @@ class SnapshotAgent {
   // By attempt. An entry stays until its writer has finished and expired.
   std::map<uint64_t, Writing> writers_ ABSL_GUARDED_BY(mu_);
   std::deque<uint64_t> snapshot_ids_ ABSL_GUARDED_BY(mu_);  // of its cuts
+  uint64_t cut_count_ ABSL_GUARDED_BY(mu_) = 0;  // all that were ever in it
+  std::map<TableId, uint64_t> erased_at_ ABSL_GUARDED_BY(mu_);  // cut_count_
 
   std::thread watchdog_;
 };

@@ -137,6 +137,16 @@ class RowStore {
   // Cost: reads every table shard that has obsolete records.
   absl::StatusOr<bool> Reclaim(const MergeLimits& limits);
 
+  // Moves the chosen runs into a new file, and merges those that are
+  // neighbours. Returns false, having done nothing, while another merge has one
+  // of their table shards. Errors: as MergeSome
+  absl::StatusOr<bool> Rewrite(RunDirectory::RunChoice chosen,
+                               const MergeLimits& limits);
+
+  // See PageStore::CompactEntries. A shard's state has the gradients of its
+  // open rounds.
+  absl::Status CompactStates() { return pages_->CompactEntries(); }
+
   // While this is set, only Reclaim rewrites runs, and sweeps do not write a
   // second copy of a table in order to replace its runs.
   void SetDiskFull(bool full) {

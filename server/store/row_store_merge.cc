@@ -138,6 +138,24 @@ absl::StatusOr<bool> RowStore::Reclaim(const MergeLimits& limits) {
   return rewritten;
 }
 
+absl::StatusOr<bool> RowStore::Rewrite(RunDirectory::RunChoice chosen,
+                                       const MergeLimits& limits) {
+  PARAMO_RETURN_IF_ERROR(damage_);
+  std::optional<std::vector<MergeTask>> tasks = directory_.ClaimRuns(chosen);
+  if (!tasks) return false;
+  const auto rewrite = [&]() -> absl::Status {
+    uint64_t bytes = 0;
+    for (const MergeTask& task : *tasks) bytes += task.input_bytes();
+    if (!limits.may_write || limits.may_write(bytes)) {
+      return Merge(*tasks, limits);
+    }
+    return absl::ResourceExhaustedError(absl::StrCat(
+        "the disk has no room to rewrite ", bytes, " bytes of rows"));
+  };
+  PARAMO_RETURN_IF_ERROR(RunClaimed(*tasks, rewrite));
+  return true;
+}
+
 absl::Status RowStore::RunClaimed(std::vector<MergeTask>& tasks,
                                   absl::FunctionRef<absl::Status()> merge) {
   absl::Status status = tasks.empty() ? absl::OkStatus() : merge();

@@ -102,6 +102,12 @@ void WriteBehind::Wake() {
   wake_.NotifyAll();
 }
 
+void WriteBehind::RequestPass() {
+  MutexLock lock(mu_);
+  stored_until_ = -absl::InfiniteDuration();
+  wake_.NotifyAll();
+}
+
 absl::Status WriteBehind::FlushAll(absl::Duration timeout) {
   const SteadyClock clock;  // the caller waits in real time, whatever clock_ is
   const Deadline deadline(clock, timeout);

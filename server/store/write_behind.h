@@ -149,6 +149,10 @@ class WriteBehind {
   // Looks at the triggers now. They are looked at every 50 ms anyway.
   void Wake();
 
+  // Makes the interval count as over, so that the current pass goes on without
+  // a pause or the next one begins.
+  void RequestPass();
+
   // Replaces the options' log_bytes_high and log_bytes_hurry.
   void SetLogBytes(uint64_t high, uint64_t hurry);
 

@@ -296,6 +296,8 @@ std::vector<PageStore::FileInfo> PageStore::ListFiles() const {
     if (file.column_family_name == kPagesFamily &&
         file.smallestkey.size() >= sizeof(uint64_t)) {
       info.id = LoadBigEndian<uint64_t>(file.smallestkey.data());
+      info.pages = uint64_t{1} + LoadBigEndian<uint32_t>(
+                                     file.largestkey.data() + sizeof(uint64_t));
     }
   }
   return files;

@@ -158,6 +158,11 @@ class PageStore {
   // deleted are tried again by the next call.
   void DeleteReleasedFiles();
 
+  // Rewrites the files of the entries without the values that were replaced or
+  // deleted. Commits wait meanwhile, and the old files are deleted soon after.
+  // Errors: of the disk
+  absl::Status CompactEntries();
+
   absl::StatusOr<std::optional<std::string>> GetEntry(
       absl::string_view key) const;
   absl::Status ScanEntries(absl::FunctionRef<absl::Status(
@@ -180,7 +185,8 @@ class PageStore {
 
   struct FileInfo {
     std::string path;
-    uint64_t id = 0;  // 0: a file of entries
+    uint64_t id = 0;     // 0: a file of entries
+    uint64_t pages = 0;  // likewise
   };
   std::vector<FileInfo> ListFiles() const;
 

@@ -141,6 +141,17 @@ absl::StatusOr<std::shared_ptr<const PageFile>> PageStore::Commit(
                                           impl_->released);
 }
 
+absl::Status PageStore::CompactEntries() {
+  rocksdb::CompactRangeOptions options;
+  options.bottommost_level_compaction =
+      rocksdb::BottommostLevelCompaction::kForce;
+  // The snapshot of a commit would keep replaced values.
+  MutexLock lock(impl_->write_mu);
+  return FromRocks(
+      impl_->db->CompactRange(options, impl_->entries_cf, nullptr, nullptr),
+      "compacting the states of the shards");
+}
+
 void PageStore::DeleteReleasedFiles() {
   ReleasedFiles& released = *impl_->released;
   std::vector<uint64_t> ids;

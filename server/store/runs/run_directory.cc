@@ -283,6 +283,36 @@ std::vector<MergeTask> RunDirectory::ClaimFile(uint64_t file) {
   return tasks;
 }
 
+std::optional<std::vector<MergeTask>> RunDirectory::ClaimRuns(
+    RunChoice chosen) {
+  MutexLock lock(mu_);
+  // Such a merge may still write the rows of a removed table shard to a file.
+  for (const auto& claim : claimed_) {
+    if (!entries_.contains(claim.first)) return std::nullopt;
+  }
+  std::vector<MergeTask> tasks;
+  for (const auto& [id, entry] : entries_) {
+    bool continues = false;
+    for (const Run& run : entry.set->runs) {
+      const bool continued = std::exchange(continues, chosen(id, run));
+      if (!continues) continue;
+      if (!continued) {
+        const auto claim = claimed_.lower_bound({id, 0});
+        if (claim != claimed_.end() && claim->first == id) return std::nullopt;
+        tasks.push_back({.id = id,
+                         .inputs = {},
+                         .includes_oldest = &run == entry.set->runs.data(),
+                         .resident = entry.use && entry.use->resident});
+      }
+      tasks.back().inputs.push_back(run);
+    }
+  }
+  for (const MergeTask& task : tasks) {
+    claimed_.emplace(task.id, task.inputs.back().sequence);
+  }
+  return tasks;
+}
+
 void RunDirectory::ReleaseMerge(const MergeTask& task) {
   MutexLock lock(mu_);
   claimed_.erase(claimed_.find({task.id, task.inputs.back().sequence}));

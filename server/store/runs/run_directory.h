@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
+#include "absl/functional/function_ref.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
 #include "server/store/runs/run.h"
@@ -75,6 +76,10 @@ class RunDirectory {
   std::vector<uint64_t> FilesToPrune() const;
   // Claims each run of the file for pruning, or none if one is unavailable.
   std::vector<MergeTask> ClaimFile(uint64_t file);
+  // Claims the chosen runs, with neighbours in one task. Returns nothing while
+  // a merge is in the way.
+  using RunChoice = absl::FunctionRef<bool(TableShardId, const Run&)>;
+  std::optional<std::vector<MergeTask>> ClaimRuns(RunChoice chosen);
   void ReleaseMerge(const MergeTask& task);
 
   // The run and older ones are not merged again, and their table shard counts
