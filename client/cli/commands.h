@@ -32,6 +32,7 @@ int RunTableList(const Args& args);
 int RunTableDescribe(const Args& args);
 int RunTableAlter(const Args& args);
 int RunTableDrop(const Args& args);
+int RunTableErase(const Args& args);
 int RunTableExport(const Args& args);
 int RunTableImport(const Args& args);
 int RunTableNeighbours(const Args& args);
@@ -91,6 +92,9 @@ int ShowDone(const ClusterFlags& flags, const std::string& text,
 
 // Prints "paramo: what is wrong" to stderr; returns kExitFailure.
 int Fail(const absl::Status& status);
+
+// The status's message, with advice if the cluster has not answered.
+std::string ExplainFailure(const absl::Status& status);
 // Prints to stdout; a reader that went away is no error.
 void Print(const std::string& text);
 

@@ -8,6 +8,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/commands/model_versions.h"
 #include "client/cli/commands/rebuild_limit.h"
+#include "client/cli/snapshot/stages.h"
 #include "client/cli/local/janitor.h"
 #include "client/cli/local/process.h"
 #include "common/base/build.h"
@@ -52,6 +53,8 @@ constexpr Command kCommands[] = {
     {"table", "describe", "show one table", RunTableDescribe},
     {"table", "alter", "change hyper-parameters of a table", RunTableAlter},
     {"table", "drop", "remove a table and its rows", RunTableDrop},
+    {"table", "erase", "remove keys from a table and from the servers' files",
+     RunTableErase},
     {"table", "export", "write a table to a safetensors or .npz file",
      RunTableExport},
     {"table", "import", "load rows from a safetensors or .npz file",
@@ -91,6 +94,7 @@ constexpr Command kCommands[] = {
     {"snapshot", "schedules", "list schedules and their last results",
      RunSnapshotSchedules},
     {"snapshot", "unschedule", "remove a schedule", RunSnapshotUnschedule},
+    {"snapshot", "unstage", "drop an unpublished stage", RunSnapshotUnstage},
     {"server", "list", "servers, and how many shards they lead", RunServerList},
     {"server", "drain", "let other servers take what one holds",
      RunServerDrain},

@@ -48,6 +48,8 @@ class PollGroupReply;
 class PollGroupRequest;
 class PublishRestoreReply;
 class PublishRestoreRequest;
+class PurgeReply;
+class PurgeRequest;
 class RecoverClusterReply;
 class ReportUnreachableRequest;
 class SnapshotProgress;
@@ -221,6 +223,10 @@ class Control {
   absl::Status Ping(const std::string& address, absl::Duration timeout);
   Answer<v1::ChecksumReply> Checksum(const std::string& address, uint32_t table,
                                      absl::Duration timeout);
+  // Starts or polls a purge.
+  Answer<v1::PurgeReply> Purge(const std::string& address,
+                               const v1::PurgeRequest& request,
+                               absl::Duration timeout);
   // Asked ten times a second. False ends the call with CANCELLED.
   using KeepWaiting = std::function<bool()>;
   // `limit` 0 = as many as one reply may have. A reply may have fewer keys, or

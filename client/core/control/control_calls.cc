@@ -335,6 +335,13 @@ Answer<v1::StatsReply> Control::Stats(const std::string& address,
                                   timeout);
 }
 
+Answer<v1::PurgeReply> Control::Purge(const std::string& address,
+                                      const v1::PurgeRequest& request,
+                                      absl::Duration timeout) {
+  return AskAdmin<v1::PurgeReply>(address, &v1::Purger::Stub::Purge, request,
+                                  timeout);
+}
+
 absl::Status Control::Ping(const std::string& address, absl::Duration timeout) {
   grpc::CompletionQueue queue;
   grpc::ClientContext context;

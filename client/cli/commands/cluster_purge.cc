@@ -1,0 +1,191 @@
+#include "client/cli/commands/cluster_purge.h"
+
+#include <algorithm>
+#include <cstdio>
+#include <optional>
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "absl/time/clock.h"
+#include "common/base/log.h"
+#include "common/base/random.h"
+#include "common/base/status.h"
+#include "common/clock/deadline.h"
+#include "paramo/v1/admin.pb.h"
+#include "paramo/v1/cluster.pb.h"
+
+namespace paramo::cli {
+namespace {
+
+constexpr absl::Duration kPurgePollPeriod = absl::Milliseconds(100);
+constexpr absl::Duration kPurgeNotePeriod = absl::Seconds(10);
+
+// Errors: UNAVAILABLE unless every shard has a primary of its current epoch
+absl::StatusOr<v1::PurgeRequest> FetchPurgePositions(
+    client::Control& control, const v1::ClusterState& state,
+    absl::Duration timeout) {
+  v1::PurgeRequest request;
+  for (int i = 0; i < state.shards_size(); ++i) request.add_shards();
+  for (const v1::Server& server : state.servers()) {
+    if (server.status() != v1::SERVER_STATUS_UP) continue;
+    const auto stats = control.Stats(server.address(), timeout);
+    if (!stats.ok()) continue;
+    for (const v1::ShardStats& shard : (*stats)->shards()) {
+      const int id = static_cast<int>(shard.shard());
+      if (id < 0 || id >= state.shards_size() ||
+          shard.epoch() != state.shards(id).epoch()) {
+        continue;
+      }
+      v1::PurgeRequest::Position& position = *request.mutable_shards(id);
+      position.set_epoch(shard.epoch());
+      position.set_history(shard.history());
+      position.set_lsn(shard.lsn());
+    }
+  }
+  for (int id = 0; id < request.shards_size(); ++id) {
+    if (request.shards(id).epoch() != 0) continue;
+    return absl::UnavailableError(
+        absl::StrCat("no primary of shard ", id,
+                     " responds; `paramo shard describe ", id, "` says why"));
+  }
+  return request;
+}
+
+// The purge of one server.
+class ServerPurge {
+ public:
+  ServerPurge(const v1::Server& server, const Clock& clock,
+              absl::Duration timeout)
+      : server_(server),
+        clock_(clock),
+        timeout_(timeout),
+        answered_at_(clock.Now()),
+        noted_at_(answered_at_) {
+    if (server.status() == v1::SERVER_STATUS_UP) return;
+    reason_ = IsRetired() ? "it is down; wipe its data directory"
+                          : "it is down; start it and repeat this command";
+  }
+
+  // Returns whether the purge has ended, in whatever way.
+  bool Poll(client::Control& control, const v1::PurgeRequest& request) {
+    if (reason_) return true;
+    const auto reply = control.Purge(server_.address(), request, timeout_);
+    if (reply.ok()) {
+      OnReply(**reply);
+    } else {
+      OnError(reply.status());
+    }
+    return reason_.has_value();
+  }
+
+  void AddIfUnpurged(std::vector<UnpurgedServer>& servers) const {
+    const std::string reason = reason_.value_or(
+        absl::StrCat("it was still ", activity_, " when --wait ended"));
+    if (reason.empty()) return;
+    servers.push_back({server_.id(), server_.address(), reason, IsRetired()});
+  }
+
+ private:
+  bool IsRetired() const {
+    return server_.status() != v1::SERVER_STATUS_UP &&
+           (server_.drained() || server_.replaced_by() != 0);
+  }
+
+  void OnReply(const v1::PurgeReply& reply) {
+    answered_at_ = clock_.Now();
+    activity_ = Printable(reply.activity());
+    if (reply.done() && reply.kept_paths().empty()) {
+      reason_ = "";
+    } else if (reply.done()) {
+      reason_ = absl::StrCat(
+          "it keeps damaged files; delete ",
+          Printable(absl::StrJoin(reply.kept_paths(), " and "), 4096));
+    } else if (answered_at_ - noted_at_ >= kPurgeNotePeriod) {
+      noted_at_ = answered_at_;
+      std::fprintf(stderr, "paramo: server %u is %s\n", server_.id(),
+                   activity_.c_str());
+    }
+  }
+
+  void OnError(const absl::Status& error) {
+    const bool may_pass =
+        absl::IsUnavailable(error) || absl::IsDeadlineExceeded(error);
+    if (absl::IsUnimplemented(error)) {
+      reason_ =
+          "it runs a release before 0.5.0; upgrade it and repeat this "
+          "command";
+    } else if (!may_pass || clock_.Now() - answered_at_ >= timeout_) {
+      reason_ = Printable(error.message(), 1024);
+    }
+  }
+
+  const v1::Server& server_;
+  const Clock& clock_;
+  const absl::Duration timeout_;
+  absl::Duration answered_at_;
+  absl::Duration noted_at_;
+  std::string activity_ = "not responding";
+  std::optional<std::string> reason_;  // set at the end; empty for success
+};
+
+std::vector<UnpurgedServer> PurgeServers(client::Control& control,
+                                         const v1::ClusterState& state,
+                                         const v1::PurgeRequest& request,
+                                         const Deadline& deadline,
+                                         absl::Duration timeout) {
+  const SteadyClock clock;
+  std::vector<ServerPurge> purges;
+  for (const v1::Server& server : state.servers()) {
+    purges.emplace_back(server, clock, timeout);
+  }
+  bool ended = false;
+  do {
+    ended = true;
+    for (ServerPurge& purge : purges) ended &= purge.Poll(control, request);
+  } while (!ended && deadline.SleepBeforeRetry(kPurgePollPeriod));
+  std::vector<UnpurgedServer> unpurged;
+  for (const ServerPurge& purge : purges) purge.AddIfUnpurged(unpurged);
+  return unpurged;
+}
+
+bool HaveSameEpochs(const v1::ClusterState& a, const v1::ClusterState& b) {
+  return std::equal(a.shards().begin(), a.shards().end(), b.shards().begin(),
+                    b.shards().end(),
+                    [](const v1::Shard& x, const v1::Shard& y) {
+                      return x.epoch() == y.epoch();
+                    });
+}
+
+}  // namespace
+
+// A server that gets a shard during its purge may receive old records from the
+// primary's log, so a change of any shard's replicas repeats the purge.
+absl::StatusOr<std::vector<UnpurgedServer>> PurgeCluster(
+    client::Control& control, uint32_t table, const PurgeTimes& times) {
+  const SteadyClock clock;
+  const Deadline deadline(clock, times.total);
+  Deadline patience = deadline.Within(times.call);
+  while (true) {
+    PARAMO_ASSIGN_OR_RETURN(const auto before, control.State(times.call));
+    auto request = FetchPurgePositions(control, *before, times.call);
+    if (!request.ok()) {
+      if (patience.SleepBeforeRetry(kPurgePollPeriod)) continue;
+      return request.status();
+    }
+    request->set_id(MakeRandomId());
+    request->set_table(table);
+    std::vector<UnpurgedServer> unpurged =
+        PurgeServers(control, *before, *request, deadline, times.call);
+    PARAMO_ASSIGN_OR_RETURN(const auto after, control.State(times.call));
+    if (HaveSameEpochs(*before, *after)) return unpurged;
+    if (deadline.passed()) {
+      return absl::UnavailableError("shards kept moving until --wait ended");
+    }
+    std::fputs("paramo: shards have moved, so the servers begin again\n",
+               stderr);
+    patience = deadline.Within(times.call);
+  }
+}
+
+}  // namespace paramo::cli

@@ -1,0 +1,133 @@
+// `paramo table erase TABLE --key KEY`: deletes rows, and removes them from the
+// servers' files. See docs/erasing.md.
+#include <cstdint>
+#include <cstdio>
+#include <string>
+#include <vector>
+
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_cat.h"
+#include "client/cli/commands.h"
+#include "client/cli/commands/cluster_purge.h"
+#include "client/cli/commands/table_rows.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "paramo/v1/cluster.pb.h"
+
+namespace paramo::cli {
+namespace {
+
+struct Erasure {
+  std::string table;
+  std::vector<uint64_t> keys;
+  absl::Duration wait = absl::Hours(1);
+};
+
+// A negative number is the key with the same 64 bits, as in an int64 tensor.
+absl::Status ParseErasedKeys(const std::vector<std::string>& texts,
+                             std::vector<uint64_t>& keys) {
+  keys.clear();
+  for (const std::string& text : texts) {
+    uint64_t key = 0;
+    if (int64_t negative = 0; absl::SimpleAtoi(text, &negative)) {
+      key = static_cast<uint64_t>(negative);
+    } else if (!absl::SimpleAtoi(text, &key)) {
+      return absl::InvalidArgumentError(absl::StrCat(
+          "--key ", Printable(text, 64), ": expected a 64-bit integer"));
+    }
+    keys.push_back(key);
+  }
+  return absl::OkStatus();
+}
+
+absl::Status CheckStillErased(const Table& table,
+                              const std::vector<uint64_t>& keys) {
+  if (keys.empty()) return absl::OkStatus();
+  const auto rows = table.Read(keys);
+  PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
+  for (size_t i = 0; i < keys.size(); ++i) {
+    if (rows->counters[i].count == 0) continue;
+    return absl::AbortedError(absl::StrCat(
+        "key ", keys[i],
+        " was written again during the erasure; remove it from the training "
+        "data and repeat this command"));
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<UnpurgedServer>> EraseKeys(
+    const Erasure& erasure, const ClusterFlags& flags) {
+  client::Control control(flags.address, flags.tls);
+  PARAMO_ASSIGN_OR_RETURN(const auto described,
+                          control.DescribeTable(erasure.table, flags.timeout));
+  if (described->spec().has_tensor()) {
+    return absl::InvalidArgumentError(
+        absl::StrCat(Printable(erasure.table),
+                     " is a dense tensor, which has no keys to erase"));
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
+  const auto table = cluster->OpenTable(erasure.table);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  if (!erasure.keys.empty()) {
+    PARAMO_RETURN_IF_ERROR(FromClient(table->Delete(erasure.keys).status()));
+  }
+  auto unpurged = PurgeCluster(control, described->id(),
+                               {.call = flags.timeout, .total = erasure.wait});
+  PARAMO_RETURN_IF_ERROR(
+      Annotate(unpurged.status(),
+               "the rows are deleted, but files may still hold them"));
+  PARAMO_RETURN_IF_ERROR(CheckStillErased(*table, erasure.keys));
+  return unpurged;
+}
+
+int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
+                const std::vector<UnpurgedServer>& unpurged) {
+  bool complete = true;
+  for (const UnpurgedServer& server : unpurged) {
+    complete &= server.retired;
+    std::fprintf(stderr, "paramo: server %u (%s) may still hold the rows: %s\n",
+                 server.id, Printable(server.address).c_str(),
+                 server.reason.c_str());
+  }
+  if (!complete) return kExitFailure;
+  return ShowDone(
+      flags,
+      absl::StrCat(
+          "erased the deleted rows of ", Printable(erasure.table),
+          " from the files of all running servers\n"
+          "They remain in versions, snapshots, exports and copies made before "
+          "now.\nThe next version or snapshot shares no file of this table "
+          "with those,\nso make one and then delete the older ones "
+          "(docs/erasing.md)."),
+      {{"table", erasure.table},
+       {"keys", erasure.keys.size()},
+       {"retired_servers", unpurged.size()}});
+}
+
+}  // namespace
+
+int RunTableErase(const Args& args) {
+  ClusterFlags flags;
+  Erasure erasure;
+  std::vector<std::string> keys;
+  Config config("paramo table erase",
+                "removes deleted rows from the servers' files, for good");
+  config.Positional("table", erasure.table, "its name");
+  config.Texts("key", keys, "deletes this key first; repeat for more")
+      .Unit("INTEGER")
+      .FlagOnly();
+  config
+      .Duration("wait", erasure.wait,
+                {absl::Milliseconds(1), absl::Hours(7 * 24)},
+                "how long the servers may take")
+      .FlagOnly();
+  flags.AddTo(config);
+  config.Check([&] { return ParseErasedKeys(keys, erasure.keys); });
+  config.Example("paramo table erase users --key 1042 --key 77");
+  if (auto status = config.ParseMain(args)) return *status;
+  const auto unpurged = EraseKeys(erasure, flags);
+  return unpurged.ok() ? ShowErasure(erasure, flags, *unpurged)
+                       : Fail(unpurged.status());
+}
+
+}  // namespace paramo::cli
