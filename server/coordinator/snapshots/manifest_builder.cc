@@ -158,6 +158,20 @@ std::string DropUnfitLayers(const Scrubber::Damage& damage, absl::Time oldest,
   });
 }
 
+void DropLayersWithDeletions(absl::Time oldest, v1::CapturePlan& plan,
+                             v1::Manifest& manifest) {
+  const auto deletes = [](const v1::ManifestLayer& layer) {
+    return !layer.deletions().empty();
+  };
+  for (v1::ManifestTable& table : *manifest.mutable_tables()) {
+    if (absl::c_any_of(table.layers(), deletes) &&
+        absl::FromUnixMillis(table.layers(0).created_unix_ms()) < oldest) {
+      table.clear_layers();
+      (*plan.mutable_tables())[table.id()] = false;
+    }
+  }
+}
+
 void DropUntrackedLayers(const std::vector<v1::HoldReply>& reports,
                          v1::CapturePlan& plan, v1::Manifest& manifest) {
   for (const v1::HoldReply& report : reports) {

@@ -48,6 +48,11 @@ v1::CapturePlan InheritLayers(const v1::Manifest& parent,
 std::string DropUnfitLayers(const Scrubber::Damage& damage, absl::Time oldest,
                             v1::CapturePlan& plan, v1::Manifest& manifest);
 
+// Switches to a full copy of the tables whose layers still hold deleted rows,
+// if their last full copy was taken before `oldest`.
+void DropLayersWithDeletions(absl::Time oldest, v1::CapturePlan& plan,
+                             v1::Manifest& manifest);
+
 // Switches to a full copy of the tables whose deletions a server does not know.
 void DropUntrackedLayers(const std::vector<v1::HoldReply>& reports,
                          v1::CapturePlan& plan, v1::Manifest& manifest);

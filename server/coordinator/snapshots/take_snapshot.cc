@@ -24,6 +24,8 @@ namespace {
 
 constexpr uint32_t kAttemptsMax = 8;
 constexpr absl::Duration kRetryPause = absl::Milliseconds(50);  // doubles
+// A schedule has its own limit, which applies to all of its tables.
+constexpr absl::Duration kDeletedRowsKeptMax = absl::Hours(7 * 24);
 
 void Summarize(const v1::Manifest& manifest, v1::SnapshotProgress& progress) {
   uint64_t rows = 0;
@@ -114,6 +116,10 @@ class Attempt final : private CutSubject {
     plan = InheritLayers(parent_, state, manifest_);
     taken_.rewrite = DropUnfitLayers(
         context_.damage, absl::Now() - context_.rewrite_after, plan, manifest_);
+    if (context_.schedule.empty()) {
+      DropLayersWithDeletions(absl::Now() - kDeletedRowsKeptMax, plan,
+                              manifest_);
+    }
     request.set_url(context_.request.url());
     request.set_snapshot_id(id_);
     request.set_writer_id(taken_.lineage.writer_id);
