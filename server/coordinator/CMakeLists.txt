@@ -5,8 +5,8 @@ paramo_library(server/coordinator COLD
     changes.cc coordinator.cc core.cc core_requests.cc loop.cc membership.cc
     request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
     dashboard/access.cc dashboard/dashboard.cc dashboard/health_json.cc
-    dashboard/server_poller.cc
-    federation_host.cc server_contact.cc
+    dashboard/server_poller.cc dashboard/version_poller.cc
+    federation_host.cc membership_messages.cc server_contact.cc
     groups/groups.cc groups/roster.cc
     jobs/federation_reports.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
@@ -29,7 +29,7 @@ paramo_library(server/coordinator COLD
     tables/catalogue.cc tables/gradient_options.cc tables/storage_support.cc tables/table_spec.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_health paramo::common_snapshot paramo::common_transport paramo::common_wire
-  PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::common_text
+  PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::common_text paramo::common_versions
                paramo::proto_etcd paramo::proto_grpc
                paramo::common_config paramo_dashboard_files OpenSSL::Crypto paramo::server_federated RocksDB::rocksdb-shared)
 

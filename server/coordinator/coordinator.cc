@@ -318,7 +318,10 @@ absl::StatusOr<std::string> Coordinator::Parts::ServeMetrics() {
         if (state == nullptr) return 0.0;
         return static_cast<double>(std::count_if(
             state->servers().begin(), state->servers().end(),
-            [](const v1::Server& server) { return server.out_of_reach(); }));
+            [](const v1::Server& server) {  // a stall has its own gauge
+              return server.out_of_reach() &&
+                     server.sickness() != v1::SICKNESS_STALLED;
+            }));
       });
   AddGauge("paramo_coordinator_state_version",
            "Version of the cluster state; 0 while it does not lead.", [this] {
@@ -361,7 +364,8 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
         Dashboard::Start({parts.options.dashboard_listen,
                           parts.options.dashboard_password_file,
                           parts.options.tls, *parts.monitor, parts.watch,
-                          parts.metrics, parts.troubles}));
+                          parts.metrics, parts.troubles,
+                          parts.options.snapshot_locations}));
   }
   auto store = OpenStore(parts.options, parts.clock);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(store.status()));

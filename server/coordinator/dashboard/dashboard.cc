@@ -67,6 +67,10 @@ HttpResponse Dashboard::Route(const HttpRequest& request) {
     return JsonResponse(state ? servers_.FetchFigures(*state)
                               : v1::ServerFigures());
   }
+  if (request.path == "/api/versions") {
+    return JsonResponse(
+        versions_.Poll(options_.monitor.ComputeOverview("").snapshots()));
+  }
   if (request.path == "/api/health") {
     const v1::Overview overview = options_.monitor.ComputeOverview("");
     if (!overview.has_state()) return {503, overview.unavailable() + "\n"};

@@ -9,6 +9,7 @@
 #include "common/http/http_server.h"
 #include "common/transport/address.h"
 #include "server/coordinator/dashboard/server_poller.h"
+#include "server/coordinator/dashboard/version_poller.h"
 #include "server/coordinator/monitor/monitor.h"
 
 namespace paramo {
@@ -24,6 +25,7 @@ class Dashboard {
     const StateWatch& watch;
     const MetricsRegistry& metrics;
     health::Troubles& troubles;
+    StoreLocations locations = {};  // the stores that it may read
   };
 
   // Errors: those of CheckDashboardAccess and HttpServer::Start.
@@ -34,7 +36,9 @@ class Dashboard {
 
  private:
   explicit Dashboard(const Options& options)
-      : options_(options), servers_(options.tls) {}
+      : options_(options),
+        servers_(options.tls),
+        versions_(options.locations) {}
 
   HttpResponse Respond(const HttpRequest& request);
   HttpResponse Route(const HttpRequest& request);
@@ -45,6 +49,7 @@ class Dashboard {
   const Options options_;
   Address address_;
   ServerPoller servers_;
+  VersionPoller versions_;
   std::unique_ptr<HttpServer> http_;
 };
 

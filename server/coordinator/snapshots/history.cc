@@ -1,8 +1,27 @@
 #include "server/coordinator/snapshots/history.h"
 
+#include <algorithm>
+
+#include "absl/strings/match.h"
+#include "absl/strings/strip.h"
+#include "common/versions/registry.h"
 #include "paramo/v1/monitor.pb.h"
 
 namespace paramo {
+
+std::string FindPublishedModel(const v1::CreateSnapshotRequest& request) {
+  if (!absl::StartsWith(request.name(), "version-")) return "";
+  const std::string& url = request.url();
+  for (absl::string_view name : request.tables()) {
+    if (!absl::ConsumeSuffix(&name, ".model")) continue;
+    const auto folder = versions::Registry::UrlOf("/any", name);
+    if (folder.ok() &&
+        absl::EndsWith(url, folder->substr(folder->rfind("/models/")))) {
+      return std::string(name);
+    }
+  }
+  return "";
+}
 
 absl::Status SnapshotHistory::Load(const std::string& value) {
   if (!v1::StoredSnapshots().ParseFromString(value)) {
@@ -20,6 +39,22 @@ void SnapshotHistory::Add(const v1::StoredSnapshots::Entry& entry) {
     history.mutable_recent()->DeleteSubrange(0, 1);
   }
   if (entry.error().empty()) history.set_newest_committed(entry.started());
+  Store(history);
+}
+
+void SnapshotHistory::AddVersion(const std::string& model,
+                                 const std::string& url) {
+  constexpr int kStoresMax = 64;
+  v1::StoredSnapshots history = Parse();
+  auto& stores = *history.mutable_version_stores();
+  const auto known =
+      std::find_if(stores.begin(), stores.end(),
+                   [&](const auto& store) { return store.url() == url; });
+  if (known != stores.end()) stores.erase(known);
+  v1::StoredSnapshots::VersionStore& added = *stores.Add();
+  added.set_model(model);
+  added.set_url(url);
+  if (stores.size() > kStoresMax) stores.DeleteSubrange(0, 1);
   Store(history);
 }
 

@@ -12,9 +12,14 @@
 
 namespace paramo {
 namespace v1 {
+class CreateSnapshotRequest;
 class StoredSnapshots;
 class StoredSnapshots_Entry;
 }  // namespace v1
+
+// The model of which the request takes a version, or "". Clients do not say
+// so, but give such a snapshot a special name and the model's own folder.
+std::string FindPublishedModel(const v1::CreateSnapshotRequest& request);
 
 class SnapshotHistory {
  public:
@@ -24,6 +29,8 @@ class SnapshotHistory {
 
   absl::Status Load(const std::string& value);  // DATA_LOSS
   void Add(const v1::StoredSnapshots_Entry& entry);
+  // Instead of Add for a version, which is no backup of the cluster.
+  void AddVersion(const std::string& model, const std::string& url);
   v1::StoredSnapshots Read() const;  // without the lineage
 
   // Records a new attempt. Returns the lineage that ends with it.

@@ -478,8 +478,11 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
     entry.set_rows(task.progress.rows_total());
     entry.set_bytes_written(task.progress.bytes_written());
   }
-  TryWithCore(leadership_,
-              [&](Core& core) { core.snapshot_history().Add(entry); });
+  const std::string model = status.ok() ? FindPublishedModel(task.request) : "";
+  TryWithCore(leadership_, [&](Core& core) {
+    if (model.empty()) return core.snapshot_history().Add(entry);
+    core.snapshot_history().AddVersion(model, task.request.url());
+  });
 }
 
 absl::Status SnapshotDriver::Report(Task& task,

@@ -3,6 +3,7 @@ import {showHealth} from './health.js';
 import {jobSummary, showJob} from './job.js';
 import {showEvents, showModels, showSnapshots, showTables, snapshotSummary} from './lists.js';
 import {serverSummary, showServers, showTraffic} from './servers.js';
+import {showVersions} from './versions.js';
 import {badge, byId, element, show, span} from './view.js';
 
 const PERIOD_MS = 1000;
@@ -59,3 +60,4 @@ byId('job').addEventListener('change', event => location.hash = event.target.val
 addEventListener('hashchange', refreshOverview);
 poll(refreshOverview);
 poll(refreshServers);
+poll(() => fetchJson('api/versions').then(showVersions, () => {}));

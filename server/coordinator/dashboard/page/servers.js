@@ -51,7 +51,9 @@ function serverState(server) {
     if (server.drained) return badge('muted', 'retired');
     return server.stopping ? badge('warn', 'stopped') : badge('bad', 'down');
   }
-  if (server.outOfReach) return badge('bad', 'out of reach');
+  if (server.outOfReach && server.sickness !== 'SICKNESS_STALLED') {
+    return badge('bad', 'out of reach');
+  }
   if (isSick(server)) return badge('bad', words(server.sickness, 1));
   if (server.stopping) return badge('warn', 'stopping');
   return server.drained ? badge('muted', 'drained') : badge('good', 'up');

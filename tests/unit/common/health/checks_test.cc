@@ -162,7 +162,7 @@ std::map<std::string, Fault> FaultsByAlert() {
         "no replication between: server 2 (s2) and server 3 (s3)"}},
       {"ParamoZoneCritical",
        {[](Cluster& c) { c.server(2).set_zone("z1"); },
-        "its loss would stop training: zone z1 has 2 of 3 servers, and "
+        "losing zone z1 would stop training: it has 2 of 3 servers, and "
         "failover needs half of them"}},
       {"ParamoServerSlow",
        {[](Cluster& c) { c.Set(0, ProbeMetric(2), 0.021); },
@@ -225,13 +225,15 @@ std::map<std::string, Fault> FaultsByAlert() {
   };
 }
 
-// Returns the least verdict that each alert of the rule file deserves.
+// Returns the least verdict that each alert about the cluster deserves. The
+// checks do not see serving processes, whose alerts come last in the file.
 std::map<std::string, Verdict> ReadAlerts() {
   std::ifstream file(PARAMO_SOURCE_DIR "/deploy/helm/paramo/files/alerts.yaml");
   std::map<std::string, Verdict> alerts;
   std::string alert;
   for (std::string line; std::getline(file, line);) {
     absl::string_view text = absl::StripAsciiWhitespace(line);
+    if (text == "- name: paramo-serving") break;
     if (absl::ConsumePrefix(&text, "- alert: ")) {
       alert = std::string(text);
       alerts[alert] = Verdict::kCare;
