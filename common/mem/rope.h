@@ -58,6 +58,16 @@ class Rope {
   const std::optional<uint32_t>& crc32c() const { return crc32c_; }
   void set_crc32c(uint32_t crc) { crc32c_ = crc; }
 
+  // Makes it empty. Assigning a new Rope instead draws a false warning about
+  // uninitialized memory from GCC 12.
+  void Clear() {
+    pieces_.clear();
+    owner_.reset();
+    size_ = pinned_bytes_ = 0;
+    sums_.reset();
+    crc32c_.reset();
+  }
+
   // Drops all bytes from `size` on, which must not be above size().
   void Truncate(size_t size);
 

@@ -35,7 +35,7 @@ struct RequestData {
   BudgetCharge charge;                     // of rope.pinned_bytes()
 
   void Clear() {
-    rope = Rope();
+    rope.Clear();
     keys.clear();
     rows.clear();
     frames.clear();

@@ -64,7 +64,11 @@ class IncomingCall {
   absl::Duration timeout() const { return timeout_; }
 
   const Rope& request() const { return request_; }
-  Rope TakeRequest() { return std::exchange(request_, Rope()); }
+  Rope TakeRequest() {
+    Rope taken = std::move(request_);
+    request_.Clear();
+    return taken;
+  }
 
   // The peer went away or gave up: the answer will be dropped.
   bool cancelled() const { return sink_ == nullptr || sink_->cancelled(); }

@@ -53,7 +53,7 @@ void ServedSection::Begin(StrandTask* task) {
 }
 
 void ServedRequest::Clear() {
-  view.rope = Rope();
+  view.rope.Clear();
   view.hello.reset();
   view.push.clear();
   view.pull.clear();
