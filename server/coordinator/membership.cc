@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <bitset>
 #include <iterator>
+#include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -10,9 +11,9 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/membership_messages.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -35,20 +36,6 @@ ReplicaSetsOptions SetsOptions(const MembershipOptions& options) {
   return sets;
 }
 
-std::vector<ServerLife> LivesOf(
-    const google::protobuf::RepeatedPtrField<v1::Replica>& replicas) {
-  std::vector<ServerLife> lives;
-  for (const v1::Replica& replica : replicas) {
-    lives.push_back({replica.server(), replica.incarnation()});
-  }
-  return lives;
-}
-
-void ToProto(const ServerLife& life, v1::Replica* replica) {
-  replica->set_server(life.server);
-  replica->set_incarnation(life.incarnation);
-}
-
 uint32_t WholeMilliseconds(absl::Duration time) {
   return static_cast<uint32_t>(absl::ToInt64Milliseconds(time));
 }
@@ -61,14 +48,6 @@ ServerVerdict VerdictOf(const std::map<uint32_t, ServerVerdict>& all,
                         uint32_t server) {
   const auto found = all.find(server);
   return found == all.end() ? ServerVerdict() : found->second;
-}
-
-void FillVerdict(const ServerVerdict& verdict, v1::Server& server) {
-  server.set_sickness(static_cast<v1::Sickness>(verdict.sickness));
-  server.set_sickness_cause(verdict.cause);
-  server.set_on_probation(verdict.on_probation);
-  server.mutable_broken_links()->Assign(verdict.broken_links.begin(),
-                                        verdict.broken_links.end());
 }
 
 void LogVerdict(uint32_t server, const ServerVerdict& before,
@@ -85,17 +64,6 @@ void LogVerdict(uint32_t server, const ServerVerdict& before,
     if (peer < server || before.broken_links.contains(peer)) continue;
     LogWarning("the link between servers %d and %d is broken", server, peer);
   }
-}
-
-absl::Status ValidateCapabilities(const v1::RegisterServerRequest& request) {
-  PARAMO_RETURN_IF_ERROR(ValidateRange("the number of capabilities",
-                                       request.capabilities_size(), 0,
-                                       kCapabilitiesMax));
-  for (const std::string& name : request.capabilities()) {
-    PARAMO_RETURN_IF_ERROR(
-        ValidateText("capability", name, kCapabilityBytesMax));
-  }
-  return absl::OkStatus();
 }
 
 }  // namespace
@@ -139,17 +107,7 @@ absl::Status Membership::LoadShard(absl::string_view value) {
       shard.id() >= options_.shard_count || shard.in_sync().empty()) {
     return absl::DataLossError("unreadable shard entry");
   }
-  ReplicaSet set;
-  set.epoch = shard.epoch();
-  set.term = shard.term() != 0 ? shard.term() : shard.epoch();
-  set.history = shard.history();
-  set.base = {shard.base().server(), shard.base().incarnation()};
-  set.ended_sessions = shard.ended_sessions();
-  set.primary = shard.primary();
-  set.fencing = shard.fencing();
-  set.in_sync = LivesOf(shard.in_sync());
-  set.learners = LivesOf(shard.learners());
-  sets_.Load(shard.id(), std::move(set));
+  sets_.Load(shard.id(), ReadReplicaSet(shard));
   return absl::OkStatus();
 }
 
@@ -183,22 +141,7 @@ absl::Status Membership::CheckIdentity(
         "empty store and run `paramo cluster recover` before adding servers",
         request.cluster_id(), options_.cluster_id));
   }
-  if (request.incarnation() == 0) {
-    return absl::InvalidArgumentError("incarnation is 0; draw a random one");
-  }
-  PARAMO_RETURN_IF_ERROR(ValidateAddress("address", request.address()));
-  if (!request.metrics_address().empty()) {
-    PARAMO_RETURN_IF_ERROR(
-        ValidateAddress("metrics_address", request.metrics_address()));
-  }
-  PARAMO_RETURN_IF_ERROR(
-      ValidateText("build", request.build(), kBuildBytesMax));
-  PARAMO_RETURN_IF_ERROR(ValidateCapabilities(request));
-  constexpr size_t kLabelBytesMax = 253;  // of a DNS name
-  PARAMO_RETURN_IF_ERROR(
-      ValidateText("--name", request.name(), kLabelBytesMax));
-  PARAMO_RETURN_IF_ERROR(
-      ValidateText("--zone", request.zone(), kLabelBytesMax));
+  PARAMO_RETURN_IF_ERROR(ValidateRegistration(request));
   if (request.server_id() == 0) return absl::OkStatus();
 
   const v1::Server* known = Find(request.server_id());
@@ -457,40 +400,10 @@ void Membership::OnReports(const v1::HeartbeatRequest& beat,
   if (beat.has_damage()) NoteDamage(beat.server_id(), beat.damage());
   if (beat.has_progress()) NoteProgress(beat, now);
   for (const v1::ReplicaReport& report : beat.replicas()) {
-    ReplicaNews news;
-    switch (report.kind()) {
-      case v1::ReplicaReport::FENCED:
-        news.kind = ReplicaNews::Kind::kFenced;
-        break;
-      case v1::ReplicaReport::JOIN:
-        news.kind = ReplicaNews::Kind::kJoin;
-        break;
-      case v1::ReplicaReport::DROP:
-        news.kind = report.peer().server() == beat.server_id() &&
-                            report.peer().incarnation() == beat.incarnation()
-                        ? ReplicaNews::Kind::kDamaged
-                        : ReplicaNews::Kind::kDrop;
-        break;
-      case v1::ReplicaReport::TAKE_AGAIN:
-        news.kind = ReplicaNews::Kind::kTakeAgain;
-        break;
-      case v1::ReplicaReport::STOPPED:
-        news.kind = ReplicaNews::Kind::kStopped;
-        break;
-      default:
-        continue;  // of a newer build
-    }
-    news.shard = report.shard();
-    news.from = {beat.server_id(), beat.incarnation()};
-    news.epoch = report.epoch();
-    news.peer = {report.peer().server(), report.peer().incarnation()};
-    news.last_epoch = report.last_epoch();
-    news.last_lsn = report.last_lsn();
-    if (report.has_waited_ms()) {
-      news.waited = absl::Milliseconds(report.waited_ms());
-    }
-    sets_.OnNews(news, now);
-    if (news.kind == ReplicaNews::Kind::kTakeAgain) TellIfItWaits(news);
+    const std::optional<ReplicaNews> news = ReadReplicaNews(beat, report);
+    if (!news) continue;
+    sets_.OnNews(*news, now);
+    if (news->kind == ReplicaNews::Kind::kTakeAgain) TellIfItWaits(*news);
   }
   StoreChangedSets();
 }
@@ -573,22 +486,9 @@ void Membership::StoreChangedSets() {
 }
 
 void Membership::FillShard(ShardId id, v1::Shard* shard) const {
-  const ReplicaSet& set = sets_.sets()[id];
   shard->set_id(id);
-  shard->set_epoch(set.epoch);
-  shard->set_term(set.term);
-  shard->set_history(set.history);
-  if (set.base.server != 0) ToProto(set.base, shard->mutable_base());
-  shard->set_ended_sessions(set.ended_sessions);
-  shard->set_primary(set.primary);
-  shard->set_fencing(set.fencing);
   shard->set_min_insync(options_.min_insync);
-  for (const ServerLife& life : set.in_sync) {
-    ToProto(life, shard->add_in_sync());
-  }
-  for (const ServerLife& life : set.learners) {
-    ToProto(life, shard->add_learners());
-  }
+  FillReplicaSet(sets_.sets()[id], shard);
 }
 
 void Membership::Store(const v1::Server& server) {

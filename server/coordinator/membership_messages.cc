@@ -1,0 +1,138 @@
+#include "server/coordinator/membership_messages.h"
+
+#include <string>
+#include <vector>
+
+#include "common/base/limits.h"
+#include "common/base/status.h"
+#include "common/routing/capabilities.h"
+#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
+#include "server/coordinator/validate.h"
+
+namespace paramo {
+namespace {
+
+std::vector<ServerLife> LivesOf(
+    const google::protobuf::RepeatedPtrField<v1::Replica>& replicas) {
+  std::vector<ServerLife> lives;
+  for (const v1::Replica& replica : replicas) {
+    lives.push_back({replica.server(), replica.incarnation()});
+  }
+  return lives;
+}
+
+void ToProto(const ServerLife& life, v1::Replica* replica) {
+  replica->set_server(life.server);
+  replica->set_incarnation(life.incarnation);
+}
+
+absl::Status ValidateCapabilities(const v1::RegisterServerRequest& request) {
+  PARAMO_RETURN_IF_ERROR(ValidateRange("the number of capabilities",
+                                       request.capabilities_size(), 0,
+                                       kCapabilitiesMax));
+  for (const std::string& name : request.capabilities()) {
+    PARAMO_RETURN_IF_ERROR(
+        ValidateText("capability", name, kCapabilityBytesMax));
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace
+
+absl::Status ValidateRegistration(const v1::RegisterServerRequest& request) {
+  if (request.incarnation() == 0) {
+    return absl::InvalidArgumentError("incarnation is 0; draw a random one");
+  }
+  PARAMO_RETURN_IF_ERROR(ValidateAddress("address", request.address()));
+  if (!request.metrics_address().empty()) {
+    PARAMO_RETURN_IF_ERROR(
+        ValidateAddress("metrics_address", request.metrics_address()));
+  }
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("build", request.build(), kBuildBytesMax));
+  PARAMO_RETURN_IF_ERROR(ValidateCapabilities(request));
+  constexpr size_t kLabelBytesMax = 253;  // of a DNS name
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("--name", request.name(), kLabelBytesMax));
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("--zone", request.zone(), kLabelBytesMax));
+  return absl::OkStatus();
+}
+
+std::optional<ReplicaNews> ReadReplicaNews(const v1::HeartbeatRequest& beat,
+                                           const v1::ReplicaReport& report) {
+  ReplicaNews news;
+  switch (report.kind()) {
+    case v1::ReplicaReport::FENCED:
+      news.kind = ReplicaNews::Kind::kFenced;
+      break;
+    case v1::ReplicaReport::JOIN:
+      news.kind = ReplicaNews::Kind::kJoin;
+      break;
+    case v1::ReplicaReport::DROP:
+      news.kind = report.peer().server() == beat.server_id() &&
+                          report.peer().incarnation() == beat.incarnation()
+                      ? ReplicaNews::Kind::kDamaged
+                      : ReplicaNews::Kind::kDrop;
+      break;
+    case v1::ReplicaReport::TAKE_AGAIN:
+      news.kind = ReplicaNews::Kind::kTakeAgain;
+      break;
+    case v1::ReplicaReport::STOPPED:
+      news.kind = ReplicaNews::Kind::kStopped;
+      break;
+    default:
+      return std::nullopt;  // of a newer build
+  }
+  news.shard = report.shard();
+  news.from = {beat.server_id(), beat.incarnation()};
+  news.epoch = report.epoch();
+  news.peer = {report.peer().server(), report.peer().incarnation()};
+  news.last_epoch = report.last_epoch();
+  news.last_lsn = report.last_lsn();
+  if (report.has_waited_ms()) {
+    news.waited = absl::Milliseconds(report.waited_ms());
+  }
+  return news;
+}
+
+ReplicaSet ReadReplicaSet(const v1::Shard& shard) {
+  ReplicaSet set;
+  set.epoch = shard.epoch();
+  set.term = shard.term() != 0 ? shard.term() : shard.epoch();
+  set.history = shard.history();
+  set.base = {shard.base().server(), shard.base().incarnation()};
+  set.ended_sessions = shard.ended_sessions();
+  set.primary = shard.primary();
+  set.fencing = shard.fencing();
+  set.in_sync = LivesOf(shard.in_sync());
+  set.learners = LivesOf(shard.learners());
+  return set;
+}
+
+void FillReplicaSet(const ReplicaSet& set, v1::Shard* shard) {
+  shard->set_epoch(set.epoch);
+  shard->set_term(set.term);
+  shard->set_history(set.history);
+  if (set.base.server != 0) ToProto(set.base, shard->mutable_base());
+  shard->set_ended_sessions(set.ended_sessions);
+  shard->set_primary(set.primary);
+  shard->set_fencing(set.fencing);
+  for (const ServerLife& life : set.in_sync) {
+    ToProto(life, shard->add_in_sync());
+  }
+  for (const ServerLife& life : set.learners) {
+    ToProto(life, shard->add_learners());
+  }
+}
+
+void FillVerdict(const ServerVerdict& verdict, v1::Server& server) {
+  server.set_sickness(static_cast<v1::Sickness>(verdict.sickness));
+  server.set_sickness_cause(verdict.cause);
+  server.set_on_probation(verdict.on_probation);
+  server.mutable_broken_links()->Assign(verdict.broken_links.begin(),
+                                        verdict.broken_links.end());
+}
+
+}  // namespace paramo
