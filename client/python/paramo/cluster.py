@@ -5,8 +5,8 @@ from __future__ import annotations
 import atexit
 import concurrent.futures
 import contextlib
-import math
 import os
+import sys
 import warnings
 import weakref
 from collections.abc import Callable, Iterable
@@ -17,25 +17,32 @@ from typing import Any, Mapping, TypeVar
 import numpy as np
 
 from paramo import _core, gpu
+from paramo.arguments import _choice, _count, _milliseconds
 from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.dense import Dense
-from paramo.errors import FailedPrecondition, InvalidArgument, ParamoError
+from paramo.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    ParamoError,
+    Unavailable,
+)
 from paramo.futures import Future, PullFuture, PushPull
 from paramo.group import GroupMethods
 from paramo.job import Job
 from paramo.local import LocalCluster
 from paramo.models import Models
-from paramo.rules import BSP, SGD, Initializer, Rule, Schedule, Sync, Zeros
+from paramo.rules import BSP, Initializer, Rule, Schedule, Sync
 from paramo.sender import Sender
 from paramo.snapshot import SnapshotMethods
 from paramo.step_meter import Phase, StepMeter
 from paramo.table import Ack, Table
+from paramo.table_spec import checked_limits, table_spec, tensor_spec
 
 T = TypeVar("T")
 
-_NON_FINITE = {"reject": 0, "skip-row": 1, "clip": 2}
-_SCHEDULES = {"constant": 0, "step": 1, "cosine": 2}
-_DURABILITY = {"logged": 0, "replicated": 1, "synced": 2}
+_DEADLINE_SECONDS = 30.0
+# With the defaults, a program can start while the coordinator is away.
+_OUTAGE_SECONDS, _ATTEMPT_SECONDS = 120, 10.0
 
 # Connections are closed before the interpreter goes: their threads call back.
 _open: weakref.WeakSet[Cluster] = weakref.WeakSet()
@@ -57,7 +64,7 @@ def _note_connection() -> None:
 
 
 def connect(address: str | LocalCluster | None = None, *,
-            timeout: float = 10.0, deadline: float = 30.0,
+            timeout: float | None = None, deadline: float | None = None,
             threads: int = 1, keep_memory: bool = True,
             tls_dir: str | os.PathLike[str] | None = None) -> Cluster:
     """Connects to a cluster.
@@ -67,8 +74,10 @@ def connect(address: str | LocalCluster | None = None, *,
             separated by commas; a LocalCluster, which then ends with the
             connection unless it was started before; $PARAMO_ADDRESS if not
             given.
-        timeout: seconds to wait for a cluster that serves every shard.
-        deadline: seconds that any call may take, unless it names its own.
+        timeout: seconds to wait for a cluster that serves every shard. By
+            default it waits two minutes, and prints the reason every 10 s.
+        deadline: seconds that any call may take, unless it names its own. The
+            default is 30, or two minutes while the coordinator is away.
         threads: that receive answers and copy rows; one serves 2-3 GB/s.
         keep_memory: malloc keeps up to 512 MiB that are free, for the next
             large answer, in the whole process.
@@ -96,9 +105,13 @@ def connect(address: str | LocalCluster | None = None, *,
     if tls_dir is None:
         tls_dir = os.environ.get("PARAMO_TLS_DIR", "")
     try:
-        core = _core.connect(address or "", _milliseconds(timeout, "timeout"),
+        is_patient = deadline is None
+        deadline = _DEADLINE_SECONDS if deadline is None else deadline
+        core = _connect_core(address or "", timeout,
                              _milliseconds(deadline, "deadline"), threads,
                              keep_memory, os.fspath(tls_dir))
+        if is_patient:
+            core.await_coordinator(1000 * _OUTAGE_SECONDS)
         address = address or os.environ.get("PARAMO_ADDRESS", "")
         cluster = Cluster(core, address, local)
         cluster._name_prefix = core.name_prefix
@@ -108,6 +121,19 @@ def connect(address: str | LocalCluster | None = None, *,
         if local is not None:
             local.close()
         raise
+
+
+def _connect_core(address: str, timeout: float | None,
+                  *options: Any) -> _core.Cluster:
+    if timeout is None:
+        timeout = _ATTEMPT_SECONDS
+        for _ in range(round(_OUTAGE_SECONDS / timeout) - 1):
+            try:
+                return _connect_core(address, timeout, *options)
+            except Unavailable as error:
+                print(f"paramo: still connecting: {error.message}",
+                      file=sys.stderr)
+    return _core.connect(address, _milliseconds(timeout, "timeout"), *options)
 
 
 class Cluster(GroupMethods, SnapshotMethods):
@@ -192,7 +218,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                     f"table {name!r} is to be created without a width",
                     action=f"create table {name}", hint="dim=16, say")
             return Table(self, self._core.open_table(name))
-        return Table(self, self._core.create_table(self._table_spec(
+        return Table(self, self._core.create_table(table_spec(
             name, dim, rule=rule, init=init, seed=seed, clip_value=clip_value,
             clip_norm=clip_norm, non_finite=non_finite, clip=clip,
             durability=durability, codec=codec, memory_budget=memory_budget,
@@ -206,40 +232,12 @@ class Cluster(GroupMethods, SnapshotMethods):
         defaults, specs = Cluster.table.__kwdefaults__ or {}, []
         for name, dim, options in tables:
             try:
-                specs.append(self._table_spec(name, dim, **defaults | options))
+                specs.append(table_spec(name, dim, **defaults | options))
             except InvalidArgument as error:
                 error.table = name
                 raise
         return [(Table(self, core), created)
                 for core, created in self._core.create_tables(specs)]
-
-    def _table_spec(self, name: str, dim: int, *, rule: Rule | None,
-                    init: Initializer | None, seed: int, clip_value: float,
-                    clip_norm: float, non_finite: str, clip: float,
-                    durability: str, codec: str, memory_budget: int,
-                    admit_after: int, expire_after: float,
-                    schedule: Schedule | None, storage: str,
-                    max_rows: int) -> dict[str, Any]:
-        spec = self._spec(name, rule, init)
-        spec.update(
-            dim=_count(dim, "dim"), seed=seed, clip_value=clip_value,
-            clip_norm=clip_norm, non_finite_clip=clip,
-            non_finite=_choice(non_finite, "non_finite", _NON_FINITE),
-            durability=_choice(durability, "durability", _DURABILITY),
-            codec=codec, memory_budget=_count(memory_budget, "memory_budget",
-                                              least=0, below=2**64))
-        spec.update(checked_limits(admit_after=admit_after, max_rows=max_rows,
-                                   expire_after=expire_after),
-                    storage=str(storage))
-        if schedule is not None:
-            if not isinstance(schedule, Schedule):
-                raise InvalidArgument(f"schedule is {schedule!r}",
-                                      hint="pass paramo.Schedule(warmup=100)")
-            spec.update(schedule=_choice(schedule.kind, "kind", _SCHEDULES),
-                        warmup=_count(schedule.warmup, "warmup", 0, 2**64),
-                        period=_count(schedule.period, "period", 0, 2**64),
-                        decay=float(schedule.decay), floor=float(schedule.floor))
-        return spec
 
     def alter(self, name: str, *, admit_after: int | None = None,
               expire_after: float | None = None,
@@ -308,10 +306,8 @@ class Cluster(GroupMethods, SnapshotMethods):
                 if compress not in (None, "none"):
                     compressors[-1][key] = _core.PushCompressor(str(compress),
                                                                 first.size)
-                spec = self._spec(f"{name}.{key}", rule, None)
-                spec.update(
-                    shape=list(first.shape) or [1], seed=1, codec=codec,
-                    durability=_choice(durability, "durability", _DURABILITY))
+                spec = tensor_spec(f"{name}.{key}", first.shape, rule,
+                                   durability, codec)
                 specs.append(spec)
                 firsts.append(first)
         tensors = self._core.create_tensors(specs)
@@ -592,57 +588,11 @@ class Cluster(GroupMethods, SnapshotMethods):
             return self._core, more
         return job._step_caller(more, push)
 
-    def _spec(self, name: str, rule: Rule | None,
-              init: Initializer | None) -> dict[str, Any]:
-        rule = SGD() if rule is None else rule
-        init = Zeros() if init is None else init
-        for value, kind, what in ((rule, Rule, "rule"),
-                                  (init, Initializer, "init")):
-            if not isinstance(value, kind):
-                raise InvalidArgument(
-                    f"{what} is {value!r}", action=f"create table {name}",
-                    table=name, hint="paramo.Adagrad(lr=0.05), say"
-                    if kind is Rule else "paramo.Uniform(0.01), say")
-        return {"name": name, "rule": rule.name, "rule_params": rule.params(),
-                **init.spec()}
-
 
 def _ack(raw: tuple[int, ...], clock: int) -> Ack:
     lsn, finished, applied, accumulated, dropped, skipped, replicas = raw
     return Ack(lsn, replicas, max(0, clock - finished) if clock else 0,
                finished, applied, accumulated, dropped, skipped)
-
-
-def _milliseconds(seconds: float, name: str) -> int:
-    if not isinstance(seconds, (int, float)) or not 0 < seconds <= 600:
-        raise InvalidArgument(f"{name} is {seconds!r}",
-                              hint=f"{name}=30, seconds from 0 to 600")
-    return max(1, round(seconds * 1000))
-
-
-def _count(value: Any, name: str, least: int = 1, below: int = 2**31) -> int:
-    if not isinstance(value, (int, np.integer)) or not least <= value < below:
-        raise InvalidArgument(f"{name} is {value!r}",
-                              hint=f"{name} is an int from {least} on")
-    return int(value)
-
-
-def checked_limits(**limits: Any) -> dict[str, int]:
-    """Validates any of admit_after, expire_after, max_rows, memory_budget."""
-    seconds = limits.get("expire_after")
-    if isinstance(seconds, float) and 0 <= seconds < math.inf:
-        limits["expire_after"] = math.ceil(seconds)
-    ends = {"max_rows": 2**63, "memory_budget": 2**64}
-    return {key: _count(value, key, least=int(key == "admit_after"),
-                        below=ends.get(key, 2**31))
-            for key, value in limits.items()}
-
-
-def _choice(value: str, name: str, choices: dict[str, int]) -> int:
-    if value not in choices:
-        raise InvalidArgument(f"{name} is {value!r}",
-                              hint=f"{name} is one of {', '.join(choices)}")
-    return choices[value]
 
 
 def _close_all() -> None:

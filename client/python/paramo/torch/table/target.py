@@ -8,11 +8,12 @@ import uuid
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from paramo.cluster import Cluster, checked_limits
+from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.internal import Link
 from paramo.rules import Initializer, Normal, UncorrectedAdam
 from paramo.table import RowLimits, Table
+from paramo.table_spec import checked_limits
 from paramo.torch.messages import warn
 from paramo.torch.names import derived_name, digest, find_table
 from paramo.torch.table import decay, translate
