@@ -139,13 +139,14 @@ absl::Status FetchAndSave(Cluster& cluster, StepWork& step,
 // Lists the data, under the rules of the model that the job continues.
 absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
                                         const WorkerOptions& options,
+                                        StoppedJob stopped,
                                         std::optional<ClusterModel>& model) {
   JobFile file = options.job;
   if (file.continues()) {
     PARAMO_ASSIGN_OR_RETURN(
-        model, ClusterModel::Adopt(cluster, options.load_file, file));
+        model, ClusterModel::Adopt(cluster, options.load_file, stopped, file));
   }
-  PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(cluster, file));
+  PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(cluster, stopped, file));
   auto work = ListWorkload(std::move(file), options.device);
   if (work.ok() && model) work->start_fingerprint = model->ComputeFingerprint();
   return work;
@@ -161,7 +162,14 @@ absl::Status RunDataParallel(const WorkerOptions& options,
 
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
   std::optional<ClusterModel> model;
-  PARAMO_ASSIGN_OR_RETURN(work, ListForCluster(*cluster, options, model));
+  PARAMO_ASSIGN_OR_RETURN(
+      work, ListForCluster(*cluster, options, StoppedJob::kContinue, model));
+  PARAMO_ASSIGN_OR_RETURN(const bool is_new,
+                          HasStoppedJobOtherData(*cluster, work));
+  if (is_new) {
+    PARAMO_ASSIGN_OR_RETURN(
+        work, ListForCluster(*cluster, options, StoppedJob::kReplace, model));
+  }
   PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
   if (created && work.shares != nullptr) {
     PARAMO_RETURN_IF_ERROR(DropSurveyTable(*cluster, work.job.job));
@@ -300,7 +308,10 @@ absl::Status RunMemberships(
     if (ending == Trainer::Ending::kDone) return absl::OkStatus();
     if (stop) break;
     if (ending == Trainer::Ending::kStopped) {
-      LogInfo("job %s was stopped by `paramo job stop`", file.job);
+      LogInfo(
+          "job %s was stopped by `paramo job stop`; start the workers again to "
+          "continue it",
+          file.job);
       return absl::OkStatus();
     }
     if (membership == kMembershipsMax) {
@@ -322,6 +333,7 @@ absl::StatusOr<Trainer::Ending> LeaveJob(
     error = ToString(ending.status());
   } else if (*ending == Trainer::Ending::kStopped) {
     error = "was asked to stop";
+    job.KeepProgress();
   } else if (*ending == Trainer::Ending::kLost) {
     error = "lost its membership";
   }

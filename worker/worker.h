@@ -62,7 +62,8 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
 absl::StatusOr<std::unique_ptr<Cluster>> ConnectTrainer(
     const WorkerOptions& options, const std::atomic<bool>& stop);
 
-// Creates the job unless it exists, and returns whether it did.
+// Creates the job unless it exists or continues a stopped one, and returns
+// whether it did.
 absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work);
 
 // Joins the job and calls `train`, again whenever the membership is lost.

@@ -47,15 +47,37 @@ std::string DescribeOrder(const Workload& work) {
   return blocks ? " in blocks" : "";
 }
 
+bool IsSuspendedWithFile(const JobReport& report, const JobFile& job) {
+  return report.suspended &&
+         report.spec.definition.starts_with(job.text + "\n# data fingerprint ");
+}
+
+bool IsUnfinished(const JobReport& report, StoppedJob stopped,
+                  const JobFile& job) {
+  return report.phase <= JobPhase::kRunning ||
+         (stopped == StoppedJob::kContinue && IsSuspendedWithFile(report, job));
+}
+
 }  // namespace
 
-absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, JobFile& job) {
+absl::StatusOr<bool> HasStoppedJobOtherData(Cluster& cluster,
+                                            const Workload& work) {
+  const Result<JobReport> report = Job::Find(cluster, work.job.job);
+  if (report.status().code() == Code::kNotFound) return false;
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  if (!IsSuspendedWithFile(*report, work.job)) return false;
+  PARAMO_ASSIGN_OR_RETURN(const auto own, DefinitionWithFingerprint(work));
+  return own != report->spec.definition;
+}
+
+absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, StoppedJob stopped,
+                                      JobFile& job) {
   if (job.partition != Partition::kBlocks) return absl::OkStatus();
   const Result<JobReport> report = Job::Find(cluster, job.job);
   if (report.status().code() == Code::kNotFound) return absl::OkStatus();
   PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
   absl::string_view rest = report->spec.definition;
-  if (report->phase <= JobPhase::kRunning &&
+  if (IsUnfinished(*report, stopped, job) &&
       absl::ConsumePrefix(&rest, job.text) &&
       !absl::StrContains(rest, kSplitByRowMark) &&
       !absl::StrContains(rest, " in ")) {
@@ -78,11 +100,12 @@ absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work) {
 }
 
 absl::StatusOr<UnfinishedJob> FindUnfinishedJob(Cluster& cluster,
+                                                StoppedJob stopped,
                                                 const JobFile& job) {
   const Result<JobReport> report = Job::Find(cluster, job.job);
   if (report.status().code() == Code::kNotFound) return UnfinishedJob::kNone;
   PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-  if (report->phase > JobPhase::kRunning) return UnfinishedJob::kNone;
+  if (!IsUnfinished(*report, stopped, job)) return UnfinishedJob::kNone;
   absl::string_view rest = report->spec.definition;
   return absl::ConsumePrefix(&rest, job.text) &&
                  !absl::StrContains(rest, kSplitByRowMark)

@@ -11,6 +11,7 @@
 #include "common/base/status.h"
 #include "paramo/job.h"
 #include "worker/step/client_status.h"
+#include "worker/step/job_identity.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/step_work.h"
 
@@ -54,6 +55,12 @@ bool HasProgress(const JobReport& job) {
           (job.deaths > 0 && job.spec.examples > 0));
 }
 
+bool ContinuesStoppedJob(const JobReport& job, const Workload& work) {
+  if (!job.suspended) return false;
+  const absl::StatusOr<std::string> own = DefinitionWithFingerprint(work);
+  return own.ok() && *own == job.spec.definition;
+}
+
 absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
                                const std::vector<TableSpec>& specs,
                                const std::string& message) {
@@ -80,7 +87,8 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
   if (report.status().code() != Code::kNotFound) {
     PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
   }
-  const bool resumes = report.ok() && HasProgress(*report);
+  const bool resumes = report.ok() && (HasProgress(*report) ||
+                                       ContinuesStoppedJob(*report, work));
   if (resumes && !report->spec.definition.starts_with(job.text)) {
     return absl::OkStatus();  // the coordinator names the differences
   }

@@ -259,6 +259,7 @@ JobReport FromProto(const v1::JobReport& in) {
   }
   report.data_shards = in.data_shards();
   report.resumes = in.resumes();
+  report.suspended = in.suspended();
   report.data_shards_finished = in.data_shards_finished();
   report.batches_repeated = in.batches_repeated();
   report.deaths = in.deaths();

@@ -213,6 +213,7 @@ struct JobReport {
   uint64_t pull_bytes = 0;
   uint64_t examples = 0;
   bool resumes = false;  // new workers skip data that is done
+  bool suspended = false;  // stopped, and kept by Job::KeepProgress
 };
 
 // One membership in one job. A thread of its own sends heartbeats, so that a

@@ -82,6 +82,7 @@ void Job::FillReport(absl::Duration now, v1::JobReport* report) const {
   report->set_data_shards_finished(data_.finished());
   report->set_batches_repeated(data_.batches_repeated());
   report->set_resumes(data_.HasProgress());
+  report->set_suspended(IsSuspended());
   report->set_deaths(stored_->deaths());
   report->set_error(stored_->error());
   report->set_metric_name(stored_->metric_name());

@@ -106,11 +106,13 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   absl::StatusOr<Job*> there = Find(wanted.name());
   WorkerClock clock = 0;
   std::optional<std::string> data;
+  bool continues_stopped = false;
   if (there.ok()) {
     Job& job = **there;
-    if (!job.over() &&
+    const bool has_other_data =
         SplitDefinition(job.spec().definition())
-            .DiffersOnlyInData(SplitDefinition(wanted.definition()))) {
+            .DiffersOnlyInData(SplitDefinition(wanted.definition()));
+    if (!job.over() && has_other_data) {
       return absl::AlreadyExistsError(absl::StrCat(
           "this worker's data differ from those of job ", wanted.name(),
           SplitDefinition(job.spec().definition())
@@ -122,7 +124,9 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
     std::string difference = DescribeDifference(job.spec(), wanted);
     const bool replaced = job.over() ? !job.HasLiveMembers()
                                      : job.IsAbandoned() && !difference.empty();
-    if (difference.empty() ? job.IsSuspended() : CanResize(job, wanted)) {
+    if (!has_other_data &&
+        (difference.empty() ? job.IsSuspended() : CanResize(job, wanted))) {
+      continues_stopped = job.IsSuspended();
       clock = job.NextClock();
       if (HasData(job.spec())) {
         wanted = job.spec();
@@ -147,7 +151,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   if (data.has_value()) PARAMO_RETURN_IF_ERROR(jobs_[id]->LoadData(*data));
   jobs_[id]->StoreAll();
   reply->set_job(id);
-  reply->set_created(true);
+  reply->set_created(!continues_stopped);
   return absl::OkStatus();
 }
 
@@ -223,10 +227,17 @@ absl::Status Jobs::CheckRoomForMember() {
 
 absl::StatusOr<Job*> Jobs::Find(absl::string_view name) const {
   PARAMO_RETURN_IF_ERROR(ValidateName("job name", name));
+  const std::string of_model = absl::StrCat(name, "-job");
+  bool is_model = listings_.Find(of_model) != nullptr;
   for (const auto& [id, job] : jobs_) {
     if (job->spec().name() == std::string(name.data(), name.size())) {
       return job.get();
     }
+    is_model |= job->spec().name() == of_model;
+  }
+  if (is_model) {
+    return absl::NotFoundError(absl::StrCat("no job is named ", name,
+                                            "; did you mean ", of_model, "?"));
   }
   return absl::NotFoundError(absl::StrCat(
       "no job is named ", name, "; `paramo job list` shows those there are"));

@@ -261,6 +261,19 @@ def test_job_stop_ends_all_workers(job, strategy):
     assert [worker.wait(TIMEOUT) for worker in workers] == [0] * WORKERS
 
 
+@pytest.mark.parametrize(
+    ("strategy", "workers"), [("allreduce", 3), ("hybrid", 3), ("ps", 1)]
+)
+def test_a_stopped_job_continues(job, strategy, workers):
+    job.write(strategy, workers=workers)
+    started = job.start_slowly()
+    command = ["job", "stop", job.name, f"--address={job.address}"]
+    subprocess.run([binary("paramo"), *command], check=True)
+    job.finish(started)
+    assert all("was stopped" in job.log(worker) for worker in started)
+    job.check(job.start())
+
+
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_a_restored_snapshot_ends_with_the_same_bits(job, cluster, strategy):
     job.write(strategy, epochs=4, rule="rule: adam, lr: 0.01")

@@ -72,13 +72,14 @@ ClusterModel::ClusterModel(Cluster& cluster, const JobFile& job)
 
 absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
                                                  const std::string& file,
+                                                 StoppedJob stopped,
                                                  JobFile& job) {
   ClusterModel model(cluster, job);
   model.from_file_ = !file.empty();
   // Asked first, because a peer creates the job and the schema before rows.
   PARAMO_ASSIGN_OR_RETURN(const bool has_rows, IsTrained(cluster, job));
   PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
-                          FindUnfinishedJob(cluster, job));
+                          FindUnfinishedJob(cluster, stopped, job));
   if (unfinished == UnfinishedJob::kNone) {
     PARAMO_RETURN_IF_ERROR(model.PrepareNewJob(job, has_rows));
   }

@@ -8,6 +8,7 @@
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
 #include "paramo/records.h"
+#include "worker/step/job_identity.h"
 #include "worker/step/stored/model_state.h"
 #include "worker/step/workload.h"
 
@@ -24,7 +25,7 @@ class ClusterModel {
   //         holds, or the name is that of a PyTorch model.
   static absl::StatusOr<ClusterModel> Adopt(Cluster& cluster,
                                             const std::string& file,
-                                            JobFile& job);
+                                            StoppedJob stopped, JobFile& job);
 
   // Identifies the weights of the file; 0 without one.
   uint64_t ComputeFingerprint() const;
