@@ -28,6 +28,10 @@ ParallelLoader::ParallelLoader(Cluster& cluster, BlobStore& store,
       now_seconds_(static_cast<uint32_t>(absl::ToUnixSeconds(now))),
       pool_(options.load.threads, options.progress) {}
 
+void ParallelLoader::Skip(size_t rounds) {
+  for (size_t i = 0; i < rounds && i < rounds_.size(); ++i) rounds_[i].clear();
+}
+
 absl::Status ParallelLoader::Verify() {
   std::vector<const Chunk*> chunks;
   for (const LoadRound& round : rounds_) {

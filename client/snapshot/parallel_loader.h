@@ -23,6 +23,9 @@ class ParallelLoader {
                  const std::vector<Table>& tables,
                  const RestoreOptions& options, absl::Time now);
 
+  // Leaves out the first `rounds`, which an earlier process has loaded.
+  void Skip(size_t rounds);
+
   // Checks the sizes of this process's chunks, as the phase "verifying".
   // Errors: those of CheckChunkSize; CANCELLED by the progress callback.
   absl::Status Verify();
@@ -43,7 +46,7 @@ class ParallelLoader {
   const v1::Manifest& manifest_;
   const v1::LoadPlan& plan_;
   const std::vector<Table>& tables_;
-  const std::vector<LoadRound> rounds_;
+  std::vector<LoadRound> rounds_;
   const uint32_t now_seconds_;
   ChunkPool pool_;
 };

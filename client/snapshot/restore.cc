@@ -1,5 +1,6 @@
 // Restore: plan, load staging tables, publish.
 #include <algorithm>
+#include <utility>
 #include <cstdint>
 
 #include "absl/strings/str_cat.h"
@@ -95,7 +96,7 @@ class Staging {
       load.Keep();
       return Annotate(reply.status(),
                       "the restore may still take effect; check `paramo table "
-                      "list` for tables named restoring.*");
+                      "list` for tables named *restoring.*");
     }
     PARAMO_RETURN_IF_ERROR(reply.status());
     load.Keep();
@@ -177,6 +178,9 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(RestorePlan plan, staging.Plan());
   PARAMO_RETURN_IF_ERROR(ToAbsl(plan.refusal));
   PARAMO_ASSIGN_OR_RETURN(const auto ids, load.Load(manifest));
+  for (std::string& warning : load.WarnOfOtherStages()) {
+    info.warnings.push_back(std::move(warning));
+  }
   if (!options.publish) return info;
   // Loading can take hours, in which jobs may have started.
   PARAMO_ASSIGN_OR_RETURN(plan, staging.Plan());

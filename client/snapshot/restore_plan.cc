@@ -6,9 +6,11 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "absl/strings/strip.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/status.h"
+#include "common/routing/record_table.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/manifest.pb.h"
 
@@ -72,12 +74,7 @@ class Planner {
     rolls_back_ |= live != nullptr || name == original;
     if (live == nullptr) return;
     if (!options_.overwrite) {
-      // The hint must not widen the restore to tables that it does not name.
-      refusal_.Update(absl::AlreadyExistsError(absl::StrCat(
-          "table ", name,
-          " already exists; restore under another name, or replace only this "
-          "table with `--table ",
-          original, " --overwrite --no-jobs`")));
+      refusal_.Update(absl::AlreadyExistsError(ExplainTaken(name, original)));
     }
     for (const SnapshotInfo::TableEntry& saved : selection_.stored.tables) {
       // Another shape suggests the wrong snapshot or cluster.
@@ -89,6 +86,34 @@ class Planner {
             " in the snapshot; drop it or restore under another name")));
       }
     }
+  }
+
+  // The hint must neither widen the restore to tables that it does not name,
+  // nor replace a part of a model.
+  std::string ExplainTaken(const std::string& name,
+                           const std::string& original) const {
+    std::string model;
+    for (const SnapshotInfo::TableEntry& saved : selection_.stored.tables) {
+      absl::string_view owner = saved.spec.name;
+      if (name == original && IsRecordStore(saved.spec.dim, saved.spec.seed) &&
+          absl::ConsumeSuffix(&owner, ".model") &&
+          owner.size() > model.size() &&
+          (name.starts_with(absl::StrCat(owner, ".")) ||
+           name.starts_with(absl::StrCat(owner, "-job.")))) {
+        model = std::string(owner);
+      }
+    }
+    if (!model.empty()) {
+      return absl::StrCat(
+          "table ", name, " of model ", model,
+          " already exists; to replace the whole model, and lose its training "
+          "since the snapshot, use `--model ",
+          model, " --overwrite`");
+    }
+    return absl::StrCat("table ", name,
+                        " already exists; restore under another name, or "
+                        "replace only this table with `--table ",
+                        original, " --overwrite --no-jobs`");
   }
 
   void PlanOtherTable(const std::string& name) {

@@ -38,6 +38,10 @@ absl::Status RowLoader::AddRow(const char* record) {
   const auto* values = reinterpret_cast<const float*>(record + sizeof header);
   const float* slots = values + dim_;
   RowBatch& rows = batches_[current_].rows;
+  if (rows.values.capacity() == 0) {  // growing would copy and touch it twice
+    rows.values.reserve(batch_rows_ * dim_);
+    rows.slots.reserve(options_.moments ? batch_rows_ * slot_floats_ : 0);
+  }
   rows.keys.push_back(header.key);
   rows.values.insert(rows.values.end(), values, slots);
   if (options_.moments) {

@@ -20,6 +20,9 @@ namespace paramo::client {
 namespace {
 
 constexpr absl::Duration kPlanWaitMax = absl::Minutes(10);
+// A part that is repeated after the publication looks like one that precedes a
+// part 0 with `overwrite`, so it still waits for a moment.
+constexpr absl::Duration kPublishedWaitMax = absl::Seconds(20);
 constexpr absl::Duration kWaitNoticeInterval = absl::Seconds(30);
 
 // Paces the polls of one wait for another process, and logs a long wait.
@@ -37,7 +40,8 @@ class PartWait {
     }
     absl::SleepFor(std::clamp(elapsed() / 8, absl::Milliseconds(5),
                               absl::Milliseconds(500)));
-    return ReportProgress(progress_, {.phase = "waiting"});
+    return ReportProgress(progress_,
+                          {.phase = "waiting", .waiting_for = awaited});
   }
 
  private:
@@ -82,6 +86,7 @@ absl::StatusOr<v1::LoadPlan> Stage::Lead(const v1::Manifest& manifest,
     if (Matches(held, manifest) && HasSameTables(held, manifest) &&
         held.tables_size() == state.plan.tables_size()) {
       plan_version_ = state.plan_version;
+      rounds_done_ = state.parts.at(0).rounds_done();
       return held;
     }
     if (state.RoundsDone() == held.rounds()) {
@@ -113,7 +118,16 @@ absl::StatusOr<v1::LoadPlan> Stage::Follow(const v1::Manifest& manifest) {
     PARAMO_ASSIGN_OR_RETURN(const StageState state, records_.Fetch());
     if (Matches(state.plan, manifest)) {
       plan_version_ = state.plan_version;
+      rounds_done_ = state.parts.at(options_.load.part).rounds_done();
       return state.plan;
+    }
+    if (state.plan_version == 0 && wait.elapsed() >= kPublishedWaitMax &&
+        HasRestoredTable(manifest)) {
+      return absl::DeadlineExceededError(absl::StrCat(
+          "there is no stage ", options_.load.stage,
+          ", and the cluster has the snapshot's tables. If part 0 has "
+          "published them, the restore is complete; otherwise start part 0, "
+          "and then repeat this command"));
     }
     PARAMO_RETURN_IF_ERROR(wait.Pause(awaited));
   }
@@ -155,6 +169,17 @@ bool Stage::Matches(const v1::LoadPlan& plan,
   return plan.snapshot_id() == manifest.id() &&
          plan.parts() == options_.load.parts &&
          plan.publish() == options_.publish;
+}
+
+bool Stage::HasRestoredTable(const v1::Manifest& manifest) const {
+  return std::ranges::any_of(manifest.tables(), [&](const auto& table) {
+    const std::string& name = table.spec().name();
+    const auto renamed = options_.rename.find(name);
+    const std::string restored = renamed == options_.rename.end()
+                                     ? options_.prefix + name
+                                     : renamed->second;
+    return cluster_.core().view().FindTable(restored).ok();
+  });
 }
 
 // An unsafe promotion may have lost rows of any table. After any other change

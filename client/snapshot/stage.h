@@ -31,8 +31,12 @@ class Stage {
   // with one that reuses what the stage holds.
   absl::StatusOr<v1::LoadPlan> Lead(const v1::Manifest& manifest,
                                     absl::Time now);
-  // Waits for the plan of part 0. Errors: DEADLINE_EXCEEDED after 10 minutes.
+  // Waits for the plan of part 0.
+  // Errors: DEADLINE_EXCEEDED after 10 minutes, or after 20 s if part 0 seems
+  //         to have published the stage.
   absl::StatusOr<v1::LoadPlan> Follow(const v1::Manifest& manifest);
+  // The rounds that this part had finished when Lead or Follow returned.
+  uint32_t rounds_done() const { return rounds_done_; }
 
   // Calls `load` for each round that this part has not finished, when all parts
   // have finished the round before. Part 0 also waits for the last round.
@@ -48,6 +52,8 @@ class Stage {
  private:
   // Whether the plan is for this snapshot and these options.
   bool Matches(const v1::LoadPlan& plan, const v1::Manifest& manifest) const;
+  // Whether the cluster has a table under the name that this restore gives it.
+  bool HasRestoredTable(const v1::Manifest& manifest) const;
   // Returns the plan with those tables that still hold what it says.
   absl::StatusOr<v1::LoadPlan> FindIntactTables(const v1::LoadPlan& plan);
   // Returns false if the state was outdated.
@@ -59,6 +65,7 @@ class Stage {
   const RestoreOptions& options_;
   const StageRecords records_;
   uint64_t plan_version_ = 0;  // of the plan that Lead or Follow returned
+  uint32_t rounds_done_ = 0;
 };
 
 }  // namespace paramo::client

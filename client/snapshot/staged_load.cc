@@ -1,12 +1,14 @@
 #include "client/snapshot/staged_load.h"
 
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "client/core/core.h"
 #include "client/snapshot/parallel_loader.h"
 #include "client/snapshot/stage.h"
+#include "client/snapshot/stage_names.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
@@ -30,6 +32,10 @@ absl::Status CheckLoadOptions(const RestoreOptions& options) {
     return absl::InvalidArgumentError(absl::StrCat(
         "there is no part ", load.part, "/", load.parts,
         "; count the parts from 0, and use at most ", kLoadPartsMax));
+  }
+  if (load.stage.size() > kStageNameBytesMax) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "the name of a stage has at most ", kStageNameBytesMax, " characters"));
   }
   if (!load.stage.empty()) {
     return Annotate(CheckSnapshotName(load.stage),
@@ -56,8 +62,9 @@ absl::Status StagedLoad::Start() {
   PARAMO_ASSIGN_OR_RETURN(const auto terms, core.control().PublishRestore(
                                                 dry_run, core.Deadline({})));
   const std::string& name = options_.load.stage;
+  prefix_ = terms->staging_prefix();
   tables_ = std::make_unique<StagingTables>(
-      cluster_, terms->staging_prefix(),
+      cluster_, name.empty() ? prefix_ : StageTablePrefix(prefix_, name),
       name.empty() ? MakeRandomId() : HashBytes64(name.data(), name.size()));
   if (!name.empty()) {
     stage_ = std::make_unique<Stage>(cluster_, *tables_, options_);
@@ -123,6 +130,25 @@ absl::Status StagedLoad::Assist(v1::Manifest& manifest) {
   return LoadRounds(manifest, plan);
 }
 
+std::vector<std::string> StagedLoad::WarnOfOtherStages() const {
+  if (stage_ == nullptr) return {};
+  std::set<std::string> others;
+  cluster_.core().view().ReadState([&](const v1::ClusterState& state) {
+    for (const v1::Table& table : state.tables()) {
+      const auto stage = StageOfTable(prefix_, table.spec().name());
+      if (stage && *stage != options_.load.stage) others.insert(*stage);
+    }
+  });
+  std::vector<std::string> warnings;
+  warnings.reserve(others.size());
+  for (const std::string& stage : others) {
+    warnings.push_back(absl::StrCat(
+        "the cluster also has the unpublished stage ", stage,
+        "; if it is not needed, run `paramo snapshot unstage ", stage, "`"));
+  }
+  return warnings;
+}
+
 absl::Status StagedLoad::Finish() {
   return stage_ == nullptr ? absl::OkStatus() : stage_->Remove();
 }
@@ -132,6 +158,7 @@ absl::Status StagedLoad::LoadRounds(const v1::Manifest& manifest,
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Table> tables, tables_->Open(plan));
   ParallelLoader loader(cluster_, store_, manifest, plan, tables, options_,
                         now_);
+  if (stage_ != nullptr) loader.Skip(stage_->rounds_done());
   PARAMO_RETURN_IF_ERROR(loader.Verify());
   if (stage_ != nullptr) {
     return stage_->RunRounds([&](size_t round, const auto& session) {

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
@@ -54,6 +55,9 @@ class StagedLoad {
   // The other parts. Reduces `manifest` to the tables that part 0 has chosen.
   absl::Status Assist(v1::Manifest& manifest);
 
+  // A mistyped name makes a second stage, which would otherwise go unnoticed.
+  std::vector<std::string> WarnOfOtherStages() const;
+
   void Keep() { may_drop_ = false; }
   // Removes what remains of the stage after the tables are published.
   absl::Status Finish();
@@ -66,6 +70,7 @@ class StagedLoad {
   BlobStore& store_;
   const RestoreOptions& options_;
   const absl::Time now_;
+  std::string prefix_;  // of the client's certificate
   std::unique_ptr<StagingTables> tables_;
   std::unique_ptr<Stage> stage_;  // null unless it is named
   bool may_drop_ = false;

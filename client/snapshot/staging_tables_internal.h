@@ -28,7 +28,7 @@ absl::StatusOr<TablesById> FetchTablesById(Cluster& cluster);
 // records of a stage. Errors: those of the coordinator. Threads: one.
 class StagingTables {
  public:
-  // `prefix` is that of the client's certificate.
+  // `prefix` begins with that of the client's certificate.
   StagingTables(Cluster& cluster, std::string prefix, uint64_t restore_id);
 
   std::string NameAt(int index) const;

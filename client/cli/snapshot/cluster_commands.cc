@@ -40,10 +40,12 @@ absl::Status ReadRenames(const std::vector<std::string>& texts,
 }
 
 // The operator sees at once whether the stage has spared most of the work.
-ProgressCallback WithTotalNotice(const ProgressCallback& progress) {
-  return [progress, is_first = true](const SnapshotProgress& now) mutable {
+ProgressCallback WithTotalNotice(const ProgressCallback& progress,
+                                 const std::string& stage) {
+  return [=, is_first = true](const SnapshotProgress& now) mutable {
     if (now.phase == "verifying" && std::exchange(is_first, false)) {
-      std::fprintf(stderr, "%s to load\n", BytesCell(now.total).text.c_str());
+      std::fprintf(stderr, "%s to load into stage %s\n",
+                   BytesCell(now.total).text.c_str(), stage.c_str());
     }
     return progress(now);
   };
@@ -232,8 +234,9 @@ int RunSnapshotRestore(const Args& args) {
                      : no_publish          ? "staged"
                                            : "restored";
   return WithProgress([&](const ProgressCallback& progress) {
+    const std::string& stage = options.load.stage;
     options.progress =
-        options.load.stage.empty() ? progress : WithTotalNotice(progress);
+        stage.empty() ? progress : WithTotalNotice(progress, stage);
     return WithCluster(flags, [&](Cluster& cluster) {
       if (const Status found = add_models(cluster); !found.ok()) {
         return Fail(found);

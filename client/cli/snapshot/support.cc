@@ -5,6 +5,7 @@
 #include <cstdlib>
 #include <future>
 #include <memory>
+#include <utility>
 
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_format.h"
@@ -23,7 +24,8 @@ namespace {
 constexpr absl::Duration kProgressInterval = absl::Seconds(1);
 constexpr std::chrono::milliseconds kSignalPollInterval{30};
 
-void PrintProgress(const SnapshotProgress& progress) {
+std::string ProgressLine(const SnapshotProgress& progress) {
+  if (progress.phase == "waiting") return "waiting for " + progress.waiting_for;
   std::string line = progress.phase;
   if (progress.total > 0) {
     absl::StrAppend(&line, " ", 100 * progress.done / progress.total, "%");
@@ -37,7 +39,7 @@ void PrintProgress(const SnapshotProgress& progress) {
   if (!progress.waiting_for.empty()) {
     absl::StrAppend(&line, ": waiting for ", progress.waiting_for);
   }
-  std::fprintf(stderr, "%s\n", line.c_str());
+  return line;
 }
 
 }  // namespace
@@ -104,10 +106,15 @@ int WithProgress(const std::function<int(const ProgressCallback&)>& command) {
   std::atomic<bool> cancelled = false;  // a flag; it orders no other data
   const SteadyClock clock;
   absl::Duration printed = clock.Now();
+  std::string line;
   const ProgressCallback callback = [&](const SnapshotProgress& progress) {
     if (clock.Now() - printed >= kProgressInterval) {
       printed = clock.Now();
-      PrintProgress(progress);
+      const std::string before = std::exchange(line, ProgressLine(progress));
+      // A restore logs a long wait itself.
+      if (progress.phase != "waiting" || line != before) {
+        std::fprintf(stderr, "%s\n", line.c_str());
+      }
     }
     return !cancelled;
   };

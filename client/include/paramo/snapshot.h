@@ -34,7 +34,7 @@ struct SnapshotProgress {
   uint64_t total = 0;
   uint32_t attempt = 1;  // a failover restarts CreateSnapshot
   uint64_t bytes_written = 0;
-  // While "queued" or "cutting": what it is waiting for. May be empty.
+  // While "queued", "cutting" or "waiting": for what. May be empty.
   std::string waiting_for = {};
 };
 
@@ -66,7 +66,8 @@ struct SnapshotInfo {
 };
 
 struct CreateSnapshotOptions {
-  std::vector<std::string> tables = {};  // empty means all
+  // Empty means all, or all under the name prefix of the client's certificate.
+  std::vector<std::string> tables = {};
   bool full = false;  // share no files with earlier snapshots
   ProgressCallback progress = {};
 };
@@ -83,7 +84,8 @@ struct CreatedSnapshot {
 // Takes a snapshot while pushes continue. The coordinator and the servers write
 // to the store; this process does not access it.
 // Errors: ALREADY_EXISTS; RESOURCE_EXHAUSTED if the store is full;
-//         PERMISSION_DENIED if a trainer's certificate names no tables.
+//         PERMISSION_DENIED if a table is outside the certificate's prefix, or
+//         if a trainer's certificate has no prefix and `tables` is empty.
 Result<CreatedSnapshot> CreateSnapshot(
     Cluster& cluster, const std::string& name, const std::string& url,
     const CreateSnapshotOptions& options = {});
@@ -104,7 +106,8 @@ struct LoadOptions {
   uint32_t threads = 8;
   // If not empty, the staging tables stay under this name until they are
   // published. A later restore with the same stage loads only what they lack,
-  // also from a newer snapshot. It has the syntax of a snapshot's name.
+  // also from a newer snapshot. It has the syntax of a snapshot's name, and at
+  // most 48 characters.
   std::string stage = {};
   // `parts` processes, at most 256, make the same call with the same `stage`,
   // and each loads its `part`, counted from 0. Only part 0 publishes.

@@ -140,7 +140,8 @@ def test_the_last_step_reads_only_what_changed(old, new, old_servers, store):
     background.finish("eviction")
     old.snapshot("first", store)
     whole = stage(new, "first", store)
-    assert all(name.startswith("restoring.") for name in table_names(new))
+    assert all(x.startswith("stage-move.restoring.") for x in table_names(new))
+    assert stage(new, "first", store) == 0
 
     for table in tables.values():
         churn(table, 1)
@@ -394,6 +395,19 @@ def test_several_processes_branch_and_resume(old, new, store, processes):
     }
 
 
+def test_a_mistyped_stage_is_named_and_can_be_dropped(old, new, store):
+    make_model(old, "shop")
+    old.snapshot("a", store)
+    new.restore("a", store, stage="mvoe", publish=False)
+    (warning,) = new.restore("a", store, stage="move").warnings
+    assert "`paramo snapshot unstage mvoe`" in warning
+    with pytest.raises(paramo.AlreadyExists, match="--model shop --overwrite"):
+        new.restore("a", store, stage="move")
+    assert "has mvoe" in cli_error(new, "snapshot", "unstage", "move")
+    cli(new, "snapshot", "unstage", "mvoe")
+    assert everything(new) == everything(old)
+
+
 def test_invalid_options_are_refused(new, store):
     for options, message in (
         ({"threads": 0}, "use 1 to 256"),
@@ -403,6 +417,7 @@ def test_invalid_options_are_refused(new, store):
         ({"part": 1}, "part 1"),
         ({"part": (0, 2)}, "needs a stage"),
         ({"publish": False}, "needs a stage"),
+        ({"stage": "a" * 49}, "at most 48"),
         ({"stage": "A b"}, "named like a snapshot"),
     ):
         with pytest.raises(paramo.InvalidArgument, match=message):
