@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <cstdint>
 #include <future>
 #include <set>
 #include <utility>
@@ -217,8 +218,12 @@ std::string NoLeaderText(const std::vector<health::Process>& processes) {
 Records FindingRecords(const std::vector<health::Finding>& findings) {
   Records records({"check", "verdict", "found", "advice"});
   for (const health::Finding& finding : findings) {
-    records.Add({finding.what, health::VerdictName(finding.verdict),
-                 finding.found, finding.advice});
+    // The checks limit the names and causes that they quote.
+    Cell found(finding.found);
+    Cell advice(finding.advice);
+    found.bytes_max = advice.bytes_max = SIZE_MAX;
+    records.Add(
+        {finding.what, health::VerdictName(finding.verdict), found, advice});
   }
   return records;
 }

@@ -15,6 +15,7 @@
 #include "common/codec/codec.h"
 #include "common/config/value.h"
 #include "common/health/holdup_watch.h"
+#include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
 #include "common/routing/storage_formats.h"
 #include "paramo/job.h"
@@ -163,7 +164,10 @@ std::string LostShardsText(const v1::ClusterState& state) {
 
 static std::string ServerState(const v1::Server& server,
                                const health::Process* process) {
-  if (server.out_of_reach()) return "out of reach";
+  // A stalled disk can block the probes too.
+  if (server.out_of_reach() && !health::IsStalled(server)) {
+    return "out of reach";
+  }
   if (const char* sickness = health::SicknessName(server)) return sickness;
   if (process != nullptr && process->unreachable) return "no answer";
   return Lower(v1::ServerStatus_Name(server.status()), "SERVER_STATUS_");

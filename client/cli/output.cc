@@ -38,7 +38,7 @@ std::string Records::Table() const {
   for (const std::vector<Cell>& row : rows_) {
     std::vector<std::string>& out = texts.emplace_back();
     for (size_t i = 0; i < row.size(); ++i) {
-      out.push_back(Printable(row[i].text));
+      out.push_back(Printable(row[i].text, row[i].bytes_max));
       widths[i] = std::max(widths[i], out.back().size());
     }
   }

@@ -16,6 +16,7 @@ struct Cell {
   std::string text;
   std::string json;
   bool right = false;  // numbers line up on the right
+  size_t bytes_max = 256;  // a table shows no more of the text
 
   Cell(const std::string& value) : text(value), json(JsonString(value)) {}
   Cell(const char* value) : Cell(std::string(value)) {}

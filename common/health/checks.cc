@@ -93,8 +93,8 @@ Names SharedNames(const v1::ClusterState& state) {
 }
 
 Result Servers(const Observation& seen) {
-  Names unreachable =
-      AddressesWhere(seen, [](const Process& one) { return one.unreachable; });
+  Names unreachable;
+  Names silent;
   Names down;
   int up = 0;
   for (const v1::Server& server : seen.state.servers()) {
@@ -103,18 +103,19 @@ Result Servers(const Observation& seen) {
       continue;
     }
     ++up;
-    if (server.out_of_reach() &&
-        std::ranges::count(unreachable, server.address()) == 0) {
+    // A stall explains the silence, and ServerProgress reports it.
+    if (IsStalled(server)) continue;
+    const Process* asked = FindServer(seen.processes, server);
+    if (server.out_of_reach() || (asked != nullptr && asked->unreachable)) {
       unreachable.push_back(server.address());
+    } else if (asked != nullptr && !asked->status.ok()) {
+      silent.push_back(server.address());
     }
   }
-  const Names silent = AddressesWhere(seen, [&](const Process& one) {
-    return one.role == Process::kServer && !one.status.ok() &&
-           std::ranges::count(unreachable, one.address) == 0;
-  });
   Finding finding = Good(absl::StrCat(up, " up"));
   AddProblem(finding, Verdict::kBad, "up but unreachable", unreachable,
-             "check their --listen and --advertise, and any firewall");
+             "check that they are not paused or stuck, then their --listen, "
+             "--advertise and any firewall");
   const double duplicates =
       HighestMetric(seen, "paramo_coordinator_duplicate_servers");
   AddProblem(finding, Verdict::kCare, "duplicates refused",
@@ -206,10 +207,14 @@ Result Replicas(const Observation& seen) {
       std::ranges::count(all, v1::SHARD_HEALTH_READ_ONLY);
   const uint32_t wanted = seen.state.replicas();
   if (lacking > 0) {
+    const bool is_limited = seen.state.rebuild_bytes_per_second() > 0;
     return Finding{
         "", Verdict::kCare,
-        absl::StrCat(lacking, " of ", all.size(), " shards have fewer than ",
-                     wanted, " replicas"),
+        absl::StrCat(
+            lacking, " of ", all.size(), " shards have fewer than ", wanted,
+            " replicas",
+            is_limited ? ", and `paramo cluster rebuild-limit` limits rebuilds"
+                       : ""),
         absl::StrCat(RemedyOf(seen.state, "start or add a server"),
                      ", unless `paramo shard list` shows replicas catching "
                      "up")};

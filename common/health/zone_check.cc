@@ -36,7 +36,7 @@ ZoneLayout LayoutOf(const v1::ClusterState& state) {
 std::string WhyCritical(const v1::ClusterState& state, size_t servers,
                         const std::set<uint32_t>& zone) {
   if (2 * zone.size() > servers) {
-    return absl::StrCat("has ", zone.size(), " of ", servers,
+    return absl::StrCat("it has ", zone.size(), " of ", servers,
                         " servers, and failover needs half of them");
   }
   const auto stopped =
@@ -49,8 +49,8 @@ std::string WhyCritical(const v1::ClusterState& state, size_t servers,
                std::cmp_less(left, std::max(shard.min_insync(), 1U));
       });
   if (stopped == 0) return "";
-  return absl::StrCat("would leave ", stopped, " of ", state.shards_size(),
-                      " shards with too few replicas for pushes");
+  return absl::StrCat(stopped, " of ", state.shards_size(),
+                      " shards would have too few replicas for pushes");
 }
 
 }  // namespace
@@ -68,14 +68,14 @@ std::map<std::string, std::string> FindCriticalZones(
 
 Result Zones(const Observation& seen) {
   if (LayoutOf(seen.state).zones.empty()) return std::nullopt;
-  Names critical;
-  for (const auto& [zone, why] : FindCriticalZones(seen.state)) {
-    critical.push_back(absl::StrCat("zone ", Printable(zone), " ", why));
-  }
   Finding finding = Good("the layout allows for the loss of any one");
-  AddProblem(finding, Verdict::kCare, "its loss would stop training", critical,
-             "give the zones equally many servers; three replicas need three "
-             "zones");
+  for (const auto& [zone, why] : FindCriticalZones(seen.state)) {
+    AddProblem(
+        finding, Verdict::kCare,
+        absl::StrCat("losing zone ", Printable(zone), " would stop training"),
+        {why},
+        "give the zones equally many servers; three replicas need three zones");
+  }
   return finding;
 }
 

@@ -6,6 +6,8 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_replace.h"
+#include "absl/strings/strip.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
@@ -20,7 +22,10 @@ absl::StatusOr<uint64_t> ParseRebuildLimit(const std::string& text) {
   if (text == "none") return 0;
   // A smaller number is probably missing its unit.
   constexpr IntRange kRange = {1000, int64_t{1} << 40};
-  const absl::StatusOr<int64_t> bytes = ParseSize(text, kRange);
+  // It accepts what the command prints, such as "5 MB/s".
+  const std::string size =
+      absl::StrReplaceAll(absl::StripSuffix(text, "/s"), {{" ", ""}});
+  const absl::StatusOr<int64_t> bytes = ParseSize(size, kRange);
   if (bytes.ok()) return static_cast<uint64_t>(*bytes);
   return absl::InvalidArgumentError(
       absl::StrCat("limit: ", bytes.status().message(),
@@ -41,6 +46,13 @@ void WarnOfOldServers(const v1::ClusterState& state) {
 }
 
 }  // namespace
+
+std::string RebuildLimitText(uint64_t bytes_per_second) {
+  if (bytes_per_second == 0) return "rebuilds and moves have no limit";
+  return absl::StrCat("rebuilds and moves are limited to ",
+                      HumanBytes(static_cast<double>(bytes_per_second)),
+                      "/s per server");
+}
 
 int RunClusterRebuildLimit(const Args& args) {
   ClusterFlags flags;
@@ -69,12 +81,7 @@ int RunClusterRebuildLimit(const Args& args) {
   if (!state.ok()) return Fail(state.status());
   const uint64_t limit = wanted.value_or((*state)->rebuild_bytes_per_second());
   if (limit > 0) WarnOfOldServers(**state);
-  return ShowDone(flags,
-                  limit == 0
-                      ? "rebuilds and moves have no limit"
-                      : absl::StrCat("rebuilds and moves are limited to ",
-                                     HumanBytes(static_cast<double>(limit)),
-                                     "/s per server"),
+  return ShowDone(flags, RebuildLimitText(limit),
                   {{"bytes_per_second", limit}});
 }
 

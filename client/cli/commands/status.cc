@@ -7,9 +7,11 @@
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/federation.h"
+#include "client/cli/commands/rebuild_limit.h"
 #include "client/cli/demo/staleness.h"
 #include "client/cli/describe.h"
 #include "client/cli/memory_records.h"
+#include "client/cli/snapshot/stages.h"
 #include "client/core/control/control.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -85,6 +87,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       health::VerdictName(health::WorstVerdict(checked.findings));
   const std::string id =
       absl::StrCat(absl::Hex(state->cluster_id(), absl::kZeroPad16));
+  const uint64_t limit = state->rebuild_bytes_per_second();
   uint32_t unplaced = 0, offline = 0;
   for (const v1::Shard& shard : state->shards()) {
     unplaced += shard.primary() == 0;
@@ -95,6 +98,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
         "{\"cluster\": ", JsonString(id), ", \"version\": ", state->version(),
         ", \"shards\": ", state->shard_count(), ", \"unplaced\": ", unplaced,
         ", \"offline\": ", offline, ", \"health\": ", JsonString(verdict),
+        ", \"rebuild_bytes_per_second\": ", limit,
         ", \"problems\": ", problems.Json(),
         ", \"coordinators\": ", coordinators.Json(),
         ", \"servers\": ", servers.Json(),
@@ -108,6 +112,10 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       unplaced == 0 ? "" : absl::StrCat(" (", unplaced, " without a server)"),
       "  state version ", state->version(), "  health ", verdict, "\n",
       NoLeaderText(checked.processes),
+      limit == 0 ? ""
+                 : RebuildLimitText(limit) +
+                       "; `paramo cluster rebuild-limit` changes that\n",
+      StagesText(flags, *state),
       offline == 0
           ? ""
           : absl::StrCat(offline,
@@ -252,15 +260,28 @@ int RunJobStop(const Args& args) {
   config.Example("paramo job stop fashion");
   if (auto status = config.ParseMain(args)) return *status;
   client::Control control(flags.address, flags.tls);
+  const auto before = control.DescribeJob(name, flags.timeout);
+  if (absl::IsUnavailable(before.status()) ||
+      absl::IsDeadlineExceeded(before.status())) {
+    return Fail(before.status());
+  }
   absl::Status stopped = control.StopJob(name, flags.timeout);
   if (absl::IsNotFound(stopped)) {
     const absl::Status federation = StopFederation(flags, name);
     if (!absl::IsNotFound(federation)) stopped = federation;
   }
   if (!stopped.ok()) return Fail(stopped);
-  return ShowDone(
-      flags, absl::StrCat("job ", name, " will stop after its current step"),
-      {{"job", name}, {"stopping", true}});
+  const char* outcome = " will stop after its current step";
+  const bool is_stopping =
+      !before.ok() ||
+      std::ranges::any_of((*before)->workers(), &v1::WorkerReport::live);
+  if (before.ok() && (*before)->state().phase() == v1::JOB_PHASE_STOPPED) {
+    outcome = is_stopping ? " is already stopping" : " is already stopped";
+  } else if (!is_stopping) {
+    outcome = " is stopped; it had no live workers";
+  }
+  return ShowDone(flags, absl::StrCat("job ", name, outcome),
+                  {{"job", name}, {"stopping", is_stopping}});
 }
 
 int RunJobDelete(const Args& args) {

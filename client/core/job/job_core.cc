@@ -102,8 +102,9 @@ Result<std::unique_ptr<JobCore>> JobCore::Join(Core& core,
   job->ledger_ = std::make_shared<StepLedger>(job->first_clock_);
   job->pulls_ = std::make_shared<GatedPulls>(core, job->session_, name);
   if (job->first_clock_ > 0) {
-    core.Log(absl::StrCat("job ", name, " is unfinished; rank ", job->rank_,
-                          " continues it at step ", job->first_clock_));
+    // The job's rank and clock may differ from the program's rank and step.
+    core.Log(absl::StrCat("job ", name,
+                          " is unfinished, and this worker continues it"));
   }
   JobCore* self = job.get();
   for (const v1::PassedBarrier& barrier : (*reply)->barriers()) {

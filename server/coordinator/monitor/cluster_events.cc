@@ -21,7 +21,9 @@ std::string ServerCondition(const v1::Server& server) {
   if (server.status() != v1::SERVER_STATUS_UP) {
     return server.stopping() ? "stopped" : "is down";
   }
-  if (server.out_of_reach()) return "is out of reach";
+  if (server.out_of_reach() && !health::IsStalled(server)) {
+    return "is out of reach";
+  }
   if (server.sickness() != v1::SICKNESS_NONE) {
     return absl::StrCat("is sick: ", server.sickness_cause());
   }

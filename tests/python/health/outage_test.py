@@ -49,7 +49,9 @@ def test_a_critical_zone_is_named_and_its_loss_is_told_truly(tmp_path):
         tmp_path, servers=3, shards=8, failure_timeout=FAILOVER
     ) as nodes:
         start(nodes, zones="aab")
-        assert "zone a has 2 of 3 servers" in nodes.problems()["zones"]
+        assert nodes.problems()["zones"].startswith(
+            "losing zone a would stop training: it has 2 of 3 servers"
+        )
         gauge = "paramo_coordinator_zones_critical"
         assert nodes.metric("coordinator", gauge) == 1
 
@@ -74,6 +76,15 @@ def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
         start(nodes)
         survivor = nodes.cli("server", "list")[1]["address"]
         nodes.kill("coordinator", "server-1")
+        for command in "status", "job list", "model list", "doctor":
+            failed = subprocess.run(
+                [binary("paramo"), *command.split(), "--timeout=300ms"]
+                + [f"--address={nodes.address}"],
+                capture_output=True,
+                text=True,
+            )
+            said = failed.stdout + failed.stderr
+            assert "start the coordinator" in said and "UNKNOWN" not in said
         both = f"{nodes.address},{survivor}"
         for command in ("server", "list"), ("shard", "list"):
             shown = text(both, *command)

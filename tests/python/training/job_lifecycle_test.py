@@ -172,6 +172,14 @@ def test_a_stopped_job_ends_its_loop_and_keeps_its_steps(address, name):
                 job.clock()
             steps = job.step
         assert table.pull([0]).item() == steps
+    assert not cli(address, "job", "stop", name)["stopping"]
+
+
+def test_a_models_name_leads_to_its_job(cluster, name):
+    with cluster.job(f"{name}-job") as job:
+        job.clock()
+    with pytest.raises(paramo.NotFound, match=f"did you mean {name}-job"):
+        cluster.delete_job(name)
 
 
 def test_delete_discards_the_progress_of_a_job(address, cluster, name):

@@ -307,6 +307,21 @@ TEST(HealthChecks, ProcessesThatCouldNotBeAskedAreProblems) {
   EXPECT_THAT(cluster.Report(), ElementsAre(EndsWith("are not checked")));
 }
 
+TEST(HealthChecks, AStalledServerIsNotCalledUnreachable) {
+  Cluster cluster;
+  cluster.server(3).set_out_of_reach(true);
+  cluster.server(3).set_sickness(v1::SICKNESS_STALLED);
+  cluster.seen.processes[3].status = absl::DeadlineExceededError("");
+  cluster.seen.processes[3].unreachable = true;
+  EXPECT_THAT(cluster.Report(),
+              testing::Contains(testing::HasSubstr("(s3) is stalled")));
+  for (const Finding& finding : RunChecks(cluster.seen)) {
+    if (finding.what == "servers") {
+      EXPECT_EQ(finding.found, "3 up");
+    }
+  }
+}
+
 TEST(HealthChecks, SchedulesThatCannotBeListedAreCounted) {
   Cluster cluster;
   cluster.seen.schedules.clear();

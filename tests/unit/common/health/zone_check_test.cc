@@ -34,7 +34,7 @@ TEST(ZoneCheck, MoreThanHalfOfTheServersIsCritical) {
 TEST(ZoneCheck, TooFewReplicasElsewhereIsCritical) {
   EXPECT_THAT(FindCriticalZones(ZonedCluster("aabb", {1, 2, 3}).state),
               ElementsAre(Pair("a",
-                               "would leave 1 of 1 shards with too few "
+                               "1 of 1 shards would have too few "
                                "replicas for pushes")));
   EXPECT_THAT(FindCriticalZones(ZonedCluster("aabb", {3, 4}).state),
               ElementsAre(Key("b")));
