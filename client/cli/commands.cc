@@ -2,7 +2,9 @@
 
 #include <cstdio>
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_join.h"
+#include "client/core/control/tried.h"
 #include "common/tls/flags.h"
 
 namespace paramo::cli {
@@ -32,8 +34,20 @@ void AddOutput(Config& config, std::string& output) {
 
 int Fail(const absl::Status& status) {
   std::fflush(stdout);
-  std::fprintf(stderr, "paramo: %s\n", std::string(status.message()).c_str());
+  std::fprintf(stderr, "paramo: %s\n", ExplainFailure(status).c_str());
   return kExitFailure;
+}
+
+std::string ExplainFailure(const absl::Status& status) {
+  std::string text(status.message());
+  if (absl::StartsWith(text, client::kNoLeaderAnswered) ||
+      absl::StartsWith(text, client::kNobodyAnswered)) {
+    text +=
+        "; check --address, and start the coordinator if it is down. Runs "
+        "outlast its outage, and `paramo status` also works with a server's "
+        "address";
+  }
+  return text;
 }
 
 int ShowRecords(const ClusterFlags& flags, const Records& records) {

@@ -133,7 +133,7 @@ std::vector<Finding> AskCluster(const ClusterFlags& flags) {
   auto state = control.State(flags.timeout);
   if (!state.ok()) {
     return {{"cluster", Verdict::kBad, "no answer from " + flags.Addresses(),
-             std::string(state.status().message())}};
+             ExplainFailure(state.status())}};
   }
   std::vector<Finding> findings =
       FetchHealth(control, **state, flags.timeout).findings;

@@ -65,6 +65,10 @@ client::Answer<v1::ListKeysReply> ListSome(
 
 absl::Status FromClient(const Status& status) {
   if (status.ok()) return absl::OkStatus();
+  // The client's own advice is `paramo status`, which would fail likewise.
+  if (status.message().starts_with(client::kNobodyAnswered)) {
+    return absl::UnavailableError(status.message());
+  }
   return absl::Status(static_cast<absl::StatusCode>(status.code()),
                       status.ToString());
 }

@@ -77,6 +77,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
   request.set_once(true);
   absl::Duration pause = kAskPauseFirst;
   LastCause errors;
+  bool was_answered = false;
   while (true) {
     absl::Status last;
     for (const std::string& address : addresses_) {
@@ -96,13 +97,18 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
         (void)reader.Finish();
         return state;
       }
-      last =
-          errors.Explain(channel.Report(AtAddress(address, reader.Finish())));
+      const absl::Status ended = reader.Finish();
+      was_answered |= !absl::IsDeadlineExceeded(ended) &&
+                      channel.Get()->GetState(/*try_to_connect=*/false) ==
+                          GRPC_CHANNEL_READY;
+      last = errors.Explain(channel.Report(AtAddress(address, ended)));
     }
     if (!absl::IsUnavailable(last) && !absl::IsDeadlineExceeded(last)) {
       return last;
     }
-    if (!deadline.SleepBeforeRetry(pause)) return last;
+    if (!deadline.SleepBeforeRetry(pause)) {
+      return was_answered ? last : WithLead(kNobodyAnswered, last);
+    }
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }

@@ -37,6 +37,11 @@ inline absl::Status AtAddress(const std::string& address,
   return absl::UnavailableError(absl::StrCat(address, ": ", status.message()));
 }
 
+inline absl::Status WithLead(absl::string_view lead,
+                             const absl::Status& status) {
+  return {status.code(), absl::StrCat(lead, ": ", status.message())};
+}
+
 inline absl::Status ToAbsl(const grpc::Status& status,
                            const std::string& address) {
   return AtAddress(
@@ -105,10 +110,11 @@ Answer<Reply> Control::Ask(Method method, const Request& request,
     if (reply.ok()) return reply;
     absl::Status status = reply.status();
     tried.elapsed = clock_.Now() - start;
-    const bool is_outage =
-        std::exchange(tried.was_away, false) && repeat == Repeat::kYes &&
-        (absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status)) &&
-        outage_wait_ != nullptr && outage_wait_->is_set();
+    const bool was_away =
+        std::exchange(tried.was_away, false) &&
+        (absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status));
+    const bool is_outage = was_away && repeat == Repeat::kYes &&
+                           outage_wait_ != nullptr && outage_wait_->is_set();
     if (is_outage && outage_wait_->Continue(tried.elapsed, status)) {
       // The caller may have passed what an earlier call has left of its time.
       timeout = std::max(timeout, kConnectTime);
@@ -119,6 +125,8 @@ Answer<Reply> Control::Ask(Method method, const Request& request,
           status.code(), absl::StrCat("the coordinator has not responded for ",
                                       absl::ToInt64Seconds(tried.elapsed),
                                       " s: ", status.message()));
+    } else if (was_away && !tried.was_answered) {
+      status = WithLead(kNoLeaderAnswered, status);
     }
     return WithTried(std::move(status), tried);
   }
@@ -133,6 +141,12 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
   const bool waits = std::is_same_v<Reply, v1::BarrierReply> ||
                      std::is_same_v<Reply, v1::JoinJobReply> ||
                      repeat == Repeat::kNo;
+  // Such a call logs its wait between attempts, so none may take long.
+  const bool is_patient = repeat == Repeat::kYes && outage_wait_ != nullptr &&
+                          outage_wait_->is_set();
+  const absl::Duration attempt_max =
+      is_patient ? OutageWait::kLogEvery : absl::InfiniteDuration();
+  const absl::Duration began = clock_.Now() - tried.elapsed;
   absl::Duration pause = kAskPauseFirst;
   LastCause errors;
   absl::Status explanation;
@@ -156,7 +170,9 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       }
       grpc::ClientContext context;
       context.set_deadline(GrpcDeadline(
-          waits ? deadline.left() : AttemptTime(addresses_.size(), deadline)));
+          waits ? deadline.left()
+                : std::min(AttemptTime(addresses_.size(), deadline),
+                           attempt_max)));
       auto reply = std::make_unique<Reply>();
       const std::shared_ptr<grpc::Channel> used = channel.Get();
       Stub stub(used);
@@ -179,7 +195,9 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       }
       const bool nothing_happened =
           context.GetServerTrailingMetadata().count(kNotLeadingKey) > 0;
-      tried.was_away |= nothing_happened || IsUnanswered(status, *used);
+      const bool is_away = nothing_happened || IsUnanswered(status, *used);
+      tried.was_away |= is_away;
+      tried.was_answered |= !is_away;
       if (nothing_happened) continue;
       const bool silent =
           status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED &&
@@ -199,6 +217,9 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                        : std::is_same_v<Stub, v1::Rendezvous::Stub>
                            ? "; groups need version 0.2.0 or later"
                            : ""));
+    }
+    if (is_patient && tried.was_away) {
+      outage_wait_->Log(clock_.Now() - began, last);
     }
     if (!deadline.SleepBeforeRetry(pause)) return last;
     pause = std::min(pause * 2, kAskPauseMax);

@@ -5,11 +5,6 @@
 #include "absl/strings/str_format.h"
 
 namespace paramo::client {
-namespace {
-
-constexpr absl::Duration kOutageLogEvery = absl::Seconds(10);
-
-}  // namespace
 
 void OutageWait::Set(absl::Duration timeout,
                      std::function<bool()> interrupted) {
@@ -24,26 +19,32 @@ bool OutageWait::is_set() const {
 }
 
 bool OutageWait::Continue(absl::Duration waited, const absl::Status& cause) {
-  absl::Duration timeout;
   std::function<bool()> interrupted;
-  bool logs = false;
   {
     MutexLock lock(mu_);
     if (waited >= timeout_) return false;
-    timeout = timeout_;
     interrupted = interrupted_;
-    const absl::Duration now = clock_.Now();
-    logs = std::min(waited, now - logged_at_) >= kOutageLogEvery;
-    if (logs) logged_at_ = now;
   }
   if (interrupted && interrupted()) return false;
-  if (logs) {
-    log_(absl::StrFormat(
-        "waiting for the coordinator, for %.0f of at most %.0f s: %s",
-        absl::ToDoubleSeconds(waited), absl::ToDoubleSeconds(timeout),
-        cause.message()));
-  }
+  Log(waited, cause);
   return true;
+}
+
+void OutageWait::Log(absl::Duration waited, const absl::Status& cause) {
+  absl::Duration timeout;
+  {
+    MutexLock lock(mu_);
+    const absl::Duration now = clock_.Now();
+    if (waited >= timeout_ || std::min(waited, now - logged_at_) < kLogEvery) {
+      return;
+    }
+    timeout = timeout_;
+    logged_at_ = now;
+  }
+  log_(absl::StrFormat(
+      "waiting for the coordinator, for %.0f of at most %.0f s: %s",
+      absl::ToDoubleSeconds(waited), absl::ToDoubleSeconds(timeout),
+      cause.message()));
 }
 
 }  // namespace paramo::client

@@ -15,6 +15,8 @@ namespace paramo::client {
 // The settings of Cluster::AwaitCoordinator. Threads: any.
 class OutageWait {
  public:
+  static constexpr absl::Duration kLogEvery = absl::Seconds(10);
+
   // `clock` outlives this object.
   OutageWait(const Clock& clock, std::function<void(const std::string&)> log)
       : clock_(clock), log_(std::move(log)) {}
@@ -23,8 +25,11 @@ class OutageWait {
   bool is_set() const;
 
   // Returns whether a call goes on that has had no response for `waited`. If it
-  // does, this logs `cause`, at most every 10 s.
+  // does, this calls Log.
   bool Continue(absl::Duration waited, const absl::Status& cause);
+
+  // Logs `cause` once a call has waited for kLogEvery, and at most that often.
+  void Log(absl::Duration waited, const absl::Status& cause);
 
  private:
   const Clock& clock_;

@@ -15,7 +15,12 @@ struct Tried {
   absl::Duration elapsed;
   // No leading coordinator responded to some attempt. Not kept in a status.
   bool was_away = false;
+  bool was_answered = false;  // some attempt, by the leader; likewise not kept
 };
+
+// These begin the message of a call that got no response.
+inline constexpr char kNoLeaderAnswered[] = "no leading coordinator answered";
+inline constexpr char kNobodyAnswered[] = "no coordinator or server answered";
 
 // `status`, which knows `tried` from now on. Not OK.
 absl::Status WithTried(absl::Status status, const Tried& tried);

@@ -7,6 +7,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/control/convert.h"
+#include "client/core/control/tried.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -176,10 +177,10 @@ absl::Status View::WaitComplete(absl::Duration timeout) {
           absl::StrCat(watched, ": ", kNameNotResolved));
     }
     return absl::UnavailableError(
-        absl::StrCat("nobody answered at ", control_.addresses()[0],
+        absl::StrCat(kNobodyAnswered, " at ", control_.addresses()[0],
                      control_.addresses().size() > 1 ? ", ..." : "",
                      last_failure_.ok() ? "" : "; last: ",
-                     last_failure_.ok() ? "" : ToString(last_failure_)));
+                     last_failure_.message()));
   }
   return absl::OkStatus();
 }

@@ -46,6 +46,17 @@ std::shared_ptr<grpc::Channel> ControlChannel::Get() {
   return channel_;
 }
 
+// gRPC wraps the system's reason, such as "Connection refused", in three more.
+static absl::Status ShortenConnectError(const absl::Status& status) {
+  constexpr absl::string_view kLast = "Failed to connect to remote host";
+  const absl::string_view text = status.message();
+  const size_t first = text.find("failed to connect to all addresses");
+  const size_t last = text.find(kLast, first);
+  if (last == absl::string_view::npos) return status;
+  return {status.code(), absl::StrCat(text.substr(0, first), "cannot connect",
+                                      text.substr(last + kLast.size()))};
+}
+
 absl::Status ControlChannel::Report(absl::Status result) {
   if (result.ok()) {
     MutexLock lock(mu_);
@@ -65,7 +76,7 @@ absl::Status ControlChannel::Report(absl::Status result) {
     Redial();
   }
   if (!timed_out || (connected && !silent)) {
-    return ExplainHandshake(result, tls_);
+    return ShortenConnectError(ExplainHandshake(result, tls_));
   }
   absl::string_view cause = result.message();
   if (silent) {
