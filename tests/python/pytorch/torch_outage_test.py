@@ -4,7 +4,7 @@ import contextlib
 import functools
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import paramo
 import pytest
@@ -128,6 +128,33 @@ def test_an_outage_ends_no_run(site, kind, tmp_path):
     assert {x["deaths"] for x in jobs if x["job"].startswith(kind)} == {0}
 
 
+@pytest.mark.parametrize("placement", ["job", "hybrid", "external"])
+def test_an_epoch_ends_without_the_coordinator(site, placement):
+    workers, wrap = RUNS[placement]
+    meet = threading.Barrier(workers + 1, timeout=TIMEOUT).wait
+    options = {"name": f"epochs-{placement}", "workers": workers}
+
+    def train():
+        with site.connect() as client:
+            run = Trainer(functools.partial(wrap, cluster=client, **options))
+            with run.optimizer as optimizer:
+                sampler = remote.Sampler(24, 4)
+                while optimizer.epoch < 3:
+                    for ids in optimizer.batches(sampler):
+                        if run.train([ids]).optimizer.steps == 2:
+                            meet(), meet()
+                meet(), meet()
+                return optimizer.steps
+
+    with ThreadPoolExecutor(workers) as pool:
+        ends = [pool.submit(train) for _ in range(workers)]
+        meet()
+        with site.outage("killed"):
+            meet(), meet()
+        meet()
+        assert sum(end.result() for end in ends) == 18
+
+
 def test_a_worker_that_dies_in_an_outage_is_removed_after_it(site):
     with site.connect() as client, client.job("pair", workers=2) as job:
         assert job.rank == 0
@@ -137,6 +164,20 @@ def test_a_worker_that_dies_in_an_outage_is_removed_after_it(site):
                 other.close()  # its request to leave is lost
         wait_until(lambda: summary(site.nodes.address, "pair")["deaths"], 0.5)
         job.barrier("alone")
+
+
+def test_the_defaults_of_connect_outlast_an_outage(site, monkeypatch, capfd):
+    monkeypatch.setattr("paramo.cluster._ATTEMPT_SECONDS", 0.2)
+    monkeypatch.setattr("paramo.cluster._DEADLINE_SECONDS", 1.0)
+    with ThreadPoolExecutor(1) as pool:
+        with site.outage("cut"):
+            connecting = pool.submit(paramo.connect, site.address)
+            wait_until(lambda: "still connecting" in capfd.readouterr().err)
+        with connecting.result(TIMEOUT) as client:
+            with site.outage("cut"):
+                listing = pool.submit(client.tables)
+                assert not wait([listing], timeout=2).done
+            listing.result(TIMEOUT)
 
 
 def test_a_coordinator_that_never_returns_ends_the_wait(site):

@@ -124,6 +124,7 @@ class StoredKeeper(Keeper):
         if (member := self._link.member) is None:
             me = f"{self.scope}/0/{self.receipts.own_session()}"
             return Roster(me, (me,), 1, 0, False)
+        self.receipts.own_session()  # later, the coordinator may be away
         members, finished = self._members(), self._finished()
         live = {
             x.id: x.rank for x in members if x.is_live and x.id not in finished

@@ -35,6 +35,13 @@ class Meeting:
         )
         self._job_id: int | None = None
 
+    def prepare(self) -> None:
+        """Makes the requests to the coordinator that `excuse` would need."""
+        member = self._link.shared
+        if member and member.is_bsp and self._job_id is None:
+            self._mailbox().write(_FIRST_SLOT - 1 - member.job.rank, b"")
+            self._job()
+
     def excuse(self) -> None:
         """Tells the peers that this worker makes no call in this step."""
         if (member := self._link.shared) and member.is_bsp:

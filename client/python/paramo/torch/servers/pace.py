@@ -69,6 +69,7 @@ class JobPace(Pace):
 
     def begin(self, loop: Loop, epoch: int) -> None:
         super().begin(loop, epoch)
+        self._meeting.prepare()
         for saves in self._all_saves():
             saves.leads = self._leads
         self._at_begin, self._skipped_first = self._work(), False
