@@ -4,15 +4,10 @@ from __future__ import annotations
 
 import functools
 import os
-import sys
 import threading
 from typing import Any
 
 from paramo.cluster import Cluster, connect
-from paramo.errors import Unavailable
-
-# Of 10 s each, so that a worker can start while the coordinator is away.
-_ATTEMPTS = 12
 
 
 class _LazyCluster(Cluster):
@@ -33,7 +28,7 @@ class _LazyCluster(Cluster):
     def connected(self) -> Cluster:
         with self._connecting:
             if "_core" not in vars(self):
-                opened = _connect_patiently()
+                opened = connect()
                 self.address, self._core = opened.address, opened._core
                 self._name_prefix = opened._name_prefix
         return self
@@ -45,15 +40,6 @@ class _LazyCluster(Cluster):
     def close(self) -> None:
         if "_core" in vars(self):
             super().close()
-
-
-def _connect_patiently() -> Cluster:
-    for _ in range(_ATTEMPTS - 1):
-        try:
-            return connect()
-        except Unavailable as error:
-            print(f"paramo: still connecting: {error.message}", file=sys.stderr)
-    return connect()
 
 
 @functools.cache
