@@ -13,6 +13,7 @@ from support.waiting import TIMEOUT, wait_until
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.torch.allreduce.status import RunStatus  # noqa: E402
+from paramo.torch.model.store import ModelStore  # noqa: E402
 from placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
@@ -180,6 +181,30 @@ def test_a_spare_does_not_take_over(start, address, monkeypatch):
 
 
 @released
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_restored_hybrid_resumes_without_a_warning(
+    client, address, name, tmp_path, is_own
+):
+    wrap = functools.partial(
+        PLACEMENTS["hybrid"], cluster=client, name=name, run="monday"
+    )
+    arguments = "snapshot", "create", "s", f"--to={tmp_path}", f"--model={name}"
+    with ThreadPoolExecutor(1) as pool, (run := Trainer(wrap)).optimizer:
+        run.train(BATCHES[:2])
+        if is_own:
+            client.snapshot("s", tmp_path, models=[name])
+        else:
+            taking = pool.submit(cli, address, *arguments)
+            wait_until(lambda: run.train(BATCHES[:1]) and taking.done(), 0.05)
+            taking.result()
+        assert "left_at" not in ModelStore(client, name).run()
+        last = run.train(BATCHES[:2]).optimizer.steps
+    client.restore("s", tmp_path, models=[name], overwrite=True)
+    with (run := Trainer(wrap)).optimizer:  # a warning would be an error
+        assert 2 <= run.optimizer.steps <= last - 2
+        run.train(BATCHES[:1])
+
+
 def test_a_stopped_model_can_be_deleted(start, client, address, name):
     run = start("monday").train(BATCHES[:1])
     stop(address, run.optimizer)

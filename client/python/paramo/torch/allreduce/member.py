@@ -361,6 +361,8 @@ class Member:
             if saves and self.job and self.group._core.snapshot_pending():
                 with self.saves.timing.saving():
                     saves = not self.job.admit_snapshot(self.saves.try_save)
+                    if not saves:
+                        self.saves.end_snapshot()
             self.saves.at_boundary(saves)
         self.tally.note_round(agenda, parts)
         if kind == Kind.GRADIENTS:

@@ -220,9 +220,15 @@ class OnWorkers(Placement):
             saves = member.is_leader or self._is_interrupted
             self._saves.save_last_step(saves, not local)
 
-    def paused(self) -> contextlib.AbstractContextManager[None]:
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
         job = self._member.job
-        return job.paused() if job else super().paused()
+        with contextlib.ExitStack() as stack:
+            if job and self._state.pipeline.steps.count:
+                self._saves.begin_snapshot()
+                stack.callback(self._saves.end_snapshot)
+            stack.enter_context(job.paused() if job else super().paused())
+            yield
 
     def blocks(self, cluster: Cluster) -> bool:
         group = self._options.group

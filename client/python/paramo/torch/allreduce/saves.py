@@ -134,18 +134,32 @@ class Saves:
 
     @interrupts.protected()
     def try_save(self) -> bool:
-        """Saves for a snapshot, and returns whether that has succeeded."""
+        """Saves for a snapshot, and returns whether that has succeeded.
+
+        Its commit also does the work of `begin_snapshot`.
+        """
         self._writer.wait()
         if not self._guard.allows():
             return False
+        steps = self._progress.steps
         try:
-            self._write(self._replica.parts(in_step=True), self.clock())
+            parts = self._replica.parts(in_step=True)
+            self._write(parts, self.clock(), left_at=steps)
         except _OUTAGES as error:
-            steps = self._progress.steps
             warn(f"skipping the checkpoint of step {steps}: {error}")
             return False
         self._is_owed = False
         return True
+
+    def begin_snapshot(self) -> None:
+        """Records the tables' step, since a restored run deletes its job."""
+        if self._label:
+            self._store.write(run={"left_at": self._progress.steps})
+
+    def end_snapshot(self) -> None:
+        """Follows the cut, before the tables leave that step."""
+        with contextlib.suppress(*_OUTAGES):
+            self._store.write(run={"left_at": None})
 
     @interrupts.protected()
     def save(self, **run: Any) -> None:
