@@ -221,6 +221,9 @@ def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
         mesh = distributed.init_device_mesh("cpu", (1,))
         assert private.fsdp_meshes(layer) == []
         assert private.fsdp_meshes(fully_shard(layer, mesh=mesh)) == [mesh]
+        (group,) = private.fsdp_groups(layer)
+        for name in private.FSDP_COLLECTIVES:
+            assert callable(getattr(group, name)) and name not in vars(group)
         ddp = nn.parallel.DistributedDataParallel(nn.Linear(1, 1))
         calls = private.collectives_of(distributed.group.WORLD)
         distributed.all_reduce(torch.ones(1))

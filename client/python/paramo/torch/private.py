@@ -58,6 +58,8 @@ COMPILED_RUNTIME = "torch._functorch._aot_autograd"  # calls a compiled graph
 FAKE_TENSORS = "torch._subclasses"  # describes the inputs of a traced graph
 DDP_IGNORED = "_ddp_params_and_buffers_to_ignore"
 DDP_REDUCED = "_module_parameters"
+# The methods of `fsdp_groups` that gather parameters and reduce gradients.
+FSDP_COLLECTIVES = "unshard", "wait_for_unshard", "post_backward"
 IN_BACKWARD = "_in_backward_optimizers"  # of a parameter
 # GradScaler calls `step` of such an optimizer even for a step that it skips.
 HANDLES_SCALING = "_step_supports_amp_scaling"
@@ -103,15 +105,20 @@ def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
     ]
 
 
-def fsdp_meshes(module: Any) -> list[Any]:
-    """Returns those over which `fully_shard` averages a module's gradients."""
+def fsdp_groups(module: Any) -> list[Any]:
+    """Returns the parameter groups that `fully_shard` has given a module."""
     if not hasattr(module, "_get_fsdp_state"):
         return []
     state = module._get_fsdp_state()
     groups = getattr(state, "_fsdp_param_groups", None)
     if groups is None:  # earlier releases have at most one
         groups = filter(None, [state._fsdp_param_group])
-    return [group.mesh_info.mesh for group in groups]
+    return list(groups)
+
+
+def fsdp_meshes(module: Any) -> list[Any]:
+    """Returns those over which `fully_shard` averages a module's gradients."""
+    return [group.mesh_info.mesh for group in fsdp_groups(module)]
 
 
 def collectives_of(group: Any) -> int | None:

@@ -19,6 +19,7 @@ from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.data.stored import RECORD
 from paramo.torch.external.backward_wait import BackwardWait
 from paramo.torch.external.dense_values import DenseValues
+from paramo.torch.external.fsdp_waits import timing_fsdp
 from paramo.torch.external.gradients import Norms
 from paramo.torch.external.layout import Layout, Role
 from paramo.torch.external.pace import LockstepPace
@@ -205,6 +206,9 @@ class External(Placement):
         dense = self._model.parts.names if ranks.size > 1 else ()
         self._backward_wait = BackwardWait(dense, timing.waiting)
         cleanup.callback(self._backward_wait.close)
+        if ranks.size > 1:
+            module = self._model.module
+            cleanup.enter_context(timing_fsdp(module, timing.waiting))
 
     def reduce(self, step: Step) -> Push | None:
         self._backward_wait.end()
