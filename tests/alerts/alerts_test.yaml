@@ -311,3 +311,87 @@ tests:
       - {series: 'up{job="other"}', values: 0x20}
     promql_expr_test:
       - {expr: *firing, eval_time: 20m, exp_samples: []}
+  - name: A serving process cannot follow its alias
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_healthy{job="paramo"}', values: 1x19 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 34m, exp_samples: []}
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="ParamoServingUnhealthy"}', value: 1}]
+  - name: The served version is old
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_version_age_seconds{job="paramo"}', values: 92460+60x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoServingVersionStale"}', value: 1}]
+  - name: Lookups are refused
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="ok"}', values: 0+1000x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="overloaded"}', values: 0x19 100+100x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 24m, exp_samples: []}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoServingErrors"}', value: 1}]
+  - name: Lookups are slow
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Lookup",le="0.067"}', values: 0+1000x19 19500+500x20}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Lookup",le="0.268"}', values: 0+1000x40}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Lookup",le="+Inf"}', values: 0+1000x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="ParamoServingSlow"}', value: 1}]
+  - name: Searches are slow
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="0.537"}', values: 0+1000x19 19500+500x20}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="2.147"}', values: 0+1000x40}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="+Inf"}', values: 0+1000x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="ParamoServingSlow"}', value: 1}]
+  - name: The recall stays below its target
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_search_recall{job="paramo"}', values: 0.97x19 0.58x20}
+      - {series: 'paramo_serve_search_recall_target{job="paramo"}', values: 0.95x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 34m, exp_samples: []}
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="ParamoServingRecallLow"}', value: 1}]
+  - name: A start, a daily release, mistakes of callers, a brief failure and idleness raise nothing
+    interval: 1m
+    input_series:
+      - {series: 'paramo_serve_healthy{job="paramo"}', values: 0x9 1x30}
+      - {series: 'paramo_serve_version_age_seconds{job="paramo"}', values: 86400+60x19 600+60x20}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="ok"}', values: 0+1000x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="invalid"}', values: 0+500x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="loading"}', values: 0+500x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="cancelled"}', values: 0+500x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="late"}', values: 0+5x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Lookup",outcome="failed"}', values: 0x9 3000x30}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Retrieve",outcome="ok"}', values: 0x40}
+      - {series: 'paramo_serve_responses_total{job="paramo",method="Retrieve",outcome="failed"}', values: 0x9 1x30}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Lookup",le="0.067"}', values: 0+995x40}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Lookup",le="+Inf"}', values: 0+1000x40}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="0.067"}', values: 0x40}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="0.537"}', values: 0+10x40}
+      - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="+Inf"}', values: 0+10x40}
+      - {series: 'paramo_serve_search_recall{job="paramo"}', values: 0.94x9 0.6 0.94x29}
+      - {series: 'paramo_serve_search_recall_target{job="paramo"}', values: 0.95x40}
+      - {series: 'paramo_serve_search_recall{job="paramo",instance="idle"}', values: NaN+0x40}
+      - {series: 'paramo_serve_search_recall_target{job="paramo",instance="idle"}', values: 0.95x40}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 39m, exp_samples: []}

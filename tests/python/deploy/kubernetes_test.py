@@ -613,6 +613,19 @@ def test_serving_groups_have_their_own_values_and_the_stores_credentials():
     assert {"port": 7730} in clients["ports"]
 
 
+def test_serving_processes_are_scraped():
+    settings = "snapshots.url=s3://b/p,serving.a.copies=1,monitoring.enabled=true"
+    monitor = rendered(settings, "PodMonitor")[""]
+    pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]
+    labels = pod["metadata"]["labels"]
+    assert monitor["selector"]["matchLabels"].items() <= labels.items()
+    [container] = pod["spec"]["containers"]
+    [endpoint] = monitor["podMetricsEndpoints"]
+    ports = {x["name"]: x["containerPort"] for x in container["ports"]}
+    listen = f"--metrics-listen=0.0.0.0:{ports[endpoint['port']]}"
+    assert listen in container["args"]
+
+
 BUILT_IN = "worker.job.job=j,worker.job.workers=1"
 OWN = "worker.image=shop:1,worker.command={train}"
 

@@ -18,6 +18,7 @@ import paramo
 from dashboard_support import overview, request
 from paramo.local import binary
 from support.storage_cluster import FAILOVER, StorageCluster
+from support.versions import make_model
 from support.waiting import wait_until
 
 SOURCE = Path(os.environ["PARAMO_SOURCE"])
@@ -73,7 +74,35 @@ def test_processes_export_the_metrics_that_alerts_and_checks_use():
             exported.update(re.findall(r"# TYPE (\w+)", page))
     checks = "".join(file.read_text()
                      for file in SOURCE.glob("common/health/*.cc"))
-    assert set(re.findall(r"paramo_\w+", RULES + checks)) <= exported
+    used = set(re.findall(r"paramo_\w+", RULES + checks))
+    assert {x for x in used if not x.startswith("paramo_serve_")} <= exported
+
+
+def test_serving_processes_export_the_series_that_alerts_use(cluster, tmp_path):
+    make_model(cluster, "scraped")
+    cluster.models.publish("scraped", tmp_path)
+    with paramo.LocalReplicas("scraped", tmp_path, alias="latest") as served:
+        page = request(f"http://{served.metrics_addresses[0]}/metrics")[1]
+    promtool("check", "metrics", page=page)
+    for name, label, values in re.findall(
+            r'(paramo_serve_\w+)(?:{(\w+)=~?"(.*?)"})?', RULES):
+        for value in values.split("|"):
+            selector = f'{{.*{label}="{value}"' if label else r"\b"
+            assert re.search(f"^{name}{selector}", page, re.MULTILINE)
+
+
+def test_a_version_does_not_count_as_a_snapshot(tmp_path):
+    def history():
+        return overview(local.dashboard_url).get("snapshots", {})
+
+    with paramo.LocalCluster() as local, paramo.connect(local) as cluster:
+        for name in ("shop", "Not a/snapshot name"):
+            make_model(cluster, name)
+            cluster.models.publish(name, tmp_path)
+        wait_until(lambda: len(history().get("versionStores", [])) == 2)
+        assert (history()["newestCommitted"], history()["recent"]) == (0, [])
+        cluster.snapshot("version-1", tmp_path / "backups")
+        wait_until(lambda: history()["newestCommitted"] > 0)
 
 
 def test_local_servers_take_the_memory_limit_variable(monkeypatch):

@@ -204,3 +204,47 @@ groups:
         annotations:
           summary: New TLS files are unusable.
           runbook: docs/runbook.md#paramocertificatereloadfailing
+  # These concern the processes of `paramo serve`, which are not part of the cluster.
+  - name: paramo-serving
+    rules:
+      - alert: ParamoServingUnhealthy
+        expr: paramo_serve_healthy == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The serving process cannot follow its alias, or cannot answer some requests.
+          runbook: docs/runbook.md#paramoservingunhealthy
+      - alert: ParamoServingVersionStale
+        expr: paramo_serve_version_age_seconds > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The version that is served is over 26 hours old.
+          runbook: docs/runbook.md#paramoservingversionstale
+      - alert: ParamoServingErrors
+        # A single failure leaves the range before the delay has passed.
+        expr: |
+          sum without (outcome) (rate(paramo_serve_responses_total{outcome=~"late|overloaded|failed"}[3m]))
+          > 0.01 * sum without (outcome) (rate(paramo_serve_responses_total[3m]))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Over 1% of the {{ $labels.method }} requests fail, are refused or miss their deadline.
+          runbook: docs/runbook.md#paramoservingerrors
+      - alert: ParamoServingSlow
+        expr: |
+          histogram_quantile(0.99, rate(paramo_serve_request_seconds_bucket{method="Lookup"}[3m])) > 0.1
+          or histogram_quantile(0.99, rate(paramo_serve_request_seconds_bucket{method="Retrieve"}[3m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Over 1% of the {{ $labels.method }} requests are slow.
+          runbook: docs/runbook.md#paramoservingslow
+      - alert: ParamoServingRecallLow
+        # The process estimates its recall from a sample, so the rule averages it and allows a margin.
+        expr: avg_over_time(paramo_serve_search_recall[5m]) < paramo_serve_search_recall_target - 0.02
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Searches find fewer of the best rows than the target.
+          runbook: docs/runbook.md#paramoservingrecalllow
