@@ -9,8 +9,12 @@ from pathlib import Path
 
 import pytest
 from support.processes import Processes
+from support.snapshots import train
 from support.storage_cluster import StorageCluster
+from support.versions import make_model
 from support.waiting import wait_until
+
+import paramo
 
 HOUR = 3600
 LEASE = 3  # seconds; its expiry is the subject
@@ -134,3 +138,33 @@ def test_leases_and_heartbeats_survive_steps_of_the_date(tmp_path, calendars):
 
         assert "is down" not in cluster.output("coordinator")
         assert "heartbeat:" not in cluster.output("server-1")  # a failed one
+
+
+def test_a_deleted_row_leaves_the_store_after_a_week(
+    calendars, tmp_path, monkeypatch
+):
+    def is_incremental():
+        train(table, [1])
+        version = client.models.publish("m", tmp_path / "store")
+        return version.new_bytes < version.bytes / 2
+
+    with StorageCluster(tmp_path / "nodes") as cluster:
+        with monkeypatch.context() as patch:
+            for name, value in calendars[0].environment.items():
+                patch.setenv(name, value)
+            cluster.start()
+        with paramo.connect(cluster.address) as client:
+            table = make_model(client, "m", rows=1000)
+            calendars[0].set(-15 * 24 * HOUR)
+            assert not is_incremental()
+            calendars[0].set(-7 * 24 * HOUR - HOUR)
+            assert is_incremental()  # it is old, but has no deleted row
+            table.delete([0])
+            assert is_incremental()  # this one records the deletion
+            assert not is_incremental()
+
+            table.delete([2])
+            calendars[0].set(-2 * HOUR)
+            assert is_incremental() and is_incremental()
+            calendars[0].set(0)
+            assert not is_incremental()

@@ -12,6 +12,7 @@ import pytest
 import paramo
 from dashboard_support import request, start_browser
 from support.storage_cluster import StartFailed, StorageCluster
+from support.versions import make_model
 from support.waiting import wait_until
 
 # Selenium 4.8 and later deprecate different parts of each other's API.
@@ -119,6 +120,40 @@ def test_models_are_listed_with_their_tables(page, local, cluster):
     page.expect("models", "shop.v2\t2 tables shop.v2.0.0, shop.v2.model")
     assert page.count("#models tr") == 3
     assert page.browser.get_log("browser") == []
+
+
+def test_versions_are_listed_with_metrics_and_aliases(page, local, cluster,
+                                                      tmp_path):
+    def column(number):
+        return page.value(
+            f"[...document.querySelectorAll('#versions td:nth-child({number})')]"
+            ".map(cell => cell.textContent)")
+
+    store = tmp_path / MARKUP
+    make_model(cluster, "ranker")
+    cluster.models.publish("ranker", store, metrics={"auc": 0.625})
+    versions = paramo.Versions("ranker", store)
+    versions.promote(1)
+    for _ in range(11):
+        cluster.models.publish("ranker", store, notes=f"note {MARKUP}",
+                               metrics={MARKUP: 2, "__proto__": 3, "auc": 0.75})
+    versions.promote(12, alias="canary")
+    page.open(local.dashboard_url)
+    page.expect("versions", f"ranker 11 of 12 versions in {store}")
+    page.expect("versions", f"note {MARKUP}")
+    assert column(1) == [*map(str, range(12, 2, -1)), "1"]
+    assert column(2) == ["canary", *[""] * 9, "production"]
+    assert page.value("[...document.querySelectorAll('.metric')]"
+                      ".map(x => x.textContent)") == [MARKUP, "__proto__", "auc"]
+    assert column(8) == ["3"] * 10 + ["–"]
+    assert column(9) == ["0.75"] * 10 + ["0.625"]
+
+    (store / "models/ranker/registry" / ("f" * 16)).write_text("damaged")
+    page.expect("versions", "f" * 16)
+    assert len(column(1)) == 11
+    assert page.count("main img") == 0
+    assert page.browser.get_log("browser") == []
+    cluster.models.delete("ranker")
 
 
 def test_failures_are_shown_for_a_tls_cluster(page):

@@ -224,3 +224,13 @@ def test_a_key_that_is_pushed_again_is_reported(nodes, user):
 ])
 def test_bad_arguments(nodes, arguments, message):
     assert message in cli_error(nodes, "table", "erase", *arguments)
+
+
+def test_a_full_publish_leaves_out_a_deleted_row(nodes, user, tmp_path):
+    publish = "model", "publish", "m", "--store", tmp_path, "--keep=1"
+    cli(nodes, *publish)
+    user.table.delete(np.array([USER], np.uint64))
+    cli(nodes, *publish)
+    assert user.holders(tmp_path)
+    cli(nodes, *publish, "--full")
+    assert user.holders(tmp_path) == set()
