@@ -88,6 +88,22 @@ absl::StatusOr<std::string> BlobStore::Get(const std::string& key,
   return bytes;
 }
 
+absl::Status BlobStore::CheckConditionalWrites(const std::string& probe) {
+  // A file system that cannot meet the condition fails the write itself.
+  if (!absl::StartsWith(url(), kS3Scheme)) return absl::OkStatus();
+  for (int write = 0; write < 2; ++write) {
+    absl::Status written = Put(probe, "");
+    if (absl::IsAlreadyExists(written)) return absl::OkStatus();
+    if (!written.ok()) return written;
+  }
+  Delete(probe).IgnoreError();
+  return absl::FailedPreconditionError(absl::StrCat(
+      "the service of ", url(),
+      " ignores conditional writes (If-None-Match), so concurrent changes "
+      "could overwrite each other; use a store that supports them, such as "
+      "Amazon S3, MinIO or a shared directory"));
+}
+
 std::string BlobStore::UrlOf(absl::string_view key) const {
   return absl::StrCat(url(), "/", key);
 }

@@ -29,6 +29,8 @@ class BlobWriter {
 struct BlobInfo {
   std::string key;
   uint64_t bytes = 0;
+  // Changes when the blob is replaced. Empty if the store does not report it.
+  std::string tag = {};
 
   bool operator<(const BlobInfo& other) const { return key < other.key; }
 };
@@ -38,7 +40,8 @@ struct BlobInfo {
 //
 // Errors:  INVALID_ARGUMENT     malformed key
 //          NOT_FOUND            no such blob
-//          FAILED_PRECONDITION  no such bucket; a symbolic link or a device
+//          FAILED_PRECONDITION  no such bucket; a symbolic link or a device; a
+//                               file system without exclusive renames or links
 //          PERMISSION_DENIED    file permissions or rejected credentials
 //          RESOURCE_EXHAUSTED   the store is full
 //          UNAVAILABLE          S3 failed on every attempt
@@ -70,6 +73,10 @@ class BlobStore {
   absl::Status Put(const std::string& key, absl::string_view bytes);
   // Reads a whole blob. Errors: DATA_LOSS if it exceeds `bytes_max`.
   absl::StatusOr<std::string> Get(const std::string& key, uint64_t bytes_max);
+  // Checks that the store refuses to create a blob twice, which some services
+  // with an S3 API allow. It leaves the empty blob `probe` in a bucket.
+  // Errors: FAILED_PRECONDITION if the store overwrites blobs.
+  absl::Status CheckConditionalWrites(const std::string& probe);
   std::string UrlOf(absl::string_view key) const;
 };
 

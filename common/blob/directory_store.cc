@@ -94,6 +94,14 @@ class FileWriter final : public BlobWriter {
                              RENAME_NOREPLACE);
     if (result != 0 && errno == EINVAL) {  // NFS lacks RENAME_NOREPLACE
       result = ::linkat(folder, temporary_.c_str(), folder, name.c_str(), 0);
+      if (result != 0 &&
+          (errno == EPERM || errno == ENOSYS || errno == EOPNOTSUPP)) {
+        return absl::FailedPreconditionError(absl::StrCat(
+            "cannot create ", path_,
+            ": the file system supports neither RENAME_NOREPLACE nor hard "
+            "links, as is usual for a bucket mounted with FUSE; use "
+            "s3://BUCKET/PREFIX, or another file system such as NFS"));
+      }
     }
     if (result != 0 || ::fsync(folder) != 0) return Failure("create", path_);
     return absl::OkStatus();
@@ -264,7 +272,9 @@ class DirectoryStore final : public BlobStore {
       if (S_ISDIR(info.st_mode) && CheckBlobKey(name).ok()) {
         subfolders.push_back(std::move(key));
       } else {
-        blobs.push_back({std::move(key), static_cast<uint64_t>(info.st_size)});
+        blobs.push_back({std::move(key), static_cast<uint64_t>(info.st_size),
+                         absl::StrCat(info.st_ino, " ", info.st_ctim.tv_sec,
+                                      " ", info.st_ctim.tv_nsec)});
       }
     }
     return absl::OkStatus();

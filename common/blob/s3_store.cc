@@ -272,8 +272,9 @@ absl::StatusOr<std::string> ParseS3Listing(absl::string_view xml,
   for (const pugi::xml_node& object : result.children("Contents")) {
     absl::string_view key = object.child_value("Key");
     if (absl::ConsumePrefix(&key, prefix)) {
-      blobs.push_back(
-          {std::string(key), object.child("Size").text().as_ullong()});
+      blobs.push_back({std::string(key),
+                       object.child("Size").text().as_ullong(),
+                       object.child_value("ETag")});
     }
   }
   return truncated ? token : "";

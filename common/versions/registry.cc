@@ -21,6 +21,7 @@ constexpr uint64_t kFilesKept = 16;
 constexpr size_t kCommitIdsKept = 256;
 constexpr int kRacesMax = 200;
 constexpr absl::Duration kBackoffStep = absl::Milliseconds(2);
+constexpr char kProbeKey[] = "registry/probe";
 
 std::string RegistryKey(uint64_t sequence) {
   return absl::StrCat("registry/", absl::Hex(sequence, absl::kZeroPad16));
@@ -39,24 +40,45 @@ absl::Status TooManyRaces(const BlobStore& store) {
       "other writers keep changing ", store.UrlOf("registry"), "; try again"));
 }
 
-absl::StatusOr<Head> FetchHead(BlobStore& store) {
+// A sequence number is used again after an operator deletes files, so the cache
+// also goes by the file's size and tag.
+absl::StatusOr<RegistryFile> ReadRegistryFile(BlobStore& store,
+                                              const BlobInfo& blob,
+                                              RegistryCache* cache) {
+  const std::string url = store.UrlOf(blob.key);
+  const std::string identity =
+      absl::StrCat(url, " ", blob.bytes, " ", blob.tag);
+  const bool is_cached = cache != nullptr && !blob.tag.empty();
+  if (is_cached) {
+    if (const auto kept = cache->Find(identity)) return *kept;
+  }
+  PARAMO_ASSIGN_OR_RETURN(const std::string bytes,
+                          store.Get(blob.key, kRegistryBytesMax));
+  auto file = DecodeRegistryFile(bytes);
+  PARAMO_RETURN_IF_ERROR(Annotate(file.status(), url));
+  if (is_cached) cache->Keep(identity, *file);
+  return file;
+}
+
+absl::StatusOr<Head> FetchHead(BlobStore& store,
+                               RegistryCache* cache = nullptr) {
   for (int race = 0; race < kRacesMax; ++race) {
     Head head;
     const auto blobs = store.List("registry");
     // The directory of a new store does not exist yet.
     if (absl::IsNotFound(blobs.status())) return head;
     PARAMO_RETURN_IF_ERROR(blobs.status());
+    const BlobInfo* newest = nullptr;
     for (const BlobInfo& blob : *blobs) {
       const uint64_t sequence = IdInKey(blob.key, 1);
-      if (blob.key == RegistryKey(sequence)) head.listed.push_back(sequence);
+      if (blob.key != RegistryKey(sequence)) continue;
+      head.listed.push_back(sequence);
+      newest = &blob;
     }
-    if (head.listed.empty()) return head;
-    const std::string key = RegistryKey(head.sequence());
-    const auto bytes = store.Get(key, kRegistryBytesMax);
-    if (absl::IsNotFound(bytes.status())) continue;
-    PARAMO_RETURN_IF_ERROR(bytes.status());
-    auto file = DecodeRegistryFile(*bytes);
-    PARAMO_RETURN_IF_ERROR(Annotate(file.status(), store.UrlOf(key)));
+    if (newest == nullptr) return head;
+    auto file = ReadRegistryFile(store, *newest, cache);
+    if (absl::IsNotFound(file.status())) continue;
+    PARAMO_RETURN_IF_ERROR(file.status());
     head.file = *std::move(file);
     return head;
   }
@@ -98,17 +120,20 @@ absl::StatusOr<std::string> Registry::UrlOf(absl::string_view url,
 }
 
 absl::StatusOr<Registry> Registry::Open(absl::string_view url,
-                                        absl::string_view model) {
+                                        absl::string_view model,
+                                        std::shared_ptr<RegistryCache> cache) {
   PARAMO_ASSIGN_OR_RETURN(const std::string own, UrlOf(url, model));
   PARAMO_ASSIGN_OR_RETURN(auto store, OpenBlobStore(own));
-  return Registry(std::move(store));
+  return Registry(std::move(store), std::move(cache));
 }
 
-Registry::Registry(std::unique_ptr<BlobStore> store)
-    : store_(std::move(store)) {}
+Registry::Registry(std::unique_ptr<BlobStore> store,
+                   std::shared_ptr<RegistryCache> cache)
+    : store_(std::move(store)),
+      cache_(cache ? std::move(cache) : std::make_shared<RegistryCache>()) {}
 
 absl::StatusOr<VersionList> Registry::Fetch() const {
-  PARAMO_ASSIGN_OR_RETURN(Head head, FetchHead(*store_));
+  PARAMO_ASSIGN_OR_RETURN(Head head, FetchHead(*store_, cache_.get()));
   return std::move(head.file.list);
 }
 
@@ -130,6 +155,12 @@ absl::StatusOr<v1::Manifest> Registry::LoadManifest(
                    " is not the snapshot of version ", version.number));
 }
 
+absl::Status Registry::CheckCanAdd() const {
+  PARAMO_ASSIGN_OR_RETURN(VersionList trial, Fetch());
+  PARAMO_RETURN_IF_ERROR(trial.Add({}).status());
+  return store_->CheckConditionalWrites(kProbeKey);
+}
+
 absl::StatusOr<VersionList> Registry::Update(
     absl::FunctionRef<absl::Status(VersionList&)> change) const {
   for (int race = 1; race <= kRacesMax; ++race) {
@@ -143,6 +174,9 @@ absl::StatusOr<VersionList> Registry::Update(
       return absl::ResourceExhaustedError(
           absl::StrCat("the registry would exceed ", kRegistryBytesMax >> 20U,
                        " MiB; delete old versions with `paramo model prune`"));
+    }
+    if (race == 1) {
+      PARAMO_RETURN_IF_ERROR(store_->CheckConditionalWrites(kProbeKey));
     }
     const absl::StatusOr<bool> won = TryCommit(*store_, head, id, bytes);
     if (absl::IsUnavailable(won.status())) {

@@ -8,15 +8,17 @@
 #include "absl/functional/function_ref.h"
 #include "common/blob/blob_store.h"
 #include "common/snapshot/manifest.h"
+#include "common/versions/registry_cache.h"
 #include "common/versions/version_list.h"
 
 namespace paramo::versions {
 
-// Holds no state besides the store, so any number of processes may use one.
+// The store has all state, so any number of processes may use one registry.
 //
 // Errors:  those of BlobStore
 //          DATA_LOSS            a damaged file, which the message names
-//          FAILED_PRECONDITION  a newer format
+//          FAILED_PRECONDITION  a newer format; for a change, a store that
+//                               ignores conditional writes
 // Threads: any. Every method but Open blocks on I/O.
 class Registry {
  public:
@@ -25,22 +27,28 @@ class Registry {
   static absl::StatusOr<std::string> UrlOf(absl::string_view url,
                                            absl::string_view model);
   // Errors: those of UrlOf and OpenBlobStore
-  static absl::StatusOr<Registry> Open(absl::string_view url,
-                                       absl::string_view model);
-  // `store` is at UrlOf.
-  explicit Registry(std::unique_ptr<BlobStore> store);
+  static absl::StatusOr<Registry> Open(
+      absl::string_view url, absl::string_view model,
+      std::shared_ptr<RegistryCache> cache = nullptr);
+  // `store` is at UrlOf. A caller that opens the registry repeatedly shares its
+  // `cache` with each instance.
+  explicit Registry(std::unique_ptr<BlobStore> store,
+                    std::shared_ptr<RegistryCache> cache = nullptr);
 
   // Holds the chunks of the versions.
   BlobStore& store() const { return *store_; }
 
   // Returns an empty list if nothing was published.
-  // Cost: one listing of a few files, and one small read.
+  // Cost: one listing of a few files, and one read if the list has changed.
   absl::StatusOr<VersionList> Fetch() const;
   // Fetch, then VersionList::Find. Errors: NOT_FOUND
   absl::StatusOr<Version> Resolve(absl::string_view reference) const;
   // Errors: NOT_FOUND if retention has deleted the version
   absl::StatusOr<v1::Manifest> LoadManifest(const Version& version) const;
 
+  // Returns the error that adding a version would have now, so that a caller
+  // learns of it before writing any row.
+  absl::Status CheckCanAdd() const;
   // Applies `change` to the newest list atomically, and returns the result. It
   // calls `change` again if another writer came first.
   // Errors: those of `change`, after which nothing has changed
@@ -49,6 +57,7 @@ class Registry {
 
  private:
   std::unique_ptr<BlobStore> store_;
+  std::shared_ptr<RegistryCache> cache_;
 };
 
 }  // namespace paramo::versions

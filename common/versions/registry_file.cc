@@ -61,6 +61,9 @@ RegistryFile FromJson(const Json& json) {
     VisitVersion(version, ReaderOf(item));
     if (item.contains("step")) version.step = item.at("step").get<uint64_t>();
     if (item.contains("run")) item.at("run").get_to(version.run);
+    if (item.contains("shapes_hash")) {
+      version.shapes_hash = item.at("shapes_hash").get<uint64_t>();
+    }
     file.list.versions[version.number] = version;
   }
   for (const Json& item : json.at("history")) {
@@ -98,6 +101,7 @@ std::string EncodeRegistryFile(const RegistryFile& file) {
     VisitVersion(version, WriterOf(item));
     if (version.step) item["step"] = *version.step;
     if (!version.run.empty()) item["run"] = version.run;
+    if (version.shapes_hash) item["shapes_hash"] = *version.shapes_hash;
   }
   for (const AliasMove& move : file.list.history) {
     VisitMove(move, WriterOf(json["history"].emplace_back()));

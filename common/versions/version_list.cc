@@ -101,7 +101,8 @@ absl::StatusOr<Version> VersionList::Find(absl::string_view reference) const {
   const bool existed = number > 0 && number <= last_number;
   return absl::NotFoundError(absl::StrCat(
       existed ? "retention has deleted version " : "there is no version ",
-      number, "; the newest is ", versions.rbegin()->first));
+      number, existed ? ", or it was not copied to this store" : "",
+      "; the newest is ", versions.rbegin()->first));
 }
 
 absl::StatusOr<uint64_t> VersionList::Add(Version version) {

@@ -33,6 +33,8 @@ struct Version {
   std::map<std::string, double> metrics;
   std::string notes;
   std::string run;  // the label of the run that trained it, if any
+  // Equal for versions whose entries have the same names and shapes.
+  std::optional<uint64_t> shapes_hash = {};
 };
 
 struct AliasMove {

@@ -1,5 +1,12 @@
 // These tests send no requests. snapshot_s3_test.py uses MinIO.
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+
+#include <cerrno>
 #include <fstream>
+#include <thread>
 
 #include "common/blob/directory_store.h"
 #include "common/blob/s3_client.h"
@@ -43,6 +50,31 @@ TEST(DirectoryStore, DiscardedWriterCannotCommit) {
   ASSERT_TRUE(store->DiscardUncommitted("a").ok());
   EXPECT_FALSE(writer->Commit().ok());
   EXPECT_TRUE(std::filesystem::is_empty(scratch.path));
+}
+
+// Makes a system call fail with `error` on this thread, until it ends.
+bool FailSystemCall(uint32_t number, uint32_t error) {
+  sock_filter steps[] = {BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0),
+                         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, number, 0, 1),
+                         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | error),
+                         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW)};
+  const sock_fprog program = {4, steps};
+  return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
+         prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0;
+}
+
+TEST(DirectoryStore, NeedsExclusiveRenamesOrHardLinks) {
+  const ScratchDirectory scratch;
+  const auto store = MakeDirectoryStore(scratch.path);
+  std::thread([&] {
+    ASSERT_TRUE(FailSystemCall(SYS_renameat2, EINVAL));
+    EXPECT_TRUE(store->Put("a/nfs", "x").ok());
+    ASSERT_TRUE(FailSystemCall(SYS_linkat, EPERM));
+    const absl::Status status = store->Put("a/mounted", "x");
+    EXPECT_TRUE(absl::IsFailedPrecondition(status));
+    EXPECT_NE(status.message().find("FUSE"), std::string::npos);
+  }).join();
+  EXPECT_EQ(store->List("a").value().size(), 1u);
 }
 
 TEST(DirectoryStore, KeysCannotLeaveTheStore) {

@@ -91,6 +91,20 @@ TEST_F(RegistryTest, ADamagedOrNewerFileStopsReadersAndWriters) {
   EXPECT_TRUE(absl::IsFailedPrecondition(AddTo(registry_, "second")));
 }
 
+TEST_F(RegistryTest, AReaderDownloadsEachFileOnce) {
+  int operations = 0;
+  const Registry reader(
+      std::make_unique<HookedStore>(registry_.store(), [&] { ++operations; }));
+  ASSERT_TRUE(AddTo(registry_, "first").ok());
+  for (int i = 0; i < 5; ++i) ASSERT_TRUE(reader.Fetch().ok());
+  EXPECT_EQ(operations, 5 + 2);  // the listings, one Size and one Read
+
+  // Another file takes the name of the one that the reader has.
+  ASSERT_TRUE(registry_.store().Delete("registry/0000000000000001").ok());
+  ASSERT_TRUE(AddTo(registry_, "another-than-the-first").ok());
+  EXPECT_EQ(reader.Resolve("1").value().snapshot, "another-than-the-first");
+}
+
 TEST_F(RegistryTest, AnyModelNameStaysInsideTheStore) {
   EXPECT_EQ(Registry::UrlOf("s3://b/p/", "a.b").value(), "s3://b/p/models/a.b");
   EXPECT_THAT(Registry::UrlOf("/s", "../My Model").value(),
