@@ -72,6 +72,8 @@ constexpr Command kCommands[] = {
     {"model", "rollback", "undo an alias's last promotion", RunModelRollback},
     {"model", "unalias", "remove an alias", RunModelUnalias},
     {"model", "prune", "delete old versions", RunModelPrune},
+    {"model", "copy-version", "copy a version to another store",
+     RunModelCopyVersion},
     {"model", "branch", "create a new model from a version", RunModelBranch},
     {"model", "resume", "return a model to a version", RunModelResume},
     {"", "serve", "serve the published versions of a model", RunServe},

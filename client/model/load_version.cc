@@ -125,8 +125,10 @@ class VersionLoader {
   absl::Status WriteRecords(const TableInfo& table, const VersionInfo& version,
                             const Displaced& old) {
     if (!old.store.empty()) {
-      PARAMO_RETURN_IF_ERROR(
-          WriteVersionStore(cluster_, target_, table, old.store));
+      PARAMO_RETURN_IF_ERROR(WriteVersionStore(cluster_, target_, table,
+                                               old.store,
+                                               /*replaces=*/true)
+                                 .status());
     }
     if (!saved_.records.contains("run")) return absl::OkStatus();
     const std::string run = ContinuedRun(saved_.records.at("run").value,

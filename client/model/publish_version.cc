@@ -1,16 +1,20 @@
 // Publishes a version: takes a snapshot of the model's tables, checks that it
-// holds the whole model at one step, and adds it to the registry.
+// holds the whole model at one step, with finite values, and adds it to the
+// registry.
 #include <algorithm>
 #include <utility>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
+#include "client/model/finite_check.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
 #include "client/model/saved_model.h"
 #include "client/model/version_operations.h"
+#include "client/model/version_shapes.h"
 #include "client/model/version_store.h"
+#include "client/snapshot/chunk_pool.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/fault_point.h"
@@ -79,17 +83,34 @@ class PublishAttempt {
     };
     const auto created =
         CreateSnapshot(cluster_, version_.snapshot, registry_.store().url(),
-                       {.tables = model.info.tables, .progress = report});
+                       {.tables = model.info.tables,
+                        .full = options_.full,
+                        .progress = report});
     if (created.status().code() == Code::kNotFound) {
       return absl::AbortedError(created.status().message());
     }
     PARAMO_RETURN_IF_ERROR(client::ToAbsl(created.status()));
     absl::Status status = ListTablesOnce(created->attempts);
-    if (status.ok()) status = Inspect(model);
+    if (status.ok()) status = Inspect(model, created->attempts);
     if (!status.ok()) {
       DeleteUnusedSnapshots(registry_, {version_}, absl::Now()).IgnoreError();
     }
     return status;
+  }
+
+  // A trainer may rely on the default store, so it changes only on request.
+  absl::Status RecordStore(const LiveModel& model, const std::string& url) {
+    if (options_.store.empty()) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(
+        const std::string kept,
+        WriteVersionStore(cluster_, model.info.name, model.records, url,
+                          options_.make_default));
+    if (kept == url) return absl::OkStatus();
+    warnings_.push_back(absl::StrCat(
+        "this version is in ", url, ", and the model's default store remains ",
+        Printable(kept, 800),
+        "; --make-default, or make_default=True in Python, changes it"));
+    return absl::OkStatus();
   }
 
   absl::StatusOr<VersionInfo> Register() {
@@ -128,7 +149,7 @@ class PublishAttempt {
     return absl::OkStatus();
   }
 
-  absl::Status Inspect(const LiveModel& model) {
+  absl::Status Inspect(const LiveModel& model, uint32_t cut) {
     const auto snapshot = repository_.Load(version_.snapshot);
     if (absl::IsNotFound(snapshot.status())) {
       return absl::FailedPreconditionError(absl::StrCat(
@@ -150,6 +171,16 @@ class PublishAttempt {
     WarnOfOldBuffers(saved.model.info);
     PARAMO_RETURN_IF_ERROR(CheckWorkersSave(*snapshot, saved));
     PARAMO_ASSIGN_OR_RETURN(const auto sizes, client::Summarize(*snapshot));
+    // A training loop need not wait for the rest, even after a quick snapshot.
+    PARAMO_RETURN_IF_ERROR(
+        client::ReportProgress(options_.progress, {.phase = "committing",
+                                                   .done = sizes.rows,
+                                                   .total = sizes.rows,
+                                                   .attempt = cut}));
+    PARAMO_ASSIGN_OR_RETURN(const auto unchecked,
+                            CheckSavedValues(saved, options_.allow_non_finite));
+    warnings_.insert(warnings_.end(), unchecked.begin(), unchecked.end());
+    version_.shapes_hash = HashShapes(saved.model.info);
     version_.run = saved.model.info.run;
     version_.snapshot_id = snapshot->id();
     version_.created_unix_ms = sizes.created_unix_ms;
@@ -253,17 +284,14 @@ absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
                                 : NormalizeStoreUrl(options.store));
     PARAMO_ASSIGN_OR_RETURN(const auto registry,
                             versions::Registry::Open(url, name));
-    // An unreadable or full registry is refused before any row is written.
-    PARAMO_ASSIGN_OR_RETURN(versions::VersionList trial, registry.Fetch());
-    PARAMO_RETURN_IF_ERROR(trial.Add({}).status());
+    PARAMO_RETURN_IF_ERROR(registry.CheckCanAdd());
     FaultPoint("client.publish.planned");
     PublishAttempt attempt(cluster, registry, options);
     captured = attempt.Capture(model);
     if (absl::IsAborted(captured)) continue;
     PARAMO_RETURN_IF_ERROR(captured);
     FaultPoint("client.publish.captured");
-    PARAMO_RETURN_IF_ERROR(
-        WriteVersionStore(cluster, name, model.records, url));
+    PARAMO_RETURN_IF_ERROR(attempt.RecordStore(model, url));
     FaultPoint("client.publish.recorded");
     return attempt.Register();
   }

@@ -1,4 +1,4 @@
-// The operations of paramo/versions.h that use a cluster, which also documents
+// The operations of paramo/versions.h that move rows, which also documents
 // them.
 #pragma once
 
@@ -22,6 +22,12 @@ absl::StatusOr<VersionInfo> LoadVersion(
     Cluster& cluster, const ModelVersions& source, const std::string& reference,
     const std::optional<std::string>& branch, const ProgressCallback& progress,
     const LoadOptions& load);
+
+// `version` is one of `source`.
+absl::StatusOr<VersionInfo> CopyVersion(const versions::Registry& source,
+                                        versions::Version version,
+                                        const versions::Registry& target,
+                                        const ProgressCallback& progress);
 
 VersionInfo DescribeVersion(const versions::Registry& registry,
                             const versions::VersionList& list,

@@ -45,19 +45,28 @@ absl::StatusOr<std::string> ReadVersionStore(Cluster& cluster,
       "Python"));
 }
 
-absl::Status WriteVersionStore(Cluster& cluster, const std::string& model,
-                               const TableInfo& table, const std::string& url) {
+absl::StatusOr<std::string> WriteVersionStore(Cluster& cluster,
+                                              const std::string& model,
+                                              const TableInfo& table,
+                                              const std::string& url,
+                                              bool replaces) {
   const Records store(cluster, table.spec.name);
-  const std::string value =
-      absl::StrCat(url, "\n", IdentityOf(cluster, model, table));
-  auto found = store.Get({"manifest", kVersionsRecord});
-  PARAMO_RETURN_IF_ERROR(client::ToAbsl(found.status()));
-  // A commit would create the table of a deleted model again.
-  if (!found->contains("manifest") ||
-      (*found)[kVersionsRecord].value == value) {
-    return absl::OkStatus();
+  const std::string suffix = "\n" + IdentityOf(cluster, model, table);
+  const std::string value = url + suffix;
+  while (true) {
+    auto found = store.Get({"manifest", kVersionsRecord});
+    PARAMO_RETURN_IF_ERROR(client::ToAbsl(found.status()));
+    const Record old = (*found)[kVersionsRecord];
+    // A commit would create the table of a deleted model again.
+    if (!found->contains("manifest") || old.value == value) return url;
+    if (!replaces && old.value.ends_with(suffix)) {
+      return old.value.substr(0, old.value.size() - suffix.size());
+    }
+    const auto committed = store.Commit({{kVersionsRecord, value}},
+                                        {{kVersionsRecord, old.version}});
+    PARAMO_RETURN_IF_ERROR(client::ToAbsl(committed.status()));
+    if (committed->has_value()) return url;
   }
-  return client::ToAbsl(store.Commit({{kVersionsRecord, value}}).status());
 }
 
 }  // namespace paramo::model

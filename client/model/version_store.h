@@ -17,8 +17,13 @@ absl::StatusOr<std::string> ReadVersionStore(Cluster& cluster,
                                              const std::string& model,
                                              const TableInfo& table);
 
-// `table` may still have a staging name. Errors: those of Records
-absl::Status WriteVersionStore(Cluster& cluster, const std::string& model,
-                               const TableInfo& table, const std::string& url);
+// Returns the model's store afterwards. Unless `replaces`, a model that has a
+// store keeps it. `table` may still have a staging name.
+// Errors: those of Records
+absl::StatusOr<std::string> WriteVersionStore(Cluster& cluster,
+                                              const std::string& model,
+                                              const TableInfo& table,
+                                              const std::string& url,
+                                              bool replaces);
 
 }  // namespace paramo::model

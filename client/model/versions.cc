@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "client/model/version_operations.h"
+#include "client/model/version_shapes.h"
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/versions/retention.h"
@@ -28,21 +29,6 @@ Result<T> VersionResult(const char* command, absl::StatusOr<T> result) {
   return Status(static_cast<Code>(result.status().code()), std::move(details));
 }
 
-// Returns action(registry, list) if the model has versions. An empty list would
-// hide a misspelt model or store.
-template <typename T, typename Action>
-Result<T> WithRegistry(const ModelVersions& source, const char* command,
-                       Action action) {
-  return VersionResult(command, [&]() -> absl::StatusOr<T> {
-    PARAMO_ASSIGN_OR_RETURN(const Registry registry,
-                            Registry::Open(source.store(), source.model()));
-    PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
-    PARAMO_RETURN_IF_ERROR(
-        Annotate(list.Find("latest").status(), registry.store().url()));
-    return action(registry, list);
-  }());
-}
-
 AliasChange ChangeOf(const AliasMove& move) {
   return {.alias = move.alias,
           .action = move.action,
@@ -61,30 +47,32 @@ absl::Status CheckVersionFiles(const Registry& registry,
   return absl::OkStatus();
 }
 
-Result<AliasChange> MoveAlias(
-    const ModelVersions& source, const char* command,
+absl::StatusOr<AliasChange> MoveAlias(
+    const Registry& registry, const std::string& name,
     const AliasOptions& options,
     absl::FunctionRef<absl::Status(VersionList&, AliasMove&)> change) {
-  const auto run = [&](const Registry& registry,
-                       const VersionList&) -> absl::StatusOr<AliasChange> {
-    AliasMove move;
-    move.alias = options.alias;
-    move.notes = options.notes;
-    uint64_t checked = 0;
-    const auto apply = [&](VersionList& list) -> absl::Status {
-      move.unix_ms = absl::ToUnixMillis(absl::Now());
-      PARAMO_RETURN_IF_ERROR(change(list, move));
-      if (std::exchange(checked, move.to) == move.to) return absl::OkStatus();
-      PARAMO_RETURN_IF_ERROR(
-          CheckVersionFiles(registry, list.versions.at(move.to)));
-      FaultPoint("client.alias.checked");
-      return absl::OkStatus();
-    };
-    PARAMO_RETURN_IF_ERROR(registry.Update(apply).status());
-    FaultPoint("client.alias.committed");
-    return ChangeOf(move);
+  AliasMove move;
+  move.alias = options.alias;
+  move.notes = options.notes;
+  uint64_t checked = 0;
+  const auto apply = [&](VersionList& list) -> absl::Status {
+    move.unix_ms = absl::ToUnixMillis(absl::Now());
+    PARAMO_RETURN_IF_ERROR(change(list, move));
+    if (std::exchange(checked, move.to) == move.to) return absl::OkStatus();
+    PARAMO_RETURN_IF_ERROR(
+        CheckVersionFiles(registry, list.versions.at(move.to)));
+    FaultPoint("client.alias.checked");
+    return absl::OkStatus();
   };
-  return WithRegistry<AliasChange>(source, command, run);
+  PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Update(apply));
+  FaultPoint("client.alias.committed");
+  AliasChange done = ChangeOf(move);
+  // This comes last, so that it can neither delay nor prevent a rollback.
+  if (move.from != 0 && move.to != 0 && move.from != move.to) {
+    done.warnings = model::CompareShapes(
+        registry, name, list.versions.at(move.from), list.versions.at(move.to));
+  }
+  return done;
 }
 
 absl::StatusOr<std::vector<uint64_t>> PruneRegistry(const Registry& registry,
@@ -130,9 +118,28 @@ VersionInfo model::DescribeVersion(const Registry& registry,
 
 inline namespace sdk {
 
+ModelVersions::ModelVersions(std::string model, std::string store)
+    : model_(std::move(model)),
+      store_(std::move(store)),
+      cache_(std::make_shared<versions::RegistryCache>()) {}
+
+// An empty list would hide a misspelt model or store.
+template <typename T, typename Action>
+Result<T> ModelVersions::WithRegistry(const char* command,
+                                      Action action) const {
+  return VersionResult(command, [&]() -> absl::StatusOr<T> {
+    PARAMO_ASSIGN_OR_RETURN(const Registry registry,
+                            Registry::Open(store_, model_, cache_));
+    PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(list.Find("latest").status(), registry.store().url()));
+    return action(registry, list);
+  }());
+}
+
 Result<std::vector<VersionInfo>> ModelVersions::List() const {
   return WithRegistry<std::vector<VersionInfo>>(
-      *this, "versions", [](const Registry& registry, const VersionList& list) {
+      "versions", [](const Registry& registry, const VersionList& list) {
         std::vector<VersionInfo> all;
         all.reserve(list.versions.size());
         for (const auto& [number, version] : list.versions) {
@@ -148,12 +155,12 @@ Result<VersionInfo> ModelVersions::Get(const std::string& version) const {
     PARAMO_ASSIGN_OR_RETURN(const auto found, list.Find(version));
     return model::DescribeVersion(registry, list, found);
   };
-  return WithRegistry<VersionInfo>(*this, "versions", get);
+  return WithRegistry<VersionInfo>("versions", get);
 }
 
 Result<std::vector<AliasChange>> ModelVersions::History() const {
   return WithRegistry<std::vector<AliasChange>>(
-      *this, "versions", [](const Registry&, const VersionList& list) {
+      "versions", [](const Registry&, const VersionList& list) {
         std::vector<AliasChange> changes;
         changes.reserve(list.history.size());
         for (const auto& move : list.history) changes.push_back(ChangeOf(move));
@@ -163,25 +170,48 @@ Result<std::vector<AliasChange>> ModelVersions::History() const {
 
 Result<AliasChange> ModelVersions::Promote(const std::string& version,
                                            const AliasOptions& options) const {
-  return MoveAlias(*this, "promote", options, [&](auto& list, auto& move) {
-    return list.Promote(version, move);
-  });
+  const auto promote = [&](const Registry& registry, const VersionList&) {
+    return MoveAlias(registry, model_, options, [&](auto& list, auto& move) {
+      return list.Promote(version, move);
+    });
+  };
+  return WithRegistry<AliasChange>("promote", promote);
 }
 
 Result<AliasChange> ModelVersions::Rollback(const AliasOptions& options) const {
-  return MoveAlias(*this, "rollback", options,
-                   [](auto& list, auto& move) { return list.RollBack(move); });
+  const auto roll_back = [&](const Registry& registry, const VersionList&) {
+    return MoveAlias(registry, model_, options, [](auto& list, auto& move) {
+      return list.RollBack(move);
+    });
+  };
+  return WithRegistry<AliasChange>("rollback", roll_back);
 }
 
 Result<AliasChange> ModelVersions::Unalias(const AliasOptions& options) const {
-  return MoveAlias(*this, "unalias", options, [](auto& list, auto& move) {
-    return list.RemoveAlias(move);
-  });
+  const auto unalias = [&](const Registry& registry, const VersionList&) {
+    return MoveAlias(registry, model_, options, [](auto& list, auto& move) {
+      return list.RemoveAlias(move);
+    });
+  };
+  return WithRegistry<AliasChange>("unalias", unalias);
+}
+
+Result<VersionInfo> ModelVersions::Copy(
+    const std::string& version, const std::string& to,
+    const ProgressCallback& progress) const {
+  const auto copy =
+      [&](const Registry& source,
+          const VersionList& list) -> absl::StatusOr<VersionInfo> {
+    PARAMO_ASSIGN_OR_RETURN(const auto found, list.Find(version));
+    PARAMO_ASSIGN_OR_RETURN(const Registry target, Registry::Open(to, model_));
+    return model::CopyVersion(source, found, target, progress);
+  };
+  return WithRegistry<VersionInfo>("copy-version", copy);
 }
 
 Result<std::vector<uint64_t>> ModelVersions::Prune(uint32_t keep) const {
   return WithRegistry<std::vector<uint64_t>>(
-      *this, "prune", [keep](const Registry& registry, const VersionList&) {
+      "prune", [keep](const Registry& registry, const VersionList&) {
         return PruneRegistry(registry, keep);
       });
 }

@@ -84,7 +84,8 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
                               const std::string& store,
                               const std::map<std::string, double>& metrics,
                               const std::string& notes,
-                              std::optional<uint32_t> keep,
+                              std::optional<uint32_t> keep, bool make_default,
+                              const std::vector<std::string>& allow_non_finite,
                               const pybind11::object& before_cut) {
   bool is_cut = before_cut.is_none();
   const auto go_on = [&](const SnapshotProgress& now) {
@@ -98,7 +99,14 @@ VersionInfo PublishNamedModel(ClusterHandle& handle, const std::string& name,
     return answer.ptr() == Py_True;
   };
   return BlockForVersion(handle, [&](Cluster& cluster) {
-    return PublishModel(cluster, name, {store, metrics, notes, keep, go_on});
+    return PublishModel(cluster, name,
+                        {.store = store,
+                         .metrics = metrics,
+                         .notes = notes,
+                         .keep = keep,
+                         .progress = go_on,
+                         .make_default = make_default,
+                         .allow_non_finite = allow_non_finite});
   });
 }
 
@@ -111,6 +119,20 @@ VersionInfo LoadNamedVersion(ClusterHandle& handle, const ModelVersions& source,
     return branch ? BranchModel(cluster, source, version, *branch, go_on, load)
                   : ResumeModel(cluster, source, version, go_on, load);
   });
+}
+
+// Ctrl-C cancels it.
+VersionInfo CopyStoredVersion(const ModelVersions& source,
+                              const std::string& version,
+                              const std::string& to) {
+  const auto go_on = [](const SnapshotProgress&) { return !SignalRaised(); };
+  VersionInfo copy;
+  Block([&] {
+    const Result<VersionInfo> result = source.Copy(version, to, go_on);
+    if (result.ok()) copy = *result;
+    return result.status();
+  });
+  return copy;
 }
 
 // Wraps a method, so that Ctrl-C ends the wait for it.
@@ -133,7 +155,7 @@ void BindVersions(pybind11::module_& module) {
   pybind11::class_<AliasChange>(module, "AliasChange")
       .def("fields", [](const AliasChange& x) {
         return pybind11::make_tuple(x.alias, x.action, x.previous, x.version,
-                                    x.unix_ms / 1e3, x.notes);
+                                    x.unix_ms / 1e3, x.notes, x.warnings);
       });
   pybind11::class_<AliasOptions>(module, "AliasOptions")
       .def(pybind11::init<std::string, std::string>());
@@ -145,6 +167,7 @@ void BindVersions(pybind11::module_& module) {
       .def("promote", AwaitedMethod(&ModelVersions::Promote))
       .def("rollback", AwaitedMethod(&ModelVersions::Rollback))
       .def("unalias", AwaitedMethod(&ModelVersions::Unalias))
+      .def("copy", CopyStoredVersion)
       .def("prune", AwaitedMethod(&ModelVersions::Prune));
   module.def("find_version_store", FindStoreOfVersions);
   module.def("publish_model", PublishNamedModel);

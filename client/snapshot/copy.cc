@@ -1,4 +1,6 @@
 // Copies a snapshot from one store to another.
+#include "client/snapshot/copy.h"
+
 #include "absl/time/clock.h"
 #include "client/snapshot/results.h"
 #include "common/base/status.h"
@@ -81,14 +83,26 @@ absl::StatusOr<uint64_t> Copy(const std::string& name, const std::string& url,
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*from).Load(name));
   manifest.set_name(new_name);
-  ChunkCopier copier(*from, *to, options.progress);
-  PARAMO_RETURN_IF_ERROR(SnapshotRepository(*to).AddCopy(
-      manifest, absl::Now(),
-      [&] { return copier.CopyAll(AllChunks(manifest)); }));
-  return copier.bytes_written();
+  return client::CopySnapshotFiles(*from, *to, manifest, {}, options.progress);
 }
 
 }  // namespace
+
+absl::StatusOr<uint64_t> client::CopySnapshotFiles(
+    BlobStore& from, BlobStore& to, const v1::Manifest& manifest,
+    const std::set<std::string>& verified, const ProgressCallback& progress) {
+  ChunkCopier copier(from, to, progress);
+  const auto copy_chunks = [&] {
+    std::vector<Chunk> chunks = AllChunks(manifest);
+    std::erase_if(chunks, [&](const Chunk& chunk) {
+      return verified.contains(chunk.key()) && CheckChunkSize(to, chunk).ok();
+    });
+    return copier.CopyAll(chunks);
+  };
+  PARAMO_RETURN_IF_ERROR(
+      SnapshotRepository(to).AddCopy(manifest, absl::Now(), copy_chunks));
+  return copier.bytes_written();
+}
 
 inline namespace sdk {
 

@@ -23,7 +23,7 @@ struct VersionFlags {
     config.Positional("name", model, "the model");
     config.Text("store", store, "a directory or s3://BUCKET/PREFIX")
         .Unit("URL")
-        .Default("that of the model's last publish")
+        .Default("the model's default store")
         .FlagOnly();
   }
 
@@ -179,7 +179,10 @@ int ShowAliasChange(const VersionFlags& flags,
   } else if (change->previous > 0) {
     absl::StrAppend(&text, "; it was version ", change->previous);
   }
-  return ShowDone(flags.cluster, text, FieldsOf(*change));
+  PrintWarnings(change->warnings);
+  VersionFields fields = FieldsOf(*change);
+  fields.emplace_back("warnings", ListCell(change->warnings));
+  return ShowDone(flags.cluster, text, fields);
 }
 
 // Resumes the model itself unless `branch` names a new one.
@@ -218,6 +221,17 @@ int RunModelPublish(const Args& args) {
       .FlagOnly();
   config.Text("notes", options.notes, "describes the version").FlagOnly();
   const Setting& keep_flag = AddKeepFlag(config, keep);
+  config.Switch("full", options.full, "share no files with earlier versions")
+      .FlagOnly();
+  config
+      .Switch("make-default", options.make_default,
+              "make --store the model's default store")
+      .FlagOnly();
+  config
+      .Texts("allow-non-finite", options.allow_non_finite,
+             "a tensor that may hold NaN or infinity; repeatable")
+      .Unit("NAME")
+      .FlagOnly();
   flags.cluster.AddTo(config);
   config.Check([&] { return ParseVersionMetrics(metrics, options.metrics); });
   config.Example("paramo model publish shop --store models --metric auc=0.81");
@@ -311,6 +325,25 @@ int RunModelPrune(const Args& args) {
         flags.cluster,
         "deleted versions: " + (deleted->empty() ? "none" : numbers.text),
         {{"deleted", numbers}});
+  });
+}
+
+int RunModelCopyVersion(const Args& args) {
+  Config config("paramo model copy-version",
+                "copies a version to another store, and moves no alias");
+  VersionFlags flags(config);
+  std::string version;
+  std::string to;
+  AddVersionArgument(config, version);
+  AddStoreFlag(config, "to", to);
+  flags.AddOptionalCluster(config);
+  config.Example("paramo model copy-version shop 7 --to s3://production/ml");
+  if (auto status = config.ParseMain(args)) return *status;
+  return WithProgress([&](const ProgressCallback& progress) {
+    return flags.WithVersions([&](const ModelVersions& versions) {
+      return ShowVersion(flags, "the copy in " + Printable(to) + " is",
+                         versions.Copy(version, to, progress));
+    });
   });
 }
 

@@ -9,6 +9,7 @@
 
 #include <cstdint>
 #include <map>
+#include <memory>
 #include <optional>
 #include <string>
 #include <utility>
@@ -18,6 +19,10 @@
 #include "paramo/snapshot.h"
 
 namespace paramo {
+namespace versions {
+class RegistryCache;
+}
+
 inline namespace sdk {
 
 struct VersionInfo {
@@ -45,6 +50,9 @@ struct AliasChange {
   uint64_t version = 0;   // 0 for a removed alias
   int64_t unix_ms = 0;
   std::string notes;
+  // Promote and Rollback only: the parameters and buffers whose shapes differ
+  // between the two versions, or why they could not be compared.
+  std::vector<std::string> warnings = {};
 };
 
 struct AliasOptions {
@@ -54,12 +62,12 @@ struct AliasOptions {
 
 // The versions of one model in one store. It needs no cluster, and each change
 // is atomic.
-// Errors: NOT_FOUND if the store has no such model, version or alias
+// Errors: NOT_FOUND            the store has no such model, version or alias
+//         FAILED_PRECONDITION  a change in a store without conditional writes
 class ModelVersions {
  public:
   // `store` is a directory or s3://BUCKET/PREFIX.
-  ModelVersions(std::string model, std::string store)
-      : model_(std::move(model)), store_(std::move(store)) {}
+  ModelVersions(std::string model, std::string store);
 
   const std::string& model() const { return model_; }
   const std::string& store() const { return store_; }
@@ -84,12 +92,28 @@ class ModelVersions {
   // numbers of the deleted versions.
   Result<std::vector<uint64_t>> Prune(uint32_t keep) const;
 
+  // Copies a version with all its files to the store `to`, through this
+  // process, and returns it as that store lists it. It keeps its number unless
+  // that store has reached the number, and then gets the next one. Repeating
+  // the call resumes or repairs the copy, and adds no second version.
+  // Effects: the aliases, history and other versions of `to` stay as they are.
+  // Errors:  DATA_LOSS if a file of the version is damaged
+  // Cost:    the files that the newest version in `to` lacks.
+  Result<VersionInfo> Copy(const std::string& version, const std::string& to,
+                           const ProgressCallback& progress = {}) const;
+
  private:
+  // Returns action(registry, list) if the model has versions.
+  template <typename T, typename Action>
+  Result<T> WithRegistry(const char* command, Action action) const;
+
   std::string model_;
   std::string store_;
+  std::shared_ptr<versions::RegistryCache> cache_;  // shared by copies
 };
 
-// Returns the versions in the store to which the model was last published.
+// Returns the versions in the model's default store, which is that of its first
+// publish, or of the last one with PublishOptions::make_default.
 // Errors: FAILED_PRECONDITION if it was not published since it was created,
 //         copied, renamed or restored from a snapshot
 Result<ModelVersions> FindModelVersions(Cluster& cluster,
@@ -102,11 +126,19 @@ struct PublishOptions {
   std::optional<uint32_t> keep = {};           // as ModelVersions::Prune
   // As for CreateSnapshot. The contents are fixed from the phase "writing" on.
   ProgressCallback progress = {};
+  // Makes `store` the model's default store, even if it has one already.
+  bool make_default = false;
+  // The parameters and buffers that may hold NaNs and infinities.
+  std::vector<std::string> allow_non_finite = {};
+  bool full = false;  // share no files with earlier versions
 };
 
 // Makes the next version from one consistent cut, while training continues.
 // This process, the coordinator and the servers all access the store.
-// Errors: FAILED_PRECONDITION if the workers have not saved the dense layers
+// Errors: FAILED_PRECONDITION  the workers have not saved the dense layers; a
+//                              tensor holds a NaN; a parameter or a running
+//                              statistic holds an infinity; the store ignores
+//                              conditional writes
 // Cost:   the rows changed since the last version
 Result<VersionInfo> PublishModel(Cluster& cluster, const std::string& model,
                                  const PublishOptions& options = {});

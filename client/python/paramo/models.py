@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import builtins
 import json
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
 from paramo import _core as core
@@ -124,6 +125,8 @@ class Models:
         metrics: Metrics | None = None,
         notes: str = "",
         keep: int | None = None,
+        make_default: bool = False,
+        allow_non_finite: Collection[str] = (),
     ) -> Version:
         """Makes the model's next version, while other processes train it.
 
@@ -131,23 +134,31 @@ class Models:
 
         Args:
             store: a directory or s3://BUCKET/PREFIX that this process and the
-                cluster can access. By default, that of the last publish.
+                cluster can access. None means the model's default store, which
+                its first publish or its training loop has chosen.
             metrics: at most 256 finite numbers.
             notes: at most 4,096 bytes.
             keep: as for `Versions.prune`.
+            make_default: makes `store` the model's default store. Without it,
+                a publish to another store warns that the default remains.
+            allow_non_finite: the names of parameters and buffers that may hold
+                NaNs and infinities.
 
         Raises:
             InvalidArgument: a malformed URL, metric or note.
-            FailedPrecondition: the model has no store yet, or its workers have
-                not saved their dense layers.
+            FailedPrecondition: the model has no store yet; its workers have
+                not saved their dense layers; a tensor holds a NaN; or a
+                parameter or running statistic holds an infinity.
         """
-        request = PublishRequest(store, metrics, notes, keep)
+        request = PublishRequest(
+            store, metrics, notes, keep, make_default, allow_non_finite
+        )
         self._cluster._before_write()
         with self._cluster._around_snapshot():
             return request.run(self._cluster._core, name)
 
     def versions(self, name: str, store: Location | None = None) -> Versions:
-        """Returns the model's versions, by default in its last store.
+        """Returns the model's versions in `store`, or in its default store.
 
         Raises:
             FailedPrecondition: the model has not been published since it was

@@ -8,16 +8,18 @@ operation can raise:
         another model or store.
     DataLoss: a damaged file, which the message names.
     PermissionDenied, Unavailable: the store refuses or does not respond.
+    FailedPrecondition: a change, if the store ignores conditional writes.
 """
 
 from __future__ import annotations
 
 import builtins
 import dataclasses
+import math
 import numbers
 import os
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, SupportsFloat
 
 from paramo import _core as core
@@ -55,6 +57,9 @@ class AliasChange:
     version: int | None
     time: float  # seconds since 1970
     notes: str
+    # From `promote` and `rollback` only: the shapes that differ between the two
+    # versions, or why they could not be compared.
+    warnings: tuple[str, ...] = dataclasses.field(default=(), compare=False)
 
 
 Reference = int | str | Version
@@ -89,7 +94,11 @@ class Versions:
     def promote(
         self, version: Reference, alias: str = "production", *, notes: str = ""
     ) -> AliasChange:
-        """Creates or moves an alias. `notes` go into the history."""
+        """Creates or moves an alias. `notes` go into the history.
+
+        Like `rollback`, it warns if a parameter or buffer has another shape
+        than in the alias's previous version, or exists in only one of the two.
+        """
         options = _alias_options(alias, notes)
         return _change_of(self._core.promote(self._reference(version), options))
 
@@ -114,6 +123,15 @@ class Versions:
         return to. Returns the numbers of the deleted versions.
         """
         return self._core.prune(_count(keep))
+
+    def copy(self, version: Reference, to: Location) -> Version:
+        """Copies a version to the store `to`, and returns it as listed there.
+
+        It keeps its number unless that store has reached the number, and then
+        gets the next one. The aliases, history and other versions of that store
+        stay as they are. Calling it again resumes or repairs the copy.
+        """
+        return version_of(self._core.copy(self._reference(version), _url(to)))
 
     def __repr__(self) -> str:
         return f"paramo.Versions({self.model!r}, {self.store!r})"
@@ -142,18 +160,33 @@ class PublishRequest:
         metrics: Metrics | None,
         notes: str,
         keep: int | None,
+        make_default: bool,
+        allow_non_finite: Collection[str],
     ) -> None:
         if not isinstance(metrics, Mapping | None):
             raise _invalid("metrics", metrics, "a dict of numbers")
+        names = allow_non_finite
+        if isinstance(names, str) or not isinstance(names, Collection):
+            raise _invalid("allow_non_finite", names, "a list of names")
+        self.store = "" if store is None else _url(store)
+        self.allow_non_finite = [_text("a tensor's name", x) for x in names]
+        self._metrics = {
+            _text("a metric's name", name): _number(name, value)
+            for name, value in (metrics or {}).items()
+        }
         self._arguments = (
-            "" if store is None else _url(store),
-            {
-                _text("a metric's name", name): _number(name, value)
-                for name, value in (metrics or {}).items()
-            },
             _text("notes", notes),
             None if keep is None else _count(keep),
+            bool(make_default),
         )
+
+    def drop_non_finite_metrics(self) -> None:
+        """Warns of each, because the registry holds only finite numbers."""
+        for name, value in list(self._metrics.items()):
+            if not math.isfinite(value):
+                del self._metrics[name]
+                message = f"metric {name!r} is {value}, so the version omits it"
+                warnings.warn(message, RuntimeWarning, stacklevel=3)
 
     def run(
         self,
@@ -165,8 +198,9 @@ class PublishRequest:
 
         It cancels the publish by returning False.
         """
+        options = self._metrics, *self._arguments, self.allow_non_finite
         return version_of(
-            core.publish_model(cluster, model, *self._arguments, before_cut)
+            core.publish_model(cluster, model, self.store, *options, before_cut)
         )
 
 
@@ -178,8 +212,11 @@ def version_of(info: core.VersionInfo) -> Version:
 
 
 def _change_of(change: core.AliasChange) -> AliasChange:
-    alias, action, previous, version, *rest = change.fields()
-    return AliasChange(alias, action, previous or None, version or None, *rest)
+    alias, action, previous, version, time, notes, problems = change.fields()
+    if problems:
+        warnings.warn(f"{alias} has moved; {'; '.join(problems)}", stacklevel=3)
+    moved = previous or None, version or None
+    return AliasChange(alias, action, *moved, time, notes, tuple(problems))
 
 
 def _alias_options(alias: str, notes: str) -> core.AliasOptions:

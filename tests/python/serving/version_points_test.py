@@ -79,6 +79,22 @@ def test_a_version_is_complete_or_absent(
     assert check_versions() == [(last[0] + 1, "retry")]
 
 
+def test_a_killed_copy_resumes(cluster, name, tmp_path, faults):
+    table, target = make_model(cluster, name), tmp_path / "target"
+    cluster.models.publish(name, tmp_path)
+    arguments = name, 1, f"--store={tmp_path}", f"--to={target}"
+    point = "client.copy_version.pinned"
+    kill_command_at(faults, point, "copy-version", *arguments)
+    with pytest.raises(paramo.NotFound, match="no version is published"):
+        paramo.Versions(name, target).list()
+    kept, missing = sorted(target.glob("models/*/chunks/*/*"))[:2]
+    missing.unlink()
+    written = kept.stat().st_mtime_ns
+    assert paramo.Versions(name, tmp_path).copy(1, target).number == 1
+    assert kept.stat().st_mtime_ns == written
+    assert contents_of(cluster, name, 1, target) == contents(table)
+
+
 @pytest.mark.parametrize("point", points("client.alias."))
 def test_an_alias_moves_once(cluster, name, tmp_path, faults, point):
     make_model(cluster, name)

@@ -20,7 +20,7 @@ from support.serving import release, serve
 from support.snapshots import cli, command, contents, table_names, train
 from support.storage_cluster import StorageCluster
 from support.versions import (
-    check_concurrent_writers, check_killed_publishers, make_model)
+    check_concurrent_writers, check_killed_publishers, contents_of, make_model)
 from support.waiting import TIMEOUT, wait_until
 
 if not shutil.which("minio"):
@@ -465,7 +465,7 @@ def test_concurrent_writers_of_versions(cluster, name, store, minio,
 
 def test_killed_publishers(cluster, name, store, proxy, monkeypatch):
     """The kills come before and at the commit, and during retention."""
-    stages = [("PUT", "/pins/"), ("PUT", "/registry/"), ("DELETE", "/pins/")]
+    stages = [("PUT", "/pins/"), ("PUT", "/registry/0"), ("DELETE", "/pins/")]
     reached, armed = threading.Event(), []
 
     def watch(method, target):
@@ -523,6 +523,49 @@ def test_a_loop_trains_while_its_version_is_written(cluster, name, store, proxy,
     cluster.models.resume(name, pending.result(0))
     table = cluster.models.show(name)["entries"]["weight"]["table"]
     assert cluster.table(table).pull([0, 1, 2]).tolist() == [[1]] * 3
+
+
+def test_a_store_that_ignores_conditional_writes_is_refused(
+        cluster, name, store, minio, proxy, monkeypatch, tmp_path):
+    written = []
+
+    def overwrite(method, target):
+        """Deleting the object first has the effect of ignoring the header."""
+        if method == "PUT":
+            written.append(target.rpartition("/")[2])
+            minio.request("DELETE", target)
+
+    make_model(cluster, name)
+    versions, local = (paramo.Versions(name, x) for x in (store.url, tmp_path))
+    first = cluster.models.publish(name, store.url)
+    monkeypatch.setattr(proxy, "fault", overwrite)
+    versions.copy(first, tmp_path)
+    cluster.models.publish(name, tmp_path, make_default=True)
+    for change in (lambda: cluster.models.publish(name, store.url),
+                   lambda: versions.promote(1), lambda: versions.prune(1),
+                   lambda: local.copy(2, store.url)):
+        with pytest.raises(paramo.FailedPrecondition, match="If-None-Match"):
+            change()
+    assert set(written) == {"probe"}
+    assert versions.list() == [first]
+
+
+def test_an_unchanged_registry_is_not_downloaded_again(
+        cluster, name, store, proxy, monkeypatch, tmp_path):
+    table, requests = make_model(cluster, name), []
+    for turn in range(2):
+        train(table, [turn])
+        cluster.models.publish(name, tmp_path)
+    paramo.Versions(name, tmp_path).copy(2, store.url)
+    reader = paramo.Versions(name, store.url)
+    assert contents_of(cluster, name, 2, store.url) == contents(table)
+    assert reader.aliases() == {}
+    paramo.Versions(name, store.url).promote(2)
+    monkeypatch.setattr(proxy, "fault", lambda *x: requests.append(x))
+    for _ in range(5):
+        assert reader.get("production").number == 2
+    assert [method for method, target in requests
+            if "list-type" not in target] == ["HEAD", "GET"]
 
 
 def test_a_replica_follows_versions(cluster, name, store):

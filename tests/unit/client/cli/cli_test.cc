@@ -73,6 +73,7 @@ TEST(Cli, HelpOfEveryCommandFitsAScreen) {
                               "model rollback",
                               "model unalias",
                               "model prune",
+                              "model copy-version",
                               "model branch",
                               "model resume",
                               "snapshot create",

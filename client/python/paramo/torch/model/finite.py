@@ -65,6 +65,15 @@ class SaveGuard:
             warn(error.message)
         return error is None
 
+    def masks(self) -> list[str]:
+        """Names the tensors that started with infinities and have no NaN."""
+        tensors = self._model.parts.dense() if self._model else ()
+        return [
+            name
+            for name, tensor in tensors
+            if name in self._exempt and not tensor.isnan().any()
+        ]
+
     def _find(self) -> Iterator[str]:
         if (model := self._model) is None:
             return

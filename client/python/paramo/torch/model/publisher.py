@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 import time
@@ -28,11 +29,22 @@ _NOTICE_SECONDS = 10.0
 
 
 class Publisher:
-    """Writes one version at a time, on a thread that delays the exit."""
+    """Writes one version at a time, on a thread that delays the exit.
+
+    Attributes:
+        destination: the store that this process has last named. The cluster
+            learns of it only from a publish that succeeds.
+    """
 
     def __init__(self, store: ModelStore) -> None:
         self._store = store
         self._last: _Publication | None = None
+        self.destination: str | None = None
+
+    def remember(self, url: str) -> None:
+        """Sets `destination`, unless `url` is empty."""
+        if url:
+            self.destination = url if "://" in url else os.path.abspath(url)
 
     def start(self, request: PublishRequest, timeout: float) -> Publishing:
         """Returns once the version's contents are fixed, or it has failed.
@@ -57,8 +69,8 @@ class Publisher:
             publication.give_up(timeout)
         fault_point("run.publish.started")
         future = publication.future
-        if future.done() and isinstance(error := future.exception(), _MISTAKES):
-            raise error
+        if publication.mistake:
+            raise publication.mistake
         return future
 
     def wait(self, deadline: float = float("inf")) -> bool:
@@ -89,6 +101,7 @@ class _Publication:
         self.cut, self.ended = threading.Event(), threading.Event()
         self.waiting_for = "the store or the coordinator to respond"
         self.is_queued = False
+        self.mistake: Exception | None = None  # that came before the cut
         self._lock = threading.Lock()  # makes `cut` and giving up exclusive
         self._is_abandoned = self._is_settled = False
         self.thread = threading.Thread(
@@ -126,6 +139,8 @@ class _Publication:
                 self.future.set_exception(error)
                 if self.cut.is_set() or not isinstance(error, _MISTAKES):
                     self._warn(error)
+                else:
+                    self.mistake = error
         else:
             if self._may_settle():
                 self.future.set_result(version)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, TypeVar
 
 import torch
@@ -215,22 +215,27 @@ class RunOptimizer(torch.optim.Optimizer):
 
     def publish(self, store: Location | None = None, *,
                 metrics: Metrics | None = None, notes: str = "",
-                keep: int | None = None, timeout: float = 600.0) -> Publishing:
+                keep: int | None = None, timeout: float = 600.0,
+                allow_non_finite: Collection[str] = ()) -> Publishing:
         """Makes the model's next version, of the step that has just ended.
 
         Any or all workers call it between two steps, and one of them publishes.
         With dense="external", all ranks must call it.
         It returns once the contents are fixed, and they are written in the
         background. If they are not fixed within `timeout` seconds, the version
-        is cancelled. The other arguments are those of `Models.publish`.
+        is cancelled. `store` becomes the model's default store, and later calls
+        without one use it. A metric that is not finite is omitted, with a
+        warning. The other arguments are those of `Models.publish`.
 
         Returns:
             A future of the `Version`, or of None on the other workers. An
-            outage of the store, or the timeout, fails the future and warns.
+            outage of the store, the timeout, or a saved value that a version
+            must not hold fails the future and warns.
 
         Raises:
             InvalidArgument: a malformed URL, metric, note or timeout.
-            FailedPrecondition: the model has no store yet.
+            FailedPrecondition: the model has no store yet, or training has
+                made its state non-finite.
         """
         run, state = self._paramo_run, self._paramo_run.state
         if not (state.model and (run.is_open or state.policy.saves_together)):
@@ -238,8 +243,15 @@ class RunOptimizer(torch.optim.Optimizer):
                           "pass model=, or call cluster.models.publish")
         if not (isinstance(timeout, int | float) and timeout > 0):
             raise invalid(f"timeout is {timeout!r}", "pass seconds above 0")
-        request = PublishRequest(store, metrics, notes, keep)
-        return run.saver.publish(state.model, request, timeout)
+        publisher = state.model.publisher
+        request = PublishRequest(
+            publisher.destination if store is None else store, metrics, notes,
+            keep, make_default=True, allow_non_finite=allow_non_finite)
+        request.drop_non_finite_metrics()
+        request.allow_non_finite += state.guard.masks()
+        publishing = run.saver.publish(state.model, request, timeout)
+        publisher.remember(request.store)
+        return publishing
 
     def close(self) -> None:
         """Saves, releases the name and leaves the job that `sync` joined.
