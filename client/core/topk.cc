@@ -115,6 +115,14 @@ void TopKSearch::SetFilter(v1::TopKRequest& request) const {
   for (const Key key : filter_.keys()) {
     if (ShardOf(request.table(), key, shards) == request.shard()) keys.Add(key);
   }
+  request.clear_exclude_each();
+  for (const std::vector<uint64_t>& excluded : options_.exclude_each) {
+    v1::TopKRequest::Keys& own = *request.add_exclude_each();
+    for (const Key key : excluded) {
+      if (ShardOf(request.table(), key, shards) != request.shard()) continue;
+      own.add_keys(key);
+    }
+  }
 }
 
 // Sets the floors of `request`, so that the server returns only the rows that
@@ -149,6 +157,14 @@ Status TopKSearch::FetchPage(const v1::TopKRequest& request,
                          "allow or exclude"),
             "upgrade every server first"};
   }
+  if (fetched.ok() && !reply.excluded_each() &&
+      !request.exclude_each().empty()) {
+    return {Code::kFailedPrecondition,
+            absl::StrCat("the primary of shard ", request.shard(),
+                         " runs release 0.4.0 or earlier, which cannot exclude "
+                         "keys per query"),
+            "upgrade every server first"};
+  }
   if (fetched.code() != Code::kUnimplemented) {
     return fetched;
   }
@@ -181,17 +197,18 @@ Status TopKSearch::Merge(const v1::TopKReply& reply) {
 Result<TopKRows> TopKSearch::Finish() {
   MutexLock lock(mu_);
   if (!status_.ok()) return status_;
-  // All queries saw the same rows, so their results are equally long.
   TopKRows result;
-  result.columns = first_request_.k();
   for (BestRows& rows : best_) {
-    result.columns = std::min(result.columns, rows.Sorted().size());
+    result.columns = std::max(result.columns, rows.Sorted().size());
   }
   for (BestRows& rows : best_) {
-    for (const ScoredRow& row : rows.Sorted().first(result.columns)) {
+    const size_t end = result.keys.size() + result.columns;
+    for (const ScoredRow& row : rows.Sorted()) {
       result.keys.push_back(row.key);
       result.scores.push_back(row.score);
     }
+    result.keys.resize(end, TopKRows::kNoKey);
+    result.scores.resize(end, -INFINITY);
   }
   return result;
 }
@@ -205,7 +222,9 @@ Result<TopKRows> Table::TopK(std::span<const float> queries, size_t k,
   const absl::Status valid =
       CheckQueries({queries.data(), queries.size()}, dim(), k);
   if (!valid.ok()) return client::FromAbsl(valid, "topk", name());
-  const auto filter = SearchFilter::Create(options.allow, options.exclude);
+  const auto filter =
+      SearchFilter::Create(options.allow, options.exclude, options.exclude_each,
+                           queries.size() / dim());
   if (!filter.ok()) return client::FromAbsl(filter.status(), "topk", name());
   client::Core& core = *handle_->core;
   TopKSearch search(core, *this, queries, k, options, *filter);

@@ -268,13 +268,20 @@ py::tuple TopK(const Handle& handle, const Table& table, py::handle queries,
                          .cancelled = [caller = std::weak_ptr(waiting)] {
                            return caller.expired();
                          }};
-  Borrowed borrowed;
-  const auto copy_keys = [&](py::handle array) {
+  const auto copy_keys = [](py::handle array) {
+    Borrowed borrowed;
     const std::span<const uint64_t> keys = borrowed.Keys(array);
     return std::vector(keys.begin(), keys.end());
   };
   if (!allow.is_none()) options.allow = copy_keys(allow);
-  if (!exclude.is_none()) options.exclude = copy_keys(exclude);
+  if (py::isinstance<py::list>(exclude)) {
+    for (const py::handle array : exclude) {
+      options.exclude_each.push_back(copy_keys(array));
+    }
+  } else if (!exclude.is_none()) {
+    options.exclude = copy_keys(exclude);
+  }
+  Borrowed borrowed;
   const std::span<const float> floats = borrowed.Floats(queries);
   const TopKRows best = ValueOrRaise(
       Ask(handle,

@@ -122,13 +122,21 @@ py::tuple SearchServed(const Replicas& replicas, const ServingCall& call,
                          .effort = effort};
   if (cosine) search.metric = TopKOptions::Metric::kCosine;
   if (!allow.is_none()) search.allow = borrowed.Keys(allow);
-  if (!exclude.is_none()) search.exclude = borrowed.Keys(exclude);
+  if (py::isinstance<py::list>(exclude)) {
+    for (const py::handle array : exclude) {
+      Borrowed one;
+      const std::span<const uint64_t> keys = one.Keys(array);
+      search.exclude_each.emplace_back(keys.begin(), keys.end());
+    }
+  } else if (!exclude.is_none()) {
+    search.exclude = borrowed.Keys(exclude);
+  }
   const TopKRows rows =
       ValueOrRaise(CallServing(call, [&](const auto& options) {
         return replicas.TopK(search, options);
       }));
   return py::make_tuple(rows.columns, ServedBytes(rows.keys),
-                        ServedBytes(rows.scores));
+                        ServedBytes(rows.scores), rows.version);
 }
 
 py::list FetchServingStatus(const Replicas& replicas, const ServingCall& call) {

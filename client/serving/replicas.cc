@@ -1,7 +1,9 @@
 #include <algorithm>
+#include <cmath>
 #include <cstdlib>
 #include <cstring>
 #include <deque>
+#include <numeric>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -72,7 +74,6 @@ class PinnedCall {
         "the address is not that of a serving replica (`paramo serve`)");
   }
 
-  void ExpectSlowReplies() { policy_.hedge_after = absl::InfiniteDuration(); }
   uint64_t version() const { return version_; }
 
  private:
@@ -139,10 +140,36 @@ absl::Status LookupInParts(PinnedCall& call, std::span<const ServedKeys> tables,
   return absl::OkStatus();
 }
 
+absl::StatusOr<TopKRows> RowsOfReply(const v1::RetrieveReply& reply) {
+  const int64_t total =
+      std::accumulate(reply.counts().begin(), reply.counts().end(), int64_t{0});
+  TopKRows rows;
+  rows.version = reply.version();
+  for (const uint32_t count : reply.counts()) {
+    rows.columns = std::max<size_t>(rows.columns, count);
+  }
+  if (reply.keys_size() != total || reply.scores_size() != total ||
+      rows.columns * reply.counts_size() > kTopKElementsMax) {
+    return MalformedReply();
+  }
+  int next = 0;
+  for (const uint32_t count : reply.counts()) {
+    const size_t end = rows.keys.size() + rows.columns;
+    for (uint32_t i = 0; i < count; ++i, ++next) {
+      rows.keys.push_back(reply.keys(next));
+      rows.scores.push_back(reply.scores(next));
+    }
+    rows.keys.resize(end, TopKRows::kNoKey);
+    rows.scores.resize(end, -INFINITY);
+  }
+  return rows;
+}
+
 absl::StatusOr<TopKRows> Retrieve(PinnedCall& call,
                                   const ServedSearch& search) {
-  const size_t filter_keys =
+  size_t filter_keys =
       search.exclude.size() + (search.allow ? search.allow->size() : 0);
+  for (const auto& keys : search.exclude_each) filter_keys += keys.size();
   if (search.queries.size() > kTopKElementsMax ||
       filter_keys > kFilterKeysMax) {
     return absl::InvalidArgumentError(absl::StrCat(
@@ -163,21 +190,20 @@ absl::StatusOr<TopKRows> Retrieve(PinnedCall& call,
   }
   request.mutable_exclude()->mutable_keys()->Add(search.exclude.begin(),
                                                  search.exclude.end());
+  for (const auto& keys : search.exclude_each) {
+    request.add_exclude_each()->mutable_keys()->Add(keys.begin(), keys.end());
+  }
   request.set_approximate(search.approximate);
   request.set_effort(search.effort);
   request.set_dim(search.dim);
   v1::RetrieveReply reply;
-  call.ExpectSlowReplies();
   PARAMO_RETURN_IF_ERROR(call.Send("Retrieve", request, reply));
-  TopKRows rows;
-  rows.columns = reply.counts().empty() ? 0 : reply.counts(0);
-  rows.keys.assign(reply.keys().begin(), reply.keys().end());
-  rows.scores.assign(reply.scores().begin(), reply.scores().end());
-  if (rows.keys.size() != rows.columns * reply.counts_size() ||
-      rows.scores.size() != rows.keys.size()) {
-    return MalformedReply();
+  if (!search.exclude_each.empty() && !reply.excluded_each()) {
+    return absl::FailedPreconditionError(
+        "a serving process runs release 0.4.0, which cannot exclude keys per "
+        "query; upgrade all of them first");
   }
-  return rows;
+  return RowsOfReply(reply);
 }
 
 }  // namespace

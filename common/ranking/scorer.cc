@@ -133,12 +133,12 @@ Scorer::Scorer(absl::Span<const float> queries, uint32_t dim,
 
 void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
                    absl::Span<BestRows> best) {
-  Score(keys, values, best, [](Key) { return true; });
+  Score(keys, values, best, [](size_t, Key) { return true; });
 }
 
 void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
                    absl::Span<BestRows> best,
-                   absl::FunctionRef<bool(Key)> accept) {
+                   absl::FunctionRef<bool(size_t, Key)> accept) {
   std::array<float, kTileRows> scores = {};
   for (size_t first = 0; first < keys.size(); first += kTileRows) {
     const size_t rows = std::min(kTileRows, keys.size() - first);
@@ -156,7 +156,7 @@ void Scorer::Score(absl::Span<const Key> keys, absl::Span<const float> values,
       const float floor = best[query].floor();
       if (highest < floor) continue;
       for (size_t row = 0; row < rows; ++row) {
-        if (scores[row] < floor || !accept(keys[first + row])) continue;
+        if (scores[row] < floor || !accept(query, keys[first + row])) continue;
         best[query].Add({keys[first + row], scores[row]});
       }
     }

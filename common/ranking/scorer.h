@@ -37,7 +37,8 @@ class Scorer {
   // The same for the rows that `accept` returns true for. It is asked only
   // about rows that reach a query's floor.
   void Score(absl::Span<const Key> keys, absl::Span<const float> values,
-             absl::Span<BestRows> best, absl::FunctionRef<bool(Key)> accept);
+             absl::Span<BestRows> best,
+             absl::FunctionRef<bool(size_t query, Key key)> accept);
 
   // Returns false only if all four rows [dim] score below `floor` for the first
   // query. It reads them in place, which is faster than scoring them.

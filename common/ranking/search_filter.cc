@@ -18,8 +18,15 @@ std::vector<Key> SortedSet(absl::Span<const Key> keys) {
 }  // namespace
 
 absl::StatusOr<SearchFilter> SearchFilter::Create(
-    std::optional<absl::Span<const Key>> allow, absl::Span<const Key> exclude) {
-  const size_t count = (allow.has_value() ? allow->size() : 0) + exclude.size();
+    std::optional<absl::Span<const Key>> allow, absl::Span<const Key> exclude,
+    std::vector<std::vector<Key>> exclude_each, size_t queries) {
+  if (!exclude_each.empty() && exclude_each.size() != queries) {
+    return absl::InvalidArgumentError(
+        absl::StrCat("there are ", exclude_each.size(),
+                     " lists of keys to exclude for ", queries, " queries"));
+  }
+  size_t count = (allow.has_value() ? allow->size() : 0) + exclude.size();
+  for (const std::vector<Key>& keys : exclude_each) count += keys.size();
   if (count > kFilterKeysMax) {
     return absl::InvalidArgumentError(
         absl::StrCat("allow and exclude have ", count,
@@ -33,11 +40,15 @@ absl::StatusOr<SearchFilter> SearchFilter::Create(
   } else {
     filter.keys_ = SortedSet(exclude);
   }
+  for (std::vector<Key>& keys : exclude_each) std::ranges::sort(keys);
+  filter.exclude_each_ = std::move(exclude_each);
   return filter;
 }
 
-bool SearchFilter::Passes(Key key) const {
-  return std::ranges::binary_search(keys_, key) == allows_only_;
+bool SearchFilter::Passes(size_t query, Key key) const {
+  return std::ranges::binary_search(keys_, key) == allows_only_ &&
+         (exclude_each_.empty() ||
+          !std::ranges::binary_search(exclude_each_[query], key));
 }
 
 }  // namespace paramo

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <chrono>
 #include <cmath>
-#include <optional>
 #include <utility>
 
 #include "absl/algorithm/container.h"
@@ -79,10 +78,11 @@ absl::Status CheckRequest(const v1::TopKRequest& request, uint32_t dim) {
   return absl::InvalidArgumentError("floors must hold one number per query");
 }
 
-absl::StatusOr<SearchFilter> FilterOf(const v1::TopKRequest& request) {
-  std::optional<absl::Span<const Key>> allow;
-  if (request.has_allow()) allow = absl::MakeConstSpan(request.allow().keys());
-  return SearchFilter::Create(allow, request.exclude());
+void ScoreBatch(const ValueScan::Batch& batch, const SearchFilter& filter,
+                Scorer& scorer, absl::Span<BestRows> best) {
+  scorer.Score(batch.keys, batch.values, best, [&](size_t query, Key key) {
+    return filter.Passes(query, key);
+  });
 }
 
 // Scores the allowed rows by key. Returns false if the search needs a scan.
@@ -103,7 +103,7 @@ absl::StatusOr<bool> ScoreAllowed(Shard& shard, const v1::TopKRequest& request,
   };
   while (in_memory && !keys.empty()) {
     PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
-    scorer.Score(batch.keys, batch.values, best);
+    ScoreBatch(batch, filter, scorer, best);
   }
   return in_memory;
 }
@@ -176,8 +176,11 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
   PARAMO_RETURN_IF_ERROR(
       denials_.Record(caller, "TopK", WithTable(shard, request.table(), open)));
   PARAMO_RETURN_IF_ERROR(CheckRequest(request, dim));
-  PARAMO_ASSIGN_OR_RETURN(const SearchFilter filter, FilterOf(request));
+  PARAMO_ASSIGN_OR_RETURN(const SearchFilter filter,
+                          SearchFilter::Of(request, request.exclude(),
+                                           request.queries_size() / dim));
   reply.set_filtered(true);
+  reply.set_excluded_each(true);
 
   const bool cosine = request.similarity() == v1::TopKRequest::COSINE;
   Scorer scorer(request.queries(), dim,
@@ -204,8 +207,7 @@ absl::Status SearchService::TopK(const v1::TopKRequest& request,
        ++batches) {
     PARAMO_RETURN_IF_ERROR(Annotate(scan.Prepare(), "reading evicted rows"));
     PARAMO_RETURN_IF_ERROR(WithTable(shard, request.table(), take));
-    scorer.Score(batch.keys, batch.values, absl::MakeSpan(best),
-                 [&](Key key) { return filter.Passes(key); });
+    ScoreBatch(batch, filter, scorer, absl::MakeSpan(best));
   }
   FillRows(best, reply);
   if (!scan.done()) FillCursor(scan.position(), source, *reply.mutable_next());

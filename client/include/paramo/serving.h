@@ -85,7 +85,9 @@ struct ServedSearch {
   std::optional<std::span<const uint64_t>> allow = {};  // absent = all keys
   std::span<const uint64_t> exclude = {};
   bool approximate = false;  // needs `paramo serve --approximate`
-  uint32_t effort = 0;       // candidates per query in the index; 0 = 128
+  uint32_t effort = 0;       // 0 = 128; more gives a higher recall
+  // As in TopKOptions.
+  std::vector<std::vector<uint64_t>> exclude_each = {};
 };
 
 // See DescribeReplicaReply in serving.proto.
@@ -111,6 +113,7 @@ struct ServingStatus {
 //          NOT_FOUND          no such model, version, table or record
 //          UNAVAILABLE        no replica could answer until the deadline
 //          DEADLINE_EXCEEDED  no replica responded
+//          RESOURCE_EXHAUSTED all replicas are overloaded; it fails at once
 //          DATA_LOSS          the version is damaged
 // Threads: any. A call blocks up to its deadline, and affects no other.
 class Replicas {

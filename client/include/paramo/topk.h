@@ -28,14 +28,21 @@ struct TopKOptions {
   // server before release 0.4.0, they fail the call with FAILED_PRECONDITION.
   std::optional<std::vector<uint64_t>> allow = std::nullopt;
   std::vector<uint64_t> exclude = {};
+  // [q], or empty: the keys that are not candidates for one query. They count
+  // towards the same limit, and need servers of a release after 0.4.0.
+  std::vector<std::vector<uint64_t>> exclude_each = {};
 };
 
 // For each query, the highest score first, and the lowest key first among equal
-// scores.
+// scores. A query with fewer candidates than `columns` is padded with the key
+// kNoKey and a score of minus infinity.
 struct TopKRows {
-  size_t columns = 0;          // k, or the candidates if they are fewer
+  static constexpr uint64_t kNoKey = ~uint64_t{0};
+
+  size_t columns = 0;          // k, or the most candidates that a query has
   std::vector<uint64_t> keys;  // [q, columns]
   std::vector<float> scores;   // [q, columns]
+  uint64_t version = 0;        // that Replicas::TopK searched; 0 for a cluster
 };
 
 }  // namespace sdk

@@ -35,7 +35,8 @@ from paramo.rules import (BSP, FTRL, SGD, SSP, Adagrad, Adam, AdamW, Async,
                           PartialRowwiseAdam, RMSprop, Round, RowwiseAdagrad,
                           Rule, Schedule, Sync, UncorrectedAdam, Uniform,
                           Xavier, Zeros)
-from paramo.serving import Lookup, Replicas, ServedTable, ServedVersion
+from paramo.serving import (Lookup, Replicas, ServedTable, ServedTopK,
+                            ServedVersion)
 from paramo.snapshot import (CreatedSnapshot, RestorePlan, SnapshotInfo,
                              SnapshotProgress, SnapshotSchedule, SnapshotStore)
 from paramo.table import Ack, Table, TopK
@@ -73,7 +74,7 @@ __all__ = [
     "ResourceExhausted", "RestorePlan", "Round", "RowBatch",
     "RowwiseAdagrad",
     "Rule", "SGD", "SSP", "Schedule", "SchemaMismatch", "ServedTable",
-    "ServedVersion", "SessionExpired", "Shard",
+    "ServedTopK", "ServedVersion", "SessionExpired", "Shard",
     "SnapshotInfo", "SnapshotProgress", "SnapshotSchedule", "SnapshotStore",
     "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
     "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",

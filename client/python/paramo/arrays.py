@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import sys
+from collections.abc import Callable, Collection, Set
 from typing import Any
 
 import numpy as np
@@ -64,6 +65,32 @@ def array_of(value: Any, name: str, context: Context) -> npt.NDArray[Any]:
         raise context.invalid(
             f"{name} cannot be made an array: {error}",
             f"pass a NumPy array as {name}") from error
+
+
+def exclusions_of(
+    value: Any, queries: int, context: Context,
+    convert: Callable[[Any, Context], Keys],
+) -> Keys | list[Keys] | None:
+    """Returns the keys that all queries exclude, or a list of each query's.
+
+    `convert` checks one list of keys.
+    """
+    if value is None:
+        return None
+    if isinstance(value, (list, tuple)):
+        is_nested = bool(value) and (
+            isinstance(value[0], Collection) and getattr(value[0], "ndim", 1))
+    else:
+        value = array_of(value, "exclude", context)
+        is_nested = value.ndim > 1
+    if not is_nested:
+        return convert(value, context)
+    if len(value) != queries:
+        raise context.invalid(
+            f"exclude has {len(value)} lists of keys for {queries} queries",
+            "pass one list for each query, or one flat list for all of them")
+    return [convert(list(x) if isinstance(x, Set) else x, context)
+            for x in value]
 
 
 def keys_of(value: Any, context: Context) -> Keys:

@@ -13,7 +13,15 @@ import numpy as np
 import numpy.typing as npt
 
 from paramo import _core
-from paramo.arrays import Context, Keys, Rows, array_of, keys_of, rows_of
+from paramo.arrays import (
+    Context,
+    Keys,
+    Rows,
+    array_of,
+    exclusions_of,
+    keys_of,
+    rows_of,
+)
 from paramo.cluster import _choice, _count, _milliseconds, _note_connection
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.local_replicas import LocalReplicas
@@ -43,6 +51,12 @@ class ServedVersion(NamedTuple):
 
 
 Target = int | Version | ServedVersion | None
+
+
+class ServedTopK(TopK):
+    """The pair of `TopK`, with the number of the `version` that was searched."""
+
+    version: int = 0
 
 
 class Lookup(NamedTuple):
@@ -217,16 +231,17 @@ class Replicas:
         effort: int = 0,
         version: Target = None,
         deadline: float | None = None,
-    ) -> TopK:
-        """Finds the `k` best rows, with the shapes and limits of `Table.topk`.
+    ) -> ServedTopK:
+        """Finds the `k` best rows, with the arguments of `Table.topk`.
 
         Args:
             approximate: searches the index of `paramo serve --approximate`.
-            effort: candidates per query in the index, up to 16,384; 0 means
-                128. More give a higher recall.
+            effort: how much of the index to search, up to 16,384. 0 means 128,
+                which the serving process tunes for a recall of at least 0.95.
 
         Raises:
-            FailedPrecondition: the table has no index for this metric.
+            FailedPrecondition: the table has no index for this metric, or
+                `exclude` has a list for each query and a process runs 0.4.0.
         """
         context = Context("topk", *_names([table]))
         if hasattr(queries, "detach"):  # a model's output requires a gradient
@@ -236,7 +251,7 @@ class Replicas:
             raise context.invalid(
                 f"queries has shape {shape}", "pass [q, dim] or [dim]"
             )
-        columns, keys, scores = self._open().topk(
+        columns, keys, scores, number = self._open().topk(
             self._call(version, deadline),
             table,
             rows_of(queries, "queries", shape, context),
@@ -244,15 +259,17 @@ class Replicas:
             _count(k, "k"),
             bool(_choice(metric, "metric", {"dot": 0, "cosine": 1})),
             None if allow is None else _keys(allow, context),
-            None if exclude is None else _keys(exclude, context),
+            exclusions_of(exclude, math.prod(shape[:-1]), context, _keys),
             bool(approximate),
             _count(effort, "effort", least=0),
         )
         shape = (*shape[:-1], columns)
-        return TopK(
+        found = ServedTopK(
             np.frombuffer(keys, np.uint64).reshape(shape),
             np.frombuffer(scores, np.float32).reshape(shape),
         )
+        found.version = number
+        return found
 
     def status(self, *, deadline: float | None = None) -> list[dict[str, Any]]:
         """Returns each replica's `address` and its DescribeReplicaReply.

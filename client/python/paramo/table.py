@@ -7,8 +7,8 @@ from typing import Any, Iterator, Mapping, NamedTuple
 
 import numpy as np
 
-from paramo.arrays import (Context, Keys, Rows, array_of, keys_of, out_of,
-                           rows_of)
+from paramo.arrays import (Context, Keys, Rows, array_of, exclusions_of,
+                           keys_of, out_of, rows_of)
 from paramo.connection import Ack as Ack
 from paramo.connection import Connection
 from paramo.futures import Future
@@ -228,18 +228,21 @@ class Table:
             k: 1 to 4,096.
             metric: "dot" or "cosine". The cosine of a zero vector is 0.
             allow: [n] keys; if given, only these are candidates.
-            exclude: [m] keys that are not candidates. n + m is at most 131,072.
+            exclude: [m] keys that are not candidates, or one such list for
+                each query. All lists together have at most 131,072 keys.
             deadline: seconds per page of about 100 ms of a server's work; the
                 connection's if not given.
 
         Returns:
             Keys and scores, each [q, k], or [k] for a query of shape [dim].
-            They have fewer than k columns if there are fewer candidates.
+            They have fewer than k columns if there are fewer candidates. A
+            query that has fewer than the others is padded with the key
+            2**64 - 1 and a score of -inf.
 
         Raises:
             InvalidArgument: the array, a NaN or an infinity, or a limit.
             FailedPrecondition: a server runs a release before 0.3.0, or one
-                before 0.4.0 that would ignore `allow` or `exclude`.
+                that would ignore `allow` or this form of `exclude`.
             ResourceExhausted: other searches kept a server busy until the
                 deadline.
             NotFound, DeadlineExceeded: as for `pull`.
@@ -263,8 +266,9 @@ class Table:
                 f"or ({self.dim},)", "pass one row of the table's width for "
                 "each query")
         checked = rows_of(queries, "queries", shape, context)
-        allow, exclude = (None if x is None else keys_of(x, context)
-                          for x in (allow, exclude))
+        allow = None if allow is None else keys_of(allow, context)
+        exclude = exclusions_of(exclude, checked.size // self.dim, context,
+                                keys_of)
         self._await_steps(deadline)
         columns, keys, scores = self._cluster._topk(
             self._core, checked, k, metric, deadline, allow, exclude)

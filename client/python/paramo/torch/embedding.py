@@ -100,11 +100,13 @@ class _SingleTable(TableModule):
             queries: [q, dim] or [dim].
             metric: "dot" or "cosine".
             allow, exclude: [n] ids that are the only candidates, or are none.
+                `exclude` may also have one such list for each query.
             approximate, effort: as for `Replicas.topk`, if the module is
                 attached to a version. A cluster always searches exactly.
 
         Returns:
             Scores and keys in the order of `torch.topk`, each [q, k] or [k].
+            A query with too few candidates is padded with -inf and the id -1.
 
         Raises:
             InvalidArgument: no optimizer has created the table yet.
@@ -183,7 +185,7 @@ class _SingleTable(TableModule):
 def _unsigned(ids: Any) -> Any:
     """Hashed ids may be negative, unlike the keys of a `Table`."""
     if isinstance(ids, list | tuple | set | frozenset):
-        return [x % 2**64 if isinstance(x, int) else x for x in ids]
+        return [x % 2**64 if isinstance(x, int) else _unsigned(x) for x in ids]
     if isinstance(ids, Tensor):
         ids = ids.numpy(force=True)
     is_signed = isinstance(ids, np.ndarray) and ids.dtype.kind == "i"
