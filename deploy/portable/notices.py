@@ -25,7 +25,7 @@ COMPILED_IN = {
     "openblas",
     "xxhash",
 }
-DEBIAN_PACKAGES = ("libhnswlib-dev", "libjs-chart.js")
+DEBIAN_PACKAGES = ("libjs-chart.js",)
 INTRODUCTION = """\
 This wheel contains code of the projects below. Each folder has the project's
 licence and, for a package of conda-forge, the recipe that locates its source.

@@ -1,7 +1,9 @@
 #include "server/serving/layered_table.h"
 
 #include <cstring>
+#include <deque>
 #include <numeric>
+#include <utility>
 
 #include "common/base/status.h"
 
@@ -15,6 +17,7 @@ class LevelRows final : public RowSource {
       : table_(table), level_(level), proceed_(proceed) {}
 
   uint32_t dim() const override { return table_.dim; }
+  uint64_t size() const override { return layer().rows(); }
 
   absl::Status VisitAll(Visitor visit) const override {
     return table_.ScanLayer(layer(), [&](auto keys, auto values) {
@@ -83,7 +86,7 @@ absl::Status LayeredTable::Lookup(absl::Span<const Key> keys,
     if (value != nullptr) return codec->decode(value, dim, row);
     initializer.Fill(seed, keys[index], row, dim);
     if (codec->in_place) return;
-    // A 16-bit table rounds its initial values.
+    // A 16-bit or 8-bit table rounds its initial values.
     codec->encode(row, dim, /*seed=*/0, narrow.data());
     codec->decode(narrow.data(), dim, row);
   };
@@ -94,19 +97,32 @@ absl::Status LayeredTable::Lookup(absl::Span<const Key> keys,
   return absl::OkStatus();
 }
 
-absl::Status LayeredTable::Retrieve(Retrieval retrieval, bool approximate,
-                                    const Continue& proceed,
-                                    absl::Span<BestRows> best) const {
+absl::StatusOr<std::vector<BestRows>> LayeredTable::Retrieve(
+    const Retrieval& retrieval, bool approximate,
+    const Continue& proceed) const {
+  std::deque<LevelRows> sources;
+  std::vector<SearchPart> parts(levels.size());
+  // The tuner is that of the oldest index, and is null until that one is ready.
+  std::optional<RecallTuner*> tuner;
   for (size_t level = 0; level < levels.size(); ++level) {
-    const LevelRows source(*this, level, proceed);
-    retrieval.index = approximate ? levels[level].index.get() : nullptr;
-    PARAMO_ASSIGN_OR_RETURN(auto found, FindBest(retrieval, source));
-    PARAMO_RETURN_IF_ERROR(source.error());
-    for (size_t i = 0; i < best.size(); ++i) {
-      for (const ScoredRow& row : found[i].Sorted()) best[i].Add(row);
-    }
+    parts[level].rows = &sources.emplace_back(*this, level, proceed);
+    LevelIndex* const index = levels[level].index.get();
+    if (!approximate || index == nullptr) continue;
+    parts[level].index = index->lists();
+    if (tuner.has_value()) continue;
+    tuner = parts[level].index != nullptr ? &index->tuner() : nullptr;
   }
-  return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(Retrieved result, FindBest(retrieval, dim, parts,
+                                                     tuner.value_or(nullptr)));
+  for (const LevelRows& source : sources)
+    PARAMO_RETURN_IF_ERROR(source.error());
+  if (approximate) meter->Record(retrieval.k, result);
+  return std::move(result.best);
+}
+
+absl::StatusOr<std::unique_ptr<ListIndex>> LayeredTable::BuildIndex(
+    size_t level, Similarity similarity, const Continue& proceed) const {
+  return ListIndex::Build(LevelRows(*this, level, proceed), similarity);
 }
 
 absl::Status LayeredTable::ScanLayer(

@@ -12,12 +12,11 @@
 #include "common/ranking/retrieval.h"
 #include "server/rule/initializer.h"
 #include "server/serving/layer.h"
+#include "server/serving/level_index.h"
+#include "server/serving/search_meter.h"
 #include "server/serving/sharding.h"
 
 namespace paramo::serving {
-
-// Fails when nobody needs the result of a long operation any more.
-using Continue = std::function<absl::Status()>;
 
 // Errors: those of Layer. Threads: any, once it is filled in.
 struct LayeredTable {
@@ -25,7 +24,7 @@ struct LayeredTable {
   struct Level {
     std::string id;  // in the LayerCache
     std::shared_ptr<const Layer> layer;
-    std::shared_ptr<const GraphIndex> index;  // may be null
+    std::shared_ptr<LevelIndex> index;  // may be null
   };
 
   // Writes the rows of `keys` at `indexes`, and leaves the others unchanged.
@@ -33,10 +32,14 @@ struct LayeredTable {
   absl::Status Lookup(absl::Span<const Key> keys, std::vector<uint32_t> indexes,
                       char* values, char* found) const;
 
-  // Adds the best rows of each query to `best` [q].
-  absl::Status Retrieve(Retrieval retrieval, bool approximate,
-                        const Continue& proceed,
-                        absl::Span<BestRows> best) const;
+  // Returns the best rows of each query, as FindBest does. An `approximate`
+  // search needs `indexed_for`, and scans the levels whose index is not ready.
+  absl::StatusOr<std::vector<BestRows>> Retrieve(const Retrieval& retrieval,
+                                                 bool approximate,
+                                                 const Continue& proceed) const;
+
+  absl::StatusOr<std::unique_ptr<ListIndex>> BuildIndex(
+      size_t level, Similarity similarity, const Continue& proceed) const;
 
   // Visits the rows of one of its layers as f32.
   absl::Status ScanLayer(
@@ -54,7 +57,8 @@ struct LayeredTable {
   const Codec* codec = nullptr;  // of the values in the layers
   Sharding sharding;             // every replica has all of a dense tensor
   std::optional<Similarity> indexed_for;
-  std::vector<Level> levels;  // oldest first; later ones override
+  SearchMeter* meter = nullptr;  // set together with indexed_for
+  std::vector<Level> levels;     // oldest first; later ones override
 };
 
 }  // namespace paramo::serving

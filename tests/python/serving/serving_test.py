@@ -138,33 +138,6 @@ def test_rows_move_into_memory_when_there_is_room(cluster, name, tmp_path):
         assert (client.lookup({table.name: [5]}).rows[table.name] == 1).all()
 
 
-def test_the_index_follows_the_version(cluster, name, tmp_path):
-    table = make_model(cluster, name, 10_000, init=paramo.Normal(1))
-    release(cluster, name, tmp_path)
-    old = table.topk(QUERIES, 10, "cosine").keys
-
-    def search(**options):
-        return client.topk(
-            table.name, QUERIES, 10, "cosine", approximate=True, **options
-        ).keys
-
-    def recall(found, exact):
-        return np.mean([np.isin(*x) for x in zip(exact, found, strict=True)])
-
-    flag = f"--approximate={table.name}:cosine"
-    with serve(name, tmp_path, flag, shards=2) as (local, client):
-        table.delete(np.unique(old[:, 0]))
-        table.assign(np.arange(20) + 10**6, QUERIES)
-        local.wait_for(release(cluster, name, tmp_path))
-        assert_array_equal(search()[:, 0], np.arange(20) + 10**6)
-        assert not np.isin(search(), old[:, 0]).any()
-        assert recall(search(), table.topk(QUERIES, 10, "cosine").keys) >= 0.95
-        assert recall(search(version=1), old) >= 0.95
-        assert recall(search(version=1, effort=1), old) < 1  # it is no scan
-        with pytest.raises(paramo.FailedPrecondition, match="--approximate"):
-            client.topk(table.name, QUERIES, 10, approximate=True)
-
-
 @pytest.fixture(scope="module")
 def shop(cluster, tmp_path_factory):
     store = tmp_path_factory.mktemp("store")

@@ -4,8 +4,12 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <cmath>
+#include <memory>
 #include <numeric>
 #include <optional>
+#include <thread>
+#include <utility>
 #include <vector>
 
 #include "common/base/random.h"
@@ -14,13 +18,21 @@ namespace paramo {
 namespace {
 
 constexpr uint32_t kWidth = 19;  // whole SIMD vectors and a remainder
-constexpr size_t kRowCount = 2000;
+constexpr size_t kRowCount = 4000;
 
-std::vector<float> RandomRows(uint64_t seed, size_t rows) {
+// Vectors around 20 centres, with lengths that vary by a factor of five. They
+// are so short that 1 minus a dot product is always 1 in float32.
+std::vector<float> ClusteredRows(uint64_t seed, size_t rows) {
   BitGen random(seed);
-  std::vector<float> values(rows * kWidth);
-  // So short that 1 minus a dot product is always 1 in float32.
-  for (float& x : values) x = static_cast<float>(random.Uniform() - 0.5) / 1e5F;
+  std::vector<float> values;
+  for (size_t row = 0; row < rows; ++row) {
+    BitGen centre(1000 + random.Below(20));
+    const double length = 1e-5 / (0.2 + 0.8 * random.Uniform());
+    for (size_t i = 0; i < kWidth; ++i) {
+      const double x = centre.Uniform() + random.Uniform() / 2 - 0.75;
+      values.push_back(static_cast<float>(length * x));
+    }
+  }
   return values;
 }
 
@@ -32,90 +44,181 @@ std::vector<Key> KeysOf(BestRows& best) {
 
 // Row i has key i.
 struct Matrix : RowSource {
-  Matrix() { std::iota(keys.begin(), keys.end(), Key{0}); }
-
   uint32_t dim() const override { return kWidth; }
+  uint64_t size() const override { return values.size() / kWidth; }
   absl::Status VisitAll(Visitor visit) const override {
-    ++scans;
+    std::vector<Key> keys(size());
+    std::iota(keys.begin(), keys.end(), Key{0});
     visit(keys, values);
     return absl::OkStatus();
   }
   absl::Status VisitKeys(absl::Span<const Key> wanted,
                          Visitor visit) const override {
     for (const Key key : wanted) {
-      if (key < kRowCount) visit({key}, {&values[key * kWidth], kWidth});
+      if (key < size()) visit({key}, {&values[key * kWidth], kWidth});
     }
     return absl::OkStatus();
   }
   bool Hides(Key key) const override { return key >= visible; }
 
-  std::vector<Key> keys = std::vector<Key>(kRowCount);
-  std::vector<float> values = RandomRows(1, kRowCount);
-  Key visible = kRowCount;
-  mutable int scans = 0;
+  std::vector<float> values = ClusteredRows(1, kRowCount);
+  Key visible = ~Key{0};
 };
 
 class IndexedRetrieval : public testing::TestWithParam<Similarity> {
  protected:
-  void SetUp() override {
-    ASSERT_TRUE(index_.Add(rows_.keys, rows_.values).ok());
+  void SetUp() override { BuildIndex(); }
+  void BuildIndex() { index_ = ListIndex::Build(rows_, GetParam()).value(); }
+
+  Retrieved Find(absl::Span<const float> queries, size_t k, RecallTuner* tuner,
+                 const SearchFilter& filter = {}, size_t effort = 0) const {
+    return FindBest({queries, k, GetParam(), filter, effort}, kWidth,
+                    {SearchPart{&rows_, index_.get()}}, tuner)
+        .value();
   }
 
-  BestRows Find(uint64_t seed, size_t k, const GraphIndex* index,
-                const SearchFilter& filter = {}) {
-    const std::vector<float> query = RandomRows(seed, 1);
-    return FindBest({query, k, GetParam(), filter, index}, rows_).value()[0];
+  void Calibrate(size_t k) {
+    Find(ClusteredRows(2, kCalibrationQueries), k, &tuner_);
+  }
+
+  // A hit has the exact score too.
+  double MeasureRecall(size_t k, const SearchFilter& filter = {},
+                       size_t effort = 0) {
+    Retrieved exact = Find(queries_, k, nullptr, filter);
+    Retrieved found = Find(queries_, k, &tuner_, filter, effort);
+    EXPECT_GE(found.indexed_queries, 84U);
+    size_t hits = 0;
+    for (size_t i = 0; i < found.best.size(); ++i) {
+      for (const ScoredRow& row : found.best[i].Sorted()) {
+        hits += std::ranges::count(exact.best[i].Sorted(), row);
+      }
+    }
+    return static_cast<double>(hits) / static_cast<double>(100 * k);
   }
 
   Matrix rows_;
-  GraphIndex index_{kWidth, GetParam(), kRowCount};
+  const std::vector<float> queries_ = ClusteredRows(3, 100);
+  std::unique_ptr<ListIndex> index_;
+  RecallTuner tuner_;
 };
 
-TEST_P(IndexedRetrieval, FindsMostOfTheBestRowsWithExactScoresAndNoScan) {
+TEST_P(IndexedRetrieval, MeetsTheTargetWithHiddenRowsAndExclusions) {
   rows_.visible = kRowCount / 2;
-  for (const size_t excluded : {0, 100}) {
-    size_t hits = 0;
-    for (uint64_t seed = 2; seed < 22; ++seed) {
-      BestRows exact = Find(seed, excluded + 10, nullptr);
-      std::vector<Key> seen = KeysOf(exact);
-      seen.resize(excluded);
-      rows_.scans = 0;
-      BestRows found =
-          Find(seed, 10, &index_, *SearchFilter::Create(std::nullopt, seen));
-      EXPECT_EQ(rows_.scans, 0);
-      for (const ScoredRow& row : found.Sorted()) {
-        hits += std::ranges::count(exact.Sorted().last(10), row);
-      }
-    }
-    EXPECT_GE(hits, 190U) << excluded << " keys excluded";
+  Calibrate(10);
+  EXPECT_GE(MeasureRecall(10), kRecallTarget);
+  std::vector<std::vector<Key>> seen;
+  Retrieved best = Find(queries_, 20, nullptr);
+  for (BestRows& rows : best.best) seen.push_back(KeysOf(rows));
+  EXPECT_GE(
+      MeasureRecall(10, *SearchFilter::Create(std::nullopt, {}, seen, 100)),
+      kRecallTarget);
+}
+
+TEST_P(IndexedRetrieval, EffortTradesRecall) {
+  Calibrate(10);
+  EXPECT_LT(MeasureRecall(10, {}, 1), kRecallTarget);
+  EXPECT_EQ(MeasureRecall(10, {}, kSearchEffortMax), 1);
+}
+
+// Invariant 1 of RecallTuner.
+TEST_P(IndexedRetrieval, ARepeatedQueryDoesNotCalibrate) {
+  const std::vector<float> query = ClusteredRows(2, 1);
+  for (size_t i = 0; i < 2 * kCalibrationQueries; ++i) {
+    EXPECT_EQ(Find(query, 10, &tuner_).indexed_queries, 0U);
   }
+  Calibrate(10);
+  EXPECT_EQ(Find(query, 10, &tuner_).indexed_queries, 1U);
+  EXPECT_EQ(Find(query, 100, &tuner_).indexed_queries, 0U);
+}
+
+TEST_P(IndexedRetrieval, ScansIfThatIsCheaper) {
+  Calibrate(2000);
+  EXPECT_TRUE(tuner_.setting(2000).is_calibrated);
+  EXPECT_EQ(Find(ClusteredRows(4, 3), 2000, &tuner_).indexed_queries, 0U);
 }
 
 TEST_P(IndexedRetrieval, ReturnsAllCandidatesIfTheyAreFewerThanK) {
+  Calibrate(10);
   rows_.visible = 3;
-  BestRows all = Find(2, 10, &index_);
-  EXPECT_THAT(KeysOf(all), testing::UnorderedElementsAre(0, 1, 2));
+  const std::vector<float> query = ClusteredRows(4, 1);
+  Retrieved all = Find(query, 10, &tuner_);
+  EXPECT_EQ(all.indexed_queries, 1U);
+  EXPECT_THAT(KeysOf(all.best[0]), testing::UnorderedElementsAre(0, 1, 2));
   const std::vector<Key> allow = {2, 9999, 1, 2, 7};
-  BestRows some = Find(2, 10, &index_, *SearchFilter::Create(allow, {1}));
-  EXPECT_THAT(KeysOf(some), testing::ElementsAre(2));
-  EXPECT_EQ(rows_.scans, 1);
+  Retrieved some = Find(query, 10, &tuner_, *SearchFilter::Create(allow, {1}));
+  EXPECT_THAT(KeysOf(some.best[0]), testing::ElementsAre(2));
+}
+
+TEST_P(IndexedRetrieval, LeavesTiesAndZeroQueriesToAScan) {
+  rows_.values.assign(size_t{20000} * kWidth, 1);
+  BuildIndex();
+  for (const float element : {0.0F, 1.0F}) {
+    const std::vector<float> query(kWidth, element);
+    double work = 0;
+    EXPECT_EQ(index_->Propose(
+                  {query, 3, 1, -INFINITY}, [](Key) { return true; }, work),
+              std::nullopt);
+  }
+}
+
+TEST_P(IndexedRetrieval, FindsRowsWhoseSquaresOverflow) {
+  std::fill_n(&rows_.values[size_t{7} * kWidth], kWidth, 1e30F);
+  BuildIndex();
+  Calibrate(1);
+  Retrieved found = Find(std::vector<float>(kWidth, 1), 1, &tuner_);
+  EXPECT_THAT(KeysOf(found.best[0]), testing::ElementsAre(7));
+}
+
+TEST_P(IndexedRetrieval, ThreadsShareOneTuner) {
+  std::vector<std::thread> threads;
+  for (uint64_t seed = 10; seed < 13; ++seed) {
+    threads.emplace_back([this, seed] {
+      for (uint64_t i = 0; i < 10; ++i) {
+        Find(ClusteredRows(seed * 100 + i, 4), 10, &tuner_);
+      }
+    });
+  }
+  for (std::thread& thread : threads) thread.join();
+  EXPECT_GE(MeasureRecall(10), kRecallTarget);
 }
 
 INSTANTIATE_TEST_SUITE_P(Similarities, IndexedRetrieval,
                          testing::Values(Similarity::kDot,
                                          Similarity::kCosine));
 
+// Invariants 2 and 3.
+TEST(RecallTuner, SearchesHarderOnceRecallIsBelowTheTarget) {
+  RecallTuner tuner;
+  uint64_t hash = 0;
+  const auto record = [&](size_t count, float reach, double recall) {
+    for (size_t i = 0; i < count; ++i) {
+      tuner.Record(10, {++hash, {1, reach}, recall, 0});
+    }
+  };
+  record(kCalibrationQueries, 2, 1);
+  EXPECT_TRUE(tuner.setting(10).is_calibrated);
+  EXPECT_EQ(tuner.setting(10).reach, 2);
+  // The average is 0.5 + 0.5 x (63 / 64)^n: 0.955 for n = 6, and 0.948 for 7.
+  record(6, 8, 0.5);
+  EXPECT_TRUE(tuner.setting(10).is_calibrated);
+  EXPECT_EQ(tuner.setting(10).reach, 8);
+  record(1, 8, 0.5);
+  EXPECT_FALSE(tuner.setting(10).is_calibrated);
+}
+
 TEST(Retrieval, RefusesInputPastItsLimits) {
   std::vector<Key> keys(kFilterKeysMax);
   EXPECT_TRUE(SearchFilter::Create(keys, {}).ok());
-  EXPECT_TRUE(
-      absl::IsInvalidArgument(SearchFilter::Create(keys, {1}).status()));
+  for (const auto& filter :
+       {SearchFilter::Create(keys, {1}),
+        SearchFilter::Create(keys, {}, {std::vector<Key>{1}}, 1),
+        SearchFilter::Create(std::nullopt, {}, {std::vector<Key>{1}}, 2)}) {
+    EXPECT_TRUE(absl::IsInvalidArgument(filter.status()));
+  }
   EXPECT_TRUE(absl::IsInvalidArgument(
-      FindBest({.queries = {}, .k = 1, .effort = kSearchEffortMax + 1},
-               Matrix())
+      FindBest({.queries = {}, .k = 1, .effort = kSearchEffortMax + 1}, kWidth,
+               {}, nullptr)
           .status()));
-  GraphIndex index(1, Similarity::kDot, 1);
-  EXPECT_TRUE(absl::IsResourceExhausted(index.Add({1, 2}, {1, 2})));
 }
 
 }  // namespace

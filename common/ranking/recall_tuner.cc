@@ -1,0 +1,106 @@
+#include "common/ranking/recall_tuner.h"
+
+#include <algorithm>
+#include <bit>
+#include <cmath>
+#include <limits>
+#include <numeric>
+
+#include "common/base/random.h"
+
+namespace paramo {
+namespace {
+
+constexpr double kBinsPerOctave = 16;
+// A sample loses half of its weight over the next 177.
+constexpr double kSampleDecay = 1 - 1.0 / 256;
+// An exact search of 10^6 rows costs as much as 100 to 300 others.
+constexpr double kGapMax = 1024;
+constexpr size_t kSamplesPerRequestMax = 16;
+
+}  // namespace
+
+double AverageRecall(double average, double recall, size_t k) {
+  return std::lerp(average, recall, std::min<size_t>(k, 10) / 640.0);
+}
+
+// The samples are spread over the request, whose queries may be sorted.
+std::vector<uint32_t> RecallTuner::ChooseSamples(
+    size_t k, absl::Span<const float> queries, size_t dim) {
+  const size_t count = queries.size() / dim;
+  std::vector<uint32_t> chosen;
+  const MutexLock lock(mu_);
+  State& state = states_[std::bit_width(k)];
+  if (!state.setting.is_calibrated) {
+    std::set<uint64_t> hashes = state.hashes;
+    const size_t wanted = kCalibrationQueries - hashes.size();
+    const size_t stride = std::max<size_t>(1, count / wanted);
+    for (size_t i = 0; i < count && chosen.size() < wanted; i += stride) {
+      const uint64_t hash = HashQuery(queries.subspan(i * dim, dim));
+      if (hashes.insert(hash).second) chosen.push_back(i);
+    }
+    return chosen;
+  }
+  state.unsampled += static_cast<double>(count);
+  const size_t due = std::min({static_cast<size_t>(state.unsampled / state.gap),
+                               count, kSamplesPerRequestMax});
+  if (due == 0) return chosen;
+  // A varying offset avoids a fixed position in requests of a fixed form.
+  const size_t offset =
+      BitGen(HashQuery(queries.first(dim))).Below(count / due);
+  for (size_t i = 0; i < due; ++i) chosen.push_back(offset + i * (count / due));
+  state.unsampled = 0;
+  return chosen;
+}
+
+void RecallTuner::Record(size_t k, const RecallSample& sample) {
+  const MutexLock lock(mu_);
+  State& state = states_[std::bit_width(k)];
+  Setting& setting = state.setting;
+  if (setting.is_calibrated) {
+    state.recall = AverageRecall(state.recall, sample.recall, k);
+    // Samples become rarer while they are good, and frequent after a bad one.
+    state.gap = std::clamp(1.1 * state.gap * sample.recall * sample.recall, 4.0,
+                           kGapMax);
+    if (state.recall < kRecallTarget) state = {};
+  }
+  if (!setting.is_calibrated) {
+    if (!state.hashes.insert(sample.query_hash).second) return;
+    setting.is_calibrated = state.hashes.size() == kCalibrationQueries;
+  }
+  for (double& share : state.shares) share *= kSampleDecay;
+  for (const float reach : sample.reaches) {
+    const double bin =
+        reach > 1 ? std::ceil(kBinsPerOctave * std::log2(reach)) : 0;
+    state.shares[static_cast<size_t>(std::min<double>(bin, kBins - 1))] +=
+        1.0 / static_cast<double>(sample.reaches.size());
+  }
+  setting.reach = ChooseReach(state);
+  setting.work = std::lerp(setting.work, sample.work, 1.0 / 16);
+}
+
+RecallTuner::Setting RecallTuner::setting(size_t k) const {
+  const MutexLock lock(mu_);
+  const auto state = states_.find(std::bit_width(k));
+  return state == states_.end() ? State().setting : state->second.setting;
+}
+
+uint64_t RecallTuner::HashQuery(absl::Span<const float> query) {
+  uint64_t hash = 0;
+  for (const float x : query) hash = Mix64(hash ^ std::bit_cast<uint32_t>(x));
+  return hash;
+}
+
+// A later query needs more than all n samples with a probability of 1 / (n +
+// 1), so one sample's weight is taken from the misses that are allowed.
+float RecallTuner::ChooseReach(const State& state) {
+  const auto& shares = state.shares;
+  const double total = std::accumulate(shares.begin(), shares.end(), 0.0);
+  double allowed = std::max(0.0, total * (1 - kRecallTarget) / 2 - 1);
+  size_t bin = kBins - 1;
+  while (bin > 0 && shares[bin] <= allowed) allowed -= shares[bin--];
+  if (bin == kBins - 1) return std::numeric_limits<float>::infinity();
+  return static_cast<float>(std::exp2(bin / kBinsPerOctave));
+}
+
+}  // namespace paramo

@@ -1,0 +1,81 @@
+// Chooses how much of an index to search, from real queries that are also
+// answered exactly. See docs/internals/retrieval.md.
+#pragma once
+
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <set>
+#include <vector>
+
+#include "absl/types/span.h"
+#include "common/base/mutex.h"
+
+namespace paramo {
+
+inline constexpr double kRecallTarget = 0.95;
+
+// The distinct queries that are answered exactly before an index is used.
+inline constexpr size_t kCalibrationQueries = 64;
+
+// What the exact answer to one query says about the index.
+struct RecallSample {
+  uint64_t query_hash = 0;
+  // For each of the best rows that is in an index, ListIndex::ComputeReach.
+  std::vector<float> reaches;
+  // Of a search at the tuned reach; 1 if the index was not in use yet.
+  double recall = 1;
+  double work = 0;  // of that search, as in ListIndex::Propose
+};
+
+// Returns the moving average of recall after one more sample. It covers about
+// 64 queries, or 640 rows if k is below 10.
+double AverageRecall(double average, double recall, size_t k);
+
+// Values of k within a factor of two share their state.
+//
+// Invariants:
+// 1. No setting is calibrated before kCalibrationQueries distinct queries.
+// 2. The reach misses at most half of the rows that kRecallTarget allows, in
+//    the recent samples.
+// 3. If the measured recall falls below kRecallTarget, calibration restarts.
+//
+// Threads: any.
+class RecallTuner {
+ public:
+  struct Setting {
+    float reach = 0;
+    double work = 0;  // of an average query
+    bool is_calibrated = false;
+  };
+
+  // Returns the queries to answer exactly and to Record, in ascending order.
+  // Shapes: queries [q, dim].
+  std::vector<uint32_t> ChooseSamples(size_t k, absl::Span<const float> queries,
+                                      size_t dim);
+  void Record(size_t k, const RecallSample& sample);
+  Setting setting(size_t k) const;
+
+  static uint64_t HashQuery(absl::Span<const float> query);
+
+ private:
+  // Bin i holds the reaches up to 2^(i / 16), and the last one all others.
+  static constexpr size_t kBins = 160;
+
+  struct State {
+    Setting setting = {.reach = 1};
+    std::set<uint64_t> hashes;              // of the calibration's queries
+    std::array<double, kBins> shares = {};  // each sample adds 1 in all
+    double recall = 1;
+    double gap = 4;        // queries from one sample to the next
+    double unsampled = 0;  // queries since the last sample
+  };
+
+  static float ChooseReach(const State& state);
+
+  mutable Mutex mu_;
+  std::map<size_t, State> states_ ABSL_GUARDED_BY(mu_);  // by bit width of k
+};
+
+}  // namespace paramo
