@@ -105,7 +105,7 @@ def test_the_frameworks_also_train_the_hybrid(terminal, address, package):
     "page",
     ["attach", "tables", "python", "pytorch", "snapshots", "import_export",
      "collectives", "compression", "security", "federated", "models",
-     "versions", "erasing", "data_position"],
+     "versions", "erasing", "retrieval", "data_position"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
     if "import torch" in read(f"docs/{page}.md"):
