@@ -4,6 +4,7 @@
 #include <chrono>
 #include <ctime>
 #include <optional>
+#include <set>
 #include <string>
 #include <thread>
 #include <type_traits>
@@ -48,6 +49,11 @@ class OperationRunner : public std::enable_shared_from_this<OperationRunner> {
     changed_.NotifyAll();
   }
 
+  absl::Duration LongestWait() {
+    MutexLock lock(mu_);
+    return waits_.empty() ? absl::ZeroDuration() : Now() - *waits_.begin();
+  }
+
   absl::Duration TakeCpuTime() {
     MutexLock lock(mu_);
     return std::exchange(cpu_time_, absl::ZeroDuration());
@@ -75,9 +81,11 @@ class OperationRunner : public std::enable_shared_from_this<OperationRunner> {
 
   bool WaitFor(const bool& done) {
     MutexLock lock(mu_);
+    const auto wait = waits_.insert(Now());
     while (!done && Now() < deadline_) {
       changed_.WaitFor(mu_, std::min(deadline_ - Now(), absl::Hours(1)));
     }
+    waits_.erase(wait);
     return done;
   }
 
@@ -85,6 +93,7 @@ class OperationRunner : public std::enable_shared_from_this<OperationRunner> {
   CondVar changed_;
   absl::Duration deadline_ ABSL_GUARDED_BY(mu_) = absl::InfiniteDuration();
   absl::Duration cpu_time_ ABSL_GUARDED_BY(mu_);
+  std::multiset<absl::Duration> waits_ ABSL_GUARDED_BY(mu_);  // their starts
 };
 
 namespace {
@@ -204,6 +213,10 @@ absl::StatusOr<std::unique_ptr<BlobStore>> StoreInterrupter::Open(
 
 void StoreInterrupter::Interrupt(absl::Duration grace) const {
   runner_->Interrupt(grace);
+}
+
+absl::Duration StoreInterrupter::LongestWait() const {
+  return runner_->LongestWait();
 }
 
 absl::Duration StoreInterrupter::TakeCpuTime() const {

@@ -33,6 +33,9 @@ class StoreInterrupter {
   // grace period leaves time to clean up in a store that responds.
   void Interrupt(absl::Duration grace) const;
 
+  // How long the oldest operation in progress has taken so far, or zero.
+  absl::Duration LongestWait() const;
+
   // The CPU time of the operations that have ended since the last call.
   absl::Duration TakeCpuTime() const;
 
