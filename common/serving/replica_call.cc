@@ -6,6 +6,7 @@
 #include <grpcpp/impl/codegen/proto_utils.h>
 
 #include <algorithm>
+#include <bit>
 #include <list>
 #include <memory>
 #include <string>
@@ -14,6 +15,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
+#include "common/serving/overload.h"
 #include "common/transport/grpc_time.h"
 #include "common/transport/grpc_tls.h"
 #include "common/transport/settings.h"
@@ -31,7 +33,7 @@ constexpr absl::Duration kCancelPollPeriod = absl::Milliseconds(100);
 bool IsTransient(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsCancelled(status) ||
          absl::IsUnknown(status) || absl::IsInternal(status) ||
-         absl::IsResourceExhausted(status);
+         (absl::IsResourceExhausted(status) && !IsOverloaded(status));
 }
 
 // What the calls of one CallReplicas share.
@@ -49,6 +51,7 @@ class Failover {
   struct Attempt {
     Failover* owner = nullptr;
     size_t replica = 0;
+    absl::Duration started_at;
     std::shared_ptr<grpc::Channel> channel;
     grpc::ClientContext context;
     std::unique_ptr<grpc::ClientAsyncResponseReader<grpc::ByteBuffer>> reader;
@@ -57,7 +60,13 @@ class Failover {
   };
 
   Failover(CallGroup& group, ReplicaCall& call)
-      : group_(group), call_(call), order_(call.replicas->ChooseOrder()) {}
+      : group_(group),
+        call_(call),
+        // The size of a request stands for its number of keys or queries.
+        kind_(absl::StrCat(group.path,
+                           std::bit_width(call.request->ByteSizeLong()))),
+        order_(call.replicas->ChooseOrder()),
+        hedge_after_(call.replicas->SlowAfter(kind_)) {}
 
   bool settled() const { return done_ && attempts_.empty(); }
 
@@ -68,9 +77,10 @@ class Failover {
     if (now >= due_) {
       if (next_ == order_.size() && MayRepeat()) next_ = 0;
       while (next_ < order_.size() && IsWaitingFor(order_[next_])) ++next_;
-      if (next_ < order_.size()) Start(order_[next_++]);
-      due_ =
-          now + std::min(group_.policy.hedge_after, group_.policy.timeout / 4);
+      if (!replaces_attempt_) hedge_after_ *= 2;
+      if (next_ < order_.size() && MayStart(now)) Start(order_[next_++], now);
+      replaces_attempt_ = false;
+      due_ = now + std::min(hedge_after_, group_.policy.timeout / 4);
     }
     return std::min(due_, group_.deadline);
   }
@@ -80,12 +90,7 @@ class Failover {
       attempt.status = grpc::SerializationTraits<MessageLite>::Deserialize(
           &attempt.reply, call_.reply);
     }
-    if (!done_ && attempt.status.ok()) {
-      for (const Attempt& slower : attempts_) {
-        if (&slower == &attempt) break;
-        call_.replicas->ReportFailure(slower.replica);
-      }
-    }
+    if (!done_ && attempt.status.ok()) ReportLatencies(attempt);
     const absl::Status status = done_ ? absl::OkStatus() : Diagnose(attempt);
     attempts_.remove_if([&](const Attempt& one) { return &one == &attempt; });
     if (done_) return;
@@ -104,8 +109,15 @@ class Failover {
   }
 
  private:
-  void Start(size_t replica) {
+  bool MayStart(absl::Duration now) const {
+    return replaces_attempt_ || attempts_.empty() ||
+           now - attempts_.back().started_at >= group_.policy.timeout / 4 ||
+           call_.replicas->TryHedge();
+  }
+
+  void Start(size_t replica, absl::Duration now) {
     Attempt& attempt = attempts_.emplace_back();
+    attempt.started_at = now;
     attempt.owner = this;
     attempt.replica = replica;
     attempt.channel = call_.replicas->ChannelTo(replica);
@@ -117,6 +129,16 @@ class Failover {
                                            *call_.request, &group_.queue);
     attempt.reader->StartCall();
     attempt.reader->Finish(&attempt.reply, &attempt.status, &attempt);
+  }
+
+  void ReportLatencies(const Attempt& winner) {
+    const absl::Duration now = group_.clock.Now();
+    ReplicaSet& replicas = *call_.replicas;
+    replicas.ReportReply(winner.replica, kind_, now - winner.started_at);
+    for (const Attempt& slower : attempts_) {
+      if (&slower == &winner) break;
+      replicas.ReportOvertaken(slower.replica, kind_, now - slower.started_at);
+    }
   }
 
   // Returns the attempt's status, and tells the set about a faulty replica.
@@ -144,6 +166,7 @@ class Failover {
     if (absl::IsDeadlineExceeded(status)) return Finish(TimeoutError());
     if (error_.ok() || IsTransient(error_)) error_ = status;
     due_ = group_.clock.Now();
+    replaces_attempt_ = true;
     if (next_ < order_.size()) return;
     if (!MayRepeat() && attempts_.empty()) return Finish(error_);
     due_ += backoff_;
@@ -169,9 +192,12 @@ class Failover {
 
   CallGroup& group_;
   ReplicaCall& call_;
+  const std::string kind_;
   const std::vector<size_t> order_;
-  size_t next_ = 0;              // in order_
-  std::list<Attempt> attempts_;  // in progress, oldest first
+  absl::Duration hedge_after_;
+  bool replaces_attempt_ = true;  // the next attempt is not a hedge
+  size_t next_ = 0;               // in order_
+  std::list<Attempt> attempts_;   // in progress, oldest first
   absl::Duration due_ = -absl::InfiniteDuration();
   absl::Duration backoff_ = kBackoffMin;
   absl::Status error_;

@@ -25,16 +25,15 @@ struct ReplicaCall {
 
 struct CallPolicy {
   absl::Duration timeout;  // finite
-  // A request that has waited this long, or a quarter of the timeout, also goes
-  // to the next replica, and the first reply counts.
-  absl::Duration hedge_after = absl::Milliseconds(200);
   // Whether to start over after all replicas have failed transiently.
   bool repeats = true;
   std::function<bool()> cancelled = nullptr;  // polled while waiting
 };
 
 // Runs the calls concurrently on this thread, and sets the status of each.
-// Returns the first error.
+// Returns the first error. A request that is slow (see CopyRanking), or has
+// waited a quarter of the timeout, also goes to the next replica, and the first
+// reply counts.
 // Errors: those of the replicas; DEADLINE_EXCEEDED if none answered; CANCELLED
 absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
                           const CallPolicy& policy);

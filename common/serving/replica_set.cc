@@ -3,8 +3,6 @@
 #include <grpcpp/channel.h>
 #include <grpcpp/support/channel_arguments.h>
 
-#include <algorithm>
-#include <numeric>
 #include <utility>
 
 #include "common/base/limits.h"
@@ -13,39 +11,50 @@
 #include "common/transport/settings.h"
 
 namespace paramo::serving {
-namespace {
-
-constexpr absl::Duration kAvoidTime = absl::Seconds(2);
-
-}  // namespace
 
 ReplicaSet::ReplicaSet(std::vector<std::string> addresses,
                        tls::CredentialsPtr tls)
     : addresses_(std::move(addresses)),
       tls_(std::move(tls)),
-      states_(addresses_.size()),
-      turn_(MakeRandomId()) {}
+      channels_(addresses_.size()),
+      ranking_(addresses_.size(), MakeRandomId()) {}
 
 std::vector<size_t> ReplicaSet::ChooseOrder() {
-  std::vector<size_t> order(addresses_.size());
-  std::iota(order.begin(), order.end(), 0);
-  const absl::Duration now = clock_.Now();
   const MutexLock lock(mu_);
-  const auto avoided =
-      std::partition(order.begin(), order.end(), [&](size_t replica) {
-        mu_.AssertHeld();
-        return states_[replica].avoided_until <= now;
-      });
-  if (const size_t healthy = avoided - order.begin(); healthy > 1) {
-    std::rotate(order.begin(), order.begin() + turn_++ % healthy, avoided);
-  }
-  return order;
+  return ranking_.ChooseOrder(clock_.Now());
+}
+
+absl::Duration ReplicaSet::SlowAfter(const std::string& kind) {
+  const MutexLock lock(mu_);
+  return ranking_.SlowAfter(kind);
+}
+
+bool ReplicaSet::TryHedge() {
+  const MutexLock lock(mu_);
+  return ranking_.TryHedge();
+}
+
+void ReplicaSet::ReportReply(size_t replica, const std::string& kind,
+                             absl::Duration latency) {
+  const MutexLock lock(mu_);
+  ranking_.ReportReply(replica, kind, latency, clock_.Now());
+}
+
+void ReplicaSet::ReportOvertaken(size_t replica, const std::string& kind,
+                                 absl::Duration waited) {
+  const MutexLock lock(mu_);
+  ranking_.ReportOvertaken(replica, kind, waited, clock_.Now());
+}
+
+void ReplicaSet::ReportFailure(size_t replica) {
+  const MutexLock lock(mu_);
+  ranking_.ReportFailure(replica, clock_.Now());
 }
 
 std::shared_ptr<grpc::Channel> ReplicaSet::ChannelTo(size_t replica) {
   {
     const MutexLock lock(mu_);
-    if (states_[replica].channel != nullptr) return states_[replica].channel;
+    if (channels_[replica] != nullptr) return channels_[replica];
   }
   KeepGrpcInitialised();
   grpc::ChannelArguments arguments;
@@ -53,19 +62,13 @@ std::shared_ptr<grpc::Channel> ReplicaSet::ChannelTo(size_t replica) {
                       absl::Milliseconds(kHandshakeTimeoutMs));
   const auto channel = DialNode(addresses_[replica], arguments, tls_);
   const MutexLock lock(mu_);
-  if (states_[replica].channel == nullptr) states_[replica].channel = channel;
-  return states_[replica].channel;
-}
-
-void ReplicaSet::ReportFailure(size_t replica) {
-  const MutexLock lock(mu_);
-  states_[replica].avoided_until = clock_.Now() + kAvoidTime;
+  if (channels_[replica] == nullptr) channels_[replica] = channel;
+  return channels_[replica];
 }
 
 void ReplicaSet::Disconnect(size_t replica, const grpc::Channel* channel) {
   const MutexLock lock(mu_);
-  State& state = states_[replica];
-  if (state.channel.get() == channel) state.channel = nullptr;
+  if (channels_[replica].get() == channel) channels_[replica] = nullptr;
 }
 
 }  // namespace paramo::serving

@@ -8,6 +8,7 @@
 
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
+#include "common/serving/copy_ranking.h"
 #include "common/tls/credentials_ptr.h"
 
 namespace grpc {
@@ -24,29 +25,30 @@ class ReplicaSet {
   const std::vector<std::string>& addresses() const { return addresses_; }
   const tls::CredentialsPtr& tls() const { return tls_; }
 
-  // Returns all replicas in the order in which a call should try them. Calls
-  // take turns, and replicas that have failed recently come last.
+  // See CopyRanking.
   std::vector<size_t> ChooseOrder();
+  absl::Duration SlowAfter(const std::string& kind);
+  bool TryHedge();
+  void ReportReply(size_t replica, const std::string& kind,
+                   absl::Duration latency);
+  void ReportOvertaken(size_t replica, const std::string& kind,
+                       absl::Duration waited);
+  void ReportFailure(size_t replica);
+
   // The set and the calls in progress share the channel.
   std::shared_ptr<grpc::Channel> ChannelTo(size_t replica);
-  void ReportFailure(size_t replica);
   // Makes the next call connect anew, without gRPC's backoff and with the
   // current certificate.
   void Disconnect(size_t replica, const grpc::Channel* channel);
 
  private:
-  struct State {
-    std::shared_ptr<grpc::Channel> channel;
-    absl::Duration avoided_until = -absl::InfiniteDuration();
-  };
-
   const std::vector<std::string> addresses_;
   const tls::CredentialsPtr tls_;
   const SteadyClock clock_;
 
   Mutex mu_;
-  std::vector<State> states_ ABSL_GUARDED_BY(mu_);
-  size_t turn_ ABSL_GUARDED_BY(mu_);
+  std::vector<std::shared_ptr<grpc::Channel>> channels_ ABSL_GUARDED_BY(mu_);
+  CopyRanking ranking_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::serving
