@@ -167,7 +167,8 @@ class DiskLayerBuilder final : public LayerBuilder {
     PARAMO_ASSIGN_OR_RETURN(file_, pages_.NewFile({.cached = true}));
     RunWriter writer(*file_);
     writer.Begin({.filter_bytes = options_.filter_bytes});
-    for (;;) {
+    for (uint64_t count = 0;; ++count) {
+      if (count % 4096 == 0) PARAMO_RETURN_IF_ERROR(options_.proceed());
       PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, cursor.Next());
       if (record.empty()) break;
       PARAMO_RETURN_IF_ERROR(writer.Add(record));

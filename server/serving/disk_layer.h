@@ -14,6 +14,7 @@ struct DiskLayerOptions {
   size_t value_bytes = 0;
   size_t filter_bytes = 0;
   size_t sort_bytes = size_t{16} << 20;  // larger layers are merged from parts
+  Continue proceed = absl::OkStatus;     // polled during that merge
 };
 
 // `pages` must outlive the layer. Errors: those of the disk.

@@ -15,6 +15,7 @@ namespace {
 
 // How long a switch waits for a slow replica whose shard has a faster one.
 constexpr absl::Duration kLagMax = absl::Seconds(10);
+constexpr absl::Duration kSurveyPeriod = absl::Seconds(1);
 // The pause between two looks at a pending switch grows within these bounds.
 constexpr absl::Duration kSwitchPauseMin = absl::Milliseconds(10);
 constexpr absl::Duration kSwitchPauseMax = absl::Milliseconds(500);
@@ -26,8 +27,8 @@ absl::Status Loading(uint64_t number) {
 }  // namespace
 
 Follower::Follower(const versions::Registry& registry, VersionPool& pool,
-                   Peers& peers, FollowerOptions options, const Clock& clock,
-                   MetricsRegistry& metrics)
+                   PeerWatch& peers, FollowerOptions options,
+                   const Clock& clock, MetricsRegistry& metrics)
     : registry_(registry),
       pool_(pool),
       peers_(peers),
@@ -37,8 +38,6 @@ Follower::Follower(const versions::Registry& registry, VersionPool& pool,
                                       "The current version, or 0.")),
       wanted_gauge_(metrics.AddGauge("paramo_serve_wanted_version",
                                      "The version of the alias, or 0.")),
-      healthy_gauge_(metrics.AddGauge("paramo_serve_healthy",
-                                      "0 while /healthz names a problem.")),
       problem_(absl::UnavailableError("reading the store")) {}
 
 void Follower::Start(std::function<void()> on_switch) {
@@ -55,6 +54,11 @@ void Follower::Stop() {
   if (thread_.joinable()) thread_.join();
 }
 
+Follower::Wanted Follower::wanted() const {
+  const MutexLock lock(mu_);
+  return reported_;
+}
+
 absl::Status Follower::problem() const {
   const MutexLock lock(mu_);
   return problem_;
@@ -63,6 +67,7 @@ absl::Status Follower::problem() const {
 void Follower::Run() {
   pthread_setname_np(pthread_self(), "follower");
   absl::Duration next_poll = clock_.Now();
+  absl::Duration next_survey = next_poll + kSurveyPeriod;
   absl::Status polled;
   for (;;) {
     if (clock_.Now() >= next_poll) {
@@ -71,10 +76,15 @@ void Follower::Run() {
     }
     absl::Status problem = polled;
     if (wanted_.number != 0) problem.Update(Advance());
+    if (wanted_.number != 0 && clock_.Now() >= next_survey) {
+      WatchPeers();
+      next_survey = clock_.Now() + kSurveyPeriod;
+    }
+    problem.Update(group_problem_);
     Report(problem);
-    absl::Duration pause = next_poll - clock_.Now();
+    absl::Duration pause = std::min(next_poll - clock_.Now(), kSurveyPeriod);
     if (version_gauge_.Value() != wanted_gauge_.Value()) {
-      pause = std::min(pause, std::clamp((clock_.Now() - wanted_since_) / 8,
+      pause = std::min(pause, std::clamp((clock_.Now() - target_since_) / 8,
                                          kSwitchPauseMin, kSwitchPauseMax));
     }
     const MutexLock lock(mu_);
@@ -87,37 +97,82 @@ absl::Status Follower::Poll() {
   PARAMO_ASSIGN_OR_RETURN(versions::VersionList list, registry_.Fetch());
   const auto wanted = list.Find(options_.reference);
   if (!wanted.ok()) return Annotate(wanted.status(), registry_.store().url());
-  if (wanted->number != wanted_.number) {
-    wanted_since_ = loaded_since_ = clock_.Now();
-    stand_in_ = 0;
-    failures_.clear();
-  }
   wanted_ = *wanted;
   wanted_gauge_.Set(wanted_.number);
   earlier_ = std::move(list.aliases[options_.reference]);
   if (options_.reference == "latest") {
     for (const auto& entry : list.versions) earlier_.push_back(entry.first);
   }
+  list_ = std::move(list);
+  const MutexLock lock(mu_);
+  reported_ = {wanted_.number, wanted_.snapshot_id};
   return absl::OkStatus();
 }
 
+void Follower::ChooseTarget() {
+  if (target_ == wanted_.number) return;
+  const bool is_progress = std::cmp_less(version_gauge_.Value(), target_) &&
+                           target_ < wanted_.number;
+  if (!is_progress || failures_.contains(target_) || IsWithdrawn(target_)) {
+    SetTarget(wanted_.number);
+  }
+}
+
+void Follower::SetTarget(uint64_t number) {
+  target_ = number;
+  target_since_ = loaded_since_ = clock_.Now();
+  stand_in_ = 0;
+  failures_.clear();
+}
+
+bool Follower::TryJoinPeers() {
+  uint64_t newest = target_;
+  for (const uint64_t number : peers_.ListNextVersions()) {
+    if (number > newest && number <= wanted_.number && !IsWithdrawn(number)) {
+      newest = number;
+    }
+  }
+  if (newest == target_) return false;
+  SetTarget(newest);
+  return true;
+}
+
+bool Follower::IsWithdrawn(uint64_t number) const {
+  const auto last = std::find_if(
+      list_.history.rbegin(), list_.history.rend(), [&](const auto& move) {
+        return move.alias == options_.reference &&
+               (move.from == number || move.to == number);
+      });
+  // Promoting an older version is a rollback too.
+  return last != list_.history.rend() && last->from == number &&
+         (last->action != "promote" || last->to < number);
+}
+
 absl::Status Follower::Advance() {
-  if (pool_.current() == nullptr) PARAMO_RETURN_IF_ERROR(AdvanceStartup());
-  const absl::StatusOr<VersionPtr> prepared = Prepare(wanted_.number);
+  ChooseTarget();
+  if (pool_.current() == nullptr) {
+    PARAMO_RETURN_IF_ERROR(AdvanceStartup());
+    ChooseTarget();
+  }
+  const absl::StatusOr<VersionPtr> prepared = Prepare(target_);
   if (!prepared.ok() || *prepared == nullptr) {
     loaded_since_ = clock_.Now();
     return prepared.status();
   }
   const LoadedVersion& version = **prepared;
-  if (version.snapshot_id != wanted_.snapshot_id) {
+  const bool is_wanted = version.number == wanted_.number;
+  if (is_wanted && version.snapshot_id != wanted_.snapshot_id) {
     return absl::FailedPreconditionError(
         absl::StrCat("the store was replaced and has another version ",
                      version.number, "; restart the replica to serve it"));
   }
   if (version.number != pool_.current()->number) {
-    const PeerSurvey survey = peers_.Survey(options_.model, version.number);
+    peers_.Refresh();
+    const PeerSurvey survey = peers_.Survey(version.number);
+    if (!survey.coverage.ok() && TryJoinPeers()) return absl::OkStatus();
+    // A peer may skip a version that is already outdated.
     if (clock_.Now() - loaded_since_ < kLagMax &&
-        (survey.some_lag || !survey.coverage.ok())) {
+        ((survey.some_lag && is_wanted) || !survey.coverage.ok())) {
       return absl::OkStatus();
     }
     PARAMO_RETURN_IF_ERROR(survey.coverage);
@@ -128,10 +183,11 @@ absl::Status Follower::Advance() {
 }
 
 absl::Status Follower::AdvanceStartup() {
-  const uint64_t number = stand_in_ != 0 ? stand_in_ : wanted_.number;
+  const uint64_t number = stand_in_ != 0 ? stand_in_ : target_;
   const absl::StatusOr<VersionPtr> version = Prepare(number);
   if (version.ok() && *version == nullptr) return Loading(number);
-  const PeerSurvey survey = peers_.Survey(options_.model, number);
+  peers_.Refresh();
+  const PeerSurvey survey = peers_.Survey(number);
   if (version.ok() && survey.coverage.ok()) {
     Switch(number);
     return absl::OkStatus();
@@ -145,7 +201,8 @@ absl::Status Follower::AdvanceStartup() {
   }
   if (version.ok()) {
     // The other shards may be starting too, and waiting with the wanted one.
-    if (stand_in_ != 0 && pool_.Get(wanted_.number, {}).value_or(nullptr)) {
+    if (!TryJoinPeers() && stand_in_ != 0 &&
+        pool_.Get(target_, {}).value_or(nullptr)) {
       stand_in_ = 0;
     }
     return survey.coverage;
@@ -173,15 +230,34 @@ void Follower::Switch(uint64_t number) {
   pool_.SwitchToPrepared();
   FaultPoint("serve.switch.after");
   LogInfo("serving version %d", number);
-  const auto failure = failures_.find(wanted_.number);
+  const auto failure = failures_.find(target_);
   Report(failure != failures_.end() ? failure->second
                                     : pool_.current()->warning);
   on_switch_();
   version_gauge_.Set(number);
 }
 
+void Follower::WatchPeers() {
+  peers_.Refresh();
+  for (const uint64_t number : peers_.ListNextVersions()) pool_.Keep(number);
+  // Peers read the alias at different times, so a difference must last.
+  const absl::Status mismatch = peers_.CheckFlags(list_, wanted_);
+  if (std::exchange(flag_mismatch_, mismatch) != mismatch) {
+    flag_mismatch_since_ = clock_.Now();
+  }
+  const bool lasts =
+      clock_.Now() - flag_mismatch_since_ > options_.poll_interval;
+  group_problem_ = lasts ? mismatch : absl::OkStatus();
+  const VersionPtr current = pool_.current();
+  if (current == nullptr) return;
+  // One failed survey may be a brief pause of a peer.
+  const absl::Status coverage = peers_.Survey(current->number).coverage;
+  if (std::exchange(lacked_shard_, !coverage.ok())) {
+    group_problem_.Update(coverage);
+  }
+}
+
 void Follower::Report(const absl::Status& problem) {
-  healthy_gauge_.Set(problem.ok() ? 1 : 0);
   {
     const MutexLock lock(mu_);
     if (std::exchange(problem_, problem) == problem || problem.ok()) return;

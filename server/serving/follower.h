@@ -2,6 +2,9 @@
 //
 //   alias moves -> load -> every shard has loaded it -> switch
 //
+// A later promotion does not interrupt these steps, or a publisher that is
+// faster than loading would prevent every switch. A rollback does.
+//
 // Replicas need not switch together, because a forwarded request names its
 // version, and the previous version stays loaded.
 #pragma once
@@ -14,13 +17,12 @@
 #include <vector>
 
 #include "common/versions/registry.h"
-#include "server/serving/peers.h"
+#include "server/serving/peer_watch.h"
 #include "server/serving/version_pool.h"
 
 namespace paramo::serving {
 
 struct FollowerOptions {
-  std::string model;
   std::string reference;  // an alias, "latest" or a number
   absl::Duration poll_interval;
 };
@@ -28,8 +30,8 @@ struct FollowerOptions {
 // Owns the thread that polls the registry. Threads: any.
 class Follower {
  public:
-  Follower(const versions::Registry& registry, VersionPool& pool, Peers& peers,
-           FollowerOptions options, const Clock& clock,
+  Follower(const versions::Registry& registry, VersionPool& pool,
+           PeerWatch& peers, FollowerOptions options, const Clock& clock,
            MetricsRegistry& metrics);
   ~Follower() { Stop(); }
 
@@ -37,44 +39,62 @@ class Follower {
   void Start(std::function<void()> on_switch);
   void Stop();
 
-  uint64_t wanted() const { return wanted_gauge_.Value(); }
-  // Why the replica is not ready, or cannot follow. Loading the next version is
-  // not a problem.
+  struct Wanted {
+    uint64_t number = 0;
+    uint64_t snapshot_id = 0;
+  };
+  // The version of the alias at the last poll.
+  Wanted wanted() const;
+  // Why the replica is not ready, cannot follow, or lacks a working group.
+  // Loading the next version is not a problem.
   absl::Status problem() const;
 
  private:
   void Run();
   absl::Status Poll();
+  void ChooseTarget();
+  void SetTarget(uint64_t number);
+  // Lets shards that have loaded different versions meet at the newest one.
+  bool TryJoinPeers();
+  // Whether the alias was rolled back from this version.
+  bool IsWithdrawn(uint64_t number) const;
   absl::Status Advance();
   // Finds a first version, which need not be the wanted one.
   absl::Status AdvanceStartup();
   // As VersionPool::Prepare, but an error lasts until a load succeeds.
   absl::StatusOr<VersionPtr> Prepare(uint64_t number);
   void Switch(uint64_t number);
+  void WatchPeers();
   void Report(const absl::Status& problem);
 
   const versions::Registry& registry_;
   VersionPool& pool_;
-  Peers& peers_;
+  PeerWatch& peers_;
   const FollowerOptions options_;
   const Clock& clock_;
   Gauge& version_gauge_;
   Gauge& wanted_gauge_;
-  Gauge& healthy_gauge_;
 
   // Used by thread_ only.
   std::function<void()> on_switch_;
+  versions::VersionList list_;
   versions::Version wanted_;
+  uint64_t target_ = 0;            // of the next switch: wanted_, or older
   std::vector<uint64_t> earlier_;  // the alias's versions, oldest first
-  uint64_t stand_in_ = 0;          // to start with, instead of wanted_
+  uint64_t stand_in_ = 0;          // to start with, instead of target_
   std::map<uint64_t, absl::Status> failures_;
-  absl::Duration wanted_since_;
+  absl::Duration target_since_;
   absl::Duration loaded_since_;
+  absl::Status group_problem_;
+  bool lacked_shard_ = false;  // at the last survey
+  absl::Status flag_mismatch_;
+  absl::Duration flag_mismatch_since_;
 
   mutable Mutex mu_;
   CondVar stop_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   absl::Status problem_ ABSL_GUARDED_BY(mu_);
+  Wanted reported_ ABSL_GUARDED_BY(mu_);
   std::thread thread_;
 };
 

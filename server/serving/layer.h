@@ -4,6 +4,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <vector>
 
@@ -16,6 +17,9 @@ namespace paramo::serving {
 
 // The values that a scan passes at a time, unless one value is larger.
 inline constexpr size_t kScanBatchBytes = size_t{128} << 10;
+
+// Fails when nobody needs the result of a long operation any more.
+using Continue = std::function<absl::Status()>;
 
 // Errors: DATA_LOSS if a file cannot be read. Threads: any.
 class Layer {

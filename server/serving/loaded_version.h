@@ -6,6 +6,7 @@
 #include <memory>
 #include <string>
 
+#include "absl/time/time.h"
 #include "server/serving/layered_table.h"
 #include "server/serving/model_records.h"
 
@@ -20,6 +21,7 @@ struct LoadedVersion {
 
   uint64_t number = 0;
   uint64_t snapshot_id = 0;
+  absl::Time created_at;
   ModelRecords records;
   std::map<std::string, LayeredTable> tables;
   // The size of its smallest layer or index that did not fit in memory.

@@ -42,7 +42,8 @@ absl::Status AddBlocks(const std::string& value, Key key,
 absl::StatusOr<ModelRecords> ModelRecords::Load(BlobStore& store,
                                                 const v1::Manifest& snapshot,
                                                 const std::string& name,
-                                                LayerCache& cache) {
+                                                LayerCache& cache,
+                                                LoadContext& load) {
   PARAMO_ASSIGN_OR_RETURN(model::SavedModel saved,
                           model::ReadSavedModel(store, snapshot, name));
   std::erase_if(saved.records,
@@ -67,7 +68,7 @@ absl::StatusOr<ModelRecords> ModelRecords::Load(BlobStore& store,
     }
     return absl::OkStatus();
   };
-  PARAMO_ASSIGN_OR_RETURN(result.blocks, cache.GetLayer(source, fill));
+  PARAMO_ASSIGN_OR_RETURN(result.blocks, cache.GetLayer(source, load, fill));
   return result;
 }
 

@@ -24,7 +24,8 @@ struct ModelRecords {
   static absl::StatusOr<ModelRecords> Load(BlobStore& store,
                                            const v1::Manifest& snapshot,
                                            const std::string& name,
-                                           LayerCache& cache);
+                                           LayerCache& cache,
+                                           LoadContext& load);
 
   // Returns up to kRecordPageBytes. `offset` is at most the record's size.
   absl::StatusOr<std::string> ReadPage(const Entry& entry,

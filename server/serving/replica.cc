@@ -1,15 +1,19 @@
 #include "server/serving/replica.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "common/base/status.h"
 #include "common/blob/interruptible_store.h"
 #include "common/clock/clock.h"
+#include "common/hash/crc32c.h"
 #include "common/metrics/metrics_http.h"
 #include "common/serving/limits.h"
 #include "common/transport/address.h"
 #include "common/transport/server/data_server.h"
+#include "server/serving/requests.h"
 #include "server/serving/service.h"
 
 namespace paramo::serving {
@@ -17,6 +21,27 @@ namespace {
 
 // gRPC also waits this long for idle clients, which do not answer its goodbye.
 constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
+constexpr absl::Duration kStoreWaitMax = absl::Seconds(10);
+
+GroupMember MemberOf(const ReplicaOptions& options, const std::string& url) {
+  return {.model = options.model,
+          .alias = options.version == 0 ? options.alias : "",
+          .store_id = Crc32c(url.data(), url.size()),
+          .shards = options.shards,
+          .number = options.replica};
+}
+
+// Each waiting request has a thread. A full queue must fit in its budget, even
+// with twice as many forwarded requests.
+WorkQueue::Options QueueOptions(const char* work, size_t running_max,
+                                size_t budget_bytes) {
+  const size_t requests_max = budget_bytes / kRequestBytesMin;
+  const size_t running = std::clamp<size_t>(requests_max / 2, 1, running_max);
+  return {
+      .work = work,
+      .running_max = running,
+      .waiting_max = std::min<size_t>((requests_max - running) * 2 / 5, 1024)};
+}
 
 }  // namespace
 
@@ -25,6 +50,18 @@ struct Replica::Parts {
         std::unique_ptr<BlobStore> store)
       : interrupter(std::move(store_interrupter)),
         registry(std::move(store)),
+        member(MemberOf(options, registry.store().url())),
+        budgets{.lookup_bytes = options.request_bytes_max / 3,
+                .search_bytes = options.request_bytes_max / 6},
+        // Lookups may wait for the disk. One spare turn lets a short search
+        // pass long ones.
+        lookup_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
+                                  budgets.lookup_bytes),
+                     clock),
+        search_queue(
+            QueueOptions("searches", options.cpus + 1, budgets.search_bytes),
+            clock),
+        peer_watch(member, options.peers, options.tls),
         peers(options.peers, options.replica,
               {options.replica % options.shards, options.shards}, options.tls),
         loader(registry,
@@ -32,19 +69,22 @@ struct Replica::Parts {
                 .sharding = peers.sharding(),
                 .approximate = options.approximate,
                 .memory_bytes_max = options.row_bytes_max,
-                .data_dir = options.data_dir},
+                .data_dir = options.data_dir,
+                .read_threads = options.read_threads,
+                .int8_rows = options.row_format == "int8"},
                metrics),
         pool(loader, options.grace, clock, metrics),
         follower(
-            registry, pool, peers,
-            {.model = options.model,
-             .reference = options.version == 0 ? options.alias
+            registry, pool, peer_watch,
+            {.reference = options.version == 0 ? options.alias
                                                : absl::StrCat(options.version),
              .poll_interval = options.poll_interval},
             clock, metrics),
-        service(MakeService({.model = options.model,
-                             .alias = options.version == 0 ? options.alias : "",
-                             .request_bytes_max = options.request_bytes_max,
+        service(MakeService({.self = member,
+                             .budgets = budgets,
+                             .health = [this] { return CheckHealth(); },
+                             .lookup_queue = lookup_queue,
+                             .search_queue = search_queue,
                              .loader = loader,
                              .pool = pool,
                              .peers = peers,
@@ -58,7 +98,9 @@ struct Replica::Parts {
     settings.listen = {options.listen};
     settings.threads = 1;  // for health checks
     settings.services = {service.get()};
+    settings.reflection = true;
     settings.serving = false;
+    settings.connection_age_max = options.max_connection_age;
     settings.message_bytes_max = kRequestBytesMax;
     settings.metrics = &metrics;
     settings.tls = options.tls;
@@ -74,7 +116,7 @@ struct Replica::Parts {
     settings.host = listen.host == "localhost" ? "127.0.0.1" : listen.host;
     settings.port = listen.port;
     settings.registry = &metrics;
-    settings.health = [this] { return follower.problem(); };
+    settings.health = [this] { return CheckHealth(); };
     settings.probes["/livez"] = absl::OkStatus;
     settings.probes["/startupz"] = absl::OkStatus;
     settings.probes["/readyz"] = [this] { return CheckReady(); };
@@ -83,8 +125,29 @@ struct Replica::Parts {
     return absl::OkStatus();
   }
 
+  absl::Status CheckHealth() const {
+    // The follower cannot report this while it waits for the store.
+    if (interrupter.LongestWait() > kStoreWaitMax) {
+      return absl::UnavailableError(
+          absl::StrCat(registry.store().url(), " has not responded for over ",
+                       absl::FormatDuration(kStoreWaitMax)));
+    }
+    PARAMO_RETURN_IF_ERROR(follower.problem());
+    PARAMO_RETURN_IF_ERROR(lookup_queue.CheckLoad());
+    return search_queue.CheckLoad();
+  }
+
+  double VersionAgeSeconds() const {
+    const VersionPtr current = pool.current();
+    if (current == nullptr) return 0;
+    return std::max(0.0,
+                    absl::ToDoubleSeconds(absl::Now() - current->created_at));
+  }
+
+  // Readiness ignores later problems. Those of the store or of another shard
+  // affect all copies, which should go on answering what they can.
   absl::Status CheckReady() {
-    const absl::Status problem = follower.problem();
+    const absl::Status problem = CheckHealth();
     const MutexLock lock(mu);
     if (phase == Phase::kReady) return absl::OkStatus();
     if (phase == Phase::kDraining) return absl::UnavailableError("stopping");
@@ -109,11 +172,23 @@ struct Replica::Parts {
   MetricsRegistry metrics;
   const StoreInterrupter interrupter;
   const versions::Registry registry;
+  const GroupMember member;
+  const RequestBudgets budgets;
+  WorkQueue lookup_queue;
+  WorkQueue search_queue;
+  PeerWatch peer_watch;
   Peers peers;
   VersionLoader loader;
   VersionPool pool;
   Follower follower;
   const std::shared_ptr<grpc::Service> service;
+  const MetricsRegistry::Token healthy = metrics.AddGaugeFunction(
+      "paramo_serve_healthy", "0 while /healthz names a problem.", {},
+      [this] { return CheckHealth().ok() ? 1.0 : 0.0; });
+  const MetricsRegistry::Token version_age = metrics.AddGaugeFunction(
+      "paramo_serve_version_age_seconds",
+      "Time since the current version was taken from training, or 0.", {},
+      [this] { return VersionAgeSeconds(); });
   std::unique_ptr<DataServer> server;
   std::unique_ptr<MetricsHttp> http;
   std::string address;

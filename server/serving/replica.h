@@ -25,12 +25,16 @@ struct ReplicaOptions {
   std::string data_dir;
   uint64_t row_bytes_max = 0;  // of rows and indexes in memory
   uint64_t request_bytes_max = uint64_t{64} << 20;
+  uint32_t cpus = 1;
+  uint32_t read_threads = 1;  // of the loader
+  std::string row_format = "stored";
   uint32_t shards = 1;
   std::vector<std::string> peers;  // at least `shards`, unless that is 1
   uint32_t replica = 0;
   std::map<std::string, Similarity> approximate;
   absl::Duration poll_interval = absl::Seconds(1);
   absl::Duration grace = absl::Minutes(1);
+  absl::Duration max_connection_age = absl::Minutes(1);
   tls::CredentialsPtr tls;
 };
 

@@ -1,6 +1,7 @@
 #include "server/serving/requests.h"
 
 #include <algorithm>
+#include <atomic>
 #include <cstring>
 #include <future>
 #include <map>
@@ -8,6 +9,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/ranking/queries.h"
 #include "common/serving/limits.h"
@@ -15,9 +17,6 @@
 
 namespace paramo::serving {
 namespace {
-
-// For a request's thread, which bounds the number of threads too.
-constexpr size_t kRequestBytesMin = size_t{128} << 10;
 
 absl::Status MalformedPeerReply() {
   return absl::DataLossError("another replica sent a reply of the wrong size");
@@ -126,15 +125,15 @@ absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
         "--approximate ",
         table.name, cosine ? ":cosine" : ":dot"));
   }
-  std::optional<absl::Span<const Key>> allow;
-  if (request.has_allow()) allow = request.allow().keys();
-  PARAMO_ASSIGN_OR_RETURN(
-      retrieval.filter, SearchFilter::Create(allow, request.exclude().keys()));
+  PARAMO_ASSIGN_OR_RETURN(retrieval.filter,
+                          SearchFilter::Of(request, request.exclude().keys(),
+                                           request.queries_size() / table.dim));
   return retrieval;
 }
 
 absl::StatusOr<std::vector<v1::RetrieveReply>> ForwardRetrieval(
-    const RequestScope& scope, const v1::RetrieveRequest& request) {
+    const RequestScope& scope, const v1::RetrieveRequest& request,
+    std::atomic<bool>& failed) {
   const Sharding& sharding = scope.peers.sharding();
   std::vector<v1::RetrieveRequest> requests(sharding.count - 1, request);
   std::vector<v1::RetrieveReply> replies(requests.size());
@@ -145,10 +144,12 @@ absl::StatusOr<std::vector<v1::RetrieveReply>> ForwardRetrieval(
     calls[i] = {&scope.peers.OfShard(shard), &requests[i], &replies[i]};
   }
   CallPolicy policy = scope.forwarding;
-  policy.hedge_after = absl::InfiniteDuration();  // a scan may take seconds
-  PARAMO_RETURN_IF_ERROR(
-      CallReplicas("Retrieve", absl::MakeSpan(calls), policy));
-  return replies;
+  policy.cancelled = [&] { return failed || scope.forwarding.cancelled(); };
+  const absl::Status status =
+      CallReplicas("Retrieve", absl::MakeSpan(calls), policy);
+  if (status.ok()) return replies;
+  failed = true;
+  return status;
 }
 
 absl::Status MergeRetrieved(const v1::RetrieveReply& reply,
@@ -193,6 +194,12 @@ absl::Status RequestScope::Reserve(size_t bytes) {
       "--memory-limit");
 }
 
+absl::Status RequestScope::Join(WorkQueue::Turn& turn) const {
+  return turn.Join(forwarding.timeout, is_forwarded
+                                           ? WorkQueue::Origin::kPeer
+                                           : WorkQueue::Origin::kClient);
+}
+
 void RequestScope::SetForwardTarget(uint32_t shard,
                                     v1::ServingTarget& target) const {
   target.set_version(version->number);
@@ -214,6 +221,9 @@ absl::Status LoadOnOtherShards(const RequestScope& scope) {
 
 absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
                           v1::LookupReply& reply) {
+  WorkQueue::Turn turn(scope.queue);
+  PARAMO_RETURN_IF_ERROR(scope.Join(turn));
+  PARAMO_RETURN_IF_ERROR(turn.Await(scope.forwarding.cancelled));
   PARAMO_ASSIGN_OR_RETURN(const auto tables, AdmitLookup(scope, request));
   std::map<uint32_t, ForwardedLookup> forwarded;  // by shard
   for (int part = 0; part < request.tables_size(); ++part) {
@@ -237,6 +247,7 @@ absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
                                         rows.mutable_values()->data(),
                                         rows.mutable_found()->data()));
   }
+  turn.End();
   if (scope.is_forwarded && !forwarded.empty()) {
     return absl::FailedPreconditionError(
         "a forwarded lookup has keys of another shard");
@@ -258,28 +269,46 @@ absl::Status AnswerRetrieve(RequestScope& scope,
                             const v1::RetrieveRequest& request,
                             v1::RetrieveReply& reply) {
   PARAMO_ASSIGN_OR_RETURN(const auto* table, scope.OpenTable(request.table()));
-  PARAMO_ASSIGN_OR_RETURN(Retrieval retrieval, CheckRetrieval(request, *table));
+  PARAMO_ASSIGN_OR_RETURN(const Retrieval retrieval,
+                          CheckRetrieval(request, *table));
   const size_t queries = retrieval.queries.size() / table->dim;
   const size_t shards = scope.is_forwarded ? 1 : table->sharding.count;
   // Two sets of 2 k candidates per query, and the messages of each shard.
   PARAMO_RETURN_IF_ERROR(
       scope.Reserve((4 + shards) * queries * retrieval.k * sizeof(ScoredRow) +
                     (2 + shards) * request.ByteSizeLong()));
+  WorkQueue::Turn turn(scope.queue);
+  PARAMO_RETURN_IF_ERROR(scope.Join(turn));
+  // A failure here or on another shard stops the other part.
+  std::atomic<bool> failed = false;
+  const auto is_useless = [&] {
+    return failed || scope.forwarding.cancelled();
+  };
   std::future<absl::StatusOr<std::vector<v1::RetrieveReply>>> others;
   if (shards > 1) {
-    others = std::async([&] { return ForwardRetrieval(scope, request); });
+    others =
+        std::async([&] { return ForwardRetrieval(scope, request, failed); });
   }
   const Continue proceed = [&] {
-    return scope.forwarding.cancelled() ? absl::CancelledError()
-                                        : absl::OkStatus();
+    return is_useless() ? absl::CancelledError() : absl::OkStatus();
   };
-  std::vector<BestRows> best(queries, BestRows(retrieval.k));
-  PARAMO_RETURN_IF_ERROR(table->Retrieve(std::move(retrieval),
-                                         request.approximate(), proceed,
-                                         absl::MakeSpan(best)));
+  std::vector<BestRows> best;
+  absl::Status searched = turn.Await(is_useless);
+  if (searched.ok()) {
+    FaultPoint("serve.search.running");
+    auto found = table->Retrieve(retrieval, request.approximate(), proceed);
+    searched = found.status();
+    if (found.ok()) best = *std::move(found);
+  }
+  turn.End();
+  // If another shard has failed first, its error is returned below.
+  if (!searched.ok() && !failed.exchange(true)) return searched;
+  reply.set_excluded_each(true);
   if (others.valid()) {
     PARAMO_ASSIGN_OR_RETURN(const auto replies, others.get());
+    PARAMO_RETURN_IF_ERROR(searched);
     for (const v1::RetrieveReply& other : replies) {
+      if (!other.excluded_each()) reply.set_excluded_each(false);
       PARAMO_RETURN_IF_ERROR(MergeRetrieved(other, best));
     }
   }

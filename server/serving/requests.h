@@ -11,6 +11,7 @@
 #include "common/tls/identity.h"
 #include "server/serving/loaded_version.h"
 #include "server/serving/peers.h"
+#include "server/serving/work_queue.h"
 
 namespace paramo::v1 {
 class LookupReply;
@@ -22,6 +23,9 @@ class ServingTarget;
 
 namespace paramo::serving {
 
+// A request reserves at least this, for its thread.
+inline constexpr size_t kRequestBytesMin = size_t{128} << 10;
+
 // The state of one request. Threads: one.
 struct RequestScope {
   // Errors: PERMISSION_DENIED  the caller's prefix does not cover `name`
@@ -30,10 +34,13 @@ struct RequestScope {
   absl::StatusOr<const LayeredTable*> OpenTable(const std::string& name) const;
   // Replaces the request's reservation. Errors: RESOURCE_EXHAUSTED
   absl::Status Reserve(size_t bytes);
+  // Errors: those of WorkQueue::Turn::Join
+  absl::Status Join(WorkQueue::Turn& turn) const;
   void SetForwardTarget(uint32_t shard, v1::ServingTarget& target) const;
 
   Peers& peers;
   Budget& budget;
+  WorkQueue& queue;
   tls::Identity caller;
   bool is_forwarded = false;
   CallPolicy forwarding = {};

@@ -21,6 +21,7 @@
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "common/versions/registry.h"
+#include "server/serving/layer_reader.h"
 #include "server/serving/replica.h"
 
 namespace paramo::serving {
@@ -72,6 +73,8 @@ void DeclareModel(Config& config, Options& options) {
       .Texts("approximate", options.approximate,
              "index these tables for top-k, as TABLE or TABLE:cosine")
       .Unit("TABLES");
+  config.Choice("row-format", replica.row_format, {"stored", "int8"},
+                "int8 keeps sparse rows in one byte per value");
   config
       .Duration("poll-interval", replica.poll_interval,
                 {absl::Milliseconds(10), absl::Hours(1)},
@@ -137,6 +140,11 @@ void DeclareProcess(Config& config, Options& options) {
   config.Duration("drain-time", options.drain_time,
                   {absl::ZeroDuration(), absl::Hours(1)},
                   "at SIGTERM, serve this long while reporting not ready");
+  config
+      .Duration("max-connection-age", replica.max_connection_age,
+                {absl::Milliseconds(100), absl::Hours(24 * 7)},
+                "ask clients to reconnect after this long")
+      .Rare();
   tls::DeclareDirectory(config, replica.tls);
   config.Switch("insecure-listen", options.insecure_listen,
                 "allow non-loopback addresses without TLS");
@@ -162,8 +170,13 @@ void DeclareProcess(Config& config, Options& options) {
 void PlanResources(uint64_t memory_limit, ReplicaOptions& replica) {
   replica.request_bytes_max =
       std::max(replica.request_bytes_max, memory_limit / 8);
-  replica.row_bytes_max =
-      memory_limit - kFixedBytes - replica.request_bytes_max;
+  replica.cpus = AvailableCpus();
+  // One per 512 MiB, even on few processors, because they wait for the store.
+  replica.read_threads = std::clamp<uint64_t>(
+      memory_limit >> 29, 1, std::min(2 * replica.cpus + 2, 16U));
+  replica.row_bytes_max = memory_limit - kFixedBytes -
+                          replica.request_bytes_max -
+                          (replica.read_threads - 1) * kChunkReaderBytes;
   // Each arena keeps up to 64 MiB of free memory; allow one per GiB.
   mallopt(M_ARENA_MAX, std::clamp<int>(memory_limit >> 30, 1, 64));
   if (replica.data_dir.empty()) {

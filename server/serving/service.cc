@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -9,6 +10,7 @@
 #include "common/transport/grpc_time.h"
 #include "common/transport/server/access_control.h"
 #include "paramo/v1/serving.grpc.pb.h"
+#include "server/serving/request_metrics.h"
 #include "server/serving/requests.h"
 
 namespace paramo::serving {
@@ -17,6 +19,7 @@ namespace {
 // How long a request without a deadline waits for a version or another shard.
 constexpr absl::Duration kDefaultWait = absl::Minutes(1);
 constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
+constexpr absl::string_view kStillLoading = " is still loading";
 
 grpc::Status ToGrpc(const absl::Status& status) {
   return {static_cast<grpc::StatusCode>(status.code()),
@@ -29,12 +32,17 @@ absl::Duration WaitLimit(const grpc::ServerContext& context) {
   return left == absl::InfiniteDuration() ? kDefaultWait : 0.95 * left;
 }
 
-// Asking gRPC whether a call is cancelled polls its connections, so this does
-// it at intervals. Threads: any.
+// Whether the caller has gone or its deadline has passed. Asking gRPC polls its
+// connections, so this does it at intervals. Threads: any.
 class CancelCheck {
  public:
   CancelCheck(const grpc::ServerContext& context, const Clock& clock)
-      : context_(context), clock_(clock), checked_at_(clock.Now()) {}
+      : context_(context),
+        clock_(clock),
+        deadline_(clock.Now() + TimeUntil(context.raw_deadline())),
+        checked_at_(clock.Now()) {}
+
+  bool IsLate() const { return clock_.Now() >= deadline_; }
 
   bool operator()() {
     const MutexLock lock(mu_);
@@ -42,12 +50,13 @@ class CancelCheck {
       checked_at_ = clock_.Now();
       cancelled_ = context_.IsCancelled();
     }
-    return cancelled_;
+    return cancelled_ || IsLate();
   }
 
  private:
   const grpc::ServerContext& context_;
   const Clock& clock_;
+  const absl::Duration deadline_;
   Mutex mu_;
   absl::Duration checked_at_ ABSL_GUARDED_BY(mu_);
   bool cancelled_ ABSL_GUARDED_BY(mu_) = false;
@@ -101,18 +110,21 @@ absl::Status AnswerRead(RequestScope& scope,
   return absl::OkStatus();
 }
 
-struct MethodMetrics {
-  MethodMetrics(MetricsRegistry& metrics, const char* method)
-      : time(metrics.AddHistogram("paramo_serve_request_seconds",
-                                  "Time to answer a request.", 1e-9,
-                                  {{"method", method}})),
-        errors(metrics.AddCounter("paramo_serve_request_errors_total",
-                                  "Failed requests, which clients may repeat.",
-                                  {{"method", method}})) {}
+// The resources of one class of requests. Lookups and searches each have their
+// own, so that neither can starve the other.
+struct RequestClass {
+  RequestClass(WorkQueue& work, size_t bytes)
+      : queue(work), direct(bytes), forwarded(bytes) {}
 
-  Histogram& time;
-  Counter& errors;
+  WorkQueue& queue;
+  Budget direct;
+  Budget forwarded;
 };
+
+absl::Status StillLoading(uint64_t version) {
+  return absl::UnavailableError(
+      absl::StrCat("version ", version, kStillLoading));
+}
 
 class ServingService final : public v1::Serving::Service {
  public:
@@ -121,29 +133,37 @@ class ServingService final : public v1::Serving::Service {
   grpc::Status DescribeVersion(grpc::ServerContext* context,
                                const v1::DescribeVersionRequest* request,
                                v1::DescribeVersionReply* reply) override {
-    reply->set_model(options_.model);
+    reply->set_model(self_.model);
     const auto answer = [this](RequestScope& scope, const auto&, auto& out) {
       return AnswerDescribe(scope, options_.pool, out);
     };
-    return Handle(*context, *request, *reply, answer, describes_);
+    return Handle(*context, *request, *reply, answer, lookup_class_,
+                  describes_);
   }
 
   grpc::Status Lookup(grpc::ServerContext* context,
                       const v1::LookupRequest* request,
                       v1::LookupReply* reply) override {
-    return Handle(*context, *request, *reply, AnswerLookup, lookups_);
+    const auto answer = [this](RequestScope& scope, const auto& in, auto& out) {
+      absl::Status status = AnswerLookup(scope, in, out);
+      if (status.ok() && !scope.is_forwarded) CountKeys(out);
+      return status;
+    };
+    return Handle(*context, *request, *reply, answer, lookup_class_, lookups_);
   }
 
   grpc::Status ReadRecord(grpc::ServerContext* context,
                           const v1::ReadRecordRequest* request,
                           v1::ReadRecordReply* reply) override {
-    return Handle(*context, *request, *reply, AnswerRead, reads_);
+    return Handle(*context, *request, *reply, AnswerRead, lookup_class_,
+                  reads_);
   }
 
   grpc::Status Retrieve(grpc::ServerContext* context,
                         const v1::RetrieveRequest* request,
                         v1::RetrieveReply* reply) override {
-    return Handle(*context, *request, *reply, AnswerRetrieve, retrievals_);
+    return Handle(*context, *request, *reply, AnswerRetrieve, search_class_,
+                  retrievals_);
   }
 
   grpc::Status DescribeReplica(grpc::ServerContext* context,
@@ -152,17 +172,22 @@ class ServingService final : public v1::Serving::Service {
     if (const auto caller = CallerOf(*context); caller.role != tls::kNode) {
       PARAMO_RETURN_IF_ERROR(ToGrpc(caller.CheckName(model_table_)));
     }
-    reply->set_model(options_.model);
-    reply->set_alias(options_.alias);
+    reply->set_model(self_.model);
+    reply->set_alias(self_.alias);
+    reply->set_number(self_.number);
+    reply->set_store_id(self_.store_id);
     reply->set_shard(options_.peers.sharding().shard);
     reply->set_shard_count(options_.peers.sharding().count);
     const VersionPtr current = options_.pool.current();
     if (current != nullptr) reply->set_version(current->number);
-    reply->set_wanted_version(options_.follower.wanted());
+    const Follower::Wanted wanted = options_.follower.wanted();
+    reply->set_wanted_version(wanted.number);
+    reply->set_wanted_snapshot_id(wanted.snapshot_id);
+    reply->set_next_version(options_.pool.prepared());
     for (const uint64_t number : options_.pool.ListLoaded()) {
       reply->add_loaded(number);
     }
-    reply->set_problem(Printable(options_.follower.problem().message(), 1024));
+    reply->set_problem(Printable(options_.health().message(), 1024));
     reply->set_memory_bytes(options_.loader.cache().memory_bytes());
     reply->set_disk_bytes(options_.loader.cache().disk_bytes());
     reply->set_rows_read(options_.loader.rows_read());
@@ -173,18 +198,20 @@ class ServingService final : public v1::Serving::Service {
   template <typename Request, typename Reply, typename Answer>
   grpc::Status Handle(const grpc::ServerContext& context,
                       const Request& request, Reply& reply, Answer answer,
-                      MethodMetrics& metrics) {
+                      RequestClass& resources, RequestMetrics& metrics) {
     const absl::Duration start = clock_.Now();
     const v1::ServingTarget& target = request.target();
     const bool is_forwarded = target.shard_count() != 0;
     CancelCheck cancelled(context, clock_);
-    RequestScope scope = {.peers = options_.peers,
-                          .budget = is_forwarded ? forwarded_ : direct_,
-                          .caller = CallerOf(context),
-                          .is_forwarded = is_forwarded,
-                          .forwarding = {.timeout = WaitLimit(context),
-                                         .repeats = !target.fail_fast(),
-                                         .cancelled = std::ref(cancelled)}};
+    RequestScope scope = {
+        .peers = options_.peers,
+        .budget = is_forwarded ? resources.forwarded : resources.direct,
+        .queue = resources.queue,
+        .caller = CallerOf(context),
+        .is_forwarded = is_forwarded,
+        .forwarding = {.timeout = WaitLimit(context),
+                       .repeats = !target.fail_fast(),
+                       .cancelled = std::ref(cancelled)}};
     absl::Status status = scope.Reserve(request.ByteSizeLong());
     if (status.ok()) status = OpenVersion(target, scope);
     if (status.ok()) {
@@ -192,21 +219,38 @@ class ServingService final : public v1::Serving::Service {
       reply.set_version(scope.version->number);
       status = answer(scope, request, reply);
     }
-    metrics.time.Record(absl::ToInt64Nanoseconds(clock_.Now() - start));
+    metrics.RecordRequest(clock_.Now() - start, status);
+    if (!is_forwarded) {
+      const bool will_repeat = target.fail_fast() &&
+                               absl::IsUnavailable(status) &&
+                               absl::EndsWith(status.message(), kStillLoading);
+      metrics.RecordResponse(cancelled.IsLate() ? Outcome::kLate
+                             : will_repeat      ? Outcome::kLoading
+                                                : OutcomeOf(status));
+    }
     if (status.ok()) return grpc::Status::OK;
-    metrics.errors.Add();
+    if (cancelled.IsLate()) {
+      return ToGrpc(absl::DeadlineExceededError("the deadline has passed"));
+    }
     // Another shard was silent, but the caller's deadline has not passed.
     return ToGrpc(absl::IsDeadlineExceeded(status)
                       ? absl::UnavailableError(status.message())
                       : status);
   }
 
+  void CountKeys(const v1::LookupReply& reply) {
+    for (const auto& table : reply.tables()) {
+      keys_.Add(table.found().size());
+      unknown_keys_.Add(std::ranges::count(table.found(), '\0'));
+    }
+  }
+
   absl::Status OpenVersion(const v1::ServingTarget& target,
                            RequestScope& scope) const {
     PARAMO_RETURN_IF_ERROR(scope.CheckAccess(model_table_));
-    if (!target.model().empty() && target.model() != options_.model) {
+    if (!target.model().empty() && target.model() != self_.model) {
       return absl::NotFoundError(absl::StrCat("the replica serves the model ",
-                                              options_.model, ", not ",
+                                              self_.model, ", not ",
                                               Printable(target.model(), 128)));
     }
     PARAMO_ASSIGN_OR_RETURN(scope.version,
@@ -233,7 +277,7 @@ class ServingService final : public v1::Serving::Service {
     if (target.version() == 0) {
       if (VersionPtr current = options_.pool.current()) return current;
       return absl::UnavailableError(
-          absl::StrCat("not ready: ", options_.follower.problem().message()));
+          absl::StrCat("not ready: ", options_.health().message()));
     }
     absl::Duration left =
         target.fail_fast() ? absl::ZeroDuration() : policy.timeout;
@@ -243,20 +287,25 @@ class ServingService final : public v1::Serving::Service {
       if (!version.ok() || *version != nullptr) return version;
       left -= kCancelCheckPeriod;
     } while (left > absl::ZeroDuration() && !policy.cancelled());
-    return absl::UnavailableError(
-        absl::StrCat("version ", target.version(), " is still loading"));
+    return StillLoading(target.version());
   }
 
   const ServiceOptions options_;
-  const std::string model_table_ = options_.model + ".model";
+  const GroupMember& self_ = options_.self;
+  const std::string model_table_ = self_.model + ".model";
   const Clock& clock_ = options_.clock;
-  // Separate, so that requests that wait for each other's shards can finish.
-  Budget direct_{options_.request_bytes_max / 2};
-  Budget forwarded_{options_.request_bytes_max / 2};
-  MethodMetrics describes_{options_.metrics, "DescribeVersion"};
-  MethodMetrics lookups_{options_.metrics, "Lookup"};
-  MethodMetrics reads_{options_.metrics, "ReadRecord"};
-  MethodMetrics retrievals_{options_.metrics, "Retrieve"};
+  RequestClass lookup_class_{options_.lookup_queue,
+                             options_.budgets.lookup_bytes};
+  RequestClass search_class_{options_.search_queue,
+                             options_.budgets.search_bytes};
+  RequestMetrics describes_{options_.metrics, "DescribeVersion"};
+  RequestMetrics lookups_{options_.metrics, "Lookup"};
+  RequestMetrics reads_{options_.metrics, "ReadRecord"};
+  RequestMetrics retrievals_{options_.metrics, "Retrieve"};
+  Counter& keys_ = options_.metrics.AddCounter(
+      "paramo_serve_keys_total", "Keys in the answered lookups of clients.");
+  Counter& unknown_keys_ = options_.metrics.AddCounter(
+      "paramo_serve_unknown_keys_total", "Those keys that had no row.");
 };
 
 }  // namespace

@@ -3,10 +3,13 @@
 #pragma once
 
 #include <cstddef>
+#include <functional>
 #include <memory>
 #include <string>
 
 #include "server/serving/follower.h"
+#include "server/serving/peers.h"
+#include "server/serving/work_queue.h"
 
 namespace grpc {
 class Service;
@@ -14,11 +17,20 @@ class Service;
 
 namespace paramo::serving {
 
+// The bytes of the requests in progress. Forwarded requests have the same
+// again, so that requests that wait for each other's shards can finish.
+struct RequestBudgets {
+  size_t lookup_bytes;  // and of all other requests but searches
+  size_t search_bytes;
+};
+
 // The referenced objects must outlive the service.
 struct ServiceOptions {
-  std::string model;
-  std::string alias;
-  size_t request_bytes_max;  // of all requests in progress
+  GroupMember self;
+  RequestBudgets budgets;
+  std::function<absl::Status()> health;
+  WorkQueue& lookup_queue;
+  WorkQueue& search_queue;
   VersionLoader& loader;
   VersionPool& pool;
   Peers& peers;

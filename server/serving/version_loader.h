@@ -7,7 +7,9 @@
 #include <string>
 
 #include "common/versions/registry.h"
+#include "server/serving/indexer.h"
 #include "server/serving/layer_cache.h"
+#include "server/serving/layer_reader.h"
 #include "server/serving/loaded_version.h"
 
 namespace paramo::serving {
@@ -19,37 +21,37 @@ struct LoaderOptions {
   std::map<std::string, Similarity> approximate;
   uint64_t memory_bytes_max = 0;  // of rows and indexes
   std::string data_dir;
+  size_t read_threads = 1;
+  bool int8_rows = false;  // of sparse tables
 };
 
-// It must outlive its versions. Threads: one, except for the counts.
+// It must outlive its versions. Threads: any.
 class VersionLoader {
  public:
   VersionLoader(const versions::Registry& registry, LoaderOptions options,
                 MetricsRegistry& metrics);
 
-  // Errors: those of Registry, ReadChunk, the disk and `proceed`
-  absl::StatusOr<VersionPtr> Load(uint64_t number, const Continue& proceed);
-  // A failed load keeps its layers for the next one, until this call.
-  void DropUnfinished() { unfinished_.reset(); }
+  // A failed load leaves its layers in `unfinished`, for the next one to use.
+  // Errors: those of Registry, ReadChunk, the disk and `load.proceed`
+  absl::StatusOr<VersionPtr> Load(uint64_t number, LoadContext load,
+                                  VersionPtr& unfinished);
   // Whether loading it again would repair it, or move a part into memory.
   bool CanImprove(const LoadedVersion& version) const;
 
   LayerCache& cache() { return cache_; }
-  uint64_t rows_read() const { return rows_read_.Value(); }
+  uint64_t rows_read() const { return reader_.rows_read(); }
 
  private:
-  absl::Status LoadLayers(const v1::ManifestTable& stored,
-                          const Continue& proceed, LayeredTable& table);
-  absl::Status ReadLayer(const v1::ManifestTable& stored, int position,
-                         const LayeredTable& table, const Continue& proceed,
-                         LayerBuilder& builder);
-  absl::Status AddIndexes(const Continue& proceed, LoadedVersion& version);
+  absl::Status LoadLayers(const v1::ManifestTable& stored, LoadContext& load,
+                          LayeredTable& table);
+  void AddIndexes(LoadContext& load, LoadedVersion& version);
 
   const versions::Registry& registry_;
   const LoaderOptions options_;
-  Counter& rows_read_;
+  LayerReader reader_;
   LayerCache cache_;
-  VersionPtr unfinished_;
+  std::map<std::string, SearchMeter> meters_;  // as options_.approximate
+  Indexer indexer_;  // last, because its thread holds layers of cache_
 };
 
 }  // namespace paramo::serving

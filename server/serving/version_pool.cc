@@ -3,9 +3,11 @@
 #include <pthread.h>
 
 #include <algorithm>
+#include <atomic>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -30,7 +32,8 @@ VersionPool::VersionPool(VersionLoader& loader, absl::Duration grace,
                                       "Time to load a version.", 1e-6)),
       load_failures_(metrics.AddCounter("paramo_serve_load_failures_total",
                                         "Failed attempts to load a version.")),
-      thread_([this] { Run(); }) {}
+      prepared_thread_([this] { Run(Lane::kPrepared); }),
+      other_thread_([this] { Run(Lane::kOther); }) {}
 
 VersionPool::~VersionPool() {
   {
@@ -38,7 +41,8 @@ VersionPool::~VersionPool() {
     stopping_ = true;
     changed_.NotifyAll();
   }
-  thread_.join();
+  prepared_thread_.join();
+  other_thread_.join();
 }
 
 absl::StatusOr<VersionPtr> VersionPool::Get(uint64_t number,
@@ -65,7 +69,12 @@ absl::StatusOr<VersionPtr> VersionPool::Get(uint64_t number,
 
 absl::StatusOr<VersionPtr> VersionPool::Prepare(uint64_t number) {
   const MutexLock lock(mu_);
-  prepared_ = number;
+  const auto previous = slots_.find(std::exchange(prepared_, number));
+  if (previous != slots_.end() && previous->second.version == nullptr &&
+      previous->second.error.ok()) {
+    // The other thread loads it only if a request asks for it.
+    previous->second.used_at = -absl::InfiniteDuration();
+  }
   // The error outlasts the start of the next attempt, so that a caller sees it
   // however seldom it asks.
   const absl::Status error = slots_[number].error;
@@ -80,6 +89,17 @@ void VersionPool::SwitchToPrepared() {
   const MutexLock lock(mu_);
   if (current_ != 0) Use(current_);
   current_ = prepared_;
+}
+
+void VersionPool::Keep(uint64_t number) {
+  const MutexLock lock(mu_);
+  const auto slot = slots_.find(number);
+  if (slot != slots_.end() && slot->second.version != nullptr) Use(number);
+}
+
+uint64_t VersionPool::prepared() const {
+  const MutexLock lock(mu_);
+  return prepared_;
 }
 
 VersionPtr VersionPool::current() const {
@@ -112,8 +132,9 @@ bool VersionPool::IsUnused(uint64_t number, absl::Duration time) const {
          clock_.Now() - slots_.at(number).used_at >= time;
 }
 
-void VersionPool::Run() {
+void VersionPool::Run(Lane lane) {
   pthread_setname_np(pthread_self(), "loader");
+  VersionPtr unfinished;
   for (;;) {
     DropUnused();
     loader_.cache().Sweep();
@@ -122,52 +143,67 @@ void VersionPool::Run() {
     {
       const MutexLock lock(mu_);
       if (stopping_) return;
-      next = ChooseNext();
+      next = ChooseNext(lane);
       caught_up = prepared_ == current_;
       if (next == 0) changed_.WaitFor(mu_, kUpkeepPeriod);
+      if (next != 0) slots_.at(next).is_loading = true;
     }
-    if (caught_up) loader_.DropUnfinished();
-    if (next != 0) Load(next);
+    // Until the replica has caught up, a later version may need these layers.
+    if (caught_up) unfinished.reset();
+    if (next != 0) Load(lane, next, unfinished);
   }
 }
 
-uint64_t VersionPool::ChooseNext() const {
-  uint64_t pending = 0;
+uint64_t VersionPool::ChooseNext(Lane lane) const {
   uint64_t improvable = 0;
   for (const auto& [number, slot] : slots_) {
+    if (slot.is_loading) continue;
     if (slot.version == nullptr) {
-      if (slot.error.ok() && (pending == 0 || number == prepared_)) {
-        pending = number;
+      if (slot.error.ok() && !IsUnused(number, kAbandonTime) &&
+          (number == prepared_) == (lane == Lane::kPrepared)) {
+        return number;
       }
-    } else if (clock_.Now() >= slot.retry_at &&
+    } else if (lane == Lane::kOther && clock_.Now() >= slot.retry_at &&
                (number == current_ ? loader_.CanImprove(*slot.version)
                                    : slot.version->HasDamagedLayer())) {
       improvable = number;
     }
   }
-  return pending != 0 ? pending : improvable;
+  return improvable;
 }
 
-void VersionPool::Load(uint64_t number) {
+bool VersionPool::IsAbandoned(Lane lane, uint64_t number) const {
+  const MutexLock lock(mu_);
+  if (stopping_) return true;
+  return lane == Lane::kPrepared ? number != prepared_
+                                 : IsUnused(number, kAbandonTime);
+}
+
+void VersionPool::Load(Lane lane, uint64_t number, VersionPtr& unfinished) {
   const absl::Duration start = clock_.Now();
-  absl::StatusOr<VersionPtr> loaded = loader_.Load(number, [&] {
-    const MutexLock lock(mu_);
-    // Until the replica has caught up, a later version may need these layers.
-    return stopping_ ||
-                   (prepared_ == current_ && IsUnused(number, kAbandonTime))
-               ? absl::UnavailableError("the load was abandoned")
-               : absl::OkStatus();
-  });
+  std::atomic<bool> abandoned = false;
+  const auto proceed = [&] {
+    if (lane == Lane::kPrepared) FaultPoint("serve.load.next");
+    if (lane == Lane::kOther) FaultPoint("serve.load.other");
+    if (!IsAbandoned(lane, number)) return absl::OkStatus();
+    abandoned = true;
+    return absl::CancelledError("the load was abandoned");
+  };
+  absl::StatusOr<VersionPtr> loaded = loader_.Load(
+      number, {.proceed = proceed, .moves_to_memory = lane == Lane::kOther},
+      unfinished);
   const absl::Duration now = clock_.Now();
   if (loaded.ok()) {
     load_time_.Record(absl::ToInt64Microseconds(now - start));
     LogInfo("loaded version %d in %.2f s", number,
             absl::ToDoubleSeconds(now - start));
-  } else {
+  } else if (!abandoned) {
     load_failures_.Add();
   }
   const MutexLock lock(mu_);
   Slot& slot = slots_.at(number);
+  slot.is_loading = false;
+  if (abandoned) return changed_.NotifyAll();
   slot.used_at = now;
   // Repeated loads take at most a fifth of this thread's time.
   if (!loaded.ok() || slot.version != nullptr) {
@@ -198,7 +234,7 @@ void VersionPool::DropUnused() {
     } else if (!slot.error.ok()) {
       keep = slot.retry_at - used_at;
     }
-    if (!IsUnused(number, keep)) continue;
+    if (slot.is_loading || !IsUnused(number, keep)) continue;
     dropped.push_back(std::move(slot.version));
     slots_.erase(number);
   }

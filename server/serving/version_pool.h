@@ -18,7 +18,8 @@ inline constexpr size_t kLoadedVersionsMax = 16;
 // Of the versions that requests wait for.
 inline constexpr size_t kPendingVersionsMax = 16;
 
-// Owns the thread that loads versions, one at a time, and frees them.
+// Owns two threads that load and free versions. One loads only the version that
+// is to become current, so that no other load can delay a switch.
 //
 // Invariants:
 // 1. The current version stays loaded.
@@ -39,18 +40,25 @@ class VersionPool {
   //         RESOURCE_EXHAUSTED  kPendingVersionsMax
   absl::StatusOr<VersionPtr> Get(uint64_t number, absl::Duration wait);
   // Like Get without waiting, for the version that is to become current. It is
-  // loaded first, and kept until the next call.
+  // kept, or its load continues, until a call names another version.
   absl::StatusOr<VersionPtr> Prepare(uint64_t number);
   // Makes the version that Prepare has just returned current.
   void SwitchToPrepared();
 
+  // Renews the grace period of the version, if it is loaded.
+  void Keep(uint64_t number);
+
+  uint64_t prepared() const;
   VersionPtr current() const;  // null before the first switch
   std::vector<uint64_t> ListLoaded() const;
 
  private:
+  enum class Lane { kPrepared, kOther };
+
   struct Slot {
     VersionPtr version;
     absl::Status error;  // of the last load
+    bool is_loading = false;
     absl::Duration used_at;
     absl::Duration retry_at = -absl::InfiniteDuration();
   };
@@ -58,10 +66,11 @@ class VersionPool {
   Slot& Use(uint64_t number) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool IsUnused(uint64_t number, absl::Duration time) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Run();
+  void Run(Lane lane);
   // Returns 0 if there is nothing to load.
-  uint64_t ChooseNext() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Load(uint64_t number);
+  uint64_t ChooseNext(Lane lane) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Load(Lane lane, uint64_t number, VersionPtr& unfinished);
+  bool IsAbandoned(Lane lane, uint64_t number) const;
   void DropUnused();
 
   VersionLoader& loader_;
@@ -72,11 +81,12 @@ class VersionPool {
 
   mutable Mutex mu_;
   CondVar changed_;
-  std::map<uint64_t, Slot> slots_ ABSL_GUARDED_BY(mu_);  // only Run erases
+  std::map<uint64_t, Slot> slots_ ABSL_GUARDED_BY(mu_);
   uint64_t current_ ABSL_GUARDED_BY(mu_) = 0;
   uint64_t prepared_ ABSL_GUARDED_BY(mu_) = 0;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-  std::thread thread_;
+  std::thread prepared_thread_;
+  std::thread other_thread_;
 };
 
 }  // namespace paramo::serving

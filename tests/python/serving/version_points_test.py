@@ -6,14 +6,19 @@ import numpy as np
 import pytest
 from support.fault_points import FaultPoints, point_names
 from support.processes import started
-from support.serving import plain_channel, release, repeating, serve
+from support.serving import (
+    plain_channel,
+    release,
+    repeating,
+    serve,
+    wrap_replica,
+)
 from support.snapshots import command, contents, train
 from support.tls import call
 from support.versions import contents_of, make_model
 from support.waiting import wait_until
 
 import paramo
-from paramo.local import binary
 
 
 def points(prefix):
@@ -24,21 +29,6 @@ def points(prefix):
 def faults():
     with FaultPoints() as faults:
         yield faults
-
-
-def wrap_replica(faults, root):
-    """Returns a folder with a `paramo-serve` that has the fault points on.
-
-    LocalReplicas does not pass on Paramo's variables.
-    """
-    script = root / "bin" / "paramo-serve"
-    script.parent.mkdir()
-    script.write_text(
-        f"#!/bin/sh\nexport PARAMO_FAULT_DIR='{faults.directory}'\n"
-        f"exec '{binary(script.name)}' \"$@\"\n"
-    )
-    script.chmod(0o755)
-    return script.parent
 
 
 def kill_command_at(faults, point, *arguments):

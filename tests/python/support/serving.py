@@ -9,6 +9,7 @@ import grpc
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
+from paramo.local import binary
 
 
 def release(cluster, name, store):
@@ -25,6 +26,21 @@ def serve(name, store, *flags, **options):
         paramo.Replicas(local, model=name, deadline=TIMEOUT) as client,
     ):
         yield local, client
+
+
+def wrap_replica(faults, root):
+    """Returns a folder with a `paramo-serve` that has the fault points on.
+
+    LocalReplicas does not pass on Paramo's variables.
+    """
+    script = root / "bin" / "paramo-serve"
+    script.parent.mkdir()
+    script.write_text(
+        f"#!/bin/sh\nexport PARAMO_FAULT_DIR='{faults.directory}'\n"
+        f"exec '{binary(script.name)}' \"$@\"\n"
+    )
+    script.chmod(0o755)
+    return script.parent
 
 
 def page(address, path):

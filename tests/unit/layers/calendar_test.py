@@ -32,6 +32,7 @@ DATES = {
     "server/coordinator/snapshots/take_snapshot.cc": "times in a manifest",
     "server/coordinator/snapshots/upkeep.cc": "retention of snapshots",
     "server/service/shard_host.cc": "ages of rows",
+    "server/serving/replica.cc": "age of the current version",
     "server/shard/shard_tables.cc": "ages of rows",
     "worker/step/trace.cc": "aligns the traces of several hosts",
 }

@@ -1,6 +1,7 @@
 // Both kinds of layer against std::map, and their placement by LayerCache.
 #include <gtest/gtest.h>
 
+#include <future>
 #include <map>
 #include <numeric>
 #include <optional>
@@ -72,7 +73,7 @@ void ExpectFaithfulLayer(LayerBuilder& builder, const LayerSize& size) {
 
 // A key and 8 bytes have the size of a tombstone, and 5,000 exceed a page.
 constexpr LayerSize kSizes[] = {{4, 0},    {2, 1},     {8, 1023},
-                                {6, 1024}, {64, 9000}, {5000, 90}};
+                                {7, 1024}, {64, 9000}, {5000, 90}};
 
 TEST(Layer, InMemoryEqualsAMap) {
   for (const LayerSize& size : kSizes) {
@@ -106,9 +107,10 @@ class LayerCacheTest : public testing::Test {
       }
       return status;
     };
-    return cache_.GetLayer({.id = id, .size = kSize}, fill).value();
+    return cache_.GetLayer({.id = id, .size = kSize}, load_, fill).value();
   }
 
+  LoadContext load_ = {.proceed = absl::OkStatus, .moves_to_memory = true};
   MetricsRegistry metrics_;
   LayerCache cache_{MemoryLayerBytes(kSize) * 3 / 2, testing::TempDir(),
                     metrics_};
@@ -121,7 +123,7 @@ TEST_F(LayerCacheTest, KeepsALayerOnDiskUntilItFits) {
   EXPECT_GT(second->disk_bytes(), 0U);
   EXPECT_EQ(Get("a"), first);
   EXPECT_EQ(Get("b"), second);
-  const uint64_t refused = cache_.TakeSmallestRefusal();
+  const uint64_t refused = load_.refused_bytes;
   EXPECT_FALSE(cache_.HasRoomFor(refused));
 
   first.reset();
@@ -131,11 +133,28 @@ TEST_F(LayerCacheTest, KeepsALayerOnDiskUntilItFits) {
   EXPECT_EQ(cache_.memory_bytes(), MemoryLayerBytes(kSize));
 }
 
+TEST_F(LayerCacheTest, ConcurrentLoadsShareLayersAndTheLimit) {
+  LoadContext waiting = {.proceed = absl::OkStatus};
+  std::future<std::shared_ptr<const Layer>> same;
+  const auto unused = [](LayerBuilder&) {
+    return absl::InternalError("twice");
+  };
+  const auto fill = [&](LayerBuilder&) {
+    same = std::async(std::launch::async, [&] {
+      return cache_.GetLayer({"a", kSize}, waiting, unused).value();
+    });
+    EXPECT_GT(Get("b")->disk_bytes(), 0U);
+    return absl::OkStatus();
+  };
+  const auto layer = cache_.GetLayer({"a", kSize}, load_, fill).value();
+  EXPECT_EQ(same.get(), layer);
+}
+
 TEST_F(LayerCacheTest, PutsALayerOnDiskThatExceedsItsEstimate) {
   const auto layer = Get("a", kSize.keys_max + 1);
   EXPECT_EQ(layer->rows(), kSize.keys_max + 1);
   EXPECT_GT(layer->disk_bytes(), 0U);
-  EXPECT_EQ(cache_.TakeSmallestRefusal(), kUnlimited);
+  EXPECT_EQ(load_.refused_bytes, kUnlimited);
 }
 
 }  // namespace

@@ -94,7 +94,8 @@ class Publisher {
 
   void AddLayer(v1::ManifestTable& table, const RowValues& rows) {
     std::string record(RowRecordBytes(table.spec().dim(), 0), '\0');
-    ChunkWriter writer(registry_.store(), snapshot_.id(), record.size());
+    ChunkWriter writer(registry_.store(), snapshot_.id(), record.size(),
+                       /*chunk_bytes_max=*/2048);
     for (const auto& [key, values] : rows) {
       std::memcpy(record.data(), &key, sizeof key);
       std::memcpy(&record[RowRecordBytes(0, 0)], values.data(),
@@ -103,7 +104,8 @@ class Publisher {
     }
     v1::ManifestLayer& layer = *table.add_layers();
     layer.set_snapshot_id(snapshot_.id());
-    ToProto(writer.Finish().value().at(0), layer.add_rows());
+    const std::vector<Chunk> chunks = writer.Finish().value();
+    for (const Chunk& chunk : chunks) ToProto(chunk, layer.add_rows());
   }
 
   uint64_t Move(const std::function<absl::Status(versions::VersionList&,
@@ -157,6 +159,7 @@ class SwitchTest : public testing::Test {
     options.store = options.data_dir = folder_;
     options.listen = addresses_[index];
     options.row_bytes_max = index < 2 ? 1 << 20 : 0;
+    options.read_threads = 2;
     options.shards = 2;
     options.peers = addresses_;
     options.replica = index;

@@ -1,0 +1,100 @@
+#include "server/serving/work_queue.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "common/serving/overload.h"
+
+namespace paramo::serving {
+namespace {
+
+constexpr absl::Duration kQueuePollPeriod = absl::Milliseconds(50);
+constexpr absl::Duration kRefusalMemory = absl::Seconds(3);
+
+}  // namespace
+
+WorkQueue::WorkQueue(Options options, const Clock& clock)
+    : options_(std::move(options)),
+      clock_(clock),
+      refusal_(OverloadedError(
+          "more " + options_.work +
+          " arrive than the serving process can answer within their "
+          "deadlines; send fewer, or add copies or processors")) {}
+
+absl::Status WorkQueue::CheckLoad() const {
+  const MutexLock lock(mu_);
+  return clock_.Now() < refused_at_ + kRefusalMemory ? refusal_
+                                                     : absl::OkStatus();
+}
+
+absl::Status WorkQueue::Refuse() {
+  refused_at_ = clock_.Now();
+  return refusal_;
+}
+
+absl::Status WorkQueue::Turn::Join(absl::Duration time_left, Origin origin) {
+  const Options& limits = queue_.options_;
+  const MutexLock lock(queue_.mu_);
+  started_at_ = queue_.clock_.Now();
+  deadline_ = started_at_ + time_left;
+  if (queue_.running_ < limits.running_max) {
+    ++queue_.running_;
+    state_ = State::kRunning;
+    return absl::OkStatus();
+  }
+  // The rest of the time covers errors of the estimate, and the reply.
+  const double share = origin == Origin::kPeer ? 0.75 : 0.5;
+  const auto position = static_cast<double>(queue_.waiting_.size() + 1);
+  const absl::Duration expected =
+      queue_.run_time_ *
+      (1 + position / static_cast<double>(limits.running_max));
+  const size_t waiting_max =
+      limits.waiting_max * (origin == Origin::kPeer ? 2 : 1);
+  if (expected > share * time_left || queue_.waiting_.size() >= waiting_max) {
+    return queue_.Refuse();
+  }
+  place_ = queue_.waiting_.insert(queue_.waiting_.end(), this);
+  state_ = State::kWaiting;
+  return absl::OkStatus();
+}
+
+absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
+  while (!cancelled()) {
+    const MutexLock lock(queue_.mu_);
+    if (state_ == State::kRunning) return absl::OkStatus();
+    started_at_ = queue_.clock_.Now();
+    const absl::Duration slack = deadline_ - started_at_ - queue_.run_time_;
+    if (slack <= absl::ZeroDuration()) return queue_.Refuse();
+    if (state_ == State::kCalled) {
+      state_ = State::kRunning;
+      return absl::OkStatus();
+    }
+    called_.WaitFor(queue_.mu_, std::min(slack, kQueuePollPeriod));
+  }
+  return absl::CancelledError("the caller has gone");
+}
+
+void WorkQueue::Turn::End() {
+  const MutexLock lock(queue_.mu_);
+  const State state = std::exchange(state_, State::kOutside);
+  if (state == State::kOutside) return;
+  if (state == State::kWaiting) {
+    queue_.waiting_.erase(place_);
+    return;
+  }
+  if (state == State::kRunning) {
+    absl::Duration& average = queue_.run_time_;
+    const absl::Duration took = queue_.clock_.Now() - started_at_;
+    average += (took - average) / (average == absl::ZeroDuration() ? 1 : 8);
+  }
+  if (queue_.waiting_.empty()) {
+    --queue_.running_;
+    return;
+  }
+  Turn& next = *queue_.waiting_.front();
+  queue_.waiting_.pop_front();
+  next.state_ = State::kCalled;
+  next.called_.NotifyOne();
+}
+
+}  // namespace paramo::serving
