@@ -86,8 +86,9 @@ serving: {}
 #     shards: 1
 #     copies: 2  # Replicas of each shard; 0 removes the group.
 #     resources:  # A replica keeps its rows within the memory limit.
-#       requests: {cpu: 500m}
+#       requests: {cpu: 500m, ephemeral-storage: 4Gi}  # Disk for other rows.
 #       limits: {memory: 2Gi}
+#     rowFormat: stored  # Or int8, one byte per value.
 #     antiAffinity: preferred
 #     startupSeconds: 3600
 #     flags: {}

@@ -626,6 +626,18 @@ def test_serving_processes_are_scraped():
     assert listen in container["args"]
 
 
+def test_serving_pods_outlast_a_store_outage_and_allow_drains():
+    settings = "snapshots.url=s3://b/p,serving.a.rowFormat=int8"
+    pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]["spec"]
+    [serve] = pod["containers"]
+    assert "--row-format=int8" in serve["args"]
+    assert serve["resources"]["requests"]["ephemeral-storage"] == "4Gi"
+    assert "/healthz" not in str(serve)
+    budgets = rendered(settings, "PodDisruptionBudget")
+    assert {name for name, budget in budgets.items()
+            if budget.get("unhealthyPodEvictionPolicy")} == {"-serve-a"}
+
+
 BUILT_IN = "worker.job.job=j,worker.job.workers=1"
 OWN = "worker.image=shop:1,worker.command={train}"
 

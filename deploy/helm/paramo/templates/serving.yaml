@@ -9,7 +9,7 @@
   "copies" 2
   "antiAffinity" "preferred"
   "startupSeconds" 3600
-  "resources" (dict "requests" (dict "cpu" "500m") "limits" (dict "memory" "2Gi")) }}
+  "resources" (dict "requests" (dict "cpu" "500m" "ephemeral-storage" "4Gi") "limits" (dict "memory" "2Gi")) }}
 {{- $values := mergeOverwrite $defaults (deepCopy $given) }}
 {{- $component := print "serve-" $group }}
 {{- $name := print (include "paramo.name" $) "-" $component }}
@@ -44,6 +44,7 @@
   "metrics-listen" "0.0.0.0:7790"
   "data-dir" "/var/lib/paramo/serve"
   "drain-time" "5s" }}
+{{- with $values.rowFormat }}{{ $_ := set $flags "row-format" . }}{{ end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -78,7 +79,7 @@ data:
   address: {{ join "," $peers }}
   layout: {{ quote $layout }}
 ---
-# Balances connections over the ready replicas.
+# Balances connections over the ready replicas, which limit a connection's age.
 apiVersion: v1
 kind: Service
 metadata: {{- include "paramo.metadata" $this | nindent 2 }}
@@ -100,5 +101,7 @@ spec:
 {{- end }}
 ---
 {{ include "paramo.budget" $this }}
+  # Pods are unready until the first promotion, and must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
 {{- end }}
 {{- end }}
