@@ -57,9 +57,8 @@ std::vector<std::string> MissedServers::ListAddresses() const {
 std::map<std::string, absl::Duration> MissedServers::TakeWaits() {
   std::map<std::string, absl::Duration> waits;
   for (auto& [address, failures] : servers_) {
-    const absl::Duration waited = failures.last - failures.first;
-    if (std::exchange(failures.is_new, false) && waited >= kReachPeriod) {
-      waits[address] = waited;
+    if (std::exchange(failures.is_new, false)) {
+      waits[address] = failures.last - failures.first;
     }
   }
   return waits;

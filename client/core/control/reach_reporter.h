@@ -32,8 +32,8 @@ class MissedServers {
   std::vector<std::string> ListAddresses() const;
   bool empty() const { return servers_.empty(); }
 
-  // Returns how long each server has been failing. It leaves out those that
-  // have failed only briefly, or not again since the previous call.
+  // Returns how long each server has been failing, which is zero after one
+  // failure. It leaves out those that have not failed since the previous call.
   std::map<std::string, absl::Duration> TakeWaits();
 
  private:

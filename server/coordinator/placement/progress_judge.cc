@@ -21,6 +21,8 @@ constexpr absl::Duration kUnreachedWait = absl::Seconds(1);
 constexpr size_t kIsolatingLinks = 4;
 // Added to the stall time for the takeover that follows a verdict.
 constexpr absl::Duration kTakeoverTime = absl::Seconds(2);
+// Continuing trouble is reported more often than this.
+constexpr absl::Duration kTroubleGap = absl::Seconds(2);
 
 }  // namespace
 
@@ -142,6 +144,7 @@ std::set<uint32_t> ProgressJudge::JudgeLinks(const Servers& up) {
     if (waited > times_.stall && IsWell(up, a) && IsWell(up, b)) {
       if (!suspicion.IsConvicted(now_)) evidence_at_ = now_;
       suspicion.NoteWait(waited, now_);
+      record.waited_at = now_;
       if (suspicion.Score(now_) >= kBrokenScore) suspicion.Convict(now_);
       if (suspicion.IsConvicted(now_)) ends.insert({a, b});
     }
@@ -186,6 +189,29 @@ bool ProgressJudge::Explains(uint32_t server, absl::Duration waited) const {
   return record.stall.IsConvicted(now_) ||
          (now_ - record.waited_at < times_.stall / 2 &&
           record.last_wait >= waited / 2);
+}
+
+bool ProgressJudge::IsLikelierCutOff(uint32_t server, uint32_t peer,
+                                     absl::Duration age) const {
+  const absl::Duration latest = FindLatestTrouble(server, peer);
+  return now_ - latest < age &&
+         latest - FindLatestTrouble(peer, server) >= kTroubleGap;
+}
+
+// The time of the last complaint by a client, or of the last long wait on a
+// link other than the one to `ignored`.
+absl::Duration ProgressJudge::FindLatestTrouble(uint32_t server,
+                                                uint32_t ignored) const {
+  const auto found = servers_.find(server);
+  absl::Duration latest = found == servers_.end() ? -absl::InfiniteDuration()
+                                                  : found->second.complained_at;
+  for (const auto& [link, record] : links_) {
+    const auto [a, b] = link;
+    if ((a == server && b != ignored) || (b == server && a != ignored)) {
+      latest = std::max(latest, record.waited_at);
+    }
+  }
+  return latest;
 }
 
 void ProgressJudge::ListServerVerdicts(const Servers& up) {

@@ -85,6 +85,11 @@ class ProgressJudge {
   // Whether the server's own condition explains why a peer has waited this
   // long for it.
   bool Explains(uint32_t server, absl::Duration waited) const;
+  // Whether `server` is the likelier cause of a failing link to `peer`: within
+  // the last `age`, a client or a third server had trouble reaching it, and any
+  // such trouble of `peer` is clearly older.
+  bool IsLikelierCutOff(uint32_t server, uint32_t peer,
+                        absl::Duration age) const;
 
  private:
   struct ServerRecord {
@@ -108,11 +113,13 @@ class ProgressJudge {
 
     Suspicion suspicion;
     absl::Duration wait;  // the longest since the last Tick
+    absl::Duration waited_at = -absl::InfiniteDuration();  // of a counted wait
   };
   using Link = std::pair<uint32_t, uint32_t>;  // ascending
 
   ServerRecord& RecordOf(uint32_t server);
   const LinkRecord* FindLink(uint32_t a, uint32_t b) const;
+  absl::Duration FindLatestTrouble(uint32_t server, uint32_t ignored) const;
   bool IsWell(const Servers& up, uint32_t server) const;
   void JudgeStalls(const Servers& up);
   bool IsSlowerThanOthers(const Servers& up, uint32_t server) const;

@@ -277,6 +277,9 @@ class ReplicaSets {
   void JudgeProgress(absl::Duration now);
   void ReplaceSickPrimary(ShardId shard);
   void WeighDrop(const ReplicaNews& news);
+  void ChooseEnd(const ReplicaNews& news, bool is_due);
+  bool IsLastWellBackup(const ReplicaSet& set, uint32_t backup) const;
+  bool CanTakeOver(ShardId shard, const ServerLife& life) const;
   std::optional<ServerLife> ChooseFitter(ShardId shard) const;
   bool IsFitter(const ReplicaSet& set, const ServerLife& backup) const;
   int CountWorkingLinks(const ReplicaSet& set, uint32_t server) const;

@@ -12,8 +12,11 @@ namespace paramo {
 namespace {
 
 // A request to drop a backup is decided this long after the stall time at the
-// latest. Verdicts on a server or on all of its links take up to 4 s.
+// latest. Verdicts on a server or on all of its links take up to 4 s, and a
+// client's first complaint takes 5 s.
 constexpr absl::Duration kWeighingMax = absl::Seconds(6);
+// Older trouble may have ended, so it does not hasten the drop of a backup.
+constexpr absl::Duration kCurrentTrouble = absl::Seconds(2);
 
 }  // namespace
 
@@ -61,6 +64,8 @@ void ReplicaSets::WeighDrop(const ReplicaNews& news) {
   const bool is_broken = progress_.IsBroken(set.primary, peer);
   const bool is_due = *news.waited >= stall + kWeighingMax ||
                       progress_.SicknessOf(peer) == Sickness::kIsolated;
+  const bool is_last = IsLastWellBackup(set, peer);
+  if (is_last && (is_broken || is_due)) return ChooseEnd(news, is_due);
   const bool is_undecided =
       (*news.waited >= stall && !is_broken) ||
       std::ranges::any_of(set.in_sync, [this](const ServerLife& life) {
@@ -70,12 +75,44 @@ void ReplicaSets::WeighDrop(const ReplicaNews& news) {
   if (const std::optional<ServerLife> successor = ChooseFitter(news.shard)) {
     return HandOver(news.shard, *successor);
   }
-  // The backup makes progress again, and pushes would stop without it. The new
+  // The backup makes progress again, and pushes or a failover need it. The new
   // epoch makes the primary withdraw its request.
-  if (!is_broken && !is_due && set.in_sync.size() <= MinInSync()) {
-    return Change(news.shard, set);
-  }
+  const bool is_needed =
+      set.in_sync.size() <= MinInSync() || (is_last && Answers(news.peer));
+  if (!is_broken && !is_due && is_needed) return Change(news.shard, set);
   Drop(news.shard, news.peer);
+}
+
+// Only one end of the failing link can stay. A primary that drops its last
+// backup cannot be replaced, even if clients turn out not to reach it. So the
+// drop waits for their complaints, unless the backup is evidently cut off.
+void ReplicaSets::ChooseEnd(const ReplicaNews& news, bool is_due) {
+  const uint32_t primary = sets_[news.shard].primary;
+  const uint32_t peer = news.peer.server;
+  if (const std::optional<ServerLife> successor = ChooseFitter(news.shard)) {
+    return HandOver(news.shard, *successor);
+  }
+  if (!progress_.IsSick(peer) && !IsDrained(news.peer) &&
+      CanTakeOver(news.shard, news.peer) &&
+      progress_.IsLikelierCutOff(primary, peer, options_.progress.recovery)) {
+    return HandOver(news.shard, news.peer);
+  }
+  if (is_due || progress_.IsLikelierCutOff(peer, primary, kCurrentTrouble)) {
+    Drop(news.shard, news.peer);
+  }
+}
+
+bool ReplicaSets::IsLastWellBackup(const ReplicaSet& set,
+                                   uint32_t backup) const {
+  return std::ranges::none_of(set.in_sync, [&](const ServerLife& life) {
+    return life.server != set.primary && life.server != backup && IsUp(life) &&
+           !progress_.Explains(life.server, options_.progress.stall);
+  });
+}
+
+bool ReplicaSets::CanTakeOver(ShardId shard, const ServerLife& life) const {
+  return IsUp(life) && !HasStopped(shard, life) && !IsStopping(life) &&
+         !servers_.at(life.server).damaged.contains(shard);
 }
 
 // The best of the in-sync backups that could lead better than the primary.
@@ -89,8 +126,7 @@ std::optional<ServerLife> ReplicaSets::ChooseFitter(ShardId shard) const {
   };
   std::optional<ServerLife> best;
   for (const ServerLife& life : set.in_sync) {
-    if (life.server == set.primary || !IsUp(life) || HasStopped(shard, life) ||
-        IsStopping(life) || servers_.at(life.server).damaged.contains(shard) ||
+    if (life.server == set.primary || !CanTakeOver(shard, life) ||
         !IsFitter(set, life)) {
       continue;
     }

@@ -10,9 +10,10 @@ using ::testing::ElementsAre;
 using ::testing::IsEmpty;
 using ::testing::Pair;
 
-TEST(MissedServersTest, ReportsOnlyFailuresThatContinue) {
+TEST(MissedServersTest, ReportsEachFailureOnce) {
   MissedServers missed;
   missed.NoteFailure("a:1", absl::Seconds(10));
+  EXPECT_THAT(missed.TakeWaits(), ElementsAre(Pair("a:1", absl::Seconds(0))));
   EXPECT_THAT(missed.TakeWaits(), IsEmpty());
   missed.NoteProbe("a:1", /*answered=*/false, absl::Seconds(13));
   EXPECT_THAT(missed.TakeWaits(), ElementsAre(Pair("a:1", absl::Seconds(3))));

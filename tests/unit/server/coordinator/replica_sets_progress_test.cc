@@ -85,7 +85,7 @@ class SickServersTest : public ReplicaSetsTest {
       judge.OnReport(server, {now_ - since, "the disk", false, {}}, now_);
     }
     for (const auto& [server, since] : missed_) {
-      judge.OnUnreachable(server, now_ - since, now_);
+      if (now_ >= since) judge.OnUnreachable(server, now_ - since, now_);
     }
     // Probes start after 0.5 s, and their silence is reported 2 s later.
     for (const auto& [link, since] : cut_) {
@@ -203,7 +203,50 @@ TEST_F(SickServersTest, TwoReplicasAvoidABrokenPair) {
   ExpectInSync(2);
   EXPECT_EQ(Held(3), 8);
   EXPECT_EQ(moves_, 0);
-  EXPECT_LT(longest_pause_, absl::Seconds(4));
+  // Neither end is evidently cut off, so the drop waits for the clients.
+  EXPECT_LT(longest_pause_, absl::Seconds(7.5));
+}
+
+// The clients' first complaint arrives after the link has been judged.
+TEST_F(SickServersTest, Rule3_14_TheEndThatClientsReachStays) {
+  for (const uint32_t servers : {2, 3}) {
+    Start(/*replicas=*/2, servers);
+    Cut(1, 2);
+    missed_[1] = now_ + absl::Seconds(5);
+    for (int step = 0; step < 400; ++step) {
+      const int held = Held(2);
+      Pass(0.05);
+      ASSERT_GE(Held(2), held);
+    }
+    EXPECT_EQ(Led(1), 0);
+    EXPECT_LT(longest_pause_, absl::Seconds(7.5));
+  }
+}
+
+// Server 3 is still considered stalled, so its links are not judged.
+TEST_F(SickServersTest, APrimaryIsReplacedRightAfterAnotherServersStall) {
+  Start(/*replicas=*/2, /*servers=*/3);
+  Hang(3);
+  Pass(10);
+  hung_.clear();
+  Cut(1, 2);
+  Cut(1, 3);
+  missed_[1] = now_ + absl::Seconds(5);
+  Pass(30);
+  EXPECT_EQ(Held(1), 0);
+  ExpectInSync(2);
+  EXPECT_LT(longest_pause_, absl::Seconds(7.5));
+}
+
+TEST_F(SickServersTest, ARecoveredLastBackupIsKept) {
+  Start(/*replicas=*/2, /*servers=*/3);
+  const ReplicaSet set = sets_->sets()[0];
+  ReplicaNews news = News(*sets_, ReplicaNews::Kind::kDrop, set.primary,
+                          set.in_sync[1].server);
+  news.waited = absl::Milliseconds(20);
+  sets_->OnNews(news, now_);
+  EXPECT_EQ(sets_->sets()[0].in_sync, set.in_sync);
+  EXPECT_EQ(sets_->sets()[0].epoch, set.epoch + 1);
 }
 
 TEST_F(SickServersTest, TheServerThatReachesBothEndsKeepsThreeReplicas) {
