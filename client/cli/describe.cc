@@ -165,7 +165,7 @@ std::string LostShardsText(const v1::ClusterState& state) {
 static std::string ServerState(const v1::Server& server,
                                const health::Process* process) {
   // A stalled disk can block the probes too.
-  if (server.out_of_reach() && !health::IsStalled(server)) {
+  if (server.out_of_reach() && !IsStalled(server)) {
     return "out of reach";
   }
   if (const char* sickness = health::SicknessName(server)) return sickness;

@@ -21,7 +21,7 @@ std::string ServerCondition(const v1::Server& server) {
   if (server.status() != v1::SERVER_STATUS_UP) {
     return server.stopping() ? "stopped" : "is down";
   }
-  if (server.out_of_reach() && !health::IsStalled(server)) {
+  if (server.out_of_reach() && !IsStalled(server)) {
     return "is out of reach";
   }
   if (server.sickness() != v1::SICKNESS_NONE) {
