@@ -471,7 +471,11 @@ def test_workers_start_from_the_launchers_first_rank(
     address, name, monkeypatch
 ):
     local, joined = threading.local(), threading.Event()
-    variables = {"WORLD_SIZE": lambda: "2", "RANK": lambda: str(local.rank)}
+    variables = {
+        "WORLD_SIZE": lambda: "2",
+        # The thread that times the steps also asks.
+        "RANK": lambda: str(getattr(local, "rank", "")),
+    }
     monkeypatch.setattr(
         remote.team,
         "os",
