@@ -11,7 +11,7 @@ if(pytest_missing)
 endif()
 
 set(python_environment
-  PYTHONPATH=${PROJECT_BINARY_DIR}/python:${CMAKE_CURRENT_SOURCE_DIR} PYTHONDONTWRITEBYTECODE=1
+  PYTHONPATH=${PROJECT_BINARY_DIR}/python:${CMAKE_CURRENT_SOURCE_DIR}
   PYTEST_DISABLE_PLUGIN_AUTOLOAD=1
   PARAMO_BIN=${PROJECT_BINARY_DIR}/bin PARAMO_SOURCE=${PROJECT_SOURCE_DIR})
 # deploy/python is the distribution's Python plus the tools of deploy/test.
@@ -22,8 +22,8 @@ endif()
 set(pytest_arguments -m pytest -q -rs -p no:cacheprovider -c
   ${CMAKE_CURRENT_SOURCE_DIR}/pytest.ini --rootdir ${CMAKE_CURRENT_SOURCE_DIR})
 set(pytest ${test_python} ${pytest_arguments})
-set(pytest_with_torch ${test_python} ${CMAKE_CURRENT_SOURCE_DIR}/support/preloaded.py
-  ${pytest_arguments})
+set(preloaded ${test_python} -S ${CMAKE_CURRENT_SOURCE_DIR}/support/preloaded.py)
+set(pytest_with_torch ${preloaded} ${pytest_arguments})
 
 function(paramo_python_test name)
   add_test(NAME python.${name} COMMAND ${ARGN})
@@ -47,7 +47,7 @@ foreach(file ${files})
   # A file that only starts PyTorch programs also shares the import this way.
   file(STRINGS ${file} imports_torch
     REGEX "import (paramo.)?torch|(importorskip|require).\"(paramo.)?torch|from (paramo.)?torch|TORCH_PYTHON|torch_python")
-  set(command ${pytest} ${file})
+  set(command ${preloaded} --no-torch ${pytest_arguments} ${file})
   if(imports_torch)
     set(command ${pytest_with_torch} ${file})
   endif()
@@ -84,7 +84,7 @@ paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
 paramo_soak_test(model_life COMMAND ${soak} pytorch/torch_life_test.py)
 paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py)
 # The combinations of parameters that the default run leaves out.
-foreach(file ${files} ${position_files})
+foreach(file ${files} ${position_files} ${external_files})
   file(STRINGS ${file} has_more REGEX "@covering|mark.soak")
   if(has_more)
     get_filename_component(name ${file} NAME_WE)

@@ -1,6 +1,7 @@
 """Runs a Python program in a fork of a process that has imported PyTorch.
 
-    python preloaded.py [-u] [-B] (-m MODULE | -c CODE | SCRIPT) [ARGUMENT...]
+    python preloaded.py [--no-torch] [-u] [-B]
+        (-m MODULE | -c CODE | SCRIPT) [ARGUMENT...]
 
 Importing PyTorch takes longer than most test programs. This command stands in
 for `python`: the fork gets its arguments, environment, directory and open
@@ -12,7 +13,8 @@ usual, but does not free the other preloaded packages.
 The first command starts the server, which imports `paramo` (not `paramo.torch`)
 from that command's $PYTHONPATH and does not notice later edits. The server ends
 with the process that $PRELOADED_FOR names, which by default is the parent of
-the command.
+the command. With --no-torch, the fork comes from a second server, which imports
+only pytest and `paramo`.
 """
 
 import contextlib
@@ -27,6 +29,8 @@ import struct
 import sys
 
 OWNER = "PRELOADED_FOR"
+_NO_TORCH = "--no-torch"
+_COMMON_MODULES = "multiprocessing.util", "pdb", "unittest.mock"
 _FILES_MAX = 64
 _REQUEST_BYTES_MAX = 1 << 20
 
@@ -34,7 +38,8 @@ _REQUEST_BYTES_MAX = 1 << 20
 def run_in_fork(arguments):
     owner = os.environ.setdefault(OWNER, str(os.getppid()))
     numbers = [x for x in map(int, os.listdir("/proc/self/fd")) if _is_open(x)]
-    server = _connect(owner)
+    kind = arguments.pop(0) if arguments[0] == _NO_TORCH else ""
+    server = _connect(owner, kind)
     request = marshal.dumps((arguments, dict(os.environ), os.getcwd(), numbers))
     socket.send_fds(server, [request], numbers)
     for number in numbers:  # a pipe must close when the fork closes it
@@ -56,8 +61,8 @@ def _is_open(number):
     return False
 
 
-def _connect(owner):
-    address = f"\0paramo-preloaded-{os.getuid()}-{owner}"
+def _connect(owner, kind):
+    address = f"\0paramo-preloaded-{os.getuid()}-{owner}{kind}"
     while True:
         server = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with contextlib.suppress(ConnectionRefusedError):
@@ -68,7 +73,7 @@ def _connect(owner):
         with server, contextlib.suppress(OSError):  # another command was first
             server.bind(address)
             server.listen(128)
-            _start_server(server, owner)
+            _start_server(server, owner, kind)
 
 
 def _is_same_user(peer):
@@ -76,7 +81,7 @@ def _is_same_user(peer):
     return struct.unpack("3i", credentials)[1] == os.getuid()
 
 
-def _start_server(listener, owner):
+def _start_server(listener, owner, kind):
     import subprocess
 
     environment = {"OMP_NUM_THREADS": "1", **os.environ, "PYTHONPATH": ""}
@@ -86,7 +91,7 @@ def _start_server(listener, owner):
     # processes that it kills when this command times out.
     subprocess.run(
         ["sh", "-c", '"$@" 0<&1 >/dev/null &', "sh"]
-        + [sys.executable, __file__, "--serve", owner, path],
+        + [sys.executable, __file__, "--serve", owner, path, kind],
         env=environment,
         stdout=listener.fileno(),
         stderr=subprocess.DEVNULL,
@@ -94,11 +99,11 @@ def _start_server(listener, owner):
     )
 
 
-def serve(owner, path):
+def serve(owner, path, kind):
     """Returns a request in each fork, and never returns in the server."""
     listener, ended = socket.socket(fileno=0), os.pidfd_open(owner)
     os.setpgid(0, 0)
-    _preload(path)
+    _preload(path, kind)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     while ended not in select.select([listener, ended], [], [])[0]:
         with listener.accept()[0] as client:
@@ -109,18 +114,25 @@ def serve(owner, path):
     os._exit(0)
 
 
-def _preload(path):
+def _preload(path, kind):
     import atexit
     import weakref
 
     gc.disable()
+    for name in _COMMON_MODULES:
+        __import__(name)
     packages = []
     atexit.register(_leak_modules, packages)  # the first handler runs last
     with contextlib.suppress(ImportError):
         import pytest  # noqa: F401
-        import torch
+        from _pytest.config import default_plugins
 
-        torch.optim.SGD([torch.zeros(1)]).step()  # imports torch._dynamo
+        for name in default_plugins:
+            __import__(f"_pytest.{name}")
+        if kind != _NO_TORCH:
+            import torch
+
+            torch.optim.SGD([torch.zeros(1)]).step()  # imports torch._dynamo
     for name in sys.modules.keys() - {"__main__"}:
         if name.partition(".")[0] not in sys.stdlib_module_names:
             packages.append(name)
@@ -236,6 +248,6 @@ def _run(first, *rest):
 
 if __name__ == "__main__":
     if sys.argv[1] == "--serve":
-        become(*serve(int(sys.argv[2]), sys.argv[3]))
+        become(*serve(int(sys.argv[2]), *sys.argv[3:]))
     else:
         run_in_fork(sys.argv[1:])
