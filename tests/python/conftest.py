@@ -24,7 +24,7 @@ import paramo
 _numbers = itertools.count()
 _ONE_SERVER = {"collectives", "compat", "data", "devices", "docs", "federated",
                "gossip", "pytorch", "serving", "training"}
-_ON_DISK = {"coordinator", "deploy", "storage"}
+_ON_DISK = {"deploy", "storage"}
 _MEMORY_FOLDER, _MEMORY_BYTES_MIN = "/dev/shm", 8 << 30
 
 
@@ -47,7 +47,9 @@ def pytest_collection_finish(session):
 
     Journaling and syncing them takes a seventh of the processor time.
     """
-    if "TMPDIR" in os.environ or _areas(session.items) & _ON_DISK:
+    unmarked = [x for x in session.items
+                if not x.get_closest_marker("in_memory")]
+    if "TMPDIR" in os.environ or _areas(unmarked) & _ON_DISK:
         return
     if not os.access(_MEMORY_FOLDER, os.W_OK):
         return

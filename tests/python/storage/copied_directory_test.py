@@ -11,6 +11,8 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
+pytestmark = pytest.mark.in_memory
+
 
 @pytest.fixture
 def production(tmp_path: Path) -> Iterator[RecoveryCluster]:

@@ -24,6 +24,8 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
+pytestmark = pytest.mark.in_memory
+
 FLAGS = ["--flush-interval=20ms", "--log-segment-bytes=1MiB"]
 STEP_PAUSE = 0.03  # seconds, so that waiting takes little processor time
 ON_BACKUPS = "server.push.replicated"

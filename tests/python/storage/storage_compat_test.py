@@ -17,6 +17,8 @@ from support.storage_cluster import FAILOVER, PATIENT, StorageCluster
 
 import paramo
 
+pytestmark = pytest.mark.in_memory
+
 ARCHIVES = Path(__file__).parents[2] / "compat"
 RELEASES = ["9063798", "a2f3b90", "d2cd986c", "97d8b3fd"]
 # These archives also hold the tables and snapshots of storage_lifecycle.py.

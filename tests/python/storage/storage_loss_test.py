@@ -19,6 +19,8 @@ from support.waiting import wait_until
 
 import paramo
 
+pytestmark = pytest.mark.in_memory
+
 FLAGS = ["--flush-interval=1h"]  # only a clean stop stores rows
 
 
