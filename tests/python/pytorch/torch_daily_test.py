@@ -6,6 +6,7 @@ import threading
 
 import paramo
 import pytest
+from support import young_cluster
 from support.jobs import run_workers
 from support.waiting import wait_until
 
@@ -29,6 +30,7 @@ from support.replicas import await_save  # noqa: E402
 from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR  # noqa: E402
 
 pytest_plugins = ["placed_fixtures"]
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 def test_the_next_day_trains_its_own_data(start):

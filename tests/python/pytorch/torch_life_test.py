@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support import young_cluster
 from support.local_cluster import PatientCluster
 from support.waiting import wait_until
 
@@ -31,6 +32,8 @@ from paramo.torch import (  # noqa: E402
     replicate,
 )
 
+young_clusters, address, cluster = young_cluster.FIXTURES
+
 IDS = torch.arange(6)
 SETTINGS = [
     (placement, prefetch, workers)
@@ -52,17 +55,6 @@ def first_seed():
     seed = int(os.environ.get("PARAMO_SEED", random.randrange(10**6)))
     print(f"PARAMO_SEED={seed}")
     return seed
-
-
-@pytest.fixture(scope="module")
-def local():
-    with PatientCluster(shards=2) as local:
-        yield local
-
-
-@pytest.fixture(scope="module")
-def address(local):
-    return local.address
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ import threading
 import warnings
 
 import pytest
+from support import young_cluster
 
 import paramo
 
@@ -26,6 +27,7 @@ from torch.utils.data import (  # noqa: E402
 from paramo.torch import DifferenceWarning, Sampler  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.mark.parametrize("placement", ["servers", "hybrid", "replicate"])

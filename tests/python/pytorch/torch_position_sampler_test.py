@@ -5,6 +5,7 @@ import random
 
 import numpy as np
 import pytest
+from support import young_cluster
 
 import paramo
 
@@ -21,6 +22,7 @@ from paramo.torch import DifferenceWarning, Sampler  # noqa: E402
 from paramo.torch.data.order import Order  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 def test_an_order_is_a_permutation_that_differs_by_seed_and_epoch():

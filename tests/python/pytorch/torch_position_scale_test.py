@@ -4,6 +4,7 @@ import collections
 import threading
 
 import pytest
+from support import young_cluster
 
 import paramo
 
@@ -23,6 +24,7 @@ from paramo.torch.data.receipts import Receipts  # noqa: E402
 from paramo.torch.data.stored import StoredKeeper  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 class Counting:

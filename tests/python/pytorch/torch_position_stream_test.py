@@ -6,6 +6,7 @@ import sqlite3
 import threading
 
 import pytest
+from support import young_cluster
 
 import paramo
 
@@ -19,6 +20,7 @@ from paramo.torch import DifferenceWarning, Stream  # noqa: E402
 from paramo.torch.data import listing, stream  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import sys
 
 import numpy as np
 import pytest
+from support import young_cluster
 from support.combinations import covering
 from support.processes import TORCH_PYTHON, spawn
 from support.waiting import wait_until
@@ -26,6 +27,7 @@ from paramo.torch import Sampler  # noqa: E402
 from paramo.torch.data.order import Order  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 KINDS = ("bsp", "hybrid", "replicate")

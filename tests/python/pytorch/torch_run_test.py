@@ -7,6 +7,7 @@ import signal
 import threading
 
 import pytest
+from support import young_cluster
 from support.jobs import run_workers
 from support.waiting import TIMEOUT
 
@@ -24,6 +25,8 @@ from placed_model import (  # noqa: E402
 from support.replicas import await_save  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
+
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.fixture(params=PLACEMENTS)
