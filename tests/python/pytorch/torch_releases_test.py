@@ -94,7 +94,7 @@ def test_the_check_agrees_with_pytorch(cluster, name, tmp_path):
         dtype = getattr(torch, kind)
         values = torch.tensor([-57344, inf, -inf, nan, -nan])
         cases.append([x.to(dtype) for x in values])
-    cases.append([torch.tensor(x).to(torch.float8_e4m3fn) for x in (448.0, nan)])
+    cases.append(list(torch.tensor([448, nan]).to(torch.float8_e4m3fn)))
     cases.append([torch.tensor([0, complex(0, nan)]), torch.zeros(70_000)])
     for case in cases:
         tensors = {f"x{i}": x for i, x in enumerate(case)}

@@ -498,7 +498,7 @@ def test_a_lost_response_changes_the_registry_once(cluster, name, store, proxy,
         versions.promote(cluster.models.publish(name, store.url))
     versions.rollback()
     assert [x.version for x in versions.history()] == [1, 2, 3, 2]
-    assert len(seen) == 7
+    assert len(seen) == 7 + 1  # the changes and the probe
 
 
 def test_a_loop_trains_while_its_version_is_written(cluster, name, store, proxy,
