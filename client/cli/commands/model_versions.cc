@@ -23,7 +23,7 @@ struct VersionFlags {
     config.Positional("name", model, "the model");
     config.Text("store", store, "a directory or s3://BUCKET/PREFIX")
         .Unit("URL")
-        .Default("the model's default store")
+        .Default("the store that the model remembers")
         .FlagOnly();
   }
 
