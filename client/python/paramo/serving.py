@@ -6,8 +6,8 @@ import json
 import math
 import os
 import time
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -22,6 +22,7 @@ from paramo.arrays import (
     keys_of,
     rows_of,
 )
+from paramo.awaitable import CallThreads
 from paramo.cluster import _choice, _count, _milliseconds, _note_connection
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.local_replicas import LocalReplicas
@@ -51,6 +52,7 @@ class ServedVersion(NamedTuple):
 
 
 Target = int | Version | ServedVersion | None
+_T = TypeVar("_T")
 
 
 class ServedTopK(TopK):
@@ -105,6 +107,7 @@ class Replicas:
         if not isinstance(addresses, str):
             addresses = ",".join(addresses)
         self.address = addresses
+        self._threads = CallThreads()
         self._deadline_ms = _milliseconds(deadline, "deadline")
         self._core: _core.Replicas | None = _core.Replicas(
             addresses,
@@ -157,14 +160,33 @@ class Replicas:
             name: _keys(keys[name], Context("lookup", name))
             for name in _names(keys)
         }
-        number, parts = self._open().lookup(
-            self._call(version, deadline), checked
+        number, rows, masks = self._look_up(checked, version, deadline)
+        found = [np.frombuffer(mask, np.bool_) for mask in masks]
+        return Lookup(
+            number,
+            dict(zip(checked, rows, strict=True)),
+            dict(zip(checked, found, strict=True)),
         )
-        rows, found = {}, {}
-        for name, (dim, values, mask) in zip(checked, parts, strict=True):
-            rows[name] = np.frombuffer(values, np.float32).reshape(-1, dim)
-            found[name] = np.frombuffer(mask, np.bool_)
-        return Lookup(number, rows, found)
+
+    async def lookup_async(
+        self,
+        keys: Mapping[str, Any],
+        *,
+        version: Target = None,
+        deadline: float | None = None,
+    ) -> Lookup:
+        """Awaits `lookup` without blocking the event loop.
+
+        Up to 64 awaited calls run at once, and the others queue within their
+        deadlines. Do not change `keys` until the call returns.
+        """
+        return await self._await(self.lookup, deadline, keys, version=version)
+
+    async def topk_async(
+        self, *args: Any, deadline: float | None = None, **options: Any
+    ) -> ServedTopK:
+        """Awaits `topk`, with its arguments, as `lookup_async` does."""
+        return await self._await(self.topk, deadline, *args, **options)
 
     def tensors(
         self,
@@ -302,6 +324,30 @@ class Replicas:
             )
         _note_connection()
         return core
+
+    def _look_up(
+        self, keys: Mapping[str, Keys], version: Target, deadline: float | None
+    ) -> tuple[int, list[Rows], list[bytearray]]:
+        """Takes checked keys, and returns the version, rows and masks."""
+        call = self._call(version, deadline)
+        number, parts = self._open().lookup(call, dict(keys))
+        rows: list[Rows] = [
+            np.ndarray((len(mask), dim), np.float32, values)
+            for dim, values, mask in parts
+        ]
+        return number, rows, [mask for _, _, mask in parts]
+
+    async def _await(
+        self,
+        call: Callable[..., _T],
+        deadline: float | None,
+        *args: Any,
+        **options: Any,
+    ) -> _T:
+        end = self._end(deadline)
+        return await self._threads.run(
+            lambda: call(*args, deadline=_left(end), **options), end
+        )
 
     def _call(
         self, version: Target, deadline: float | None
