@@ -26,6 +26,7 @@ from paramo.futures import Future, PushPull
 from paramo.job import Job, Shards
 from paramo.row_state import State
 from paramo.rules import Rule
+from paramo.snapshot import Location, SnapshotStore
 from paramo.step_meter import StepMeter
 from paramo.table import Table
 
@@ -191,6 +192,18 @@ class Link:
     def drop_tables(self, names: Iterable[str]) -> None:
         """Skips the tables that do not exist."""
         self.native.drop_tables(list(names))
+
+    def restore_fixed(
+        self, snapshot: str, url: Location, tables: Iterable[str]
+    ) -> None:
+        """Restores tables whose limits then delete no rows."""
+        _core.restore_keeping_rows(
+            self.native,
+            snapshot,
+            SnapshotStore(url).url,
+            list(tables),
+            lambda *progress: None,
+        )
 
     def open_tensor(self, name: str) -> Dense:
         """Returns the tensor under the key ""."""

@@ -36,3 +36,22 @@ def test_a_pass_copies_once_each_way(cluster, name, tables):
     with counting() as counts:
         attached.refresh()
     assert (counts.downloads, counts.uploads) == (0, 1)
+
+
+@needs_counts
+def test_a_switch_waits_for_all_streams(cluster, name, monkeypatch):
+    model, served = nn.Linear(1, 1), nn.Linear(1, 1).to(DEVICE)
+    with distribute(model, cluster, name) as optimizer:
+        attached, before = attach(served, name, cluster), model.bias.item()
+        model(torch.ones(1)).backward()
+        optimizer.step()
+    own, after, seen = served.bias, model.bias.item(), []
+    monkeypatch.setattr(
+        torch.counting,
+        "synchronize",
+        lambda _: seen.append((served.bias.item(), own.item())),
+    )
+    attached.refresh()
+    # After staging, and before and after the module's own tensors change.
+    assert seen[:3] == [(before, before), (after, before), (after, after)]
+    assert before != after

@@ -18,7 +18,7 @@ from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
 
-from support.attached_shop import ITEMS, USERS, Towers, distribute, train  # noqa: E402
+from support.attached_shop import ITEMS, USERS, Towers, distribute, step, train  # noqa: E402
 from paramo.torch import attach, feature_key  # noqa: E402
 from paramo.torch.serving import live  # noqa: E402
 from torch import nn  # noqa: E402
@@ -77,10 +77,11 @@ def test_an_unknown_id_gives_what_the_user_chose(client, name):
 
 
 @pytest.mark.parametrize("mode", ["sum", "mean", "max"])
-def test_bags_pool_as_in_pytorch(client, name, mode):
+@pytest.mark.parametrize("padding", [4, None])
+def test_bags_pool_as_in_pytorch(client, name, mode, padding):
     has_last = mode == "mean"
     plain = nn.EmbeddingBag(
-        20, 3, mode=mode, padding_idx=4, include_last_offset=has_last
+        20, 3, mode=mode, padding_idx=padding, include_last_offset=has_last
     )
     distribute(copy.deepcopy(plain), client, name).close()
     attached = attach(served := copy.deepcopy(plain), name, client)
@@ -91,6 +92,8 @@ def test_bags_pool_as_in_pytorch(client, name, mode):
         (ITEMS[2:],),
         (ids, offsets, weights),
         (ids[:0], offsets * 0),
+        (ids, torch.arange(5 + has_last)),
+        (torch.arange(5000).view(-1, 2) % 20,),
     ):
         assert_close(served(*inputs), plain(*inputs))
     assert served(ids, offsets[: int(has_last)]).tolist() == []
@@ -98,6 +101,35 @@ def test_bags_pool_as_in_pytorch(client, name, mode):
         output = served(reused := ITEMS.clone())
         reused.zero_()
     assert_close(output, plain(ITEMS))
+
+
+def test_outputs_of_attached_and_trained_tables_are_joined(client, name):
+    plain = nn.Embedding(20, 3)
+    distribute(copy.deepcopy(plain), client, name).close()
+    attached = attach(served := copy.deepcopy(plain), name, client)
+    ids = ITEMS[:, 0]
+    with (
+        distribute(trained := copy.deepcopy(plain), client, f"{name}-new"),
+        attached.pin(),
+    ):
+        outputs = [served(ids), trained(ids), served(ids.flip(0))]
+        joined = torch.cat(outputs, 1)
+    expected = [plain(ids), plain(ids), plain(ids.flip(0))]
+    assert_close([joined, *outputs], [torch.cat(expected, 1), *expected])
+
+
+def test_the_rows_of_a_snapshot_are_never_deleted(client, name, tmp_path):
+    limits = {"expire_after": 3600, "max_rows": 1000}
+    model = Towers(name, client)
+    with distribute(model, client, name, table_options=limits) as optimizer:
+        expected = step(model, optimizer)
+    client.snapshot("day", tmp_path, models=[name])
+    attach(served := Towers(name), name, snapshot=("day", tmp_path))
+    with served.items.cluster as private:
+        assert_close(served(USERS, ITEMS), expected)
+        entry = private.models.show(name)["entries"]["items.weight"]
+        assert entry["options"]["expire_after"] == 2**31 - 1
+        assert entry["options"]["max_rows"] == 2**63 - 1
 
 
 def test_the_features_of_embedding_bags_are_served(client, name):

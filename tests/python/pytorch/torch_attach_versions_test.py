@@ -63,7 +63,9 @@ def test_a_version_is_validated_with_only_its_store(published):
             dense.look_up(USERS, ITEMS)
 
 
-def test_a_slow_pass_keeps_its_version_and_blocks_no_other(published, replicas):
+def test_a_slow_pass_keeps_its_version_and_delays_no_switch(
+    published, replicas
+):
     (versions, expected), model = published, Towers("shop")
     pause = threading.Barrier(2, timeout=TIMEOUT)
     with (
@@ -77,15 +79,11 @@ def test_a_slow_pass_keeps_its_version_and_blocks_no_other(published, replicas):
         pause.wait()
         versions.promote(2)
         wait_until(lambda: direct.describe().version == 2)
-        refresh = pool.submit(attached.refresh)
-        for _ in range(50):
-            assert_close(model(USERS, ITEMS), expected[1])
+        attached.refresh()
+        assert_close(model(USERS, ITEMS), expected[2])
         pause.wait()
         assert_close(slow.result(), expected[1])
-        refresh.result()
-        assert_close(model(USERS, ITEMS), expected[2])
-        with attached.pin(), pytest.raises(paramo.InvalidArgument, match="pin"):
-            attached.refresh()
+        assert model(USERS[:0], ITEMS[:0]).shape == (0, 1)
 
 
 def test_busy_threads_follow_promotions_and_rollbacks(published, replicas):

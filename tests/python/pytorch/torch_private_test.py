@@ -332,11 +332,30 @@ def test_hooks_are_found(register):
 
 def test_access_to_memory_can_be_forbidden():
     private.forbid_access(tensor := torch.zeros(1), "not yet")
-    if torch.__version__ >= "2.5":
+    assert private.FORBIDS_ACCESS == (torch.__version__ >= "2.5")
+    if private.FORBIDS_ACCESS:
         with pytest.raises(RuntimeError, match="not yet"):
             tensor.data_ptr()
     private.forbid_access(tensor, None)
     assert tensor.data_ptr()
+
+
+def test_a_module_keeps_its_tensors_in_two_dicts():
+    module = nn.BatchNorm1d(1)
+    names = [x for held in private.TENSOR_DICTS for x in vars(module)[held]]
+    assert names == list(module.state_dict())
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.trace")
+def test_a_trace_has_a_state():
+    found = [private.tracing_state()]
+
+    def run(x):
+        found.append(private.tracing_state())
+        return x + 1
+
+    torch.jit.trace(run, torch.ones(1), check_trace=False)
+    assert [bool(x) for x in found] == [False, True]
 
 
 def test_a_write_moves_the_source_of_a_lazy_clone():

@@ -40,6 +40,8 @@ foreach_norm: Any = torch._foreach_norm
 foreach_sub: Any = torch._foreach_sub
 custom_backend: Any = _C._get_privateuse1_backend_name
 is_profiling: Any = _C._autograd._profiler_enabled
+tracing_state: Any = _C._get_tracing_state  # None outside `torch.jit.trace`
+FORBIDS_ACCESS = hasattr(_C, "_set_storage_data_ptr_access_error_msg")
 
 backward_pass_id: Any = _C._current_graph_task_id
 after_backward: Any = torch.autograd.Variable._execution_engine.queue_callback
@@ -52,6 +54,7 @@ run_uncompiled: Any = torch._dynamo.decorators.skip
 NormBase: Any = nn.modules.batchnorm._NormBase
 active_ddp: Any = DistributedDataParallel._get_active_ddp_module
 CALL = "_call_impl"  # the method of a module that runs its hooks and `forward`
+TENSOR_DICTS = "_parameters", "_buffers"  # of a module
 COMPILED = "_orig_mod"  # the child of the result of `torch.compile`
 RECOMPUTED = "_checkpoint_wrapped_module"  # the child of `checkpoint_wrapper`
 COMPILED_RUNTIME = "torch._functorch._aot_autograd"  # calls a compiled graph
@@ -146,7 +149,7 @@ def forbid_access(tensor: Tensor, message: str | None) -> None:
 
     It does nothing in PyTorch 2.4.
     """
-    if hasattr(_C, "_set_storage_data_ptr_access_error_msg"):
+    if FORBIDS_ACCESS:
         storage = tensor.untyped_storage()._cdata
         if message is None:
             _C._clear_storage_data_ptr_access_error_msg(storage)

@@ -22,7 +22,7 @@ class DenseTensors(Mapping[str, Tensor]):
 
     def __init__(self, model: nn.Module) -> None:
         plain = selection.plain_names(model)
-        self._places: dict[str, tuple[Any, str]] = {
+        self.places: dict[str, tuple[Any, str]] = {
             f"{plain[path]}.{key}".lstrip("."): (held, key)
             for path, module in model.named_modules()
             for held, key in private.saved_tensors(module)
@@ -30,14 +30,14 @@ class DenseTensors(Mapping[str, Tensor]):
         }
 
     def __getitem__(self, name: str) -> Any:
-        held, key = self._places[name]
+        held, key = self.places[name]
         return held[key]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._places)
+        return iter(self.places)
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self.places)
 
 
 class Parts:

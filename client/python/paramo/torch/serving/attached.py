@@ -4,30 +4,35 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import numbers
 import threading
+import time
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import torch
 from torch import nn
 
+from paramo.awaitable import CallThreads
 from paramo.cluster import Cluster, _milliseconds
 from paramo.default_cluster import default_cluster
-from paramo.errors import NotFound, ParamoError
+from paramo.errors import NotFound
 from paramo.internal import Link
 from paramo.snapshot import Location
 from paramo.torch.model.parts import Parts
 from paramo.torch.registry import registry
 from paramo.torch.serving import calls
-from paramo.torch.serving.binding import Binding, Weights
+from paramo.torch.serving.binding import Binding
+from paramo.torch.serving.dense import DenseValues
 from paramo.torch.serving.export import DensePart
-from paramo.torch.serving.follower import Follower
+from paramo.torch.serving.follower import Connection, Follower, PinningLock
 from paramo.torch.serving.live import LiveSource, restore_locally
 from paramo.torch.serving.published import PublishedSource
 from paramo.torch.serving.request import Request
-from paramo.torch.serving.source import Source, refusal
+from paramo.torch.serving.source import Source, T, refusal
 from paramo.torch.serving.tables import serve_tables
 from paramo.versions import Reference, Version
 
@@ -73,8 +78,8 @@ def attach(
         store: the URL of the versions; by default, the cluster names it.
         replicas: the addresses of serving replicas, or a `Replicas`. Without
             them, a private local replica serves the version until `close`.
-        strict: False ignores stored parameters that the model lacks, and takes
-            the stored sizes of tables.
+        strict: False ignores stored parameters that the model lacks, and
+            accepts tables of another size. The larger size limits the ids.
         prefix: the path of `model` within the trained module.
         unknown: what an id without a stored row gives: its "initial" value as
             in training, "zeros", or an "error", which is KeyError.
@@ -136,8 +141,8 @@ class Attached:
     """Keeps a model up to date; made by `attach`. Any thread may use it.
 
     Attributes:
-        lock: held while parameters are replaced. Prefer `pin`, which lets
-            several threads predict at once.
+        lock: its holder keeps one version. Prefer `pin`, which lets several
+            threads predict at once.
     """
 
     def __init__(
@@ -155,36 +160,77 @@ class Attached:
         self._timer: threading.Thread | None = None
         self._closed = threading.Event()
         self._follower = Follower(self._connect, unknown, deadline)
-        self.lock = self._follower.lock
+        self._threads = CallThreads()
+        self.lock: Any = PinningLock(self._follower)
 
     @property
     def version(self) -> int | None:
         """The number of the version in use, or None for the live model."""
-        return self._follower.start().view.number
+        return self._follower.weights().view.number
+
+    @property
+    def problem(self) -> str | None:
+        """Why the last refresh failed, or None. Report it in health checks."""
+        return self._follower.problem
 
     @contextlib.contextmanager
     def pin(self, deadline: float | None = None) -> Iterator[int | None]:
         """Keeps one version for several calls, and yields its number.
 
-        Lookups in the block share round trips. A refresh waits for its end.
+        Lookups in the block share round trips. The block may await, and may
+        last for any time; other requests follow new versions meanwhile.
 
         Args:
             deadline: seconds for all lookups and searches in the block.
+
+        Raises:
+            FailedPrecondition: the version was rolled back to one that does not
+                fit the model. Calls of the model raise it too.
         """
-        if deadline is not None:
-            _milliseconds(deadline, "deadline")
-        weights = self._follower.start()
+        request = None
         try:
-            with self._request(deadline) as request:
+            with self._request(_end(deadline)) as request:
                 yield request.weights.view.number
         except NotFound:
-            self._follower.recover(weights)
+            if request:
+                self._follower.recover(request)
             raise
+
+    async def call_async(
+        self,
+        function: Callable[..., T],
+        *args: Any,
+        deadline: float | None = None,
+        **kwargs: Any,
+    ) -> T:
+        """Awaits `function(*args, **kwargs)`, which runs in another thread.
+
+        The function may be the model, a part, a table's `topk`, or any code
+        that uses them. It uses one version, which is that of the caller's `pin`
+        if there is one. It runs under `torch.no_grad`.
+
+        Args:
+            deadline: seconds for the whole call; by default, those of the `pin`
+                or of `attach`.
+
+        Raises:
+            DeadlineExceeded: at the deadline, even if the function hangs.
+        """
+        outer, end = self._follower.request(), _end(deadline)
+        if outer and outer.end:
+            end = min(end or outer.end, outer.end)
+        end = end or _end(self._follower.deadline)
+        call = functools.partial(
+            calls.in_request, self._follower, function, args, kwargs, end
+        )
+        result: T = await self._threads.run(torch.no_grad()(call), end)
+        return result
 
     def refresh(self) -> None:
         """Switches to the present version, or to the live model's last step.
 
-        It waits for the calls in progress. An error changes nothing.
+        Requests in progress keep their version, and it does not wait for them.
+        After an error, the model has its earlier version.
 
         For the live model, it repeats its read until the dense layers are from
         one step. If steps overlap every read for 3 s, it warns and takes the
@@ -200,7 +246,12 @@ class Attached:
         Args:
             inputs: example arguments of the model, which show its lookups.
         """
-        return DensePart(self._model, self._request, inputs)
+        return DensePart(
+            self._model,
+            self._request,
+            self._follower.copies_for_deepcopy,
+            inputs,
+        )
 
     def close(self) -> None:
         """Stops refreshing, and stops a private replica.
@@ -208,7 +259,7 @@ class Attached:
         Unless it used such a replica, the model stays usable.
         """
         self._closed.set()
-        if self._timer and not self._follower.request():
+        if self._timer:
             self._timer.join()
         if self._source:
             self._source.close()
@@ -220,15 +271,15 @@ class Attached:
         self.close()
 
     @contextlib.contextmanager
-    def _request(self, deadline: float | None = None) -> Iterator[Request]:
-        (request, ticket), succeeded = self._follower.open(deadline), False
+    def _request(self, end: float | None = None) -> Iterator[Request]:
+        request, succeeded = self._follower.open(end), False
         try:
             yield request
             succeeded = True
         finally:
-            self._follower.finish(ticket, succeeded)
+            self._follower.finish(request, succeeded)
 
-    def _connect(self) -> tuple[Source, Binding, Weights]:
+    def _connect(self) -> Connection:
         source = self._open_source()
         try:
             binding = self._bind(source.cluster)
@@ -238,9 +289,12 @@ class Attached:
             source.close()
             raise
         calls.close_earlier(self._model, self)
-        binding.apply(weights)
-        serve_tables(self._model, binding, weights, self._follower)
+        dense = DenseValues(
+            self._model, weights, source.is_fixed, self._follower.attributes
+        )
         self._model.requires_grad_(False)
+        binding.serve(weights, self._follower.weights)
+        serve_tables(self._model, binding, weights, self._follower)
         self._source = source
         if self._every is not None:
             self._timer = threading.Thread(
@@ -254,21 +308,28 @@ class Attached:
                 daemon=True,
             )
             self._timer.start()
-        return source, binding, weights
+        return Connection(source, binding, dense)
 
     def _tick(self) -> None:
         try:
-            self.refresh()
-        except ParamoError as error:
+            self._follower.refresh(is_periodic=True)
+        except Exception as error:
             if self._source and self._source.closed:
                 self._closed.set()
                 return
-            name = self._follower.start().view.manifest.name
-            warnings.warn(
-                f"refreshing {name!r} failed: {error}",
-                RuntimeWarning,
-                stacklevel=1,
-            )
+            name = self._follower.weights().view.manifest.name
+            message = f"refreshing {name!r} failed: {error}"
+            try:
+                warnings.warn(message, RuntimeWarning, stacklevel=1)
+            except Exception:  # the program has made warnings errors
+                logging.getLogger("paramo").warning(message)
+
+
+def _end(deadline: float | None) -> float | None:
+    if deadline is None:
+        return None
+    _milliseconds(deadline, "deadline")
+    return time.monotonic() + deadline
 
 
 def _repeat(
@@ -316,7 +377,8 @@ def _open_live(
         cluster = restore_locally(name, *snapshot)
     cluster = cluster or default_cluster()
     registry(cluster).save_training()
-    return LiveSource(cluster, _with_default(name, cluster))
+    name = _with_default(name, cluster)
+    return LiveSource(cluster, name, is_fixed=snapshot is not None)
 
 
 def _with_default(name: str, cluster: Cluster) -> str:

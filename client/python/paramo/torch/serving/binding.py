@@ -1,8 +1,8 @@
-"""Matches a module with a stored model, and puts its values into the module."""
+"""Matches a module with a stored model, and reads the values that it needs."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -15,11 +15,10 @@ from paramo.torch.embedding import to_table
 from paramo.torch.messages import warn
 from paramo.torch.model import values
 from paramo.torch.model.manifest import Entry
-from paramo.torch.model.parts import Parts, module_of, shape_of
+from paramo.torch.model.parts import Parts, fits, module_of, shape_of
 from paramo.torch.serving.source import T, View, refusal
 from paramo.torch.table import meta, selection
 from paramo.torch.table.rows import Rows
-from paramo.torch.tensor import transfer
 
 _HINT = "build the model as the trainer does"
 
@@ -35,22 +34,30 @@ class Weights(NamedTuple):
     """What was read from a view, by the module's own names.
 
     Attributes:
-        values: dense ones that the module lacks; `Binding.apply` takes them.
+        values: all its dense ones, on the host. Nothing writes to them.
         records: the version of each stored value.
-        stored: the names of all dense values that the view has.
     """
 
     view: View
     values: dict[str, Tensor]
     tables: dict[str, BoundTable]
     records: dict[str, int]
-    stored: frozenset[str]
+
+
+class _FollowedTable:
+    """Stands for a table in the version of the caller's request."""
+
+    def __init__(self, name: str, weights: Callable[[], Weights]) -> None:
+        self._key, self._weights = name, weights
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._weights().tables[self._key].table, name)
 
 
 class Binding:
     """A module that stands for the entries under `prefix`.
 
-    Threads: `load` from any; the other methods while no forward pass runs.
+    Threads: `load` from any; the other methods one at a time.
     """
 
     def __init__(
@@ -68,8 +75,6 @@ class Binding:
             *self._parts.names.values(),
             *self._parts.tables.keys() - self._parts.features,
         }
-        # The program's values of the buffers that stored ones have replaced.
-        self._displaced: dict[str, Tensor] = {}
 
     @property
     def rows(self) -> dict[str, Rows]:
@@ -90,23 +95,17 @@ class Binding:
         tables = self._open_tables(view, entries)
         records = self._own(view.records)
         found = self._saved_by_workers(view)
-        names = frozenset(records if found is None else ())
         if found is None:
             dense = [key for key, _ in self._parts.dense() if key not in tables]
             found = self._pull(view, entries, dense)
             records = {k: x for k, x in records.items() if k not in found}
-            held = known.records if known else {}
-            if changed := [
-                self._prefix + name
-                for name in dense
-                if records.get(name) not in (None, held.get(name))
-            ]:
-                stored = self._own(view.values(changed))
-                found |= {k: values.decode(x) for k, x in stored.items()}
+            stored = {k: records[k] for k in dense if k in records}
+            found |= self._read_records(view, stored, known)
             # A buffer that does not fit would keep another version's values.
             checked = found.keys() if view.number else self._parameters
             self._check_shapes({k: x for k, x in found.items() if k in checked})
-        return Weights(view, found, tables, records, names.union(found))
+            found = {k: x for k, x in found.items() if self._fits(k, x)}
+        return Weights(view, found, tables, records)
 
     def convert(self, first: Weights) -> None:
         """Turns embeddings into tables, and allocates the other parameters."""
@@ -132,27 +131,13 @@ class Binding:
             to_table(module, cluster=self._cluster, name=name)
         self._parts, self._convertible = Parts(self._module), {}
 
-    def apply(self, weights: Weights) -> None:
-        found, own = weights.values, self._parts.tensors
-        for name in found.keys() - self._parameters - self._displaced.keys():
-            if not nn.parameter.is_lazy(own[name]):
-                self._displaced[name] = own[name].detach().cpu().clone()
-        # After a rollback, the module is as if it had attached to this view.
-        for name in self._displaced.keys() - weights.stored:
-            found[name] = self._displaced.pop(name)
-        plain = [k for k, x in found.items() if x.layout == torch.strided]
-        moved = transfer.upload_like(
-            [found[k] for k in plain], [own[k].data for k in plain]
-        )
-        found.update(zip(plain, moved, strict=True))
-        for name, tensor in found.items():
-            is_lazy = nn.parameter.is_lazy(own[name])
-            values.put(name, own[name] if is_lazy else own[name].data, tensor)
-        weights.values.clear()
+    def serve(self, weights: Weights, current: Callable[[], Weights]) -> None:
+        """Redirects the tables' `weight`; `current` gives the caller's view."""
         for name, (table, _) in weights.tables.items():
             rows = self.rows[name]
             if not (rows.owner() and rows.table):
-                rows.serve(table)
+                followed: Any = _FollowedTable(name, current)
+                rows.serve(table, followed if weights.view.number else table)
             elif isinstance(table, Table) and rows.cluster is self._cluster:
                 # An open optimizer has adopted this feature, and rejects
                 # read-only tables.
@@ -208,7 +193,7 @@ class Binding:
             table, stored = view.table(entry.table), count and entry.shape[0]
             needed = stored if self._strict and stored else count
             _check_shape(module_of(key), (count, dim), (needed, table.dim))
-            tables[key] = BoundTable(table, stored)
+            tables[key] = BoundTable(table, stored and max(stored, count or 0))
         return tables
 
     def _keeps_own_table(
@@ -250,6 +235,27 @@ class Binding:
         }
         pulled = view.tensors(list(tables.values())) if tables else {}
         return {name: torch.from_numpy(pulled[x]) for name, x in tables.items()}
+
+    def _read_records(
+        self, view: View, records: Mapping[str, int], known: Weights | None
+    ) -> dict[str, Tensor]:
+        """Shares the values that are unchanged since `known`."""
+        held, kept = (known.records, known.values) if known else ({}, {})
+        changed = [k for k, x in records.items() if x != held.get(k)]
+        found = {k: kept[k] for k in records if k in kept}
+        if changed:
+            stored = self._own(view.values([self._prefix + x for x in changed]))
+            found |= {k: values.decode(x) for k, x in stored.items()}
+        return found
+
+    def _fits(self, name: str, value: Tensor) -> bool:
+        if fits(value.shape, own := self._parts.tensors[name]):
+            return True
+        warn(
+            f"{name} has shape {list(own.shape)}, but the cluster has "
+            f"{list(value.shape)}, so it keeps the program's values"
+        )
+        return False
 
     def _check_shapes(self, found: Mapping[str, Tensor]) -> None:
         for name, tensor in found.items():

@@ -7,6 +7,7 @@ import functools
 import numbers
 import types
 from collections.abc import Callable
+from threading import get_ident
 from typing import Any
 
 import torch
@@ -14,10 +15,13 @@ from torch import Tensor, nn
 
 from paramo.errors import NotFound
 from paramo.torch import private
-from paramo.torch.serving.follower import Follower, eager
+from paramo.torch.embedding import Embedding, EmbeddingBag
+from paramo.torch.serving.follower import Follower
+from paramo.torch.serving.source import eager
 from paramo.torch.step.module import TableModule
 
 _EMBEDDINGS = nn.Embedding, nn.EmbeddingBag, TableModule
+_PLAIN_TABLES = Embedding, EmbeddingBag
 _COMPARED_MAX = 1 << 16  # elements
 
 
@@ -35,7 +39,7 @@ class GuardedMethod:
         self._follower, self.owner = follower, owner
         self._has_tables = (
             _has(module, TableModule)
-            if follower.weights
+            if follower.is_started
             else (_has(module, _EMBEDDINGS))
         )
         own = vars(module).get(name)
@@ -56,8 +60,11 @@ class GuardedMethod:
         if torch.compiler.is_dynamo_compiling():
             if not self._has_tables:  # it compiles without a graph break
                 return self._call(*args, **kwargs)
-        elif (request := self._follower.context.get()) and request.is_open:
-            return self._call(*args, **kwargs)
+        elif (x := self._follower.context.get()) and x.thread == get_ident():
+            if self._own:  # this repeats `_call`, which saves a microsecond
+                return self._own(*args, **kwargs)
+            method = getattr(type(self._module), self._name)
+            return method(self._module, *args, **kwargs)
         return in_request(self._follower, self._call, args, kwargs)
 
     def __reduce__(self) -> Any:
@@ -87,7 +94,11 @@ def guard(model: nn.Module, follower: Follower, owner: Any) -> None:
         # `forward`, so only the others have a guard for direct calls of that.
         call = GuardedMethod(module, private.CALL, follower, owner)
         vars(module)[private.CALL] = call
-        if call._has_tables:
+        # A plain table opens a request itself.
+        is_plain = follower.is_started and type(module) in _PLAIN_TABLES
+        if call._has_tables and not (
+            is_plain and "forward" not in vars(module)
+        ):
             vars(module)["forward"] = GuardedMethod(
                 module, "forward", follower, owner
             )
@@ -95,27 +106,41 @@ def guard(model: nn.Module, follower: Follower, owner: Any) -> None:
 
 @private.run_uncompiled  # type: ignore[untyped-decorator]
 def in_request(
-    follower: Follower, call: Callable[..., Any], args: Any, kwargs: Any
+    follower: Follower,
+    call: Callable[..., Any],
+    args: Any,
+    kwargs: Any,
+    end: float | None = None,
 ) -> Any:
-    """Runs `call`, and again if a restore or reset replaced its tables."""
-    if follower.request():
+    """Runs `call`, and again if a restore or reset replaced its tables.
+
+    A call within the request of another thread opens its own, with the same
+    version, because it may outlive that request.
+    """
+    if _is_inside(follower):
         return call(*args, **kwargs)
     inputs: list[Any] | None = _fingerprint((args, kwargs))
     while True:
-        request, ticket = follower.open()
+        request = follower.open(end)
         try:
             succeeded = False
             try:
                 result = call(*args, **kwargs)
                 succeeded = True
             finally:
-                follower.finish(ticket, succeeded)
+                follower.finish(request, succeeded)
             return result
         except NotFound:
             is_repeatable = inputs == _fingerprint((args, kwargs))
-            if not (follower.recover(request.weights) and is_repeatable):
+            if not (follower.recover(request) and is_repeatable):
                 raise
-            inputs = None
+            inputs, end = None, request.end
+
+
+@eager
+def _is_inside(follower: Follower) -> bool:
+    request = follower.context.get()
+    return request is not None and request.thread == get_ident()
 
 
 @eager

@@ -38,6 +38,7 @@ class DensePart(nn.Module):
         self,
         model: nn.Module,
         open_request: Callable[[], contextlib.AbstractContextManager[Request]],
+        copies: Callable[[], dict[int, Any]],
         args: Any,
     ) -> None:
         super().__init__()
@@ -56,7 +57,7 @@ class DensePart(nn.Module):
             self.version: int | None = view.number
             self._snapshot_id = view.snapshot_id
             self.tables: list[str] = [name for name, _ in outputs]
-            self.model = _copy_without_tables(model)
+            self.model = _copy_without_tables(model, copies())
         self.training = False
 
     def look_up(self, *inputs: Any) -> list[Tensor]:
@@ -99,17 +100,17 @@ class _GivenRows(ServedTables):
     def topk(self, *args: Any, **options: Any) -> Any:
         raise refusal("topk cannot be exported", "call it outside `forward`")
 
-    def _look_up(self, key: str, mode: str | None, **inputs: Any) -> Tensor:
+    def _look_up(self, key: str, mode: str | None, *inputs: Any) -> Tensor:
         name, rows = next(_given.get(), ("", None))
         if rows is None or name != self.names.get(key):
             raise _other_lookups()
         return rows
 
 
-def _copy_without_tables(model: nn.Module) -> nn.Module:
+def _copy_without_tables(model: nn.Module, memo: dict[int, Any]) -> nn.Module:
     """Table modules keep their classes, whose code may do more than look up."""
     tables = [x for x in model.modules() if isinstance(x, TableModule)]
-    memo: dict[int, Any] = {id(x): object.__new__(type(x)) for x in tables}
+    memo |= {id(x): object.__new__(type(x)) for x in tables}
     for module in tables:
         if module._served is None:
             raise refusal(

@@ -1,71 +1,96 @@
-"""Holds the weights that a module has, and switches them between requests."""
+"""Gives each request a version, and switches versions without waiting."""
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
-import functools
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, cast
+from concurrent import futures
+from typing import Any, NamedTuple, cast
 
 import torch
 
+from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.torch.serving.binding import Binding, Weights
-from paramo.torch.serving.gate import Gate
+from paramo.torch.serving.dense import DenseValues, Loaded
+from paramo.torch.serving.redirect import Attributes
 from paramo.torch.serving.request import Request
-from paramo.torch.serving.source import Source, T, refusal
+from paramo.torch.serving.source import Source, View, eager
+
+# Periodic refreshes spend at most this share of the time comparing values.
+_COMPARING_SHARE = 0.01
 
 
-def eager(function: T) -> T:
-    """Keeps `torch.compile` from tracing locks, clocks and contexts."""
-    disable: Any = torch.compiler.disable
-    return cast(T, disable(function))
+class Connection(NamedTuple):
+    source: Source
+    binding: Binding
+    dense: DenseValues
 
 
 class Follower:
-    """Dense values change in place, and only while no request is open.
+    """A request keeps the `Loaded` that was current when it opened.
+
+    A switch stages new tensors and makes them current at once. When the last
+    request has left the module's own tensors, those get the same values:
+
+        own tensors    1 1 1 1 1 1 1 . 2 2 2 2
+        staged              2 2 2 2 2 2 2
+        new requests   own  staged     own
 
     Args:
         connect: is called before the first request or refresh, until it
-            succeeds. It fills the module and returns the first weights.
+            succeeds. It fills the module.
         deadline: the default seconds of a request.
 
-    Threads: any. A switch takes `lock` and then shuts the gate. No lock is held
-    while later weights are read.
+    Attributes:
+        problem: why the last refresh failed, or None.
+
+    Threads: any. Requests take only `_counting`, under which nothing blocks.
+    `_switching` comes first, and no lock is held while weights are read.
     """
 
-    _source: Source
-    _binding: Binding
+    _connection: Connection
+    _own: Loaded
 
     def __init__(
         self,
-        connect: Callable[[], tuple[Source, Binding, Weights]],
+        connect: Callable[[], Connection],
         unknown: str,
         deadline: float | None,
     ) -> None:
-        self._connect, self._unknown, self._deadline = (
-            connect,
-            unknown,
-            deadline,
-        )
-        self.lock: Any = threading.RLock()
-        self.weights: Weights | None = None
-        self._read_at = 0.0  # when the read of `weights` began
-        self._gate = Gate()
+        self._connect, self._unknown = connect, unknown
+        self.deadline = deadline
         self.context: contextvars.ContextVar[Request | None] = (
             contextvars.ContextVar("paramo.request", default=None)
         )
+        self.problem: str | None = None
+        self._background = futures.ThreadPoolExecutor(2, "paramo-switch")
 
-    def start(self) -> Weights:
-        """Returns the present weights."""
-        if self.weights is None:
-            with self.lock, torch.inference_mode(False):
-                if self.weights is None:
-                    self._source, self._binding, self.weights = self._connect()
-        return self.weights
+        self._switching = threading.RLock()
+        self._read_at = 0.0  # when the last read that took effect began
+        self._compare_at = 0.0
+        self._retired: list[Loaded] = []  # a device may still read them
+        self._withdrawal: str | None = None  # why requests are refused
 
-    @eager
+        self._counting = threading.RLock()
+        self._current: Loaded | None = None
+        self._recovery: futures.Future[None] | None = None
+
+    @property
+    def is_started(self) -> bool:
+        return self._current is not None
+
+    def start(self) -> Loaded:
+        """Returns what a new request would get."""
+        if self._current is None:
+            with self._switching, torch.inference_mode(False):
+                if self._current is None:
+                    self._connection = self._connect()
+                    self._current = self._own = self._connection.dense.first
+        return self._current
+
     def request(self) -> Request | None:
         """Returns the open request of this thread or task."""
         request = self.context.get()
@@ -75,66 +100,184 @@ class Follower:
         """Returns the request that the caller has opened."""
         return cast(Request, self.context.get())
 
+    def weights(self) -> Weights:
+        """Returns those of the caller's request, or else the newest."""
+        request = self.request()
+        return request.weights if request else self.start().weights
+
+    def attributes(self) -> Attributes:
+        """Returns what the caller sees instead of the module's own tensors."""
+        if (request := self.context.get()) and request.is_open:
+            return request.attributes
+        return self._current.attributes if self._current else {}
+
+    def copies_for_deepcopy(self) -> dict[int, Any]:
+        return self._connection.dense.copies_for_deepcopy(self.current().loaded)
+
     @eager
-    def open(self, deadline: float | None = None) -> tuple[Request, Any]:
-        """Returns a request, and the ticket for `finish`."""
+    def open(self, end: float | None = None) -> Request:
+        """Opens a request, within the caller's if there is one.
+
+        Raises:
+            FailedPrecondition: a rollback has withdrawn the version in use.
+        """
         self.start()
-        outer = self.request()
-        seconds = deadline or (None if outer else self._deadline)
-        end = time.monotonic() + seconds if seconds else None
+        with self._counting:
+            outer = self.request()
+            if not outer and (withdrawal := self._withdrawal):
+                raise FailedPrecondition(
+                    withdrawal,
+                    action="serve a model",
+                    hint="run the code that fits that version, or promote a "
+                    "version that fits this code",
+                )
+            loaded = outer.loaded if outer else self.start()
+            loaded.readers += 1
         if outer and outer.end:
             end = min(end or outer.end, outer.end)
-        entered = self._gate.enter(joins=outer is not None)
-        request = Request(self.start(), self._unknown, end)
+        elif end is None and self.deadline:
+            end = time.monotonic() + self.deadline
+        request = Request(loaded, self._unknown, end, outer)
+        try:
+            request.attributes = (
+                outer.attributes
+                if outer
+                else self._connection.dense.attributes_for(loaded)
+            )
+        except BaseException:
+            self.finish(request, succeeded=False)
+            raise
         self.context.set(request)
-        return request, (request, outer, entered)
+        return request
 
     @eager
-    def finish(self, ticket: Any, succeeded: bool) -> None:
-        request, outer, entered = ticket
+    def finish(self, request: Request, succeeded: bool) -> None:
         try:
             if succeeded:
-                succeeded = False
-                request.flush()
-                succeeded = True
+                request.complete()
         finally:
-            request.is_open = False
-            self.context.set(outer)
-            self._gate.leave(entered, succeeded)
+            self.context.set(request.outer)
+            loaded = request.loaded
+            with self._counting:
+                request.close()
+                loaded.readers -= 1
+                is_last = not loaded.readers and loaded is not self._current
+            if is_last:
+                with contextlib.suppress(RuntimeError):  # Python is exiting
+                    self._background.submit(self._settle)
 
-    def refresh(self) -> None:
-        if self.request():
-            raise refusal(
-                "refresh cannot run inside pin or a forward pass",
-                "call it afterwards",
+    def refresh(self, is_periodic: bool = False) -> None:
+        known, read_at = self.start().weights, time.monotonic()
+        try:
+            weights = self._connection.source.read(
+                lambda view: self._load(view, known, read_at)
             )
-        began = time.monotonic()
-        # A read of another thread will do, if it began after this call.
-        while self._read_at < began:
-            read_at, known = time.monotonic(), self.start()
-            load = functools.partial(self._binding.load, known=known)
-            if (weights := self._source.read(load)) is known:
-                return
-            while not self._try_switch(known, weights, read_at):
-                self._gate.wait_for_readers()
+            with self._switching, torch.inference_mode(False):
+                if read_at >= self._read_at:  # or another thread read later
+                    if weights is not self.start().weights or (
+                        self._was_written(is_periodic)
+                    ):
+                        self._switch(weights)
+                    self._read_at = read_at
+                    self.problem = self._withdrawal = None
+        except Exception as error:
+            self.problem = str(error) or repr(error)
+            raise
 
     @eager
-    def recover(self, failed: Weights) -> bool:
-        """Follows a table that is gone. Returns whether the weights changed."""
-        # A caller that holds the lock relies on the weights staying the same.
-        if self.weights is failed and not (
-            self.lock._is_owned() or self.request()
-        ):
-            self.refresh()
-        return self.weights is not failed
+    def recover(self, failed: Request) -> bool:
+        """Follows a table that is gone. Returns whether the weights changed.
 
-    def _try_switch(self, old: Weights, new: Weights, read_at: float) -> bool:
-        """Returns False if open requests prevent it."""
-        with self.lock:
-            if self.weights is not old:  # `new` omits the values of `old`
-                return True
-            with self._gate.shut() as is_empty:
-                if is_empty:
-                    self._binding.apply(new)
-                    self.weights, self._read_at = new, read_at
-                return is_empty
+        It returns at the request's deadline, while the refresh continues.
+        """
+        if self.request():
+            return False
+        if self.start().weights is failed.weights:
+            if failed.end is None:
+                self.refresh()
+            else:
+                with self._counting:
+                    if self._recovery is None or self._recovery.done():
+                        self._recovery = self._background.submit(self.refresh)
+                    recovery = self._recovery
+                futures.wait([recovery], failed.end - time.monotonic())
+        return self.start().weights is not failed.weights
+
+    def _load(self, view: View, known: Weights, read_at: float) -> Weights:
+        try:
+            return self._connection.binding.load(view, known)
+        except InvalidArgument as error:
+            wanted, held = view.number, known.view.number
+            source = self._connection.source
+            if wanted and held and source.has_withdrawn(held, wanted):
+                with self._switching:
+                    if read_at >= self._read_at:
+                        self._read_at = read_at
+                        self._withdrawal = (
+                            f"version {held} was rolled back to version "
+                            f"{wanted}, which does not fit: {error.message}"
+                        )
+            raise
+
+    def _was_written(self, is_periodic: bool) -> bool:
+        began = time.monotonic()
+        if is_periodic and began < self._compare_at:
+            return False
+        differs = self._connection.dense.differs(self.start())
+        self._compare_at = began + (time.monotonic() - began) / _COMPARING_SHARE
+        return differs
+
+    def _switch(self, weights: Weights) -> None:
+        staged = self._connection.dense.stage(weights)
+        self._connection.binding.serve(weights, self.weights)
+        self._publish(staged)
+        self._settle()
+
+    def _publish(self, loaded: Loaded) -> None:
+        self._retired.append(self.start())
+        with self._counting:
+            self._current = loaded
+
+    def _settle(self) -> None:
+        """Updates the module's own tensors, and frees the unused others."""
+        dense = self._connection.dense
+        with self._switching, torch.inference_mode(False):
+            # Only the current one can go from no readers to some.
+            staged = self.start()
+            if staged is not self._own and not self._own.readers:
+                dense.synchronize()
+                self._own = dense.overwrite(staged)
+                self._publish(self._own)
+            used = [x for x in self._retired if x.readers]
+            dense.synchronize()
+            self._retired = used
+
+
+class PinningLock:
+    """A reentrant lock whose holder keeps its version, and delays no switch."""
+
+    def __init__(self, follower: Follower) -> None:
+        self._follower, self._lock = follower, threading.RLock()
+        self._requests: list[Request] = []
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if not self._lock.acquire(blocking, timeout):
+            return False
+        try:
+            request = self._follower.open()
+        except BaseException:
+            self._lock.release()
+            raise
+        # Each call opens a request within this one, with its own deadline.
+        request.thread = request.end = None
+        self._requests.append(request)
+        return True
+
+    __enter__ = acquire
+
+    def release(self) -> None:
+        self._follower.finish(self._requests.pop(), succeeded=False)
+        self._lock.release()
+
+    def __exit__(self, *error: object) -> None:
+        self.release()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -33,8 +34,8 @@ _COUNT = 1  # the column of a row's counters that counts its updates
 class LiveSource:
     """Follows whichever model has the name."""
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
-        self.cluster, self._name = cluster, name
+    def __init__(self, cluster: Cluster, name: str, is_fixed: bool) -> None:
+        self.cluster, self._name, self.is_fixed = cluster, name, is_fixed
         self._steps = StepReader(cluster)
 
     @property
@@ -54,6 +55,9 @@ class LiveSource:
             if before == store.identity():
                 return result
         raise Unavailable(f"model {self._name!r} keeps being replaced")
+
+    def has_withdrawn(self, number: int, wanted: int) -> bool:
+        return False
 
     def close(self) -> None:
         """The model keeps using the connection."""
@@ -158,7 +162,10 @@ class StepReader:
 
 
 def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
-    """Returns a private cluster with the snapshot's model of that name."""
+    """Returns a private cluster with the snapshot's model of that name.
+
+    Its rows neither expire nor yield to a row limit.
+    """
     stored = SnapshotStore(url).describe(snapshot).tables.keys()
     own = stored & {table_name(f"{name}.model"), *stored_run.tables(name)}
     if not own:
@@ -172,15 +179,16 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
             ],
         )
     cluster = connect(LocalCluster())
+    restore = functools.partial(Link(cluster).restore_fixed, snapshot, url)
     try:
-        cluster.restore(snapshot, url, jobs=False, tables=own)
+        restore(own)
         others = {x for x in stored - own if x.endswith(".model")}
         if others and ModelStore(cluster, name).manifest() is None:
             # The name is that of a model's second optimizer.
-            cluster.restore(snapshot, url, jobs=False, tables=others)
+            restore(others)
         entries = _find_manifest(cluster, name).used().values()
         if tables := [entry.table for entry in entries if entry.table]:
-            cluster.restore(snapshot, url, jobs=False, tables=tables)
+            restore(tables)
     except BaseException:
         cluster.close()
         raise

@@ -7,9 +7,12 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
+import numpy as np
+
 import paramo
 from paramo.arrays import Keys, Rows
 from paramo.default_cluster import lazy_cluster
+from paramo.errors import DeadlineExceeded, Unavailable
 from paramo.snapshot import Location
 from paramo.table import RowLimits, TopK
 from paramo.torch.model.manifest import Manifest
@@ -18,6 +21,7 @@ from paramo.torch.serving.source import Found, T, View, refusal
 from paramo.versions import Reference, Version
 
 _RENEW_SECONDS = 1.0
+_NOT_YET = DeadlineExceeded, Unavailable
 
 
 class PublishedSource:
@@ -25,6 +29,8 @@ class PublishedSource:
 
     Without `replicas`, it starts a private replica of `store`.
     """
+
+    is_fixed = True
 
     def __init__(
         self,
@@ -41,6 +47,7 @@ class PublishedSource:
             version = version.number
         self._name, self._version = name, version
         self._in_use: paramo.ServedVersion | None = None
+        self._slow: int | None = None  # was still loading at a deadline
         private = contextlib.ExitStack()
         self._stop = weakref.finalize(self, private.close)
         if isinstance(replicas, paramo.Replicas):
@@ -65,17 +72,43 @@ class PublishedSource:
         self._in_use = served
         return result
 
+    def has_withdrawn(self, number: int, wanted: int) -> bool:
+        if wanted >= number or self._version is not None:
+            return wanted < number
+        # One serving process may merely lag behind a promotion.
+        states = self._replicas.status(deadline=_RENEW_SECONDS)
+        return all(x["version"] < number for x in states)
+
     def close(self) -> None:
         self._stop()
 
     def _describe(self) -> paramo.ServedVersion:
-        served = self._replicas.describe(version=self._number())
+        served = self._await_version(self._number())
         if served.model != self._name:
             raise refusal(
                 f"the replicas serve {served.model!r}, not {self._name!r}",
                 "pass the addresses of this model's replicas",
             )
         return served
+
+    def _await_version(self, number: int | None) -> paramo.ServedVersion:
+        """Falls back to a version that has been loading for longer.
+
+        A publisher that is faster than loading would otherwise move the alias
+        on before every attempt succeeds.
+        """
+        slow, self._slow = self._slow, None
+        try:
+            return self._replicas.describe(version=number)
+        except _NOT_YET:
+            self._slow = number
+            if not (slow and number and slow < number):
+                raise
+        try:
+            return self._replicas.describe(version=slow)
+        except _NOT_YET:
+            self._slow = slow
+            raise
 
     def _renew(self) -> None:
         """Keeps the module's version loaded; the store may have lost it."""
@@ -137,8 +170,11 @@ class VersionView:
     def look_up(
         self, keys: Mapping[str, Keys], masks: bool, deadline: float | None
     ) -> dict[str, Found]:
-        got = self.replicas.lookup(keys, version=self.served, deadline=deadline)
-        return {name: (got.rows[name], got.found[name]) for name in keys}
+        _, rows, found = self.replicas._look_up(keys, self.served, deadline)
+        return {
+            name: (x, np.frombuffer(mask, np.bool_) if masks else None)
+            for name, x, mask in zip(keys, rows, found, strict=True)
+        }
 
 
 class VersionTable:
@@ -152,7 +188,10 @@ class VersionTable:
         return RowLimits.of(self._options)
 
     def pull(self, keys: Keys, codec: str = "f32") -> Rows:
-        return self._view.look_up({self.name: keys}, False, None)[self.name][0]
+        view, name = self._view, self.name
+        return view.replicas.lookup({name: keys}, version=view.served).rows[
+            name
+        ]
 
     def topk(self, queries: Rows, k: int, metric: str, **options: Any) -> TopK:
         return self._view.replicas.topk(

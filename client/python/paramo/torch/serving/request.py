@@ -2,106 +2,103 @@
 
 from __future__ import annotations
 
-import functools
 import threading
 import time
+import weakref
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
 from paramo.errors import DeadlineExceeded
-from paramo.torch.serving.binding import Weights
-from paramo.torch.serving.source import Found, refusal
-from paramo.torch.table.rows import Rows
+from paramo.torch.serving.dense import Loaded
+from paramo.torch.serving.lookup import Lookup, Pooling
+from paramo.torch.serving.source import Found
 from paramo.torch.tensor import raw_access, transfer
-from paramo.torch.tensor.deferred import Deferred
+from paramo.torch.tensor.deferred import Deferred, Joinable
 
 # Bounds the memory of outputs that a long `pin` never uses.
 _WAITING_MAX = 1024
-# NumPy pools a small batch in less time than a call of `embedding_bag` takes.
-_NUMPY_IDS_MAX = 1024
+# Up to this many ids of a table are sent with their repeats, because sorting
+# them costs more than the repeated rows do.
+_REPEATED_IDS_MAX = 4096
 
 
-@dataclass
-class Lookup:
-    """One call of a table module. Without a `mode`, each id gives a row.
+class _Output(Joinable):
+    """Fills a deferred tensor at its first use; `cat` avoids that copy.
 
     Attributes:
-        name: of the weight in the attached module.
-        inputs: "input", and any other tensors that `embedding_bag` takes.
+        buffer: None once it is filled.
+        result: the pooled rows, or why they never arrive.
     """
 
-    name: str
-    rows: Rows
-    inputs: dict[str, Tensor]
-    mode: str | None
-    padding_idx: int | None
-    include_last_offset: bool
-    dtype: torch.dtype
-    error: BaseException | None = None
+    def __init__(
+        self, request: Request, lookup: Lookup, buffer: Tensor
+    ) -> None:
+        self._request: Any = request
+        self._lock, self.lookup = request.lock, lookup
+        self.buffer: Any = buffer
+        self.result: Any = None
 
-    def output_shape(self) -> tuple[int, ...]:
-        shape = self.inputs["input"].shape
-        if (offsets := self.inputs.get("offsets")) is not None:
-            return offsets.numel() - self.include_last_offset, self.rows.dim
-        return *(shape[:1] if self.mode else shape), self.rows.dim
+    def __call__(self) -> None:
+        with self._lock:
+            rows = self._wait()  # which fills the buffers on devices
+            if self.buffer is not None:
+                self.fill(torch.from_numpy(rows))
 
-    def pool(self, inputs: dict[str, Tensor], keys: Any, rows: Any) -> Tensor:
-        """Returns float32 for CPU inputs and the rows of ascending `keys`."""
-        places = np.asarray(keys.searchsorted(inputs["input"].numpy()))
-        if self.dtype is not torch.float32:
-            rows = torch.from_numpy(rows).to(self.dtype).float().numpy()
-        if self.mode is None:
-            return torch.from_numpy(rows.take(places, 0))
-        if self.output_shape()[0] == 0:  # PyTorch would crash if there are ids
-            return torch.zeros(self.output_shape(), dtype=torch.float32)
-        pads = self.padding_idx is not None and self.padding_idx in keys
-        is_plain = places.ndim == 2 and len(inputs) == 1 and not pads
-        if is_plain and 0 < places.size <= _NUMPY_IDS_MAX:
-            reduce = np.maximum.reduce if self.mode == "max" else np.add.reduce
-            pooled = reduce(rows.take(places.T, 0))
-            if self.mode == "mean":
-                pooled /= places.shape[1]
-            return torch.from_numpy(pooled)
-        options: dict[str, Any] = {**inputs, "input": torch.from_numpy(places)}
-        if "offsets" in inputs and (inputs["offsets"].diff() < 0).any():
-            raise refusal(
-                "the offsets of the bags do not ascend",
-                "pass the start of each bag in the input",
-            )
-        if "per_sample_weights" in inputs:
-            options["per_sample_weights"] = inputs["per_sample_weights"].float()
-        if pads:
-            options["padding_idx"] = int(keys.searchsorted(self.padding_idx))
-        return nn.functional.embedding_bag(
-            weight=torch.from_numpy(rows),
-            mode=self.mode,
-            include_last_offset=self.include_last_offset,
-            **options,
-        )
+    def can_write(self, width: int) -> bool:
+        return self.buffer is not None
+
+    def write_all(self, targets: Sequence[tuple[Any, Any]]) -> None:
+        for output, array in targets:
+            with output._lock:
+                rows = output._wait()
+            array[...] = rows.reshape(array.shape)
+
+    def fill(self, rows: Tensor) -> None:
+        raw_access.allow(self.buffer)
+        with torch.inference_mode():  # allows either kind of buffer
+            self.buffer.data.copy_(rows)
+        self.buffer = self._request = None
+
+    def _wait(self) -> Any:
+        if self.result is None:
+            self._request.flush()
+        if isinstance(self.result, BaseException):
+            raise self.result
+        return self.result
 
 
 class Request:
     """Collects lookups until an output is used. Requests share no state.
 
     Attributes:
+        attributes: what it sees instead of the module's own tensors.
+        outer: the request within which it was opened.
+        thread: the one whose calls join it, while it is open.
         outputs: if it is a list, it gets the name and output of each lookup.
         outputs_max: that many outputs end the pass with `Recorded`.
     """
 
     def __init__(
-        self, weights: Weights, unknown: str, end: float | None
+        self,
+        loaded: Loaded,
+        unknown: str,
+        end: float | None,
+        outer: Request | None,
     ) -> None:
-        self.weights, self._unknown, self.end = weights, unknown, end
+        self.loaded, self.weights = loaded, loaded.weights
+        self.attributes = loaded.attributes
+        self._unknown, self.end, self.outer = unknown, end, outer
         self.is_open = True
+        self.thread: int | None = threading.get_ident()
         self.outputs: list[tuple[str, Tensor]] | None = None
         self.outputs_max: int | None = None
-        self._lock = threading.RLock()  # another thread may use an output
-        self._waiting: list[tuple[Lookup, Tensor]] = []
+        self.lock = threading.RLock()  # another thread may use an output
+        self._waiting: list[_Output] = []
+        self._unfilled: list[weakref.ref[_Output]] = []
 
     def seconds_left(self) -> float | None:
         left = None if self.end is None else self.end - time.monotonic()
@@ -112,95 +109,117 @@ class Request:
             )
         return left
 
-    def look_up(self, lookup: Lookup) -> Tensor:
-        inputs, device = lookup.inputs, lookup.inputs["input"].device
-        if any(x.requires_grad for x in inputs.values()):
-            on_host = {name: x.cpu() for name, x in inputs.items()}
-            output = self._read([lookup], [on_host])[0].to(device, lookup.dtype)
+    def look_up(
+        self,
+        how: Pooling,
+        ids: Tensor,
+        offsets: Tensor | None,
+        weights: Tensor | None,
+    ) -> Tensor:
+        output: Tensor
+        if weights is not None and weights.requires_grad:
+            offsets = None if offsets is None else offsets.cpu()
+            lookup = Lookup(how, ids.cpu(), offsets, weights.cpu())
+            pooled = torch.as_tensor(self._read([lookup])[0])
+            output = pooled.to(ids.device, how.dtype)
         else:
-            buffer = torch.full(
-                lookup.output_shape(), np.nan, dtype=lookup.dtype, device=device
-            )
-            raw_access.forbid(buffer)
-            output = Deferred.over(
-                buffer, functools.partial(self._wait, lookup)
-            )
-            with self._lock:
-                self._waiting.append((lookup, buffer))
+            lookup = Lookup(how, ids, offsets, weights)
+            buffer = raw_access.unfilled(lookup.shape, how.dtype, ids)
+            waiting = _Output(self, lookup, buffer)
+            output = Deferred.over(buffer, waiting)
+            with self.lock:
+                self._waiting.append(waiting)
                 if len(self._waiting) >= _WAITING_MAX:
                     self.flush()
         if self.outputs is not None:
-            self.outputs.append((lookup.name, output))
+            self.outputs.append((how.name, output))
             if len(self.outputs) == self.outputs_max:
                 raise Recorded
         return output
 
     def flush(self) -> None:
-        """Fills all outputs, with one call and one copy each way per device."""
-        with self._lock:
-            if not self._waiting:
+        """Reads all rows, with one call and one copy each way per device."""
+        with self.lock:
+            outputs, self._waiting = self._waiting, []
+            if not outputs:
                 return
-            lookups, buffers = zip(*self._waiting, strict=True)
-            self._waiting = []
             try:
-                pooled = self._read(lookups, _download(lookups))
-                for buffer in buffers:
-                    raw_access.allow(buffer)
-                outputs = transfer.upload_like(pooled, buffers)
-                with torch.inference_mode():  # allows either kind of buffer
-                    for buffer, output in zip(buffers, outputs, strict=True):
-                        buffer.data.copy_(output)
+                remote = [x for x in outputs if x.lookup.on_device]
+                _download([x.lookup for x in remote])
+                results = self._read([x.lookup for x in outputs])
+                for output, result in zip(outputs, results, strict=True):
+                    output.result = result
+                _upload(remote)
             except BaseException as error:
-                for lookup in lookups:
-                    lookup.error = error
+                for output in outputs:
+                    output.result = error
                 raise
+            self._unfilled = [x for x in self._unfilled if _is_unfilled(x())]
+            self._unfilled += map(weakref.ref, outputs)
 
-    def _wait(self, lookup: Lookup) -> None:
-        with self._lock:
-            if any(x is lookup for x, _ in self._waiting):
-                self.flush()
-        if lookup.error is not None:
-            raise lookup.error
+    def complete(self) -> None:
+        """Fills the outputs that the program still holds."""
+        self.flush()
+        for ref in self._unfilled:
+            if output := ref():
+                output()
 
-    def _read(
-        self, lookups: Sequence[Lookup], inputs: Sequence[dict[str, Tensor]]
-    ) -> list[Tensor]:
-        tables = [self.weights.tables[x.name].table.name for x in lookups]
-        ids: dict[str, list[Any]] = {table: [] for table in tables}
-        for lookup, table, given in zip(lookups, tables, inputs, strict=True):
-            ids[table].append(given["input"].numpy().ravel())
-            self._check_range(lookup, ids[table][-1])
-        keys = {table: np.unique(np.concatenate(x)) for table, x in ids.items()}
+    def close(self) -> None:
+        self.is_open, self.thread = False, None
+
+    def _read(self, lookups: Sequence[Lookup]) -> list[Any]:
+        bound = self.weights.tables
+        tables = [bound[x.how.name].table.name for x in lookups]
+        ids = [x.ids.ravel() for x in lookups]
+        self._check_ranges(lookups, ids)
+        keys = dict(zip(tables, ids, strict=True))
+        shared: dict[str, list[Any]] = {}
+        for lookup, table, own in zip(lookups, tables, ids, strict=True):
+            if (
+                len(keys) < len(tables)
+                and tables.count(table) > 1
+                or len(own) > _REPEATED_IDS_MAX
+                or lookup.how.padding_idx is not None
+            ):
+                shared.setdefault(table, []).append(own)
+        distinct = {k: np.unique(np.concatenate(x)) for k, x in shared.items()}
+        keys |= distinct
         found = self.weights.view.look_up(
             {table: x.view(np.uint64) for table, x in keys.items()},
             self._unknown != "initial",
             self.seconds_left(),
         )
         return [
-            x.pool(given, keys[table], self._rows(x, keys[table], found[table]))
-            for x, table, given in zip(lookups, tables, inputs, strict=True)
+            x.pool(distinct.get(k), self._rows(x.how, keys[k], found[k]))
+            for x, k in zip(lookups, tables, strict=True)
         ]
 
-    def _check_range(self, lookup: Lookup, ids: Any) -> None:
-        count = self.weights.tables[lookup.name].size
-        if not count or self._unknown == "zeros":
+    def _check_ranges(self, lookups: Sequence[Lookup], ids: list[Any]) -> None:
+        if self._unknown == "zeros":
             return
-        if len(outside := ids[ids.view(np.uint64) >= count]):
-            raise IndexError(
-                f"index {outside[0]} is out of range for {lookup.rows.name}, "
-                f'which has {count} rows; unknown="zeros" accepts any id'
-            )
+        sizes = [self.weights.tables[x.how.name].size for x in lookups]
+        last = np.array([x - 1 if x else 2**64 - 1 for x in sizes], np.uint64)
+        limits = last.repeat([len(x) for x in ids])
+        if not (np.concatenate(ids).view(np.uint64) > limits).any():
+            return
+        for lookup, own, size in zip(lookups, ids, sizes, strict=True):
+            if size and len(outside := own[own.view(np.uint64) >= size]):
+                raise IndexError(
+                    f"index {outside[0]} is out of range for "
+                    f"{lookup.how.rows.name}, which has {size} rows; "
+                    'unknown="zeros" accepts any id'
+                )
 
-    def _rows(self, lookup: Lookup, keys: Any, found: Found) -> Any:
+    def _rows(self, how: Pooling, keys: Any, found: Found) -> Any:
         """Applies the choice for unknown ids, and restores the padding row."""
         rows, is_stored = found
         if is_stored is not None and self._unknown == "zeros":
             rows[~is_stored] = 0
         elif is_stored is not None and self._unknown == "error":
-            if len(unknown := keys[~is_stored & (keys != lookup.padding_idx)]):
-                raise KeyError(f"{lookup.name} has no row for id {unknown[0]}")
-        if lookup.padding_idx is not None:
-            lookup.rows.overlay(torch.from_numpy(keys), torch.from_numpy(rows))
+            if len(unknown := keys[~is_stored & (keys != how.padding_idx)]):
+                raise KeyError(f"{how.name} has no row for id {unknown[0]}")
+        if how.padding_idx is not None:
+            how.rows.overlay(torch.from_numpy(keys), torch.from_numpy(rows))
         return rows
 
 
@@ -208,7 +227,22 @@ class Recorded(BaseException):
     """Ends a pass after its last lookup. The model must not catch it."""
 
 
-def _download(lookups: Sequence[Lookup]) -> list[dict[str, Tensor]]:
-    tensors = [x for lookup in lookups for x in lookup.inputs.values()]
+def _is_unfilled(output: _Output | None) -> bool:
+    return output is not None and output.buffer is not None
+
+
+def _download(lookups: Sequence[Lookup]) -> None:
+    tensors = [x for y in lookups for x in y.on_device if x is not None]
     on_host = iter(transfer.download_all(tensors))
-    return [{name: next(on_host) for name in x.inputs} for x in lookups]
+    for lookup in lookups:
+        given: Any = [
+            x if x is None else next(on_host) for x in lookup.on_device
+        ]
+        lookup.take(*given)
+
+
+def _upload(outputs: Sequence[_Output]) -> None:
+    pooled = [torch.from_numpy(x.result) for x in outputs]
+    moved = transfer.upload_like(pooled, [x.buffer for x in outputs])
+    for output, rows in zip(outputs, moved, strict=True):
+        output.fill(rows)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 import numpy as np
 import numpy.typing as npt
+import torch
 
 from paramo.arrays import Keys, Rows
 from paramo.cluster import Cluster
@@ -55,9 +56,11 @@ class Source(Protocol):
 
     Attributes:
         cluster: for the modules that become tables; it may never connect.
+        is_fixed: its views never change, unlike those of the live model.
     """
 
     cluster: Cluster
+    is_fixed: bool
 
     @property
     def closed(self) -> bool: ...
@@ -65,8 +68,17 @@ class Source(Protocol):
     def read(self, load: Callable[[View], T]) -> T:
         """Calls `load` with the present view, again if that is replaced."""
 
+    def has_withdrawn(self, number: int, wanted: int) -> bool:
+        """Whether the present version, `wanted`, is a rollback of `number`."""
+
     def close(self) -> None: ...
 
 
 def refusal(message: str, hint: str) -> InvalidArgument:
     return InvalidArgument(message, action="serve a model", hint=hint)
+
+
+def eager(function: T) -> T:
+    """Keeps `torch.compile` from tracing locks, clocks and contexts."""
+    disable: Any = torch.compiler.disable
+    return cast(T, disable(function))

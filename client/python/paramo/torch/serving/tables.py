@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from threading import get_ident
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from paramo.table import TopK
-from paramo.torch.private import FakeTensor
+from paramo.torch import private
 from paramo.torch.registry import registry
 from paramo.torch.serving.binding import Binding, Weights
 from paramo.torch.serving.calls import in_request
 from paramo.torch.serving.follower import Follower
-from paramo.torch.serving.request import Lookup
+from paramo.torch.serving.lookup import Pooling
 from paramo.torch.serving.source import refusal
 from paramo.torch.step.module import TableModule
 from paramo.torch.tensor import jagged
@@ -37,7 +38,7 @@ class ServedTables:
     def embed(self, ids: Tensor) -> Tensor:
         if ids.is_nested:
             return jagged.embed(ids, self.embed)
-        return self._look_up("", None, input=ids)
+        return self._look_up("", None, ids, None, None)
 
     def pool(
         self,
@@ -51,13 +52,7 @@ class ServedTables:
             ids, offsets, weights = jagged.bags(ids, weights, has_last)
         elif key and offsets is not None:
             ids = ids.reshape(-1)
-        return self._look_up(
-            key,
-            self._module.mode,
-            input=ids,
-            offsets=offsets,
-            per_sample_weights=weights,
-        )
+        return self._look_up(key, self._module.mode, ids, offsets, weights)
 
     def pool_features(self, bags: Any) -> dict[str, Tensor]:
         """Takes the input of `EmbeddingBags`."""
@@ -85,45 +80,51 @@ class ServedTables:
         found: TopK = in_request(self._follower, search, (), {})
         return found
 
-    def _look_up(self, key: str, mode: str | None, **inputs: Any) -> Tensor:
-        module, dtype = self._module, inputs["input"].dtype
+    def _look_up(
+        self,
+        key: str,
+        mode: str | None,
+        ids: Tensor,
+        offsets: Tensor | None,
+        weights: Tensor | None,
+    ) -> Tensor:
+        module = self._module
         rows = module._feature(key[:-1]) if key else module._rows[key]
-        if torch.jit.is_tracing() or isinstance(inputs["input"], FakeTensor):  # type: ignore
-            raise refusal(
-                f"the lookup in {rows.name} cannot be traced",
-                "export the result of attached.dense_part",
-            )
-        if dtype.is_floating_point or dtype == torch.bool:
-            raise refusal(
-                f"the keys for {rows.name} have type {dtype}",
-                "convert them with .long()",
-            )
-        # The model may change its inputs before it uses the output.
-        copies = {
-            name: x.clone()
-            if x.dtype is torch.int64 or x.is_floating_point()
-            else x.long()
-            for name, x in inputs.items()
-            if x is not None
-        }
-        lookup = Lookup(
+        is_usual = type(ids) is Tensor and ids.dtype is torch.int64
+        if not is_usual or private.tracing_state():
+            _check_ids(ids, rows.name)
+        how = Pooling(
             self.names[key],
             rows,
-            copies,
             mode,
             module.padding_idx,
-            bool(mode and module.include_last_offset),
+            mode is not None and module.include_last_offset,
             torch.float32 if key else rows.gradient.handle.dtype,
         )
-        if (request := self._follower.context.get()) and request.is_open:
-            return request.look_up(lookup)
+        request = self._follower.context.get()
+        if request and request.thread == get_ident():
+            return request.look_up(how, ids, offsets, weights)
+        inputs = ids, offsets, weights
         output: Tensor = in_request(
             self._follower,
-            lambda: self._follower.current().look_up(lookup),
+            lambda: self._follower.current().look_up(how, *inputs),
             (),
             {},
         )
         return output
+
+
+def _check_ids(ids: Tensor, table: str) -> None:
+    if private.tracing_state() or isinstance(ids, private.FakeTensor):
+        raise refusal(
+            f"the lookup in {table} cannot be traced",
+            "export the result of attached.dense_part",
+        )
+    if ids.dtype.is_floating_point or ids.dtype == torch.bool:
+        raise refusal(
+            f"the keys for {table} have type {ids.dtype}",
+            "convert them with .long()",
+        )
 
 
 def serve_tables(

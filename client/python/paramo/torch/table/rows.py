@@ -171,8 +171,8 @@ class Rows:
         found, own = self.target.find(), self.table._core.info["id"]
         return found is None or found._core.info["id"] != own
 
-    def serve(self, table: Table) -> None:
-        self._backing, self.target.name = Served(table), table.name
+    def serve(self, table: Table, reader: Table) -> None:
+        self._backing, self.target.name = Served(reader), table.name
         self.local.staged, self.is_closed = None, False
 
     def check_writable(self) -> None:

@@ -228,17 +228,20 @@ def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
     for tensor in tensors:
         shape = tuple(tensor.shape)
         if not (tensor.is_cpu and tensor.dtype is torch.float32
-                and tensor.layout is torch.strided and len(shape) == len(first)
-                and shape[:dim] == outer and shape[dim + 1 - stacks:] == inner):
+                and tensor.layout is torch.strided and (shape == first or (
+                    len(shape) == len(first) and shape[:dim] == outer
+                    and shape[dim + 1 - stacks:] == inner))):
             return None
         ends.append(ends[-1] + unit * (1 if stacks else shape[dim]))
     result = torch.empty((*outer, ends[-1] // unit, *inner),
                          dtype=torch.float32, device="cpu")
     matrix = result.view(-1, ends[-1])
-    array, targets, others = matrix.numpy(), [], []
+    targets: list[tuple[Joinable, Any]] = []
+    array, others = matrix.numpy(), []
     for tensor, start, end in zip(tensors, ends, ends[1:], strict=False):
         wait = getattr(tensor, "_wait", None)
-        if isinstance(wait, Joinable) and wait.can_write(end - start):
+        if (isinstance(wait, Joinable) and wait.can_write(end - start)
+                and (not targets or type(wait) is type(targets[0][0]))):
             targets.append((wait, array[:, start:end]))
         else:
             others.append((tensor, matrix[:, start:end]))

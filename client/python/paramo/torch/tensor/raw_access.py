@@ -7,6 +7,7 @@ request for the address raises an error until they have arrived.
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 import torch
@@ -36,9 +37,26 @@ def forbid(buffer: Tensor) -> None:
         private.forbid_access(buffer, _MESSAGE)
 
 
+def unfilled(
+    shape: tuple[int, ...], dtype: torch.dtype, like: Tensor
+) -> Tensor:
+    """Returns a buffer on the device of `like`, which is forbidden or NaN."""
+    if like.is_cpu and private.FORBIDS_ACCESS and not private.is_profiling():
+        buffer = _empty(dtype).new_empty(shape)
+        private.forbid_access(buffer, _MESSAGE)
+        return buffer
+    return torch.full(shape, torch.nan, dtype=dtype, device=like.device)
+
+
 def allow(buffer: Tensor) -> None:
     """Undoes `forbid`, so that the buffer can be filled."""
     private.forbid_access(buffer, None)
+
+
+@functools.cache
+def _empty(dtype: torch.dtype) -> Tensor:
+    """Its `new_empty` is faster than `torch.empty` with these options."""
+    return torch.empty(0, dtype=dtype, device="cpu")
 
 
 def _to_dlpack(data: Tensor, *args: Any, **kwargs: Any) -> Any:
