@@ -29,10 +29,10 @@ constexpr size_t kSpareCandidates = 8192;
 constexpr double kWorkPerList = 3;
 constexpr double kWorkPerCandidate = 40;
 
-// 10^6 rows get 4,000 lists of 250. A search then spends about as long on the
+// 10^6 rows get 2,000 lists of 500. A search then spends about as long on the
 // means as on the lists that it reads.
 size_t CountLists(size_t rows) {
-  return 1 + rows / std::max<size_t>(64, std::sqrt(rows) / 4);
+  return 1 + rows / std::max<size_t>(64, std::sqrt(rows) / 2);
 }
 
 std::vector<float> UnitVector(absl::Span<const float> values) {
@@ -45,6 +45,28 @@ double SquaredLength(absl::Span<const float> values) {
   double sum = 0;
   for (const double value : values) sum += value * value;
   return sum;
+}
+
+// Returns the position of the highest of the first `count` values in each SIMD
+// lane. `values` is padded to whole vectors.
+std::vector<uint32_t> FindLeaders(absl::Span<const float> values,
+                                  size_t count) {
+  const tiles::Tag d;
+  const auto end = hn::Set(d, static_cast<float>(count));
+  auto highest = hn::Set(d, -INFINITY);
+  auto leaders = end;
+  for (size_t at = 0; at < count; at += tiles::kLanes) {
+    const auto value = hn::LoadU(d, &values[at]);
+    const auto positions = hn::Iota(d, 0) + hn::Set(d, static_cast<float>(at));
+    leaders = hn::IfThenElse(hn::And(value > highest, positions < end),
+                             positions, leaders);
+    highest = hn::Max(highest, value);
+  }
+  std::array<float, tiles::kLanes> lanes;
+  hn::StoreU(leaders, d, lanes.data());
+  std::vector<uint32_t> result(lanes.begin(), lanes.end());
+  std::erase(result, count);
+  return result;
 }
 
 // The variances of one list's rows. They are scaled so that their sum is the
@@ -157,26 +179,26 @@ std::optional<std::vector<Key>> ListIndex::Propose(
   std::vector<float> scores(tiles::RoundUp(lists));
   std::vector<float> bounds(scores.size());
   ScoreLists(query, probe.reach, scores.data(), bounds.data());
-  const auto read = [&](size_t list) {
-    ReadList(list, query.data(), scores[list], candidates);
-    work += static_cast<double>(starts_[list + 1] - starts_[list]);
+  const auto read_in_order = [&](std::vector<uint32_t> chosen) {
+    std::ranges::sort(chosen, std::greater<>(),
+                      [&](uint32_t list) { return bounds[list]; });
+    for (const uint32_t list : chosen) {
+      if (bounds[list] < candidates.floor() || candidates.overflowed()) break;
+      ReadList(list, query.data(), scores[list], candidates);
+      work += static_cast<double>(starts_[list + 1] - starts_[list]);
+    }
   };
-  // The list with the best mean gives a floor that rules out most others.
-  const size_t first =
-      std::max_element(scores.data(), scores.data() + lists) - scores.data();
-  if (bounds[first] >= candidates.floor()) read(first);
-  std::vector<std::pair<float, uint32_t>> heap;
-  for (size_t list = 0; list < lists; ++list) {
-    if (bounds[list] < candidates.floor() || list == first) continue;
-    heap.emplace_back(bounds[list], list);
+  // A few good lists give a floor that rules out most others before the sort.
+  const std::vector<uint32_t> leaders = FindLeaders(bounds, lists);
+  read_in_order(leaders);
+  const float floor = candidates.floor();
+  std::vector<uint32_t> others;
+  for (uint32_t list = 0; list < lists; ++list) {
+    if (bounds[list] >= floor && std::ranges::count(leaders, list) == 0) {
+      others.push_back(list);
+    }
   }
-  std::ranges::make_heap(heap);
-  while (!heap.empty() && heap[0].first >= candidates.floor() &&
-         !candidates.overflowed()) {
-    read(heap[0].second);
-    std::ranges::pop_heap(heap);
-    heap.pop_back();
-  }
+  read_in_order(std::move(others));
   std::vector<Key> keys = candidates.ListKeys();
   work += kWorkPerList * lists + kWorkPerCandidate * keys.size();
   if (candidates.overflowed()) return std::nullopt;

@@ -20,8 +20,9 @@ constexpr size_t kSamplesPerRequestMax = 16;
 
 }  // namespace
 
-double AverageRecall(double average, double recall, size_t k) {
-  return std::lerp(average, recall, std::min<size_t>(k, 10) / 640.0);
+double AverageRecall(double average, const MeasuredRecall& recall) {
+  const double weight = std::min<size_t>(recall.rows, 10) / 640.0;
+  return std::lerp(average, recall.share, weight);
 }
 
 // The samples are spread over the request, whose queries may be sorted.
@@ -58,10 +59,10 @@ void RecallTuner::Record(size_t k, const RecallSample& sample) {
   State& state = states_[std::bit_width(k)];
   Setting& setting = state.setting;
   if (setting.is_calibrated) {
-    state.recall = AverageRecall(state.recall, sample.recall, k);
+    state.recall = AverageRecall(state.recall, sample.recall);
+    const double share = sample.recall.share;
     // Samples become rarer while they are good, and frequent after a bad one.
-    state.gap = std::clamp(1.1 * state.gap * sample.recall * sample.recall, 4.0,
-                           kGapMax);
+    state.gap = std::clamp(1.1 * state.gap * share * share, 4.0, kGapMax);
     if (state.recall < kRecallTarget) state = {};
   }
   if (!setting.is_calibrated) {

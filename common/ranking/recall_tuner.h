@@ -19,19 +19,24 @@ inline constexpr double kRecallTarget = 0.95;
 // The distinct queries that are answered exactly before an index is used.
 inline constexpr size_t kCalibrationQueries = 64;
 
-// What the exact answer to one query says about the index.
-struct RecallSample {
-  uint64_t query_hash = 0;
-  // For each of the best rows that is in an index, ListIndex::ComputeReach.
-  std::vector<float> reaches;
-  // Of a search at the tuned reach; 1 if the index was not in use yet.
-  double recall = 1;
-  double work = 0;  // of that search, as in ListIndex::Propose
+// The share of an index's rows among a query's best that the index has found.
+struct MeasuredRecall {
+  double share = 1;
+  size_t rows = 0;
 };
 
-// Returns the moving average of recall after one more sample. It covers about
-// 64 queries, or 640 rows if k is below 10.
-double AverageRecall(double average, double recall, size_t k);
+// Returns the moving average of recall after one more query. It covers about 64
+// queries, or 640 rows if a query has fewer than 10.
+double AverageRecall(double average, const MeasuredRecall& recall);
+
+// What the exact answer to one query says about an index.
+struct RecallSample {
+  uint64_t query_hash = 0;
+  std::vector<float> reaches;  // ListIndex::ComputeReach of the best rows
+  // Of a search at the tuned reach; 1 if the index was not in use yet.
+  MeasuredRecall recall;
+  double work = 0;  // of that search, as in ListIndex::Propose
+};
 
 // Values of k within a factor of two share their state.
 //

@@ -33,23 +33,24 @@ struct Retrieval {
 struct SearchPart {
   const RowSource* rows = nullptr;
   const ListIndex* index = nullptr;  // for the search's similarity, or null
+  RecallTuner* tuner = nullptr;      // of `index`, and set if that is
 };
 
 struct Retrieved {
   // [q]: k rows, or all that pass the filter if those are fewer.
   std::vector<BestRows> best;
-  size_t indexed_queries = 0;   // the others were answered exactly
-  std::vector<double> recalls;  // RecallSample::recall of each sampled query
+  size_t indexed_queries = 0;  // that used the index of the largest part
+  std::vector<MeasuredRecall> recalls;  // of the sampled queries and parts
 };
 
-// Scores are always exact and come from the parts' rows. The whole search is
-// exact without a `tuner`, while the tuner calibrates, if a scan is cheaper,
-// and with an allow list, whose rows are scored directly. Errors:
-// INVALID_ARGUMENT  see CheckQueries; effort > kSearchEffortMax
+// Scores are always exact and come from the parts' rows. A part is scanned if
+// it has no index, while its tuner calibrates, and if that is cheaper. The rows
+// of an allow list are scored directly. Pass the parts in the same order each
+// time, because each one is tuned for the floor that the earlier ones give.
+// Errors:  INVALID_ARGUMENT  see CheckQueries; effort > kSearchEffortMax
 //          those of the rows
 // Threads: any.
 absl::StatusOr<Retrieved> FindBest(const Retrieval& retrieval, uint32_t dim,
-                                   absl::Span<const SearchPart> parts,
-                                   RecallTuner* tuner);
+                                   absl::Span<const SearchPart> parts);
 
 }  // namespace paramo

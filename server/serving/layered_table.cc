@@ -102,21 +102,18 @@ absl::StatusOr<std::vector<BestRows>> LayeredTable::Retrieve(
     const Continue& proceed) const {
   std::deque<LevelRows> sources;
   std::vector<SearchPart> parts(levels.size());
-  // The tuner is that of the oldest index, and is null until that one is ready.
-  std::optional<RecallTuner*> tuner;
   for (size_t level = 0; level < levels.size(); ++level) {
     parts[level].rows = &sources.emplace_back(*this, level, proceed);
     LevelIndex* const index = levels[level].index.get();
     if (!approximate || index == nullptr) continue;
     parts[level].index = index->lists();
-    if (tuner.has_value()) continue;
-    tuner = parts[level].index != nullptr ? &index->tuner() : nullptr;
+    parts[level].tuner = &index->tuner();
   }
-  PARAMO_ASSIGN_OR_RETURN(Retrieved result, FindBest(retrieval, dim, parts,
-                                                     tuner.value_or(nullptr)));
-  for (const LevelRows& source : sources)
+  PARAMO_ASSIGN_OR_RETURN(Retrieved result, FindBest(retrieval, dim, parts));
+  for (const LevelRows& source : sources) {
     PARAMO_RETURN_IF_ERROR(source.error());
-  if (approximate) meter->Record(retrieval.k, result);
+  }
+  if (approximate) meter->Record(result);
   return std::move(result.best);
 }
 

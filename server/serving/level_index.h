@@ -25,8 +25,6 @@ class LevelIndex {
     lists_ = std::move(lists);
   }
 
-  // A table uses the tuner of its oldest index for all of its levels, so an
-  // increment keeps what earlier versions have learned.
   RecallTuner& tuner() { return tuner_; }
 
  private:

@@ -29,13 +29,13 @@ SearchMeter::SearchMeter(const std::string& table, MetricsRegistry& metrics)
           "The recall below which the process searches harder.",
           {{"table", table}}, [] { return kRecallTarget; })) {}
 
-void SearchMeter::Record(size_t k, const Retrieved& result) {
+void SearchMeter::Record(const Retrieved& result) {
   indexed_.Add(result.indexed_queries);
   exact_.Add(result.best.size() - result.indexed_queries);
   if (result.recalls.empty()) return;
   const MutexLock lock(mu_);
-  for (const double recall : result.recalls) {
-    recall_ = AverageRecall(recall_, recall, k);
+  for (const MeasuredRecall& recall : result.recalls) {
+    recall_ = AverageRecall(recall_, recall);
   }
 }
 

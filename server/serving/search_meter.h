@@ -1,7 +1,6 @@
 // The metrics of the approximate searches of one table.
 #pragma once
 
-#include <cstddef>
 #include <string>
 
 #include "common/base/mutex.h"
@@ -15,7 +14,7 @@ class SearchMeter {
  public:
   SearchMeter(const std::string& table, MetricsRegistry& metrics);
 
-  void Record(size_t k, const Retrieved& result);
+  void Record(const Retrieved& result);
 
  private:
   Counter& indexed_;

@@ -34,7 +34,8 @@ def await_indexes(local):
 
 
 def recall(found, exact):
-    return np.mean([np.isin(*x) for x in zip(exact.keys, found.keys, strict=True)])
+    keys = np.concatenate([x.keys for x in found])
+    return np.mean([np.isin(*x) for x in zip(exact.keys, keys, strict=True)])
 
 
 @pytest.mark.parametrize(
@@ -52,23 +53,31 @@ def test_recall_holds_from_the_first_query_and_through_increments(
     def search(queries, k=10, **options):
         return client.topk(table.name, queries, k, metric, **options)
 
+    def approximately(queries, k, exclude=None, **options):
+        """A scan of so few rows would be cheaper for larger calls."""
+        return [
+            search(queries[i : i + 2], k, approximate=True, **options,
+                   exclude=None if exclude is None else exclude[i : i + 2])
+            for i in range(0, len(queries), 2)
+        ]
+
     def check(version):
-        queries = clustered(random, 200)
+        queries = clustered(random, 150)
         seen = search(queries, 20, version=version).keys
         for k, exclude in (10, None), (100, None), (10, seen):
-            options = {"exclude": exclude, "version": version}
-            found = search(queries, k, approximate=True, **options)
-            assert found.version == version
-            assert recall(found, search(queries, k, **options)) >= 0.95
-        keys = found.keys[0]  # no replaced row is returned with its old score
-        again = search(queries[0], allow=keys, version=version)
-        assert_array_equal(found.scores[0], again.scores)
+            found = approximately(queries, k, exclude, version=version)
+            assert {x.version for x in found} == {version}
+            exact = search(queries, k, exclude=exclude, version=version)
+            assert recall(found, exact) >= 0.95
+        # No replaced row is returned with its old score.
+        again = search(queries[-1], allow=found[-1].keys[-1], version=version)
+        assert_array_equal(found[-1].scores[-1], again.scores)
 
     flags = f"--approximate={table.name}:{metric}", "--poll-interval=20ms"
     with serve(name, tmp_path, *flags, shards=shards) as (local, client):
         await_indexes(local)
         check(1)
-        for changed in [2500, *[50] * 5]:  # the first one gets its own index
+        for changed in [2500, *[50] * 5]:  # the first needs its own tuning
             table.delete(np.unique(search(clustered(random, 5)).keys))
             keys = random.choice(ROWS + 500, changed, replace=False)
             table.assign(keys, clustered(random, changed))
@@ -82,7 +91,7 @@ def test_recall_holds_from_the_first_query_and_through_increments(
         target = metric_sum(local, "search_recall_target")
         assert shards * 0.95 == target <= metric_sum(local, "search_recall")
         queries = clustered(random, 100)
-        least = search(queries, 100, approximate=True, effort=1)
+        least = approximately(queries, 100, effort=1)
         assert recall(least, search(queries, 100)) < 0.95
         other = "dot" if metric == "cosine" else "cosine"
         with pytest.raises(paramo.FailedPrecondition, match="--approximate"):

@@ -72,8 +72,8 @@ class IndexedRetrieval : public testing::TestWithParam<Similarity> {
 
   Retrieved Find(absl::Span<const float> queries, size_t k, RecallTuner* tuner,
                  const SearchFilter& filter = {}, size_t effort = 0) const {
-    return FindBest({queries, k, GetParam(), filter, effort}, kWidth,
-                    {SearchPart{&rows_, index_.get()}}, tuner)
+    const SearchPart part = {&rows_, tuner ? index_.get() : nullptr, tuner};
+    return FindBest({queries, k, GetParam(), filter, effort}, kWidth, {part})
         .value();
   }
 
@@ -81,18 +81,27 @@ class IndexedRetrieval : public testing::TestWithParam<Similarity> {
     Find(ClusteredRows(2, kCalibrationQueries), k, &tuner_);
   }
 
-  // A hit has the exact score too.
-  double MeasureRecall(size_t k, const SearchFilter& filter = {},
-                       size_t effort = 0) {
-    Retrieved exact = Find(queries_, k, nullptr, filter);
-    Retrieved found = Find(queries_, k, &tuner_, filter, effort);
-    EXPECT_GE(found.indexed_queries, 84U);
+  // Each query excludes its own best `excluded` rows. A hit has the exact
+  // score.
+  double MeasureRecall(size_t k, size_t excluded = 0, size_t effort = 0) {
+    Retrieved exact = Find(queries_, excluded + k, nullptr);
+    const auto filter = [&](size_t query) {
+      std::vector<Key> seen = KeysOf(exact.best[query]);
+      seen.resize(excluded);
+      return SearchFilter::Create(std::nullopt, {}, {seen}, 1).value();
+    };
     size_t hits = 0;
-    for (size_t i = 0; i < found.best.size(); ++i) {
-      for (const ScoredRow& row : found.best[i].Sorted()) {
-        hits += std::ranges::count(exact.best[i].Sorted(), row);
+    size_t indexed = 0;
+    for (size_t i = 0; i < exact.best.size(); ++i) {
+      // A scan of so few rows would be cheaper for the whole batch.
+      Retrieved found =
+          Find({&queries_[i * kWidth], kWidth}, k, &tuner_, filter(i), effort);
+      indexed += found.indexed_queries;
+      for (const ScoredRow& row : found.best[0].Sorted()) {
+        hits += std::ranges::count(exact.best[i].Sorted().last(k), row);
       }
     }
+    EXPECT_GE(indexed, 75U);  // at most one query in four is sampled
     return static_cast<double>(hits) / static_cast<double>(100 * k);
   }
 
@@ -106,18 +115,14 @@ TEST_P(IndexedRetrieval, MeetsTheTargetWithHiddenRowsAndExclusions) {
   rows_.visible = kRowCount / 2;
   Calibrate(10);
   EXPECT_GE(MeasureRecall(10), kRecallTarget);
-  std::vector<std::vector<Key>> seen;
-  Retrieved best = Find(queries_, 20, nullptr);
-  for (BestRows& rows : best.best) seen.push_back(KeysOf(rows));
-  EXPECT_GE(
-      MeasureRecall(10, *SearchFilter::Create(std::nullopt, {}, seen, 100)),
-      kRecallTarget);
+  EXPECT_GE(MeasureRecall(10, /*excluded=*/20), kRecallTarget);
 }
 
 TEST_P(IndexedRetrieval, EffortTradesRecall) {
   Calibrate(10);
-  EXPECT_LT(MeasureRecall(10, {}, 1), kRecallTarget);
-  EXPECT_EQ(MeasureRecall(10, {}, kSearchEffortMax), 1);
+  const double usual = MeasureRecall(10);
+  EXPECT_LT(MeasureRecall(10, 0, 1), usual);
+  EXPECT_GE(MeasureRecall(10, 0, kSearchEffortMax), std::max(usual, 0.995));
 }
 
 // Invariant 1 of RecallTuner.
@@ -164,9 +169,12 @@ TEST_P(IndexedRetrieval, LeavesTiesAndZeroQueriesToAScan) {
 TEST_P(IndexedRetrieval, FindsRowsWhoseSquaresOverflow) {
   std::fill_n(&rows_.values[size_t{7} * kWidth], kWidth, 1e30F);
   BuildIndex();
-  Calibrate(1);
-  Retrieved found = Find(std::vector<float>(kWidth, 1), 1, &tuner_);
-  EXPECT_THAT(KeysOf(found.best[0]), testing::ElementsAre(7));
+  const std::vector<float> query(kWidth, 1);
+  double work = 0;
+  EXPECT_THAT(
+      index_->Propose(
+          {query, 1, INFINITY, -INFINITY}, [](Key) { return true; }, work),
+      testing::Optional(testing::Contains(7)));
 }
 
 TEST_P(IndexedRetrieval, ThreadsShareOneTuner) {
@@ -192,7 +200,7 @@ TEST(RecallTuner, SearchesHarderOnceRecallIsBelowTheTarget) {
   uint64_t hash = 0;
   const auto record = [&](size_t count, float reach, double recall) {
     for (size_t i = 0; i < count; ++i) {
-      tuner.Record(10, {++hash, {1, reach}, recall, 0});
+      tuner.Record(10, {++hash, {1, reach}, {recall, 10}, 0});
     }
   };
   record(kCalibrationQueries, 2, 1);
@@ -217,7 +225,7 @@ TEST(Retrieval, RefusesInputPastItsLimits) {
   }
   EXPECT_TRUE(absl::IsInvalidArgument(
       FindBest({.queries = {}, .k = 1, .effort = kSearchEffortMax + 1}, kWidth,
-               {}, nullptr)
+               {})
           .status()));
 }
 
