@@ -8,6 +8,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/hash/crc32c.h"
+#include "common/snapshot/chunk_part.h"
 
 namespace paramo {
 namespace {
@@ -25,6 +26,31 @@ size_t BlockBytes(const Chunk& chunk) {
 // Starting from the id makes the first block of a misplaced file fail.
 uint32_t InitialChecksum(const Chunk& chunk) {
   return Crc32c(&chunk.id, sizeof chunk.id);
+}
+
+uint64_t PartBytes(const Chunk& chunk) {
+  return kBlocksPerRead * (BlockBytes(chunk) + kChecksumBytes);
+}
+
+// `blocks` start at `offset` in the file, and `checksum` precedes them.
+absl::Status VisitBlocks(
+    const BlobStore& store, const Chunk& chunk, uint64_t offset,
+    absl::string_view blocks, uint32_t& checksum,
+    absl::FunctionRef<absl::Status(absl::string_view records)> visit) {
+  const size_t stride = BlockBytes(chunk) + kChecksumBytes;
+  for (size_t at = 0; at < blocks.size(); at += stride) {
+    const size_t bytes = std::min(stride, blocks.size() - at) - kChecksumBytes;
+    checksum = Crc32c(&blocks[at], bytes, checksum);
+    const bool last = offset + at + stride >= chunk.file_bytes();
+    if (std::memcmp(&checksum, &blocks[at + bytes], kChecksumBytes) != 0 ||
+        (last && checksum != chunk.crc32c)) {
+      return absl::DataLossError(absl::StrCat(
+          store.UrlOf(chunk.key()),
+          ": checksum mismatch in the block at offset ", offset + at));
+    }
+    PARAMO_RETURN_IF_ERROR(visit(blocks.substr(at, bytes)));
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -108,28 +134,41 @@ absl::Status ReadChunk(
     absl::FunctionRef<absl::Status(absl::string_view records)> visit) {
   PARAMO_RETURN_IF_ERROR(CheckChunkSize(store, chunk));
   const uint64_t end = chunk.file_bytes();
-  const size_t stride = BlockBytes(chunk) + kChecksumBytes;
   uint32_t checksum = InitialChecksum(chunk);
   std::string buffer;
   for (uint64_t offset = 0; offset < end; offset += buffer.size()) {
-    buffer.resize(std::min(end - offset, kBlocksPerRead * stride));
+    buffer.resize(std::min(end - offset, PartBytes(chunk)));
     PARAMO_RETURN_IF_ERROR(
         store.Read(chunk.key(), offset, absl::MakeSpan(buffer)));
-    for (size_t at = 0; at < buffer.size(); at += stride) {
-      const size_t bytes =
-          std::min(stride, buffer.size() - at) - kChecksumBytes;
-      checksum = Crc32c(&buffer[at], bytes, checksum);
-      const bool last = offset + at + stride >= end;
-      if (std::memcmp(&checksum, &buffer[at + bytes], kChecksumBytes) != 0 ||
-          (last && checksum != chunk.crc32c)) {
-        return absl::DataLossError(absl::StrCat(
-            store.UrlOf(chunk.key()),
-            ": checksum mismatch in the block at offset ", offset + at));
-      }
-      PARAMO_RETURN_IF_ERROR(visit({&buffer[at], bytes}));
-    }
+    PARAMO_RETURN_IF_ERROR(
+        VisitBlocks(store, chunk, offset, buffer, checksum, visit));
   }
   return absl::OkStatus();
+}
+
+uint64_t CountChunkParts(const Chunk& chunk) {
+  return (std::max<uint64_t>(chunk.file_bytes(), 1) - 1) / PartBytes(chunk) + 1;
+}
+
+absl::Status ReadChunkPart(
+    BlobStore& store, const Chunk& chunk, uint64_t part, std::string& buffer,
+    absl::FunctionRef<absl::Status(absl::string_view records)> visit) {
+  if (part == 0) PARAMO_RETURN_IF_ERROR(CheckChunkSize(store, chunk));
+  const uint64_t offset = part * PartBytes(chunk);
+  const size_t before = part == 0 ? 0 : kChecksumBytes;
+  buffer.resize(before +
+                std::min(chunk.file_bytes() - offset, PartBytes(chunk)));
+  absl::Status read =
+      store.Read(chunk.key(), offset - before, absl::MakeSpan(buffer));
+  if (!read.ok()) {
+    // A missing or short file gives the same error in every part.
+    const absl::Status size = CheckChunkSize(store, chunk);
+    return absl::IsDataLoss(size) ? size : read;
+  }
+  uint32_t checksum = InitialChecksum(chunk);
+  std::memcpy(&checksum, buffer.data(), before);
+  return VisitBlocks(store, chunk, offset,
+                     absl::string_view(buffer).substr(before), checksum, visit);
 }
 
 absl::Status CopyChunk(

@@ -2,13 +2,14 @@
 
 #include <atomic>
 #include <cstring>
+#include <string>
 #include <thread>
 #include <utility>
 #include <vector>
 
 #include "common/base/mutex.h"
 #include "common/base/status.h"
-#include "common/snapshot/chunk.h"
+#include "common/snapshot/chunk_part.h"
 #include "paramo/v1/manifest.pb.h"
 #include "server/rule/row_header.h"
 #include "server/store/runs/record.h"
@@ -95,6 +96,22 @@ class SharedBuilder {
   absl::Status status_ ABSL_GUARDED_BY(mu_);
 };
 
+// A chunk has up to 1 GiB, so most layers have fewer chunks than threads.
+struct ChunkPart {
+  const Chunk* chunk;
+  uint64_t index;
+};
+
+std::vector<ChunkPart> ListParts(const std::vector<Chunk>& chunks) {
+  std::vector<ChunkPart> parts;
+  for (const Chunk& chunk : chunks) {
+    for (uint64_t i = 0; i < CountChunkParts(chunk); ++i) {
+      parts.push_back({&chunk, i});
+    }
+  }
+  return parts;
+}
+
 // Runs `work` on this thread, and on as many of `count` - 1 others as `spare`
 // allows.
 void RunOnThreads(size_t count, Budget& spare, absl::FunctionRef<void()> work) {
@@ -121,21 +138,24 @@ absl::Status LayerReader::Read(const v1::ManifestTable& stored, int position,
                                const Continue& proceed, LayerBuilder& builder) {
   const v1::ManifestLayer& layer = stored.layers(position);
   SharedBuilder shared(builder);
-  const auto read = [&](const Chunk& chunk) {
-    BlockConverter converter(table, stored.spec().admit_after(),
-                             /*keeps_removals=*/position > 0);
-    return ReadChunk(store_, chunk, [&](absl::string_view block) {
-      rows_read_.Add(block.size() / chunk.record_bytes);
-      PARAMO_RETURN_IF_ERROR(
-          shared.Add(converter.Convert(block, chunk.record_bytes)));
-      return proceed();
-    });
-  };
   const auto read_all = [&](const std::vector<Chunk>& chunks) {
+    const std::vector<ChunkPart> parts = ListParts(chunks);
     std::atomic<size_t> next = 0;
-    RunOnThreads(chunks.size(), spare_threads_, [&] {
-      for (size_t i = next++; i < chunks.size(); i = next++) {
-        if (!shared.Update(read(chunks[i])).ok()) return;
+    RunOnThreads(parts.size(), spare_threads_, [&] {
+      BlockConverter converter(table, stored.spec().admit_after(),
+                               /*keeps_removals=*/position > 0);
+      std::string buffer;
+      for (size_t i = next++; i < parts.size(); i = next++) {
+        const Chunk& chunk = *parts[i].chunk;
+        const auto add = [&](absl::string_view block) {
+          rows_read_.Add(block.size() / chunk.record_bytes);
+          PARAMO_RETURN_IF_ERROR(
+              shared.Add(converter.Convert(block, chunk.record_bytes)));
+          return proceed();
+        };
+        const absl::Status status =
+            ReadChunkPart(store_, chunk, parts[i].index, buffer, add);
+        if (!shared.Update(status).ok()) return;
       }
     });
     return shared.Update(absl::OkStatus());

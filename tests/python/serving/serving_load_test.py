@@ -15,7 +15,7 @@ from support.processes import frozen, started
 from support.serving import page, plain_channel, release, serve, wrap_replica
 from support.snapshots import command, train
 from support.tls import call
-from support.versions import make_model
+from support.versions import describe, make_model
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -26,9 +26,9 @@ QUERY = np.ones(32, np.float32)
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory):
-    """Has four versions of 100 rows, in four chunks."""
+    """Has four versions of 100 rows."""
     store = tmp_path_factory.mktemp("store")
-    with paramo.connect(PatientCluster(shards=4)) as cluster:
+    with paramo.connect(PatientCluster()) as cluster:
         table = make_model(cluster, "m")
         for number in range(4):
             train(table, [number])
@@ -109,16 +109,33 @@ def test_shards_that_load_different_versions_meet(store, versions):
         assert client.lookup(KEYS).version == 3
 
 
-def test_chunks_load_in_parallel(store, versions, faults):
-    local = paramo.LocalReplicas("m", store, flags=["--memory-limit=2GiB"])
+def test_one_chunk_loads_in_parallel_and_is_verified(
+    cluster, name, tmp_path, faults
+):
+    rows = np.random.default_rng(0).random((4500, 1024), np.float32)
+    table = cluster.table(f"{name}.rows", 1024)
+    table.assign(range(len(rows)), rows)  # three parts of up to 8 MiB
+    describe(cluster, name, table.name)
+    release(cluster, name, tmp_path)
+    local = paramo.LocalReplicas(name, tmp_path, flags=["--memory-limit=2GiB"])
     # The records and the table each pass the point before their first chunk.
     with (
         faults.hold("serve.load.next", allowed=2) as load,
         local.start(wait=False),
     ):
-        wait_until(lambda: len(load.held) == 4)
+        wait_until(lambda: len(load.held) >= 3)
         load.release()
         local.wait_for(1)
+        with paramo.Replicas(local, deadline=TIMEOUT) as client:
+            got = client.lookup({table.name: range(len(rows))})
+        assert np.array_equal(got.rows[table.name], rows)
+    chunks = tmp_path.glob("**/chunks/*/*")
+    chunk = max(chunks, key=lambda path: path.stat().st_size)
+    intact = chunk.read_bytes()
+    for damaged in intact[:-9] + b"?" * 9, intact[: len(intact) // 2]:
+        chunk.write_bytes(damaged)
+        with pytest.raises(paramo.DataLoss, match=chunk.name):
+            local.start()
 
 
 def test_excess_searches_are_refused_and_lookups_pass(store, versions, faults):
@@ -146,10 +163,10 @@ def test_a_held_copy_delays_no_search(store, versions, faults):
     group = serve("m", store, shards=2, copies=2)
     with (
         group as (local, _),
-        paramo.Replicas(local, deadline=3600) as client,
+        paramo.Replicas(local, deadline=600) as client,
         faults.hold("serve.search.running", pid=local.pids[3]) as hold,
     ):
-        # Without a hedge, a search would wait for a quarter of the deadline.
+        # Without hedges, half of these would take a quarter of the deadline.
         for _ in range(12):
             assert client.topk("m.rows", QUERY, 3).keys.shape == (3,)
         hold.wait()
