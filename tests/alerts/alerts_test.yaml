@@ -365,6 +365,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'paramo_serve_search_recall{job="paramo"}', values: 0.97x19 0.58x20}
+      - {series: 'paramo_serve_search_queries_total{job="paramo",search="index"}', values: 0+100x40}
       - {series: 'paramo_serve_search_recall_target{job="paramo"}', values: 0.95x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 34m, exp_samples: []}
@@ -390,8 +391,11 @@ tests:
       - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="0.537"}', values: 0+10x40}
       - {series: 'paramo_serve_request_seconds_bucket{job="paramo",method="Retrieve",le="+Inf"}', values: 0+10x40}
       - {series: 'paramo_serve_search_recall{job="paramo"}', values: 0.94x9 0.6 0.94x29}
+      - {series: 'paramo_serve_search_queries_total{job="paramo",search="index"}', values: 0+100x40}
       - {series: 'paramo_serve_search_recall_target{job="paramo"}', values: 0.95x40}
-      - {series: 'paramo_serve_search_recall{job="paramo",instance="idle"}', values: NaN+0x40}
+      - {series: 'paramo_serve_search_recall{job="paramo",instance="idle"}', values: 0.6x40}
+      - {series: 'paramo_serve_search_queries_total{job="paramo",instance="idle",search="index"}', values: 9x40}
+      - {series: 'paramo_serve_search_queries_total{job="paramo",instance="idle",search="exact"}', values: 0+100x40}
       - {series: 'paramo_serve_search_recall_target{job="paramo",instance="idle"}', values: 0.95x40}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 39m, exp_samples: []}

@@ -148,6 +148,13 @@ def test_a_deleted_row_leaves_the_store_after_a_week(
         version = client.models.publish("m", tmp_path / "store")
         return version.new_bytes < version.bytes / 2
 
+    def advance_to(hours):  # Abseil notices a step of the clock only later
+        calendars[0].set(start + hours * HOUR)
+        age = "paramo_coordinator_snapshot_age_seconds"
+        wait_until(lambda: cluster.metric("coordinator", age) >= hours * HOUR)
+
+    week, start = 7 * 24, -15 * 24 * HOUR
+    calendars[0].set(start)
     with StorageCluster(tmp_path / "nodes") as cluster:
         with monkeypatch.context() as patch:
             for name, value in calendars[0].environment.items():
@@ -155,16 +162,16 @@ def test_a_deleted_row_leaves_the_store_after_a_week(
             cluster.start()
         with paramo.connect(cluster.address) as client:
             table = make_model(client, "m", rows=1000)
-            calendars[0].set(-15 * 24 * HOUR)
+            client.snapshot("start", tmp_path / "backups")
             assert not is_incremental()
-            calendars[0].set(-7 * 24 * HOUR - HOUR)
+            advance_to(week + 1)
             assert is_incremental()  # it is old, but has no deleted row
             table.delete([0])
             assert is_incremental()  # this one records the deletion
             assert not is_incremental()
 
             table.delete([2])
-            calendars[0].set(-2 * HOUR)
+            advance_to(2 * week)
             assert is_incremental() and is_incremental()
-            calendars[0].set(0)
+            advance_to(2 * week + 2)
             assert not is_incremental()

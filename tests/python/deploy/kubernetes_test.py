@@ -614,7 +614,8 @@ def test_serving_groups_have_their_own_values_and_the_stores_credentials():
 
 
 def test_serving_processes_are_scraped():
-    settings = "snapshots.url=s3://b/p,serving.a.copies=1,monitoring.enabled=true"
+    settings = ("snapshots.url=s3://b/p,serving.a.copies=1,"
+                "monitoring.enabled=true,networkPolicy.enabled=false")
     monitor = rendered(settings, "PodMonitor")[""]
     pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]
     labels = pod["metadata"]["labels"]

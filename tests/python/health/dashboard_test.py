@@ -124,10 +124,14 @@ def test_models_are_listed_with_their_tables(page, local, cluster):
 
 def test_versions_are_listed_with_metrics_and_aliases(page, local, cluster,
                                                       tmp_path):
-    def column(number):
+    def texts(selector):
         return page.value(
-            f"[...document.querySelectorAll('#versions td:nth-child({number})')]"
-            ".map(cell => cell.textContent)")
+            "[...[...document.querySelectorAll('.model')]"
+            ".find(x => x.textContent.startsWith('ranker '))"
+            f".querySelectorAll('{selector}')].map(x => x.textContent)")
+
+    def column(number):
+        return texts(f"td:nth-child({number})")
 
     store = tmp_path / MARKUP
     make_model(cluster, "ranker")
@@ -143,8 +147,7 @@ def test_versions_are_listed_with_metrics_and_aliases(page, local, cluster,
     page.expect("versions", f"note {MARKUP}")
     assert column(1) == [*map(str, range(12, 2, -1)), "1"]
     assert column(2) == ["canary", *[""] * 9, "production"]
-    assert page.value("[...document.querySelectorAll('.metric')]"
-                      ".map(x => x.textContent)") == [MARKUP, "__proto__", "auc"]
+    assert texts(".metric") == [MARKUP, "__proto__", "auc"]
     assert column(8) == ["3"] * 10 + ["–"]
     assert column(9) == ["0.75"] * 10 + ["0.625"]
 

@@ -81,7 +81,8 @@ def test_processes_export_the_metrics_that_alerts_and_checks_use():
 def test_serving_processes_export_the_series_that_alerts_use(cluster, tmp_path):
     make_model(cluster, "scraped")
     cluster.models.publish("scraped", tmp_path)
-    with paramo.LocalReplicas("scraped", tmp_path, alias="latest") as served:
+    with paramo.LocalReplicas("scraped", tmp_path, alias="latest",
+                              flags=["--approximate=scraped.rows"]) as served:
         page = request(f"http://{served.metrics_addresses[0]}/metrics")[1]
     promtool("check", "metrics", page=page)
     for name, label, values in re.findall(
@@ -96,7 +97,7 @@ def test_a_version_does_not_count_as_a_snapshot(tmp_path):
         return overview(local.dashboard_url).get("snapshots", {})
 
     with paramo.LocalCluster() as local, paramo.connect(local) as cluster:
-        for name in ("shop", "Not a/snapshot name"):
+        for name in ("shop", "hashed..folder"):
             make_model(cluster, name)
             cluster.models.publish(name, tmp_path)
         wait_until(lambda: len(history().get("versionStores", [])) == 2)

@@ -1,6 +1,7 @@
 """`paramo table erase`, checked by searching the bytes of every file."""
 
 import struct
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
@@ -16,7 +17,7 @@ import paramo
 USER = 0xE7A5ED5EC2E70042
 OTHERS = range(600)
 # Small segments are recycled, and a small buffer is searched quickly.
-FLAGS = ["--log-segment-bytes=64KiB", "--log-buffer-bytes=8MiB",
+FLAGS = ["--log-segment-bytes=64KiB", "--log-buffer-bytes=64MiB",
          "--flush-interval=1h"]
 
 
@@ -47,7 +48,7 @@ class User:
 
         def holds(path):
             try:
-                data = path.read_bytes()
+                data = path.read_bytes().rstrip(b"\0") + bytes(8)
             except FileNotFoundError:
                 return False
             return any(trace in data for trace in self.traces)
@@ -74,8 +75,7 @@ def test_no_file_holds_the_row_and_other_rows_stay(tmp_path, options):
         with paramo.connect(nodes.address) as cluster:
             table = users_table(cluster, **options)
             neighbour = cluster.table("neighbour", 16)
-            counts = cluster.table("counts", 1, rule=paramo.SGD(lr=1),
-                                   init="zeros")
+            counts = cluster.table("counts", 1, rule=paramo.SGD(lr=1))
             user = User(table)
             for turn in range(4):
                 with background.paused("log"):
@@ -135,6 +135,12 @@ def test_stored_rounds_and_dropped_tables_are_erased_too(tmp_path):
 
 
 def test_servers_that_are_down_or_drained(tmp_path):
+    def holding_servers():
+        return {x.split("/")[0] for x in user.holders(tmp_path)}
+
+    def address_of(server):
+        return nodes._ready(server)["address"]
+
     with StorageCluster(tmp_path, servers=3, shards=2, flags=FLAGS,
                         failure_timeout=FAILOVER) as nodes:
         nodes.start()
@@ -144,26 +150,32 @@ def test_servers_that_are_down_or_drained(tmp_path):
             Background(nodes).finish("flushes")
             expected = contents(user.table)
             del expected[USER]
-            holder = min(user.holders(tmp_path)).split("/")[0]
-            address = nodes._ready(holder)["address"]
-            [number] = [x["server"] for x in nodes.cli("server", "list")
-                        if x["address"] == address]
-            nodes.kill(holder)
+            down = min(holding_servers())
+            nodes.kill(down)
             result = erase(nodes, "--timeout=5s")
             assert result.returncode == 1
-            assert f"({address}) may still hold the rows" in result.stderr
-            assert {x.split("/")[0] for x in user.holders(tmp_path)} == {holder}
-
+            assert f"({address_of(down)}) may still hold" in result.stderr
+            assert holding_servers() == {down}
             nodes.start()
-            cli(nodes, "server", "drain", number)
-            (aside := tmp_path / holder / "rows.damaged-1").mkdir()
-            assert "delete " + holder + "/rows.damaged-1" in erase(nodes).stderr
-            aside.rmdir()
-            assert user.holders(tmp_path) == set()
+            assert erase(nodes).returncode == 0
+            assert holding_servers() == set()
 
+            user.train()
+            drained = min(holding_servers())
+            [number] = [x["server"] for x in nodes.cli("server", "list")
+                        if x["address"] == address_of(drained)]
+            cli(nodes, "server", "drain", number)
+            assert drained in holding_servers()
+            (tmp_path / drained / "rows.damaged-1").mkdir()
+            result = erase(nodes)
+            assert result.returncode == 1
+            assert f"delete {drained}/rows.damaged-1" in result.stderr
+            assert holding_servers() == set()
+            assert "goes on without" in nodes.output(drained)
+
+            # Its deleted copies are made again when it takes shards back.
             cli(nodes, "server", "undrain", number)
-            wait_until(lambda: erase(nodes).returncode == 0)
-            assert user.holders(tmp_path) == set()
+            cli(nodes, "server", "drain", number % 3 + 1)
             assert contents(user.table) == expected
 
 
@@ -212,9 +224,42 @@ def test_later_versions_and_snapshots_share_no_old_file(nodes, user, tmp_path):
 
 
 def test_a_key_that_is_pushed_again_is_reported(nodes, user):
-    with repeating(user.train):
-        result = erase(nodes)
+    with ThreadPoolExecutor(1) as pool:
+        with (background := Background(nodes)).paused("log"):
+            erasing = pool.submit(erase, nodes)
+            wait_until(lambda: USER not in contents(user.table))
+            background.wait_until_due("log")
+            user.train()
+        result = erasing.result()
     assert result.returncode == 1 and "written again" in result.stderr
+
+
+@pytest.mark.parametrize("point", ["server.log_cut.marked",
+                                   "server.merge.written"])
+def test_a_server_that_crashes_in_the_middle(nodes, user, point):
+    expected = contents(user.table)
+    del expected[USER]
+    for work in ("flushes", "log", "merges"):
+        Background(nodes).finish(work)
+    with ThreadPoolExecutor(1) as pool:
+        with nodes.faults.hold(point) as hold:
+            erasing = pool.submit(erase, nodes, "--timeout=60s")
+            hold.kill()
+        nodes.kill("server-1")
+        nodes.start()
+        result = erasing.result()
+    assert result.returncode == 0, result.stderr
+    assert user.holders(nodes.root) == set()
+    assert contents(user.table) == expected
+
+
+def test_an_unfinished_erasure_fails_and_can_be_repeated(nodes, user):
+    with Background(nodes).paused("log"):
+        result = erase(nodes, "--wait=1ms")
+        assert result.returncode == 1 and "--wait ended" in result.stderr
+        assert user.holders(nodes.root)
+    assert erase(nodes).returncode == 0
+    assert user.holders(nodes.root) == set()
 
 
 @pytest.mark.parametrize(("arguments", "message"), [

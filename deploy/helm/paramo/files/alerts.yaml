@@ -242,9 +242,12 @@ groups:
           runbook: docs/runbook.md#paramoservingslow
       - alert: ParamoServingRecallLow
         # The process estimates its recall from a sample, so the rule averages it and allows a margin.
-        expr: avg_over_time(paramo_serve_search_recall[5m]) < paramo_serve_search_recall_target - 0.02
+        # The estimate does not matter while the process answers by exact scans, or is idle.
+        expr: |
+          avg_over_time(paramo_serve_search_recall[5m]) < paramo_serve_search_recall_target - 0.02
+          and ignoring (search) rate(paramo_serve_search_queries_total{search="index"}[5m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Searches find fewer of the best rows than the target.
+          summary: Searches of {{ $labels.table }} find fewer of the best rows than the target.
           runbook: docs/runbook.md#paramoservingrecalllow
