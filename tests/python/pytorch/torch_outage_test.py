@@ -138,10 +138,10 @@ def test_an_epoch_ends_without_the_coordinator(site, placement):
         with site.connect() as client:
             run = Trainer(functools.partial(wrap, cluster=client, **options))
             with run.optimizer as optimizer:
-                sampler = remote.Sampler(24, 4)
+                sampler = remote.Sampler(24, 2)
                 while optimizer.epoch < 3:
                     for ids in optimizer.batches(sampler):
-                        if run.train([ids]).optimizer.steps == 2:
+                        if run.train([ids]).optimizer.steps == 3:
                             meet(), meet()
                 meet(), meet()
                 return optimizer.steps
@@ -152,7 +152,7 @@ def test_an_epoch_ends_without_the_coordinator(site, placement):
         with site.outage("killed"):
             meet(), meet()
         meet()
-        assert sum(end.result() for end in ends) == 18
+        assert sum(end.result() for end in ends) == 36
 
 
 def test_a_worker_that_dies_in_an_outage_is_removed_after_it(site):

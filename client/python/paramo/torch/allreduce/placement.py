@@ -126,6 +126,7 @@ class OnWorkers(Placement):
             self._state.progress.steps,
         )
         self._model.store.check_run = self._saves.check_owner
+        self._model.store.begin_run()
         if member.job and self._own_steps > steps:
             raise FailedPrecondition(
                 f"this worker has a checkpoint of step {self._own_steps}, but "

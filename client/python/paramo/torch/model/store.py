@@ -76,7 +76,7 @@ class ModelStore:
         self.records = ReusedRecords(cluster, self.table, small)
         self._shown: Manifest | None = None
         self._pinned: int | None = None
-        self._is_adopted = False  # and pinned, so that it stays so
+        self._is_running = self._is_adopted = False  # see `begin_run`
         self._held: dict[int, _Write] = {}  # by the thread that is combining
         self.check_run: Check | None = None
 
@@ -87,7 +87,13 @@ class ModelStore:
     def pin(self) -> None:
         """Makes `write` raise once the name is no longer this model's."""
         self._pinned = self.identity()
-        self._is_adopted = bool(self._pinned) and not self._may_be_released()
+        if self._pinned:
+            self.begin_run()
+
+    def begin_run(self) -> None:
+        """From now on, the store looks for the tables of earlier releases only
+        until it finds none, because that needs the coordinator."""
+        self._is_running, self._is_adopted = True, not self._may_be_released()
 
     def check_name(self) -> None:
         """Raises if the name is no longer this model's; it sends no request."""
@@ -305,14 +311,13 @@ class ModelStore:
         return found.version if found else 0
 
     def _may_be_released(self) -> bool:
-        """A run that trains does not ask, because that needs a coordinator."""
         tables = stored_run.tables(self.name)
         return not self._is_adopted and self.records.may_have_table(tables)
 
     def _adopt(self) -> None:
         with self.records.reusing():  # one listing instead of three requests
             if not self._may_be_released():
-                self._is_adopted = self._pinned is not None
+                self._is_adopted = self._is_running
                 return
         released = [
             table

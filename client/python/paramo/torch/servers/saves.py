@@ -178,18 +178,22 @@ class Saves:
         self._interval.restart()
         self._is_postponed = False
         self._writer.report()
-        if self.is_chosen():
+        if self.is_chosen(is_periodic=True):
             self._start_values(is_early=False)
 
     def save_clock(self) -> None:
         """Saves between two iterations, after rounds that were not steps."""
-        if self._pipeline.steps.count and self.is_chosen():
+        if self._pipeline.steps.count and self.is_chosen(is_periodic=True):
             self._start_values(is_early=False)
             self._keep_on_host()
             self._start_extras(is_periodic=True)
 
-    def is_chosen(self) -> bool:
-        """Any worker also takes over if the saves have stopped for long."""
+    def is_chosen(self, is_periodic: bool = False) -> bool:
+        """Any worker also takes over if the saves have stopped for long.
+
+        For a periodic save, it asks the coordinator only if the connection's
+        state shows that the leader is gone.
+        """
         if self._model is None or team_of(self._cluster).is_leader:
             return self._model is not None
         stored, now = self._model.store.run().get("step", 0), time.monotonic()
@@ -202,7 +206,10 @@ class Saves:
         member = Link(self._cluster).shared
         is_needed = behind > 0 or self._has_taken_over
         self._has_taken_over = bool(
-            member and is_needed and self._succeeds(self._model, member)
+            member
+            and is_needed
+            and (not is_periodic or self._succeeds(self._model, member, False))
+            and self._succeeds(self._model, member, True)
         )
         return self._has_taken_over
 
@@ -322,9 +329,11 @@ class Saves:
 
         return check
 
-    def _succeeds(self, model: BoundModel, member: Membership) -> bool:
+    def _succeeds(
+        self, model: BoundModel, member: Membership, fetch: bool
+    ) -> bool:
         """Whether the leader is gone, and this is the lowest live rank."""
-        live = self._sessions(member)
+        live = self._sessions(member, fetch)
         if launcher_rank(member.workers) is not None:
             leader = model.store.read([_LEADER]).get(_LEADER)
             if leader and json.loads(leader) in live.values():
@@ -332,8 +341,10 @@ class Saves:
         return member.job.rank == min(live, default=None)
 
     @staticmethod
-    def _sessions(member: Membership) -> dict[int, list[int]]:
-        job_id, sessions = member.sessions(fetch=True)
+    def _sessions(
+        member: Membership, fetch: bool = True
+    ) -> dict[int, list[int]]:
+        job_id, sessions = member.sessions(fetch)
         return {x.rank: [job_id, x.id] for x in sessions if x.is_live}
 
     def _read_extras(self) -> bytes | None:
