@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import torch
 from torch import distributed, nn
+from torch.distributed.fsdp import fully_shard
 
 import paramo
 import paramo.torch
@@ -45,6 +46,30 @@ def train(kind, address, folder):
             optimizer.zero_grad()
             forward(torch.arange(4)).sum().backward()
             optimizer.step()
+
+
+def time_fsdp(address):
+    """Returns the rank's milliseconds of compute and of waiting per step."""
+    model = nn.Sequential(nn.Embedding(10, 2), nn.Linear(2, 2), nn.Linear(2, 2))
+    for layer in model[1:]:
+        fully_shard(layer, mesh=distributed.init_device_mesh("cpu", (2,)))
+    plain = torch.optim.SGD(model.parameters(), 0.01)
+    with (
+        paramo.connect(address) as cluster,
+        paramo.torch.distribute(
+            model, plain, cluster, name="fsdp", dense="external"
+        ) as optimizer,
+    ):
+        for _ in range(SLOW_STEPS):
+            optimizer.zero_grad()
+            rows = model[0](torch.arange(4))
+            time.sleep(SLOW_SECONDS / 2 * distributed.get_rank())
+            loss = model[1:](rows).sum()
+            time.sleep(SLOW_SECONDS / 2 * distributed.get_rank())
+            loss.backward()
+            optimizer.step()
+        times = cluster._meter().summarize()
+    return times["compute"], times["wait"]
 
 
 def train_all(address, folder):

@@ -62,3 +62,12 @@ def test_every_placement_times_its_waits_and_names_a_hung_worker(
     assert "pull of" not in (tmp_path / "log0").read_text()  # blames servers
     assert all(f"pid {pid})" in awaited for _, awaited in warnings(0))
     wait_until(lambda: held_up() == 0, period=0.2)
+
+
+def test_the_wait_for_a_slow_fsdp_rank_is_not_compute(address, tmp_path):
+    with contextlib.closing(RankPool(tmp_path, "holdup_runs")) as ranks:
+        fast, slow = ranks.start(2, holdup_runs.time_fsdp, address)()
+    assert slow[0] >= 1000 * holdup_runs.SLOW_SECONDS
+    # Each of the two delays is half of the difference.
+    assert fast[1] - slow[1] > 0.6 * (slow[0] - fast[0]) > 0
+    assert slow[0] - fast[0] > 600 * holdup_runs.SLOW_SECONDS

@@ -180,7 +180,6 @@ def test_a_spare_does_not_take_over(start, address, monkeypatch):
         end.result()
 
 
-@released
 @pytest.mark.parametrize("is_own", [False, True])
 def test_a_restored_hybrid_resumes_without_a_warning(
     client, address, name, tmp_path, is_own
@@ -205,6 +204,7 @@ def test_a_restored_hybrid_resumes_without_a_warning(
         run.train(BATCHES[:1])
 
 
+@released
 def test_a_stopped_model_can_be_deleted(start, client, address, name):
     run = start("monday").train(BATCHES[:1])
     stop(address, run.optimizer)
