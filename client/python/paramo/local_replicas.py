@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from paramo.arguments import _count
+from paramo.calls.arguments import _count
 from paramo.errors import _BY_CODE, DeadlineExceeded, FailedPrecondition
 from paramo.local import _lifelines, binary
 

@@ -22,7 +22,7 @@ from paramo.arrays import (
     keys_of,
     rows_of,
 )
-from paramo.awaitable import CallThreads
+from paramo.calls.awaitable import CallThreads
 from paramo.cluster import _choice, _count, _milliseconds, _note_connection
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.local_replicas import LocalReplicas

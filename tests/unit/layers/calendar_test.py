@@ -13,6 +13,7 @@ SOURCE_TREES = ("client", "common", "server", "worker")
 DATES = {
     "client/cli/cluster_health.cc": "expiry of certificates",
     "client/cli/commands/doctor.cc": "checks the date itself",
+    "client/model/copy_version.cc": "retention by the date in a name",
     "client/model/publish_version.cc": "retention by the date in a name",
     "client/model/versions.cc": "history of an alias, and retention",
     "client/python/paramo/torch/table/row_ages.py": "ages of rows",

@@ -16,8 +16,8 @@ from typing import Any
 import torch
 from torch import nn
 
-from paramo.arguments import _milliseconds
-from paramo.awaitable import CallThreads
+from paramo.calls.arguments import _milliseconds
+from paramo.calls.awaitable import CallThreads
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.errors import NotFound

@@ -13,7 +13,7 @@ from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.internal import Link
 from paramo.rules import Initializer, Normal, UncorrectedAdam
 from paramo.table import RowLimits, Table
-from paramo.table_spec import checked_limits
+from paramo.calls.table_spec import checked_limits
 from paramo.torch.messages import warn
 from paramo.torch.names import derived_name, digest, find_table
 from paramo.torch.table import decay, translate

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from paramo.arguments import _choice, _count
+from paramo.calls.arguments import _choice, _count
 from paramo.errors import InvalidArgument
 from paramo.rules import SGD, Initializer, Rule, Schedule, Zeros
 

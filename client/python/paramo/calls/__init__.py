@@ -1,0 +1,1 @@
+"""Internal helpers that check the arguments of calls, and run the calls."""
