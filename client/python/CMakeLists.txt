@@ -39,7 +39,7 @@ endforeach()
 file(REMOVE ${package}/torch.py)  # the link that a build of 0.1.0 leaves
 file(REMOVE_RECURSE ${package}/torch)  # it may link to files that have moved
 file(GLOB_RECURSE files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paramo
-  paramo/torch/*.py)
+  paramo/calls/*.py paramo/torch/*.py)
 foreach(file ${files})
   get_filename_component(folder ${package}/${file} DIRECTORY)
   file(MAKE_DIRECTORY ${folder})

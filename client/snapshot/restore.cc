@@ -1,7 +1,7 @@
 // Restore: plan, load staging tables, publish.
 #include <algorithm>
-#include <utility>
 #include <cstdint>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"

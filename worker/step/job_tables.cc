@@ -11,8 +11,8 @@
 #include "common/base/status.h"
 #include "paramo/job.h"
 #include "worker/step/client_status.h"
-#include "worker/step/job_identity.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/job_identity.h"
 #include "worker/step/step_work.h"
 
 namespace paramo {

@@ -18,6 +18,7 @@ import numpy as np
 
 from paramo import _core, gpu
 from paramo.calls.arguments import _choice, _count, _milliseconds
+from paramo.calls.table_spec import checked_limits, table_spec, tensor_spec
 from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.dense import Dense
 from paramo.errors import (
@@ -36,7 +37,6 @@ from paramo.sender import Sender
 from paramo.snapshot import SnapshotMethods
 from paramo.step_meter import Phase, StepMeter
 from paramo.table import Ack, Table
-from paramo.calls.table_spec import checked_limits, table_spec, tensor_spec
 
 T = TypeVar("T")
 

@@ -22,8 +22,9 @@ from paramo.arrays import (
     keys_of,
     rows_of,
 )
+from paramo.calls.arguments import _choice, _count, _milliseconds
 from paramo.calls.awaitable import CallThreads
-from paramo.cluster import _choice, _count, _milliseconds, _note_connection
+from paramo.cluster import _note_connection
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.local_replicas import LocalReplicas
 from paramo.records import RecordInfo
