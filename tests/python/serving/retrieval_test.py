@@ -91,8 +91,9 @@ def test_recall_holds_from_the_first_query_and_through_increments(
         target = metric_sum(local, "search_recall_target")
         assert shards * 0.95 == target <= metric_sum(local, "search_recall")
         queries = clustered(random, 100)
-        least = approximately(queries, 100, effort=1)
-        assert recall(least, search(queries, 100)) < 0.95
+        exact = search(queries)
+        least = recall(approximately(queries, 10, effort=1), exact)
+        assert least < recall(approximately(queries, 10), exact)
         other = "dot" if metric == "cosine" else "cosine"
         with pytest.raises(paramo.FailedPrecondition, match="--approximate"):
             client.topk(table.name, queries, 10, other, approximate=True)
