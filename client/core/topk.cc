@@ -198,6 +198,7 @@ Result<TopKRows> TopKSearch::Finish() {
   MutexLock lock(mu_);
   if (!status_.ok()) return status_;
   TopKRows result;
+  if (best_.empty()) result.columns = first_request_.k();
   for (BestRows& rows : best_) {
     result.columns = std::max(result.columns, rows.Sorted().size());
   }
