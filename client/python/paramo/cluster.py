@@ -17,9 +17,9 @@ from typing import Any, Mapping, TypeVar
 import numpy as np
 
 from paramo import _core, gpu
+from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.calls.arguments import _choice, _count, _milliseconds
 from paramo.calls.table_spec import checked_limits, table_spec, tensor_spec
-from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.dense import Dense
 from paramo.errors import (
     FailedPrecondition,

@@ -57,7 +57,7 @@ _T = TypeVar("_T")
 
 
 class ServedTopK(TopK):
-    """The pair of `TopK`, with the number of the `version` that was searched."""
+    """The pair of `TopK`, with the number of the searched `version`."""
 
     version: int = 0
 
