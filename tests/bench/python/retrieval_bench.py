@@ -67,7 +67,9 @@ def publish(rows: Any, store: str) -> None:
 def await_index(local: paramo.LocalReplicas) -> None:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     while True:
-        with opener.open(f"http://{local.metrics_addresses[0]}/metrics") as page:
+        with opener.open(
+            f"http://{local.metrics_addresses[0]}/metrics"
+        ) as page:
             if b"\nparamo_serve_indexes_pending 0\n" in page.read():
                 return
         time.sleep(0.1)
@@ -76,7 +78,9 @@ def await_index(local: paramo.LocalReplicas) -> None:
 def build_faiss(rows: Any) -> Any:
     start = cpu_seconds()
     lists = f"IVF{math.isqrt(len(rows))},Flat"
-    index = faiss.index_factory(rows.shape[1], lists, faiss.METRIC_INNER_PRODUCT)
+    index = faiss.index_factory(
+        rows.shape[1], lists, faiss.METRIC_INNER_PRODUCT
+    )
     index.train(rows)
     index.add(rows)
     print(f"Faiss {lists}: built in {cpu_seconds() - start:.1f} s")

@@ -56,8 +56,13 @@ def test_recall_holds_from_the_first_query_and_through_increments(
     def approximately(queries, k, exclude=None, **options):
         """A scan of so few rows would be cheaper for larger calls."""
         return [
-            search(queries[i : i + 2], k, approximate=True, **options,
-                   exclude=None if exclude is None else exclude[i : i + 2])
+            search(
+                queries[i : i + 2],
+                k,
+                approximate=True,
+                **options,
+                exclude=None if exclude is None else exclude[i : i + 2],
+            )
             for i in range(0, len(queries), 2)
         ]
 
@@ -106,7 +111,10 @@ def test_each_query_excludes_its_own_keys(cluster, name, tmp_path):
     order = table.topk(queries, 50).keys
     ragged = [order[0, :2], [], set(order[2, :48].tolist())]
     with serve(name, tmp_path, shards=2) as (_, client):
-        for topk in table.topk, lambda *x, **y: client.topk(table.name, *x, **y):
+        for topk in (
+            table.topk,
+            lambda *x, **y: client.topk(table.name, *x, **y),
+        ):
             keys, scores = topk(queries, 3, exclude=ragged)
             assert_array_equal(keys[:2], [order[0, 2:5], order[1, :3]])
             assert keys[2].tolist() == [*order[2, 48:].tolist(), 2**64 - 1]
