@@ -92,8 +92,8 @@ void ReplicaSets::ChooseEnd(const ReplicaNews& news, bool is_due) {
   if (const std::optional<ServerLife> successor = ChooseFitter(news.shard)) {
     return HandOver(news.shard, *successor);
   }
-  if (!progress_.IsSick(peer) && !IsDrained(news.peer) &&
-      CanTakeOver(news.shard, news.peer) &&
+  // A verdict on the backup may be left over from trouble that has ended.
+  if (!IsDrained(news.peer) && CanTakeOver(news.shard, news.peer) &&
       progress_.IsLikelierCutOff(primary, peer, options_.progress.recovery)) {
     return HandOver(news.shard, news.peer);
   }
@@ -138,6 +138,11 @@ std::optional<ServerLife> ReplicaSets::ChooseFitter(ShardId shard) const {
 // The relation has no cycle, so a shard moves again only on new evidence.
 bool ReplicaSets::IsFitter(const ReplicaSet& set,
                            const ServerLife& backup) const {
+  if (progress_.IsBroken(set.primary, backup.server) &&
+      progress_.IsLikelierCutOff(backup.server, set.primary,
+                                 options_.progress.recovery)) {
+    return false;
+  }
   const Sickness of_primary = progress_.SicknessOf(set.primary);
   const Sickness of_backup = progress_.SicknessOf(backup.server);
   if (std::max(of_primary, of_backup) >= Sickness::kUnreached) {

@@ -238,6 +238,39 @@ TEST_F(SickServersTest, APrimaryIsReplacedRightAfterAnotherServersStall) {
   EXPECT_LT(longest_pause_, absl::Seconds(7.5));
 }
 
+// The verdicts of the first fault are often still in force during the second.
+TEST_F(SickServersTest, AFaultRightAfterAnotherPausesCommitsBriefly) {
+  for (uint64_t seed = 1; seed <= 400; ++seed) {
+    SCOPED_TRACE(seed);
+    BitGen random(seed);
+    const auto replicas = static_cast<uint32_t>(2 + random.Below(2));
+    const auto servers = static_cast<uint32_t>(3 + random.Below(2));
+    Start(replicas, servers);
+    const auto lacks_replica = [&](const ReplicaSet& set) {
+      return set.in_sync.size() < replicas;
+    };
+    for (const double seconds : {3 + 9 * random.Uniform(), 20.0}) {
+      const auto victim = static_cast<uint32_t>(1 + random.Below(servers));
+      const uint64_t kind = random.Below(4);
+      if (kind == 0) Hang(victim);
+      if (kind % 2 == 1) missed_[victim] = now_ + absl::Seconds(5);
+      for (uint32_t peer = 1; kind >= 2 && peer <= servers; ++peer) {
+        if (peer != victim) Cut(victim, peer);
+      }
+      Pass(seconds);
+      hung_.clear();
+      cut_.clear();
+      missed_.clear();
+      Pass(0.1 + random.Uniform());
+      for (int i = 0; i < 60; ++i) {
+        if (std::ranges::any_of(sets_->sets(), lacks_replica)) Pass(0.5);
+      }
+      ExpectInSync(replicas);
+    }
+    ASSERT_LT(longest_pause_, absl::Seconds(14));
+  }
+}
+
 TEST_F(SickServersTest, ARecoveredLastBackupIsKept) {
   Start(/*replicas=*/2, /*servers=*/3);
   const ReplicaSet set = sets_->sets()[0];
