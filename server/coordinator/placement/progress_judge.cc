@@ -184,11 +184,15 @@ bool ProgressJudge::IsWell(const Servers& up, uint32_t server) const {
 
 bool ProgressJudge::Explains(uint32_t server, absl::Duration waited) const {
   const auto found = servers_.find(server);
-  if (found == servers_.end()) return false;
-  const ServerRecord& record = found->second;
-  return record.stall.IsConvicted(now_) ||
-         (now_ - record.waited_at < times_.stall / 2 &&
-          record.last_wait >= waited / 2);
+  return found != servers_.end() &&
+         (found->second.stall.IsConvicted(now_) || IsWaiting(server, waited));
+}
+
+bool ProgressJudge::IsWaiting(uint32_t server, absl::Duration waited) const {
+  const auto found = servers_.find(server);
+  return found != servers_.end() &&
+         now_ - found->second.waited_at < times_.stall / 2 &&
+         found->second.last_wait >= waited / 2;
 }
 
 bool ProgressJudge::IsLikelierCutOff(uint32_t server, uint32_t peer,

@@ -85,6 +85,8 @@ class ProgressJudge {
   // Whether the server's own condition explains why a peer has waited this
   // long for it.
   bool Explains(uint32_t server, absl::Duration waited) const;
+  // The same, from its present wait alone and not from a verdict.
+  bool IsWaiting(uint32_t server, absl::Duration waited) const;
   // Whether `server` is the likelier cause of a failing link to `peer`: within
   // the last `age`, a client or a third server had trouble reaching it, and any
   // such trouble of `peer` is clearly older.

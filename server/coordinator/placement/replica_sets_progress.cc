@@ -55,16 +55,22 @@ void ReplicaSets::WeighDrop(const ReplicaNews& news) {
   const ReplicaSet& set = sets_[news.shard];
   const uint32_t peer = news.peer.server;
   if (!news.waited || !Names(set.in_sync, news.peer) || !IsUp(news.peer) ||
-      HasStopped(news.shard, news.peer) ||
-      progress_.Explains(peer, *news.waited)) {
+      HasStopped(news.shard, news.peer)) {
+    return Drop(news.shard, news.peer);
+  }
+  const absl::Duration stall = options_.progress.stall;
+  const bool is_last = IsLastWellBackup(set, peer);
+  // A stall that has ended does not explain a long silence.
+  if (is_last && *news.waited >= stall
+          ? progress_.IsWaiting(peer, *news.waited)
+          : progress_.Explains(peer, *news.waited)) {
     return Drop(news.shard, news.peer);
   }
   progress_.OnLinkWait(set.primary, peer, *news.waited);
-  const absl::Duration stall = options_.progress.stall;
   const bool is_broken = progress_.IsBroken(set.primary, peer);
-  const bool is_due = *news.waited >= stall + kWeighingMax ||
-                      progress_.SicknessOf(peer) == Sickness::kIsolated;
-  const bool is_last = IsLastWellBackup(set, peer);
+  const bool is_due =
+      *news.waited >= stall + kWeighingMax ||
+      (!is_last && progress_.SicknessOf(peer) == Sickness::kIsolated);
   if (is_last && (is_broken || is_due)) return ChooseEnd(news, is_due);
   const bool is_undecided =
       (*news.waited >= stall && !is_broken) ||
@@ -95,9 +101,13 @@ void ReplicaSets::ChooseEnd(const ReplicaNews& news, bool is_due) {
   // A verdict on the backup may be left over from trouble that has ended.
   if (!IsDrained(news.peer) && CanTakeOver(news.shard, news.peer) &&
       progress_.IsLikelierCutOff(primary, peer, options_.progress.recovery)) {
+    // A stalled server would hand the shard back. Its verdict ends within the
+    // recovery time, unless it waits again and is dropped.
+    if (progress_.SicknessOf(peer) == Sickness::kStalled) return;
     return HandOver(news.shard, news.peer);
   }
-  if (is_due || progress_.IsLikelierCutOff(peer, primary, kCurrentTrouble)) {
+  const absl::Duration age = std::min(kCurrentTrouble, *news.waited / 2);
+  if (is_due || progress_.IsLikelierCutOff(peer, primary, age)) {
     Drop(news.shard, news.peer);
   }
 }
