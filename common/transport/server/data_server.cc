@@ -148,6 +148,9 @@ absl::Status DataServer::Impl::Build() {
       grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD,
       access == nullptr ? grpc::InsecureServerCredentials()
                         : access->MakeServerCredentials());
+  // With gRPC's default of two idle threads, a busy synchronous service starts
+  // and ends a thread for most requests.
+  builder.SetSyncServerOption(grpc::ServerBuilder::MAX_POLLERS, 64);
   for (grpc::Service* service : options.services)
     builder.RegisterService(service);
   if (options.handler) builder.RegisterService(&service);
