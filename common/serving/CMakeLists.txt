@@ -1,4 +1,4 @@
 paramo_library(common/serving
-  SOURCES copy_ranking.cc replica_call.cc replica_set.cc
+  SOURCES call_throttle.cc copy_ranking.cc replica_call.cc replica_set.cc
   DEPS paramo::common_transport
   PRIVATE_DEPS gRPC::grpc++ protobuf::libprotobuf absl::synchronization)

@@ -7,13 +7,16 @@
 
 #include <algorithm>
 #include <bit>
+#include <cstdint>
 #include <list>
 #include <memory>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/serving/overload.h"
 #include "common/transport/grpc_time.h"
@@ -34,6 +37,12 @@ bool IsTransient(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsCancelled(status) ||
          absl::IsUnknown(status) || absl::IsInternal(status) ||
          (absl::IsResourceExhausted(status) && !IsOverloaded(status));
+}
+
+// A process that refuses a short deadline may still accept a longer one.
+uint64_t TimeoutClass(absl::Duration timeout) {
+  const int64_t ms = std::max<int64_t>(absl::ToInt64Milliseconds(timeout), 0);
+  return std::bit_width(static_cast<uint64_t>(ms)) / 2;
 }
 
 // What the calls of one CallReplicas share.
@@ -65,10 +74,13 @@ class Failover {
         // The size of a request stands for its number of keys or queries.
         kind_(absl::StrCat(group.path,
                            std::bit_width(call.request->ByteSizeLong()))),
+        class_(absl::StrCat(kind_, "/", TimeoutClass(group.policy.timeout))),
         order_(call.replicas->ChooseOrder()),
         hedge_after_(call.replicas->SlowAfter(kind_)) {}
 
   bool settled() const { return done_ && attempts_.empty(); }
+
+  CallThrottle::Verdict Offer() { return call_.replicas->Offer(class_); }
 
   // Starts an attempt if one is due. Returns when to call it again.
   absl::Duration Advance(absl::Duration now) {
@@ -105,6 +117,7 @@ class Failover {
     if (done_) return;
     done_ = true;
     call_.status = status;
+    call_.replicas->ReportResult(class_, status);
     for (Attempt& attempt : attempts_) attempt.context.TryCancel();
   }
 
@@ -193,6 +206,7 @@ class Failover {
   CallGroup& group_;
   ReplicaCall& call_;
   const std::string kind_;
+  const std::string class_;  // for throttling
   const std::vector<size_t> order_;
   absl::Duration hedge_after_;
   bool replaces_attempt_ = true;  // the next attempt is not a hedge
@@ -204,6 +218,20 @@ class Failover {
   bool done_ = false;
 };
 
+// Decides once for all calls, because a request needs the replies of all.
+absl::Status ThrottleCalls(std::list<Failover>& failovers) {
+  CallThrottle::Verdict strictest;
+  for (Failover& one : failovers) {
+    CallThrottle::Verdict verdict = one.Offer();
+    if (verdict.share < strictest.share) strictest = std::move(verdict);
+  }
+  constexpr uint64_t kSteps = uint64_t{1} << 24;
+  const bool sends =
+      strictest.share == 1 ||
+      static_cast<double>(MakeRandomId() % kSteps) < strictest.share * kSteps;
+  return sends ? absl::OkStatus() : strictest.refusal;
+}
+
 }  // namespace
 
 absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
@@ -213,6 +241,10 @@ absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
   CallGroup group = {absl::StrCat("/paramo.v1.Serving/", method), policy};
   std::list<Failover> failovers;
   for (ReplicaCall& call : calls) failovers.emplace_back(group, call);
+  if (absl::Status refusal = ThrottleCalls(failovers); !refusal.ok()) {
+    for (ReplicaCall& call : calls) call.status = refusal;
+    return refusal;
+  }
   void* tag = nullptr;
   bool ok = false;
   for (;;) {

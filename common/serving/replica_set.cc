@@ -51,6 +51,17 @@ void ReplicaSet::ReportFailure(size_t replica) {
   ranking_.ReportFailure(replica, clock_.Now());
 }
 
+CallThrottle::Verdict ReplicaSet::Offer(const std::string& call_class) {
+  const MutexLock lock(mu_);
+  return throttles_[call_class].Offer(clock_.Now());
+}
+
+void ReplicaSet::ReportResult(const std::string& call_class,
+                              const absl::Status& status) {
+  const MutexLock lock(mu_);
+  throttles_[call_class].Report(status, clock_.Now());
+}
+
 std::shared_ptr<grpc::Channel> ReplicaSet::ChannelTo(size_t replica) {
   {
     const MutexLock lock(mu_);

@@ -2,12 +2,14 @@
 #pragma once
 
 #include <cstddef>
+#include <map>
 #include <memory>
 #include <string>
 #include <vector>
 
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
+#include "common/serving/call_throttle.h"
 #include "common/serving/copy_ranking.h"
 #include "common/tls/credentials_ptr.h"
 
@@ -35,6 +37,10 @@ class ReplicaSet {
                        absl::Duration waited);
   void ReportFailure(size_t replica);
 
+  // See CallThrottle. Each `call_class` has its own.
+  CallThrottle::Verdict Offer(const std::string& call_class);
+  void ReportResult(const std::string& call_class, const absl::Status& status);
+
   // The set and the calls in progress share the channel.
   std::shared_ptr<grpc::Channel> ChannelTo(size_t replica);
   // Makes the next call connect anew, without gRPC's backoff and with the
@@ -49,6 +55,7 @@ class ReplicaSet {
   Mutex mu_;
   std::vector<std::shared_ptr<grpc::Channel>> channels_ ABSL_GUARDED_BY(mu_);
   CopyRanking ranking_ ABSL_GUARDED_BY(mu_);
+  std::map<std::string, CallThrottle> throttles_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::serving

@@ -151,12 +151,17 @@ def test_excess_searches_are_refused_and_lookups_pass(store, versions, faults):
             ]
             with pytest.raises(paramo.ResourceExhausted, match="overloaded"):
                 next(as_completed(runs, TIMEOUT)).result()
-            assert client.lookup(KEYS).version == 1
+            for _ in range(200):
+                with pytest.raises(
+                    paramo.ResourceExhausted, match="overloaded: more searches"
+                ):
+                    client.topk("m.rows", QUERY, 1)
+                assert client.lookup(KEYS).version == 1
         refused = sum(run.exception() is not None for run in runs)
         assert refused <= count - 33
-        # The client has not repeated them.
+        # The client has repeated none, and has not sent most of the later 200.
         name = 'responses_total{method="Retrieve",outcome="overloaded"}'
-        assert metric(local, name) == refused
+        assert 0 < metric(local, name) < refused + 100
 
 
 def test_a_held_copy_delays_no_search(store, versions, faults):
