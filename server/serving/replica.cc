@@ -34,13 +34,15 @@ GroupMember MemberOf(const ReplicaOptions& options, const std::string& url) {
 // Each waiting request has a thread. A full queue must fit in its budget, even
 // with twice as many forwarded requests.
 WorkQueue::Options QueueOptions(const char* work, size_t running_max,
-                                size_t budget_bytes) {
+                                size_t budget_bytes,
+                                std::function<size_t()> wanted = nullptr) {
   const size_t requests_max = budget_bytes / kRequestBytesMin;
   const size_t running = std::clamp<size_t>(requests_max / 2, 1, running_max);
   return {
       .work = work,
       .running_max = running,
-      .waiting_max = std::min<size_t>((requests_max - running) * 2 / 5, 1024)};
+      .waiting_max = std::min<size_t>((requests_max - running) * 2 / 5, 1024),
+      .running_wanted = std::move(wanted)};
 }
 
 }  // namespace
@@ -53,11 +55,17 @@ struct Replica::Parts {
         member(MemberOf(options, registry.store().url())),
         budgets{.lookup_bytes = options.request_bytes_max / 3,
                 .search_bytes = options.request_bytes_max / 6},
-        // Lookups may wait for the disk. One spare turn lets a short search
-        // pass long ones.
+        // More lookups than processors would starve gRPC's threads, so they run
+        // only if they may wait for the disk.
         lookup_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
-                                  budgets.lookup_bytes),
+                                  budgets.lookup_bytes,
+                                  [this, cpus = size_t{options.cpus}] {
+                                    return loader.cache().disk_bytes() == 0
+                                               ? cpus
+                                               : SIZE_MAX;
+                                  }),
                      clock),
+        // One spare turn lets a short search pass long ones.
         search_queue(
             QueueOptions("searches", options.cpus + 1, budgets.search_bytes),
             clock),

@@ -18,6 +18,15 @@
 namespace paramo::serving {
 namespace {
 
+// A lookup gives way to other threads after this many keys. On disk it takes
+// all keys at once, so that it reads each page only once.
+size_t KeysPerStep(const LayeredTable& table) {
+  for (const auto& level : table.levels) {
+    if (level.layer->disk_bytes() != 0) return kLookupKeysMax;
+  }
+  return 1024;
+}
+
 absl::Status MalformedPeerReply() {
   return absl::DataLossError("another replica sent a reply of the wrong size");
 }
@@ -243,9 +252,14 @@ absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
     rows.set_dim(table.dim);
     rows.mutable_values()->resize(keys.size() * table.dim * sizeof(float));
     rows.mutable_found()->resize(keys.size());
-    PARAMO_RETURN_IF_ERROR(table.Lookup(keys, std::move(own),
-                                        rows.mutable_values()->data(),
-                                        rows.mutable_found()->data()));
+    const size_t step_keys = KeysPerStep(table);
+    for (size_t first = 0; first < own.size(); first += step_keys) {
+      if (first != 0) turn.GiveWay();
+      const auto step = absl::MakeSpan(own).subspan(first, step_keys);
+      PARAMO_RETURN_IF_ERROR(table.Lookup(keys, {step.begin(), step.end()},
+                                          rows.mutable_values()->data(),
+                                          rows.mutable_found()->data()));
+    }
   }
   turn.End();
   if (scope.is_forwarded && !forwarded.empty()) {

@@ -1,6 +1,7 @@
 #include "server/serving/work_queue.h"
 
 #include <algorithm>
+#include <thread>
 #include <utility>
 
 #include "common/serving/overload.h"
@@ -27,17 +28,22 @@ absl::Status WorkQueue::CheckLoad() const {
                                                      : absl::OkStatus();
 }
 
+size_t WorkQueue::RunningMax() const {
+  if (!options_.running_wanted) return options_.running_max;
+  return std::clamp<size_t>(options_.running_wanted(), 1, options_.running_max);
+}
+
 absl::Status WorkQueue::Refuse() {
   refused_at_ = clock_.Now();
   return refusal_;
 }
 
 absl::Status WorkQueue::Turn::Join(absl::Duration time_left, Origin origin) {
-  const Options& limits = queue_.options_;
   const MutexLock lock(queue_.mu_);
   started_at_ = queue_.clock_.Now();
-  deadline_ = started_at_ + time_left;
-  if (queue_.running_ < limits.running_max) {
+  deadline_ = started_at_ + (origin == Origin::kPeer ? 0.9 : 0.75) * time_left;
+  const size_t running_max = queue_.RunningMax();
+  if (queue_.running_ < running_max && queue_.waiting_.empty()) {
     ++queue_.running_;
     state_ = State::kRunning;
     return absl::OkStatus();
@@ -46,10 +52,9 @@ absl::Status WorkQueue::Turn::Join(absl::Duration time_left, Origin origin) {
   const double share = origin == Origin::kPeer ? 0.75 : 0.5;
   const auto position = static_cast<double>(queue_.waiting_.size() + 1);
   const absl::Duration expected =
-      queue_.run_time_ *
-      (1 + position / static_cast<double>(limits.running_max));
+      queue_.run_time_ * (1 + position / static_cast<double>(running_max));
   const size_t waiting_max =
-      limits.waiting_max * (origin == Origin::kPeer ? 2 : 1);
+      queue_.options_.waiting_max * (origin == Origin::kPeer ? 2 : 1);
   if (expected > share * time_left || queue_.waiting_.size() >= waiting_max) {
     return queue_.Refuse();
   }
@@ -74,6 +79,14 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
   return absl::CancelledError("the caller has gone");
 }
 
+void WorkQueue::Turn::GiveWay() const {
+  {
+    const MutexLock lock(queue_.mu_);
+    if (queue_.waiting_.empty()) return;
+  }
+  std::this_thread::yield();
+}
+
 void WorkQueue::Turn::End() {
   const MutexLock lock(queue_.mu_);
   const State state = std::exchange(state_, State::kOutside);
@@ -87,14 +100,14 @@ void WorkQueue::Turn::End() {
     const absl::Duration took = queue_.clock_.Now() - started_at_;
     average += (took - average) / (average == absl::ZeroDuration() ? 1 : 8);
   }
-  if (queue_.waiting_.empty()) {
-    --queue_.running_;
-    return;
+  --queue_.running_;
+  while (!queue_.waiting_.empty() && queue_.running_ < queue_.RunningMax()) {
+    Turn& next = *queue_.waiting_.front();
+    queue_.waiting_.pop_front();
+    ++queue_.running_;
+    next.state_ = State::kCalled;
+    next.called_.NotifyOne();
   }
-  Turn& next = *queue_.waiting_.front();
-  queue_.waiting_.pop_front();
-  next.state_ = State::kCalled;
-  next.called_.NotifyOne();
 }
 
 }  // namespace paramo::serving

@@ -21,6 +21,8 @@ class WorkQueue {
     std::string work;  // for messages, such as "searches"
     size_t running_max = 1;
     size_t waiting_max = 0;
+    // May lower running_max for the moment. It is called under a lock.
+    std::function<size_t()> running_wanted = nullptr;
   };
 
   // A forwarded request is refused later than a client's, because another shard
@@ -41,6 +43,10 @@ class WorkQueue {
     // Blocks until the request may run. It polls `cancelled` meanwhile.
     // Errors: CANCELLED; OverloadedError once too little time is left
     absl::Status Await(const std::function<bool()>& cancelled);
+    // While other requests wait, offers the processor to the threads that
+    // receive and refuse requests. If those fell behind, the excess would wait
+    // unseen in the sockets, and every reply would be late.
+    void GiveWay() const;
     // Lets the next request run. Idempotent.
     void End();
 
@@ -52,7 +58,7 @@ class WorkQueue {
     CondVar called_;
     State state_ = State::kOutside;
     std::list<Turn*>::iterator place_;  // while it waits
-    absl::Duration deadline_;
+    absl::Duration deadline_;           // of the work; the reply needs time too
     absl::Duration started_at_;
   };
 
@@ -62,6 +68,7 @@ class WorkQueue {
   absl::Status CheckLoad() const;
 
  private:
+  size_t RunningMax() const;
   absl::Status Refuse() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Options options_;

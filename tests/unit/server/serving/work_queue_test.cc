@@ -61,13 +61,42 @@ TEST_F(WorkQueueTest, SkipsRequestsThatAreLateOrCancelled) {
   ASSERT_TRUE(Join(absl::Milliseconds(100)).ok());
   ASSERT_TRUE(Join(absl::Hours(1)).ok());
   ASSERT_TRUE(Join(absl::Hours(1)).ok());
-  clock_.Advance(absl::Milliseconds(95));
+  clock_.Advance(absl::Milliseconds(70));  // too late for the reply
   turns_[0].End();
   EXPECT_TRUE(IsOverloaded(turns_[1].Await(Stays)));
   turns_[1].End();
   EXPECT_TRUE(absl::IsCancelled(turns_[2].Await([] { return true; })));
   turns_[2].End();
   EXPECT_TRUE(turns_[3].Await(Stays).ok());
+}
+
+TEST_F(WorkQueueTest, FollowsAChangingLimit) {
+  size_t wanted = 1;
+  WorkQueue queue({.work = "lookups",
+                   .running_max = 2,
+                   .waiting_max = 2,
+                   .running_wanted = [&] { return wanted; }},
+                  clock_);
+  std::deque<WorkQueue::Turn> turns;
+  const auto count_admitted = [&] {
+    int count = 0;
+    while (turns.emplace_back(queue)
+               .Join(absl::Hours(1), WorkQueue::Origin::kClient)
+               .ok()) {
+      ++count;
+    }
+    turns.pop_back();
+    return count;
+  };
+  EXPECT_EQ(count_admitted(), 3);
+  wanted = 100;
+  turns.pop_front();
+  EXPECT_EQ(count_admitted(), 2);  // both waiting requests were called
+  wanted = 1;
+  turns.pop_front();
+  EXPECT_EQ(count_admitted(), 0);
+  turns.pop_front();
+  EXPECT_EQ(count_admitted(), 1);
 }
 
 TEST_F(WorkQueueTest, ThreadsTakeTurns) {
@@ -78,6 +107,7 @@ TEST_F(WorkQueueTest, ThreadsTakeTurns) {
       ASSERT_TRUE(turn.Join(absl::Hours(1), WorkQueue::Origin::kClient).ok());
       ASSERT_TRUE(turn.Await(Stays).ok());
       const int before = count;
+      turn.GiveWay();
       std::this_thread::yield();
       count = before + 1;
     }
