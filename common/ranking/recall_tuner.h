@@ -25,9 +25,23 @@ struct MeasuredRecall {
   size_t rows = 0;
 };
 
-// Returns the moving average of recall after one more query. It covers about 64
-// queries, or 640 rows if a query has fewer than 10.
-double AverageRecall(double average, const MeasuredRecall& recall);
+// Two moving averages of recall. Ten rows count as one query if queries have
+// fewer. Threads: one.
+class RecallAverage {
+ public:
+  void Add(const MeasuredRecall& recall);
+
+  // Over about 64 queries.
+  double lasting() const { return lasting_; }
+  // Whether about the last 8 queries are below the target.
+  bool has_dropped() const { return recent_ < kRecallTarget; }
+  // The best estimate of the recall at present.
+  double current() const { return has_dropped() ? recent_ : lasting_; }
+
+ private:
+  double lasting_ = 1;
+  double recent_ = 1;
+};
 
 // What the exact answer to one query says about an index.
 struct RecallSample {
@@ -35,7 +49,8 @@ struct RecallSample {
   std::vector<float> reaches;  // ListIndex::ComputeReach of the best rows
   // Of a search at the tuned reach; 1 if the index was not in use yet.
   MeasuredRecall recall;
-  double work = 0;  // of that search, as in ListIndex::Propose
+  double work = 0;       // of that search, as in ListIndex::Propose
+  double scan_work = 0;  // of the exact search, in the same unit
 };
 
 // Values of k within a factor of two share their state.
@@ -44,7 +59,10 @@ struct RecallSample {
 // 1. No setting is calibrated before kCalibrationQueries distinct queries.
 // 2. The reach misses at most half of the rows that kRecallTarget allows, in
 //    the recent samples.
-// 3. If the measured recall falls below kRecallTarget, calibration restarts.
+// 3. If the lasting recall falls below kRecallTarget, calibration restarts.
+// 4. The queries after a bad sample are sampled too. These checks never
+//    outnumber the usual samples.
+// 5. While the recall has dropped, older samples cannot hold the reach down.
 //
 // Threads: any.
 class RecallTuner {
@@ -72,11 +90,16 @@ class RecallTuner {
     Setting setting = {.reach = 1};
     std::set<uint64_t> hashes;              // of the calibration's queries
     std::array<double, kBins> shares = {};  // each sample adds 1 in all
-    double recall = 1;
+    RecallAverage recall;
     double gap = 4;        // queries from one sample to the next
     double unsampled = 0;  // queries since the last sample
+    size_t checks = 0;     // of the next queries, to sample as well
+    size_t credit = 0;     // the checks that usual samples have earned
+    size_t awaited = 0;    // checks that are chosen and not yet recorded
   };
 
+  // Decides from a sample when to take the next ones.
+  static void PlanSamples(const RecallSample& sample, State& state);
   static float ChooseReach(const State& state);
 
   mutable Mutex mu_;

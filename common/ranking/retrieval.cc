@@ -78,6 +78,8 @@ class PartsSearch {
     const RecallTuner::Setting setting = part.tuner->setting(retrieval_.k);
     RecallSample sample;
     sample.query_hash = RecallTuner::HashQuery(query(id));
+    sample.scan_work =
+        part.rows->size() * (kScanWorkPerRow + kScanWorkPerScore);
     BestRows& best = result_.best[id];
     BestRows found = best;
     PARAMO_RETURN_IF_ERROR(

@@ -22,7 +22,7 @@ SearchMeter::SearchMeter(const std::string& table, MetricsRegistry& metrics)
           {{"table", table}},
           [this] {
             const MutexLock lock(mu_);
-            return recall_;
+            return recall_.current();
           })),
       target_gauge_(metrics.AddGaugeFunction(
           "paramo_serve_search_recall_target",
@@ -34,9 +34,7 @@ void SearchMeter::Record(const Retrieved& result) {
   exact_.Add(result.best.size() - result.indexed_queries);
   if (result.recalls.empty()) return;
   const MutexLock lock(mu_);
-  for (const MeasuredRecall& recall : result.recalls) {
-    recall_ = AverageRecall(recall_, recall);
-  }
+  for (const MeasuredRecall& recall : result.recalls) recall_.Add(recall);
 }
 
 }  // namespace paramo::serving

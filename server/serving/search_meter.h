@@ -21,7 +21,7 @@ class SearchMeter {
   Counter& exact_;
 
   Mutex mu_;
-  double recall_ ABSL_GUARDED_BY(mu_) = 1;
+  RecallAverage recall_ ABSL_GUARDED_BY(mu_);
 
   // Last, because they read the members above.
   const MetricsRegistry::Token recall_gauge_;

@@ -200,7 +200,7 @@ TEST(RecallTuner, SearchesHarderOnceRecallIsBelowTheTarget) {
   uint64_t hash = 0;
   const auto record = [&](size_t count, float reach, double recall) {
     for (size_t i = 0; i < count; ++i) {
-      tuner.Record(10, {++hash, {1, reach}, {recall, 10}, 0});
+      tuner.Record(10, {++hash, {1, reach}, {recall, 10}, 0, 0});
     }
   };
   record(kCalibrationQueries, 2, 1);
@@ -212,6 +212,67 @@ TEST(RecallTuner, SearchesHarderOnceRecallIsBelowTheTarget) {
   EXPECT_EQ(tuner.setting(10).reach, 8);
   record(1, 8, 0.5);
   EXPECT_FALSE(tuner.setting(10).is_calibrated);
+}
+
+// Sends single queries. In one of `period` samples, three rows of ten need
+// `reach`, and all other rows need a reach of 2.
+struct QueryStream {
+  // Returns the number of samples.
+  size_t Send(size_t queries, float reach, size_t period = 1) {
+    const size_t before = samples;
+    for (size_t i = 0; i < queries; ++i) {
+      const std::vector<float> query = {static_cast<float>(++sent)};
+      if (tuner.ChooseSamples(10, query, 1).empty()) continue;
+      RecallSample sample = {
+          sent, std::vector<float>(10, 2), {1, 10}, 100, scan_work};
+      if (++samples % period == 0) {
+        std::fill_n(sample.reaches.begin(), 3, reach);
+        if (reach > tuner.setting(10).reach) sample.recall.share = 0.7;
+      }
+      tuner.Record(10, sample);
+    }
+    return samples - before;
+  }
+
+  RecallTuner tuner;
+  double scan_work = 1e6;
+  size_t sent = 0;
+  size_t samples = 0;
+};
+
+// Invariants 4 and 5.
+TEST(RecallTuner, FollowsChangedQueriesRightAfterOneBadSample) {
+  QueryStream stream;
+  stream.Send(200000, 2);
+  while (stream.Send(1, 8) == 0) continue;
+  EXPECT_EQ(stream.tuner.setting(10).reach, 2);
+  EXPECT_EQ(stream.Send(8, 8), 8U);
+  EXPECT_EQ(stream.tuner.setting(10).reach, 8);
+  EXPECT_TRUE(stream.tuner.setting(10).is_calibrated);
+}
+
+// Invariant 4. The misses are within what the reach allows: 0.3 / 20 = 1.5%.
+TEST(RecallTuner, ChecksAtMostDoubleTheSamples) {
+  QueryStream stream;
+  stream.Send(200000, 2);
+  EXPECT_LE(stream.Send(102400, 8, /*period=*/20), 2 * 100U);
+}
+
+// A scan costs 10 searches, so one query in 4 x 10 is sampled.
+TEST(RecallTuner, SamplesMoreOftenIfScansAreCheap) {
+  QueryStream stream;
+  stream.scan_work = 1000;
+  stream.Send(20000, 2);
+  EXPECT_THAT(stream.Send(4000, 2),
+              testing::AllOf(testing::Ge(97U), testing::Le(100U)));
+}
+
+TEST(RecallAverage, ShowsADropAfterTwoBadSamples) {
+  RecallAverage average;
+  average.Add({0.7, 10});
+  EXPECT_GT(average.current(), 0.99);
+  average.Add({0.7, 10});
+  EXPECT_DOUBLE_EQ(average.current(), 0.7 + 0.3 * (7.0 / 8) * (7.0 / 8));
 }
 
 TEST(Retrieval, RefusesInputPastItsLimits) {
