@@ -95,6 +95,12 @@ void Follower::Run() {
 
 absl::Status Follower::Poll() {
   PARAMO_ASSIGN_OR_RETURN(versions::VersionList list, registry_.Fetch());
+  if (list.versions.empty() && wanted_.number != 0) {
+    return absl::NotFoundError(absl::StrCat(
+        registry_.store().url(), " had version ", wanted_.number,
+        " and is now missing or empty; check whether the store was moved, "
+        "unmounted or deleted"));
+  }
   const auto wanted = list.Find(options_.reference);
   if (!wanted.ok()) return Annotate(wanted.status(), registry_.store().url());
   wanted_ = *wanted;

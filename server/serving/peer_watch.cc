@@ -51,9 +51,9 @@ PeerSurvey PeerWatch::Survey(uint64_t version) const {
     const v1::DescribeReplicaReply& reply = peer.reply;
     const uint32_t shard = peer.number % self_.shards;
     if (!peer.status.ok()) {
-      causes[shard] = absl::StrCat("; ", peer.status.message());
+      causes[shard] = absl::StrCat("does not respond: ", peer.status.message());
     } else if (const std::string cause = CompareRows(peer); !cause.empty()) {
-      causes[shard] = absl::StrCat("; ", peer.address, cause);
+      causes[shard] = absl::StrCat("is missing: ", peer.address, cause);
     } else if (std::ranges::count(reply.loaded(), version) > 0) {
       covered[shard] = true;
     } else if (reply.version() != 0) {
@@ -65,8 +65,10 @@ PeerSurvey PeerWatch::Survey(uint64_t version) const {
       std::find(covered.begin(), covered.end(), false) - covered.begin();
   if (lacking < covered.size()) {
     survey.coverage = absl::UnavailableError(
-        absl::StrCat("no replica of shard ", lacking, " has loaded version ",
-                     version, causes[lacking]));
+        causes[lacking].empty()
+            ? absl::StrCat("no replica of shard ", lacking,
+                           " has loaded version ", version)
+            : absl::StrCat("shard ", lacking, " ", causes[lacking]));
   }
   return survey;
 }
@@ -89,6 +91,7 @@ absl::Status PeerWatch::CheckFlags(const versions::VersionList& list,
     if (!peer.status.ok()) continue;
     std::string cause = CompareRows(peer);
     if (cause.empty()) cause = CompareSource(peer, list, wanted);
+    if (cause.empty()) cause = CompareStorage(peer);
     if (!cause.empty()) {
       return absl::FailedPreconditionError(absl::StrCat(peer.address, cause));
     }
@@ -123,7 +126,8 @@ std::string PeerWatch::CompareSource(const Peer& peer,
                : absl::StrCat(" has --alias ", Printable(reply.alias(), 128));
   }
   // One store can have several URLs, so another URL alone is no fault.
-  if (!reply.has_number() || reply.store_id() == self_.store_id) return "";
+  const uint32_t differing = reply.store_id() ^ self_.store_id;
+  if (!reply.has_number() || (differing & kStoreUrlBits) == 0) return "";
   const auto ours = list.versions.find(reply.wanted_version());
   if (ours != list.versions.end() &&
       ours->second.snapshot_id != reply.wanted_snapshot_id()) {
@@ -133,6 +137,14 @@ std::string PeerWatch::CompareSource(const Peer& peer,
   if (!wants_other) return "";
   return absl::StrCat(" has another --store, in which the alias has version ",
                       reply.wanted_version());
+}
+
+std::string PeerWatch::CompareStorage(const Peer& peer) const {
+  if (!peer.reply.has_number()) return "";
+  const uint32_t differing = peer.reply.store_id() ^ self_.store_id;
+  if ((differing & kInt8RowsBit) != 0) return " has another --row-format";
+  if ((differing & kApproximateBits) != 0) return " has another --approximate";
+  return "";
 }
 
 }  // namespace paramo::serving

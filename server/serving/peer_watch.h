@@ -14,11 +14,17 @@
 
 namespace paramo::serving {
 
+// The parts of GroupMember::store_id, which tells where a process reads its
+// rows and how it keeps them.
+inline constexpr uint32_t kStoreUrlBits = 0x000FFFFF;     // of a checksum
+inline constexpr uint32_t kApproximateBits = 0x7FF00000;  // of a checksum
+inline constexpr uint32_t kInt8RowsBit = 0x80000000;
+
 // The flags of one process that the rest of its group must agree with.
 struct GroupMember {
   std::string model;
   std::string alias;      // empty for a fixed version
-  uint32_t store_id = 0;  // a checksum of the store's URL
+  uint32_t store_id = 0;  // see above
   uint32_t shards = 1;
   uint32_t number = 0;  // in --peers
 };
@@ -44,18 +50,19 @@ class PeerWatch {
   PeerSurvey Survey(uint64_t version) const;
   // The versions that the peers with our alias are switching to, or have.
   std::set<uint64_t> ListNextVersions() const;
-  // Fails if a peer has another model, number, shard count, alias or store.
-  // `list` and `wanted` are from our store.
+  // Fails if a peer has another model, number, shard count, alias, store, row
+  // format or set of indexes. `list` and `wanted` are from our store.
   absl::Status CheckFlags(const versions::VersionList& list,
                           const versions::Version& wanted) const;
 
  private:
   struct Peer;
 
-  // Both return how the peer differs, or "".
+  // These return how the peer differs, or "".
   std::string CompareRows(const Peer& peer) const;
   std::string CompareSource(const Peer& peer, const versions::VersionList& list,
                             const versions::Version& wanted) const;
+  std::string CompareStorage(const Peer& peer) const;
 
   const GroupMember self_;
   std::deque<ReplicaSet> links_;  // one per peer

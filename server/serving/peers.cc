@@ -6,7 +6,8 @@ namespace paramo::serving {
 
 Peers::Peers(const std::vector<std::string>& addresses, size_t self,
              Sharding sharding, const tls::CredentialsPtr& tls)
-    : sharding_(sharding) {
+    : sharding_(sharding),
+      own_address_(self < addresses.size() ? addresses[self] : "") {
   std::vector<std::vector<std::string>> by_shard(sharding.count);
   for (size_t i = 0; i < addresses.size(); ++i) {
     if (i != self) by_shard[i % sharding.count].push_back(addresses[i]);

@@ -20,10 +20,13 @@ class Peers {
         Sharding sharding, const tls::CredentialsPtr& tls);
 
   const Sharding& sharding() const { return sharding_; }
+  // This process's entry, or "" if there are no addresses.
+  const std::string& own_address() const { return own_address_; }
   ReplicaSet& OfShard(uint32_t shard) { return shards_[shard]; }
 
  private:
   const Sharding sharding_;
+  const std::string own_address_;
   std::deque<ReplicaSet> shards_;
 };
 

@@ -23,10 +23,20 @@ namespace {
 constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
 constexpr absl::Duration kStoreWaitMax = absl::Seconds(10);
 
+uint32_t StoreIdOf(const ReplicaOptions& options, const std::string& url) {
+  std::string indexes;
+  for (const auto& [table, similarity] : options.approximate) {
+    absl::StrAppend(&indexes, table, ":", static_cast<int>(similarity), ",");
+  }
+  return (Crc32c(url.data(), url.size()) & kStoreUrlBits) |
+         (Crc32c(indexes.data(), indexes.size()) & kApproximateBits) |
+         (options.row_format == "int8" ? kInt8RowsBit : 0);
+}
+
 GroupMember MemberOf(const ReplicaOptions& options, const std::string& url) {
   return {.model = options.model,
           .alias = options.version == 0 ? options.alias : "",
-          .store_id = Crc32c(url.data(), url.size()),
+          .store_id = StoreIdOf(options, url),
           .shards = options.shards,
           .number = options.replica};
 }

@@ -111,7 +111,8 @@ absl::StatusOr<std::vector<const LayeredTable*>> AdmitLookup(
 }
 
 absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
-                                         const LayeredTable& table) {
+                                         const LayeredTable& table,
+                                         const std::string& address) {
   if (request.dim() != 0 && request.dim() != table.dim) {
     return absl::InvalidArgumentError(
         absl::StrCat("the queries have ", request.dim(), " columns, but table ",
@@ -130,8 +131,8 @@ absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
       .effort = request.effort()};
   if (request.approximate() && table.indexed_for != retrieval.similarity) {
     return absl::FailedPreconditionError(absl::StrCat(
-        "the table has no index for this metric; start the replicas with "
-        "--approximate ",
+        "the table has no index for this metric", address.empty() ? "" : " on ",
+        address, "; start every serving process with --approximate ",
         table.name, cosine ? ":cosine" : ":dot"));
   }
   PARAMO_ASSIGN_OR_RETURN(retrieval.filter,
@@ -283,8 +284,9 @@ absl::Status AnswerRetrieve(RequestScope& scope,
                             const v1::RetrieveRequest& request,
                             v1::RetrieveReply& reply) {
   PARAMO_ASSIGN_OR_RETURN(const auto* table, scope.OpenTable(request.table()));
-  PARAMO_ASSIGN_OR_RETURN(const Retrieval retrieval,
-                          CheckRetrieval(request, *table));
+  PARAMO_ASSIGN_OR_RETURN(
+      const Retrieval retrieval,
+      CheckRetrieval(request, *table, scope.peers.own_address()));
   const size_t queries = retrieval.queries.size() / table->dim;
   const size_t shards = scope.is_forwarded ? 1 : table->sharding.count;
   // Two sets of 2 k candidates per query, and the messages of each shard.

@@ -153,7 +153,7 @@ def test_it_outlasts_its_store_and_a_new_shape(cluster, name, tmp_path):
         local.wait_for(release(cluster, name, store))
         client = paramo.Replicas(local, deadline=TIMEOUT)
         store.rename(tmp_path / "away")
-        wait_until(lambda: client.status()[0]["problem"])
+        wait_until(lambda: "missing" in (client.status()[0]["problem"] or ""))
         assert client.lookup({table.name: KEYS}).found[table.name].all()
         (tmp_path / "away").rename(store)
         cluster.models.delete(name)

@@ -180,7 +180,7 @@ def test_a_held_copy_delays_no_search(store, versions, faults):
 def test_a_lost_shard_fails_health_but_no_probe(store, versions):
     with serve("m", store, shards=2) as (local, _):
         local.kill(1)
-        wait_until(lambda: "shard 1" in health(local))
+        wait_until(lambda: "shard 1 does not respond" in health(local))
         assert metric(local, "healthy") == 0
         for probe in "/readyz", "/livez", "/startupz":
             assert page(local.metrics_addresses[0], probe)[0] == 200
@@ -188,13 +188,16 @@ def test_a_lost_shard_fails_health_but_no_probe(store, versions):
         wait_until(lambda: health(local) == "ok")
 
 
-@pytest.mark.parametrize("flag", ["--replica", "--alias", "--store"])
+@pytest.mark.parametrize(
+    "flag", ["--replica", "--alias", "--store", "--row-format", "--approximate"]
+)
 def test_a_peer_with_a_wrong_flag_is_reported(store, versions, tmp_path, flag):
     other = shutil.copytree(store, tmp_path / "other")
     paramo.Versions("m", other).promote(2)
     with serve("m", store, copies=2) as (local, _):
         local.kill(1)
         wrong = {"--replica": 0, "--alias": "latest", "--store": other}
+        wrong |= {"--row-format": "int8", "--approximate": "m.rows"}
         flags = {"--replica": 1, "--store": store, flag: wrong[flag]}
         arguments = [f"{name}={value}" for name, value in flags.items()]
         peers, listen = local.address, local.addresses[1]
@@ -202,6 +205,17 @@ def test_a_peer_with_a_wrong_flag_is_reported(store, versions, tmp_path, flag):
         with started(command("serve", *arguments)):
             wait_until(lambda: flag in health(local))
             assert local.addresses[1] in health(local)
+            assert page(local.metrics_addresses[0], "/readyz")[0] == 200
+
+
+def test_a_search_names_the_process_without_an_index(store, versions):
+    with serve("m", store, shards=2) as (local, _):
+        address = local.addresses[1]
+        with (
+            paramo.Replicas(address, deadline=TIMEOUT) as client,
+            pytest.raises(paramo.FailedPrecondition, match=f"on {address};"),
+        ):
+            client.topk("m.rows", QUERY, 3, approximate=True)
 
 
 def test_age_and_unknown_keys(store, versions):
