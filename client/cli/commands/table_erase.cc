@@ -1,5 +1,6 @@
 // `paramo table erase TABLE --key KEY`: deletes rows, and removes them from the
 // servers' files. See docs/erasing.md.
+#include <cstddef>
 #include <cstdint>
 #include <cstdio>
 #include <string>
@@ -23,6 +24,11 @@ struct Erasure {
   absl::Duration wait = absl::Hours(1);
 };
 
+struct ErasureResult {
+  size_t found = 0;  // of the keys, those that the table held
+  std::vector<UnpurgedServer> unpurged;
+};
+
 // A negative number is the key with the same 64 bits, as in an int64 tensor.
 absl::Status ParseErasedKeys(const std::vector<std::string>& texts,
                              std::vector<uint64_t>& keys) {
@@ -40,23 +46,30 @@ absl::Status ParseErasedKeys(const std::vector<std::string>& texts,
   return absl::OkStatus();
 }
 
-absl::Status CheckStillErased(const Table& table,
-                              const std::vector<uint64_t>& keys) {
-  if (keys.empty()) return absl::OkStatus();
+absl::StatusOr<std::vector<uint64_t>> FindStoredKeys(
+    const Table& table, const std::vector<uint64_t>& keys) {
+  std::vector<uint64_t> stored;
+  if (keys.empty()) return stored;
   const auto rows = table.Read(keys);
   PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
   for (size_t i = 0; i < keys.size(); ++i) {
-    if (rows->counters[i].count == 0) continue;
-    return absl::AbortedError(absl::StrCat(
-        "key ", keys[i],
-        " was written again during the erasure; remove it from the training "
-        "data and repeat this command"));
+    if (rows->counters[i].count > 0) stored.push_back(keys[i]);
   }
-  return absl::OkStatus();
+  return stored;
 }
 
-absl::StatusOr<std::vector<UnpurgedServer>> EraseKeys(
-    const Erasure& erasure, const ClusterFlags& flags) {
+absl::Status CheckStillErased(const Table& table,
+                              const std::vector<uint64_t>& keys) {
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, FindStoredKeys(table, keys));
+  if (stored.empty()) return absl::OkStatus();
+  return absl::AbortedError(absl::StrCat(
+      "key ", stored[0],
+      " was written again during the erasure; remove it from the training "
+      "data and repeat this command"));
+}
+
+absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
+                                        const ClusterFlags& flags) {
   client::Control control(flags.address, flags.tls);
   PARAMO_ASSIGN_OR_RETURN(const auto described,
                           control.DescribeTable(erasure.table, flags.timeout));
@@ -68,6 +81,8 @@ absl::StatusOr<std::vector<UnpurgedServer>> EraseKeys(
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
   const auto table = cluster->OpenTable(erasure.table);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          FindStoredKeys(*table, erasure.keys));
   if (!erasure.keys.empty()) {
     PARAMO_RETURN_IF_ERROR(FromClient(table->Delete(erasure.keys).status()));
   }
@@ -77,23 +92,26 @@ absl::StatusOr<std::vector<UnpurgedServer>> EraseKeys(
       Annotate(unpurged.status(),
                "the rows are deleted, but files may still hold them"));
   PARAMO_RETURN_IF_ERROR(CheckStillErased(*table, erasure.keys));
-  return unpurged;
+  return ErasureResult{stored.size(), *unpurged};
 }
 
 int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
-                const std::vector<UnpurgedServer>& unpurged) {
+                const ErasureResult& result) {
   bool complete = true;
-  for (const UnpurgedServer& server : unpurged) {
+  for (const UnpurgedServer& server : result.unpurged) {
     complete &= server.retired;
     std::fprintf(stderr, "paramo: server %u (%s) may still hold the rows: %s\n",
                  server.id, Printable(server.address).c_str(),
                  server.reason.c_str());
   }
   if (!complete) return kExitFailure;
+  const std::string found = absl::StrCat("keys that had a row: ", result.found,
+                                         " of ", erasure.keys.size(), "\n");
   return ShowDone(
       flags,
       absl::StrCat(
-          "erased the deleted rows of ", Printable(erasure.table),
+          erasure.keys.empty() ? "" : found, "erased the deleted rows of ",
+          Printable(erasure.table),
           " from the files of all running servers\n"
           "They remain in versions, snapshots, exports and copies made before "
           "now.\nThe next version or snapshot shares no file of this table "
@@ -101,7 +119,8 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
           "(docs/erasing.md)."),
       {{"table", erasure.table},
        {"keys", erasure.keys.size()},
-       {"retired_servers", unpurged.size()}});
+       {"found", result.found},
+       {"retired_servers", result.unpurged.size()}});
 }
 
 }  // namespace
@@ -125,9 +144,9 @@ int RunTableErase(const Args& args) {
   config.Check([&] { return ParseErasedKeys(keys, erasure.keys); });
   config.Example("paramo table erase users --key 1042 --key 77");
   if (auto status = config.ParseMain(args)) return *status;
-  const auto unpurged = EraseKeys(erasure, flags);
-  return unpurged.ok() ? ShowErasure(erasure, flags, *unpurged)
-                       : Fail(unpurged.status());
+  const auto result = EraseKeys(erasure, flags);
+  return result.ok() ? ShowErasure(erasure, flags, *result)
+                     : Fail(result.status());
 }
 
 }  // namespace paramo::cli

@@ -100,6 +100,8 @@ def test_no_file_holds_the_row_and_other_rows_stay(tmp_path, options):
                 result = erase(nodes)
             assert result.returncode == 0, result.stderr
             assert user.holders(tmp_path) == set()
+            assert "keys that had a row: 1 of 1" in result.stdout
+            assert "keys that had a row: 0 of 1" in erase(nodes).stdout
 
             for restart in (False, True):
                 if restart:
