@@ -83,6 +83,25 @@ def test_a_parameter_may_start_as_a_mask(cluster, name, tmp_path, placement):
     assert cli(cluster, *arguments, "--allow-non-finite", "mask")["number"] == 2
 
 
+def test_replaced_statistics_are_reported(cluster, name, tmp_path):
+    model = build().append(nn.BatchNorm1d(1))
+    with wrap(model, cluster, name) as optimizer:
+        step(model, optimizer)
+        finite = model[2].running_var.clone()
+        model[2].running_var[0] = nan
+        with pytest.warns(Warning, match="running statistics .* held a NaN"):
+            optimizer.publish(tmp_path).result()
+        assert model[2].running_var.equal(finite)
+        assert optimizer.publish().result().number == 2
+
+
+def test_a_table_without_the_cluster_gets_advice(cluster, name, monkeypatch):
+    monkeypatch.delenv("PARAMO_ADDRESS", raising=False)
+    model = nn.Sequential(paramo.torch.Embedding(None, 2), nn.Linear(2, 1))
+    with pytest.raises(paramo.InvalidArgument, match="cluster=cluster"):
+        wrap(model, cluster, name)
+
+
 def test_the_check_agrees_with_pytorch(cluster, name, tmp_path):
     make_model(cluster, name)
     grid = torch.zeros(4, 6)

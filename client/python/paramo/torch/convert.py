@@ -26,8 +26,10 @@ from paramo.torch.registry import default_model_name
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
 from paramo.torch.step import accelerated
+from paramo.torch.step.table_set import check_connection
 from paramo.torch.table import combined, meta, selection, translate
 from paramo.torch.table import table_options as per_table
+from paramo.torch.table.rows import by_handle
 from paramo.torch.table.selection import Tables
 from paramo.torch.team import uses_ddp
 from paramo.torch.tensor import sharded
@@ -160,6 +162,10 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     process.prepare(cluster, name, options["run"], optimizer, timeout)
     name = name or default_model_name(cluster)
     optimizer = combined.unwrap(optimizer, dense)
+    for group in optimizer.param_groups:
+        for parameter in group["params"]:
+            if built := by_handle.get(id(parameter)):
+                check_connection(built, cluster)
     for group in optimizer.param_groups if dense == "servers" else ():
         translate.rule_of(optimizer, group)
     if dense == "external":

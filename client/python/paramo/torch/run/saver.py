@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from paramo.errors import FailedPrecondition
 from paramo.internal import Link
 from paramo.torch.data.feed import Feed
+from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.publisher import Publishing, left_to_peer
+from paramo.torch.model.statistics import overflowed
 from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
 from paramo.torch.run.placement import Placement, Purpose
@@ -61,8 +63,17 @@ class Saver:
         self, model: BoundModel, request: PublishRequest, timeout: float
     ) -> Publishing:
         """Saves all optimizers of the model, and waits for the cut."""
+        tensors = model.parts.tensors
         with self._state.timing.saving():
-            return self._publish(model, request, timeout)
+            had_overflowed = overflowed(tensors, tensors)
+            publishing = self._publish(model, request, timeout)
+        if had_overflowed and not overflowed(tensors, tensors):
+            warn(
+                f"the running statistics of {model.name} held a NaN or an "
+                "infinity, so the module and its new version have the last "
+                "finite ones"
+            )
+        return publishing
 
     def _publish(
         self, model: BoundModel, request: PublishRequest, timeout: float

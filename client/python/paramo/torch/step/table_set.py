@@ -68,11 +68,7 @@ class TableSet:
         handles = (rows.gradient.handle for rows in groups)
         combined.check_unclipped(self._optimizer, handles)
         for rows in groups:
-            if rows.cluster is not self._cluster:
-                raise invalid(
-                    f"{rows.name} uses another connection",
-                    "pass the same cluster to module and optimizer",
-                )
+            check_connection(rows, self._cluster)
             earlier = rows.owner()
             if isinstance(earlier, TableSet) and earlier is not self:
                 earlier.release(rows)
@@ -191,3 +187,13 @@ def hiding_tables(
         optimizer.state.update(state)
         for group, full in zip(optimizer.param_groups, lists, strict=False):
             group["params"] = full
+
+
+def check_connection(rows: Rows, cluster: Cluster) -> None:
+    """Avoids `rows.name`, which may connect to $PARAMO_ADDRESS."""
+    if rows.cluster is not cluster:
+        raise invalid(
+            f"{rows.spec.declared} uses another connection",
+            "pass the same cluster to module and optimizer, as in "
+            "paramo.torch.Embedding(..., cluster=cluster)",
+        )
