@@ -178,6 +178,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
         FromGrpc(v1::Coordinator::NewStub(channel.Get())
                      ->RegisterServer(&context, request, &reply)));
     if (status.ok()) {
+      const MutexLock lock(mu_);
       registration_ = {reply.cluster_id(), reply.cluster_incarnation(),
                        reply.server_id()};
       if (reply.heartbeat_ms() > 0) {
@@ -405,12 +406,12 @@ absl::Status CoordinatorLink::Rpc::Follow(
     watch = &context;
     watched = coordinator;
   }
+  v1::WatchRequest request;
   {  // Stop may have come before the context was there to cancel.
     MutexLock lock(link.mu_);
     if (link.stopping_) context.TryCancel();
+    request.set_cluster_id(link.registration_.cluster_id);
   }
-  v1::WatchRequest request;
-  request.set_cluster_id(link.registration_.cluster_id);
   request.set_after_version(
       link.applied_version_.load(std::memory_order_relaxed));
   StateReader reader(executor, from, context, request);
@@ -440,10 +441,14 @@ void CoordinatorLink::Take(v1::ClusterState state) {
       return;
     }
   }
+  uint32_t self = 0;
+  {  // The heartbeat thread may be registering again.
+    const MutexLock lock(mu_);
+    self = registration_.server_id;
+  }
   peers_.clear();
   for (const v1::Server& server : state.servers()) {
-    if (server.status() == v1::SERVER_STATUS_UP &&
-        server.id() != registration_.server_id) {
+    if (server.status() == v1::SERVER_STATUS_UP && server.id() != self) {
       peers_.push_back(server.address());
     }
   }
