@@ -10,6 +10,7 @@
 #include <cstdint>
 #include <list>
 #include <memory>
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -80,7 +81,13 @@ class Failover {
 
   bool settled() const { return done_ && attempts_.empty(); }
 
-  CallThrottle::Verdict Offer() { return call_.replicas->Offer(class_); }
+  CallThrottle::Verdict Offer() {
+    return call_.replicas->Offer(class_, group_.policy.timeout);
+  }
+
+  void BeginFlight() {
+    flight_ = call_.replicas->BeginFlight(class_, group_.policy.timeout);
+  }
 
   // Starts an attempt if one is due. Returns when to call it again.
   absl::Duration Advance(absl::Duration now) {
@@ -118,10 +125,22 @@ class Failover {
     done_ = true;
     call_.status = status;
     call_.replicas->ReportResult(class_, status);
+    EndFlight(status);
     for (Attempt& attempt : attempts_) attempt.context.TryCancel();
   }
 
  private:
+  void EndFlight(const absl::Status& status) {
+    if (!flight_.has_value()) return;
+    auto outcome = FlightLimit::Outcome::kOther;
+    if (status.ok()) outcome = FlightLimit::Outcome::kAnswered;
+    if (absl::IsDeadlineExceeded(status)) {
+      outcome = FlightLimit::Outcome::kTimedOut;
+    }
+    call_.replicas->EndFlight(class_, *flight_, outcome);
+    flight_.reset();
+  }
+
   bool MayStart(absl::Duration now) const {
     return replaces_attempt_ || attempts_.empty() ||
            now - attempts_.back().started_at >= group_.policy.timeout / 4 ||
@@ -177,6 +196,8 @@ class Failover {
   // a version that this one cannot load.
   void ContinueAfter(const absl::Status& status) {
     if (absl::IsDeadlineExceeded(status)) return Finish(TimeoutError());
+    // A call that waits for a version or a restart is in no queue.
+    if (!IsOverloaded(status)) EndFlight(status);
     if (error_.ok() || IsTransient(error_)) error_ = status;
     due_ = group_.clock.Now();
     replaces_attempt_ = true;
@@ -215,6 +236,7 @@ class Failover {
   absl::Duration due_ = -absl::InfiniteDuration();
   absl::Duration backoff_ = kBackoffMin;
   absl::Status error_;
+  std::optional<FlightLimit::Flight> flight_;
   bool done_ = false;
 };
 
@@ -245,6 +267,7 @@ absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
     for (ReplicaCall& call : calls) call.status = refusal;
     return refusal;
   }
+  for (Failover& one : failovers) one.BeginFlight();
   void* tag = nullptr;
   bool ok = false;
   for (;;) {

@@ -33,8 +33,8 @@ struct CallPolicy {
 // Runs the calls concurrently on this thread, and sets the status of each.
 // Returns the first error. A request that is slow (see CopyRanking), or has
 // waited a quarter of the timeout, also goes to the next replica, and the first
-// reply counts. After refusals for overload, the calls may all fail with that
-// error without being sent (see CallThrottle).
+// reply counts. Under overload, the calls may all fail with OverloadedError
+// without being sent (see CallThrottle and FlightLimit).
 // Errors: those of the replicas; DEADLINE_EXCEEDED if none answered; CANCELLED
 absl::Status CallReplicas(const char* method, absl::Span<ReplicaCall> calls,
                           const CallPolicy& policy);

@@ -7,6 +7,7 @@
 
 #include "common/base/limits.h"
 #include "common/base/random.h"
+#include "common/serving/overload.h"
 #include "common/transport/grpc_tls.h"
 #include "common/transport/settings.h"
 
@@ -51,9 +52,29 @@ void ReplicaSet::ReportFailure(size_t replica) {
   ranking_.ReportFailure(replica, clock_.Now());
 }
 
-CallThrottle::Verdict ReplicaSet::Offer(const std::string& call_class) {
+CallThrottle::Verdict ReplicaSet::Offer(const std::string& call_class,
+                                        absl::Duration timeout) {
   const MutexLock lock(mu_);
-  return throttles_[call_class].Offer(clock_.Now());
+  const absl::Duration now = clock_.Now();
+  if (limits_[call_class].Admit(timeout, now)) {
+    return throttles_[call_class].Offer(now);
+  }
+  return {0, OverloadedError("earlier calls still wait for the serving "
+                             "processes, so this one was not sent; send fewer, "
+                             "or add copies or processors")};
+}
+
+FlightLimit::Flight ReplicaSet::BeginFlight(const std::string& call_class,
+                                            absl::Duration timeout) {
+  const MutexLock lock(mu_);
+  return limits_[call_class].Begin(timeout, clock_.Now());
+}
+
+void ReplicaSet::EndFlight(const std::string& call_class,
+                           const FlightLimit::Flight& flight,
+                           FlightLimit::Outcome outcome) {
+  const MutexLock lock(mu_);
+  limits_[call_class].End(flight, outcome, clock_.Now());
 }
 
 void ReplicaSet::ReportResult(const std::string& call_class,

@@ -11,6 +11,7 @@
 #include "common/clock/clock.h"
 #include "common/serving/call_throttle.h"
 #include "common/serving/copy_ranking.h"
+#include "common/serving/flight_limit.h"
 #include "common/tls/credentials_ptr.h"
 
 namespace grpc {
@@ -37,8 +38,14 @@ class ReplicaSet {
                        absl::Duration waited);
   void ReportFailure(size_t replica);
 
-  // See CallThrottle. Each `call_class` has its own.
-  CallThrottle::Verdict Offer(const std::string& call_class);
+  // See CallThrottle and FlightLimit. Each `call_class` has its own.
+  CallThrottle::Verdict Offer(const std::string& call_class,
+                              absl::Duration timeout);
+  FlightLimit::Flight BeginFlight(const std::string& call_class,
+                                  absl::Duration timeout);
+  void EndFlight(const std::string& call_class,
+                 const FlightLimit::Flight& flight,
+                 FlightLimit::Outcome outcome);
   void ReportResult(const std::string& call_class, const absl::Status& status);
 
   // The set and the calls in progress share the channel.
@@ -56,6 +63,7 @@ class ReplicaSet {
   std::vector<std::shared_ptr<grpc::Channel>> channels_ ABSL_GUARDED_BY(mu_);
   CopyRanking ranking_ ABSL_GUARDED_BY(mu_);
   std::map<std::string, CallThrottle> throttles_ ABSL_GUARDED_BY(mu_);
+  std::map<std::string, FlightLimit> limits_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::serving
