@@ -58,14 +58,14 @@ std::new_handler OutOfMemoryHandler(const WorkerOptions& options) {
   return [] {
     ExitOutOfMemory(
         "reduce data.global_batch, or split the model over more workers "
-        "(docs/strategies.md)");
+        "(docs/strategies/strategies.md)");
   };
 }
 
 void AddPredictFlags(Config& config, WorkerOptions& options) {
   config
       .Text("predict", options.predict_file,
-            "print each example's score (docs/data.md)")
+            "print each example's score (docs/train/data.md)")
       .Unit("FILE")
       .FlagOnly();
   config
@@ -152,7 +152,7 @@ int Main(int argc, char** argv) {
   int parent_fd = -1;
 
   Config config("paramo-worker", "trains a job's model with a cluster");
-  config.Text("job", job_file, "the job file (docs/job_file.md)").Unit("FILE");
+  config.Text("job", job_file, "the job file (docs/reference/job_file.md)").Unit("FILE");
   config.Addresses("address", options.addresses, "where the cluster is");
   config.Text("site", options.site, "strategy federated: train as this site")
       .Unit("NAME");
@@ -161,11 +161,11 @@ int Main(int argc, char** argv) {
   config
       .Text("device", device,
             "cpu, auto, cuda, cuda:N, or several GPUs as in cuda:0,1 "
-            "(docs/gpu.md)")
+            "(docs/train/gpu.md)")
       .Unit("DEVICE");
   config.Address("listen", options.network.listen,
                  "other workers connect here; chosen automatically by default "
-                 "(docs/strategies.md)");
+                 "(docs/strategies/strategies.md)");
   config
       .Text("advertise", options.network.advertise,
             "tell other workers this address instead")

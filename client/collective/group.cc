@@ -39,7 +39,7 @@ const char* HintFor(Code code) {
              "--insecure-listen on a trusted network; if peers cannot reach "
              "the address that a member chooses, set --listen HOST:PORT";
     default:
-      return "see docs/collectives.md";
+      return "see docs/strategies/collectives.md";
   }
 }
 

@@ -193,7 +193,7 @@ Status PublicStatus(const absl::Status& status) {
   ErrorDetails details;
   details.message = std::string(status.message());
   details.action = "federation request";
-  details.hint = "see docs/federated.md";
+  details.hint = "see docs/strategies/federated.md";
   return {static_cast<Code>(status.code()), std::move(details)};
 }
 

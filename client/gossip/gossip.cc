@@ -27,7 +27,7 @@ Status ToStatus(const absl::Status& status, const std::string& group) {
   ErrorDetails details;
   details.message = std::string(status.message());
   details.action = "gossip in group " + group;
-  details.hint = "see docs/gossip.md";
+  details.hint = "see docs/strategies/gossip.md";
   return {static_cast<Code>(status.code()), std::move(details)};
 }
 

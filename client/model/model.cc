@@ -17,7 +17,7 @@ Status ModelStatus(const char* command, const absl::Status& status) {
   ErrorDetails details;
   details.message = std::string(status.message());
   details.action = absl::StrCat("model ", command);
-  details.hint = "see `paramo model list` and docs/models.md";
+  details.hint = "see `paramo model list` and docs/train/models.md";
   return {static_cast<Code>(status.code()), std::move(details)};
 }
 

@@ -33,7 +33,7 @@ Status Error(Code code, std::string message) {
   ErrorDetails details;
   details.message = std::move(message);
   details.action = "collective on NCCL";
-  details.hint = "see docs/gpu.md";
+  details.hint = "see docs/train/gpu.md";
   return {code, std::move(details)};
 }
 

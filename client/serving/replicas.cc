@@ -26,7 +26,7 @@ Status ServingError(const char* action, const absl::Status& status) {
   details.action = action;
   details.hint = absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status)
                      ? "check the addresses, and /healthz of the replicas"
-                     : "see docs/serving.md";
+                     : "see docs/serve/serving.md";
   return {static_cast<Code>(status.code()), std::move(details)};
 }
 

@@ -13,7 +13,7 @@ Status SnapshotStatus(const char* command, const absl::Status& status) {
   ErrorDetails details;
   details.message = std::string(status.message());
   details.action = absl::StrCat("snapshot ", command);
-  details.hint = "see the section \"Failures\" of docs/snapshots.md";
+  details.hint = "see the section \"Failures\" of docs/operate/snapshots.md";
   // Copying does not replace a damaged manifest.
   if (absl::IsDataLoss(status) &&
       absl::StrContains(status.message(), "/chunks/")) {

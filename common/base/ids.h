@@ -1,5 +1,5 @@
-// The numbers that name things. One word per idea; docs/glossary.md is the
-// glossary. They are plain integers because they cross the wire as such.
+// The numbers that name things. One word per idea; docs/reference/glossary.md
+// is the glossary. They are plain integers because they cross the wire as such.
 #pragma once
 
 #include <cstdint>

@@ -1,4 +1,5 @@
-// Limits and timeouts that sites and the aggregator share (docs/federated.md).
+// Limits and timeouts that sites and the aggregator share
+// (docs/strategies/federated.md).
 #pragma once
 
 #include <cstddef>

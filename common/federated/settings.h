@@ -1,5 +1,5 @@
 // The settings of a federation. The job file, the SDKs and the aggregator all
-// use this reader. docs/federated.md describes the keys.
+// use this reader. docs/strategies/federated.md describes the keys.
 #pragma once
 
 #include <cstddef>

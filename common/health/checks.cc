@@ -289,13 +289,13 @@ Result FindTroubles(const Observation& seen, bool affects_clients,
 Result Requests(const Observation& seen) {
   return FindTroubles(seen, /*affects_clients=*/true, "none is failing",
                       "clients get errors or no answer; see "
-                      "docs/runbook.md#paramorequestsfailing");
+                      "docs/operate/runbook.md#paramorequestsfailing");
 }
 
 Result BackgroundWork(const Observation& seen) {
   return FindTroubles(seen, /*affects_clients=*/false, "none is stalled",
                       "it is retried, but needs attention; see "
-                      "docs/runbook.md#paramoworkstalled");
+                      "docs/operate/runbook.md#paramoworkstalled");
 }
 
 // A flag of the servers' storage. Draining a server takes it out of the way.
@@ -442,7 +442,8 @@ Result Certificates(const Observation& seen) {
   Finding finding = Good(absl::StrFormat(
       "valid for at least %.0f days", std::floor(least_seconds / kDaySeconds)));
   constexpr char kAdvice[] =
-      "replace them as docs/security.md describes; no restart is needed";
+      "replace them as docs/operate/security.md describes; no restart is "
+      "needed";
   AddProblem(finding, Verdict::kBad, "expired certificates", expired, kAdvice);
   AddProblem(finding, Verdict::kCare, "certificates about to expire", expiring,
              kAdvice);

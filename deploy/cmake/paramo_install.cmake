@@ -1,4 +1,4 @@
-# Install rules; docs/install.md lists the components.
+# Install rules; docs/start/install.md lists the components.
 include(GNUInstallDirs)
 include(CMakePackageConfigHelpers)
 

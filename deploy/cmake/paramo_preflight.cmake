@@ -58,6 +58,6 @@ if(missing_packages)
   list(JOIN missing_packages " " names)
   message(FATAL_ERROR "Compiling Paramo needs more packages. On Debian or Ubuntu, run:\n"
     "  sudo apt-get install ${names}\n"
-    "A wheel needs none of them (docs/install.md). If they are installed in another place, "
+    "A wheel needs none of them (docs/start/install.md). If they are installed in another place, "
     "set CMAKE_PREFIX_PATH, or skip this check with CMAKE_ARGS=-DPARAMO_PREFLIGHT=OFF.")
 endif()

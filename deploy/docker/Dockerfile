@@ -1,4 +1,4 @@
-# Both Paramo images. Build from the repository root (docs/kubernetes.md):
+# Both Paramo images. Build from the repository root (docs/operate/kubernetes.md):
 #
 #   docker build -f deploy/docker/Dockerfile -t paramo:0.5.0 .
 #   docker build -f deploy/docker/Dockerfile -t paramo:0.5.0-cuda --target cuda \

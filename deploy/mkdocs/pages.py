@@ -17,6 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ["paramo.torch", "paramo"]
 MODULES = [*PACKAGES, "paramo.federated", "paramo.snapshot"]
 CODE_OR_LINK = re.compile(r"^```.*?^```$|\]\(([^):#\s]+)", re.M | re.S)
+DEVELOPER_FOLDERS = ("adr", "formats", "internals")
 IMAGES = (".png", ".svg")
 
 
@@ -28,9 +29,10 @@ def on_config(config: MkDocsConfig) -> None:
         links = re.findall(r"\[(.+?)\]\((.+?)\)", cell)
         config.nav.append({part: [{title: path} for title, path in links]})
     config.nav.insert(-1, {"Python API": [{x: f"api/{x}.md"} for x in MODULES]})
-    for page in ROOT.glob("docs/*.md"):
-        if f"(docs/{page.name})" not in table:
-            raise PluginError(f"the README's table lacks docs/{page.name}")
+    for page in filter(is_manual, ROOT.glob("docs/**/*.md")):
+        name = page.relative_to(ROOT)
+        if f"({name})" not in table:
+            raise PluginError(f"the README's table lacks {name}")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
@@ -53,6 +55,11 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 def read(path: Path) -> str:
     return path.read_text(encoding="utf-8")
+
+
+def is_manual(path: Path) -> bool:
+    in_docs = ROOT / "docs" in path.parents
+    return in_docs and path.parent.name not in DEVELOPER_FOLDERS
 
 
 def page_of(path: Path) -> Path:
@@ -92,7 +99,7 @@ def search_rank(path: Path) -> str:
     """Ranks the manual above the internals, and leaves out source files."""
     if path.suffix != ".md":
         return "---\nsearch: {exclude: true}\n---\n"
-    boost = 1 if path.parent in (ROOT, ROOT / "docs") else 0.2
+    boost = 1 if path.parent == ROOT or is_manual(path) else 0.2
     return f"---\nsearch: {{boost: {boost}}}\n---\n"
 
 

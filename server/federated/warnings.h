@@ -1,6 +1,7 @@
-// Words what the owner of a federation should know. docs/federated.md lists the
-// causes. Sites never see a warning and no round depends on one, so they are
-// outside the privacy analysis, like the sizes of the cohorts.
+// Words what the owner of a federation should know.
+// docs/strategies/federated.md lists the causes. Sites never see a warning and
+// no round depends on one, so they are outside the privacy analysis, like the
+// sizes of the cohorts.
 #pragma once
 
 #include <string>

@@ -14,7 +14,7 @@
 
 namespace paramo::serving {
 
-// docs/serving.md describes the flags of the same names.
+// docs/serve/serving.md describes the flags of the same names.
 struct ReplicaOptions {
   std::string model;
   std::string store;

@@ -9,7 +9,7 @@
 
 namespace paramo::serving {
 
-// docs/serving.md explains them.
+// docs/serve/serving.md explains them.
 enum class Outcome {
   kOk,
   kInvalid,

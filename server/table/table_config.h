@@ -27,7 +27,7 @@ struct Clipping {
   float norm = 0;   // of the row, Euclidean
 };
 
-// docs/rules.md says what each does; cluster.proto has the ranges.
+// docs/reference/rules.md says what each does; cluster.proto has the ranges.
 struct TableConfig {
   TableId id = 0;
   uint32_t version = 0;

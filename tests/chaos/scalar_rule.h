@@ -1,6 +1,6 @@
 // The rules of a run's tables as plain arithmetic on one number, from
-// docs/rules.md: what logs are replayed by. Nothing of server/rule is in it, so
-// that the two can disagree.
+// docs/reference/rules.md: what logs are replayed by. Nothing of server/rule is
+// in it, so that the two can disagree.
 #pragma once
 
 #include <cstdint>

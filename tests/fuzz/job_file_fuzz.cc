@@ -1,6 +1,6 @@
 // A job file. Oracle: an accepted job can be planned, and keeps the limits of
-// docs/job_file.md; an error names a place in the file. The input is also
-// parsed as the worker's --device.
+// docs/reference/job_file.md; an error names a place in the file. The input is
+// also parsed as the worker's --device.
 #include "worker/job/job_file.h"
 
 #include <set>

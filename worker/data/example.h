@@ -31,7 +31,7 @@ inline constexpr int kReadingVersion = 2;
 struct EarlierTraining;
 
 // The keys of a job file's `data` map that say how to read examples
-// (docs/data.md). Without feature columns, the format is LIBSVM.
+// (docs/train/data.md). Without feature columns, the format is LIBSVM.
 struct ExampleFormat {
   std::string label = "label";
   std::vector<std::string> numeric;      // fields 0, 1, ...

@@ -1,5 +1,5 @@
 // Statistics of the training data, and the scaling of numeric features that
-// `data.scaling` specifies (docs/data.md).
+// `data.scaling` specifies (docs/train/data.md).
 #pragma once
 
 #include <cstdint>

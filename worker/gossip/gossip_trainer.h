@@ -1,4 +1,4 @@
-// The training loop of strategy gossip. See docs/gossip.md.
+// The training loop of strategy gossip. See docs/strategies/gossip.md.
 #pragma once
 
 #include <atomic>

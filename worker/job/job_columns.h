@@ -1,5 +1,5 @@
 // Column patterns such as `C*` in data.numeric, data.categorical and
-// data.multi_valued (docs/data.md).
+// data.multi_valued (docs/train/data.md).
 #pragma once
 
 #include <string>

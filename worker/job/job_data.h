@@ -1,5 +1,6 @@
 // The job file keys of the models `logistic` and `deepfm` and of their data
-// (docs/data.md). Functions that take a YamlMap record their errors in it.
+// (docs/train/data.md). Functions that take a YamlMap record their errors in
+// it.
 #pragma once
 
 #include <string>

@@ -1,4 +1,4 @@
-// The job file's settings of strategy federated (docs/federated.md).
+// The job file's settings of strategy federated (docs/strategies/federated.md).
 #pragma once
 
 #include <cstddef>

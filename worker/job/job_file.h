@@ -1,5 +1,5 @@
 // The description of a training job: one YAML file, the same on every worker.
-// docs/job_file.md is its reference; this reads and checks it.
+// docs/reference/job_file.md is its reference; this reads and checks it.
 #pragma once
 
 #include <cstddef>
@@ -22,14 +22,14 @@
 namespace paramo {
 
 // Workers take `local_steps` steps of sgd each before a round, and the round
-// averages their models (docs/consistency.md).
+// averages their models (docs/train/consistency.md).
 struct Averaging {
   size_t local_steps = 1;
   std::string rule;                           // on the average; empty: none
   std::map<std::string, double> rule_params;  // lr is always there
 };
 
-// Where gradients are summed and applied (docs/strategies.md).
+// Where gradients are summed and applied (docs/strategies/strategies.md).
 enum class Strategy {
   kPs,
   kAllReduce,

@@ -8,7 +8,7 @@
 
 namespace paramo {
 
-// The factor on the learning rate at `clock` (docs/rules.md).
+// The factor on the learning rate at `clock` (docs/reference/rules.md).
 double ScheduleFactor(const Schedule& schedule, uint64_t clock);
 
 }  // namespace paramo

@@ -128,7 +128,7 @@ void ReferenceRule::PartialRowwiseAdam(const RowStep& s) {
 }
 
 // McMahan et al. 2013, Alg. 1: first is z, second is n. The factor scales the
-// gradient in z (docs/rules.md).
+// gradient in z (docs/reference/rules.md).
 void ReferenceRule::Ftrl(const RowStep& s) {
   const auto inverse = static_cast<float>(1 / s.At("lr"));
   const auto factor = static_cast<float>(s.factor);

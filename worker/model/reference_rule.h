@@ -1,6 +1,6 @@
 // The update rules once more, for the reference run: plain scalar loops,
-// written from the papers and docs/rules.md and not from the servers' code, so
-// that the comparison of both means something.
+// written from the papers and docs/reference/rules.md and not from the servers'
+// code, so that the comparison of both means something.
 #pragma once
 
 #include <cstddef>
@@ -61,7 +61,7 @@ class ReferenceRule {
   std::vector<uint32_t> steps_;  // of each row
 };
 
-// In f64 and in the order of docs/rules.md, "Order of sums".
+// In f64 and in the order of docs/reference/rules.md, "Order of sums".
 double SumOfSquares(absl::Span<const float> values);
 
 }  // namespace paramo

@@ -1,4 +1,5 @@
-// The servers' update rules by name, as job files may set them (docs/rules.md).
+// The servers' update rules by name, as job files may set them
+// (docs/reference/rules.md).
 #pragma once
 
 #include <string>

@@ -1,4 +1,4 @@
-// Ends training when the held-out loss no longer falls (docs/data.md).
+// Ends training when the held-out loss no longer falls (docs/train/data.md).
 #pragma once
 
 #include <cstdint>

@@ -1,5 +1,5 @@
 // `paramo table erase TABLE --key KEY`: deletes rows, and removes them from the
-// servers' files. See docs/erasing.md.
+// servers' files. See docs/serve/erasing.md.
 #include <cstddef>
 #include <cstdint>
 #include <cstdio>
@@ -116,7 +116,7 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
           "They remain in versions, snapshots, exports and copies made before "
           "now.\nThe next version or snapshot shares no file of this table "
           "with those,\nso make one and then delete the older ones "
-          "(docs/erasing.md)."),
+          "(docs/serve/erasing.md)."),
       {{"table", erasure.table},
        {"keys", erasure.keys.size()},
        {"found", result.found},

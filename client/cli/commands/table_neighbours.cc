@@ -78,7 +78,7 @@ int RunTableNeighbours(const Args& args) {
   config
       .Text("column", question.column,
             "KEY and the names are values of this column of the training "
-            "data; only the names are candidates (docs/data.md)")
+            "data; only the names are candidates (docs/train/data.md)")
       .Unit("NAME");
   flags.AddTo(config);
   config.Example("paramo table neighbours ads 4711 --k 5");

@@ -302,8 +302,9 @@ std::string FederatedDemo::Json(const absl::Status& status) const {
 
 int RunFederatedDemo(const Args& args) {
   FederatedDemoOptions options;
-  Config config("paramo demo federated",
-                "trains on sites that keep their data (docs/federated.md)");
+  Config config(
+      "paramo demo federated",
+      "trains on sites that keep their data (docs/strategies/federated.md)");
   options.Declare(config);
   JsonLines json;
   const std::optional<int> exit_status = config.ParseMain(args);

@@ -219,7 +219,8 @@ absl::Status CheckDemoJob(const DemoJob& job) {
   }
   if (job.name == "ctr" && !job.data.empty()) {
     return absl::InvalidArgumentError(
-        "--data: ctr generates its data; docs/data.md shows how to use yours");
+        "--data: ctr generates its data; docs/train/data.md shows how to use "
+        "yours");
   }
   if (job.name != "ctr" &&
       (job.clicks.ids > 0 ||

@@ -52,7 +52,7 @@ absl::Status CheckDemoJob(const DemoJob& job);
 absl::StatusOr<std::string> FindFashionData(const std::string& given);
 
 // Checks that the data is there, and gives the text of the job file
-// (docs/job_file.md).
+// (docs/reference/job_file.md).
 // Errors: INVALID_ARGUMENT  no such job, with a suggestion
 //         NOT_FOUND         the data, with how to install it
 absl::StatusOr<std::string> DemoJobFile(const DemoJob& job);

@@ -26,10 +26,10 @@ void AddTrainingFlags(Config& config, DemoFlags& flags, DemoJob& job) {
   config.Int("workers", job.workers, {1, 64}, "worker processes");
   config.Choice("strategy", job.strategy,
                 {"ps", "allreduce", "hybrid", "gossip", "pipeline", "tensor"},
-                "see docs/strategies.md");
+                "see docs/strategies/strategies.md");
   config
       .Text("sync", flags.sync,
-            "bsp, bsp+1, ssp:2 or async (docs/consistency.md)")
+            "bsp, bsp+1, ssp:2 or async (docs/train/consistency.md)")
       .Unit("POLICY")
       .Default("bsp; async for debgraph");
   config

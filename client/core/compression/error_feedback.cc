@@ -11,7 +11,7 @@ namespace paramo::client {
 
 Status InvalidCompression(std::string message) {
   return {Code::kInvalidArgument, std::move(message),
-          "see docs/compression.md"};
+          "see docs/strategies/compression.md"};
 }
 
 absl::Status ErrorFeedback::Check(const PushPart& part) const {

@@ -49,7 +49,7 @@ struct ConnectOptions {
   // Gets a line when a call has waited for more than 5 s, saying for what.
   // Called from any thread; must not call back. Empty: stderr.
   std::function<void(const std::string& line)> log;
-  // The directory with ca.crt, tls.crt and tls.key (docs/security.md).
+  // The directory with ca.crt, tls.crt and tls.key (docs/operate/security.md).
   // Unset: $PARAMO_TLS_DIR. Empty: no TLS.
   std::optional<std::string> tls_dir = std::nullopt;
 };

@@ -1,4 +1,4 @@
-// Gradient compression for slow links. See docs/compression.md.
+// Gradient compression for slow links. See docs/strategies/compression.md.
 //
 //   auto compressor = PushCompressor::Create("topk:0.01", tensor.size());
 //   const PushPart parts[] = {PushPart(tensor, grads).Compressed(*compressor)};

@@ -1,5 +1,5 @@
 // The keys under which paramo-worker's models `logistic` and `deepfm` store the
-// columns of a data file (docs/data.md).
+// columns of a data file (docs/train/data.md).
 #pragma once
 
 #include <cstdint>

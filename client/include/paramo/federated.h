@@ -1,5 +1,6 @@
 // Federated learning: sites train on their own data, and the cluster aggregates
-// their updates (docs/federated.md). A model is one flat array of floats.
+// their updates (docs/strategies/federated.md). A model is one flat array of
+// floats.
 #pragma once
 
 #include <chrono>
@@ -61,7 +62,8 @@ struct FederationReport {
   std::optional<double> epsilon;             // spent, with `privacy`
   std::map<std::string, uint64_t> rejected;  // contributions, by cause
   std::vector<FederatedRound> history;       // the last 256
-  // What the owner should know, by the causes listed in docs/federated.md.
+  // What the owner should know, by the causes listed in
+  // docs/strategies/federated.md.
   std::map<std::string, std::string> warnings = {};
   std::vector<uint64_t> kept_rounds = {};  // evaluated; Fetch has their models
 

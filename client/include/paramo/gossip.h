@@ -1,5 +1,5 @@
 // Averages a model among peers, without a server or a coordinator. See
-// docs/gossip.md.
+// docs/strategies/gossip.md.
 //
 //   auto peer = Gossip::Listen({.name = "a", .size = 4, .seeds = {seed}}, n);
 //   Status status = (*peer)->Join(model);
@@ -55,7 +55,7 @@ struct GossipOptions {
   // Otherwise, and without seeds, it is loopback.
   std::string listen = {};
   std::string advertise = {};  // host:port; empty = derived from listen
-  std::string tls_dir = {};    // see docs/security.md; empty = plaintext
+  std::string tls_dir = {};  // see docs/operate/security.md; empty = plaintext
   bool insecure_listen = false;
 
   // A waiting call polls this every 20 ms, and fails with CANCELLED on true.

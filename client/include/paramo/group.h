@@ -1,5 +1,6 @@
 // A named group of processes that find each other through the coordinator and
-// run collectives on host memory over a TCP ring. See docs/collectives.md.
+// run collectives on host memory over a TCP ring. See
+// docs/strategies/collectives.md.
 //
 //   auto group = Group::Join(*cluster, {.name = "trainers", .size = 4});
 //   Status status = (*group)->AllReduce(gradient, gradient, ReduceOp::kMean);

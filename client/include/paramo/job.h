@@ -304,7 +304,8 @@ class Job {
 
   // Says what the training thread does from now on, and returns the previous
   // state. Heartbeats carry it, so the coordinator can name the worker that the
-  // others wait for while no step ends (docs/monitoring.md). Sends no request.
+  // others wait for while no step ends (docs/operate/monitoring.md). Sends no
+  // request.
   WorkerState SetState(WorkerState state);
 
   // As of the last heartbeat. kStopped: end after the current step.

@@ -1,4 +1,4 @@
-// Models: named sets of tables with a manifest. See docs/models.md.
+// Models: named sets of tables with a manifest. See docs/train/models.md.
 // Link paramo::client_model.
 //
 // All functions block, may be called from any thread, and can fail with:

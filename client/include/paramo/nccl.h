@@ -1,5 +1,6 @@
-// Collectives on GPU memory through NCCL. See docs/gpu.md, which also says what
-// has been tested. Link paramo::client_nccl; building needs no CUDA toolkit.
+// Collectives on GPU memory through NCCL. See docs/train/gpu.md, which also
+// says what has been tested. Link paramo::client_nccl; building needs no CUDA
+// toolkit.
 #pragma once
 
 #include <chrono>

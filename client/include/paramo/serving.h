@@ -1,5 +1,5 @@
-// Reads published versions of a model from serving replicas (docs/serving.md).
-// Link paramo::client_serving.
+// Reads published versions of a model from serving replicas
+// (docs/serve/serving.md). Link paramo::client_serving.
 #pragma once
 
 #include <chrono>

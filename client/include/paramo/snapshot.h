@@ -1,5 +1,5 @@
 // Snapshots: consistent copies of tables and jobs in a directory or in S3.
-// Link paramo::client_snapshot. See docs/snapshots.md.
+// Link paramo::client_snapshot. See docs/operate/snapshots.md.
 //
 // A `url` is a directory path, file:///PATH or s3://BUCKET/PREFIX. A `name`
 // matches [a-z0-9][a-z0-9._-]{0,127}. All functions block, may be called from
@@ -100,7 +100,7 @@ enum class NewerJobs {
   kKeep,    // with a warning
 };
 
-// How a restore loads its rows (docs/snapshots.md).
+// How a restore loads its rows (docs/operate/snapshots.md).
 struct LoadOptions {
   // Files that this process reads at once, 1 to 256. Each needs about 32 MiB.
   uint32_t threads = 8;

@@ -13,7 +13,7 @@ inline namespace sdk {
 // The arithmetic that turns a row and a gradient into a row.
 struct UpdateRule {
   // "adagrad", "adam", "adamw", "ftrl", "momentum", "nesterov", "rmsprop",
-  // "rowwise_adagrad", "sgd"; docs/rules.md says when to use which.
+  // "rowwise_adagrad", "sgd"; docs/reference/rules.md says when to use which.
   std::string name = "sgd";
   // Hyper-parameters by name ("lr", ...); absent ones take their default.
   // Unknown names and values out of range are refused at creation.
@@ -117,7 +117,7 @@ struct TableSpec {
   // 0.3.0 on the coordinator and on all servers.
   std::string storage = "f32";
   // Beyond this many rows, the least recently trained ones are deleted; 0 = no
-  // limit (docs/tables.md). Sparse tables only. Needs release 0.4.0.
+  // limit (docs/train/tables.md). Sparse tables only. Needs release 0.4.0.
   uint64_t max_rows = 0;
 };
 

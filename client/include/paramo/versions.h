@@ -1,5 +1,5 @@
 // Immutable, numbered versions of a model, and aliases that point to them.
-// Link paramo::client_model. See docs/versions.md.
+// Link paramo::client_model. See docs/serve/versions.md.
 //
 // A `version` argument is a decimal number, an alias or "latest". All functions
 // block, may be called from any thread, and can fail with the errors listed in

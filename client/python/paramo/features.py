@@ -65,7 +65,7 @@ def _shortest(number: float | decimal.Decimal) -> float | decimal.Decimal:
 
 
 def _hash(word: bytes) -> int:
-    """Returns Mix64 of the XXH3-64 hash, as docs/data.md specifies."""
+    """Returns Mix64 of the XXH3-64 hash, as docs/train/data.md specifies."""
     x = (_core.column_key(word, 1) + 0x9E3779B97F4A7C15) % 2**64
     x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9 % 2**64
     x = (x ^ x >> 27) * 0x94D049BB133111EB % 2**64

@@ -1,4 +1,4 @@
-"""Federated learning for PyTorch and NumPy models (docs/federated.md).
+"""Federated learning for PyTorch and NumPy models (docs/strategies/federated.md).
 
 A model is a `torch.nn.Module`, an array, or a list or dict of arrays. Paramo
 changes it in place. `paramo.model_state` defines which tensors are parameters,
@@ -157,7 +157,7 @@ class Federation:
                 pattern, where the default is wrong. The sites follow it.
             site_settings: as for `configure`, from the first round on. Those
                 of the previous `create` do not undo a later `configure`.
-            settings: `sites`, `rounds` and the other keys of docs/federated.md.
+            settings: `sites`, `rounds` and the other keys of docs/strategies/federated.md.
                 `deadline` is in seconds.
 
         Raises:
@@ -469,7 +469,7 @@ def _milliseconds(seconds: Any, name: str) -> int:
 
 def _invalid(message: str) -> InvalidArgument:
     return InvalidArgument(message, action="federation request",
-                           hint="see docs/federated.md")
+                           hint="see docs/strategies/federated.md")
 
 
 def _number(value: Any) -> float:

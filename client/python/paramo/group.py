@@ -309,7 +309,7 @@ class Group:
 
 def _invalid(message: str) -> InvalidArgument:
     return InvalidArgument(message, action="collective",
-                           hint="see docs/collectives.md")
+                           hint="see docs/strategies/collectives.md")
 
 
 def _unsigned(value: Any, name: str, bits: int = 32) -> int:

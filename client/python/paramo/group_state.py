@@ -126,4 +126,4 @@ def _decode(data: NDArray[np.uint8]) -> list[Any]:
         raise InvalidArgument(
             "a state_dict in `state` holds more than tensors, numbers, "
             "strings and containers", action="collective",
-            hint="see docs/collectives.md") from error
+            hint="see docs/strategies/collectives.md") from error

@@ -1,4 +1,4 @@
-"""Models: named sets of tables with a manifest. See docs/models.md.
+"""Models: named sets of tables with a manifest. See docs/train/models.md.
 
 Every operation can raise:
 

@@ -1,4 +1,4 @@
-"""Collective operations on GPU arrays; see docs/gpu.md."""
+"""Collective operations on GPU arrays; see docs/train/gpu.md."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Update rules, first values of rows, and sync policies.
 
-What the rules compute and their parameters' ranges: docs/rules.md.
+What the rules compute and their parameters' ranges: docs/reference/rules.md.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class FTRL(Rule):
 
 @dataclass(frozen=True)
 class Schedule:
-    """A factor on a table's learning rate, by the job's clock (docs/rules.md).
+    """A factor on a table's learning rate, by the job's clock (docs/reference/rules.md).
 
     Attributes:
         kind: "constant", "step" or "cosine".
@@ -209,7 +209,7 @@ class Xavier(Initializer):
 
 @dataclass(frozen=True)
 class Sync:
-    """How far apart a job's workers may be: docs/consistency.md."""
+    """How far apart a job's workers may be: docs/train/consistency.md."""
 
     def text(self) -> str:
         raise NotImplementedError

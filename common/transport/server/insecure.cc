@@ -21,7 +21,7 @@ absl::Status CheckListen(const std::string& listen, bool insecure_listen) {
       listen,
       " can be reached from other machines, and TLS is off: anyone "
       "who reaches it can read and change parameters. Listen on 127.0.0.1, "
-      "set --tls-dir (docs/security.md), or "
+      "set --tls-dir (docs/operate/security.md), or "
       "pass --insecure-listen if the network itself is trusted"));
 }
 

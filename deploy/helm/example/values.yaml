@@ -1,4 +1,4 @@
-# Trains a PyTorch model and serves it. See docs/kubernetes.md.
+# Trains a PyTorch model and serves it. See docs/operate/kubernetes.md.
 snapshots:
   url: s3://models/paramo
   credentialsSecret: s3

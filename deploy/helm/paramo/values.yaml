@@ -1,4 +1,4 @@
-# See docs/kubernetes.md.
+# See docs/operate/kubernetes.md.
 #
 # `server`, `coordinator`, `worker`, `admin` and each group in `serving` also
 # accept these Kubernetes fields: env, volumes, volumeMounts, nodeSelector,

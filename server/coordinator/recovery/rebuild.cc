@@ -49,7 +49,7 @@ absl::Status CheckSameTable(const v1::Table& a, const v1::Table& b) {
       "tables ", a.spec().name(), " and ", b.spec().name(), " both have id ",
       a.id(), ", so the servers come from two branches of this cluster and ",
       "recovering one deletes tables of the other; see \"Two branches\" in "
-      "docs/recovery.md"));
+      "docs/operate/recovery.md"));
 }
 
 absl::Status MergeTables(const States& seen, v1::ClusterState& state) {

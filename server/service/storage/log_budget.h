@@ -1,5 +1,5 @@
 // How much log a server lets accumulate before it flushes rows, slows pushes
-// down, or refuses them. See docs/configuration.md.
+// down, or refuses them. See docs/reference/configuration.md.
 //
 //   unflushed log   0 ... T ...... 1.25 T .......... 2 T
 //                         flushing  pushes are paced  pushes are refused

@@ -1,5 +1,6 @@
 // Drives a real paramo-coordinator with simulated servers and workers, and
-// prints what each phase costs it. docs/sizing.md interprets the figures.
+// prints what each phase costs it. docs/operate/sizing.md interprets the
+// figures.
 #include <cstdio>
 #include <cstdlib>
 #include <ctime>

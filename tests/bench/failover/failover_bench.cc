@@ -3,7 +3,8 @@
 // every shard, kills the server with SIGKILL or runs a command, and tells how
 // long the longest push took before and from then on.
 //
-// The cluster's processes are started by hand (docs/deployment.md); then
+// The cluster's processes are started by hand (docs/operate/deployment.md);
+// then
 //   failover_bench --address 127.0.0.1:7700 --pid PID --megabytes 1000
 //   failover_bench --address 127.0.0.1:7700 --run "paramo server drain 2"
 #include <signal.h>

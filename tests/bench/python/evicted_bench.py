@@ -7,7 +7,7 @@ and one server. The tables' memory budgets set the share. The server runs with
 --direct-reads, so the page cache holds no rows. Data goes under $TMPDIR.
 
 Prints a table, with the fewest misses that the keys allow and the step time
-that docs/sizing.md predicts, and then JSON.
+that docs/operate/sizing.md predicts, and then JSON.
 """
 
 import argparse

@@ -75,7 +75,7 @@ TEST_P(SmokeTest, WritesWholeLines) {
 
   const std::vector<std::string> lines = Lines(name + ".jsonl");
   const std::vector<std::string> docs =
-      Lines(PARAMO_SOURCE_DIR "/docs/benchmarks.md");
+      Lines(PARAMO_SOURCE_DIR "/docs/reference/benchmarks.md");
   EXPECT_GE(lines.size(), 2u);
   for (const std::string& line : lines) {
     SCOPED_TRACE(line);

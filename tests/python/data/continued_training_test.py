@@ -1,4 +1,4 @@
-"""paramo-worker continues, keeps and saves models (docs/data.md)."""
+"""paramo-worker continues, keeps and saves models (docs/train/data.md)."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""Twelve days of paramo-worker on a partitioned folder (docs/data.md)."""
+"""Twelve days of paramo-worker on a partitioned folder (docs/train/data.md)."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""paramo-worker on CSV, Criteo and LIBSVM files (docs/data.md)."""
+"""paramo-worker on CSV, Criteo and LIBSVM files (docs/train/data.md)."""
 
 import bz2
 import gzip

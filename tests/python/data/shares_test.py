@@ -1,4 +1,4 @@
-"""Workers that each read their share of the files (docs/data.md)."""
+"""Workers that each read their share of the files (docs/train/data.md)."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""From files to a model that scores other files (docs/data.md)."""
+"""From files to a model that scores other files (docs/train/data.md)."""
 
 import csv
 import io
@@ -104,7 +104,7 @@ def encode(train, test, numeric, categorical):
     reason="needs the Parquet module",
 )
 def test_the_manual_predicts_ratings_as_well_as_ridge(tmp_path):
-    page = (SOURCE / "docs/data.md").read_text()
+    page = (SOURCE / "docs/train/data.md").read_text()
     with Terminal(tmp_path) as terminal:
         terminal.env["PATH"] += f":{BUILD}/bin"
         terminal.follow(page.split("\n## ")[0])

@@ -16,6 +16,12 @@ from support.rank_pool import rank_environments
 from support.terminal import BUILD, Terminal, check_build_commands
 
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
+MANUAL = [x for x in PAGES if x.parent.name not in ("formats", "internals")]
+
+
+def guide(name):
+    (page,) = (x for x in MANUAL if x.stem == name)
+    return read(page)
 
 
 def anchors(page):
@@ -45,7 +51,7 @@ def terminal(tmp_path):
 
 
 def test_getting_started_runs_in_a_fresh_shell(terminal):
-    terminal.follow(read("docs/getting_started.md"))
+    terminal.follow(read("docs/start/getting_started.md"))
 
 
 def test_the_readme_trains_the_model_of_the_benchmark(terminal):
@@ -78,7 +84,7 @@ assert (len(clicks), optimizer.defaults["lr"]) == (bench["BATCH"], bench["LR"])
 )
 def test_guides_train_with_two_workers(terminal, address, page, mark):
     require(mark.removeprefix("import ") if "import" in mark else "torch")
-    found = blocks(read(f"docs/{page}.md"))
+    found = blocks(guide(page))
     (code,) = (x.code for x in found if mark in x.code)
     shown = "[0, 1, 2, 3]\n" if page == "frameworks" else found[-1].code
     code = f"import torch; torch.manual_seed(0)\n{code}"
@@ -108,7 +114,7 @@ def test_the_frameworks_also_train_the_hybrid(terminal, address, package):
      "versions", "erasing", "retrieval", "data_position"],
 )
 def test_examples_run_against_a_cluster(terminal, page):
-    if "import torch" in read(f"docs/{page}.md"):
+    if "import torch" in guide(page):
         require("torch")
     with PatientCluster() as cluster:
         terminal.env = {
@@ -116,12 +122,12 @@ def test_examples_run_against_a_cluster(terminal, page):
             "PATH": f"{BUILD / 'bin'}:{os.defpath}",
             "PARAMO_ADDRESS": cluster.address,
         }
-        terminal.follow(read(f"docs/{page}.md"))
+        terminal.follow(guide(page))
 
 
 def test_the_daily_guide_trains_each_day_once(terminal, address, tmp_path):
     require("torch")
-    days, program, commands, shown = blocks(read("docs/daily.md"))
+    days, program, commands, shown = blocks(read("docs/train/daily.md"))
     (tmp_path / program.title).write_text(program.code)
     write_torch_python(tmp_path / "python")
     runnable = days, commands, shown
@@ -136,14 +142,14 @@ def test_serving_examples_run_after_the_cluster_stops(terminal):
     require("torch")
     with PatientCluster() as cluster:
         terminal.env = {**os.environ, "PARAMO_ADDRESS": cluster.address}
-        terminal.follow(BLOCK.search(read("docs/versions.md"))[0])
-    terminal.follow(read("docs/serving.md"))
+        terminal.follow(BLOCK.search(read("docs/serve/versions.md"))[0])
+    terminal.follow(read("docs/serve/serving.md"))
 
 
 def test_gossip_examples_run_without_a_cluster(terminal):
     require("torch")
     terminal.env = dict(os.environ)
-    terminal.follow(read("docs/gossip.md"))
+    terminal.follow(read("docs/strategies/gossip.md"))
 
 
 @pytest.mark.parametrize(

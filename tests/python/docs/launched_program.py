@@ -1,4 +1,4 @@
-"""The train.py of docs/launching.md. It trains in each of $PLACEMENTS in turn,
+"""The train.py of docs/train/launching.md. It trains in each of $PLACEMENTS in turn,
 and compares the result with that of one process."""
 
 import copy

@@ -1,4 +1,4 @@
-"""Runs the torchrun recipe of docs/launching.md on two hosts, with TLS."""
+"""Runs the torchrun recipe of docs/train/launching.md on two hosts, with TLS."""
 
 import importlib.util
 import os
@@ -35,7 +35,7 @@ def test_torchrun_trains_on_two_hosts(network, tmp_path):
     launcher = tmp_path / "torchrun"
     launcher.write_text(f'#!/bin/sh\nexec {shlex.join(torchrun())} "$@"\n')
     launcher.chmod(0o755)
-    recipe = blocks(read("docs/launching.md"))[0].code
+    recipe = blocks(read("docs/train/launching.md"))[0].code
     variables = {
         "PATH": f"{tmp_path}:{os.environ['PATH']}",
         "PLACEMENTS": " ".join(PLACEMENTS),

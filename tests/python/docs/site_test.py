@@ -25,7 +25,7 @@ def test_the_site_has_the_manual_the_examples_and_every_name(tmp_path):
 
     index = json.loads((tmp_path / "search/search_index.json").read_text())
     texts = {entry["location"]: entry["text"] for entry in index["docs"]}
-    assert "rollback" in texts["docs/tutorial.html#roll-back"]
+    assert "rollback" in texts["docs/start/tutorial.html#roll-back"]
     exports = read("client/python/paramo/torch/__init__.py").split("__all__")[1]
     for module, names in [
         ("paramo", [*paramo.__all__, "Table.pull"]),

@@ -1,4 +1,4 @@
-"""Follows docs/tutorial.md in one shell, in an empty directory."""
+"""Follows docs/start/tutorial.md in one shell, in an empty directory."""
 
 import contextlib
 import os
@@ -73,7 +73,7 @@ def test_the_tutorial_prints_what_it_shows(tmp_path, capfd):
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
-    page = read("docs/tutorial.md").replace(":7730", f":{port}")
+    page = read("docs/start/tutorial.md").replace(":7730", f":{port}")
     install, *steps = blocks(page)
     assert install.code.startswith("pip install")
 

@@ -61,7 +61,7 @@ def test_every_alert_fires_and_has_a_runbook_entry():
     promtool("test", "rules", cases)
     alerts = re.findall(r"alert: (\w+)", RULES)
     assert set(re.findall(r'alertname="(\w+)', cases.read_text())) == {*alerts}
-    runbook = (SOURCE / "docs/runbook.md").read_text()
+    runbook = (SOURCE / "docs/operate/runbook.md").read_text()
     assert re.findall(r"## (\w+)", runbook) == alerts
 
 

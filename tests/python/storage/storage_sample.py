@@ -41,7 +41,7 @@ def gradient(step):
 
 
 def expected(steps):
-    """Returns the values after `steps` pushes, by docs/rules.md."""
+    """Returns the values after `steps` pushes, by docs/reference/rules.md."""
     dense = 1.0
     adagrad = adam = velocity = squares = m = v = 0.0
     for t in range(1, steps + 1):

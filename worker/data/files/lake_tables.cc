@@ -50,7 +50,7 @@ void LakeTableCheck::CheckFolder(const std::string& folder,
         " table. The worker ignores its log, so it also reads any deleted and "
         "replaced rows; list the live files with the Python package ",
         format.library,
-        " and give that list as \"@live.txt\" (docs/data.md, \"Lake "
+        " and give that list as \"@live.txt\" (docs/train/data.md, \"Lake "
         "tables\")"));
   }
 }

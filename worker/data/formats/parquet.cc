@@ -21,7 +21,7 @@ namespace paramo {
 namespace {
 
 constexpr ModuleAdvice kParquetAdvice = {
-    "-DPARAMO_PARQUET=ON (docs/install.md)",
+    "-DPARAMO_PARQUET=ON (docs/start/install.md)",
     "install that release of Apache Arrow, as with `pip install "
     "paramo[parquet]`, or add its directory to LD_LIBRARY_PATH"};
 

@@ -1,5 +1,5 @@
 // Reads examples from Parquet files, with the same keys and values that the
-// same table gives as CSV (docs/data.md).
+// same table gives as CSV (docs/train/data.md).
 #pragma once
 
 #include <cstdint>

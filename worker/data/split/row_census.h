@@ -1,5 +1,5 @@
 // Counts the distinct rows and ids of the training data, which decide the rule
-// that holds rows out (docs/data.md).
+// that holds rows out (docs/train/data.md).
 #pragma once
 
 #include <cstdint>

@@ -1,4 +1,4 @@
-"""Embeddings and optimizers for PyTorch; see docs/pytorch.md.
+"""Embeddings and optimizers for PyTorch; see docs/train/pytorch.md.
 
 The rest of the package does not import PyTorch.
 """

@@ -1,4 +1,4 @@
-"""Gossip for a PyTorch module; see docs/gossip.md."""
+"""Gossip for a PyTorch module; see docs/strategies/gossip.md."""
 
 from typing import Any
 

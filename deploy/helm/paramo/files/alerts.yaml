@@ -1,4 +1,4 @@
-# Prometheus alert rules, explained in docs/runbook.md. Scrape jobs must have
+# Prometheus alert rules, explained in docs/operate/runbook.md. Scrape jobs must have
 # "paramo" in their names, and the coordinators of a cluster must share one job.
 groups:
   - name: paramo
@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The process cannot be scraped.
-          runbook: docs/runbook.md#paramoprocessdown
+          runbook: docs/operate/runbook.md#paramoprocessdown
       - alert: ParamoNoLeader
         expr: |
           max by (namespace, job) (paramo_coordinator_state_version) == 0
@@ -19,49 +19,49 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No coordinator serves the cluster.
-          runbook: docs/runbook.md#paramonoleader
+          runbook: docs/operate/runbook.md#paramonoleader
       - alert: ParamoShardsOffline
         expr: paramo_coordinator_shards_offline > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: Shards serve neither pulls nor pushes.
-          runbook: docs/runbook.md#paramoshardsoffline
+          runbook: docs/operate/runbook.md#paramoshardsoffline
       - alert: ParamoShardsReadOnly
         expr: paramo_coordinator_shards_read_only > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: Shards have too few replicas to accept pushes.
-          runbook: docs/runbook.md#paramoshardsreadonly
+          runbook: docs/operate/runbook.md#paramoshardsreadonly
       - alert: ParamoShardsUnderReplicated
         expr: paramo_coordinator_shards_under_replicated > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: Shards lack a replica.
-          runbook: docs/runbook.md#paramoshardsunderreplicated
+          runbook: docs/operate/runbook.md#paramoshardsunderreplicated
       - alert: ParamoServerSick
         expr: paramo_coordinator_servers_sick > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: A server is up but stalled, isolated or unreachable for clients.
-          runbook: docs/runbook.md#paramoserversick
+          runbook: docs/operate/runbook.md#paramoserversick
       - alert: ParamoLinkBroken
         expr: paramo_coordinator_links_broken > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: Two servers cannot replicate with each other.
-          runbook: docs/runbook.md#paramolinkbroken
+          runbook: docs/operate/runbook.md#paramolinkbroken
       - alert: ParamoZoneCritical
         expr: paramo_coordinator_zones_critical > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: The loss of one zone would stop training.
-          runbook: docs/runbook.md#paramozonecritical
+          runbook: docs/operate/runbook.md#paramozonecritical
       - alert: ParamoServerSlow
         # The typical value is the median, or the lower one of two.
         expr: |
@@ -72,7 +72,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Server {{ $labels.server }} answers much more slowly than its peers.
-          runbook: docs/runbook.md#paramoserverslow
+          runbook: docs/operate/runbook.md#paramoserverslow
       - alert: ParamoLinkSlow
         # A link is compared with the probes of its target and with the sender's other links.
         expr: |
@@ -85,7 +85,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The link to server {{ $labels.server }} is much slower than the others.
-          runbook: docs/runbook.md#paramolinkslow
+          runbook: docs/operate/runbook.md#paramolinkslow
       - alert: ParamoDiskSlow
         # A server without recent writes reports NaN, which >= 0 leaves out.
         expr: |
@@ -96,14 +96,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The server's disk is much slower than those of its peers.
-          runbook: docs/runbook.md#paramodiskslow
+          runbook: docs/operate/runbook.md#paramodiskslow
       - alert: ParamoTableCrowdsServer
         expr: max_over_time(paramo_table_crowding[1m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Table {{ $labels.table }} takes the server's {{ $labels.resource }} and slows other tables down.
-          runbook: docs/runbook.md#paramotablecrowdsserver
+          runbook: docs/operate/runbook.md#paramotablecrowdsserver
       - alert: ParamoRequestsFailing
         # The range bridges the gaps between failures of clients that restart.
         expr: max_over_time(paramo_requests_failing[1m]) > 0
@@ -111,77 +111,77 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The server refuses valid requests or does not answer them.
-          runbook: docs/runbook.md#paramorequestsfailing
+          runbook: docs/operate/runbook.md#paramorequestsfailing
       - alert: ParamoWorkStalled
         expr: max_over_time(paramo_work_stalled[1m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Background work keeps failing or makes no progress.
-          runbook: docs/runbook.md#paramoworkstalled
+          runbook: docs/operate/runbook.md#paramoworkstalled
       - alert: ParamoReplicasDamaged
         expr: paramo_damaged_shards > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The server has damaged replicas that are not repaired yet.
-          runbook: docs/runbook.md#paramoreplicasdamaged
+          runbook: docs/operate/runbook.md#paramoreplicasdamaged
       - alert: ParamoServerOutOfReach
         expr: paramo_coordinator_servers_out_of_reach > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A server does not respond at its advertised address.
-          runbook: docs/runbook.md#paramoserveroutofreach
+          runbook: docs/operate/runbook.md#paramoserveroutofreach
       - alert: ParamoJobHeldUp
         expr: paramo_coordinator_jobs_held_up > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The workers of a job wait for a slow or hung worker.
-          runbook: docs/runbook.md#paramojobheldup
+          runbook: docs/operate/runbook.md#paramojobheldup
       - alert: ParamoSnapshotTooOld
         expr: paramo_coordinator_snapshot_age_seconds > 26 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The newest snapshot is over 26 hours old.
-          runbook: docs/runbook.md#paramosnapshottooold
+          runbook: docs/operate/runbook.md#paramosnapshottooold
       - alert: ParamoSnapshotScheduleFailing
         expr: paramo_coordinator_snapshot_schedules_failing > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: Scheduled snapshots fail.
-          runbook: docs/runbook.md#paramosnapshotschedulefailing
+          runbook: docs/operate/runbook.md#paramosnapshotschedulefailing
       - alert: ParamoMemoryHigh
         expr: paramo_resident_memory_bytes / paramo_memory_limit_bytes > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: The server uses over 90% of its memory limit.
-          runbook: docs/runbook.md#paramomemoryhigh
+          runbook: docs/operate/runbook.md#paramomemoryhigh
       - alert: ParamoFlushFailing
         expr: increase(paramo_flush_failures[5m]) > 0
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: The server cannot write rows to disk.
-          runbook: docs/runbook.md#paramoflushfailing
+          runbook: docs/operate/runbook.md#paramoflushfailing
       - alert: ParamoDiskFull
         expr: paramo_disk_full > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: The server refuses pushes because its disk is full.
-          runbook: docs/runbook.md#paramodiskfull
+          runbook: docs/operate/runbook.md#paramodiskfull
       - alert: ParamoTableFillsServer
         expr: paramo_largest_table_fill > 0.75
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: The server is nearly full; its largest table is {{ $labels.table }}.
-          runbook: docs/runbook.md#paramotablefillsserver
+          runbook: docs/operate/runbook.md#paramotablefillsserver
       - alert: ParamoStoragePressureHigh
         # The pressure rises and falls with each flush, so the rule averages it.
         expr: avg_over_time(paramo_storage_pressure[5m]) > 0.5
@@ -189,21 +189,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The server slows pushes down because storage cannot keep up.
-          runbook: docs/runbook.md#paramostoragepressurehigh
+          runbook: docs/operate/runbook.md#paramostoragepressurehigh
       - alert: ParamoCertificateExpiring
         expr: paramo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A certificate expires within 14 days.
-          runbook: docs/runbook.md#paramocertificateexpiring
+          runbook: docs/operate/runbook.md#paramocertificateexpiring
       - alert: ParamoCertificateReloadFailing
         expr: paramo_tls_reload_failing > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: New TLS files are unusable.
-          runbook: docs/runbook.md#paramocertificatereloadfailing
+          runbook: docs/operate/runbook.md#paramocertificatereloadfailing
   # These concern the processes of `paramo serve`, which are not part of the cluster.
   - name: paramo-serving
     rules:
@@ -213,14 +213,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The serving process cannot follow its alias, or cannot answer some requests.
-          runbook: docs/runbook.md#paramoservingunhealthy
+          runbook: docs/operate/runbook.md#paramoservingunhealthy
       - alert: ParamoServingVersionStale
         expr: paramo_serve_version_age_seconds > 26 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The version that is served is over 26 hours old.
-          runbook: docs/runbook.md#paramoservingversionstale
+          runbook: docs/operate/runbook.md#paramoservingversionstale
       - alert: ParamoServingErrors
         # A single failure leaves the range before the delay has passed.
         expr: |
@@ -230,7 +230,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Over 1% of the {{ $labels.method }} requests fail, are refused or miss their deadline.
-          runbook: docs/runbook.md#paramoservingerrors
+          runbook: docs/operate/runbook.md#paramoservingerrors
       - alert: ParamoServingSlow
         expr: |
           histogram_quantile(0.99, rate(paramo_serve_request_seconds_bucket{method="Lookup"}[3m])) > 0.1
@@ -239,7 +239,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Over 1% of the {{ $labels.method }} requests are slow.
-          runbook: docs/runbook.md#paramoservingslow
+          runbook: docs/operate/runbook.md#paramoservingslow
       - alert: ParamoServingRecallLow
         # The process estimates its recall from a sample, so the rule averages it and allows a margin.
         # The estimate does not matter while the process answers by exact scans, or is idle.
@@ -250,4 +250,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Searches of {{ $labels.table }} find fewer of the best rows than the target.
-          runbook: docs/runbook.md#paramoservingrecalllow
+          runbook: docs/operate/runbook.md#paramoservingrecalllow

@@ -1,4 +1,4 @@
-// The job file keys of docs/data.md, and keys of the wrong type or name.
+// The job file keys of docs/train/data.md, and keys of the wrong type or name.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 

@@ -75,12 +75,12 @@ TEST(JobFile, ReadsEveryKey) {
 }
 
 TEST(JobFile, TheExampleOfTheReferenceIsValid) {
-  std::ifstream page(PARAMO_SOURCE_DIR "/docs/job_file.md");
+  std::ifstream page(PARAMO_SOURCE_DIR "/docs/reference/job_file.md");
   std::string line, example;
   while (std::getline(page, line)) {
     if (line.rfind("    ", 0) == 0) example += line.substr(4) + "\n";
   }
-  auto job = ParseJobFile(example, "docs/job_file.md");
+  auto job = ParseJobFile(example, "docs/reference/job_file.md");
   ASSERT_TRUE(job.ok()) << job.status() << "\n" << example;
   EXPECT_EQ(job->job, "fashion");
 }

@@ -40,7 +40,7 @@ class ExternalOptimizer(RunOptimizer):
 
     `distribute(..., dense="external")` makes it, on all ranks of the default
     process group. DDP, FSDP2, tensor parallelism and pipelining keep the dense
-    layers, and the program keeps its checkpoints; see docs/from_ddp.md.
+    layers, and the program keeps its checkpoints; see docs/start/from_ddp.md.
 
     All ranks call `step`, `batches`, `mean`, `load_state_dict`, `checkpoint`,
     `publish` and `close` together. `rank` and `size` count the parts into which

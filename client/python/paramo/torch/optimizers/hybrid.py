@@ -62,7 +62,7 @@ class HybridOptimizer(ReplicatedOptimizer):
         if given:
             raise invalid(
                 f'dense="allreduce" does not support {given[0]}',
-                "see the hybrid in docs/collectives.md",
+                "see the hybrid in docs/strategies/collectives.md",
             )
         options.update(existing=existing, checkpoint_steps=checkpoint_steps)
         super().__init__(model, optimizer, cluster, **options)

@@ -308,7 +308,7 @@ def _check_arguments(
     if unknown := network.keys() - _GROUP_OPTIONS:
         raise invalid(
             f"{min(unknown)}= is not an option of replicated training",
-            "see docs/collectives.md",
+            "see docs/strategies/collectives.md",
         )
     tables = any(id(p) in by_handle for p in model.parameters())
     if tables and not policy.has_tables:
