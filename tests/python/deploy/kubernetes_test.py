@@ -129,6 +129,7 @@ def nodes(tmp_path_factory):
                     "kubernetes.io/hostname": name,
                     "topology.kubernetes.io/zone": name[0]}},
                 "status": {"capacity": {"cpu": 64, "memory": "256Gi",
+                                        "ephemeral-storage": "1Ti",
                                         "pods": 100}}})
         api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", {
             "metadata": {"name": "local", "annotations": {
@@ -637,6 +638,13 @@ def test_serving_pods_outlast_a_store_outage_and_allow_drains():
     budgets = rendered(settings, "PodDisruptionBudget")
     assert {name for name, budget in budgets.items()
             if budget.get("unhealthyPodEvictionPolicy")} == {"-serve-a"}
+
+
+def test_a_small_limit_of_scratch_space_replaces_the_default_request():
+    settings = ("snapshots.url=s3://b/p,"
+                "serving.a.resources.limits.ephemeral-storage=1Gi")
+    pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]["spec"]
+    assert pod["containers"][0]["resources"]["requests"] == {"cpu": "500m"}
 
 
 BUILT_IN = "worker.job.job=j,worker.job.workers=1"

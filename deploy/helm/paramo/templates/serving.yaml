@@ -9,7 +9,11 @@
   "copies" 2
   "antiAffinity" "preferred"
   "startupSeconds" 3600
-  "resources" (dict "requests" (dict "cpu" "500m" "ephemeral-storage" "4Gi") "limits" (dict "memory" "2Gi")) }}
+  "resources" (dict "requests" (dict "cpu" "500m") "limits" (dict "memory" "2Gi")) }}
+{{- /* A limit is its own default request, and must not be below the request. */}}
+{{- if not (dig "resources" "limits" "ephemeral-storage" "" $given) }}
+{{- $_ := set $defaults.resources.requests "ephemeral-storage" "4Gi" }}
+{{- end }}
 {{- $values := mergeOverwrite $defaults (deepCopy $given) }}
 {{- $component := print "serve-" $group }}
 {{- $name := print (include "paramo.name" $) "-" $component }}
