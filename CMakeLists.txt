@@ -6,7 +6,7 @@ string(REGEX MATCH "[0-9]+\\.[0-9]+\\.[0-9]+" version "${version}")
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS common/base/build.h)
 project(paramo VERSION ${version} LANGUAGES NONE)
 
-list(APPEND CMAKE_MODULE_PATH ${PROJECT_SOURCE_DIR}/deploy/cmake)
+list(APPEND CMAKE_MODULE_PATH ${PROJECT_SOURCE_DIR}/deploy/packaging/cmake)
 include(paramo_preflight)     # under pip, lists the missing packages
 enable_language(CXX)
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache

@@ -172,7 +172,7 @@ install_arrow() {
 # that several tests use.
 install_python_tools() {
   local requirements=$root/deploy/requirements.txt wanted
-  local torchrec=$root/deploy/requirements-torchrec.txt
+  local torchrec=$root/deploy/dev/requirements-torchrec.txt
   wanted=$(/usr/bin/python3 --version && cat "$requirements" "$torchrec")
   [ "$wanted" != "$(cat "$venv/installed" 2>/dev/null)" ] || return 0
   say "installing PyTorch and other test tools into $venv (about 5 GB)"

@@ -22,9 +22,9 @@ jobs:
         with:
           init-shell: none
       - run: deploy/wheel
-      - name: Allow the user namespace of deploy/check_wheel
+      - name: Allow the user namespace of deploy/dev/check_wheel
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: deploy/check_wheel
+      - run: deploy/dev/check_wheel
       - uses: actions/upload-artifact@v4
         with:
           name: wheel

@@ -2,9 +2,9 @@
 //
 // libcurl needs thirty other libraries, whose loading is a third of a program's
 // start, and few tests use it. Only builds with tests link this file; see
-// deploy/cmake/paramo_quick_start.cmake. If a program calls a function that is
-// missing here, the linker adds libcurl again and the program starts as slowly
-// as a distributed one.
+// deploy/packaging/cmake/paramo_quick_start.cmake. If a program calls a
+// function that is missing here, the linker adds libcurl again and the program
+// starts as slowly as a distributed one.
 #include <curl/curl.h>
 #include <dlfcn.h>
 

@@ -94,5 +94,5 @@ foreach(file ${files} ${position_files} ${external_files})
 endforeach()
 paramo_soak_test(federated COMMAND ${soak} federated/federated_fault_test.py
   federated/federated_worker_test.py)
-paramo_soak_test(upgrade LABEL upgrade COMMAND ${PROJECT_SOURCE_DIR}/deploy/upgrade)
-paramo_soak_test(torch_oldest LABEL oldest COMMAND ${PROJECT_SOURCE_DIR}/deploy/oldest_torch)
+paramo_soak_test(upgrade LABEL upgrade COMMAND ${PROJECT_SOURCE_DIR}/deploy/dev/upgrade)
+paramo_soak_test(torch_oldest LABEL oldest COMMAND ${PROJECT_SOURCE_DIR}/deploy/dev/oldest_torch)

@@ -1,4 +1,4 @@
-"""Uses the installed wheel. deploy/check_wheel runs this in its sandbox."""
+"""Uses the installed wheel. deploy/dev/check_wheel runs this in a sandbox."""
 
 import importlib.metadata
 import itertools

@@ -1,4 +1,4 @@
-"""Clusters that mix this build with the last release; run by deploy/upgrade.
+"""Clusters of this build and the last release; run by deploy/dev/upgrade.
 
 PARAMO_RELEASED_BUILD names the build directory of the release, with its
 coordinator, server and Python package.

@@ -105,7 +105,8 @@ def test_grouped_sources_build_and_are_all_linted(repository):
         write(f"{name}.cc",
               f"static double {helper}(int n) {{ return 1.0 * (n / 2); }}\n")
     write("CMakeLists.txt", "cmake_minimum_required(VERSION 3.22)\n"
-          f"project(p CXX)\ninclude({SOURCE}/deploy/cmake/paramo_unity.cmake)\n"
+          "project(p CXX)\n"
+          f"include({SOURCE}/deploy/packaging/cmake/paramo_unity.cmake)\n"
           "add_library(p a.cc b.cc c.cc)\n_paramo_unity(p)\n")
     run("cmake", "-Bbuild", "-GNinja",
         "-DCMAKE_EXPORT_COMPILE_COMMANDS=ON").check_returncode()
@@ -149,7 +150,7 @@ def test_skips_are_listed_and_only_gpu_tests_may_skip_under_ci(
           f'add_test({name} "{sys.executable}" -m pytest -rs a_test.py)\n'
           f"add_test({name}.cc cat gtest.txt)\n")
     run("ctest").check_returncode()
-    done = run(sys.executable, SOURCE / "deploy/checks/skips.py",
+    done = run(sys.executable, SOURCE / "deploy/dev/checks/skips.py",
                "Testing/Temporary/LastTest.log", CI=ci)
     assert f"skipped in {name}: a_test.py:3: no device" in done.stdout
     assert f"skipped in {name}.cc: b_test.cc:7: no root" in done.stdout

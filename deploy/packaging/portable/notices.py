@@ -29,7 +29,8 @@ DEBIAN_PACKAGES = ("libjs-chart.js",)
 INTRODUCTION = """\
 This wheel contains code of the projects below. Each folder has the project's
 licence and, for a package of conda-forge, the recipe that locates its source.
-The files and symbols in paramo.libs were renamed by deploy/portable/bundle.py.
+The files and symbols in paramo.libs were renamed by
+deploy/packaging/portable/bundle.py.
 
 """
 

@@ -30,7 +30,7 @@ plugins:
   - mkdocstrings:
       handlers:
         python:
-          paths: [../../client/python]
+          paths: [../../../client/python]
           options:
             allow_inspection: false
             docstring_options: {warnings: false, returns_multiple_items: false}

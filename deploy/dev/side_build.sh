@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# Builds of a commit outside the checkout, for deploy/sanitize, deploy/upgrade
-# and deploy/debian13. Their paths are fixed, so a second run compiles only what
-# changed. Sourced, not run.
+# Builds of a commit outside the checkout, for deploy/wheel and the slow checks.
+# Their paths are fixed, so a second run compiles only what changed.
+# Sourced, not run.
 # shellcheck source=deploy/lib.sh
-. "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 # use_directory NAME  sets work and log, and waits for other users of them.
 use_directory() {

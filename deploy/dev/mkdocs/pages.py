@@ -13,7 +13,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.exceptions import PluginError
 from mkdocs.structure.files import File, Files
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ["paramo.torch", "paramo"]
 MODULES = [*PACKAGES, "paramo.federated", "paramo.snapshot"]
 CODE_OR_LINK = re.compile(r"^```.*?^```$|\]\(([^):#\s]+)", re.M | re.S)

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# What deploy/wheel and deploy/check_wheel have in common. Sourced, not run.
-# shellcheck source=deploy/side_build.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../side_build.sh"
+# Shared by deploy/wheel and deploy/dev/check_wheel. Sourced, not run.
+# shellcheck source=deploy/dev/side_build.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../dev/side_build.sh"
 
 python_versions=(3.10 3.11 3.12 3.13)
 

@@ -39,9 +39,10 @@ install(FILES ${PROJECT_BINARY_DIR}/paramo-config-version.cmake
 install(DIRECTORY client/include/paramo TYPE INCLUDE COMPONENT sdk)
 install(DIRECTORY proto/paramo DESTINATION ${CMAKE_INSTALL_DATADIR}/paramo/proto COMPONENT sdk)
 
-install(FILES deploy/systemd/paramo-coordinator.service deploy/systemd/paramo-server.service
+set(units deploy/packaging/systemd)
+install(FILES ${units}/paramo-coordinator.service ${units}/paramo-server.service
   DESTINATION lib/systemd/system COMPONENT systemd)
-install(FILES deploy/systemd/paramo.conf DESTINATION lib/sysusers.d COMPONENT systemd)
+install(FILES ${units}/paramo.conf DESTINATION lib/sysusers.d COMPONENT systemd)
 install(FILES deploy/helm/paramo/files/alerts.yaml
   DESTINATION ${CMAKE_INSTALL_DATADIR}/paramo COMPONENT runtime)
 
