@@ -573,6 +573,28 @@ def test_a_rollback_works_once_a_recreated_job_is_deleted(release):
     assert worker["image"] == "paramo:first"
 
 
+def test_a_deployment_replaces_evicted_workers_at_once(release):
+    def workers():
+        return {pod["metadata"]["name"] for pod in release.api.get(
+            f"{release.path}/pods?labelSelector="
+            "app.kubernetes.io/component=worker")["items"]
+            if "deletionTimestamp" not in pod["metadata"]}
+
+    release.apply(worker={"kind": "Deployment", "image": "shop:1",
+                          "command": ["train"]})
+    # A Job would wait ten minutes after the seventh eviction.
+    for _ in range(8):
+        [name] = wait_until(workers)
+        release.api.call("POST", f"{release.path}/pods/{name}/eviction", {
+            "apiVersion": "policy/v1", "kind": "Eviction",
+            "metadata": {"name": name}})
+
+    # An upgrade changes neither the pods nor their PARAMO_LAUNCH.
+    release.apply(image={"tag": "next"})
+    _, deployment = release.items("apps", "deployments")
+    assert deployment["metadata"]["generation"] == 1
+
+
 def render(settings, values=""):
     return subprocess.run(
         ["helm", "template", "ads", CHART, "--set", settings, "--values", "-"],
@@ -715,6 +737,31 @@ def test_half_of_the_grace_period_is_left_for_the_save(settings, seconds):
     assert "PARAMO_LAUNCH" in found and "PARAMO_RUN" not in found
 
 
+def test_a_deployments_worker_runs_once_and_gets_sigterm():
+    sets = rendered(f"{OWN},worker.kind=Deployment", "Deployment")
+    del sets["-admin"]
+    [[worker]] = (x["template"]["spec"]["containers"] for x in sets.values())
+    *shell, program = worker["command"]
+    assert program == "train"
+    [launch] = (x for x in worker["env"] if x["name"] == "PARAMO_LAUNCH")
+    assert launch["value"]
+
+    def stop_after_a_line(script):
+        with subprocess.Popen([*shell, sys.executable, "-Suc", script],
+                              stdout=subprocess.PIPE, text=True) as process:
+            line = process.stdout.readline()
+            process.terminate()
+            return line, process.wait(TIMEOUT)
+
+    assert subprocess.call([*shell, "sh", "-c", "exit 3"], timeout=TIMEOUT) == 3
+    line, status = stop_after_a_line("pass")
+    assert "has finished" in line and status == 143
+    assert stop_after_a_line(
+        "import signal as s; s.pthread_sigmask(s.SIG_BLOCK, [s.SIGTERM]);"
+        "print('training'); s.sigwait([s.SIGTERM]); raise SystemExit(7)"
+    ) == ("training\n", 7)
+
+
 def test_released_values_keep_their_job():
     assert list(rendered(BUILT_IN, "Job")) == ["-worker-0466b271"]  # of 0.3.0
 
@@ -764,6 +811,7 @@ def test_images_and_switches_are_rendered_usably(settings, image):
     ("snapshots.url=s3://a,snapshots.claim=b", "only one of"),
     ("tls.source=cert-manager", "needs tls.issuerRef.name"),
     ("worker.job.epochs=1", "worker.job.workers is required"),
+    (f"{OWN},worker.kind=StatefulSet", "kind"),
     ("worker.command={train}", "needs worker.image"),
     (f"{OWN},{BUILT_IN}", "are for the built-in worker"),
     (f"{BUILT_IN},worker.run=a", "worker.run is for worker.command"),

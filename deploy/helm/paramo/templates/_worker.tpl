@@ -2,6 +2,29 @@
 {{ .Values.worker.terminationGracePeriodSeconds | default 120 | int }}
 {{- end }}
 
+{{/* A Job is immutable, so other `worker` values give it another name. */}}
+{{- define "paramo.workerSuffix" -}}
+worker-{{ toJson .Values.worker | sha256sum | trunc 8 }}
+{{- end }}
+
+{{/* Takes the root, and begins the list `command`. A Deployment restarts a
+container that succeeds, so there a shell outlives the program. */}}
+{{- define "paramo.workerCommand" -}}
+command:
+{{- if eq (.Values.worker.kind | default "Job") "Deployment" }}
+  - sh
+  - -c
+  - |
+    trap 'kill $!; wait $!; exit $?' TERM
+    "$@" &
+    wait $! || exit
+    sleep 2147483647 &
+    echo "the worker has finished; this pod idles until the Deployment is removed"
+    wait $!
+  - worker
+{{- end }}
+{{- end }}
+
 {{/* The two kinds of worker container. Each takes the root, and ends with the
 volume mounts. */}}
 
@@ -11,8 +34,8 @@ volume mounts. */}}
 {{- with $worker.gpus }}
   {{- $_ := set $flags "device" (print "cuda:" (until (int .) | join ",")) }}
 {{- end -}}
-# A pod that starts after the end must not train the model again.
-command:
+{{ include "paramo.workerCommand" . }}
+  # A pod that starts after the end must not train the model again.
   - sh
   - -c
   - |
@@ -40,6 +63,11 @@ $(NAME) in a variable's value, and turns $$ into $. */}}
 {{- /* The step may take half of the grace period, and the save the rest. */}}
 {{- $grace := div (include "paramo.workerGrace" .) 2 | max 1 }}
 {{- $launch := dict "fieldRef" (dict "fieldPath" "metadata.labels['batch.kubernetes.io/controller-uid']") }}
+{{- /* A Deployment's pods have no uid in common. Later upgrades keep the pod
+spec, and with it this revision. */}}
+{{- if eq ($worker.kind | default "Job") "Deployment" }}
+  {{- $launch = printf "%s-%d" (include "paramo.workerSuffix" .) .Release.Revision }}
+{{- end }}
 {{- /* The image is read-only and may not know the pod's user, but PyTorch needs
 a home and a user name for its caches. */}}
 {{- $defaults := dict
@@ -57,6 +85,9 @@ a home and a user name for its caches. */}}
   {{- $key := kindIs "map" $value | ternary "valueFrom" "value" }}
   {{- if $value }}{{ $env = prepend $env (dict "name" $name $key $value) }}{{ end }}
 {{- end -}}
-command: {{ toJson $worker.command }}
+{{ include "paramo.workerCommand" . }}
+  {{- range $worker.command }}
+  - {{ toJson . }}
+  {{- end }}
 {{ include "paramo.container" (list . (set $worker "env" $env) "worker") }}
 {{- end }}

@@ -1,9 +1,12 @@
 {{- if or .Values.worker.job .Values.worker.command }}
 {{- $this := list . "worker" }}
 {{- $worker := .Values.worker }}
-{{- /* A Job is immutable, so other `worker` values give it another name. */}}
-{{- $suffix := print "worker-" (toJson $worker | sha256sum | trunc 8) }}
+{{- $suffix := include "paramo.workerSuffix" . }}
 {{- $name := print (include "paramo.name" .) "-" $suffix }}
+{{- $kind := $worker.kind | default "Job" }}
+{{- $api := eq $kind "Job" | ternary "batch/v1" "apps/v1" }}
+{{- $count := dig "replicas" 1 $worker }}
+{{- if $worker.job }}{{ $count = required "worker.job.workers is required" $worker.job.workers }}{{ end }}
 {{- /* NCCL and PyTorch's DataLoader need more than the default 64 MiB. */}}
 {{- $shm := or $worker.gpus $worker.command }}
 {{- range $worker.volumeMounts }}{{ if eq .mountPath "/dev/shm" }}{{ $shm = false }}{{ end }}{{ end }}
@@ -15,17 +18,21 @@ data:
   job.yaml: | {{- toYaml $worker.job | nindent 4 }}
 ---
 {{- end }}
-apiVersion: batch/v1
-kind: Job
+apiVersion: {{ $api }}
+kind: {{ $kind }}
 metadata: {{- include "paramo.metadata" (list . $suffix) | nindent 2 }}
 spec:
-  # Without `completions`, no pod is created once one has succeeded.
-  {{- if $worker.command }}
-  parallelism: {{ dig "replicas" 1 $worker }}
+  {{- if eq $kind "Deployment" }}
+  replicas: {{ $count }}
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{- include "paramo.selector" $this | nindent 6 }}
   {{- else }}
-  parallelism: {{ required "worker.job.workers is required" $worker.job.workers }}
-  {{- end }}
+  # Without `completions`, no pod is created once one has succeeded.
+  parallelism: {{ $count }}
   backoffLimit: {{ int $worker.backoffLimit }}
+  # An ignored failure still doubles the delay before the next pod, up to ten
+  # minutes (Kubernetes issue 130881). A Deployment has no such delay.
   podFailurePolicy:
     rules:
       - action: Ignore
@@ -36,14 +43,15 @@ spec:
       {{- end }}
       - action: FailJob  # Invalid flags or an invalid job file.
         onExitCodes: {operator: In, values: [2, 78]}
+  {{- end }}
   template:
     metadata: {{- include "paramo.podMetadata" $this | nindent 6 }}
     {{- /* Upgrading the cluster must not run a finished job again. */}}
-    {{- with lookup "batch/v1" "Job" .Release.Namespace $name }}
+    {{- with lookup $api $kind .Release.Namespace $name }}
     spec: {{- toYaml .spec.template.spec | nindent 6 }}
     {{- else }}
     spec:
-      restartPolicy: Never
+      restartPolicy: {{ eq $kind "Job" | ternary "Never" "Always" }}
       terminationGracePeriodSeconds: {{ include "paramo.workerGrace" . }}
       {{- if $worker.command }}
       # As process 1, a program would ignore SIGTERM until its first step.
