@@ -30,16 +30,10 @@ target_link_options(paramo_python PRIVATE -Wl,--exclude-libs,ALL)
 set(package ${PROJECT_BINARY_DIR}/python/paramo)
 set_target_properties(paramo_python PROPERTIES
   OUTPUT_NAME _core LIBRARY_OUTPUT_DIRECTORY ${package})
-file(GLOB files CONFIGURE_DEPENDS paramo/*.py paramo/*.pyi paramo/py.typed)
-foreach(file ${files})
-  get_filename_component(name ${file} NAME)
-  file(MAKE_DIRECTORY ${package})
-  file(CREATE_LINK ${file} ${package}/${name} SYMBOLIC)
-endforeach()
 file(REMOVE ${package}/torch.py)  # the link that a build of 0.1.0 leaves
 file(REMOVE_RECURSE ${package}/torch)  # it may link to files that have moved
 file(GLOB_RECURSE files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paramo
-  paramo/calls/*.py paramo/torch/*.py)
+  paramo/*.py paramo/*.pyi paramo/py.typed)
 foreach(file ${files})
   get_filename_component(folder ${package}/${file} DIRECTORY)
   file(MAKE_DIRECTORY ${folder})
@@ -49,4 +43,6 @@ if(PARAMO_HAS_NCCL)
   file(CREATE_LINK ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/libparamo_nccl.so
     ${package}/libparamo_nccl.so SYMBOLIC)
 endif()
-install(TARGETS paramo_python LIBRARY DESTINATION paramo COMPONENT python EXCLUDE_FROM_ALL)
+add_dependencies(paramo_python paramo_cpu)  # for _processor.py
+install(TARGETS paramo_python paramo_cpu
+  LIBRARY DESTINATION paramo COMPONENT python EXCLUDE_FROM_ALL)

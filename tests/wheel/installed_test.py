@@ -74,6 +74,15 @@ def test_a_program_has_the_version_of_the_package(suffix):
     assert paramo.__version__ in run("paramo" + suffix, "--version").split()
 
 
+def test_the_package_has_every_module_and_the_processor_check():
+    def modules(folder):
+        return {path.relative_to(folder) for path in folder.rglob("*.py")}
+
+    package = Path(paramo.__file__).parent
+    assert modules(package) == modules(SOURCE / "client/python/paramo")
+    assert (package / "libparamo_cpu.so").exists()
+
+
 def test_the_recommender_of_the_readme_learns():
     readme = (SOURCE / "README.md").read_text()
     program = re.findall("```python\n(.*?)```", readme, re.DOTALL)[0]

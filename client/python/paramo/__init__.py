@@ -8,6 +8,7 @@
 (3, 16)
 """
 
+from paramo import _processor  # noqa: F401  # must precede _core
 from paramo import _core
 from paramo.cluster import Cluster, connect
 from paramo.compression import CompressedAllReduce

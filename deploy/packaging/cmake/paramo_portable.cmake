@@ -11,6 +11,8 @@ foreach(target ${programs} paramo-bench ${modules})  # from paramo_install.cmake
     add_dependencies(portable ${target})
   endif()
 endforeach()
+add_dependencies(portable paramo_cpu)
+install(TARGETS paramo_cpu DESTINATION paramo COMPONENT portable EXCLUDE_FROM_ALL)
 
 get_target_property(sources paramo_python SOURCES)
 list(TRANSFORM sources PREPEND client/python/)

@@ -29,7 +29,7 @@ endif()
 # Rows must come out bit-identical on every replica, so the compiler may not
 # fuse a*b+c on its own (-ffp-contract=off), and every rule uses an explicit
 # fused multiply-add, which x86-64-v3 guarantees (AVX2 + FMA). Binaries check
-# the processor at start (common/base/cpu.h).
+# the processor at start (common/base/cpu_guard.cc).
 add_compile_options(-ffp-contract=off)
 if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64")
   add_compile_options(-march=x86-64-v3)

@@ -113,6 +113,7 @@ def test_the_files_of_the_wheel_train(tmp_path):
         run("cmake", "--install", BUILD, "--prefix", tmp_path,
             "--component", part)
     assert run(sys.executable, "-c", PYTHON_TRAINER) == FITTED
+    assert Path("paramo/libparamo_cpu.so").exists()
 
 
 def test_the_chart_and_the_module_have_the_version_of_the_programs():
