@@ -2,45 +2,21 @@
 
 import contextlib
 import ctypes
+import functools
 import itertools
 import threading
-import traceback
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
 
 import paramo
+from paramo.check_gpu.collectives import run_ranks
+from paramo.check_gpu.runtime import GpuArray
 from paramo.nccl_link import NcclLink
 
-MEMCPY_ON_DEVICE, MEMCPY_DEFAULT = 3, 4
+MEMCPY_ON_DEVICE = 3
 NCCL_SYSTEM_ERROR, NCCL_REMOTE_ERROR = 2, 6
-
-
-class GpuArray:
-    """A copy of `values` on the thread's current GPU."""
-
-    def __init__(self, cuda, values, dtype="f4"):
-        self._cuda = cuda
-        self._host = np.array(values, dtype)
-        self._bytes = ctypes.c_size_t(self._host.nbytes)
-        self._data = ctypes.c_void_p()
-        assert cuda.cudaMalloc(ctypes.byref(self._data), self._bytes) == 0
-        self._copy(self._data, self._host.ctypes)
-        self.__cuda_array_interface__ = {
-            **self._host.__array_interface__,
-            "data": (self._data.value or 0, False),
-        }
-
-    def get(self):
-        self._copy(self._host.ctypes, self._data)
-        return self._host.tolist()
-
-    def _copy(self, to, source):
-        assert (
-            self._cuda.cudaMemcpy(to, source, self._bytes, MEMCPY_DEFAULT) == 0
-        )
 
 
 @pytest.fixture
@@ -48,55 +24,7 @@ def on_ranks(cuda, local):
     """Runs `body(group, nccl)` on two ranks, or on three if there are GPUs."""
     if cuda.gpus < 2:
         pytest.skip("needs two GPUs")
-    size, name = min(cuda.gpus, 3), uuid.uuid4().hex
-
-    def run(body):
-        def member(rank):
-            with paramo.connect(local.address) as cluster:
-                group = cluster.group(
-                    name, size, rank=rank, timeout=60, lease=20
-                )
-            try:
-                body(group, paramo.Nccl(group, device=rank))
-            except Exception:
-                traceback.print_exc()  # the first rank's error hides the others
-                raise
-            finally:
-                group.close()
-
-        with ThreadPoolExecutor(size) as pool:
-            list(pool.map(member, range(size)))
-
-    return run
-
-
-def test_operations_give_the_results_of_numpy(cuda, on_ranks):
-    def body(group, nccl):
-        rank, size = group.rank, group.size
-        for dtype in ["f4", "f8", "i4", "i8", "u1"]:
-            inputs = np.random.default_rng(1).integers(0, 50, (size, size, 5))
-
-            def gpu(values, dtype=dtype):
-                return GpuArray(cuda, values, dtype)
-
-            mine = inputs[rank]
-            for op in ["sum", "min", "max"] + ["mean"] * (dtype[0] == "f"):
-                expected = getattr(inputs, op)(axis=0)
-                assert np.allclose(
-                    nccl.all_reduce(gpu(mine), op).get(), expected
-                )
-                part = nccl.reduce_scatter(gpu(mine), op, out=gpu([0] * 5))
-                assert np.allclose(part.get(), expected[rank])
-            gathered = nccl.all_gather(gpu(mine), out=gpu(inputs * 0))
-            assert gathered.get() == inputs.tolist()
-            assert nccl.broadcast(gpu(mine), root=1).get() == inputs[1].tolist()
-            if rank == 1:
-                nccl.send(gpu(mine), 0)
-            elif rank == 0:
-                assert nccl.receive(gpu(mine), 1).get() == inputs[1].tolist()
-            assert nccl.all_reduce(gpu([])).get() == []
-
-    on_ranks(body)
+    return functools.partial(run_ranks, local.address, min(cuda.gpus, 3))
 
 
 def test_threads_may_exit_between_calls(cuda, on_ranks):

@@ -1,0 +1,99 @@
+"""`python -m paramo.check_gpu`, the check that users run on their GPUs."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from paramo.check_gpu import __main__ as command
+from paramo.check_gpu import collectives, outcome, training
+
+PROGRAMS = Path(os.environ["PARAMO_BIN"])
+
+
+def check_gpu(**environment):
+    done = subprocess.run(
+        [sys.executable, "-m", "paramo.check_gpu"],
+        env=os.environ | environment,
+        capture_output=True,
+        text=True,
+        timeout=600,
+    )
+    assert "Traceback" not in done.stderr
+    return done.returncode, done.stdout
+
+
+def test_every_check_passes_whatever_the_users_settings(cuda):
+    status, report = check_gpu(PARAMO_LOG_LEVEL="error", PARAMO_TLS_DIR="none")
+    skipped = 2 if cuda.gpus == 1 else 0
+    assert f"\n{10 - skipped} passed, 0 failed, {skipped} skipped." in report
+    assert ("emulated" in report) == hasattr(cuda, "EmulatorFailCall")
+    assert status == 0
+
+
+def test_emulated_gpu_errors_fail_their_checks():
+    status, report = check_gpu(EMULATOR_FAIL_CALL="40")
+    for name in "kernels of link", "NCCL sums of mlp", "NCCL on 3 GPUs":
+        assert re.search(
+            f"{name} +FAILED .*\n(    .*\n)*?.*emulated error", report
+        )
+    assert "\n0 passed, 10 failed, 0 skipped." in report
+    assert status == 1
+
+
+def test_emulated_single_gpu_still_runs_nccl(local, tmp_path):
+    checks = dict(command._list_checks(tmp_path, local.address, gpus=1))
+    assert "equal to NumPy" in checks["NCCL on 1 GPU"]()
+    with pytest.raises(outcome.Skipped, match="two GPUs"):
+        checks["NCCL sums of mlp"]()
+
+
+def test_emulated_wrong_collective_is_named(cuda, local):
+    def body(group, nccl):
+        nccl.broadcast = lambda array, root: array
+        collectives._compare_operations(cuda, group, nccl, "i4")
+
+    with pytest.raises(outcome.Failed, match="broadcast of i4 gave"):
+        collectives.run_ranks(local.address, 2, body)
+
+
+@pytest.mark.parametrize("on_gpu", [[1, 2.001], [1, np.nan], [1]])
+def test_hostonly_wrong_weights_fail(on_gpu, tmp_path, monkeypatch):
+    weights = {"cpu": np.float32([1, 2]), "cuda": np.float32(on_gpu)}
+    monkeypatch.setattr(training, "train", lambda _, name, flag: weights[name])
+    with pytest.raises(outcome.Failed):
+        training.check_model(tmp_path, "mlp", "cuda")
+
+
+def test_hostonly_crash_and_hang_are_reported(monkeypatch):
+    with pytest.raises(outcome.Failed, match="signal: Killed\nlast words"):
+        outcome.run_program(["sh", "-c", "echo last words; kill -KILL $$"])
+    monkeypatch.setattr(outcome, "_PROGRAM_SECONDS_MAX", 0)
+    with pytest.raises(outcome.Failed, match="did not end within"):
+        outcome.run_program(["sleep", "infinity"])
+
+
+def test_hostonly_report_explains_a_missing_gpu():
+    status, report = check_gpu(LD_LIBRARY_PATH="", CUDA_VISIBLE_DEVICES="")
+    assert status == 1 and "\nNothing was checked: " in report
+    if (PROGRAMS / "libparamo_cuda.so").exists():
+        assert re.search("no NVIDIA driver|no GPU is usable", report)
+        assert re.search(r"Library .*/libcudart\.so.* \(version \d+", report)
+
+
+@pytest.mark.parametrize(
+    "module, reason",
+    [(None, "this installation has no"), (b"damaged", "cannot load")],
+)
+def test_hostonly_report_explains_unusable_gpu_code(module, reason, tmp_path):
+    shutil.copy("/bin/false", tmp_path / "paramo-worker")
+    if module:
+        (tmp_path / "libparamo_cuda.so").write_bytes(module)
+    status, report = check_gpu(LD_LIBRARY_PATH="", PARAMO_BIN=str(tmp_path))
+    assert f"Nothing was checked: {reason} libparamo_cuda.so" in report
+    assert status == 1
