@@ -15,6 +15,8 @@ ZIPF = runpy.run_path(str(SOURCE / "tests/bench/python/zipf_stream.py"))
 ROWS, RESIDENT, BATCH, DIM = 100_000, 10_000, 512, 16
 ROW_BYTES = 32 + 2 * 4 * DIM
 WARM_UP, STEPS = 700, 300
+# While a flush stalls, only stored rows can be evicted, even frequent ones.
+UNFLUSHED_STEPS_MAX = 25
 
 
 def draw(random, steps, exponent):
@@ -53,8 +55,10 @@ def test_warm_misses_are_near_the_optimum_at_one_read_each(tmp_path):
                 background.finish("eviction")
 
             def train(steps):
-                for ranks in draw(random, steps, 1):
+                for number, ranks in enumerate(draw(random, steps, 1), 1):
                     step(ranks)
+                    if number % UNFLUSHED_STEPS_MAX == 0:
+                        background.finish("flushes")
                 settle()
                 return np.array([
                     servers.metric("server-1", f"paramo_{name}")
