@@ -1,4 +1,6 @@
-"""Federated learning for PyTorch and NumPy models (docs/strategies/federated.md).
+"""Federated learning for PyTorch and NumPy models.
+
+The guide is docs/strategies/federated.md.
 
 A model is a `torch.nn.Module`, an array, or a list or dict of arrays. Paramo
 changes it in place. `paramo.model_state` defines which tensors are parameters,
@@ -157,8 +159,8 @@ class Federation:
                 pattern, where the default is wrong. The sites follow it.
             site_settings: as for `configure`, from the first round on. Those
                 of the previous `create` do not undo a later `configure`.
-            settings: `sites`, `rounds` and the other keys of docs/strategies/federated.md.
-                `deadline` is in seconds.
+            settings: `sites`, `rounds` and the other keys of
+                docs/strategies/federated.md. `deadline` is in seconds.
 
         Raises:
             InvalidArgument: a setting, an unsound combination, or the model.

@@ -238,7 +238,9 @@ class _PeerModel:
 
 
 def _invalid(message: str) -> InvalidArgument:
-    return InvalidArgument(message, action="gossip", hint="see docs/strategies/gossip.md")
+    return InvalidArgument(
+        message, action="gossip", hint="see docs/strategies/gossip.md"
+    )
 
 
 def _positive(value: Any, name: str) -> float:

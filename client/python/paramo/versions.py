@@ -1,4 +1,4 @@
-"""Immutable, numbered versions of a model, and aliases. See docs/serve/versions.md.
+"""Immutable, numbered model versions, and aliases. See docs/serve/versions.md.
 
 A `version` argument is a number, a `Version`, an alias or "latest". Every
 operation can raise:

@@ -1,4 +1,4 @@
-"""The procedures of docs/operate/operations.md, on real processes under load."""
+"""The procedures of docs/operate/operations.md, on processes under load."""
 
 import contextlib
 import http.client

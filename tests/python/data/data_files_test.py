@@ -1,4 +1,4 @@
-"""paramo-worker on files in S3, and on files that it refuses (docs/train/data.md)."""
+"""paramo-worker on files in S3, and on invalid files (docs/train/data.md)."""
 
 import gzip
 import io

@@ -89,7 +89,8 @@ def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
     Path("CMakeLists.txt").write_text(
         "cmake_minimum_required(VERSION 3.22)\nproject(user CXX)\n"
         "add_executable(my_trainer main.cc)\n" + re.findall(
-            "```cmake\n([^`]*)", (SOURCE / "docs/start/install.md").read_text())[0])
+            "```cmake\n([^`]*)",
+            (SOURCE / "docs/start/install.md").read_text())[0])
     run("cmake", "-GNinja", "-Bbuild", f"-DCMAKE_PREFIX_PATH={usr}")
     run("cmake", "--build", "build")
     with dev_cluster(usr / "bin/paramo") as address:

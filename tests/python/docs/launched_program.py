@@ -1,5 +1,5 @@
-"""The train.py of docs/train/launching.md. It trains in each of $PLACEMENTS in turn,
-and compares the result with that of one process."""
+"""The train.py of docs/train/launching.md. It trains in each of $PLACEMENTS
+in turn, and compares the result with that of one process."""
 
 import copy
 import os

@@ -1,4 +1,4 @@
-"""Runs the torchrun recipe of docs/train/launching.md on two hosts, with TLS."""
+"""Runs the recipe of docs/train/launching.md on two hosts, with TLS."""
 
 import importlib.util
 import os

@@ -1,4 +1,4 @@
-"""Moves a run to another number of shards, as docs/operate/operations.md says."""
+"""Moves a run to another number of shards, by docs/operate/operations.md."""
 
 import os
 import signal
@@ -102,7 +102,8 @@ def clusters():
 @pytest.mark.parametrize("dense", ["servers", "allreduce"])
 def test_a_moved_run_equals_one_in_place(clusters, processes, tmp_path, dense):
     old, new = clusters
-    _, rest = read("docs/operate/operations.md").split("## Changing the number of")
+    page = read("docs/operate/operations.md")
+    _, rest = page.split("## Changing the number of")
     section, _ = rest.split("\n## ", 1)
     during_training, in_the_pause = (x.code for x in blocks(section))
     variables = {"OLD": old, "NEW": new, "MODEL": dense, "STORE": str(tmp_path)}

@@ -207,8 +207,8 @@ class DistributedOptimizer(RunOptimizer):
         All workers of a BSP job call it, and each sends only its own norm. They
         get the same result: the norm that the mean gradient would have if no
         two workers had a gradient for the same element. That differs from
-        PyTorch's; see docs/reference/rules.md. It is exact for one worker, under other
-        policies than BSP, and after `average_gradients`.
+        PyTorch's; see docs/reference/rules.md. It is exact for one worker,
+        under other policies than BSP, and after `average_gradients`.
 
         Args:
             norm_type: a positive order, or inf.
