@@ -33,6 +33,7 @@ class WatchedCall final : public SideCall {
     call_->WhenOver(std::move(over));
   }
   const tls::Identity& identity() const override { return call_->identity(); }
+  absl::Duration timeout() const override { return call_->timeout(); }
 
  private:
   void Note(const absl::Status& status) {

@@ -65,8 +65,8 @@ struct Replica::Parts {
         member(MemberOf(options, registry.store().url())),
         budgets{.lookup_bytes = options.request_bytes_max / 3,
                 .search_bytes = options.request_bytes_max / 6},
-        // More lookups than processors would starve gRPC's threads, so they run
-        // only if they may wait for the disk.
+        // More lookups than processors would starve the event loops, so they
+        // run only if they may wait for the disk.
         lookup_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
                                   budgets.lookup_bytes,
                                   [this, cpus = size_t{options.cpus}] {
@@ -114,8 +114,8 @@ struct Replica::Parts {
     PARAMO_ASSIGN_OR_RETURN(const Address listen, ParseAddress(options.listen));
     DataServer::Options settings;
     settings.listen = {options.listen};
-    settings.threads = 1;  // for health checks
-    settings.services = {service.get()};
+    settings.threads = static_cast<int>(options.cpus);
+    settings.side = {service};
     settings.reflection = true;
     settings.serving = false;
     settings.connection_age_max = options.max_connection_age;
@@ -199,7 +199,7 @@ struct Replica::Parts {
   VersionLoader loader;
   VersionPool pool;
   Follower follower;
-  const std::shared_ptr<grpc::Service> service;
+  const SideService service;
   const MetricsRegistry::Token healthy = metrics.AddGaugeFunction(
       "paramo_serve_healthy", "0 while /healthz names a problem.", {},
       [this] { return CheckHealth().ok() ? 1.0 : 0.0; });

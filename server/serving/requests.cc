@@ -18,13 +18,24 @@
 namespace paramo::serving {
 namespace {
 
+constexpr size_t kKeysPerMemoryStep = 1024;
+constexpr size_t kShortLookupBytesMax = size_t{256} << 10;
+
+bool HasRowsOnDisk(const LayeredTable& table) {
+  return std::ranges::any_of(table.levels, [](const auto& level) {
+    return level.layer->disk_bytes() != 0;
+  });
+}
+
 // A lookup gives way to other threads after this many keys. On disk it takes
 // all keys at once, so that it reads each page only once.
 size_t KeysPerStep(const LayeredTable& table) {
-  for (const auto& level : table.levels) {
-    if (level.layer->disk_bytes() != 0) return kLookupKeysMax;
-  }
-  return 1024;
+  return HasRowsOnDisk(table) ? kLookupKeysMax : kKeysPerMemoryStep;
+}
+
+WorkQueue::Origin OriginOf(const RequestScope& scope) {
+  return scope.is_forwarded ? WorkQueue::Origin::kPeer
+                            : WorkQueue::Origin::kClient;
 }
 
 absl::Status MalformedPeerReply() {
@@ -205,9 +216,11 @@ absl::Status RequestScope::Reserve(size_t bytes) {
 }
 
 absl::Status RequestScope::Join(WorkQueue::Turn& turn) const {
-  return turn.Join(forwarding.timeout, is_forwarded
-                                           ? WorkQueue::Origin::kPeer
-                                           : WorkQueue::Origin::kClient);
+  return turn.Join(forwarding.timeout, OriginOf(*this));
+}
+
+absl::Status RequestScope::CheckRoom() const {
+  return queue.CheckRoom(forwarding.timeout, OriginOf(*this));
 }
 
 void RequestScope::SetForwardTarget(uint32_t shard,
@@ -229,11 +242,27 @@ absl::Status LoadOnOtherShards(const RequestScope& scope) {
   return CallReplicas("Lookup", absl::MakeSpan(calls), scope.forwarding);
 }
 
+bool IsShortLookup(const LoadedVersion& version,
+                   const v1::LookupRequest& request) {
+  size_t keys = 0;
+  size_t bytes = 0;
+  for (const auto& part : request.tables()) {
+    keys += std::max(part.keys_size(), 1);
+    if (keys > kKeysPerMemoryStep) return false;
+    const auto table = version.FindTable(part.name());
+    if (!table.ok() || HasRowsOnDisk(**table)) return false;
+    bytes += part.keys_size() * sizeof(float) * (*table)->dim;
+  }
+  return bytes <= kShortLookupBytesMax;
+}
+
 absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
                           v1::LookupReply& reply) {
   WorkQueue::Turn turn(scope.queue);
-  PARAMO_RETURN_IF_ERROR(scope.Join(turn));
-  PARAMO_RETURN_IF_ERROR(turn.Await(scope.forwarding.cancelled));
+  if (!IsShortLookup(*scope.version, request)) {
+    PARAMO_RETURN_IF_ERROR(scope.Join(turn));
+    PARAMO_RETURN_IF_ERROR(turn.Await(scope.forwarding.cancelled));
+  }
   PARAMO_ASSIGN_OR_RETURN(const auto tables, AdmitLookup(scope, request));
   std::map<uint32_t, ForwardedLookup> forwarded;  // by shard
   for (int part = 0; part < request.tables_size(); ++part) {

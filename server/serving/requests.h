@@ -36,6 +36,7 @@ struct RequestScope {
   absl::Status Reserve(size_t bytes);
   // Errors: those of WorkQueue::Turn::Join
   absl::Status Join(WorkQueue::Turn& turn) const;
+  absl::Status CheckRoom() const;
   void SetForwardTarget(uint32_t shard, v1::ServingTarget& target) const;
 
   Peers& peers;
@@ -50,6 +51,11 @@ struct RequestScope {
 
 // Succeeds once a replica of each other shard has loaded the request's version.
 absl::Status LoadOnOtherShards(const RequestScope& scope);
+
+// Whether the lookup reads only a few rows, all from memory. Waiting for a turn
+// or for another thread would cost about as much as such a lookup itself.
+bool IsShortLookup(const LoadedVersion& version,
+                   const v1::LookupRequest& request);
 
 // Errors: see serving.proto
 absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,

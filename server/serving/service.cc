@@ -1,15 +1,18 @@
 #include "server/serving/service.h"
 
 #include <algorithm>
+#include <atomic>
+#include <memory>
+#include <type_traits>
+#include <utility>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/base/worker_pool.h"
 #include "common/serving/limits.h"
-#include "common/transport/grpc_time.h"
-#include "common/transport/server/access_control.h"
-#include "paramo/v1/serving.grpc.pb.h"
+#include "paramo/v1/serving.pb.h"
 #include "server/serving/request_metrics.h"
 #include "server/serving/requests.h"
 
@@ -19,47 +22,33 @@ namespace {
 // How long a request without a deadline waits for a version or another shard.
 constexpr absl::Duration kDefaultWait = absl::Minutes(1);
 constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
+constexpr size_t kLaneThreadsMax = 4096;
 constexpr absl::string_view kStillLoading = " is still loading";
 
-grpc::Status ToGrpc(const absl::Status& status) {
-  return {static_cast<grpc::StatusCode>(status.code()),
-          std::string(status.message())};
-}
-
-// Leaves time for an error that names the cause to reach the caller.
-absl::Duration WaitLimit(const grpc::ServerContext& context) {
-  const absl::Duration left = TimeUntil(context.raw_deadline());
-  return left == absl::InfiniteDuration() ? kDefaultWait : 0.95 * left;
-}
-
-// Whether the caller has gone or its deadline has passed. Asking gRPC polls its
-// connections, so this does it at intervals. Threads: any.
-class CancelCheck {
+// The deadline of a call, and whether its caller has gone. Threads: any.
+class CallLife {
  public:
-  CancelCheck(const grpc::ServerContext& context, const Clock& clock)
-      : context_(context),
-        clock_(clock),
-        deadline_(clock.Now() + TimeUntil(context.raw_deadline())),
-        checked_at_(clock.Now()) {}
+  CallLife(SideCall& call, const Clock& clock)
+      : clock_(&clock), start_(clock.Now()), timeout_(call.timeout()) {
+    call.WhenOver([is_over = is_over_] { *is_over = true; });
+  }
 
-  bool IsLate() const { return clock_.Now() >= deadline_; }
+  absl::Duration Elapsed() const { return clock_->Now() - start_; }
+  bool IsLate() const { return Elapsed() >= timeout_; }
+  bool IsCancelled() const { return *is_over_ || IsLate(); }
 
-  bool operator()() {
-    const MutexLock lock(mu_);
-    if (!cancelled_ && clock_.Now() - checked_at_ >= kCancelCheckPeriod) {
-      checked_at_ = clock_.Now();
-      cancelled_ = context_.IsCancelled();
-    }
-    return cancelled_ || IsLate();
+  // Leaves time for an error that names the cause to reach the caller.
+  absl::Duration WaitLimit() const {
+    const bool is_endless = timeout_ == absl::InfiniteDuration();
+    return (is_endless ? kDefaultWait : 0.95 * timeout_) - Elapsed();
   }
 
  private:
-  const grpc::ServerContext& context_;
-  const Clock& clock_;
-  const absl::Duration deadline_;
-  Mutex mu_;
-  absl::Duration checked_at_ ABSL_GUARDED_BY(mu_);
-  bool cancelled_ ABSL_GUARDED_BY(mu_) = false;
+  const Clock* clock_;
+  absl::Duration start_;
+  absl::Duration timeout_;
+  std::shared_ptr<std::atomic<bool>> is_over_ =
+      std::make_shared<std::atomic<bool>>(false);
 };
 
 absl::Status AnswerDescribe(RequestScope& scope, const VersionPool& pool,
@@ -110,6 +99,17 @@ absl::Status AnswerRead(RequestScope& scope,
   return absl::OkStatus();
 }
 
+// The memory and the threads of requests that may wait for each other.
+struct Lane {
+  explicit Lane(size_t bytes)
+      : budget(bytes),
+        threads("request", std::clamp<size_t>(bytes / kRequestBytesMin, 1,
+                                              kLaneThreadsMax)) {}
+
+  Budget budget;
+  WorkerPool threads;
+};
+
 // The resources of one class of requests. Lookups and searches each have their
 // own, so that neither can starve the other.
 struct RequestClass {
@@ -117,125 +117,187 @@ struct RequestClass {
       : queue(work), direct(bytes), forwarded(bytes) {}
 
   WorkQueue& queue;
-  Budget direct;
-  Budget forwarded;
+  Lane direct;
+  Lane forwarded;
 };
+
+// A request from its arrival until its reply.
+template <typename Request>
+struct Exchange {
+  std::shared_ptr<SideCall> call;
+  CallLife life;
+  Request request;
+  RequestMetrics& metrics;
+  RequestScope scope;
+};
+
+template <typename Request>
+bool ParseOrRefuse(SideCall& call, const std::string& bytes, Request& request) {
+  if (request.ParseFromString(bytes)) return true;
+  call.Finish(absl::InvalidArgumentError(
+      absl::StrCat("the request is not a ", request.GetTypeName())));
+  return false;
+}
+
+SideCall::Bytes Serialize(const google::protobuf::MessageLite& reply) {
+  return std::make_shared<const std::string>(reply.SerializeAsString());
+}
+
+template <typename Request>
+void Conclude(Exchange<Request>& exchange, absl::Status status,
+              SideCall::Bytes reply = nullptr) {
+  const bool is_late = exchange.life.IsLate();
+  exchange.metrics.RecordRequest(exchange.life.Elapsed(), status);
+  if (!exchange.scope.is_forwarded) {
+    const bool will_repeat = exchange.request.target().fail_fast() &&
+                             absl::IsUnavailable(status) &&
+                             absl::EndsWith(status.message(), kStillLoading);
+    exchange.metrics.RecordResponse(is_late       ? Outcome::kLate
+                                    : will_repeat ? Outcome::kLoading
+                                                  : OutcomeOf(status));
+  }
+  if (!status.ok() && is_late) {
+    status = absl::DeadlineExceededError("the deadline has passed");
+  } else if (absl::IsDeadlineExceeded(status)) {
+    // Another shard was silent, but the caller's deadline has not passed.
+    status = absl::UnavailableError(status.message());
+  }
+  exchange.scope.charge = {};
+  exchange.call->Finish(status, std::move(reply));
+}
 
 absl::Status StillLoading(uint64_t version) {
   return absl::UnavailableError(
       absl::StrCat("version ", version, kStillLoading));
 }
 
-class ServingService final : public v1::Serving::Service {
+class ServingService {
  public:
+  using Call = std::shared_ptr<SideCall>;
+
   explicit ServingService(const ServiceOptions& options) : options_(options) {}
 
-  grpc::Status DescribeVersion(grpc::ServerContext* context,
-                               const v1::DescribeVersionRequest* request,
-                               v1::DescribeVersionReply* reply) override {
-    reply->set_model(self_.model);
+  void DescribeVersion(Call call, const std::string& bytes) {
     const auto answer = [this](RequestScope& scope, const auto&, auto& out) {
+      out.set_model(self_.model);
       return AnswerDescribe(scope, options_.pool, out);
     };
-    return Handle(*context, *request, *reply, answer, lookup_class_,
-                  describes_);
+    Accept<v1::DescribeVersionRequest, v1::DescribeVersionReply>(
+        std::move(call), bytes, answer, lookup_class_, describes_);
   }
 
-  grpc::Status Lookup(grpc::ServerContext* context,
-                      const v1::LookupRequest* request,
-                      v1::LookupReply* reply) override {
+  void Lookup(Call call, const std::string& bytes) {
     const auto answer = [this](RequestScope& scope, const auto& in, auto& out) {
       absl::Status status = AnswerLookup(scope, in, out);
       if (status.ok() && !scope.is_forwarded) CountKeys(out);
       return status;
     };
-    return Handle(*context, *request, *reply, answer, lookup_class_, lookups_);
+    Accept<v1::LookupRequest, v1::LookupReply>(std::move(call), bytes, answer,
+                                               lookup_class_, lookups_);
   }
 
-  grpc::Status ReadRecord(grpc::ServerContext* context,
-                          const v1::ReadRecordRequest* request,
-                          v1::ReadRecordReply* reply) override {
-    return Handle(*context, *request, *reply, AnswerRead, lookup_class_,
-                  reads_);
+  void ReadRecord(Call call, const std::string& bytes) {
+    Accept<v1::ReadRecordRequest, v1::ReadRecordReply>(
+        std::move(call), bytes, AnswerRead, lookup_class_, reads_);
   }
 
-  grpc::Status Retrieve(grpc::ServerContext* context,
-                        const v1::RetrieveRequest* request,
-                        v1::RetrieveReply* reply) override {
-    return Handle(*context, *request, *reply, AnswerRetrieve, search_class_,
-                  retrievals_);
+  void Retrieve(Call call, const std::string& bytes) {
+    Accept<v1::RetrieveRequest, v1::RetrieveReply>(
+        std::move(call), bytes, AnswerRetrieve, search_class_, retrievals_);
   }
 
-  grpc::Status DescribeReplica(grpc::ServerContext* context,
-                               const v1::DescribeReplicaRequest* /*request*/,
-                               v1::DescribeReplicaReply* reply) override {
-    if (const auto caller = CallerOf(*context); caller.role != tls::kNode) {
-      PARAMO_RETURN_IF_ERROR(ToGrpc(caller.CheckName(model_table_)));
+  void DescribeReplica(Call call, const std::string& /*bytes*/) {
+    if (const auto& caller = call->identity(); caller.role != tls::kNode) {
+      const absl::Status allowed = caller.CheckName(model_table_);
+      if (!allowed.ok()) return call->Finish(allowed);
     }
-    reply->set_model(self_.model);
-    reply->set_alias(self_.alias);
-    reply->set_number(self_.number);
-    reply->set_store_id(self_.store_id);
-    reply->set_shard(options_.peers.sharding().shard);
-    reply->set_shard_count(options_.peers.sharding().count);
+    v1::DescribeReplicaReply reply;
+    reply.set_model(self_.model);
+    reply.set_alias(self_.alias);
+    reply.set_number(self_.number);
+    reply.set_store_id(self_.store_id);
+    reply.set_shard(options_.peers.sharding().shard);
+    reply.set_shard_count(options_.peers.sharding().count);
     const VersionPtr current = options_.pool.current();
-    if (current != nullptr) reply->set_version(current->number);
+    if (current != nullptr) reply.set_version(current->number);
     const Follower::Wanted wanted = options_.follower.wanted();
-    reply->set_wanted_version(wanted.number);
-    reply->set_wanted_snapshot_id(wanted.snapshot_id);
-    reply->set_next_version(options_.pool.prepared());
+    reply.set_wanted_version(wanted.number);
+    reply.set_wanted_snapshot_id(wanted.snapshot_id);
+    reply.set_next_version(options_.pool.prepared());
     for (const uint64_t number : options_.pool.ListLoaded()) {
-      reply->add_loaded(number);
+      reply.add_loaded(number);
     }
-    reply->set_problem(Printable(options_.health().message(), 1024));
-    reply->set_memory_bytes(options_.loader.cache().memory_bytes());
-    reply->set_disk_bytes(options_.loader.cache().disk_bytes());
-    reply->set_rows_read(options_.loader.rows_read());
-    return grpc::Status::OK;
+    reply.set_problem(Printable(options_.health().message(), 1024));
+    reply.set_memory_bytes(options_.loader.cache().memory_bytes());
+    reply.set_disk_bytes(options_.loader.cache().disk_bytes());
+    reply.set_rows_read(options_.loader.rows_read());
+    call->Finish(absl::OkStatus(), Serialize(reply));
   }
 
  private:
+  // Runs on an event loop, and must not block.
   template <typename Request, typename Reply, typename Answer>
-  grpc::Status Handle(const grpc::ServerContext& context,
-                      const Request& request, Reply& reply, Answer answer,
-                      RequestClass& resources, RequestMetrics& metrics) {
-    const absl::Duration start = clock_.Now();
-    const v1::ServingTarget& target = request.target();
-    const bool is_forwarded = target.shard_count() != 0;
-    CancelCheck cancelled(context, clock_);
+  void Accept(Call call, const std::string& bytes, Answer answer,
+              RequestClass& resources, RequestMetrics& metrics) {
+    const CallLife life(*call, options_.clock);
+    Request request;
+    if (!ParseOrRefuse(*call, bytes, request)) return;
+    const bool is_forwarded = request.target().shard_count() != 0;
+    Lane& lane = is_forwarded ? resources.forwarded : resources.direct;
     RequestScope scope = {
         .peers = options_.peers,
-        .budget = is_forwarded ? resources.forwarded : resources.direct,
+        .budget = lane.budget,
         .queue = resources.queue,
-        .caller = CallerOf(context),
+        .caller = call->identity(),
         .is_forwarded = is_forwarded,
-        .forwarding = {.timeout = WaitLimit(context),
-                       .repeats = !target.fail_fast(),
-                       .cancelled = std::ref(cancelled)}};
-    absl::Status status = scope.Reserve(request.ByteSizeLong());
-    if (status.ok()) status = OpenVersion(target, scope);
+        .forwarding = {.timeout = life.WaitLimit(),
+                       .repeats = !request.target().fail_fast(),
+                       .cancelled = [life] { return life.IsCancelled(); }}};
+    Exchange<Request> exchange = {std::move(call), life, std::move(request),
+                                  metrics, std::move(scope)};
+    absl::Status status = exchange.scope.Reserve(bytes.size());
+    if (status.ok()) status = Triage(exchange.request, exchange.scope);
+    if (!status.ok()) return Conclude(exchange, status);
+    if (exchange.scope.version != nullptr) {
+      return Respond<Reply>(exchange, answer);
+    }
+    auto kept = std::make_shared<Exchange<Request>>(std::move(exchange));
+    lane.threads.Run([this, kept, answer] { Respond<Reply>(*kept, answer); });
+  }
+
+  // Refuses a request that its queue has no room for. Sets the scope's version
+  // if the request will wait for nothing.
+  template <typename Request>
+  absl::Status Triage(const Request& request, RequestScope& scope) const {
+    if constexpr (std::is_same_v<Request, v1::LookupRequest>) {
+      VersionPtr current = options_.pool.current();
+      if (current == nullptr) return absl::OkStatus();
+      if (!IsShortLookup(*current, request)) return scope.CheckRoom();
+      const uint64_t wanted = request.target().version();
+      if ((wanted == 0 || wanted == current->number) &&
+          (scope.is_forwarded || options_.peers.sharding().count == 1)) {
+        scope.version = std::move(current);
+      }
+    } else if constexpr (std::is_same_v<Request, v1::RetrieveRequest>) {
+      return scope.CheckRoom();
+    }
+    return absl::OkStatus();
+  }
+
+  template <typename Reply, typename Request, typename Answer>
+  void Respond(Exchange<Request>& exchange, Answer answer) const {
+    if (exchange.life.IsCancelled()) {
+      return Conclude(exchange, absl::CancelledError("the caller has gone"));
+    }
+    RequestScope& scope = exchange.scope;
+    Reply reply;
+    absl::Status status = OpenVersion(exchange.request.target(), scope);
     if (status.ok()) {
-      scope.forwarding.timeout -= clock_.Now() - start;
+      scope.forwarding.timeout = exchange.life.WaitLimit();
       reply.set_version(scope.version->number);
-      status = answer(scope, request, reply);
+      status = answer(scope, exchange.request, reply);
     }
-    metrics.RecordRequest(clock_.Now() - start, status);
-    if (!is_forwarded) {
-      const bool will_repeat = target.fail_fast() &&
-                               absl::IsUnavailable(status) &&
-                               absl::EndsWith(status.message(), kStillLoading);
-      metrics.RecordResponse(cancelled.IsLate() ? Outcome::kLate
-                             : will_repeat      ? Outcome::kLoading
-                                                : OutcomeOf(status));
-    }
-    if (status.ok()) return grpc::Status::OK;
-    if (cancelled.IsLate()) {
-      return ToGrpc(absl::DeadlineExceededError("the deadline has passed"));
-    }
-    // Another shard was silent, but the caller's deadline has not passed.
-    return ToGrpc(absl::IsDeadlineExceeded(status)
-                      ? absl::UnavailableError(status.message())
-                      : status);
+    Conclude(exchange, status, status.ok() ? Serialize(reply) : nullptr);
   }
 
   void CountKeys(const v1::LookupReply& reply) {
@@ -253,8 +315,10 @@ class ServingService final : public v1::Serving::Service {
                                               self_.model, ", not ",
                                               Printable(target.model(), 128)));
     }
-    PARAMO_ASSIGN_OR_RETURN(scope.version,
-                            AwaitVersion(target, scope.forwarding));
+    if (scope.version == nullptr) {
+      PARAMO_ASSIGN_OR_RETURN(scope.version,
+                              AwaitVersion(target, scope.forwarding));
+    }
     const Sharding& sharding = options_.peers.sharding();
     if (scope.is_forwarded &&
         (target.shard() != sharding.shard ||
@@ -293,11 +357,6 @@ class ServingService final : public v1::Serving::Service {
   const ServiceOptions options_;
   const GroupMember& self_ = options_.self;
   const std::string model_table_ = self_.model + ".model";
-  const Clock& clock_ = options_.clock;
-  RequestClass lookup_class_{options_.lookup_queue,
-                             options_.budgets.lookup_bytes};
-  RequestClass search_class_{options_.search_queue,
-                             options_.budgets.search_bytes};
   RequestMetrics describes_{options_.metrics, "DescribeVersion"};
   RequestMetrics lookups_{options_.metrics, "Lookup"};
   RequestMetrics reads_{options_.metrics, "ReadRecord"};
@@ -306,12 +365,26 @@ class ServingService final : public v1::Serving::Service {
       "paramo_serve_keys_total", "Keys in the answered lookups of clients.");
   Counter& unknown_keys_ = options_.metrics.AddCounter(
       "paramo_serve_unknown_keys_total", "Those keys that had no row.");
+  // Last, because their threads use the other members.
+  RequestClass lookup_class_{options_.lookup_queue,
+                             options_.budgets.lookup_bytes};
+  RequestClass search_class_{options_.search_queue,
+                             options_.budgets.search_bytes};
 };
 
 }  // namespace
 
-std::shared_ptr<grpc::Service> MakeService(const ServiceOptions& options) {
-  return std::make_shared<ServingService>(options);
+SideService MakeService(const ServiceOptions& options) {
+  const auto bind =
+      [service = std::make_shared<ServingService>(options)](auto method) {
+        return std::bind_front(method, service);
+      };
+  return {"paramo.v1.Serving",
+          {{"DescribeVersion", bind(&ServingService::DescribeVersion)},
+           {"Lookup", bind(&ServingService::Lookup)},
+           {"ReadRecord", bind(&ServingService::ReadRecord)},
+           {"Retrieve", bind(&ServingService::Retrieve)},
+           {"DescribeReplica", bind(&ServingService::DescribeReplica)}}};
 }
 
 }  // namespace paramo::serving

@@ -1,19 +1,16 @@
-// Service Serving of serving.proto. Each request runs on a thread of gRPC's
-// pool, which may wait for the disk, for other shards or for a version.
+// Service Serving of serving.proto. The server's event loops answer short
+// lookups. Each other request gets a thread, which may wait for its turn, the
+// disk, other shards or a version.
 #pragma once
 
 #include <cstddef>
 #include <functional>
-#include <memory>
 #include <string>
 
+#include "common/transport/server/side_call.h"
 #include "server/serving/follower.h"
 #include "server/serving/peers.h"
 #include "server/serving/work_queue.h"
-
-namespace grpc {
-class Service;
-}
 
 namespace paramo::serving {
 
@@ -39,7 +36,8 @@ struct ServiceOptions {
   MetricsRegistry& metrics;
 };
 
-// The pointer is shared only to hide gRPC's headers from its owner.
-std::shared_ptr<grpc::Service> MakeService(const ServiceOptions& options);
+// The methods share the service's state. Destroying the last of them waits for
+// the requests in progress.
+SideService MakeService(const ServiceOptions& options);
 
 }  // namespace paramo::serving

@@ -9,7 +9,9 @@
 namespace paramo::serving {
 namespace {
 
-constexpr absl::Duration kQueuePollPeriod = absl::Milliseconds(50);
+// A waiting request polls less and less often, because hundreds may wait.
+constexpr absl::Duration kQueuePollMin = absl::Milliseconds(100);
+constexpr absl::Duration kQueuePollMax = absl::Milliseconds(900);
 constexpr absl::Duration kRefusalMemory = absl::Seconds(3);
 
 }  // namespace
@@ -38,32 +40,44 @@ absl::Status WorkQueue::Refuse() {
   return refusal_;
 }
 
+bool WorkQueue::HasFreeTurn() const {
+  return waiting_.empty() && running_ < RunningMax();
+}
+
+bool WorkQueue::MayWait(absl::Duration time_left, Origin origin) const {
+  // The rest of the time covers errors of the estimate, and the reply.
+  const double share = origin == Origin::kPeer ? 0.75 : 0.5;
+  const auto position = static_cast<double>(waiting_.size() + 1);
+  const absl::Duration expected =
+      run_time_ * (1 + position / static_cast<double>(RunningMax()));
+  const size_t waiting_max =
+      options_.waiting_max * (origin == Origin::kPeer ? 2 : 1);
+  return expected <= share * time_left && waiting_.size() < waiting_max;
+}
+
+absl::Status WorkQueue::CheckRoom(absl::Duration time_left, Origin origin) {
+  const MutexLock lock(mu_);
+  if (HasFreeTurn() || MayWait(time_left, origin)) return absl::OkStatus();
+  return Refuse();
+}
+
 absl::Status WorkQueue::Turn::Join(absl::Duration time_left, Origin origin) {
   const MutexLock lock(queue_.mu_);
   started_at_ = queue_.clock_.Now();
   deadline_ = started_at_ + (origin == Origin::kPeer ? 0.9 : 0.75) * time_left;
-  const size_t running_max = queue_.RunningMax();
-  if (queue_.running_ < running_max && queue_.waiting_.empty()) {
+  if (queue_.HasFreeTurn()) {
     ++queue_.running_;
     state_ = State::kRunning;
     return absl::OkStatus();
   }
-  // The rest of the time covers errors of the estimate, and the reply.
-  const double share = origin == Origin::kPeer ? 0.75 : 0.5;
-  const auto position = static_cast<double>(queue_.waiting_.size() + 1);
-  const absl::Duration expected =
-      queue_.run_time_ * (1 + position / static_cast<double>(running_max));
-  const size_t waiting_max =
-      queue_.options_.waiting_max * (origin == Origin::kPeer ? 2 : 1);
-  if (expected > share * time_left || queue_.waiting_.size() >= waiting_max) {
-    return queue_.Refuse();
-  }
+  if (!queue_.MayWait(time_left, origin)) return queue_.Refuse();
   place_ = queue_.waiting_.insert(queue_.waiting_.end(), this);
   state_ = State::kWaiting;
   return absl::OkStatus();
 }
 
 absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
+  absl::Duration period = kQueuePollMin;
   while (!cancelled()) {
     const MutexLock lock(queue_.mu_);
     if (state_ == State::kRunning) return absl::OkStatus();
@@ -74,7 +88,8 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
       state_ = State::kRunning;
       return absl::OkStatus();
     }
-    called_.WaitFor(queue_.mu_, std::min(slack, kQueuePollPeriod));
+    called_.WaitFor(queue_.mu_, std::min(slack, period));
+    period = std::min(3 * period, kQueuePollMax);
   }
   return absl::CancelledError("the caller has gone");
 }

@@ -64,11 +64,17 @@ class WorkQueue {
 
   WorkQueue(Options options, const Clock& clock);
 
+  // Refuses a request as Join would, before it has a thread.
+  absl::Status CheckRoom(absl::Duration time_left, Origin origin);
+
   // Fails for a few seconds after a refusal.
   absl::Status CheckLoad() const;
 
  private:
   size_t RunningMax() const;
+  bool HasFreeTurn() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  bool MayWait(absl::Duration time_left, Origin origin) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   absl::Status Refuse() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Options options_;

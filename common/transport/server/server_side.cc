@@ -10,6 +10,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/transport/byte_buffer.h"
 #include "common/transport/completion.h"
+#include "common/transport/grpc_time.h"
 #include "common/transport/server/server_internal.h"
 
 namespace paramo {
@@ -59,6 +60,7 @@ class ServerSide final : public SideCall,
     when_over_ = std::move(over);
   }
   const tls::Identity& identity() const override { return identity_; }
+  absl::Duration timeout() const override { return timeout_; }
 
  private:
   // The gRPC side, gone when nothing of it is outstanding any more.
@@ -85,6 +87,7 @@ class ServerSide final : public SideCall,
   }
   void OnRead(bool ok) {
     if (ok) {
+      timeout_ = TimeUntil(parts_->context.raw_deadline());
       service_.method(method_).handler(shared_from_this(),
                                        ToRope(parts_->incoming).Flatten());
     } else {
@@ -130,6 +133,7 @@ class ServerSide final : public SideCall,
   RawSideService& service_;
   const size_t method_;
   tls::Identity identity_;
+  absl::Duration timeout_;
   std::function<void(bool)> sent_;   // of the write outstanding
   std::function<void()> when_over_;  // set before OnRead has returned
 

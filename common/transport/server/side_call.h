@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "absl/time/time.h"
 #include "common/tls/identity.h"
 
 namespace paramo {
@@ -34,6 +35,8 @@ class SideCall {
   virtual const tls::Identity& identity() const {
     return tls::Identity::Anonymous();
   }
+  // The time that was left until the deadline when the handler was called.
+  virtual absl::Duration timeout() const { return absl::InfiniteDuration(); }
 };
 
 // To gRPC a call with one answer is a stream of one message, so all methods are

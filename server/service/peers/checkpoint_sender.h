@@ -9,11 +9,11 @@
 #include <utility>
 
 #include "common/base/mutex.h"
+#include "common/base/worker_pool.h"
 #include "common/health/troubles.h"
 #include "server/replication/config.h"
 #include "server/service/peers/peer_links.h"
 #include "server/service/peers/rebuild_limiter.h"
-#include "server/service/peers/worker_pool.h"
 
 namespace paramo {
 

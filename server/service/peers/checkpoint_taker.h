@@ -9,7 +9,7 @@
 
 #include "absl/status/status.h"
 #include "absl/time/time.h"
-#include "server/service/peers/worker_pool.h"
+#include "common/base/worker_pool.h"
 #include "server/store/row_store.h"
 
 namespace paramo {

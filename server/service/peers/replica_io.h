@@ -12,11 +12,11 @@
 #include <vector>
 
 #include "common/base/mutex.h"
+#include "common/base/worker_pool.h"
 #include "server/replication/config.h"
 #include "server/service/peers/checkpoint_sender.h"
 #include "server/service/peers/checkpoint_taker.h"
 #include "server/service/peers/peer_links.h"
-#include "server/service/peers/worker_pool.h"
 #include "server/service/storage/server_log.h"
 #include "server/shard/counters.h"
 #include "server/store/meta_store.h"

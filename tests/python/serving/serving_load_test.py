@@ -5,6 +5,7 @@ import re
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from pathlib import Path
 
 import grpc
 import numpy as np
@@ -162,6 +163,20 @@ def test_excess_searches_are_refused_and_lookups_pass(store, versions, faults):
         # The client has repeated none, and has not sent most of the later 200.
         name = 'responses_total{method="Retrieve",outcome="overloaded"}'
         assert 0 < metric(local, name) < refused + 100
+
+
+def test_short_lookups_need_no_thread(store, versions):
+    def request_threads():
+        tasks = Path(f"/proc/{local.pids[0]}/task")
+        names = [path.read_text() for path in tasks.glob("*/comm")]
+        return names.count("request\n")
+
+    with serve("m", store) as (local, client), ThreadPoolExecutor(32) as pool:
+        replies = pool.map(client.lookup, [KEYS] * 320)
+        assert {reply.version for reply in replies} == {1}
+        assert request_threads() == 0
+        client.lookup({"m.rows": np.arange(2000)})
+        assert request_threads() == 1
 
 
 def test_a_held_copy_delays_no_search(store, versions, faults):

@@ -46,6 +46,15 @@ TEST_F(WorkQueueTest, RefusesWhatWouldTakeOverHalfOfItsTime) {
   EXPECT_TRUE(queue_.CheckLoad().ok());
 }
 
+TEST_F(WorkQueueTest, HasRoomExactlyForTheRequestsThatCanJoin) {
+  for (int i = 0; i < 8; ++i) {
+    const absl::Status room =
+        queue_.CheckRoom(absl::Milliseconds(100), WorkQueue::Origin::kClient);
+    EXPECT_EQ(room.ok(), i < 5);
+    EXPECT_EQ(room, Join(absl::Milliseconds(100)));
+  }
+}
+
 TEST_F(WorkQueueTest, KeepsItsRateAtFourTimesItsCapacity) {
   for (int period = 0; period < 1000; ++period) {
     for (int i = 0; i < 4; ++i) Join(absl::Milliseconds(200)).IgnoreError();
