@@ -2,9 +2,10 @@
 # Builds the images with Buildah, and puts them into the node's store. Sourced.
 
 # It needs no container runtime, and keeps its images and mounts to itself.
-buildah=(unshare --mount --propagation private env BUILDAH_ISOLATION=chroot
-  buildah --root "$cache/pods/images" --runroot "$cache/pods/images/run")
-buildah() { "${buildah[@]}" "$@"; }
+buildah() {
+  unshare --mount --propagation private env BUILDAH_ISOLATION=chroot \
+    buildah --root "$work/images" --runroot "$work/images/run" "$@"
+}
 
 # build_image NAME CONTEXT [FLAG...]
 build_image() {
