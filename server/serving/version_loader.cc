@@ -129,8 +129,14 @@ void VersionLoader::AddIndexes(LoadContext& load, LoadedVersion& version) {
   for (const auto& [name, similarity] : options_.approximate) {
     const auto found = version.FindTable(name);
     version.warning.Update(Annotate(found.status(), "--approximate"));
-    if (!found.ok() || (*found)->indexed_for.has_value()) continue;
+    if (!found.ok()) continue;
     LayeredTable& table = version.tables[(*found)->name];
+    if (table.indexed_for.value_or(similarity) != similarity) {
+      version.warning.Update(absl::InvalidArgumentError(absl::StrCat(
+          "--approximate gives two metrics to the table ", table.name,
+          ", under its two names; a table has one index")));
+    }
+    if (table.indexed_for.has_value()) continue;
     table.indexed_for = similarity;
     table.meter = &meters_.at(name);
     for (LayeredTable::Level& level : table.levels) {

@@ -1,5 +1,6 @@
 """`paramo serve` with slow loads, overload, sick peers and 8-bit rows."""
 
+import json
 import os
 import re
 import shutil
@@ -231,6 +232,21 @@ def test_a_search_names_the_process_without_an_index(store, versions):
             pytest.raises(paramo.FailedPrecondition, match=f"on {address};"),
         ):
             client.topk("m.rows", QUERY, 3, approximate=True)
+
+
+def test_two_metrics_under_a_tables_two_names_fail_health(
+    cluster, name, tmp_path
+):
+    table = make_model(cluster, name)
+    entry = {"kind": "parameter", "shape": [None, 32], "placement": "table"}
+    manifest = {"format": 1, "origin": name, "dense": "servers"}
+    manifest["entries"] = {"weight": entry | {"table": table.name}}
+    records = paramo.Records(cluster, f"{name}.model")
+    records.commit({"manifest": json.dumps(manifest).encode()})
+    release(cluster, name, tmp_path)
+    flag = f"--approximate=weight,{table.name}:cosine"
+    with serve(name, tmp_path, flag) as (local, _):
+        wait_until(lambda: "two metrics to the table" in health(local))
 
 
 def test_age_and_unknown_keys(store, versions):
