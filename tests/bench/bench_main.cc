@@ -71,7 +71,7 @@ turns, is a round; there are --rounds of them. A row shows
   of floor   the floor's median, and its CPU
   ratio      value / of floor; beside it what is asked, and whether it is met
 Noisy is a row during which others used the machine. The exit status is 0 also
-when targets are missed. docs/reference/benchmarks.md has results and how to read them.
+when targets are missed. docs/reference/benchmarks.md explains the results.
 
 Examples:
   paramo bench rows --rows 256 --dim 16 --rule adam --keys zipf
