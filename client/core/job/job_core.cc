@@ -433,6 +433,7 @@ void JobCore::StopHeartbeats() {
 }
 
 void JobCore::Beat(const std::optional<std::string>& error) {
+  MutexLock one_at_a_time(beat_mu_);
   auto request = MemberRequest<v1::WorkerHeartbeatRequest>();
   if (listing_id_ != 0) {
     if (!member()) return;

@@ -95,7 +95,10 @@ class JobCore {
   std::atomic<bool> has_failed_{false};  // it leaves with an error; relaxed
   std::atomic<bool> hears_of_holdups_{false};
 
-  HoldupLog holdup_log_;  // of the thread that calls Beat
+  // Held throughout Beat, and taken before `mu_`. Otherwise a periodic
+  // heartbeat could arrive after the last one and replace its progress.
+  Mutex beat_mu_;
+  HoldupLog holdup_log_ ABSL_GUARDED_BY(beat_mu_);
 
   std::thread heartbeats_;
   Mutex mu_;

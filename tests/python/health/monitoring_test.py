@@ -179,6 +179,15 @@ def test_full_trace_stays_valid(local, cluster, tmp_path, monkeypatch):
     assert final_progress(local, "long")["clock"] == "20"
 
 
+def test_last_heartbeat_is_not_overtaken_by_the_first(local, cluster):
+    """A short job leaves while its first heartbeat may be in flight."""
+    names = [f"short{number}" for number in range(10)]
+    for name in names:
+        with cluster.job(name, sync=paramo.Async()) as job:
+            job.report(loss=2)
+    assert {final_progress(local, name)["clock"] for name in names} == {"1"}
+
+
 def test_pytorch_reports_its_loss(cluster, tmp_path, monkeypatch):
     torch = pytest.importorskip("torch")
     wrap = pytest.importorskip("paramo.torch").DistributedOptimizer
