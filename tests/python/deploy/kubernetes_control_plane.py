@@ -9,6 +9,7 @@ import secrets
 import select
 import ssl
 import subprocess
+import threading
 
 from support.processes import THRIFTY_GO
 from support.waiting import TIMEOUT, wait_until
@@ -18,6 +19,21 @@ from support.waiting import TIMEOUT, wait_until
 CONTROLLERS = ("statefulset,deployment,replicaset,job,disruption,"
                "serviceaccount,persistentvolume-binder,pvc-protection,"
                "garbagecollector")
+# The chart has no such objects, and each API group costs time at every start.
+UNUSED_GROUPS = [
+    "autoscaling/v1", "autoscaling/v2",
+    *(f"{name}.k8s.io/v1" for name in (
+        "admissionregistration", "authentication", "authorization",
+        "certificates", "flowcontrol.apiserver", "node", "rbac.authorization",
+        "resource"))]
+# These admit or change a request only according to objects that no test has.
+UNUSED_ADMISSION = (
+    "CertificateApproval,CertificateSigning,CertificateSubjectRestriction,"
+    "DefaultIngressClass,LimitRanger,MutatingAdmissionWebhook,ResourceQuota,"
+    "RuntimeClass,ValidatingAdmissionPolicy,ValidatingAdmissionWebhook")
+# Helm exits before it has much garbage.
+BRIEF_GO = THRIFTY_GO | {"GOGC": "off", "GOMEMLIMIT": "500MiB"}
+GATES = "--feature-gates=DynamicResourceAllocation=false"
 ETCD = "192.0.2.254:2379"
 
 
@@ -51,9 +67,8 @@ class ControlPlane:
              "ec_paramgen_curve:P-256", "-subj", "/CN=api", "-addext",
              "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out",
              certificate], check=True, capture_output=True)
-        self._server = http.client.HTTPSConnection(
-            "127.0.0.1", 6443, timeout=60,
-            context=ssl.create_default_context(cafile=certificate))
+        self._tls = ssl.create_default_context(cafile=certificate)
+        self._server = self._connect(timeout=TIMEOUT)
         (folder / "tokens").write_text(f"{self._token},a,a,system:masters\n")
         self._kubeconfig = folder / "kubeconfig"
         self._kubeconfig.touch(mode=0o600)
@@ -82,11 +97,13 @@ class ControlPlane:
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://api.test",
             f"--token-auth-file={folder}/tokens",
-            "--disable-admission-plugins=TaintNodesByCondition",
-            "--feature-gates=PodTopologyLabelsAdmission=true")
+            *(f"--runtime-config={group}=false" for group in UNUSED_GROUPS),
+            "--disable-admission-plugins=TaintNodesByCondition,"
+            + UNUSED_ADMISSION,
+            f"{GATES},PodTopologyLabelsAdmission=true")
         wait_until(self._is_ready, period=0.2)
         flags = [f"--kubeconfig={self._kubeconfig}", "--leader-elect=false",
-                 "--secure-port=0"]
+                 "--secure-port=0", GATES]
         self._start("kube-controller-manager", *flags,
                     f"--controllers={CONTROLLERS}",
                     "--pvclaimbinder-sync-period=1s")
@@ -124,12 +141,41 @@ class ControlPlane:
     def get(self, path):
         return self.call("GET", path)
 
+    def watch(self, path):
+        """Returns the objects by UID, which a thread keeps up to date."""
+        objects = {}
+
+        def follow():
+            with contextlib.closing(self._connect(timeout=None)) as server:
+                server.request("GET", f"/api/v1/{path}&watch=true", headers={
+                    "Authorization": f"Bearer {self._token}"})
+                objects.clear()
+                for event in map(json.loads, server.getresponse()):
+                    uid = event["object"]["metadata"].get("uid")
+                    if event["type"] in ("ADDED", "MODIFIED"):
+                        objects[uid] = event["object"]
+                    else:
+                        objects.pop(uid, None)
+
+        def follow_until_the_server_ends():
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                while True:  # The API server ends a watch that falls behind.
+                    follow()
+
+        threading.Thread(target=follow_until_the_server_ends,
+                         daemon=True).start()
+        return objects
+
     def helm(self, *arguments, **options):
         # HELM_* variables could point it at another cluster.
         env = {"PATH": os.environ["PATH"], "HOME": self._network.folder,
-               "KUBECONFIG": self._kubeconfig, **THRIFTY_GO}
+               "KUBECONFIG": self._kubeconfig, **BRIEF_GO}
         return subprocess.run(["helm", *arguments], env=env, text=True,
                               capture_output=True, timeout=TIMEOUT, **options)
+
+    def _connect(self, timeout):
+        return http.client.HTTPSConnection("127.0.0.1", 6443, timeout=timeout,
+                                           context=self._tls)
 
     def _start(self, *command):
         with open(self._network.folder / f"{command[0]}.log", "w") as log:

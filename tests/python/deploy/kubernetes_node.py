@@ -17,17 +17,21 @@ import time
 import zlib
 from pathlib import Path
 
+from support.preloaded_guest import guest_torch_python
 from support.waiting import TIMEOUT, wait_until
-
 
 
 @dataclasses.dataclass
 class Files:
-    """An image: its root, and this machine's paths by where they appear."""
+    """An image: its root, and this machine's paths by where they appear.
+
+    If it is `preloaded`, its `python` has already imported PyTorch.
+    """
 
     root: Path
     borrowed: dict[str, str] = dataclasses.field(default_factory=dict)
     search_path: str = "/usr/bin"
+    preloaded: bool = False
 
 
 class Nodes:
@@ -38,10 +42,12 @@ class Nodes:
         self.images = {"paramo": Files(rootfs)}  # by repository
         self.pods = {}  # by UID, including deleted ones
         self._records = {}
+        self._scheduled = api.watch("pods?fieldSelector=spec.nodeName!=")
 
     def sync(self, namespace):
-        scheduled = f"namespaces/{namespace}/pods?fieldSelector=spec.nodeName!="
-        for manifest in self.api.get(scheduled)["items"]:
+        for manifest in self._scheduled.copy().values():
+            if manifest["metadata"]["namespace"] != namespace:
+                continue
             uid = manifest["metadata"]["uid"]
             if uid not in self.pods:
                 ip = f"192.0.2.{64 + len(self.pods)}"
@@ -124,7 +130,7 @@ class Pod:
         if deleting:
             self._stop(code)
         elif code is None:
-            if self.ready and time.monotonic() < self._probed_at + 1:
+            if self.ready and time.monotonic() < self._probed_at + 2:
                 return  # A kubelet's probes are rarer still.
             self._probed_at = time.monotonic()
             self._started = self._started or self.probe("startup")
@@ -246,9 +252,18 @@ class Pod:
             folder.mkdir(parents=True, exist_ok=True)
             target.touch()
             script.append(["mount", "-no", options, str(source), str(target)])
-        script.append(["exec", *self._as_user(command)])
+        start = self._preloaded if self._image.preloaded else self._as_user
+        script.append(["exec", *start(command)])
         return ["unshare", "--mount", "sh", "-ec",
                 "\n".join(map(shlex.join, script))]
+
+    def _preloaded(self, command):
+        assert command[0] == "python" and self.env["PYTHONUNBUFFERED"]
+        user = self.spec["securityContext"]
+        python = guest_torch_python(
+            root=str(self._image.root), user=user["runAsUser"],
+            group=user["runAsGroup"], groups=[user["fsGroup"]], env=self.env)
+        return [*python, "-u", *command[1:]]
 
     def _as_user(self, command):
         user = self.spec["securityContext"]

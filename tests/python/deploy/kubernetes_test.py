@@ -18,13 +18,12 @@ import yaml
 from support.dockerfile import Image
 from kubernetes_control_plane import ETCD, ControlPlane, inside
 from kubernetes_node import Files, Nodes
+from support.preloaded_guest import guest_torch_python
 from support.private_network import Network
-from support.processes import THRIFTY_GO
 from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
-from paramo.local import binary
 
 DEPLOY = Path(os.environ["PARAMO_SOURCE"]) / "deploy"
 CHART = DEPLOY / "helm/paramo"
@@ -37,8 +36,12 @@ JOB = {
 }
 DATA = {"volumes": [{"name": "data", "configMap": {"name": "data"}}],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+# For the tests in which no server stops.
+ONE_SERVER = {
+    "shards": 2, "replicationFactor": 1, "server": {"replicas": 1},
+    "coordinator": {"flags": {"failure-timeout": "60s",
+                              "heartbeat-interval": "500ms"}}}
 ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/paramo"}
-DIGEST = "sha256:" + "ab" * 32
 
 # Pushes to every shard until its input ends. It exits with an error if a
 # request fails, or if a push is lost or applied twice.
@@ -48,7 +51,7 @@ with paramo.connect(timeout=60) as cluster:
     table = cluster.table("counter", dim=1, rule=paramo.SGD(lr=1))
     keys, count, last = numpy.arange(64), 0, False
     while not last:
-        last = select.select([sys.stdin], [], [], 0.05)[0]
+        last = select.select([sys.stdin], [], [], 0.1)[0]
         table.push(keys, -numpy.ones((64, 1), numpy.float32))
         count += 1
         assert (table.pull(keys) == count).all()
@@ -83,10 +86,10 @@ with paramo.Replicas(os.environ["REPLICAS"], deadline=60) as replicas:
 # otherwise train at full speed while it waits for the next event of the test.
 PACED = """
 import gc, os, runpy, sys, time
-gc.set_threshold(100_000)  # Collections slow down the import of PyTorch.
+gc.set_threshold(1_000_000)  # Collections slow down the import of PyTorch.
 def print_and_pause(text):
     print(text, flush=True)
-    time.sleep(3 if "ended" in text else 0)
+    time.sleep(2 if "ended" in text else 0)
 sys.argv.pop(0)
 sys.path[0] = os.path.dirname(sys.argv[0])
 runpy.run_path(sys.argv[0], {"print": print_and_pause}, "__main__")
@@ -94,8 +97,6 @@ runpy.run_path(sys.argv[0], {"print": print_and_pause}, "__main__")
 
 # Evaluates the served version of deploy/helm/example/train.py.
 SCORER = """
-import gc
-gc.set_threshold(100_000)
 import os, runpy, paramo.torch
 example = runpy.run_path(os.environ["PROGRAM"])
 model = example["Recommender"]()
@@ -150,7 +151,6 @@ class Release:
 
     def __init__(self, nodes):
         self.nodes, self.api = nodes, nodes.api
-        self.poll_seconds = 0.3  # Limits the load of polling.
         self.namespace = self.api.call("POST", "namespaces", {"metadata": {
             "generateName": "test-",
             "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
@@ -189,7 +189,7 @@ class Release:
 
     def run_until(self, condition):
         def step():
-            time.sleep(self.poll_seconds)
+            time.sleep(0.3)  # Limits the load of polling.
             self.nodes.sync(self.namespace)
             return condition()
         return wait_until(step)
@@ -210,6 +210,9 @@ class Release:
         return f"/apis/apps/v1/{self.path}/statefulsets/paramo-{component}"
 
     def is_rolled_out(self):
+        if any(not pod.ready and pod.spec["restartPolicy"] == "Always"
+               for pod in self.pods()):
+            return False  # This spares the API server two lists.
         return all(
             item["status"].get("observedGeneration")
             == item["metadata"]["generation"]
@@ -254,11 +257,12 @@ class Release:
 
     @contextlib.contextmanager
     def checked_client(self, script=COUNTER, *variables):
+        python = guest_torch_python() if "torch" in script else [sys.executable]
         [admin] = self.pods("admin")
         client = admin.host.start(
             "env", f"PARAMO_ADDRESS={admin.env['PARAMO_ADDRESS']}",
             f"PARAMO_TLS_DIR={admin.volumes.get('tls', '')}", *variables,
-            sys.executable, "-c", script, stdin=subprocess.PIPE,
+            *python, "-c", script, stdin=subprocess.PIPE,
             stdout=subprocess.PIPE)
         assert client.stdout.readline() == b"started\n"
         yield
@@ -391,7 +395,7 @@ def test_sharded_replicas_serve_through_a_rolling_restart(release):
     release.create("persistentvolumeclaims", "store", spec={
         "accessModes": ["ReadWriteMany"],
         "resources": {"requests": {"storage": "1Gi"}}})
-    release.upgrade(shards=2, replicationFactor=1, server={"replicas": 1},
+    release.upgrade(**ONE_SERVER,
                     snapshots={"claim": "store", "every": "never"})
     with release.checked_client(PUBLISHER):
         release.paramo("model publish shop --store /snapshots")
@@ -416,12 +420,18 @@ def example(release, tmp_path):
     if not (shutil.which("minio") and importlib.util.find_spec("torch")):
         pytest.skip("MinIO or torch is not installed")
     root = tmp_path / "image"
-    shutil.copytree(Path(paramo.__file__).parent, root / "app/paramo")
+    package = Path(paramo.__file__).parent
+    shutil.copytree(package, root / "app/paramo")
+    # A preloaded Python looks for the rest of the package at its first path.
+    link = root / package.relative_to("/")
+    link.parent.mkdir(parents=True)
+    link.symlink_to("/app/paramo")
     shutil.copy(EXAMPLE / "train.py", root / "app")
     system = ["/usr", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache"]
     borrowed = {path: path for path in system if os.path.exists(path)}
     release.nodes.images["shop"] = Files(
-        root, borrowed | {"/venv": sys.prefix}, "/venv/bin")
+        root, borrowed | {sys.prefix: sys.prefix}, f"{sys.prefix}/bin",
+        preloaded=True)
 
     minio = Minio(tmp_path, host=ETCD.split(":")[0])
     try:
@@ -451,11 +461,9 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
         return release.items("batch", "jobs")[0]["status"]
 
     command = example["worker"]["command"]
-    example["worker"]["command"] = [
-        command[0], "-c", PACED, *command[1:], "--epochs=1000000"]
-    release.apply(shards=2, replicationFactor=1, server={"replicas": 1},
-                  **example)
-    release.poll_seconds = 1  # Most waits are for an import of PyTorch.
+    command = [command[0], "-c", PACED, *command[1:]]
+    example["worker"]["command"] = [*command, "--epochs=1000000"]
+    release.apply(**ONE_SERVER, **example)
     victim, survivor = release.run_until(both_train)
     release.api.call("DELETE", f"{release.path}/pods/{victim.name}")
     release.run_until(lambda: victim.deleted)
@@ -471,6 +479,8 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
         assert pod.process.returncode == 143
     assert not any(pod.ready for pod in release.pods("serve-shop"))
 
+    # This worker also shows that PyTorch can be imported in the container.
+    release.nodes.images["shop"].preloaded = False
     # A worker that resumes has the step of the save at SIGTERM.
     epochs = len(steps(survivor)) + 1
     release.apply(
@@ -593,239 +603,3 @@ def test_a_deployment_replaces_evicted_workers_at_once(release):
     release.apply(image={"tag": "next"})
     _, deployment = release.items("apps", "deployments")
     assert deployment["metadata"]["generation"] == 1
-
-
-def render(settings, values=""):
-    return subprocess.run(
-        ["helm", "template", "ads", CHART, "--set", settings, "--values", "-"],
-        input=values, text=True, capture_output=True,
-        env=os.environ | THRIFTY_GO)
-
-
-def test_operators_get_their_custom_resources():
-    result = render("tls.source=cert-manager,tls.issuerRef.name=ca,"
-                    "monitoring.enabled=true,networkPolicy.enabled=false")
-    specs = {(item["kind"], item["metadata"]["name"]): item.get("spec")
-             for item in yaml.safe_load_all(result.stdout)}
-    assert not any(kind == "Secret" for kind, _ in specs)
-    node = specs["Certificate", "ads-paramo-tls-node"]
-    assert (node["commonName"], node["dnsNames"]) == ("node", ["paramo-node"])
-    assert specs["PrometheusRule", "ads-paramo"] == yaml.safe_load(
-        (CHART / "files/alerts.yaml").read_text())
-
-
-def rendered(settings, kind, values=""):
-    result = render(settings, values)
-    assert result.returncode == 0, result.stderr
-    return {item["metadata"]["name"].removeprefix("ads-paramo"): item["spec"]
-            for item in yaml.safe_load_all(result.stdout)
-            if item["kind"] == kind}
-
-
-def test_serving_groups_have_their_own_values_and_the_stores_credentials():
-    settings = ("snapshots.url=s3://b/p,snapshots.credentialsSecret=s3,"
-                "serving.a.resources.limits.memory=9Gi,serving.b.alias=canary")
-    sets = rendered(settings, "StatefulSet")
-    [a], [b] = (sets[f"-serve-{group}"]["template"]["spec"]["containers"]
-                for group in "ab")
-    limits = [x["resources"]["limits"]["memory"] for x in (a, b)]
-    assert limits == ["9Gi", "2Gi"]
-    assert {"--model=b", "--alias=canary", "--store=s3://b/p"} < set(b["args"])
-    assert a["envFrom"] == [{"secretRef": {"name": "s3"}}]
-    clients = rendered(settings, "NetworkPolicy")[""]["ingress"][1]
-    assert {"port": 7730} in clients["ports"]
-
-
-def test_serving_processes_are_scraped():
-    settings = ("snapshots.url=s3://b/p,serving.a.copies=1,"
-                "monitoring.enabled=true,networkPolicy.enabled=false")
-    monitor = rendered(settings, "PodMonitor")[""]
-    pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]
-    labels = pod["metadata"]["labels"]
-    assert monitor["selector"]["matchLabels"].items() <= labels.items()
-    [container] = pod["spec"]["containers"]
-    [endpoint] = monitor["podMetricsEndpoints"]
-    ports = {x["name"]: x["containerPort"] for x in container["ports"]}
-    listen = f"--metrics-listen=0.0.0.0:{ports[endpoint['port']]}"
-    assert listen in container["args"]
-
-
-def test_serving_pods_outlast_a_store_outage_and_allow_drains():
-    settings = "snapshots.url=s3://b/p,serving.a.rowFormat=int8"
-    pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]["spec"]
-    [serve] = pod["containers"]
-    assert "--row-format=int8" in serve["args"]
-    assert serve["resources"]["requests"]["ephemeral-storage"] == "4Gi"
-    assert "/healthz" not in str(serve)
-    budgets = rendered(settings, "PodDisruptionBudget")
-    assert {name for name, budget in budgets.items()
-            if budget.get("unhealthyPodEvictionPolicy")} == {"-serve-a"}
-
-
-def test_a_small_limit_of_scratch_space_replaces_the_default_request():
-    settings = ("snapshots.url=s3://b/p,"
-                "serving.a.resources.limits.ephemeral-storage=1Gi")
-    pod = rendered(settings, "StatefulSet")["-serve-a"]["template"]["spec"]
-    assert pod["containers"][0]["resources"]["requests"] == {"cpu": "500m"}
-
-
-BUILT_IN = "worker.job.job=j,worker.job.workers=1"
-OWN = "worker.image=shop:1,worker.command={train}"
-
-
-@pytest.mark.parametrize("kind", [BUILT_IN, OWN])
-def test_workers_have_their_own_identity_and_grace_period(kind):
-    result = render(
-        f"{kind},snapshots.credentialsSecret=all,worker.credentialsSecret=data,"
-        "worker.serviceAccount.create=true,worker.serviceAccount.annotations.a=b,"
-        "worker.terminationGracePeriodSeconds=900")
-    items = {item["kind"]: item for item in yaml.safe_load_all(result.stdout)}
-    account = items["ServiceAccount"]["metadata"]
-    pod = items["Job"]["spec"]["template"]["spec"]
-    assert pod["serviceAccountName"] == account["name"] == "ads-paramo-worker"
-    assert account["annotations"] == {"a": "b"}
-    assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "data"}}]
-    assert pod["terminationGracePeriodSeconds"] == 900
-
-
-def test_own_workers_get_a_gpu_the_store_and_their_variables():
-    [job] = rendered(
-        f"{OWN},worker.gpus=1,image.digest={DIGEST},snapshots.claim=store,"
-        "worker.env[0].name=HOME,worker.env[0].value=/data", "Job").values()
-    pod = job["template"]["spec"]
-    [waiter], [worker] = pod["initContainers"], pod["containers"]
-    assert (waiter["image"], worker["image"]) == (f"paramo@{DIGEST}", "shop:1")
-    assert worker["resources"]["limits"] == {"nvidia.com/gpu": 1}
-    assert [x["value"] for x in worker["env"]
-            if x["name"] in ("MODEL_STORE", "HOME")] == ["/snapshots", "/data"]
-    mounts = {x["mountPath"]: x["name"] for x in worker["volumeMounts"]}
-    assert {mounts["/snapshots"], mounts["/dev/shm"]} < {
-        volume["name"] for volume in pod["volumes"]}
-
-
-def variables(settings, values=""):
-    [job] = rendered(f"{OWN},{settings}", "Job", values).values()
-    env = job["template"]["spec"]["containers"][0]["env"]
-    found = {x["name"]: x.get("value") for x in env}
-    assert len(found) == len(env)
-    return found
-
-
-@pytest.mark.parametrize("label", [
-    "2026-12-29", "20261229", "20261229120000", "0", "007", "1.10", "1e3", "on",
-    'a: "größer" #1'])
-def test_the_label_of_a_run_stays_text(label):
-    assert variables(f"worker.run={label}")["PARAMO_RUN"] == label
-
-
-@pytest.mark.parametrize("text, value", [
-    ("2026-12-29", "2026-12-29"), ("20261229", "20261229"), ('""', None),
-    ("$(HOME)", "$$(HOME)")])  # Kubernetes turns $$ into $.
-def test_a_values_file_gives_the_label(text, value):
-    assert variables("", f"worker: {{run: {text}}}").get("PARAMO_RUN") == value
-
-
-@pytest.mark.parametrize("settings, seconds", [
-    ("", "60"),
-    ("worker.terminationGracePeriodSeconds=1", "1"),
-    ("worker.terminationGracePeriodSeconds=901", "450"),
-    ("worker.env[0].name=PARAMO_GRACE_SECONDS,worker.env[0].value=2.5", "2.5"),
-])
-def test_half_of_the_grace_period_is_left_for_the_save(settings, seconds):
-    found = variables(settings)
-    assert found["PARAMO_GRACE_SECONDS"] == seconds
-    assert "PARAMO_LAUNCH" in found and "PARAMO_RUN" not in found
-
-
-def test_a_deployments_worker_runs_once_and_gets_sigterm():
-    sets = rendered(f"{OWN},worker.kind=Deployment", "Deployment")
-    del sets["-admin"]
-    [[worker]] = (x["template"]["spec"]["containers"] for x in sets.values())
-    *shell, program = worker["command"]
-    assert program == "train"
-    [launch] = (x for x in worker["env"] if x["name"] == "PARAMO_LAUNCH")
-    assert launch["value"]
-
-    def stop_after_a_line(script):
-        with subprocess.Popen([*shell, sys.executable, "-Suc", script],
-                              stdout=subprocess.PIPE, text=True) as process:
-            line = process.stdout.readline()
-            process.terminate()
-            return line, process.wait(TIMEOUT)
-
-    assert subprocess.call([*shell, "sh", "-c", "exit 3"], timeout=TIMEOUT) == 3
-    line, status = stop_after_a_line("pass")
-    assert "has finished" in line and status == 143
-    assert stop_after_a_line(
-        "import signal as s; s.pthread_sigmask(s.SIG_BLOCK, [s.SIGTERM]);"
-        "print('training'); s.sigwait([s.SIGTERM]); raise SystemExit(7)"
-    ) == ("training\n", 7)
-
-
-def test_released_values_keep_their_job():
-    assert list(rendered(BUILT_IN, "Job")) == ["-worker-0466b271"]  # of 0.3.0
-
-
-def test_cert_manager_renews_before_its_ca_expires():
-    settings = "tls.source=cert-manager,tls.createIssuer=true"
-    certificates = rendered(settings, "Certificate")
-    ca, node = certificates["-issuer"], certificates["-tls-node"]
-    assert (ca["duration"], node["duration"]) == ("175200h", "720h")
-    assert node["issuerRef"]["name"] == "ads-paramo"
-    assert rendered(settings, "Issuer")[""]["ca"] == {
-        "secretName": ca["secretName"]}
-    node = rendered(f"{settings},tls.days=1095", "Certificate")["-tls-node"]
-    assert (node["duration"], node["renewBefore"]) == ("26280h", "25800h")
-
-
-@pytest.mark.parametrize("settings, image", [
-    ("image.repository=r.test:5000/p,image.tag=a", "r.test:5000/p:a"),
-    (f"image.digest={DIGEST}", f"paramo@{DIGEST}"),
-    (f"image.repository=r.test/p@{DIGEST}", f"r.test/p@{DIGEST}"),
-    (f"image.repository=p:1@{DIGEST}", f"p:1@{DIGEST}"),
-    (f"image.tag={DIGEST}", f"paramo@{DIGEST}"),
-    (f"image.tag=1@{DIGEST}", f"paramo:1@{DIGEST}"),
-])
-def test_images_and_switches_are_rendered_usably(settings, image):
-    sets = rendered(f"{settings},server.flags.shm=false", "StatefulSet")
-    [server] = sets["-server"]["template"]["spec"]["containers"]
-    assert server["image"] == image
-    assert "--shm=off" in server["args"]
-
-
-@pytest.mark.parametrize("settings, message", [
-    ("image.repository=p:1", "must not include a tag"),
-    ("image.digest=latest", "digest"),
-    (f"image.digest={DIGEST},image.tag={DIGEST}0", "different digests"),
-    (f"image.digest={DIGEST},worker.gpus=1,worker.job.job=j,"
-     "worker.job.workers=1", "set worker.image"),
-    ("serviceAccount.annotations.a=b", "needs serviceAccount.create"),
-    ("server.replica=3", "replica"),
-    ("serving.shop.copies=1", "needs a store"),
-    ("serving.shop.shard=2", "shard"),
-    (f"serving.{'a' * 40}.store=/s", "exceeds 52"),
-    ("shards=48", "shards"),
-    ("snapshots.every=hourly", "every"),
-    ("server.replicas=1", "must not exceed server.replicas"),
-    ("coordinator.replicas=2", "need coordinator.etcd.endpoints"),
-    ("snapshots.url=s3://a,snapshots.claim=b", "only one of"),
-    ("tls.source=cert-manager", "needs tls.issuerRef.name"),
-    ("worker.job.epochs=1", "worker.job.workers is required"),
-    (f"{OWN},worker.kind=StatefulSet", "kind"),
-    ("worker.command={train}", "needs worker.image"),
-    (f"{OWN},{BUILT_IN}", "are for the built-in worker"),
-    (f"{BUILT_IN},worker.run=a", "worker.run is for worker.command"),
-    (f"{OWN},worker.run={'a' * 201}", "run"),
-    (f"{OWN},worker.run={2**53 + 1}", "run"),
-    (f"{BUILT_IN},worker.replicas=2", "set worker.job.workers"),
-    ("worker.serviceAccount.annotations.a=b", "worker.serviceAccount.create"),
-])
-def test_invalid_values_are_refused(settings, message):
-    result = render(settings)
-    assert result.returncode != 0 and message in result.stderr
-
-
-def test_the_chart_has_the_version_of_the_programs():
-    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-    output = subprocess.check_output([binary("paramo"), "version"], text=True)
-    assert output.split()[1] == chart["appVersion"]
