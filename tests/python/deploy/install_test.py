@@ -51,6 +51,14 @@ int main() {
 }
 """
 FITTED = "3.000 -1.000\n"
+# dpkg-shlibdeps takes seconds for each file, so it gets only the server.
+SHLIBDEPS_OF_SERVER = """#!/bin/sh
+for word; do
+  shift
+  case $word in -* | */paramo-server) set -- "$@" "$word" ;; esac
+done
+exec dpkg-shlibdeps "$@"
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -75,13 +83,25 @@ def dev_cluster(program):
             process.terminate()
 
 
-def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
-    run("cpack", "--config", BUILD / "CPackConfig.cmake", "-B", tmp_path,
-        "-D", "CPACK_DEBIAN_COMPRESSION_TYPE=zstd")
-    (package,) = tmp_path.glob("paramo_*.deb")
+def make_package(folder, *options):
+    run("cpack", "--config", BUILD / "CPackConfig.cmake", "-B", folder,
+        *options)
+    (package,) = folder.glob("paramo_*.deb")
     assert "librocksdb" in run("dpkg-deb", "-f", package, "Depends")
+    return package
+
+
+def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
+    shlibdeps = tmp_path / "shlibdeps"
+    shlibdeps.write_text(SHLIBDEPS_OF_SERVER)
+    shlibdeps.chmod(0o755)
+    package = make_package(tmp_path, "-D", f"SHLIBDEPS_EXECUTABLE={shlibdeps}",
+                           "-D", "CPACK_DEBIAN_COMPRESSION_TYPE=none")
     run("dpkg-deb", "-x", package, ".")
     usr = tmp_path / "usr"
+    # A missing library would make dpkg-shlibdeps fail for the other files.
+    assert "not found" not in run(
+        "ldd", *usr.glob("bin/*"), *usr.rglob("libparamo.so"))
 
     headers = [f"paramo/{h.name}" for h in (usr / "include/paramo").iterdir()]
     Path("main.cc").write_text("".join(
@@ -136,6 +156,11 @@ def test_a_build_by_pip_names_all_missing_libraries(tmp_path):
     section = packages.split("# Libraries")[1].split("\n\n")[0]
     libraries = set(re.findall(r"\n(\S+)", section))
     assert set(named.split()) == libraries - {"pybind11-dev"}  # pip has it
+
+
+def soak_the_debian_package_has_the_dependencies_of_every_file(tmp_path):
+    assert "libopenblas" in run("dpkg-deb", "-f", make_package(tmp_path),
+                                "Depends")
 
 
 # This compiles the product again, so only soak.install collects it.

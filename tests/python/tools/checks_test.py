@@ -50,7 +50,7 @@ def repository(tmp_path, monkeypatch):
     for name in (".clang-tidy", ".clang-format", ".gitignore", "ruff.toml",
                  "client/python/pyproject.toml"):
         write(name, (SOURCE / name).read_text())
-    write("old.py", "import os\n")
+    write("tests/old.py", "import os\n")
     write("common/old.h", BAD_HEADER)
     write("old.cc", "int   main() {}\n")
     write("CMakeLists.txt", "project(old CXX)\nadd_executable(old old.cc)\n")
@@ -60,7 +60,7 @@ def repository(tmp_path, monkeypatch):
 
 
 def test_a_released_file_stays_exempt_when_moved_and_rewritten(repository):
-    git("mv", "old.py", "moved.py")
+    git("mv", "tests/old.py", "moved.py")
     assert lint().returncode == 0
     commit()
     git("mv", "moved.py", "common/moved.py")
@@ -68,7 +68,7 @@ def test_a_released_file_stays_exempt_when_moved_and_rewritten(repository):
     write("common/moved.py", "from sys import argv, path\n")
     commit()
     assert lint("common/moved.py").returncode == 0
-    write("old.py", "import os\n")
+    write("tests/old.py", "import os\n")
     assert "ruff failed" in lint().stdout
 
 
@@ -138,20 +138,22 @@ def test_missing_history_fails_only_under_ci(repository):
     assert lint(CI="true").returncode == 1
 
 
-@pytest.mark.parametrize("name, ci, status", [
-    ("python.s3", "", 0), ("python.s3", "true", 1), ("python.gpu", "true", 0)])
 def test_skips_are_listed_and_only_gpu_tests_may_skip_under_ci(
-        tmp_path, monkeypatch, name, ci, status):
+        tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write("a_test.py", "import pytest\ndef test_a(): pass\n"
           "def test_b(): pytest.skip('no device')\n")
     write("gtest.txt", "[ RUN      ] A.B\n/src/b_test.cc:7: Skipped\nno root\n")
     write("CTestTestfile.cmake",
-          f'add_test({name} "{sys.executable}" -m pytest -rs a_test.py)\n'
-          f"add_test({name}.cc cat gtest.txt)\n")
+          f'add_test(NAMED "{sys.executable}" -m pytest -rs a_test.py)\n'
+          "add_test(NAMED.cc cat gtest.txt)\n")
     run("ctest").check_returncode()
-    done = run(sys.executable, SOURCE / "deploy/dev/checks/skips.py",
-               "Testing/Temporary/LastTest.log", CI=ci)
-    assert f"skipped in {name}: a_test.py:3: no device" in done.stdout
-    assert f"skipped in {name}.cc: b_test.cc:7: no root" in done.stdout
-    assert done.returncode == status
+    log = pathlib.Path("Testing/Temporary/LastTest.log").read_text()
+    for name, ci, status in [("python.s3", "", 0), ("python.s3", "true", 1),
+                             ("python.gpu", "true", 0)]:
+        write("log", log.replace("NAMED", name))
+        done = run(sys.executable, SOURCE / "deploy/dev/checks/skips.py", "log",
+                   CI=ci)
+        assert f"skipped in {name}: a_test.py:3: no device" in done.stdout
+        assert f"skipped in {name}.cc: b_test.cc:7: no root" in done.stdout
+        assert done.returncode == status
