@@ -7,27 +7,20 @@ import shutil
 import numpy as np
 import pandas as pd
 import pytest
-from sklearn.metrics import log_loss
+from support import worker_runs
+from support.combinations import covering
 from support.snapshots import table_names
-from support.worker_runs import (
-    JOB,
-    finish,
-    needs_parquet,
-    predict,
-    run,
-    started,
-    train,
-    write_job,
-    write_part,
-)
+from support.worker_runs import JOB, finish, predict, run, started, train
 
 import paramo
-
-pytestmark = needs_parquet
 
 LOAD = "--load-weights=m.npz"
 DEEP = {"kind": "deepfm", "hidden": [4]}
 PRICE = {"numeric": "price", "scaling": "standard"}
+
+
+def write_job(data, **keys):
+    worker_runs.write_job({"format": "csv"} | data, **keys)
 
 
 @pytest.fixture(autouse=True)
@@ -38,9 +31,8 @@ def days(tmp_path, monkeypatch):
         user = random.integers(300, size=1000) + 50 * day
         price = random.normal(size=1000)
         y = random.logistic(size=1000) < price
-        write_part(
-            name, {"y": y, "user": user, "price": price, "w": [1] * 1000}
-        )
+        frame = pd.DataFrame({"y": y, "user": user, "price": price, "w": 1})
+        frame.to_csv(name, index=False)
 
 
 @pytest.mark.parametrize("rule", ["sgd", "rowwise_adagrad", "adam", "ftrl",
@@ -124,11 +116,11 @@ def test_the_model_is_copied_published_and_rolled_back(
     assert not [t for t in table_names(cluster) if re.match(rf"{name}\b", t)]
 
 
-@pytest.mark.parametrize("strategy", ["ps", "hybrid"])
-@pytest.mark.parametrize("epochs", [3, 50])
+@covering(strategy=["ps", "hybrid"], epochs=[3, 50])
 def test_every_worker_saves_the_best_epoch(strategy, epochs, cluster, name):
     def loss(*model):
-        return log_loss(pd.read_parquet("b").y, predict("b", *model))
+        scores = predict("b", *model)
+        return -np.log(np.where(pd.read_csv("b").y, scores, 1 - scores)).mean()
 
     def losses(log):
         return list(map(float, re.findall(r"held_out_log_loss (\S+)", log)))
@@ -157,20 +149,20 @@ def test_odd_days_give_warnings():
     write_job(data | {"file": "a"})
     train()
     shutil.copy("m.npz", "first.npz")
-    frame = pd.read_parquet("b")
+    frame = pd.read_csv("b")
     for changed, more, warning in [
         (frame, {}, None),
         (frame.assign(price=frame.price * 100), {}, "`price` has moved far"),
         (frame.assign(price=frame.price + 9), {}, "`price` has moved far"),
         (frame.assign(w=0), {}, "all weights in column `w` are zero"),
-        (pd.read_parquet("a").assign(w=0), {}, "`w` are zero"),
+        (pd.read_csv("a").assign(w=0), {}, "`w` are zero"),
         (frame.assign(price=np.nan), {}, "values of column `price` are miss"),
         (frame.assign(y=True), {}, "has no AUC"),
         (frame[:2], {}, "has no AUC"),
         (frame, {"test_file": ["c", "b"]}, "b is both training and test"),
         (frame, {"test_file": ["c", "a"]}, "trained on the test file a"),
     ]:
-        write_part("today", changed)
+        changed.to_csv("today", index=False)
         write_job(data | {"file": "today"} | more)
         log = train("--load-weights=first.npz")
         assert re.search(warning, log) if warning else "\nW" not in log

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
+import pyarrow.csv
 import pytest
-from sklearn.metrics import roc_auc_score
 from support.worker_runs import (
     JOB,
     finish,
@@ -30,12 +31,29 @@ COLUMNS = {
     "scaling": "standard",
     "absent_columns": "missing",
 }
+CSV = {"format": "csv"}
 
 
 @pytest.fixture(autouse=True)
 def in_folder(tmp_path, monkeypatch):
     print(f"PARAMO_SEED={SEED}")
     monkeypatch.chdir(tmp_path)
+
+
+def roc_auc_score(labels, scores):
+    """The share of pairs of a positive and a negative that are in order."""
+    ranks = pd.Series(scores).rank()[np.asarray(labels)]
+    positives = len(ranks)
+    return (ranks.mean() - (positives + 1) / 2) / (len(scores) - positives)
+
+
+def write(path, frame):
+    """A worker starts in half the time if it does not have to read Parquet."""
+    if path.endswith(".parquet"):
+        return write_part(path, frame)
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    table = pa.Table.from_pandas(frame, preserve_index=False)
+    return pyarrow.csv.write_csv(table, path)
 
 
 def make_day(day, rows=3000, signal=1):
@@ -49,16 +67,16 @@ def make_day(day, rows=3000, signal=1):
     return frame.assign(n_price=price) if day >= NEW_COLUMN else frame
 
 
-def twelve_days(signal, **keys):
+def twelve_days(signal, kind, **keys):
     """Writes each day's data and job file, and yields the day."""
     for day in range(12):
         frame = make_day(day, signal=signal)
         if day == QUIET:
             frame = frame[~frame.y][:60].reset_index(drop=True)
-        write_part(f"lake/day={day:02}/0.parquet", frame)
+        write(f"lake/day={day:02}/0.{kind}", frame)
         first = day if day == QUIET else max(day - 2, 0)
         window = [f"lake/day={d:02}" for d in range(first, day + 1)]
-        write_job(COLUMNS | {"file": window}, **keys)
+        write_job(COLUMNS | {"format": kind, "file": window}, **keys)
         yield from [day] * (2 if day == RERUN else 1)
 
 
@@ -67,43 +85,46 @@ def last_auc(log):
 
 
 @pytest.mark.leases_expire
-@pytest.mark.parametrize("place", ["file", "cluster"])
-def test_twelve_days_match_one_run_on_everything(place, address, name):
+def test_twelve_days_match_one_run_on_everything(address, name):
+    """The model continues both in a file and on a cluster."""
     keys = {"job": name, "epochs": 4, "model": {"kind": "logistic", "l2": 3}}
-    flags = (JOB, "--address", address, "--save-weights=m.npz")
+    flags = (JOB, "--address", address)
     killed = np.random.default_rng(SEED).integers(1, QUIET)
-    logs = {}
-    for day in twelve_days(1, **keys):
-        if place == "file":
-            logs[day] = train(*["--load-weights=m.npz"] * (day > 0))
-            continue
+    in_file, on_cluster = {}, {}
+    for day in twelve_days(1, "parquet", **keys):
+        in_file[day] = train(*["--load-weights=m.npz"] * (day > 0))
         if day == killed:
             with started(*flags, "--slow-factor=1000") as victim:
                 next(line for line in victim.stderr if "after epoch" in line)
-        logs[day] = run(*flags)[1]
-    assert "gains the column `n_price`" in logs[NEW_COLUMN] or (
-        place == "cluster" and killed == NEW_COLUMN
-    )
-    assert "has no AUC" in logs[QUIET]
-    assert "learns nothing" in logs[RERUN]
-    assert not re.search("^W", logs[11], re.MULTILINE)
+        on_cluster[day] = run(*flags, "--save-weights=cluster.npz")[1]
+    for logs in (in_file, on_cluster):
+        assert "gains the column `n_price`" in logs[NEW_COLUMN] or (
+            logs is on_cluster and killed == NEW_COLUMN
+        )
+        assert "has no AUC" in logs[QUIET]
+        assert "learns nothing" in logs[RERUN]
+        assert not re.search("^W", logs[11], re.MULTILINE)
 
     later = make_day(12, rows=20_000)
-    write_part("later.parquet", later)
-    daily = predict("later.parquet")
+    write("later.parquet", later)
+    results = [
+        predict("later.parquet", f"--load-weights={file}")
+        for file in ("m.npz", "cluster.npz")
+    ]
     write_job(COLUMNS | {"file": "lake"}, **keys)
     train()
     once = predict("later.parquet")
-    aucs = [roc_auc_score(later.y, scores) for scores in (daily, once)]
-    print("AUC of daily runs and of one run:", aucs)
-    assert aucs[0] == pytest.approx(aucs[1], abs=0.005)
-    assert daily.std() == pytest.approx(once.std(), rel=0.1)
+    for daily in results:
+        aucs = [roc_auc_score(later.y, scores) for scores in (daily, once)]
+        print("AUC of daily runs and of one run:", aucs)
+        assert aucs[0] == pytest.approx(aucs[1], abs=0.005)
+        assert daily.std() == pytest.approx(once.std(), rel=0.1)
 
 
 @pytest.mark.parametrize("l2", [0, 3])
 def test_coin_flips_stay_near_one_half(l2):
     aucs = []
-    for day in twelve_days(0, model={"kind": "logistic", "l2": l2}):
+    for day in twelve_days(0, "csv", model={"kind": "logistic", "l2": l2}):
         log = train(*["--load-weights=m.npz"] * (day > 0))
         if day != QUIET:
             rows = int(re.search(r"held-out data: (\d+)", log)[1])
@@ -123,7 +144,7 @@ def test_a_row_keeps_its_side_in_any_file_order_and_share(address, name):
     assert 5600 < len(trained) < 5800
 
     frame = frame.assign(y=1 - frame.y, new=7, note="x" * 250)
-    frame.sample(5000, random_state=SEED).to_csv("b.csv")
+    write("b.csv", frame.sample(5000, random_state=SEED))
     data = {"format": "csv", "file": "b.csv", "numeric": "new"}
     write_job(data | {"absent_columns": "missing"}, job=name, workers=2)
     flags = (JOB, "--address", address, "--load-weights=m.npz")
@@ -163,7 +184,7 @@ def test_a_growing_file_is_not_counted_twice():
 
 def test_workers_in_shares_train_only_the_new_file(address, name):
     for day in range(3):
-        make_day(day).assign(note="x" * 200).to_csv(f"{day}.csv")
+        write(f"{day}.csv", make_day(day).assign(note="x" * 200))
     keys = {"job": name, "workers": 2, "model": {"kind": "logistic", "l2": 3}}
     flags = (JOB, "--address", address)
     for window, start in (("[01]", []), ("[12]", ["--load-weights=m.npz"])):
@@ -185,16 +206,16 @@ def test_a_day_does_not_overwrite_what_deepfm_has_learned():
         "optimizer": {"rule": "adagrad", "lr": 0.2},
     }
     later = make_day(12, rows=20_000)
-    write_part("later.parquet", later)
-    columns = COLUMNS | {"numeric": "n_age"}
+    write("later.csv", later)
+    columns = COLUMNS | CSV | {"numeric": "n_age"}
     for day in range(12):
-        write_part(f"lake/{day}.parquet", make_day(day))
-        write_job(columns | {"file": f"lake/{day}.parquet"}, **keys)
+        write(f"lake/{day}.csv", make_day(day))
+        write_job(columns | {"file": f"lake/{day}.csv"}, **keys)
         train(*["--load-weights=m.npz"] * (day > 0))
-    daily = roc_auc_score(later.y, predict("later.parquet"))
+    daily = roc_auc_score(later.y, predict("later.csv"))
     write_job(columns | {"file": "lake"}, **keys)
     train()
-    once = roc_auc_score(later.y, predict("later.parquet"))
+    once = roc_auc_score(later.y, predict("later.csv"))
     print("AUC of daily runs and of one run:", daily, once)
     assert daily > once - 0.015
 
@@ -209,8 +230,8 @@ def write_days_with_interactions():
     y = random.logistic(size=len(logit)) < logit
     frame = pd.DataFrame({"y": y, "user": user, "ad": ad})
     for day in range(12):
-        frame[3000 * day :][:3000].to_csv(f"day{day}.csv")
-    frame[36_000:].to_csv("later.csv")
+        write(f"day{day}.csv", frame[3000 * day :][:3000])
+    write("later.csv", frame[36_000:])
     return y[36_000:]
 
 
@@ -234,10 +255,12 @@ def test_l2_lets_daily_runs_of_deepfm_find_interactions(epochs):
             train(*["--load-weights=m.npz"] * (number > 0))
         return roc_auc_score(labels, predict("later.csv"))
 
-    gaps = {l2: auc(["*"], l2) - auc(range(12), l2) for l2 in (0, 10)}
-    print("AUC of one run minus that of daily runs, by l2:", gaps)
+    def gap(l2):
+        return auc(["*"], l2) - auc(range(12), l2)
+
     # The gap without l2 comes from the order of the data.
-    assert gaps[10] < max(gaps[0], 0) + 0.015
+    excess = gap(10) - 0.015
+    assert excess < 0 or excess < gap(0)
 
 
 def test_deepfm_continues_alike_from_a_file_and_on_a_cluster(address, name):
@@ -255,14 +278,14 @@ def test_deepfm_continues_alike_from_a_file_and_on_a_cluster(address, name):
 @pytest.mark.parametrize("workers", [1, 2])
 def test_training_rows_in_a_test_file_are_reported(workers):
     def log(file, test, *flags):
-        pd.concat(test).to_csv("test.csv")
+        write("test.csv", pd.concat(test))
         data = {"format": "csv", "file": file, "test_file": "test.csv"}
         write_job(COLUMNS | data, workers=workers)
         return train(*flags)
 
     first, second, fresh = map(make_day, range(3))
-    first.assign(note="x" * 500).to_csv("0.csv")  # large enough for shares
-    second.to_csv("1.csv")
+    write("0.csv", first.assign(note="x" * 500))  # large enough for shares
+    write("1.csv", second)
     mixed = [fresh[:700], first[:300]]
     assert "inflates" not in log("0.csv", [fresh])
     pattern = r"(\d+) of (\d+) compared test rows are also in the training"
@@ -275,12 +298,12 @@ def test_training_rows_in_a_test_file_are_reported(workers):
 
 @pytest.mark.parametrize("columns", ["ad", "user", ["user", "ad"]], ids=str)
 def test_rows_that_are_equal_by_chance_are_no_overlap(columns):
-    write_part("test.parquet", make_day(12))
-    data = {"categorical": columns, "test_file": "test.parquet"}
+    write("test.csv", make_day(12))
+    data = CSV | {"categorical": columns, "test_file": "test.csv"}
     for day in range(6):
-        write_part("day.parquet", make_day(day))
+        write("day.csv", make_day(day))
         write_job(
-            data | {"file": "day.parquet"}, model={"kind": "logistic", "l2": 3}
+            data | {"file": "day.csv"}, model={"kind": "logistic", "l2": 3}
         )
         log = train(*["--load-weights=m.npz"] * (day > 0))
         assert not re.search("inflates|count again", log)

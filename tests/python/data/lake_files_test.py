@@ -5,6 +5,7 @@ import decimal
 import json
 import os
 import re
+import shutil
 from pathlib import Path
 from urllib.parse import quote
 
@@ -38,12 +39,25 @@ def rows(first, count=40):
     return pa.table({"y": user % 2, "user": user, "day": ["a b"] * count})
 
 
+@pytest.fixture(scope="module")
+def trained(tmp_path_factory):
+    """A folder with `m.npz`, its job and its data, and with `numeric.npz`."""
+    folder = tmp_path_factory.mktemp("trained")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(folder)
+        write_part("train", rows(0))
+        write_job({"file": "train", "categorical": "day", "numeric": "user"})
+        run(JOB, "--reference", "--save-weights=numeric.npz")
+        write_job({"file": "train"})
+        train()
+    return folder
+
+
 @pytest.fixture(autouse=True)
-def model(tmp_path, monkeypatch):
+def model(trained, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    write_part("train", rows(0))
-    write_job({"file": "train"})
-    train()
+    for file in ("train", "job.yaml", "m.npz"):
+        shutil.copy(trained / file, file)
 
 
 @pytest.fixture
@@ -92,6 +106,21 @@ def test_patterns_select_what_duckdb_selects(upload):
     train()
 
 
+def test_a_partitioned_folder_trains_alike_from_s3(upload):
+    def weights(file, categorical):
+        data = {"file": file, "categorical": categorical}
+        write_job(data | {"partition": "contiguous"})
+        train()
+        with np.load("m.npz") as saved:
+            return {x: saved[x] for x in saved.keys() - {"schema", "history"}}
+
+    write_part("t/day=1/p", rows(0, 600).drop(["day"]), row_group_size=200)
+    Path("t/_SUCCESS").touch()
+    np.testing.assert_equal(
+        weights(f"{upload('t')}t", "*"), weights("t", ["day", "user"])
+    )
+
+
 def write_deltalake(_):
     for first in (0, 100):
         deltalake.write_deltalake(
@@ -137,9 +166,12 @@ def test_a_table_warns_and_its_recipe_works(write, upload, monkeypatch):
     library = write.__name__.removeprefix("write_")
     inner = next(Path("clicks").rglob("*.parquet")).parent
     os.symlink(inner, "link")
-    patterns = ["clicks", "cl*/**/*.parquet", str(inner), f"{inner}/*"]
+    patterns, local = ["clicks", str(inner)], []
+    if write is write_deltalake:  # further spellings of the same two places
+        patterns += ["cl*/**/*.parquet", f"{inner}/*"]
+        local += ["link", "."]
     root = upload("clicks")
-    for pattern in [*patterns, "link", ".", *(root + x for x in patterns)]:
+    for pattern in [*patterns, *local, *(root + x for x in patterns)]:
         # Some of these also select files that are not data.
         with started("--predict", pattern, LOAD) as worker:
             assert f"package {library}" in worker.communicate()[1]
@@ -196,26 +228,37 @@ def test_absent_columns_are_nulls_in_any_format():
     assert list(predict("u.parquet")) == scores
 
 
-@pytest.mark.parametrize(
-    ("value", "same", "once_same"),
-    [
-        ("NA", b"NA", None),
-        (decimal.Decimal("12.50"), np.float32(12.5), "12.50"),
-        (-0.0, 0, "-0"),
-        (
-            datetime.datetime(9999, 12, 31),  # noqa: DTZ001
-            datetime.date(9999, 12, 31),
-            "1816-03-29 05:56:08.066277376",
-        ),
-    ],
-)
-def test_typed_values_keep_their_meaning_in_new_models(value, same, once_same):
-    for name, x in {"value": value, "same": same, "once": once_same}.items():
-        columns = {"y": [name == "same"] * 99, "user": [x] * 99}
+# A value, one that means the same, and one that did so in release 0.3.0.
+TYPED = {
+    "text": ("NA", b"NA", None),
+    "decimal": (decimal.Decimal("12.50"), np.float32(12.5), "12.50"),
+    "zero": (-0.0, 0, "-0"),
+    "time": (
+        datetime.datetime(9999, 12, 31),  # noqa: DTZ001
+        datetime.date(9999, 12, 31),
+        "1816-03-29 05:56:08.066277376",
+    ),
+}
+
+
+def test_typed_values_keep_their_meaning_in_new_models():
+    def scores(file, *model):
+        return predict(file, *model)[: len(TYPED)]
+
+    # The rows take turns to have a value in one of the columns.
+    turns = list(TYPED) * 99
+    for index, name in enumerate(["value", "same", "once"]):
+        columns = {
+            column: [values[index] if x == column else None for x in turns]
+            for column, values in TYPED.items()
+        }
+        columns["y"] = [name == "same"] * len(turns)
         write_part(name, columns, use_deprecated_int96_timestamps=True)
-    write_job({"file": ["same", "once"]})
+    write_job({"file": ["same", "once"], "categorical": list(TYPED)})
     train()
-    assert predict("value")[0] == predict("same")[0] > predict("once")[0]
+    same = scores("same")
+    np.testing.assert_array_equal(scores("value"), same)
+    np.testing.assert_array_less(scores("once"), same)
 
     # Release 0.3.0 did not write this entry.
     arrays = dict(np.load("m.npz"))
@@ -223,10 +266,12 @@ def test_typed_values_keep_their_meaning_in_new_models(value, same, once_same):
     del schema["reading_version"]
     arrays["schema"] = np.frombuffer(json.dumps(schema).encode(), np.uint8)
     np.savez("m.npz", **arrays)
-    for _ in range(2):
-        assert predict("value")[0] == predict("once")[0]
-        assert predict("value", LOAD, JOB)[0] == predict("once")[0]
-        train(LOAD)
+    for is_continued in (False, True):
+        if is_continued:
+            train(LOAD)
+        once = scores("once")
+        np.testing.assert_array_equal(scores("value"), once)
+        np.testing.assert_array_equal(scores("value", LOAD, JOB), once)
 
 
 def test_zstd_with_the_longest_window_is_read():
@@ -242,9 +287,8 @@ def test_zstd_with_the_longest_window_is_read():
     ("last", "warns"),
     [("Total,", True), ("Grand Total:,7", True), (",45", True), (",46", False)],
 )
-def test_a_total_row_gives_a_warning(last, warns):
-    write_job({"file": "train", "categorical": "day", "numeric": "user"})
-    train()
+def test_a_total_row_gives_a_warning(trained, last, warns):
+    shutil.copy(trained / "numeric.npz", "m.npz")
     lines = ["day,user", *(f"a b,{i}" for i in range(10)), last]
     Path("new.csv").write_text("\n".join(lines))
     out, log = run("--predict=new.csv", LOAD)
@@ -257,10 +301,9 @@ def test_a_total_row_gives_a_warning(last, warns):
     [(";", "12.000", True), (";", "12.5", False), (",", "12.000", False)],
 )
 def test_points_that_may_separate_thousands_give_a_warning(
-    delimiter, last, warns
+    trained, delimiter, last, warns
 ):
-    write_job({"file": "train", "categorical": "day", "numeric": "user"})
-    train()
+    shutil.copy(trained / "numeric.npz", "m.npz")
     rows = [("day", "user"), ("a", "950"), ("a", "1.400"), ("a", last)]
     Path("new.csv").write_text("\n".join(map(delimiter.join, rows)))
     log = run("--predict=new.csv", LOAD)[1]

@@ -103,18 +103,25 @@ FORMS = {
 }
 
 
+@pytest.fixture(scope="module")
+def clean(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(tmp_path_factory.mktemp("clean"))
+        return train()
+
+
 @pytest.mark.parametrize("form", FORMS)
-def test_csv_forms_give_the_clean_result(form):
+def test_csv_forms_give_the_clean_result(form, clean):
     text, keys = FORMS[form]
-    assert train(text, **keys) == train()
+    assert train(text, **keys) == clean
 
 
 @pytest.mark.parametrize(
     "pack", [gzip.compress, bz2.compress, lzma.compress, zstd]
 )
-def test_compressed_files_are_read_whole_or_refused(pack):
+def test_compressed_files_are_read_whole_or_refused(pack, clean):
     data = pack(CSV[:5000].encode()) + pack(CSV[5000:].encode())
-    assert train(data) == train()
+    assert train(data) == clean
     write(data[:-30])
     assert "DATA_LOSS" in run("--reference", status=1).stderr
 
@@ -138,13 +145,13 @@ def test_predict_refuses_partly_written_tensors(cluster, address, name):
     assert "partly written" in refused.stderr
 
 
-def test_folders_and_globs():
+def test_folders_and_globs(clean):
     lines = CSV.splitlines(keepends=True)
     Path("parts").mkdir()
     Path("parts/a.csv").write_text("".join(lines[:300]))
     Path("parts/b.csv").write_text("".join(lines[:1] + lines[300:]))
     Path("parts/_SUCCESS").write_text("done")
-    assert train(file="parts") == train(file="parts/*.csv") == train()
+    assert train(file="parts") == train(file="parts/*.csv") == clean
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,6 @@ from typing import Any
 import numpy as np
 import pytest
 from support.dockerfile import BUILD, Image
-from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio
 from support.waiting import TIMEOUT
 
 import paramo
@@ -136,8 +135,9 @@ def test_pandas_writes_the_same_table_as_parquet_and_as_csv() -> None:
     frame.astype({"c_user": "Int64"}).to_csv("t.csv")
     keys = {"numeric": ["n_*", "price"], "categorical": "*",
             "multi_valued": "tags", "weight": "w"}
-    assert train("lists", **keys) == train("t.csv", **keys)
-    assert train("joined", **keys) == train("t.csv", **keys)
+    expected = train("t.csv", **keys)
+    assert train("lists", **keys) == expected
+    assert train("joined", **keys) == expected
 
 
 def test_a_row_group_of_several_batches() -> None:
@@ -237,31 +237,6 @@ def test_damage_is_reported_and_only_in_the_named_columns() -> None:
                              (b"", "is empty")]:
         Path("t").write_bytes(content)
         assert message in refusal("t")
-
-
-@pytest.mark.skipif(not shutil.which("minio"), reason="minio is not on PATH")
-def test_a_folder_on_s3(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    Path("t/day=1").mkdir(parents=True)
-    pq.write_table(pa.table(BASE), "t/day=1/p", row_group_size=200)
-    minio = Minio(tmp_path)
-    for name in list(os.environ):
-        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
-            monkeypatch.delenv(name)
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{minio.address}")
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET_KEY)
-    try:
-        minio.start()
-        minio.request("PUT", "/logs")
-        minio.request("PUT", "/logs/t/_SUCCESS")
-        minio.request("PUT", "/logs/t/day%3D1/p",
-                      body=Path("t/day=1/p").read_bytes())
-        assert (train("s3://logs/t", categorical="*")
-                == train("t", categorical=["day", "item"]))
-    finally:
-        minio.kill()
 
 
 def test_the_module_is_optional_and_installs(tmp_path: Path) -> None:

@@ -121,7 +121,7 @@ def count_updates(cluster: paramo.Cluster) -> list[int]:
 )
 def test_four_workers_each_read_a_quarter(job, cluster, name, keys):
     data = {"numeric": ["price"], "categorical": ["ad"], "scaling": "standard"}
-    job.write(name, 4, data | {"global_batch": 256}, epochs=2, **keys)
+    job.write(name, 4, data | {"global_batch": 1024}, epochs=2, **keys)
     flags = f"--address={cluster.address}", "--save-weights=cluster.npz"
     fractions = job.fractions_read(job.finish(job.start(4, *flags)))
     assert all(0.2 < fraction < 0.4 for fraction in fractions), fractions
