@@ -86,5 +86,5 @@ def test_a_module_that_cannot_follow_keeps_its_version(release, name, tmp_path):
         assert_close(model(USERS, ITEMS), first)
         client.describe(version=2)  # the last use, after that of version 1
         assert paramo.Versions(name, tmp_path).prune(1) == [1]
-        wait_until(has_dropped_version_2)
+        wait_until(has_dropped_version_2, 0.25)
         assert_close(model(USERS, ITEMS), first)

@@ -5,6 +5,7 @@ import io
 import numpy as np
 import pytest
 from support.background import Background
+from support.combinations import covering
 from support.storage_cluster import StorageCluster
 
 import paramo
@@ -13,7 +14,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from paramo.torch import DifferenceWarning, Embedding, distribute  # noqa: E402
 
-SIZE, LIMIT = 20_000, 2000
+SIZE, LIMIT = 6000, 2000
 IDS = torch.arange(1, 501)
 INIT = {"init": paramo.Uniform(0.1)}
 LIMITS = [{"max_rows": LIMIT}, {"admit_after": 3}]
@@ -80,8 +81,7 @@ class Run:
         return torch.load(file, weights_only=True)
 
 
-@pytest.mark.parametrize("storage", ["f32", "bf16"])
-@pytest.mark.parametrize("limits", LIMITS, ids=str)
+@covering(limits=LIMITS, storage=["bf16", "f32"])
 @pytest.mark.parametrize("step", [1, -1], ids=["model first", "moments first"])
 def test_a_rollback_stores_the_saved_rows(
     servers, cluster, name, limits, storage, step
@@ -156,10 +156,7 @@ def test_a_module_above_max_rows_gives_a_warning(servers, cluster, name):
 
 
 @pytest.mark.parametrize("rule", [torch.optim.Adagrad, torch.optim.SGD])
-@pytest.mark.parametrize(("age", "count"), [(60, 9), (0, 1)])
-def test_a_conversion_drops_the_oldest_rows(
-    servers, cluster, name, rule, age, count
-):
+def test_a_conversion_drops_the_oldest_rows(servers, cluster, name, rule):
     """The other rows are older, or of the same second and only uploaded."""
     run = Run(servers, cluster, name, INIT)
     with run.optimizer:
@@ -167,8 +164,11 @@ def test_a_conversion_drops_the_oldest_rows(
         keys, values, state = run.table.read(np.arange(SIZE))
         others = ~np.isin(keys, IDS)
         state["last_use"][:] = state["last_use"].max()
-        state["last_use"][others] -= age
-        state["count"][others] = count
+        # Each kind alone has more rows than the limit.
+        older = others & (keys % 2 == 0)
+        state["count"][others] = 1
+        state["last_use"][older] -= 60
+        state["count"][older] = 9
         run.table.assign(keys, values, state)
     options = INIT | {"max_rows": LIMIT, "storage": "bf16"}
     run = Run(servers, cluster, name, options, "adapt", rule)

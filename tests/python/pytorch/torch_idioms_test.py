@@ -11,12 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from support import young_cluster
 
 import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 remote = pytest.importorskip("paramo.torch")
 nn, optim, close = torch.nn, torch.optim, torch.testing.assert_close
+
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 BATCHES = torch.tensor([[0, 1, 1], [2, 3, 0], [4, 1, 3]])
 

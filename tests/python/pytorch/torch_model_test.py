@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support import young_cluster
 from support.jobs import run_workers
 from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT, wait_until
@@ -14,6 +15,8 @@ import paramo
 torch = pytest.importorskip("torch", reason="torch is not installed")
 remote = pytest.importorskip("paramo.torch")
 nn, optim = torch.nn, torch.optim
+
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 IDS = torch.tensor([1, 2, 2])
 SEEDING = threading.Lock()  # workers are threads, and share PyTorch's generator
@@ -329,34 +332,35 @@ def test_a_load_reaches_the_cluster_whole_or_not_at_all(start, client, name):
     torch.testing.assert_close(served(client, name), expected)
 
 
-@pytest.mark.parametrize(
-    "first, size, options, message",
-    [
-        ([], 5, {"tables": "items"}, "as a dense parameter"),
-        ("items", 5, {"tables": []}, "as a table"),
-        ("items", 4, {}, "has 4 rows"),
-        ("items", 5, {"existing": "reset", "codec": "f61"}, "f61"),
-        ("items", 5, {"existing": "reset", "seed": 1}, "table_options"),
-        ("items", 5, {"existing": "reset", "sync": "bsp"}, "BSP"),
+# By the tables of the first day: the size, the options and the error.
+SLIPS = {
+    (): [(5, {"tables": "items"}, "as a dense parameter")],
+    ("items",): [
+        (5, {"tables": []}, "as a table"),
+        (4, {}, "has 4 rows"),
+        (5, {"existing": "reset", "codec": "f61"}, "f61"),
+        (5, {"existing": "reset", "seed": 1}, "table_options"),
+        (5, {"existing": "reset", "sync": "bsp"}, "BSP"),
         (
-            "items",
             5,
             {"existing": "reset", "table_options": {"storage": "fp16"}},
             "fp16",
         ),
     ],
-)
-def test_a_slip_on_the_second_day_loses_nothing(
-    start, client, name, first, size, options, message
-):
+}
+
+
+@pytest.mark.parametrize("first", SLIPS, ids=["dense", "table"])
+def test_a_slip_on_the_second_day_loses_nothing(start, client, name, first):
     model = Shop()
-    with start(model, tables=first) as optimizer:
+    with start(model, tables=list(first)) as optimizer:
         expected = train(model, optimizer)
-    with pytest.raises(paramo.InvalidArgument, match=message):
-        start(Shop(size), **options)
     with pytest.raises(paramo.InvalidArgument, match="has shape"):
         remote.attach(Shop(6), name, client)
-    torch.testing.assert_close(served(client, name), expected)
+    for size, options, message in SLIPS[first]:
+        with pytest.raises(paramo.InvalidArgument, match=message):
+            start(Shop(size), **options)
+        torch.testing.assert_close(served(client, name), expected)
 
 
 def test_old_moments_with_resumed_weights_are_reported(start):
@@ -512,34 +516,41 @@ def test_workers_start_from_the_launchers_first_rank(
 
 
 class Tracking(Shop):
-    """Its buffer `seen` becomes `update(seen, ids)` in each forward pass."""
+    """In each forward pass, a buffer becomes `update(buffer, ids)`."""
 
-    def __init__(self, initial, update, persistent):
+    def __init__(self, buffers):
         super().__init__()
-        self.register_buffer("seen", torch.tensor(initial), persistent)
-        self.update = update
+        self.updates = {}
+        for key, (initial, update, persistent) in buffers.items():
+            self.register_buffer(key, torch.tensor(initial), persistent)
+            self.updates[key] = update
 
     def forward(self, ids):
-        self.seen = self.update(self.seen, ids)
+        for key, update in self.updates.items():
+            setattr(self, key, update(getattr(self, key), ids))
         return super().forward(ids)
 
 
 @pytest.mark.parametrize(
-    ("initial", "update", "persistent", "differs"),
+    "buffers",
     [
-        (0.0, lambda seen, ids: (seen + ids.sum()) / 2, True, True),
-        ([0, 0, 0], lambda seen, ids: seen + ids, True, True),
-        ([0, 0, 0], lambda seen, ids: seen + ids, False, False),
-        ([1.0, 2.0], lambda seen, ids: seen / 2, True, False),
-        (0, lambda seen, ids: seen + 1, True, False),
+        {"seen": (0.0, lambda seen, ids: (seen + ids.sum()) / 2, True)},
+        {"seen": ([0, 0, 0], lambda seen, ids: seen + ids, True)},
+        {
+            "cache": ([0, 0, 0], lambda seen, ids: seen + ids, False),
+            "equal": ([1.0, 2.0], lambda seen, ids: seen / 2, True),
+            "counter": (0, lambda seen, ids: seen + 1, True),
+        },
     ],
-    ids=["mean", "counts", "cache", "equal on all workers", "counter"],
+    ids=["mean", "counts", "harmless"],
 )
 def test_a_buffer_that_differs_between_workers_is_reported(
-    address, name, recwarn, initial, update, persistent, differs
+    address, name, recwarn, buffers
 ):
+    differs = "seen" in buffers
+
     def work(client, number):
-        model = Tracking(initial, update, persistent)
+        model = Tracking(buffers)
         options = {"name": name, "sync": paramo.BSP(), "workers": 2}
         with remote.distribute(model, adagrad(model), client, **options) as own:
             for _ in range(5):
@@ -643,7 +654,7 @@ def test_a_warm_up_by_hand_scales_the_rule(client, name):
 
 def test_a_reader_serves_the_model_and_follows_its_training():
     with (
-        PatientCluster(tls=True) as local,
+        PatientCluster(shards=2, tls=True) as local,
         paramo.connect(local) as trainer,
         paramo.connect(local, tls_dir=f"{local.tls_dir}/../reader") as reader,
     ):

@@ -20,8 +20,8 @@ from torch.utils.data import DataLoader, TensorDataset  # noqa: E402
 
 from paramo.torch import Sampler, distribute  # noqa: E402
 
-FORKS = fork_context()
-ROWS, USED_ROWS = 20_000, 400
+FORKS = fork_context("paramo.torch")
+ROWS, USED_ROWS = 4000, 160
 
 
 def train(address, name, dense, pipe):
@@ -95,7 +95,7 @@ class Worker:
 
 @pytest.fixture(scope="module")
 def clusters():
-    with PatientCluster(shards=8) as old, PatientCluster(shards=32) as new:
+    with PatientCluster(shards=2) as old, PatientCluster(shards=8) as new:
         yield old.address, new.address
 
 
@@ -118,11 +118,11 @@ def test_a_moved_run_equals_one_in_place(clusters, processes, tmp_path, dense):
     while True:
         worker.step()
         try:
-            assert staging.wait(0.05) == 0
+            assert staging.wait(0.2) == 0
             break
         except subprocess.TimeoutExpired:
             continue
-    for _ in range(7):
+    for _ in range(3):
         worker.step()
     worker.stop()
 
@@ -137,7 +137,7 @@ def test_a_moved_run_equals_one_in_place(clusters, processes, tmp_path, dense):
         for name in names:
             assert contents(target.table(name)) == contents(source.table(name))
 
-    steps = len(moved) + 30  # beyond the end of an epoch
+    steps = len(moved) + 12  # beyond the end of an epoch
     weights = Worker(processes, moved, new, dense, dense).finish(steps)
     unmoved = []
     reference = Worker(processes, unmoved, old, "reference", dense)

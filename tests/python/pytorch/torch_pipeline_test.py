@@ -1,12 +1,14 @@
 """The example of torch.distributed.pipelining, against plain PyTorch."""
 
 import os
-import socket
-import subprocess
+import runpy
+import sys
 from pathlib import Path
 
 import pytest
-from support.processes import torchrun
+from support.processes import fork_context
+from support.rank_pool import rank_environments
+from support.waiting import TIMEOUT
 
 torch = pytest.importorskip("torch")
 from paramo.torch import DistributedOptimizer  # noqa: E402
@@ -15,15 +17,29 @@ EXAMPLES = Path(os.environ["PARAMO_SOURCE"]) / "client/python/examples"
 STEPS = 5
 
 
+def run_example(environment, *arguments):
+    os.environ.update(environment, GLOO_SOCKET_IFNAME="lo")
+    sys.argv[1:] = arguments
+    runpy.run_path(str(EXAMPLES / "pipeline_torch.py"), run_name="__main__")
+
+
 @pytest.mark.skipif(torch.__version__ < "2.5", reason="an older PipelineStage")
-def test_two_pipelines_end_where_one_process_does(cluster, name, monkeypatch):
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        port = unused.getsockname()[1]
-    monkeypatch.setenv("PARAMO_ADDRESS", cluster.address)
-    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
-    command = torchrun("--nproc-per-node=4", "--master-addr=127.0.0.1")
-    command += [f"--master-port={port}", EXAMPLES / "pipeline_torch.py"]
-    subprocess.run([*command, f"--steps={STEPS}", f"--name={name}"], check=True)
+def test_two_pipelines_end_where_one_process_does(
+    cluster, name, processes, monkeypatch
+):
+    forks = fork_context("paramo.torch", "torch.distributed.pipelining")
+    flags = f"--steps={STEPS}", f"--name={name}"
+    with rank_environments(4) as environments:
+        ranks = []
+        for variables in environments:
+            variables["PARAMO_ADDRESS"] = cluster.address
+            rank = forks.Process(target=run_example, args=(variables, *flags))
+            rank.start()
+            processes.callback(rank.kill)
+            ranks.append(rank)
+        for rank in ranks:
+            rank.join(TIMEOUT)
+            assert rank.exitcode == 0
 
     monkeypatch.syspath_prepend(EXAMPLES)
     example = __import__("pipeline_torch")

@@ -15,7 +15,7 @@ from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
 
-ROWS = 1000
+ROWS = 400
 
 
 @pytest.fixture

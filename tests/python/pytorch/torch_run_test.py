@@ -59,46 +59,35 @@ def start(placement, client, name):
     return start
 
 
-def test_steps_equal_those_of_pytorch(start):
-    with start("reset") as run:
-        run.train(BATCHES).assert_has(BATCHES)
+def test_steps_equal_those_of_pytorch(start, capsys):
+    """With a closure, without one, and with prefetching."""
 
-
-def test_prefetching_changes_no_result(start):
-    with start("reset") as run:
-        run.train(run.optimizer.prefetch(BATCHES)).assert_has(BATCHES)
-
-
-def test_a_step_returns_the_loss_of_its_closure(start):
     def closure():
         (loss := run.model(BATCHES[0])).backward()
         return loss
 
-    with start("reset") as run:
+    with start("resume") as run:
         assert run.optimizer.step(closure).item() == Net()(BATCHES[0]).item()
         run.scheduler.step()
         run.assert_has(BATCHES[:1])
-
-
-def test_a_closed_run_resumes(start):
-    with start("reset") as run:
-        run.train(BATCHES[:2])
-    run.optimizer.close()  # a second time
-    with start("resume", seed=1) as run:
-        run.train(BATCHES[2:]).assert_has(BATCHES)
-
-
-def test_a_reset_starts_from_the_module(start):
-    with start("reset") as run:
-        run.train(BATCHES[:2])
-    with start("reset", seed=1) as run:
-        run.train(BATCHES[:1]).assert_has(BATCHES[:1], seed=1)
-
-
-def test_resuming_a_missing_model_says_so(start, capsys):
-    with start("resume") as run:
-        run.train(BATCHES[:1]).assert_has(BATCHES[:1])
+        run.train(BATCHES[1:3]).assert_has(BATCHES[:3])
+        run.train(run.optimizer.prefetch(BATCHES[3:])).assert_has(BATCHES)
     assert "there is no model" in capsys.readouterr().err
+
+
+def test_a_closed_run_resumes_or_is_reset(start, client, name):
+    capitals = f"Ranker-{name}"
+    with start("reset", name=capitals) as run:
+        run.train(run.optimizer.prefetch(BATCHES[:2]))
+    run.optimizer.close()  # a second time
+    with start("resume", seed=1, name=capitals) as run:
+        run.assert_has(BATCHES[:2])
+        client.models.copy(capitals, name)
+        copied = attached(client, name).state_dict()
+        torch.testing.assert_close(copied, run.model.state_dict())
+        run.train(BATCHES[2:4]).assert_has(BATCHES[:4])
+    with start("reset", seed=1, name=capitals) as run:
+        run.train(BATCHES[:1]).assert_has(BATCHES[:1], seed=1)
 
 
 def test_only_an_adaptation_accepts_another_shape(start):
@@ -129,29 +118,20 @@ def test_an_adaptation_keeps_the_rows_of_a_module_that_was_reset(
     torch.testing.assert_close(dict(model.state_dict()), expected)
 
 
-def test_a_name_may_have_capitals(start, client, name):
-    with start("reset", name=f"Ranker-{name}") as run:
-        run.train(BATCHES[:2])
-    with start("resume", seed=1, name=f"Ranker-{name}") as run:
-        run.assert_has(BATCHES[:2])
-        client.models.copy(f"Ranker-{name}", name)
-        copied = attached(client, name).state_dict()
-        torch.testing.assert_close(copied, run.model.state_dict())
-
-
-def test_a_checkpoint_has_the_last_step(start, client, name, address):
-    with start("reset") as run, paramo.connect(address) as other:
-        run.train(BATCHES[:3]).optimizer.checkpoint()
-        assert saved_step(client, name) == 3
-        served = attached(other, name)
-        torch.testing.assert_close(served.state_dict(), run.model.state_dict())
-
-
-def test_a_run_saves_at_its_interval(start, client, name):
-    with start("reset", checkpoint_steps=4) as run:
+def test_a_run_saves_at_its_interval_and_on_request(
+    start, client, name, address
+):
+    with (
+        start("reset", checkpoint_steps=4) as run,
+        paramo.connect(address) as other,
+    ):
         for ids in BATCHES[:5]:
             await_save(run.train([ids]).optimizer)
         assert saved_step(client, name) == 4
+        run.optimizer.checkpoint()
+        assert saved_step(client, name) == 5
+        served = attached(other, name)
+        torch.testing.assert_close(served.state_dict(), run.model.state_dict())
 
 
 def test_a_version_has_the_step_of_its_call(start, name, tmp_path):
@@ -165,54 +145,44 @@ def test_a_version_has_the_step_of_its_call(start, name, tmp_path):
         assert served.calls == 2
 
 
-def test_batches_continue_within_an_epoch(start):
+def test_batches_continue_after_a_break_a_sigterm_and_a_load(start, name):
     sampler = remote.Sampler(24, batch_size=4, shuffle=False)
     with start("reset") as run:
         for ids in run.optimizer.batches(sampler):
-            if run.train([ids]).optimizer.steps == 2:
+            saved = copy.deepcopy(run.train([ids]).optimizer.state_dict())
+            if run.optimizer.steps == 2:
                 break
         assert run.optimizer.position() == {"epoch": 0, "examples": 8}
-    with start("resume", seed=1) as run:
+    with pytest.raises(SystemExit, match="143"), start("resume", seed=1) as run:
+        for ids in run.optimizer.batches(sampler):
+            if run.optimizer.steps == 3:
+                signal.raise_signal(signal.SIGTERM)
+            run.train([ids])
+    assert run.optimizer.steps == 4
+    with start("resume", seed=2) as run:
         run.train(run.optimizer.batches(sampler)).assert_has(BATCHES)
         assert run.optimizer.epoch == 1
+    with start("reset", name=f"{name}-other") as run:
+        run.optimizer.load_state_dict(saved)
+        assert next(run.optimizer.batches(sampler)) == BATCHES[2].tolist()
+
+
+def test_an_exception_keeps_the_last_step(start):
+    with pytest.raises(KeyboardInterrupt), start("reset") as run:
+        run.train(BATCHES[:2])
+        raise KeyboardInterrupt
+    with pytest.raises(ZeroDivisionError), start("resume", seed=1) as run:
+        run.assert_has(BATCHES[:2])
+        run.train(BATCHES[2:3])
+        raise ZeroDivisionError
+    with start("resume", seed=2) as run:
+        run.assert_has(BATCHES[:3])
 
 
 def test_a_loop_without_steps_warns(start):
     with start("reset") as run:
         with pytest.warns(remote.DifferenceWarning, match="took no step"):
             assert len(list(run.optimizer.batches(BATCHES))) == len(BATCHES)
-
-
-def test_a_state_dict_carries_the_position(start, name):
-    sampler = remote.Sampler(24, batch_size=4, shuffle=False)
-    with start("reset") as run:
-        for ids in run.optimizer.batches(sampler):
-            saved = copy.deepcopy(run.train([ids]).optimizer.state_dict())
-            break
-    with start("reset", name=f"{name}-other") as run:
-        run.optimizer.load_state_dict(saved)
-        assert next(run.optimizer.batches(sampler)) == BATCHES[1].tolist()
-
-
-@pytest.mark.parametrize("error", [KeyboardInterrupt, ZeroDivisionError])
-def test_an_exception_keeps_the_last_step(start, error):
-    with pytest.raises(error), start("reset") as run:
-        run.train(BATCHES[:3])
-        raise error
-    with start("resume", seed=1) as run:
-        run.assert_has(BATCHES[:3])
-
-
-def test_sigterm_saves_and_exits_between_two_steps(start):
-    sampler = remote.Sampler(24, batch_size=4, shuffle=False)
-    with pytest.raises(SystemExit, match="143"), start("reset") as run:
-        for ids in run.optimizer.batches(sampler):
-            if run.optimizer.steps == 2:
-                signal.raise_signal(signal.SIGTERM)
-            run.train([ids])
-    assert run.optimizer.steps == 3
-    with start("resume", seed=1) as run:
-        run.train(run.optimizer.batches(sampler)).assert_has(BATCHES)
 
 
 @pytest.mark.parametrize("placement", ["job", "hybrid", "replicate"])

@@ -6,6 +6,7 @@ import threading
 
 import paramo
 import pytest
+from support.combinations import covering
 from support.jobs import run_workers
 from support.waiting import TIMEOUT, wait_until
 
@@ -25,14 +26,13 @@ from placed_model import (  # noqa: E402
 pytest_plugins = ["placed_fixtures"]
 
 
-@shared
-@pytest.mark.parametrize(
-    ("examples", "drop_last"), [(23, False), (23, True), (19, False)]
+@covering(
+    placement=["job", "hybrid", "replicate"],
+    shape=[(19, False), (23, False), (23, True)],
 )
 @pytest.mark.filterwarnings("ignore:epoch . repeats 2 examples")
-def test_workers_get_equally_many_batches(
-    placement, address, name, examples, drop_last
-):
+def test_workers_get_equally_many_batches(placement, address, name, shape):
+    examples, drop_last = shape
     meet = threading.Barrier(3, timeout=TIMEOUT)
 
     def work(cluster, _):

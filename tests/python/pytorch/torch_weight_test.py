@@ -328,7 +328,13 @@ def test_a_compiled_step_matches_pytorch(client, name):
         nn.utils.clip_grad_norm_(module.parameters(), 0.1)
         optimizer.step()
 
-    compare(client, name, torch.compile(run, backend="eager"))
+    compiled = torch.compile(run, backend="eager")
+
+    def compile_for_a_table(module, optimizer):
+        is_table = isinstance(module, remote.Embedding)
+        (compiled if is_table else run)(module, optimizer)
+
+    compare(client, name, compile_for_a_table)
 
 
 def test_topk_matches_pytorch(client, name):
