@@ -1,6 +1,7 @@
 """torch.distributed.checkpoint saves tables and moments, and takes no step."""
 
 import pytest
+from support.combinations import covering
 
 import paramo
 
@@ -106,8 +107,7 @@ def test_a_new_run_continues_from_a_checkpoint(
 
 
 @pytest.mark.skipif(torch.__version__ < "2.5", reason="it lacks the protocol")
-@pytest.mark.parametrize("kind", ["hashed", "snapshots", "bags"])
-@pytest.mark.parametrize("background", [False, True])
+@covering(kind=["hashed", "snapshots", "bags"], background=[True, False])
 def test_a_direct_state_dict_loads_into_a_new_table(
     address, name, tmp_path, kind, background
 ):

@@ -47,10 +47,11 @@ def weights(model):
     return model.rows.weight[:].detach().clone(), model.top.detach().clone()
 
 
-def in_pytorch(batches, max_norm, order):
+def in_pytorch(batches, clips):
+    """Takes a step for each maximum and order of the norm in `clips`."""
     model = Model()
     optimizer, norms = sgd(model), []
-    for _ in range(2):
+    for max_norm, order in clips:
         optimizer.zero_grad()
         for batch, examples in zip(batches, EXAMPLES, strict=True):
             (model(*batch) * examples / sum(EXAMPLES)).backward()
@@ -62,7 +63,7 @@ def in_pytorch(batches, max_norm, order):
 
 @pytest.fixture
 def on_two_workers(address, name, placement):
-    def run(batches, clip):
+    def run(batches, clip, steps=2):
         def work(cluster, rank):
             model, results = Model(), []
             with remote.distribute(
@@ -73,7 +74,7 @@ def on_two_workers(address, name, placement):
                 workers=2,
                 **PLACEMENTS[placement],
             ) as optimizer:
-                for _ in range(2):
+                for _ in range(steps):
                     optimizer.zero_grad()
                     if placement == "hybrid":
                         optimizer.weigh(EXAMPLES[rank])
@@ -87,23 +88,20 @@ def on_two_workers(address, name, placement):
     return run
 
 
-@pytest.mark.parametrize(
-    "max_norm, order", [(1, 2), (1, 1), (1, math.inf), (1000, 2)]
-)
-def test_it_equals_pytorchs_if_no_rows_are_shared(
-    on_two_workers, placement, max_norm, order
-):
+def test_it_equals_pytorchs_if_no_rows_are_shared(on_two_workers, placement):
+    clips = [(1, 2), (1, 1), (1, math.inf), (1000, 2), (1, 2)]
     # The hybrid has averaged the dense gradient, so that may overlap.
     columns = slice(8 if placement == "servers" else 4, 16)
     batches = ([1, 2, 2], slice(8)), ([500, 999], columns)
     first, second = on_two_workers(
         batches,
         lambda optimizer, _, examples: optimizer.clip_grad_norm_(
-            max_norm, order, examples=examples
+            *clips[optimizer.steps], examples=examples
         ),
+        len(clips),
     )
     assert_close(first, second, rtol=0, atol=0)
-    assert_close(first, in_pytorch(batches, max_norm, order))
+    assert_close(first, in_pytorch(batches, clips))
 
 
 def test_it_equals_pytorchs_after_averaging(on_two_workers):
@@ -112,7 +110,8 @@ def test_it_equals_pytorchs_after_averaging(on_two_workers):
         return optimizer.clip_grad_norm_(1, examples=examples)
 
     batches = ([1, 2, 2],), ([2, 3],)
-    assert_close(on_two_workers(batches, clip)[0], in_pytorch(batches, 1, 2))
+    expected = in_pytorch(batches, [(1, 2)] * 2)
+    assert_close(on_two_workers(batches, clip)[0], expected)
 
 
 def test_it_moves_no_rows(on_two_workers, placement, monkeypatch):

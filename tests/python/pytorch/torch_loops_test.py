@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
+from support.waiting import TIMEOUT
 
 import paramo
 
@@ -107,10 +108,14 @@ def train(model, make, features, data, share=slice(None), wrap=None):
     return weights
 
 
-# By default each seed runs once, and each optimizer with both worker counts.
+# These seeds and worker counts have every optimizer. They also have every
+# feature and every mode of the bag, both with one worker and with two.
+DEFAULT = {(1, 2), (2, 1), (5, 1), (7, 1), (10, 2), (11, 1), (13, 2)}
+
+
 @pytest.mark.parametrize(("seed", "workers"), [
     pytest.param(seed, workers, marks=(
-        () if workers == 1 + seed // len(OPTIMIZERS) % 2 else pytest.mark.soak))
+        () if (seed, workers) in DEFAULT else pytest.mark.soak))
     for seed in range(int(os.getenv("PARAMO_TORCH_SEEDS", "14")))
     for workers in (1, 2)])
 def test_random_loop_matches_pytorch(address, name, seed, workers):
@@ -133,7 +138,7 @@ def test_random_loop_matches_pytorch(address, name, seed, workers):
             return train(copy.deepcopy(model), *loop, share, partial(
                 remote.distribute, cluster=cluster, name=name, workers=workers,
                 sync=paramo.BSP() if workers > 1 or seed % 2 else None,
-                timeout=20))
+                timeout=TIMEOUT))
 
     shares = [slice(None)] if workers == 1 else [slice(1), slice(1, None)]
     with ThreadPoolExecutor() as pool:

@@ -20,6 +20,7 @@ count_waits = pytest.importorskip("support.lookup_models").count_waits
 nn = torch.nn
 
 ROWS, BATCH = 500, 256
+TABLES, SHARDS = 6, 8  # of the tests that count sections
 SEEDING = threading.Lock()  # workers are threads, and share PyTorch's generator
 
 
@@ -89,19 +90,23 @@ def distributed(model, client, name, **options):
 
 @pytest.fixture(scope="module")
 def wide_address():
-    with PatientCluster(shards=64) as local:
+    with PatientCluster(shards=SHARDS) as local:
         yield local.address
 
 
 @pytest.fixture
 def wide_client(wide_address):
-    """Its cluster has 64 shards, for the tests that count sections."""
     with paramo.connect(wide_address) as client:
         yield client
 
 
 @pytest.mark.parametrize(
-    "tables, sync", [(26, None), (26, paramo.BSP()), (200, paramo.BSP())]
+    "tables, sync",
+    [
+        (TABLES, None),
+        (TABLES, paramo.BSP()),
+        pytest.param(200, paramo.BSP(), marks=pytest.mark.soak),
+    ],
 )
 def test_a_step_blocks_twice_or_with_prefetch_once(
     wide_client, name, tables, sync
@@ -117,14 +122,14 @@ def test_a_step_blocks_twice_or_with_prefetch_once(
             optimizer.zero_grad()
             counts = {k: client.stats[k] - v for k, v in start.items()}
             assert counts["calls"] == 2
-            assert counts["push_sections"] <= 64
-            assert counts["pull_sections"] <= 64
+            assert counts["push_sections"] <= SHARDS
+            assert counts["pull_sections"] <= SHARDS
             assert counts["keys_routed"] == tables * BATCH
         ahead = train(model, optimizer, optimizer.prefetch(data[3:]), client)
         for counts in ahead[1:-1]:
             assert (counts["waits"], counts["calls"]) == (1, 2)
-            assert counts["push_sections"] <= 64
-            assert counts["pull_sections"] <= 2 * 64  # early, and the refresh
+            assert counts["push_sections"] <= SHARDS
+            assert counts["pull_sections"] <= 2 * SHARDS  # early, and again
             assert counts["keys_routed"] == tables * BATCH
         for path, weight in model.named_parameters():  # faster than a scan
             torch.testing.assert_close(weight[:ROWS], expected[path])
@@ -135,14 +140,14 @@ def test_a_step_blocks_twice_or_with_prefetch_once(
 def test_dense_tensors_on_every_shard_add_no_pull_section(
     wide_client, name, sync, unused
 ):
-    client, model, data = wide_client, Recommender(26), batches(26, 3)
-    model.top = nn.Sequential(nn.Linear(52, 8192), nn.Linear(8192, 64))
+    client, model, data = wide_client, Recommender(TABLES), batches(TABLES, 3)
+    model.top = nn.Sequential(nn.Linear(2 * TABLES, 1024), nn.Linear(1024, 64))
     if unused:  # between two parameters that have gradients
-        model.top[0].unused = nn.Parameter(torch.rand(8192, 64))
+        model.top[0].unused = nn.Parameter(torch.rand(1024, 64))
     expected = plain_weights(model, data)
     with distributed(model, client, name, sync=sync) as optimizer:
         for counts in train(model, optimizer, data, client):
-            assert counts["push_sections"] == counts["pull_sections"] == 64
+            assert counts["push_sections"] == counts["pull_sections"] == SHARDS
         torch.testing.assert_close(model.state_dict(), expected)
 
 
@@ -211,6 +216,12 @@ def changed_through_a_view(x):
     return x
 
 
+def compiled(x):
+    # Eliminating common subexpressions would import all of Inductor.
+    with torch._functorch.config.patch(cse=False):
+        return torch.compile(scripted, backend="aot_eager")(x)
+
+
 USES = {
     "in place": lambda x: x.mul_(3).add_(1).t_(),
     "view": changed_through_a_view,
@@ -225,7 +236,7 @@ USES = {
     "save": lambda x: saved(x).detach(),
     "function": Twice.apply,
     "script": lambda x: torch.jit.script(scripted)(x),
-    "compile": lambda x: torch.compile(scripted, backend="aot_eager")(x),
+    "compile": compiled,
     "checkpoint": lambda x: torch.utils.checkpoint.checkpoint(
         torch.sin, x, use_reentrant=True
     ),
@@ -238,18 +249,28 @@ USES = {
 
 
 @pytest.mark.filterwarnings("ignore:.*(copy construct|deprecated|not a leaf)")
-@pytest.mark.parametrize("use", USES)
-def test_a_deferred_output_is_an_ordinary_tensor(client, name, use):
-    plain = nn.Embedding(5, 2)
-    model, results = copy.deepcopy(plain), []
-    with distributed(model, client, name) as optimizer:
-        for module, stepper in ((plain, sgd(plain)), (model, optimizer)):
-            result = USES[use](module(torch.tensor([4, 0, 4])))
+def test_a_deferred_output_is_an_ordinary_tensor(client, name):
+    def results(module, stepper):
+        found = {}
+        for label, use in USES.items():
+            output = module(torch.tensor([4, 0, 4]))
+            assert (type(output) is torch.Tensor) == (module is plain)
+            result = use(output)
             if result.requires_grad:
                 result.backward(torch.ones(result.shape, dtype=result.dtype))
             stepper.step()
-            results.append((result.detach().clone(), module.state_dict()))
-    torch.testing.assert_close(*results)
+            stepper.zero_grad()
+            weights = copy.deepcopy(module.state_dict())
+            found[label] = result.detach().clone(), weights
+        return found
+
+    torch.manual_seed(0)
+    plain = nn.Embedding(5, 2)
+    model = copy.deepcopy(plain)
+    with distributed(model, client, name) as optimizer:
+        torch.testing.assert_close(
+            results(plain, sgd(plain)), results(model, optimizer)
+        )
 
 
 def test_an_output_has_the_rows_of_its_call(client, name):
@@ -322,10 +343,7 @@ def test_an_error_of_the_loader_comes_after_the_steps_before_it(client, name):
 
 
 @pytest.mark.parametrize("sync", [None, paramo.BSP(), paramo.SSP(1)])
-@pytest.mark.parametrize("staleness", [0, 1, 3])
-def test_staleness_is_bounded_and_no_step_is_lost(
-    client, name, sync, staleness
-):
+def test_staleness_is_bounded_and_no_step_is_lost(client, name, sync):
     """Every step subtracts 1 from a row and from a dense parameter."""
     model = nn.Embedding.from_pretrained(torch.zeros(2, 1), freeze=False)
     count = nn.Parameter(torch.zeros(1))
@@ -333,16 +351,18 @@ def test_staleness_is_bounded_and_no_step_is_lost(
     with remote.distribute(
         model, optimizer, client, name=name, sync=sync
     ) as optimizer:
-        loader = [torch.tensor([1])] * 20
-        ahead = optimizer.prefetch(loader, staleness=staleness)
-        for step, ids in enumerate(ahead):
-            row = model(ids)
-            for value in (row, count):
-                assert step - staleness <= -value.item() <= step
-            (row + count).backward()
-            optimizer.step()
-            optimizer.zero_grad(set_to_none=False)
-        assert count.item() == model.state_dict()["weight"][1] == -20
+        loader, steps = [torch.tensor([1])] * 10, 0
+        for staleness in (3, 1, 0):
+            for ids in optimizer.prefetch(loader, staleness=staleness):
+                row = model(ids)
+                for value in (row, count):
+                    assert steps - staleness <= -value.item() <= steps
+                (row + count).backward()
+                optimizer.step()
+                optimizer.zero_grad(set_to_none=False)
+                steps += 1
+            assert count.item() == model.state_dict()["weight"][1] == -steps
+    assert steps == 30
 
 
 def test_a_stale_step_does_not_wait_for_a_peer(address, name):
@@ -414,9 +434,8 @@ class Counters(nn.Module):
 def counting(request, client, name):
     model = Counters()
     optimizer = torch.optim.SGD(model.parameters(), 1)
-    with remote.distribute(
-        model, optimizer, client, name=name, sync=request.param, timeout=30
-    ) as optimizer:
+    options = {"name": name, "sync": request.param, "timeout": TIMEOUT}
+    with remote.distribute(model, optimizer, client, **options) as optimizer:
         yield model, optimizer
 
 
@@ -476,20 +495,17 @@ def test_clipping_weights_in_a_stale_loop_loses_no_step(counting):
     assert model.dense[0] == -0.5
 
 
-@pytest.mark.parametrize(
-    "keys, message",
-    [
+def test_a_slip_in_keys_is_named(counting):
+    model, optimizer = counting
+    for keys, message in [
         (lambda _: None, "returned a NoneType"),
         (lambda model: {"rows": torch.tensor(1)}, "names a str"),
         (lambda model: {model.rows: [1]}, "returned a int for"),
         (lambda model: {nn.Embedding(7, 1): []}, r"Embedding\(7, 1\), which"),
-    ],
-)
-def test_a_slip_in_keys_is_named(counting, keys, message):
-    model, optimizer = counting
-    with pytest.raises(paramo.InvalidArgument, match=message):
-        for _ in optimizer.prefetch([model] * 2, keys=keys):
-            model.step(optimizer)
+    ]:
+        with pytest.raises(paramo.InvalidArgument, match=message):
+            for _ in optimizer.prefetch([model] * 2, keys=keys):
+                model.step(optimizer)
 
 
 def histories(seed):

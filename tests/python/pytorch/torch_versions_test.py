@@ -78,12 +78,12 @@ def client(address):
 def test_any_or_all_workers_publish_one_step(
     client, name, tmp_path, placement, staleness
 ):
-    callers = {2: (0, 1), 3: (0,), 7: (1,)}
+    callers = {2: (0, 1), 3: (0,), 5: (1,)}
 
     def work(cluster, member):
         model, futures = Counter(), []
         with join(model, cluster, name, placement, 2) as optimizer:
-            batches = EXAMPLES[member::2].split(1)
+            batches = EXAMPLES[member:16:2].split(1)
             for ids in optimizer.prefetch(batches, staleness=staleness):
                 model.step(optimizer, ids, 2)
                 if member in callers.get(optimizer.steps, ()):
@@ -106,22 +106,22 @@ def test_training_resumes_at_the_position_of_a_version(
 ):
     def epoch(name, **options):
         model = Counter()
-        loader = DataLoader(EXAMPLES, batch_sampler=Sampler(EXAMPLES, 2))
+        loader = DataLoader(EXAMPLES, batch_sampler=Sampler(EXAMPLES, 4))
         with join(model, client, name, placement, **options) as optimizer:
             first = optimizer.steps
             for ids in optimizer.batches(optimizer.prefetch(loader)):
                 model.step(optimizer, ids)
-                if optimizer.steps == 5:
+                if optimizer.steps == 3:
                     optimizer.publish(tmp_path)
             assert model.visits(EXAMPLES).eq(1).all()
-            assert model.counts() == [24, 12, 12]
+            assert model.counts() == [24, 6, 6]
         return first
 
     epoch(name)
     client.models.branch(name, 1, f"{name}-b")
     client.models.resume(name, 1)
     for model in name, f"{name}-b":
-        assert epoch(model, existing="resume") == 5
+        assert epoch(model, existing="resume") == 3
     paramo.torch.reset_run(name, client)
     with join(Counter(), client, name, placement) as optimizer:
         version = optimizer.publish().result()
