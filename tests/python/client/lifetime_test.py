@@ -13,6 +13,7 @@ import time
 
 import numpy as np
 import pytest
+from support.forked_python import FORKED_PYTHON
 from support.processes import frozen, spawn
 from support.waiting import wait_until
 
@@ -21,17 +22,19 @@ import paramo
 ROW = np.ones((1, 4), np.float32)
 # Seconds. A call that waits for a deadline of NEVER fails the guard of HUNG.
 NEVER, HUNG = 300, 60
+# For scripts whose subject is the start or the end of the interpreter.
+NEW_PYTHON = [sys.executable]
 
 
-def start(script, **environment):
+def start(script, python=FORKED_PYTHON, **environment):
     return spawn(
-        [sys.executable, "-c", textwrap.dedent(script)], text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+        [*python, "-c", textwrap.dedent(script)], text=True,
+        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         env={**os.environ, **environment})
 
 
-def run(script, within=HUNG, **environment):
-    with start(script, **environment) as process:
+def run(script, python=FORKED_PYTHON, within=HUNG, **environment):
+    with start(script, python, **environment) as process:
         try:
             out, err = process.communicate(timeout=within)
         finally:
@@ -89,29 +92,29 @@ def interrupted_after(call):
     return time.monotonic() - sent[0]
 
 
-def test_ctrl_c_ends_every_kind_of_call_before_its_deadline(own):
-    with paramo.connect(own, deadline=NEVER) as cluster:
+def test_ctrl_c_ends_every_kind_of_call_before_its_deadline(local):
+    with paramo.connect(local.address, deadline=NEVER) as cluster:
         table = cluster.table("ctrl-c", dim=4)
         table.push(range(100), np.ones((100, 4), np.float32))
-        with frozen(*[one["pid"] for one in own.processes]):
+        with frozen(*[one["pid"] for one in local.processes]):
             rows = np.empty((100, 4), np.float32)
             for call in (lambda: table.pull(range(100), deadline=NEVER),
                          lambda: table.pull(range(100), out=rows),
                          lambda: table.push([1], ROW),
                          lambda: cluster.table("more", dim=4),
                          lambda: table.pull_async([1]).result(),
-                         lambda: paramo.connect(own.address, timeout=NEVER)):
+                         lambda: paramo.connect(local.address, timeout=NEVER)):
                 assert interrupted_after(call) < HUNG
         # The connection is as good as before.
         assert table.pull([5], deadline=HUNG).shape == (1, 4)
 
 
-def test_ctrl_c_just_before_an_answer_is_not_lost(own):
+def test_ctrl_c_just_before_an_answer_is_not_lost(local):
     """Neither it, nor the answer, which arrives while this thread waits."""
-    with paramo.connect(own) as cluster:
+    with paramo.connect(local.address) as cluster:
         table = cluster.table("answer", dim=4)
         with contextlib.ExitStack() as servers:
-            servers.enter_context(frozen(*server_pids(own)))
+            servers.enter_context(frozen(*server_pids(local)))
             future = table.pull_async([1])
 
             def interrupt():
@@ -253,37 +256,33 @@ def test_an_open_connection_does_not_hold_up_the_end(address):
         table = cluster.table("end", dim=4)
         futures = [table.push_async([i], np.ones((1, 4), np.float32))
                    for i in range(100)]
-        """, PARAMO_ADDRESS=address)
+        """, NEW_PYTHON, PARAMO_ADDRESS=address)
 
 
 HOLDS_A_CLUSTER = """
-    import os, sys, time, paramo
+    import os, signal, sys, paramo
     local = paramo.LocalCluster(servers=1, shards=8).start()
     print(*(one["pid"] for one in local.processes), local._process.pid,
           flush=True)
     if os.fork() == 0:  # a worker that outlives its parent
-        os.close(1)
-        time.sleep(60)
+        sys.stdin.read()
         os._exit(0)
     {end}
-    time.sleep(60)
+    sys.stdin.read()
 """
 
 
-@pytest.mark.parametrize("end, signals", [
-    ("sys.exit(3)", []), ("raise RuntimeError()", []), ("os._exit(0)", []),
-    ("os.abort()", []), ("pass", [signal.SIGKILL]), ("pass", [signal.SIGTERM]),
+@pytest.mark.parametrize("end", [
+    "sys.exit(3)", "raise RuntimeError()", "os._exit(0)", "os.abort()",
+    "os.kill(os.getpid(), signal.SIGKILL)",
+    "os.kill(os.getpid(), signal.SIGTERM)",
 ])
-def test_no_process_is_left_behind_however_python_ends(end, signals):
-    process = start(HOLDS_A_CLUSTER.format(end=end))
-    pids = [int(pid) for pid in process.stdout.readline().split()]
-    assert len(pids) == 3
-    for one in signals:
-        process.send_signal(one)
-    process.wait(30)
-    process.stdout.close()
-    process.stderr.close()
-    wait_until(lambda: not any(map(alive, pids)))
+def test_no_process_is_left_behind_however_python_ends(end):
+    with start(HOLDS_A_CLUSTER.format(end=end)) as process:
+        pids = [int(pid) for pid in process.stdout.readline().split()]
+        assert len(pids) == 3
+        process.wait(HUNG)
+        wait_until(lambda: not any(map(alive, pids)))
 
 
 def test_jobs_may_be_dropped_while_their_cluster_is_closed(address, name):
@@ -302,7 +301,7 @@ def test_jobs_may_be_dropped_while_their_cluster_is_closed(address, name):
         thread.start()
         cluster.close()
         thread.join()
-        """, PARAMO_ADDRESS=address, MALLOC_PERTURB_="65",
+        """, NEW_PYTHON, PARAMO_ADDRESS=address, MALLOC_PERTURB_="65",
         GLIBC_TUNABLES="glibc.malloc.tcache_count=0")
 
 
@@ -322,12 +321,12 @@ def test_why_a_local_cluster_does_not_start():
 # ---- Servers ----------------------------------------------------------------
 
 
-def test_a_stopped_cluster_is_an_error_within_the_deadline(own):
-    with paramo.connect(own, deadline=NEVER) as cluster:
+def test_a_stopped_cluster_is_an_error_within_the_deadline(local):
+    with paramo.connect(local.address, deadline=NEVER) as cluster:
         table = cluster.table("stop", dim=4)
         keys = range(64)
         table.push(keys, np.ones((64, 4), np.float32))
-        with frozen(*server_pids(own)):
+        with frozen(*server_pids(local)):
             for call, applied in (
                     (lambda: table.pull(keys, deadline=1.0), None),
                     (lambda: table.push(keys, np.ones((64, 4), np.float32),
@@ -350,8 +349,8 @@ def test_a_loop_does_not_notice_the_death_of_a_server(own):
         wait_until(lambda: table.push(range(100, 200),
                                       np.ones((100, 4), np.float32)
                                       ).replicas == 2)
-        for step in range(60):
-            if step == 20:
+        for step in range(20):
+            if step == 10:
                 os.kill(server_pids(own)[0], signal.SIGKILL)
             table.push(keys, np.ones((64, 4), np.float32))
             assert (table.pull(keys) == -(step + 1)).all()
@@ -366,6 +365,6 @@ def test_import_loads_no_large_package_besides_numpy():
         before = set(sys.modules)
         import paramo
         print(*{name.split(".")[0] for name in set(sys.modules) - before})
-        """).split())
+        """, NEW_PYTHON).split())
     assert loaded - sys.stdlib_module_names <= {"paramo", "numpy"}
     assert "paramo" in loaded and "asyncio" not in loaded

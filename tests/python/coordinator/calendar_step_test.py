@@ -8,9 +8,10 @@ import time
 from pathlib import Path
 
 import pytest
+from support.forked_python import FORKED_PYTHON
 from support.processes import Processes
 from support.snapshots import train
-from support.storage_cluster import StorageCluster
+from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.versions import make_model
 from support.waiting import wait_until
 
@@ -19,8 +20,8 @@ import paramo
 HOUR = 3600
 LEASE = 3  # seconds; its expiry is the subject
 BEATS = 'paramo_coordinator_calls_total{method="Heartbeat",code="OK"}'
-# Joins the job. For each line of input, it pushes a row, reports a step and
-# prints its calendar time.
+# Joins the job and prints its rank. For each line of input, it pushes a row,
+# reports a step and prints its calendar time.
 WORKER = f"""
 import sys, time
 import numpy as np
@@ -57,35 +58,44 @@ class Calendar:
         return str(self._path) in Path(f"/proc/{process.pid}/maps").read_text()
 
 
-@pytest.fixture
-def calendars(tmp_path):
-    library = tmp_path / "calendar.so"
+@pytest.fixture(scope="module")
+def library(tmp_path_factory):
+    path = tmp_path_factory.mktemp("calendar") / "calendar.so"
     source = Path(__file__).with_name("calendar_preload.cc")
-    subprocess.run(
-        ["c++", "-shared", "-fPIC", "-o", library, source], check=True
-    )
+    subprocess.run(["c++", "-shared", "-fPIC", "-o", path, source], check=True)
+    return path
+
+
+@pytest.fixture
+def calendars(tmp_path, library):
     return [Calendar(tmp_path / x, library) for x in ("cluster", "worker")]
 
 
-def start_worker(processes, cluster, environment):
-    return processes.start(
-        [sys.executable, "-c", WORKER, cluster.address],
-        env=os.environ | environment,
+def start_worker(processes, cluster, calendar=None):
+    """Returns a process whose `rank` is its rank in the job."""
+    python = [sys.executable] if calendar else FORKED_PYTHON
+    worker = processes.start(
+        [*python, "-c", WORKER, cluster.address],
+        env=os.environ | (calendar.environment if calendar else {}),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     )
+    worker.rank = int(worker.stdout.readline())
+    return worker
 
 
 def report_of(cluster, worker):
     reports = cluster.cli("job", "describe", "job")["workers"]
-    return next(one for one in reports if one["pid"] == worker.pid)
+    return next(one for one in reports if one["worker"] == worker.rank)
 
 
 def await_expiry(cluster, worker):
     """Kills the worker, and returns when the coordinator has noticed."""
     worker.kill()
-    wait_until(lambda: report_of(cluster, worker)["state"] != "live", 0.2)
+    wait_until(
+        lambda: report_of(cluster, worker)["state"] != "live", 2 * CLI_PERIOD
+    )
 
 
 def await_heartbeat(cluster, worker):
@@ -102,7 +112,7 @@ def await_heartbeat(cluster, worker):
         assert report["state"] == "live"
         return report["examples"] > before["examples"]
 
-    wait_until(has_reported, 0.1)
+    wait_until(has_reported, CLI_PERIOD)
     return float(worker.stdout.readline())
 
 
@@ -120,10 +130,8 @@ def test_leases_and_heartbeats_survive_steps_of_the_date(tmp_path, calendars):
                 patch.setenv(name, value)
             cluster.start()
         assert all(map(cluster_calendar.is_used_by, cluster.processes.values()))
-        worker = start_worker(processes, cluster, worker_calendar.environment)
-        victims = [start_worker(processes, cluster, {}) for _ in range(2)]
-        for process in (worker, *victims):
-            assert process.stdout.readline()
+        worker = start_worker(processes, cluster, worker_calendar)
+        victims = [start_worker(processes, cluster) for _ in range(2)]
         await_heartbeat(cluster, worker)
 
         # Each clock is set back once and forward once. A victim's expiry shows
@@ -151,7 +159,9 @@ def test_a_deleted_row_leaves_the_store_after_a_week(
     def advance_to(hours):  # Abseil notices a step of the clock only later
         calendars[0].set(start + hours * HOUR)
         age = "paramo_coordinator_snapshot_age_seconds"
-        wait_until(lambda: cluster.metric("coordinator", age) >= hours * HOUR)
+        wait_until(
+            lambda: cluster.metric("coordinator", age) >= hours * HOUR, 0.2
+        )
 
     week, start = 7 * 24, -15 * 24 * HOUR
     calendars[0].set(start)

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.forked_python import FORKED_PYTHON
 from support.processes import started
 from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import wait_until
@@ -74,7 +75,8 @@ class Patient:
 
 
 @contextlib.contextmanager
-def patient(root, library, replicas):
+def patient(root, library, replicas, python=FORKED_PYTHON):
+    """Only a client in a new interpreter loads the library."""
     preload = os.environ.get("LD_PRELOAD", "")
     variables = {"LD_PRELOAD": f"{library} {preload}".strip(),
                  "SICKNESS_DIR": str(root), "PARAMO_SHM": "off",
@@ -85,7 +87,7 @@ def patient(root, library, replicas):
         for name, value in variables.items():
             patch.setenv(name, value)
         nodes.start()
-        with started([sys.executable, "-c", CLIENT, nodes.address], text=True,
+        with started([*python, "-c", CLIENT, nodes.address], text=True,
                      stdin=subprocess.PIPE, stdout=subprocess.PIPE) as client:
             cluster = Patient(nodes, client)
             cluster.step()
@@ -130,7 +132,8 @@ def test_an_isolated_server_does_not_drop_its_backups(tmp_path, library):
 
 
 def test_a_server_that_a_client_misses_becomes_a_backup(tmp_path, library):
-    with patient(tmp_path, library, replicas=3) as cluster:
+    with patient(tmp_path, library, replicas=3,
+                 python=[sys.executable]) as cluster:
         victim = str(cluster.server("server-1")["server"])
         cluster.cut(cluster.client.pid, "server-1")
         cluster.step()

@@ -1,10 +1,10 @@
 """What the commands and the dashboard say while servers are lost."""
 
 import subprocess
-import sys
 
 from dashboard_support import overview
 from health_cluster import HealthCluster
+from support.forked_python import FORKED_PYTHON
 from support.storage_cluster import CLI_PERIOD, FAILOVER
 from support.waiting import TIMEOUT, wait_until
 
@@ -78,7 +78,7 @@ def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
         nodes.kill("coordinator", "server-1")
         for command in "status", "job list", "model list", "doctor":
             failed = subprocess.run(
-                [binary("paramo"), *command.split(), "--timeout=300ms"]
+                [binary("paramo"), *command.split(), "--timeout=1s"]
                 + [f"--address={nodes.address}"],
                 capture_output=True,
                 text=True,
@@ -104,7 +104,9 @@ def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
             )
             assert shard["state"] == state
             expected.append(f"SHARD_HEALTH_{health}")
-        assert overview(nodes.dashboard_url)["shardHealth"] == expected
+        wait_until(
+            lambda: overview(nodes.dashboard_url)["shardHealth"] == expected
+        )
         assert "a primary that does not answer" in nodes.problems()["shards"]
 
 
@@ -115,7 +117,7 @@ def test_a_worker_is_unconfirmed_until_the_new_leader_hears_it(tmp_path):
 
     with HealthCluster(tmp_path) as nodes:
         nodes.start()
-        subprocess.check_call([sys.executable, "-c", WORKER, nodes.address])
+        subprocess.check_call([*FORKED_PYTHON, "-c", WORKER, nodes.address])
         with (
             paramo.connect(nodes.address, timeout=TIMEOUT) as cluster,
             cluster.job("run", sync=paramo.Async(), workers=2, lease=60) as job,

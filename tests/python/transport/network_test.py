@@ -4,17 +4,26 @@ import contextlib
 import json
 import shutil
 import subprocess
-import sys
 
 import pytest
+from support.forked_python import FORKED_PYTHON
 from support.private_network import Network
-from support.processes import freeze, frozen
+from support.processes import finish, freeze, frozen
 from support.waiting import wait_until
 
 from paramo.local import binary
 
 BY_IP = "192.0.2.1:7700"
 BY_NAME = "coordinator.test:7700"
+
+# Moves into the namespaces of the host whose process id is the last argument.
+ENTER = """
+import ctypes, sys
+for kind in "net", "mnt":
+    with open(f"/proc/{sys.argv[-1]}/ns/{kind}") as namespace:
+        if ctypes.CDLL(None).setns(namespace.fileno(), 0) != 0:
+            sys.exit(f"cannot enter the {kind} namespace")
+"""
 
 # For each line of input: creates that table, pushes, and prints the row.
 CLIENT = """
@@ -45,12 +54,17 @@ def start_coordinator(host):
                       "--servers", "1", "--shards", "2")[0]
 
 
+def start_python(network, host, script, *arguments, **options):
+    return network.start(
+        [*FORKED_PYTHON, "-c", ENTER + script, *arguments, host.pid],
+        text=True, stdout=subprocess.PIPE, **options)
+
+
 class Client:
-    def __init__(self, host, address):
+    def __init__(self, network, host, address):
         self._tables = 0
-        self._process = host.start(
-            sys.executable, "-c", CLIENT, address, text=True,
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._process = start_python(network, host, CLIENT, address,
+                                     stdin=subprocess.PIPE)
 
     def trains(self):
         self._tables += 1
@@ -74,7 +88,7 @@ def test_wildcard_advertises_the_address_facing_the_coordinator(
         "--metrics-listen", listen)
     assert ready["address"].startswith("198.51.100.2:")
     assert ready["metrics"].startswith("198.51.100.2:")
-    wait_until(Client(first, "198.51.100.1:7700").trains)
+    wait_until(Client(network, first, "198.51.100.1:7700").trains)
 
 
 def test_wildcard_beside_the_coordinator_is_reachable_from_other_hosts(network):
@@ -82,7 +96,7 @@ def test_wildcard_beside_the_coordinator_is_reachable_from_other_hosts(network):
     start_coordinator(host)
     host.serve("server", "--coordinator", "localhost:7700",
                "--listen", "0.0.0.0:0")
-    wait_until(Client(network.add_host("192.0.2.3"), BY_IP).trains)
+    wait_until(Client(network, network.add_host("192.0.2.3"), BY_IP).trains)
 
 
 def test_ambiguous_wildcard_is_refused(network, tmp_path):
@@ -101,7 +115,7 @@ def test_ipv6_addresses_keep_their_brackets(network):
                           "--listen", "[::1]:0", "--metrics-listen", "[::1]:0")
     assert ready["address"].startswith("[::1]:")
     assert ready["metrics"].startswith("[::1]:")
-    wait_until(Client(host, "[::1]:7700").trains)
+    wait_until(Client(network, host, "[::1]:7700").trains)
 
 
 def test_doctor_finds_a_server_that_listens_only_on_loopback(network):
@@ -123,7 +137,7 @@ def test_servers_and_clients_follow_a_coordinator_to_a_new_ip(network,
     network.publish("192.0.2.1 coordinator.test")
     coordinator = start_coordinator(old)
     other.serve("server", "--coordinator", BY_NAME, "--listen", "192.0.2.2:0")
-    client = Client(other, BY_NAME)
+    client = Client(network, other, BY_NAME)
     wait_until(client.trains)
 
     if old_host == "vanishes":
@@ -144,7 +158,7 @@ def test_a_known_address_is_kept_while_dns_is_down(network):
     network.publish("192.0.2.1 coordinator.test")
     coordinator = start_coordinator(host)
     host.serve("server", "--coordinator", BY_NAME)
-    client = Client(host, BY_NAME)
+    client = Client(network, host, BY_NAME)
     wait_until(client.trains)
 
     freeze(network.dns.pid)
@@ -161,7 +175,7 @@ def test_names_in_the_hosts_file_work_while_dns_is_down(network):
     start_coordinator(first)
     network.add_host("192.0.2.2").serve(
         "server", "--coordinator", BY_NAME, "--listen", "server.test:0")
-    wait_until(Client(first, BY_NAME).trains)
+    wait_until(Client(network, first, BY_NAME).trains)
 
 
 @pytest.mark.parametrize("dns_is_down, cause", [
@@ -176,9 +190,11 @@ def test_an_unresolvable_name_is_reported_with_its_cause(network, dns_is_down,
             [cli, "status", "--timeout=1s", f"--address={BY_NAME}"],
             [cli, "job", "list", "--timeout=1s", f"--address={BY_NAME}"],
             [cli, "status", "--timeout=2s", f"--address=a.test:1,{BY_NAME}"],
-            [cli, "doctor", "--timeout=1s", f"--etcd={BY_NAME}"],
-            [sys.executable, "-c",
-             f"import paramo; paramo.connect('{BY_NAME}', timeout=1)"]):
+            [cli, "doctor", "--timeout=1s", f"--etcd={BY_NAME}"]):
         done = host.run(*command)
         assert done.returncode == 1, command
         assert BY_NAME in done.stdout and cause in done.stdout, command
+    script = f"import paramo; paramo.connect('{BY_NAME}', timeout=1)"
+    _, error = finish(
+        start_python(network, host, script, stderr=subprocess.PIPE), 1)
+    assert BY_NAME in error and cause in error
