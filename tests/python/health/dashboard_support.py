@@ -8,6 +8,16 @@ from urllib.parse import urlsplit
 
 import pytest
 
+# Half of a browser's processor time goes into its helper processes, and into
+# the parts of its own window that are web pages.
+_THRIFTY_FLAGS = (
+    "no-zygote", "in-process-gpu", "disable-software-rasterizer",
+    "disable-site-isolation-trials", "force-device-scale-factor=0.5",
+    "enable-features=NetworkServiceInProcess2",
+    "disable-features=BackForwardCache,RenderDocument,"
+    "SpareRendererForSitePerProcess,PreloadTopChromeWebUI,InitialWebUI,"
+    "WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIReloadButton")
+
 
 def request(url, method="GET", **headers):
     """Returns the status and the body."""
@@ -33,7 +43,7 @@ def start_browser():
     for flag in ("headless", "no-sandbox", "disable-gpu", "no-proxy-server",
                  "disable-dev-shm-usage", "disable-background-networking",
                  "host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-                 "window-size=1400,1100"):
+                 "window-size=1400,1100", *_THRIFTY_FLAGS):
         options.add_argument(f"--{flag}")
     return webdriver.Chrome(
         service=webdriver.chrome.service.Service(driver), options=options)

@@ -1,6 +1,7 @@
 """The dashboard of real clusters, in headless Chromium."""
 
 import base64
+import json
 import os
 import signal
 import time
@@ -20,16 +21,33 @@ pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
 MARKUP = "<img src=x onerror=alert(1)><b>é"
 PASSWORD = "correct-horse-battery"
+# Calls back once the condition holds, or after a second.
+AWAIT = """
+const done = arguments[0], end = performance.now() + 1000;
+(function check() {{
+  const holds = Boolean({condition});
+  if (holds || performance.now() > end) done(holds);
+  else setTimeout(check, 100);
+}})();
+"""
 
 
 class Page:
     def __init__(self, browser):
         self.browser = browser
+        self._url = None
 
     def open(self, url):
-        self.browser.get("about:blank")
-        self.browser.get_log("browser")
-        self.browser.get(url)
+        """Keeps a page that is open already, since it refreshes itself."""
+        if url.partition("#")[0] != self._url:
+            self.browser.get("about:blank")
+            self.browser.get_log("browser")
+            self.browser.get(url)
+            self._url = url.partition("#")[0]
+
+    def forget(self):
+        """Makes the next `open` load its page."""
+        self._url = None
 
     def value(self, expression):
         return self.browser.execute_script(f"return {expression}")
@@ -37,15 +55,18 @@ class Page:
     def count(self, selector):
         return self.value(f"document.querySelectorAll('{selector}').length")
 
-    def plotted(self, name):
-        return self.value(
-            f"Chart.getChart('{name}')?.data.datasets[0].data.map(p => p.y)"
-        ) or []
+    def wait(self, condition):
+        script = AWAIT.format(condition=condition)
+        wait_until(lambda: self.browser.execute_async_script(script))
+
+    def expect_point(self, chart, condition):
+        self.wait(f"Chart.getChart('{chart}')?.data.datasets[0].data"
+                  f".some(({{y}}) => {condition})")
 
     def expect(self, name, text):
         content = f"document.getElementById('{name}').innerText"
         try:
-            wait_until(lambda: text in self.value(content), period=0.1)
+            self.wait(f"{content}.includes({json.dumps(text)})")
         except AssertionError:
             pytest.fail(f"{text!r} is not in {self.value(content)!r}; "
                         f"console: {self.browser.get_log('browser')}")
@@ -78,9 +99,9 @@ def test_training_is_plotted_and_the_straggler_is_named(page, local):
             wait_until(lambda: True in ranks)
             page.expect("bottleneck", f"input on worker {ranks[True]}")
             page.expect("tables", "items\tkeys × 4\tsgd")
-            wait_until(lambda: 1.5 in page.plotted("loss")
-                       and any(page.plotted("throughput"))
-                       and any(page.plotted("traffic")), period=0.1)
+            page.expect_point("loss", "y === 1.5")
+            page.expect_point("throughput", "y > 0")
+            page.expect_point("traffic", "y > 0")
         finally:
             finished = True
         list(workers)
@@ -113,7 +134,7 @@ def test_users_text_stays_text(page, local, cluster, table, tmp_path):
 def test_models_are_listed_with_their_tables(page, local, cluster):
     for name in ("shop", "shop.v2"):
         paramo.Records(cluster, f"{name}.model").commit({"manifest": b"{}"})
-    for name in ("shop.rows.items", "shop.v2.0.0", "plain.model"):
+    for name in ("plain.model", "shop.rows.items", "shop.v2.0.0"):
         cluster.table(name, dim=4)
     page.open(local.dashboard_url)
     page.expect("models", "shop\t2 tables shop.model, shop.rows.items")
@@ -145,6 +166,7 @@ def test_versions_are_listed_with_metrics_and_aliases(page, local, cluster,
     page.open(local.dashboard_url)
     page.expect("versions", f"ranker 11 of 12 versions in {store}")
     page.expect("versions", f"note {MARKUP}")
+    page.expect("versions", "canary")
     assert column(1) == [*map(str, range(12, 2, -1)), "1"]
     assert column(2) == ["canary", *[""] * 9, "production"]
     assert texts(".metric") == [MARKUP, "__proto__", "auc"]
@@ -157,6 +179,35 @@ def test_versions_are_listed_with_metrics_and_aliases(page, local, cluster,
     assert page.count("main img") == 0
     assert page.browser.get_log("browser") == []
     cluster.models.delete("ranker")
+
+
+def test_storage_state_is_shown_per_server(page, local):
+    """Replaces the servers' figures, since no load holds a fixed pressure."""
+    def show(*states):
+        common = {"disk_free_bytes": 2**30, "resident_memory_bytes": 2**20}
+        servers = [
+            {"server": number, "rows": 0, "metrics": {
+                f"paramo_{name}": x for name, x in (common | state).items()}}
+            for number, state in enumerate(states, 1)]
+        page.browser.execute_script("window.figures = arguments[0]", servers)
+
+    page.open(local.dashboard_url)
+    page.forget()
+    show({"storage_pressure": 0}, {"storage_pressure": 0.4})
+    page.browser.execute_script("""
+        const original = fetch;
+        window.fetch = async (url, options) => url.pathname === '/api/servers'
+          ? Response.json({servers: window.figures})
+          : original(url, options);
+        """)
+    page.expect("servers", "ok 1 GiB free")
+    page.expect("servers", "pacing pushes pressure 40%")
+    show({"storage_pressure": 1}, {"storage_pressure": 1, "disk_full": 1})
+    page.expect("servers", "refusing pushes")
+    page.expect("servers", "disk full")
+    show({})  # a server of release 0.2.0
+    page.expect("servers", "1 MiB\t–")
+    assert page.browser.get_log("browser") == []
 
 
 def test_failures_are_shown_for_a_tls_cluster(page):
@@ -174,28 +225,6 @@ def test_failures_are_shown_for_a_tls_cluster(page):
         page.expect("health", "Critical")
         wait_until(lambda: page.count("#servers .primary") == 0)
     page.expect("health", "Disconnected")
-
-
-@pytest.mark.parametrize(("metrics", "cell"), [
-    ({"storage_pressure": 0}, "ok 1 GiB free"),
-    ({"storage_pressure": 0.4}, "pacing pushes pressure 40%"),
-    ({"storage_pressure": 1}, "refusing pushes"),
-    ({"storage_pressure": 1, "disk_full": 1}, "disk full"),
-    ({}, "1 MiB\t–"),  # a server of release 0.2.0
-])
-def test_storage_state_is_shown_per_server(page, local, metrics, cell):
-    """Replaces the servers' figures, since no load holds a fixed pressure."""
-    metrics = {"disk_free_bytes": 2**30, "resident_memory_bytes": 2**20,
-               **metrics}
-    page.open(local.dashboard_url)
-    page.browser.execute_script("""
-        const [metrics] = arguments, original = fetch;
-        window.fetch = async (url, options) => url.pathname === '/api/servers'
-          ? Response.json({servers: [{server: 1, rows: 0, metrics}]})
-          : original(url, options);
-        """, {f"paramo_{name}": value for name, value in metrics.items()})
-    page.expect("servers", cell)
-    assert page.browser.get_log("browser") == []
 
 
 def test_password_protects_every_path(page, tmp_path, monkeypatch):
