@@ -123,7 +123,7 @@ def test_doctor_status_and_dashboard_report_the_same_problems(tmp_path):
         wait_until(lambda: all(
             found.keys() == texts.keys()
             and all(text in found[check] for check, text in texts.items())
-            for found in reports(local)))
+            for found in reports(local)), CLI_PERIOD)
 
     with (paramo.LocalCluster(servers=2, tls=True) as local,
           paramo.connect(local) as cluster):

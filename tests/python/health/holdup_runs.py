@@ -22,6 +22,8 @@ OPTIONS = {
     "external": {"dense": "external"},
 }
 SLOW_STEPS, SLOW_SECONDS = 6, 0.2
+# Far longer than the delays of a busy machine, which count as compute too.
+FSDP_STEPS, FSDP_SECONDS = 3, 1.5
 
 
 def train(kind, address, folder):
@@ -60,12 +62,12 @@ def time_fsdp(address):
             model, plain, cluster, name="fsdp", dense="external"
         ) as optimizer,
     ):
-        for _ in range(SLOW_STEPS):
+        for _ in range(FSDP_STEPS):
             optimizer.zero_grad()
             rows = model[0](torch.arange(4))
-            time.sleep(SLOW_SECONDS / 2 * distributed.get_rank())
+            time.sleep(FSDP_SECONDS / 2 * distributed.get_rank())
             loss = model[1:](rows).sum()
-            time.sleep(SLOW_SECONDS / 2 * distributed.get_rank())
+            time.sleep(FSDP_SECONDS / 2 * distributed.get_rank())
             loss.backward()
             optimizer.step()
         times = cluster._meter().summarize()

@@ -7,11 +7,18 @@ import pytest
 
 from dashboard_support import request
 from support.jobs import cli
+from support.local_cluster import PatientCluster
 from support.rank_pool import RankPool
 from support.waiting import wait_until
 
 pytest.importorskip("torch")
 import holdup_runs  # noqa: E402
+
+
+@pytest.fixture(scope="module")
+def local(local_faults):
+    with PatientCluster(servers=1, shards=1, faults=local_faults) as local:
+        yield local
 
 
 def test_every_placement_times_its_waits_and_names_a_hung_worker(
@@ -64,10 +71,10 @@ def test_every_placement_times_its_waits_and_names_a_hung_worker(
     wait_until(lambda: held_up() == 0, period=0.2)
 
 
-def test_the_wait_for_a_slow_fsdp_rank_is_not_compute(address, tmp_path):
+def test_the_wait_for_a_slow_fsdp_rank_is_not_compute(local, tmp_path):
     with contextlib.closing(RankPool(tmp_path, "holdup_runs")) as ranks:
-        fast, slow = ranks.start(2, holdup_runs.time_fsdp, address)()
-    assert slow[0] >= 1000 * holdup_runs.SLOW_SECONDS
+        fast, slow = ranks.start(2, holdup_runs.time_fsdp, local.address)()
+    assert slow[0] >= 1000 * holdup_runs.FSDP_SECONDS
     # Each of the two delays is half of the difference.
     assert fast[1] - slow[1] > 0.6 * (slow[0] - fast[0]) > 0
-    assert slow[0] - fast[0] > 600 * holdup_runs.SLOW_SECONDS
+    assert slow[0] - fast[0] > 600 * holdup_runs.FSDP_SECONDS

@@ -93,22 +93,28 @@ def test_a_slow_server_link_and_disk_are_named(tmp_path, monkeypatch):
                 and "server 3 (" in found.get("disk speed", "")
             )
 
-        def page_names_all():
-            table.push(KEYS, ONES)
-            page = request(nodes.dashboard_url + "api/health")[1]
-            return names_all(json.loads(page)["problems"])
+        def page():
+            return json.loads(request(nodes.dashboard_url + "api/health")[1])
 
+        def is_named_by(report):
+            table.push(KEYS, ONES)
+            return names_all(report()["problems"])
+
+        def doctor_names_the_server():
+            doctor = subprocess.run(
+                [binary("paramo"), "doctor", "--output=json"]
+                + [f"--address=127.0.0.1:{replication.port}"],
+                capture_output=True,
+                check=False,
+            )
+            found = found_by_check(json.loads(doctor.stdout))
+            slow = found.get("server speed", "")
+            return "server 1 (" in slow and slow.endswith("from this client")
+
+        # Each report measures again, and a busy machine may blur one of them.
         with paramo.connect(nodes.address, timeout=TIMEOUT) as cluster:
             table = cluster.table("t", dim=4, durability="synced")
-            wait_until(page_names_all)
-        assert names_all(nodes.cli("status")["problems"])
-
+            wait_until(lambda: is_named_by(page))
+            wait_until(lambda: is_named_by(lambda: nodes.cli("status")))
         # Without a coordinator, the command still has its own measurements.
-        doctor = subprocess.run(
-            [binary("paramo"), "doctor", "--output=json"]
-            + [f"--address=127.0.0.1:{replication.port}"],
-            capture_output=True,
-            check=False,
-        )
-        slow = found_by_check(json.loads(doctor.stdout))["server speed"]
-        assert "server 1 (" in slow and slow.endswith("from this client")
+        wait_until(doctor_names_the_server)

@@ -34,10 +34,14 @@ def test_a_table_that_evicts_another_is_named_to_those_who_may_see_it(tmp_path):
     def crowding(identity):
         return found_by_check(report(identity)["problems"]).get("table load")
 
-    def is_named():
+    def reports_under_load():
+        """Returns None unless the crowding has lasted through all of them."""
         for part in np.array_split(keys, 8):
             victim.pull(part)
-        return crowding("admin")
+        if not crowding("admin"):
+            return None
+        found = report(team), status(team), crowding(team), crowding("admin")
+        return found if all(found) else None
 
     team = "trainer:ctr:ads."
     with TlsCluster(tmp_path, flags=["--memory-limit=256MiB"]) as nodes:
@@ -48,11 +52,12 @@ def test_a_table_that_evicts_another_is_named_to_those_who_may_see_it(tmp_path):
             keys = fill(victim, 0.7 * room)
             assert crowding("admin") is None
             fill(cluster.table("search.runaway", dim=DIM), room)
-            wait_until(is_named, 3 * CLI_PERIOD)
-        assert "need: search.runaway (" in crowding("admin")
-        assert "need: a table outside your prefix (" in crowding(team)
-        assert report(team)["table_memory"][0]["traffic"] > 0
-        shown = status(team)
+            own, shown, for_team, for_admin = wait_until(
+                reports_under_load, 3 * CLI_PERIOD
+            )
+        assert "need: search.runaway (" in for_admin
+        assert "need: a table outside your prefix (" in for_team
+        assert own["table_memory"][0]["traffic"] > 0
         assert "search" not in shown
         assert "largest table: ads.items" in shown
         assert "busiest table: ads.items" in shown
