@@ -5,6 +5,7 @@ import random
 import shutil
 
 import pytest
+from support.processes import THRIFTY_GO
 from support.recovery_cluster import KEYS, ONES, RecoveryCluster, open_table
 from support.storage_cluster import CLI_PERIOD, StartFailed
 from support.waiting import wait_until
@@ -15,10 +16,12 @@ HINT = "paramo cluster recover"
 
 
 @pytest.fixture
-def nodes(tmp_path, request):
+def nodes(tmp_path, request, monkeypatch):
     store = getattr(request, "param", "embedded")
     if store == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
+    for name, value in THRIFTY_GO.items():
+        monkeypatch.setenv(name, value)
     with RecoveryCluster(tmp_path, store=store) as nodes:
         nodes.create()
         nodes.push("old")
@@ -26,9 +29,11 @@ def nodes(tmp_path, request):
 
 
 @pytest.mark.parametrize(("nodes", "from_backup", "restart_servers"), [
-    ("embedded", True, True), ("embedded", True, False),
-    ("embedded", False, True), ("embedded", False, False),
-    ("etcd", True, True), ("etcd", False, False)], indirect=["nodes"])
+    ("embedded", True, False), ("embedded", False, True),
+    ("etcd", True, True), ("etcd", False, False),
+    pytest.param("embedded", True, True, marks=pytest.mark.soak),
+    pytest.param("embedded", False, False, marks=pytest.mark.soak),
+], indirect=["nodes"])
 def test_recover_rebuilds_the_store(nodes, from_backup, restart_servers):
     nodes.push("dropped")
     if from_backup:
@@ -160,5 +165,5 @@ def test_added_servers_get_shards_with_one_replica(tmp_path):
                 return all(one["shards"] == one["replicas"] == 1
                            for one in nodes.cli("server", "list"))
 
-            wait_until(push_and_check_balance, 0.05)
+            wait_until(push_and_check_balance, 0.1)
         assert nodes.counts() == {"rows": {len(acks)}}

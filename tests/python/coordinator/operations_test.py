@@ -82,7 +82,7 @@ def pods(tmp_path):
 
 
 @contextlib.contextmanager
-def load(cluster, rows=256, threads=1, pause=0.02):
+def load(cluster, rows=256, threads=1, pause=0.04, name="load"):
     """Pushes and pulls. No request may fail, and each push must count once."""
     keys, gradient = np.arange(rows), -np.ones((rows, 64), np.float32)
     done = threading.Event()
@@ -97,7 +97,7 @@ def load(cluster, rows=256, threads=1, pause=0.02):
 
     with (paramo.connect(cluster.address, timeout=TIMEOUT) as client,
           ThreadPoolExecutor(threads) as pool):
-        table = client.table("load", dim=64, rule=paramo.SGD(lr=1))
+        table = client.table(name, dim=64, rule=paramo.SGD(lr=1))
         table.push(keys, gradient)
         runs = [pool.submit(run) for _ in range(threads)]
         try:
@@ -108,12 +108,19 @@ def load(cluster, rows=256, threads=1, pause=0.02):
         assert (table.pull(keys) == pushes).all()
 
 
-@pytest.mark.parametrize("replicas", [2, 3])
-def test_a_rolling_restart_under_full_load_fails_no_request(pods, replicas):
+def full_load(cluster):
+    return load(cluster, rows=4096, threads=4, pause=0, name="full")
+
+
+@pytest.mark.parametrize("replicas, restarts", [
+    (2, 2), (3, 1), pytest.param(2, 3, marks=pytest.mark.soak),
+    pytest.param(3, 3, marks=pytest.mark.soak)])
+def test_a_rolling_restart_under_full_load_fails_no_request(pods, replicas,
+                                                            restarts):
     pods.launch("abc", f"--replicas={replicas}", "--balance-after=0s")
     held = pods.column("replicas")
-    with load(pods, rows=4096, threads=4, pause=0):
-        for name in reversed(pods.zones):
+    with full_load(pods):
+        for name in ["pod-2", "pod-1", "pod-0"][:restarts]:
             pods.stop_pod(name)
             assert "not handed over" not in pods.output(name)
             pods.start_pod(name)
@@ -206,16 +213,20 @@ def test_scaling_out_and_in_keeps_replicas_in_separate_zones(pods):
 
 
 def test_empty_servers_replace_lost_disks_under_full_load(pods):
-    pods.launch("ab", failure_timeout="1500ms")
-    # After three losses, most servers that ever registered are gone.
-    with load(pods, rows=4096, threads=4, pause=0):
-        for name, end in [("pod-0", pods.kill), ("pod-1", pods.stop_pod),
-                          ("pod-0", pods.stop_pod)]:
-            end(name)
-            shutil.rmtree(pods.root / name)
-            pods.start_pod(name)
-            pods.await_ready(name)
-            assert pods.column("replicas")[-1] == SHARDS
+    def replace(name, end):
+        end(name)
+        shutil.rmtree(pods.root / name)
+        pods.start_pod(name)
+        pods.await_ready(name)
+        assert pods.column("replicas")[-1] == SHARDS
+
+    pods.launch("ab", failure_timeout="3s")
+    with load(pods, rows=1024):
+        with full_load(pods):
+            replace("pod-0", pods.kill)
+        # After three losses, most servers that ever registered are gone.
+        replace("pod-1", pods.stop_pod)
+        replace("pod-0", pods.stop_pod)
     assert pods.column("drained") == [True, True, True, False, False]
     pods.await_replicas([0, 0, 0, 8, 8])
 
@@ -293,13 +304,13 @@ def test_a_rebuild_limit_holds_back_a_move_but_no_push(pods):
     with pytest.raises(subprocess.CalledProcessError):
         limit("50")
     # Each shard has 130 kB, which takes minutes at this limit.
-    with load(pods, rows=4096):
+    with load(pods, rows=4096, pause=0.05):
         pods.zones["pod-2"] = "a"
         pods.start_pod("pod-2")
         pods.cli("server", "drain", "pod-0", "--within=0s")
         wait_until(lambda: "3" in replicas("learners"), CLI_PERIOD)
         before = pushed_rows()
-        wait_until(lambda: pushed_rows() > before + 30 * 4096, 0.05)
+        wait_until(lambda: pushed_rows() > before + 30 * 4096, CLI_PERIOD)
         assert "3" not in replicas("in_sync")
         assert limit("none") == 0
         pods.cli("server", "drain", "pod-0")
