@@ -23,10 +23,9 @@ def client(servers):
 
 
 def make_tables(client, name, count, **options):
-    return [
-        client.table(f"{name}-{i}", 1 + i % 3, rule=paramo.SGD(lr=1), **options)
-        for i in range(count)
-    ]
+    options["rule"] = paramo.SGD(lr=1)
+    specs = [(f"{name}-{i}", 1 + i % 3, options) for i in range(count)]
+    return [table for table, _ in client._tables(specs)]
 
 
 def ones(table, keys):
@@ -102,16 +101,18 @@ def test_an_error_names_its_table_and_spares_the_others(client, name):
     assert caught.value.table == tables[1].name
 
 
-def test_bundles_of_evicted_rows_are_replayed(servers, name):
+def test_bundles_of_evicted_rows_are_replayed(tmp_path, name):
     keys = np.arange(20_000)
-    with paramo.connect(servers.address) as client:
-        tables = make_tables(client, name, 2, memory_budget=1 << 16)
-        tables += make_tables(client, name + "r", 2)
-        for _ in range(5):
-            client.push({table: ones(table, keys) for table in tables})
-        names = [table.name for table in tables]
-    servers.kill()
-    servers.start()
-    with paramo.connect(servers.address) as client:
-        rows = client.pull({client.table(name): keys for name in names})
-        assert all((values == -5).all() for values in rows.values())
+    with StorageCluster(tmp_path, shards=8) as servers:
+        servers.start()
+        with paramo.connect(servers.address) as client:
+            tables = make_tables(client, name, 2, memory_budget=1 << 16)
+            tables += make_tables(client, name + "r", 2)
+            for _ in range(5):
+                client.push({table: ones(table, keys) for table in tables})
+            names = [table.name for table in tables]
+        servers.kill()
+        servers.start()
+        with paramo.connect(servers.address) as client:
+            rows = client.pull({client.table(name): keys for name in names})
+            assert all((values == -5).all() for values in rows.values())

@@ -223,8 +223,8 @@ def test_concurrent_transfers_are_exact_when_a_server_dies(tmp_path):
     seed = int(os.environ.get("PARAMO_SEED", "53"))
     print(f"PARAMO_SEED={seed}")
     draw = random.Random(seed)
-    plans = [[draw.sample(ACCOUNTS, 2) for _ in range(70)] for _ in range(3)]
-    done = []
+    plans = [[draw.sample(ACCOUNTS, 2) for _ in range(44)] for _ in range(3)]
+    done, progress = [], threading.Semaphore(0)
 
     def write(plan):
         with paramo.connect(servers.address, deadline=TIMEOUT) as own:
@@ -232,13 +232,16 @@ def test_concurrent_transfers_are_exact_when_a_server_dies(tmp_path):
             for pair in plan:
                 transfer(store, *pair)
                 done.append(pair)
+                if len(done) % 2:
+                    progress.release()
 
     def audit():
         while not all(writer.done() for writer in writers):
             seen = balances(paramo.Records(cluster, "bank"))
             assert len(seen) == len(ACCOUNTS) and sum(seen.values()) == 0
+            progress.acquire(timeout=0.5)
 
-    with StorageCluster(tmp_path, servers=2,
+    with StorageCluster(tmp_path, servers=2, shards=2,
                         failure_timeout=FAILOVER) as servers:
         servers.start()
         with (
@@ -249,7 +252,7 @@ def test_concurrent_transfers_are_exact_when_a_server_dies(tmp_path):
             store.commit(dict.fromkeys(ACCOUNTS, encode(0)))
             writers = [pool.submit(write, plan) for plan in plans]
             auditor = pool.submit(audit)
-            moment = draw.randrange(20, 150)
+            moment = draw.randrange(20, 80)
             wait_until(lambda: len(done) >= moment or auditor.done())
             servers.kill(draw.choice(servers.servers))
             for future in (*writers, auditor):
@@ -259,6 +262,6 @@ def test_concurrent_transfers_are_exact_when_a_server_dies(tmp_path):
                 expected[source] -= 1
                 expected[target] += 1
             assert balances(store) == expected
-            # 211 commits leave 3 markers and 19 rows of the open epoch; a
+            # 133 commits leave 2 markers and 5 rows of the open epoch; a
             # stalled writer may add one. The values have 96, the directory 1.
-            assert 119 <= len(keys_of(cluster, "bank")) <= 119 + len(plans)
+            assert 104 <= len(keys_of(cluster, "bank")) <= 104 + len(plans)

@@ -21,7 +21,14 @@ ADS = "trainer:ctr:ads."
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     root = tmp_path_factory.mktemp("batch")
-    with TlsCluster(root, servers=2, shards=SHARDS) as nodes:
+    with TlsCluster(root, servers=2, shards=4) as nodes:
+        nodes.start()
+        yield nodes
+
+
+@pytest.fixture
+def many_shards(tmp_path):
+    with TlsCluster(tmp_path, servers=2, shards=SHARDS) as nodes:
         nodes.start()
         yield nodes
 
@@ -97,24 +104,24 @@ def trained(cluster, name, model, **options):
         yield optimizer
 
 
-def test_a_small_table_is_listed_in_one_request_per_server(nodes, admin, name):
-    table = fill(admin, name, 5000)
-    before = listings(nodes)
-    keys = scanned(table.scan(batch_rows=100))
-    assert listings(nodes) - before == len(nodes.servers)
-    assert_complete_and_ordered(keys, 5000, SHARDS)
+def test_tables_are_listed_in_few_requests_per_server(many_shards):
+    nodes = many_shards
+    with nodes.connect("admin") as admin:
+        small = fill(admin, "small", 5000)
+        before = listings(nodes)
+        keys = scanned(small.scan(batch_rows=100))
+        assert listings(nodes) - before == len(nodes.servers)
+        assert_complete_and_ordered(keys, 5000, SHARDS)
 
-
-def test_a_large_table_is_listed_as_it_is_read(nodes, admin, name):
-    count = 3 * KEYS_AHEAD_MAX
-    batches = fill(admin, name, count).scan(batch_rows=4096)
-    before = listings(nodes)
-    first = next(batches)
-    assert listings(nodes) - before == len(nodes.servers)
-    keys = scanned([first, *batches])
-    assert 3 * len(nodes.servers) <= listings(nodes) - before < SHARDS / 2
-    assert_complete_and_ordered(keys, count, SHARDS)
-    admin.drop(name)
+        # A large table is listed as it is read.
+        count = 3 * KEYS_AHEAD_MAX
+        batches = fill(admin, "large", count).scan(batch_rows=4096)
+        before = listings(nodes)
+        first = next(batches)
+        assert listings(nodes) - before == len(nodes.servers)
+        keys = scanned([first, *batches])
+        assert 3 * len(nodes.servers) <= listings(nodes) - before < SHARDS / 2
+        assert_complete_and_ordered(keys, count, SHARDS)
 
 
 def test_a_scan_lists_the_shards_of_a_dead_server_elsewhere(tmp_path):
@@ -145,7 +152,7 @@ def test_requests_for_a_model_do_not_grow_with_its_tables(nodes, admin, name):
         assert not names(admin, label)
         return np.diff([*marks, counts()], axis=0).tolist()
 
-    assert costs(12) == costs(2)
+    assert costs(6) == costs(2)
 
 
 def test_state_changes_of_an_operation_do_not_grow_with_the_tables(

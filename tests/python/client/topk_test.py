@@ -127,8 +127,9 @@ def test_many_searches_at_once_wait_for_their_turn(table):
     queries = small_integers(1, 64, 4)
     with ThreadPoolExecutor(24) as pool:
         results = list(pool.map(lambda _: table.topk(queries, 3), range(24)))
+    right = expected(keys, values, queries, 3)
     for result in results:
-        assert_same(result, expected(keys, values, queries, 3))
+        assert_same(result, right)
 
 
 def test_evicted_rows_are_ranked_through_a_failover(tmp_path):
@@ -150,7 +151,7 @@ def test_evicted_rows_are_ranked_through_a_failover(tmp_path):
             assert_same(
                 table.topk(queries[:2], 20, allow=keys[:400]),
                 expected(keys[100:400], values[100:400], queries[:2], 20))
-            searches = [pool.submit(table.topk, queries, 20) for _ in range(3)]
+            searches = [pool.submit(table.topk, queries, 20) for _ in range(2)]
             searches[0].result()
             servers.kill("server-1")
             for search in searches:

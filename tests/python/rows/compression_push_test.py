@@ -15,13 +15,18 @@ import paramo
 
 BLOCK = 4096
 SIZE = 9 * BLOCK + 13  # the last block has fewer values than top-k keeps
-both_methods = pytest.mark.parametrize("method", ["topk:0.01", "sign"])
+METHODS = ["topk:0.01", "sign"]
+both_methods = pytest.mark.parametrize("method", METHODS)
 
 
 def tensor(cluster, name, method):
     return cluster.dense(
         name, {"w": np.zeros(SIZE)}, rule=paramo.SGD(lr=1), compress=method
     )
+
+
+def one_per_method(cluster):
+    return [tensor(cluster, f"t{i}", x) for i, x in enumerate(METHODS)]
 
 
 def gradients(count, seed=1):
@@ -102,8 +107,7 @@ def test_refused_blocks_leave_the_residual_unchanged(cluster, name, method):
     assert_conserved(dense, grads)
 
 
-@both_methods
-def test_retries_and_log_replay_conserve_the_sum(tmp_path, method):
+def test_retries_and_log_replay_conserve_the_sum(tmp_path):
     seed = int(os.environ.get("PARAMO_SEED", random.randrange(2**32)))
     print("PARAMO_SEED", seed)
     grads = gradients(60, seed)
@@ -111,19 +115,20 @@ def test_retries_and_log_replay_conserve_the_sum(tmp_path, method):
                         failure_timeout=FAILOVER) as servers:
         servers.start()
         with paramo.connect(servers.address) as cluster:
-            dense = tensor(cluster, "t", method)
-            pushes = []
+            tensors, pushes = one_per_method(cluster), []
             for index, grad in enumerate(grads):
                 if index == seed % 40:
                     servers.kill(servers.servers[seed % 3])
-                pushes.append(dense.push_async({"w": grad}))
+                pushes += [dense.push_async({"w": grad}) for dense in tensors]
             for push in pushes:
                 push.result()
             assert cluster.stats["retries"] > 0
-            assert_conserved(dense, grads)
+            for dense in tensors:
+                assert_conserved(dense, grads)
             servers.kill()
             servers.start()
-            assert_conserved(dense, grads)
+            for dense in tensors:
+                assert_conserved(dense, grads)
 
 
 @both_methods
@@ -148,19 +153,20 @@ def test_logs_of_both_replicas_hold_the_compressed_form(tmp_path, method):
             assert logged().max() < grads.nbytes / 12
 
 
-@both_methods
-def test_an_open_round_survives_a_restart(tmp_path, method):
+def test_an_open_round_survives_a_restart(tmp_path):
     grads = gradients(1)
     with StorageCluster(tmp_path) as servers:
         servers.start()
         with paramo.connect(servers.address) as cluster:
-            dense = tensor(cluster, "t", method)
+            tensors = one_per_method(cluster)
             with cluster.job("j", lease=60) as job:
-                assert dense.push({"w": grads[0]}).accumulated
+                for dense in tensors:
+                    assert dense.push({"w": grads[0]}).accumulated
                 servers.stop()
                 servers.start()
                 job.clock()
-                assert_conserved(dense, grads)
+                for dense in tensors:
+                    assert_conserved(dense, grads)
 
 
 @pytest.mark.parametrize(

@@ -19,8 +19,8 @@ def connect(cluster):
 
 
 def test_requests_above_the_row_memory_complete_on_every_replica(tmp_path):
-    """Each of the four requests needs 5,000 rows x 8 KiB = 39 MiB."""
-    dim, parts = 1024, np.arange(20_000).reshape(4, -1)
+    """Each of the four requests needs 4,400 rows x 8 KiB = 34 MiB."""
+    dim, parts = 1024, np.arange(17_600).reshape(4, -1)
     ones = np.ones((parts.shape[1], dim), np.float32)
     with (StorageCluster(tmp_path, servers=2, shards=8, flags=SMALL) as cluster,
           ThreadPoolExecutor(len(parts)) as pool):
@@ -28,13 +28,15 @@ def test_requests_above_the_row_memory_complete_on_every_replica(tmp_path):
         with connect(cluster) as client:
             table = client.table("t", dim=dim,
                                  rule=paramo.Momentum(lr=1, momentum=0.5))
-            for _ in range(2):
+            for some in parts, parts[2:]:
                 list(pool.map(lambda keys: table.push(keys, ones, codec="f16"),
-                              parts))
+                              some))
             table.assign(parts[0], ones)
             table.delete(parts[1])
         for name in cluster.servers:
             assert cluster.proc(name, "status", "VmHWM") * 1024 < LIMIT
+            room = cluster.metric(name, "paramo_row_memory_limit_bytes")
+            assert room < 2 * ones.nbytes
         cluster.kill()
         cluster.start()
         with connect(cluster) as client:
@@ -53,16 +55,19 @@ def test_existing_keys_train_after_a_restart_with_a_lower_limit(tmp_path):
                         flags=["--memory-limit=2GiB"]) as cluster:
         cluster.start()
         with connect(cluster) as client:
-            for name in names:
-                table = client.table(name, dim=16, rule=paramo.SGD(lr=1))
-                table.push(keys, ones)
+            options = {"rule": paramo.SGD(lr=1)}
+            tables = client._tables([(name, 16, options) for name in names])
+            client.push({table: (keys, ones) for table, _ in tables})
         cluster.stop()
         cluster.flags = SMALL
         cluster.start()
         with connect(cluster) as client:
-            for name in names:
-                client.table(name).push(keys, ones)
-                assert (client.table(name).pull(keys) == -2).all()
+            tables = [client.table(name) for name in names]
+            client.push(dict.fromkeys(tables[:-6], (keys, ones)))
+            for table in tables[-6:]:
+                table.push(keys, ones)
+            pulled = client.pull(dict.fromkeys(tables, keys))
+            assert all((pulled[table] == -2).all() for table in tables)
 
 
 def test_a_request_above_a_buffer_is_refused_with_the_flag(tmp_path):

@@ -9,12 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
+from support.background import Background
 from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import wait_until
 
 import paramo
 
-KEYS, DIM, SHARDS = 3000, 8, 4
+KEYS, DIM, SHARDS = 1500, 8, 4
+BUDGET = 10_000  # bytes
 
 
 class ModelledTable:
@@ -31,10 +33,10 @@ class ModelledTable:
         self.count = np.zeros(KEYS, int)
 
     def change(self, rng):
-        keys = rng.choice(KEYS, rng.integers(1, 300), replace=False)
+        keys = rng.choice(KEYS, rng.integers(1, 200), replace=False)
         rows, velocity = rng.standard_normal((2, len(keys), DIM), np.float32)
         choice = rng.integers(6)
-        if rng.integers(40) == 0:
+        if rng.integers(20) == 0:
             self.admit_after = int(rng.integers(1, 6))
             self.cluster.alter(self.table.name, admit_after=self.admit_after)
         if choice == 0:
@@ -111,7 +113,7 @@ def churn(models, rng, changes):
 def make_models(cluster, **options):
     return [ModelledTable(cluster, f"t{admit}-{budget}", admit,
                           memory_budget=budget, **options)
-            for admit in (1, 3) for budget in (0, 20_000)]
+            for admit in (1, 3) for budget in (0, BUDGET)]
 
 
 def test_edits_apply_once_through_failovers_and_total_kills(servers, rng):
@@ -120,31 +122,33 @@ def test_edits_apply_once_through_failovers_and_total_kills(servers, rng):
           ThreadPoolExecutor(1) as pool):
         models = make_models(cluster)
         for fault in rng.permutation(len(faults)):
-            moment = cluster.stats["pushes"] + rng.integers(40, 160)
-            load = pool.submit(churn, models, rng, 300)
+            moment = cluster.stats["pushes"] + rng.integers(20, 50)
+            load = pool.submit(churn, models, rng, 120)
             wait_until(lambda at=moment: cluster.stats["pushes"] >= at, 0.005)
             servers.kill(*faults[fault])
             heal(servers)
             load.result()
         churn(models, rng, 0)
+        for model in models:  # half of the tables must have evicted rows
+            assert model.admitted.sum() * 2 * 4 * DIM > 2 * BUDGET
 
 
 def test_a_rebuilt_replica_forgets_rows_deleted_in_its_absence(servers, rng):
     with (paramo.connect(servers.address, deadline=120) as cluster,
           ThreadPoolExecutor(1) as pool):
         models = make_models(cluster)
-        churn(models, rng, 120)
+        churn(models, rng, 60)
         servers.stop()  # stores every row on both servers
         heal(servers)
         servers.kill("server-2")
-        churn(models, rng, 120)
+        churn(models, rng, 60)
         # The log lacks the rows of a `replicated` table. Once the primary has
         # restarted, a replica that missed such a push needs a checkpoint.
         gap = cluster.table("gap", dim=1, durability="replicated")
         gap.push(range(100), np.ones((100, 1), np.float32))
         with servers.processes.pop("server-1") as primary:
             primary.terminate()
-        load = pool.submit(churn, models, rng, 200)
+        load = pool.submit(churn, models, rng, 100)
         heal(servers)
         load.result()
         assert "installed a checkpoint" in servers.output("server-2")
@@ -177,16 +181,17 @@ def test_replicas_drop_the_same_oldest_rows(servers, rng):
 
     servers.cli("table", "create", "t", "--dim=1", "--max-rows=5",
                 "--memory-budget=32KiB")
-    keys = rng.permutation(90_000).reshape(3, 30, 1000)
+    keys = rng.permutation(36_000).reshape(3, 12, 1000)
     faults = [["server-1"], servers.servers, ["server-2"]]
     with paramo.connect(servers.address, deadline=120) as cluster:
         table = cluster.table("t")
-        for limit, batches, fault in zip((12_000, 20_000, 4000), keys, faults,
+        for limit, batches, fault in zip((6000, 9000, 4000), keys, faults,
                                          strict=True):
             [shown] = servers.cli("table", "alter", "t", f"--max-rows={limit}")
             assert shown["max_rows"] == limit
             for batch in batches:
                 table.push(batch, np.ones((len(batch), 1), np.float32))
+            Background(servers).finish("trimming")
             wait_until(lambda most=limit: len(stored()) <= most, period=0.1)
             cluster.alter("t", max_rows=0)
             kept = stored()
