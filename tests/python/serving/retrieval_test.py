@@ -30,7 +30,7 @@ def metric_sum(local, name, label=""):
 
 
 def await_indexes(local):
-    wait_until(lambda: metric_sum(local, "indexes_pending") == 0)
+    wait_until(lambda: metric_sum(local, "indexes_pending") == 0, 0.1)
 
 
 def recall(found, exact):
@@ -78,7 +78,8 @@ def test_recall_holds_from_the_first_query_and_through_increments(
         again = search(queries[-1], allow=found[-1].keys[-1], version=version)
         assert_array_equal(found[-1].scores[-1], again.scores)
 
-    flags = f"--approximate={table.name}:{metric}", "--poll-interval=20ms"
+    # The first version must keep its index until the last check.
+    flags = f"--approximate={table.name}:{metric}", "--grace=1h"
     with serve(name, tmp_path, *flags, shards=shards) as (local, client):
         await_indexes(local)
         check(1)

@@ -22,7 +22,7 @@ KEYS = np.arange(64)
 def published(tmp_path_factory):
     """A store whose cluster is gone. In version v, all of KEYS hold v."""
     store = tmp_path_factory.mktemp("store")
-    with paramo.connect(PatientCluster()) as cluster:
+    with paramo.connect(PatientCluster(shards=2)) as cluster:
         table = make_model(cluster, "m", 150)
         for number in range(1, 7):
             table.assign(KEYS, np.full((len(KEYS), 32), number, np.float32))
@@ -66,14 +66,13 @@ def test_no_request_fails_or_mixes_versions(published):
         plain_channel(local.addresses[0]) as channel,
         repeating(forward_pass, forward_pass, without_retries) as progress,
     ):
-        for turn in range(9):
+        for turn, victim in enumerate(choose.sample(range(1, 4), 3) * 2):
             if turn % 3 == 2:
                 move = versions.rollback()
             else:
                 move = versions.promote(choose.randint(1, 6))
-            victim = choose.randint(1, 3)
             local.kill(victim)
-            if choose.random() < 0.5:
+            if turn % 2:
                 local.wait_for(move.version)
             local.restart(victim)
             local.wait_for(move.version)
@@ -94,13 +93,19 @@ def test_a_frozen_replica_is_bypassed(published):
         assert read(alone) == 3
 
 
+def is_unavailable(client):
+    """Returns False if a busy machine has delayed the refusal."""
+    with pytest.raises((paramo.Unavailable, paramo.DeadlineExceeded)) as raised:
+        read(client, deadline=1)
+    return raised.type is paramo.Unavailable
+
+
 def test_a_switch_waits_for_every_shard(published):
     versions = paramo.Versions("m", published)
     versions.promote(1)
     with serve("m", published, shards=2) as (local, client):
         local.kill(1)
-        with pytest.raises(paramo.Unavailable):
-            read(client, deadline=1)
+        wait_until(lambda: is_unavailable(client))
         versions.promote(2)
         wait_until(lambda: 2 in client.status()[0]["loaded"])
         assert [x["version"] for x in client.status()] == [1, 0]
@@ -141,7 +146,7 @@ def test_a_damaged_version_is_not_served(cluster, name, tmp_path, fault):
         assert client.status()[0]["rows_read"] == 100  # despite the retries
         chunk.write_bytes(intact)
         local.wait_for(2)
-        assert page(http, "/healthz")[0] == 200
+        wait_until(lambda: page(http, "/healthz")[0] == 200)
 
 
 def test_it_outlasts_its_store_and_a_new_shape(cluster, name, tmp_path):

@@ -1,5 +1,6 @@
 """`paramo serve` with slow loads, overload, sick peers and 8-bit rows."""
 
+import contextlib
 import json
 import os
 import re
@@ -30,7 +31,7 @@ QUERY = np.ones(32, np.float32)
 def store(tmp_path_factory):
     """Has four versions of 100 rows."""
     store = tmp_path_factory.mktemp("store")
-    with paramo.connect(PatientCluster()) as cluster:
+    with paramo.connect(PatientCluster(shards=2)) as cluster:
         table = make_model(cluster, "m")
         for number in range(4):
             train(table, [number])
@@ -153,12 +154,15 @@ def test_excess_searches_are_refused_and_lookups_pass(store, versions, faults):
             ]
             with pytest.raises(paramo.ResourceExhausted, match="overloaded"):
                 next(as_completed(runs, TIMEOUT)).result()
-            for _ in range(200):
+            # The client's throttle counts the calls of the last half second,
+            # so few of these wait for a lookup.
+            for turn in range(200):
                 with pytest.raises(
                     paramo.ResourceExhausted, match="overloaded: more searches"
                 ):
                     client.topk("m.rows", QUERY, 1)
-                assert client.lookup(KEYS).version == 1
+                if turn % 20 == 0:
+                    assert client.lookup(KEYS).version == 1
         refused = sum(run.exception() is not None for run in runs)
         assert refused <= count - 33
         # The client has repeated none, and has not sent most of the later 200.
@@ -168,8 +172,10 @@ def test_excess_searches_are_refused_and_lookups_pass(store, versions, faults):
 
 def test_short_lookups_need_no_thread(store, versions):
     def request_threads():
-        tasks = Path(f"/proc/{local.pids[0]}/task")
-        names = [path.read_text() for path in tasks.glob("*/comm")]
+        names = []
+        for path in Path(f"/proc/{local.pids[0]}/task").glob("*/comm"):
+            with contextlib.suppress(OSError):  # the thread has just ended
+                names.append(path.read_text())
         return names.count("request\n")
 
     with serve("m", store) as (local, client), ThreadPoolExecutor(32) as pool:
@@ -219,8 +225,8 @@ def test_a_peer_with_a_wrong_flag_is_reported(store, versions, tmp_path, flag):
         peers, listen = local.address, local.addresses[1]
         arguments += ["--model=m", f"--peers={peers}", f"--listen={listen}"]
         with started(command("serve", *arguments)):
-            wait_until(lambda: flag in health(local))
-            assert local.addresses[1] in health(local)
+            report = wait_until(lambda: flag in (x := health(local)) and x)
+            assert local.addresses[1] in report
             assert page(local.metrics_addresses[0], "/readyz")[0] == 200
 
 

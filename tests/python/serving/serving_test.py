@@ -88,7 +88,7 @@ def test_only_changed_rows_are_read(cluster, name, tmp_path):
 
 
 def test_a_model_larger_than_the_memory_limit(cluster, name, tmp_path):
-    table = cluster.table(f"{name}.rows", 1024)
+    table = cluster.table(f"{name}.rows", 1024, durability="replicated")
     describe(cluster, name, table.name)
     rows = np.random.default_rng(0).random((1000, 1024), np.float32)
     for first in range(0, 70_000, 1000):  # 273 MiB
@@ -111,8 +111,8 @@ def test_a_model_larger_than_the_memory_limit(cluster, name, tmp_path):
             file.write(b"damage")
         with pytest.raises(paramo.DataLoss):
             client.lookup({table.name: [0]})
-        wait_until(lambda: client.status()[0]["rows_read"] > 140_000)
-        wait_until(lambda: not client.status()[0]["problem"])
+        wait_until(lambda: client.status()[0]["rows_read"] > 140_000, 0.2)
+        wait_until(lambda: not client.status()[0]["problem"], 0.2)
         assert_same_top(client.topk(table.name, rows[0], 5), top)
         status = Path(f"/proc/{local.pids[0]}/status").read_text()
         assert int(re.search(r"VmHWM:\s*(\d+)", status)[1]) < 256 << 10

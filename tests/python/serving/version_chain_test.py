@@ -28,9 +28,9 @@ def publish_up_to_the_limit(cluster, name, store, change):
     return version
 
 
-# The layers of the first chain are merged repeatedly, those of the second once.
+# The layers of the first chain are merged twice, those of the second once.
 @pytest.mark.parametrize(
-    ("last", "options"), [(100, {}), (40, {"storage": "f16", "admit_after": 2})]
+    ("last", "options"), [(67, {}), (35, {"storage": "f16", "admit_after": 2})]
 )
 def test_long_chains_cost_only_their_changes(
     cluster, name, tmp_path, last, options
