@@ -1,34 +1,57 @@
 """`paramo demo` on a machine that stalls its processes."""
 
+import gzip
 import json
 import os
 import re
-import signal
+import struct
 import time
 
-from support.processes import spawn
+import pytest
+from support.fault_points import FaultPoints
+from support.processes import frozen, spawn
 from support.waiting import TIMEOUT, wait_until
-
 
 from paramo.local import binary
 
 # Longer than one request of the demo, and than the lease of a worker.
 STALL_SECONDS = 7
+STEPS, BATCH = 24, 128
 
 
-def test_the_demo_outlasts_a_stalled_coordinator(small_fashion, tmp_path):
+@pytest.fixture
+def images(tmp_path):
+    """A folder with the first images of Fashion-MNIST."""
+    for part, count in ("train", STEPS * BATCH), ("t10k", 1000):
+        for name, header, size in (
+            (f"{part}-images-idx3-ubyte", 16, 28 * 28),
+            (f"{part}-labels-idx1-ubyte", 8, 1),
+        ):
+            with gzip.open(f"/usr/share/datasets/fashion-mnist/{name}.gz") as f:
+                data = bytearray(f.read(header + count * size))
+            struct.pack_into(">I", data, 4, count)
+            (tmp_path / name).write_bytes(data)
+    return tmp_path
+
+
+def test_the_demo_outlasts_a_stalled_coordinator(images, tmp_path):
     log, results = tmp_path / "log", tmp_path / "results"
     command = [
-        binary("paramo"), "demo", "fashion", f"--data={small_fashion}",
-        "--epochs=1", "--servers=1", f"--json={results}",
+        binary("paramo"), "demo", "fashion", f"--data={images}", "--epochs=1",
+        "--servers=1", "--shards=2", "--workers=1", f"--json={results}",
     ]
-    with spawn(command, log=log) as demo:
+    with (
+        FaultPoints() as faults,
+        faults.hold("worker.push.before", allowed=STEPS // 4) as step,
+        spawn(command, log=log, env=os.environ | faults.environment) as demo,
+    ):
         try:
+            step.wait()
             wait_until(lambda: "examples/s" in log.read_text())
             pid = int(re.search(r"coordinator +(\d+)", log.read_text())[1])
-            os.kill(pid, signal.SIGSTOP)
-            time.sleep(STALL_SECONDS)
-            os.kill(pid, signal.SIGCONT)
+            with frozen(pid):
+                step.release()
+                time.sleep(STALL_SECONDS)
             assert demo.wait(TIMEOUT) == 0, log.read_text()
         finally:
             demo.terminate()
