@@ -10,6 +10,8 @@ import time
 from pathlib import Path
 
 import pytest
+from support import waiting
+from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
 from support.processes import TORCH_PYTHON, spawn, torchrun
 
@@ -29,30 +31,42 @@ TORCHRUN = torchrun(
 
 
 def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items():
-    with paramo.LocalCluster(servers=3) as local, contextlib.ExitStack() as end:
+    """Each worker has 120 batches, and reports step 100."""
+    command = [*TORCHRUN, EXAMPLE, "train", f"--examples={2 * 120 * 128}"]
+    with (
+        paramo.LocalCluster(servers=2, shards=2) as local,
+        FaultPoints() as faults,
+        contextlib.ExitStack() as end,
+    ):
         env = {**os.environ, "PARAMO_ADDRESS": local.address}
-        launcher = end.enter_context(
-            spawn(
-                [*TORCHRUN, EXAMPLE, "train"],
-                env=env,
-                stdout=subprocess.PIPE,
-                text=True,
-            )
+        pushes = end.enter_context(faults.hold("run.step.pushing"))
+        launcher = spawn(
+            command,
+            env=env | faults.environment,
+            stdout=subprocess.PIPE,
+            text=True,
         )
+        end.enter_context(launcher)
         end.callback(launcher.terminate)
-        steps = {}  # by process
-        for line in launcher.stdout:
-            for pid, step in re.findall(r"pid (\d+), step (\d+)", line):
-                if not steps:
-                    os.kill(local.processes[-1]["pid"], signal.SIGKILL)
-                elif step == "200" and [100, 200] not in steps.values():
-                    os.kill(int(pid), signal.SIGKILL)
-                steps.setdefault(pid, []).append(int(step))
-        assert launcher.wait() == 0
+        end.callback(pushes.release)
+
+        def allow(count):
+            """Returns the workers that want to push more often."""
+            pushes.allow(count)
+            waiting.wait_until(
+                lambda: pushes.held or launcher.poll() is not None
+            )
+            return pushes.held
+
+        assert allow(2 * 10)
+        os.kill(local.processes[-1]["pid"], signal.SIGKILL)
+        assert allow(2 * 70)
+        pushes.kill()
         # The restarted workers continue; they do not repeat the first steps.
-        first, _, *restarted = steps.values()
-        assert first[0] == 100 and len(restarted) == 2
-        assert all(200 < x[0] and x[-1] in (400, 500) for x in restarted), steps
+        assert not allow(2 * 120 - 10)
+        assert launcher.wait() == 0
+        steps = re.findall(r"pid (\d+), step (\d+)", launcher.stdout.read())
+        assert list(dict(steps).values()) == ["100", "100"], steps
 
         served = subprocess.check_output(
             [*TORCH_PYTHON, EXAMPLE, "serve"], env=env, text=True, timeout=300
