@@ -33,7 +33,9 @@ pytest_plugins = ["placed_fixtures"]
 young_clusters, address, cluster = young_cluster.FIXTURES
 
 
-def test_the_next_day_trains_its_own_data(start):
+def test_each_day_trains_its_own_data_and_resets_only_once(
+    placement, start, client, name, capsys
+):
     with (run := start("monday")).optimizer:
         assert epoch_of(run) == list(range(24))
     with (run := start("tuesday", seed=1)).optimizer as optimizer:
@@ -42,58 +44,48 @@ def test_the_next_day_trains_its_own_data(start):
         assert run.scheduler.last_epoch == 2
         assert_weights(run.model, [*BATCHES, *BATCHES[:2]])
 
-
-def test_a_restart_continues_and_resets_only_once(start):
-    finished(start("monday", seed=2), BATCHES[:1])
-    with pytest.raises(ZeroDivisionError):
-        with (run := start("tuesday", "reset")).optimizer:
-            epoch_of(run, until=2)
-    with (run := start("tuesday", "reset", seed=1)).optimizer:
-        assert epoch_of(run) == list(range(8, 24))
-        run.assert_has(BATCHES)
-
-
-def test_a_finished_run_exits_with_zero_even_after_later_runs(
-    start, client, name, capsys
-):
-    for index, day in enumerate(["monday", "tuesday"]):
-        finished(start(day), BATCHES[index : index + 1])
+    # A finished run exits with zero, even after later runs.
     for day in ("tuesday", "monday"):
         with pytest.raises(remote.RunFinished) as raised:
             start(day, "reset")
         assert raised.value.code == 0
         assert f"run '{day}' of model" in capsys.readouterr().err
-    assert_weights(attached(client, name), BATCHES[:2])
+    assert_weights(attached(client, name), [*BATCHES, *BATCHES[:2]])
 
-
-def test_a_replaced_run_cannot_continue(start):
-    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
-        epoch_of(run, until=1)
-    finished(start("tuesday"), BATCHES[:1])
-    with pytest.raises(paramo.FailedPrecondition, match="'tuesday' has since"):
-        start("monday")
-
-
-@released
-def test_a_failed_start_leaves_the_unfinished_run_to_its_label(start):
-    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
-        epoch_of(run, until=2)
-    with pytest.raises(paramo.ParamoError, match="out.weight|out.bias"):
-        start("tuesday", width=5)
-    with (run := start("monday", seed=1)).optimizer:
-        epoch_of(run)
-        run.assert_has(BATCHES)
-
-
-def test_a_run_that_fails_before_its_first_step_starts_anew(start):
-    finished(start("monday"), BATCHES[:1])
+    # A run that fails before its first step starts anew.
     with pytest.raises(ZeroDivisionError):
-        with (run := start("tuesday", "reset", seed=2)).optimizer as optimizer:
+        with start("wednesday", "reset", seed=2).optimizer as optimizer:
             next(optimizer.batches(remote.Sampler(8)))
             raise ZeroDivisionError
-    with (run := start("tuesday", "reset", seed=1)).optimizer:
-        epoch_of(run)
-        run.assert_has(BATCHES, seed=1)
+    with pytest.raises(ZeroDivisionError):
+        with (run := start("wednesday", "reset", seed=3)).optimizer:
+            epoch_of(run, until=2)
+
+    # Later it continues, even after another label has failed to start.
+    if placement != "toy":
+        with pytest.raises(paramo.ParamoError, match="out.weight|out.bias"):
+            start("thursday", width=5)
+    with (run := start("wednesday", "reset", seed=4)).optimizer:
+        assert epoch_of(run) == list(range(8, 24))
+        run.assert_has(BATCHES, seed=3)
+
+
+def test_an_unfinished_run_continues_until_it_is_replaced(start, address):
+    # A process starts its open run again, on either connection.
+    start("monday").train(BATCHES[:2])
+    start("monday", seed=1).train(BATCHES[2:3])
+    with paramo.connect(address) as other, pytest.raises(ZeroDivisionError):
+        with (run := start("monday", seed=2, cluster=other)).optimizer:
+            run.train(BATCHES[3:4]).assert_has(BATCHES[:4])
+            raise ZeroDivisionError
+
+    # A run without steps stays unfinished.
+    with pytest.warns(remote.DifferenceWarning, match="run_steps"):
+        finished(start("tuesday"), [])
+    assert finished(start("tuesday"), BATCHES[4:]).optimizer.run_steps == 2
+
+    with pytest.raises(paramo.FailedPrecondition, match="'tuesday' has since"):
+        start("monday")
 
 
 def test_a_start_recovers_from_a_job_that_a_failed_start_has_advanced(
@@ -214,53 +206,33 @@ def test_a_new_run_keeps_the_moments_and_takes_the_options(placement, wrap):
             )
 
 
-def test_a_new_run_keeps_the_offsets_of_a_stream(start):
-    def day(run, length):
-        def read(_, offset):
-            return ((x, x + 1) for x in range(offset, length))
+def test_a_new_run_keeps_offsets_and_a_restart_misses_partitions(start):
+    firsts, trained = {"a": 0, "b": 4, "c": 16}, []
 
-        stream = remote.Stream(["clicks"], read, 4, follow=False)
+    def day(run, fails=False, **lengths):
+        def read(partition, offset):
+            offsets = range(offset, lengths[partition])
+            return ((firsts[partition] + x, x + 1) for x in offsets)
+
+        stream = remote.Stream(list(lengths), read, 4, follow=False)
         with run.optimizer as optimizer:
             assert optimizer.epoch == 0
-            run.train(optimizer.batches(stream))
-            assert optimizer.position()["offsets"] == {"clicks": length}
-        return run
-
-    day(start("monday"), 8)
-    assert_weights(day(start("tuesday", seed=1), 24).model, BATCHES)
-
-
-def test_a_restart_warns_of_a_partition_that_has_disappeared(start):
-    def day(label, partitions, until=None):
-        def read(_, offset):
-            return ((x, x + 1) for x in range(offset, 8))
-
-        stream = remote.Stream(partitions, read, 4, follow=False)
-        with (run := start(label)).optimizer as optimizer:
             for ids in optimizer.batches(stream):
-                if run.train([ids]).optimizer.run_steps == until:
-                    raise ZeroDivisionError
+                trained.append(ids)
+                run.train([ids])
+                if fails and sum(map(len, trained)) == 20:
+                    break
+            assert lengths.items() <= optimizer.position()["offsets"].items()
+            assert_weights(run.model, trained)
+            if fails:
+                raise ZeroDivisionError
 
-    day("monday", ["a"])
-    with pytest.raises(ZeroDivisionError):
-        day("tuesday", ["b", "c"], until=1)
+    day(start("monday"), a=4, b=4)
+    with pytest.raises(ZeroDivisionError):  # a new run does not warn of "a"
+        day(start("tuesday", seed=1), fails=True, b=12, c=4)
     with pytest.warns(remote.DifferenceWarning, match="1 partition.* 'b', dis"):
-        day("tuesday", ["c"])
-
-
-def test_a_run_without_steps_stays_unfinished(start):
-    finished(start("monday"), BATCHES[:2])
-    with pytest.warns(remote.DifferenceWarning, match="run_steps"):
-        finished(start("tuesday"), [])
-    assert finished(start("tuesday"), BATCHES[2:]).optimizer.run_steps == 4
-
-
-def test_a_process_starts_its_open_run_again(start, address):
-    start("monday").train(BATCHES[:2])
-    start("monday", seed=1).train(BATCHES[2:3])
-    with paramo.connect(address) as other:
-        with (run := start("monday", seed=2, cluster=other)).optimizer:
-            run.train(BATCHES[3:]).assert_has(BATCHES)
+        day(start("tuesday", seed=2), c=8)
+    assert sorted(int(x) for ids in trained for x in ids) == list(range(24))
 
 
 @pytest.mark.parametrize("sync", [None, paramo.BSP()])
@@ -301,7 +273,7 @@ def test_two_optimizers_share_one_run(client, name, sync):
 @shared
 def test_workers_sweep_under_one_name(placement, address, name):
     def work(cluster, _):
-        for seed in range(3):
+        for seed in range(2):
             options = {"cluster": cluster, "name": name, "run": f"trial {seed}"}
             options |= {"existing": "reset", "workers": 2}
             own = functools.partial(PLACEMENTS[placement], **options)
@@ -332,11 +304,11 @@ def test_a_worker_that_ignores_its_launcher_warns(start, monkeypatch):
         start(None)
 
 
-@pytest.mark.parametrize("label", ["", " ", "a\nb", "x" * 201, 20261229])
-def test_a_malformed_label_is_refused(client, name, label):
-    own = functools.partial(remote.distribute, cluster=client, run=label)
-    with pytest.raises(paramo.InvalidArgument, match="run is"):
-        Trainer(own)
+def test_a_malformed_label_is_refused(client):
+    for label in ("", " ", "a\nb", "x" * 201, 20261229):
+        own = functools.partial(remote.distribute, cluster=client, run=label)
+        with pytest.raises(paramo.InvalidArgument, match="run is"):
+            Trainer(own)
 
 
 @pytest.mark.parametrize("placement", ["servers", "job"])

@@ -42,17 +42,56 @@ def test_closing_the_connection_saves_the_last_step(
 
 
 @released
-def test_ctrl_c_in_a_step_takes_effect_after_it(start, monkeypatch):
-    def interrupt(step):
-        signal.raise_signal(signal.SIGINT)
-        return apply(step)
+def test_an_interrupted_run_keeps_exactly_its_whole_steps(start):
+    """Each restart checks the save of the ending before it."""
 
-    with pytest.raises(KeyboardInterrupt), (run := start("monday")).optimizer:
-        placed = run.train(BATCHES[:2]).optimizer._paramo_run.placement
+    def after_forward(run, ids):
+        run.model(ids)
+        raise ZeroDivisionError
+
+    def after_backward(run, ids):
+        run.model(ids).backward()
+        raise ZeroDivisionError
+
+    def in_a_closure(run, ids):
+        run.optimizer.step(lambda: after_forward(run, ids))
+
+    def ctrl_c_in_a_step(run, ids):
+        """It takes effect after the step."""
+
+        def interrupt(step):
+            signal.raise_signal(signal.SIGINT)
+            return apply(step)
+
+        placed = run.optimizer._paramo_run.placement
         apply, placed.apply = placed.apply, interrupt
-        run.train(BATCHES[2:])
-    with (run := start("monday", seed=1)).optimizer:
-        run.train(BATCHES[3:]).assert_has(BATCHES)
+        run.train([ids])
+
+    def step_with_closure(run, ids):
+        def closure():
+            run.optimizer.zero_grad()
+            run.model(ids).backward()
+
+        run.optimizer.step(closure)
+        run.scheduler.step()
+
+    data, steps = BATCHES.repeat(2, 1), 0
+    run = start("monday")
+    for end in (after_forward, after_backward, in_a_closure, ctrl_c_in_a_step):
+        is_ctrl_c = end is ctrl_c_in_a_step
+        error = KeyboardInterrupt if is_ctrl_c else ZeroDivisionError
+        with pytest.raises(error), run.optimizer:
+            run.assert_has(data[:steps])
+            for ids in data[steps : steps + 2]:
+                if end is in_a_closure:
+                    step_with_closure(run, ids)
+                else:
+                    run.train([ids])
+            end(run, data[steps + 2])
+        steps += 2 + is_ctrl_c
+        run = start("monday", seed=steps)
+    with run.optimizer:
+        run.train(data[steps:]).assert_has(data)
 
 
 @released
@@ -103,9 +142,8 @@ def test_a_state_that_is_not_finite_is_never_saved(start, client, name):
 @pytest.mark.parametrize(
     "options", [{"local_steps": 2}, {"compress": "powersgd:1"}]
 )
-@pytest.mark.parametrize("loads_first", [True, False])
-def test_a_file_has_all_state_of_a_run(client, name, options, loads_first):
-    def train(name, batches, saved=None):
+def test_a_file_has_all_state_of_a_run(client, name, options):
+    def train(name, batches, saved=None, loads_first=False):
         model = torch.nn.Sequential(
             torch.nn.Embedding(24, 64), torch.nn.Linear(64, 64)
         )
@@ -129,20 +167,11 @@ def test_a_file_has_all_state_of_a_run(client, name, options, loads_first):
             return copy.deepcopy((model.state_dict(), run.state_dict()))
 
     saved = train(f"{name}-first", BATCHES[:3])
-    resumed = train(f"{name}-second", BATCHES[3:], saved)
-    torch.testing.assert_close(resumed[0], train(name, BATCHES)[0])
-
-
-@released
-@pytest.mark.parametrize("last_call", ["forward", "backward"])
-def test_an_exception_saves_no_part_of_its_iteration(start, last_call):
-    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
-        loss = run.train(BATCHES[:2]).model(BATCHES[2])
-        if last_call == "backward":
-            loss.backward()
-        raise ZeroDivisionError
-    with (run := start("monday", seed=1)).optimizer:
-        run.assert_has(BATCHES[:2])
+    expected = train(name, BATCHES)[0]
+    for loads_first in (True, False):
+        given = BATCHES[3:], copy.deepcopy(saved), loads_first
+        resumed = train(f"{name}-{loads_first:d}", *given)
+        torch.testing.assert_close(resumed[0], expected)
 
 
 @pytest.mark.parametrize("placement", ["servers"])
@@ -229,23 +258,6 @@ def test_ctrl_c_while_a_step_waits_for_the_servers_keeps_the_step(
     with (run := start("monday", seed=1)).optimizer:
         assert epoch_of(run) == list(range(12, 24))
         assert_weights(run.model, BATCHES)
-
-
-@released
-def test_an_exception_in_a_closure_saves_the_last_step(start):
-    def closure():
-        run.optimizer.zero_grad()
-        loss = run.model(BATCHES[run.optimizer.steps])
-        if run.optimizer.steps == 2:
-            raise ZeroDivisionError
-        loss.backward()
-
-    with pytest.raises(ZeroDivisionError), (run := start("monday")).optimizer:
-        while True:
-            run.optimizer.step(closure)
-            run.scheduler.step()
-    with (run := start("monday", seed=1)).optimizer:
-        run.assert_has(BATCHES[:2])
 
 
 def test_an_exit_within_an_iteration_saves_none_of_it(client, address, name):

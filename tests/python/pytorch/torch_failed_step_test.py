@@ -55,19 +55,19 @@ def half_of_the_shards(faults, run):
 
 
 @with_tables
-@pytest.mark.parametrize("part", ["words", "out"])
-def test_a_step_with_a_nan_changes_nothing(start, part):
+def test_a_step_with_a_nan_changes_nothing(start):
     with (run := start("monday")).optimizer as optimizer:
-        run.train(BATCHES[:2])
-        optimizer.zero_grad()
-        poison = (
-            run.model.out.bias if part == "out" else run.model.words(BATCHES[0])
-        )
-        (run.model.eval()(BATCHES[2]) + poison.sum() * torch.nan).backward()
-        with pytest.raises(paramo.InvalidArgument, match=f"{part}.*NaN"):
-            optimizer.step()
-        run.model.train()
-        assert_weights(run.train(BATCHES[2:]).model, BATCHES)
+        for part, done in ("words", BATCHES[:2]), ("out", BATCHES[2:4]):
+            run.train(done)
+            optimizer.zero_grad()
+            poison = run.model.out.bias
+            if part == "words":
+                poison = run.model.words(BATCHES[0])
+            (run.model.eval()(BATCHES[4]) + poison.sum() * torch.nan).backward()
+            with pytest.raises(paramo.InvalidArgument, match=f"{part}.*NaN"):
+                optimizer.step()
+            run.model.train()
+        assert_weights(run.train(BATCHES[4:]).model, BATCHES)
 
 
 @pytest.mark.parametrize("placement", ["job", "hybrid"])
@@ -269,18 +269,16 @@ def with_adagrad(wrap, **options):
 
 
 @pytest.mark.parametrize("placement", ["hybrid", "replicate"])
-@pytest.mark.parametrize("goes_on", [True, False])
 @pytest.mark.parametrize("label", [None, "a"])
-def test_an_error_of_the_wrapped_optimizer_changes_nothing(
-    wrap, goes_on, label
-):
+def test_an_error_of_the_wrapped_optimizer_changes_nothing(wrap, label):
+    """The run goes on after the first error, and ends after the second."""
     options = {"run": label, "existing": "resume"}
     model, plain, optimizer = with_adagrad(wrap, **options)
     with contextlib.suppress(ZeroDivisionError), optimizer:
-        train(model, optimizer, BATCHES[:2])
-        with fail(plain), pytest.raises(MemoryError):
-            train(model, optimizer, BATCHES[:1])
-        train(model, optimizer, BATCHES[2 : 2 + goes_on])
+        for batches in BATCHES[:2], BATCHES[2:4]:
+            train(model, optimizer, batches)
+            with fail(plain), pytest.raises(MemoryError):
+                train(model, optimizer, BATCHES[:1])
         raise ZeroDivisionError
     model, plain, optimizer = with_adagrad(wrap, **options)
     with optimizer:
@@ -319,26 +317,24 @@ def test_a_state_too_large_to_copy_is_saved_only_if_whole(
     torch.testing.assert_close(rows, expected(BATCHES[:2])["words.weight"])
 
 
-@pytest.mark.parametrize("failing_workers", [{1}, {0, 1}])
 @pytest.mark.parametrize("label", [None, "a"])
-def test_the_peers_of_a_failed_optimizer_go_on(
-    address, name, failing_workers, label
-):
+def test_the_peers_of_a_failed_optimizer_go_on(address, name, label):
+    failing_workers = {2: {1}, 4: {0, 1}}  # by batch
+
     def work(cluster, number):
         options = {"cluster": cluster, "name": name, "workers": 2, "run": label}
         model, plain, optimizer = with_adagrad(PLACEMENTS["hybrid"], **options)
         with optimizer:
-            train(model, optimizer, BATCHES[:2])
-            if number in failing_workers:
-                with fail(plain), pytest.raises(MemoryError):
-                    train(model, optimizer, BATCHES[2:3])
-            else:
-                train(model, optimizer, BATCHES[2:3])
-            return dict(copy.deepcopy(train(model, optimizer, BATCHES[3:])))
+            for index, ids in enumerate(BATCHES):
+                if number in failing_workers.get(index, ()):
+                    with fail(plain), pytest.raises(MemoryError):
+                        train(model, optimizer, [ids])
+                else:
+                    found = train(model, optimizer, [ids])
+            return dict(copy.deepcopy(found))
 
-    batches = BATCHES[[0, 1, 3, 4, 5]] if 0 in failing_workers else BATCHES
     for found in run_workers(address, 2, work):
-        torch.testing.assert_close(found, expected(batches))
+        torch.testing.assert_close(found, expected(BATCHES[[0, 1, 2, 3, 5]]))
 
 
 def test_differing_gradients_are_averaged_before_the_update(address, name):

@@ -220,20 +220,24 @@ def test_peers_pass_a_blocked_save(placement, faults, address, client, name):
 
 
 @released
-@pytest.mark.parametrize("call", ["checkpoint", "close"])
 def test_a_requested_save_follows_a_blocked_one(
-    run, held, client, name, placement, call, monkeypatch
+    run, faults, client, name, placement, monkeypatch
 ):
     def release_and_wait():
-        held.release()
+        hold.release()
         wait()
 
     writer = run.optimizer._paramo_run.state.model.writer
     wait = writer.wait
-    monkeypatch.setattr(writer, "wait", release_and_wait)
-    getattr(run.optimizer, call)()
-    assert not writer.is_busy()
-    assert_saved(client, name, placement, 6)
+    for call, steps in ("checkpoint", 6), ("close", 12):
+        with faults.hold("run.save.writing") as hold:
+            run.train(DATA[run.optimizer.steps : steps])
+            hold.wait()
+            with monkeypatch.context() as patch:
+                patch.setattr(writer, "wait", release_and_wait)
+                getattr(run.optimizer, call)()
+            assert not writer.is_busy()
+        assert_saved(client, name, placement, steps)
 
 
 @released

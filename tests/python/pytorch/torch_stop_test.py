@@ -18,7 +18,6 @@ from placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
     Trainer,
-    released,
     saved_step,
     shared,
 )
@@ -44,7 +43,18 @@ def epoch(run, after_step=lambda: None):
     return seen
 
 
-@pytest.mark.parametrize("label", [None, "monday"])
+# The tests with two workers resume a labelled run in the other placements.
+@pytest.mark.parametrize(
+    ("placement", "label"),
+    [
+        *((x, None) for x in PLACEMENTS),
+        *((x, "monday") for x in ("servers", "toy")),
+        *(
+            pytest.param(x, "monday", marks=pytest.mark.soak)
+            for x in ("job", "hybrid", "replicate")
+        ),
+    ],
+)
 def test_a_loop_over_batches_stops_and_resumes(start, address, name, label):
     def stop_after_two():
         if run.optimizer.steps == 2:
@@ -163,7 +173,7 @@ def test_local_steps_end_their_period(client, address, name):
 
 
 @pytest.mark.parametrize("placement", ["hybrid", "replicate"])
-def test_a_spare_does_not_take_over(start, address, monkeypatch):
+def test_a_spare_does_not_take_over(start, client, address, name, monkeypatch):
     def spare():
         with paramo.connect(address) as own, pytest.raises(remote.RunStopped):
             start("monday", cluster=own)
@@ -178,6 +188,8 @@ def test_a_spare_does_not_take_over(start, address, monkeypatch):
         with pytest.raises(remote.RunStopped):
             run.train(BATCHES[1:])
         end.result()
+    client.models.delete(name)
+    assert not summary(address, f"{name}-job")
 
 
 @pytest.mark.parametrize("is_own", [False, True])
@@ -204,7 +216,8 @@ def test_a_restored_hybrid_resumes_without_a_warning(
         run.train(BATCHES[:1])
 
 
-@released
+# The test of a spare deletes a model in the other placements.
+@pytest.mark.parametrize("placement", ["servers", "job"])
 def test_a_stopped_model_can_be_deleted(start, client, address, name):
     run = start("monday").train(BATCHES[:1])
     stop(address, run.optimizer)
