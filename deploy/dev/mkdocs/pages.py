@@ -5,6 +5,7 @@ A linked source file or folder becomes a page, for readers without a checkout.
 """
 
 import ast
+import gc
 import os
 import re
 from pathlib import Path
@@ -19,6 +20,9 @@ MODULES = [*PACKAGES, "paramo.federated", "paramo.snapshot"]
 CODE_OR_LINK = re.compile(r"^```.*?^```$|\]\(([^):#\s]+)", re.M | re.S)
 DEVELOPER_FOLDERS = ("adr", "formats", "internals")
 IMAGES = (".png", ".svg")
+
+# A build keeps most of its objects, so frequent collections only cost time.
+gc.set_threshold(100_000)
 
 
 def on_config(config: MkDocsConfig) -> None:

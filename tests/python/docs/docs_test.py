@@ -4,19 +4,38 @@ The `sh` and `python` blocks of a page run in order. A `text` block is the exact
 output of the block before it.
 """
 
+import functools
 import importlib.util
 import os
 import re
+import shlex
+import sys
 
 import pytest
 from support.local_cluster import PatientCluster
 from support.manual_blocks import BLOCK, SOURCE, blocks, read
-from support.processes import write_torch_python
+from support.processes import TORCH_PYTHON, fork_context
 from support.rank_pool import rank_environments
 from support.terminal import BUILD, Terminal, check_build_commands
 
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
 MANUAL = [x for x in PAGES if x.parent.name not in ("formats", "internals")]
+
+fork_context("support.terminal", "support.manual_imports")
+
+
+class ForkingTerminal(Terminal):
+    """Also forks the Python blocks that do not use PyTorch."""
+
+    def start_python(self, code, **env):
+        # The fork has this module, so it would not notice a missing import.
+        assert "paramo.torch." not in code or "import paramo.torch" in code
+        return super().start_python(code, **env)
+
+    def _run(self, command):
+        if command[0] == sys.executable:
+            command = [*TORCH_PYTHON, "--no-torch", *command[1:]]
+        return super()._run(command)
 
 
 def guide(name):
@@ -24,6 +43,7 @@ def guide(name):
     return read(page)
 
 
+@functools.cache
 def anchors(page):
     headings = re.findall(r"^#+ (.*)", BLOCK.sub("", read(page)), re.MULTILINE)
     return {
@@ -46,12 +66,14 @@ def require(package):
 
 @pytest.fixture
 def terminal(tmp_path):
-    with Terminal(tmp_path) as terminal:
+    with ForkingTerminal(tmp_path) as terminal:
+        terminal.env = dict(os.environ)
         yield terminal
 
 
-def test_getting_started_runs_in_a_fresh_shell(terminal):
-    terminal.follow(read("docs/start/getting_started.md"))
+def test_getting_started_runs_in_a_fresh_shell(tmp_path):
+    with Terminal(tmp_path) as terminal:
+        terminal.follow(read("docs/start/getting_started.md"))
 
 
 def test_the_readme_trains_the_model_of_the_benchmark(terminal):
@@ -66,7 +88,7 @@ with torch.device("meta"):
 assert [x.shape for x in model.parameters()] == [x.shape for x in theirs]
 assert (len(clicks), optimizer.defaults["lr"]) == (bench["BATCH"], bench["LR"])
 """
-    output = terminal.start_python(program.code + comparison, **os.environ)()
+    output = terminal.start_python(program.code + comparison)()
     assert float(output.removeprefix("step 40: loss ")) < 0.6
 
 
@@ -89,7 +111,7 @@ def test_guides_train_with_two_workers(terminal, address, page, mark):
     shown = "[0, 1, 2, 3]\n" if page == "frameworks" else found[-1].code
     code = f"import torch; torch.manual_seed(0)\n{code}"
     with rank_environments(2) as envs:
-        terminal.env = {**os.environ, "PARAMO_ADDRESS": address}
+        terminal.env["PARAMO_ADDRESS"] = address
         for wait in [terminal.start_python(code, **env) for env in envs]:
             assert wait().endswith(shown)
 
@@ -102,7 +124,7 @@ def test_the_frameworks_also_train_the_hybrid(terminal, address, package):
     found = blocks(read("tests/python/docs/hybrid_frameworks.md"))
     (code,) = (x.code for x in found if f"import {package}" in x.code)
     code = f"import torch; torch.manual_seed(0)\n{code}"
-    terminal.env = {**os.environ, "PARAMO_ADDRESS": address}
+    terminal.env["PARAMO_ADDRESS"] = address
     for wait in [terminal.start_python(code, WORKER=x) for x in "01"]:
         assert wait().endswith("[0, 1, 2, 3]\n")
 
@@ -116,39 +138,35 @@ def test_the_frameworks_also_train_the_hybrid(terminal, address, package):
 def test_examples_run_against_a_cluster(terminal, page):
     if "import torch" in guide(page):
         require("torch")
-    with PatientCluster() as cluster:
-        terminal.env = {
-            **os.environ,
-            "PATH": f"{BUILD / 'bin'}:{os.defpath}",
-            "PARAMO_ADDRESS": cluster.address,
-        }
+    with PatientCluster(shards=2) as cluster:
+        terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
+        terminal.env["PARAMO_ADDRESS"] = cluster.address
         terminal.follow(guide(page))
 
 
-def test_the_daily_guide_trains_each_day_once(terminal, address, tmp_path):
+def test_the_daily_guide_trains_each_day_once(terminal, address):
     require("torch")
     days, program, commands, shown = blocks(read("docs/train/daily.md"))
-    (tmp_path / program.title).write_text(program.code)
-    write_torch_python(tmp_path / "python")
-    runnable = days, commands, shown
-    path = f"{tmp_path}:{os.defpath}"
-    terminal.env = {**os.environ, "PATH": path, "PARAMO_ADDRESS": address}
-    terminal.follow(
-        "".join(f"```{x.language}\n{x.code}```\n" for x in runnable)
-    )
+    terminal.env["PARAMO_ADDRESS"] = address
+    terminal.start_python(days.code)()
+    output = ""
+    for python, *words in map(shlex.split, commands.code.splitlines()):
+        assert (python, words[0]) == ("python", program.title)
+        arguments = f"__import__('sys').argv = {words}\n"
+        output += terminal.start_python(arguments + program.code)()
+    assert output == shown.code
 
 
 def test_serving_examples_run_after_the_cluster_stops(terminal):
     require("torch")
-    with PatientCluster() as cluster:
-        terminal.env = {**os.environ, "PARAMO_ADDRESS": cluster.address}
+    with PatientCluster(shards=2) as cluster:
+        terminal.env["PARAMO_ADDRESS"] = cluster.address
         terminal.follow(BLOCK.search(read("docs/serve/versions.md"))[0])
     terminal.follow(read("docs/serve/serving.md"))
 
 
 def test_gossip_examples_run_without_a_cluster(terminal):
     require("torch")
-    terminal.env = dict(os.environ)
     terminal.follow(read("docs/strategies/gossip.md"))
 
 
