@@ -2,9 +2,9 @@
 add_library(paramo_tests_chaos STATIC
   bulk_load.cc bulk_model.cc client_load.cc clients.cc cluster.cc
   cluster_shape.cc faults.cc file_damage.cc health_watch.cc inspect.cc
-  isolation.cc judge.cc ledger.cc oracle.cc proxy.cc proxy_link.cc replay.cc
-  report.cc request_checks.cc run.cc scalar_rule.cc scene.cc shard_logs.cc
-  socket_owner.cc storage_faults.cc storage_watch.cc
+  isolation.cc judge.cc ledger.cc oracle.cc pacing.cc proxy.cc proxy_link.cc
+  replay.cc report.cc request_checks.cc run.cc scalar_rule.cc scene.cc
+  shard_logs.cc socket_owner.cc storage_faults.cc storage_watch.cc
   gray_faults.cc progress_watch.cc slow_disk.cc)
 target_include_directories(paramo_tests_chaos PUBLIC ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_tests_chaos
@@ -40,22 +40,24 @@ set_source_files_properties(
 
 # The five default runs inject 60 faults together. Few of them kill etcd or a
 # coordinator, because those faults last three times as long as the others.
+# Their clients slow down while the tool only waits.
+set(light --shards 8 --idle-pace 50ms)
 set(short_run paramo-chaos --clients 3 --replicas 2 --seed 1
   --kinds kill9,stop,delay,partition,disk_full,coordinator_kill,worker_kill)
-add_test(NAME chaos.ShortRun COMMAND ${short_run} --faults 17)
+add_test(NAME chaos.ShortRun COMMAND ${short_run} ${light} --faults 17)
 add_test(NAME chaos.Etcd
   COMMAND paramo-chaos --store etcd --clients 2 --replicas 2 --faults 6 --seed 1
-    --kinds etcd_kill,coordinator_kill,kill9)
+    ${light} --kinds etcd_kill,coordinator_kill,kill9)
 add_test(NAME chaos.Replay
   COMMAND paramo-chaos --rule adam --clients 2 --replicas 2 --faults 16 --seed 1
-    --kinds kill9,stop,worker_kill)
+    ${light} --kinds kill9,stop,worker_kill)
 add_test(NAME chaos.Evicting
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 16 --seed 1
-    --kinds kill9,stop,partition,disk_full)
+    ${light} --kinds kill9,stop,partition,disk_full)
 # With this timeout, a busy machine does not take the intact replica away.
 add_test(NAME chaos.Storage
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 5 --seed 1
-    --failure-timeout 5s
+    ${light} --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
 # They use the default failure timeout and keep a core busy, so few other tests
 # may run beside them.

@@ -69,8 +69,12 @@ void DeclareRun(Config& config, Options& options) {
   config.Duration("failure-timeout", run.failure_timeout,
                   {absl::ZeroDuration(), absl::Minutes(1)},
                   "of the coordinator; 0 = its default");
-  config.Duration("pace", run.pace, {absl::Milliseconds(1), absl::Seconds(1)},
+  config.Duration("pace", run.pacing.full,
+                  {absl::Milliseconds(1), absl::Seconds(1)},
                   "time between two pushes of a client");
+  config.Duration("idle-pace", run.pacing.idle,
+                  {absl::ZeroDuration(), absl::Milliseconds(100)},
+                  "the same while the run only waits; 0 = --pace");
   config.Duration("linger", run.linger, {absl::ZeroDuration(), absl::Hours(1)},
                   "hold one gray failure in ten this much longer, and watch "
                   "the cluster for as long after it");
@@ -91,6 +95,9 @@ void DeclareClient(Config& config, Options& options) {
       .Hidden();
   config.Text("address", load.addresses, "of the cluster").FlagOnly().Hidden();
   config.Text("ledger", load.ledger, "to be made").FlagOnly().Hidden();
+  config.Text("pace-file", options.run.pacing.file, "of the run")
+      .FlagOnly()
+      .Hidden();
   config.Int("parent-fd", load.parent_fd, {-1, 1 << 20}, "stop with this pipe")
       .FlagOnly()
       .Hidden();
@@ -175,7 +182,7 @@ int Main(int argc, char** argv) {
     SetLog(LogLevel::kInfo, "client");
     options.load.seed = options.run.seed;
     options.load.rule = options.run.rule;
-    options.load.pace = options.run.pace;
+    options.load.pacing = options.run.pacing;
     const absl::Status status = RunLoad(options.load);
     if (!status.ok()) LogError("%s", ToString(status));
     return status.ok() ? kExitOk : kExitFailure;

@@ -183,7 +183,7 @@ absl::Status Load::Run() {
       continue;
     }
     while (!stopping_) {
-      absl::SleepFor(options_.pace);
+      absl::SleepFor(options_.pacing.ReadPace());
       const Room room = LookForRoom();
       if (room == Room::kSessionOver) break;
       if (room == Room::kYes) SendOne();

@@ -12,9 +12,9 @@
 #include <string>
 
 #include "absl/status/status.h"
-#include "absl/time/time.h"
 #include "paramo/cluster.h"
 #include "tests/chaos/ledger.h"
+#include "tests/chaos/pacing.h"
 #include "tests/chaos/scalar_rule.h"
 
 namespace paramo::chaos {
@@ -33,17 +33,13 @@ inline constexpr std::chrono::milliseconds kImpatience(300);
 // The deadline of all other requests.
 inline constexpr std::chrono::milliseconds kPatience(20'000);
 
-// 500 pushes of four rows a second: enough to be in flight whenever a fault
-// comes, and three clients more do not fill a small machine.
-inline constexpr absl::Duration kPace = absl::Milliseconds(2);
-
 struct LoadOptions {
   uint32_t client = 1;  // 1, 2, ...
   std::string addresses;
   std::string ledger;
   std::string rule = "sgd";  // of the tables
   uint64_t seed = 1;
-  absl::Duration pace = kPace;  // between two pushes
+  Pacing pacing;
   int parent_fd = -1;
 };
 

@@ -81,12 +81,14 @@ absl::Status Clients::Start() {
   client.ledger = std::make_unique<LedgerReader>(base + ".ledger");
   PARAMO_ASSIGN_OR_RETURN(
       client.process,
-      workplace_.Start(name, "paramo-chaos",
-                       {"--client", absl::StrCat(number), "--address",
-                        addresses_, "--ledger", base + ".ledger", "--rule",
-                        rule_, "--seed", absl::StrCat(SeedOf(seed_, number)),
-                        "--pace", absl::FormatDuration(pace_)},
-                       base + ".log"));
+      workplace_.Start(
+          name, "paramo-chaos",
+          {"--client", absl::StrCat(number), "--address", addresses_,
+           "--ledger", base + ".ledger", "--rule", rule_, "--seed",
+           absl::StrCat(SeedOf(seed_, number)), "--pace",
+           absl::FormatDuration(pacing_.full), "--idle-pace",
+           absl::FormatDuration(pacing_.idle), "--pace-file", pacing_.file},
+          base + ".log"));
   clients_.emplace(number, std::move(client));
   live_.push_back(number);
   return absl::OkStatus();

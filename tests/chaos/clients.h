@@ -14,6 +14,7 @@
 #include "client/cli/local/janitor.h"
 #include "client/cli/local/process.h"
 #include "tests/chaos/ledger.h"
+#include "tests/chaos/pacing.h"
 
 namespace paramo::chaos {
 
@@ -28,12 +29,12 @@ uint64_t CountHurt(const History& history, int64_t from_ns, int64_t to_ns);
 class Clients {
  public:
   Clients(cli::Workplace& workplace, std::string addresses, std::string rule,
-          uint64_t seed, absl::Duration pace)
+          uint64_t seed, Pacing pacing)
       : workplace_(workplace),
         addresses_(std::move(addresses)),
         rule_(std::move(rule)),
         seed_(seed),
-        pace_(pace) {}
+        pacing_(std::move(pacing)) {}
 
   // Starts one more process, with a ledger of its own.
   absl::Status Start();
@@ -75,7 +76,7 @@ class Clients {
   const std::string addresses_;
   const std::string rule_;
   const uint64_t seed_;
-  const absl::Duration pace_;
+  const Pacing pacing_;
   std::map<uint32_t, Client> clients_;
   std::vector<uint32_t> live_;
 };

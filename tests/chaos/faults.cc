@@ -254,6 +254,12 @@ bool Fault::harmless() const {
   return kind_ == FaultKind::kCoordinatorKill || kind_ == FaultKind::kEtcdKill;
 }
 
+bool Fault::silences() const {
+  return sudden() || kind_ == FaultKind::kStop ||
+         kind_ == FaultKind::kPartition || kind_ == FaultKind::kLostFiles ||
+         kind_ == FaultKind::kStaleFiles;
+}
+
 std::string Fault::WhyNoEffect(Scene& scene) const {
   if (staged_ != nullptr) return staged_->why_no_effect();
   if (node_ < 0) return "";

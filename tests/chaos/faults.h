@@ -80,6 +80,8 @@ class Fault {
   bool sudden() const;
   // It happens to nobody whom a push needs.
   bool harmless() const;
+  // Its target is dead or silent, so more pushes do not add to it.
+  bool silences() const;
   // After Finish: why it did nothing, though it was there; empty: it did.
   std::string WhyNoEffect(Scene& scene) const;
 

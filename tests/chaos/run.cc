@@ -36,6 +36,11 @@ constexpr absl::Duration kClientsStopWithin = absl::Seconds(60);
 // Faults that do not land are tried again, so many times in all.
 constexpr uint64_t kTriesPerFault = 4;
 constexpr uint64_t kPauseRangeMs = 200;
+// The longest wait for a moment at which a fault would land.
+constexpr absl::Duration kLandingWithin = absl::Seconds(3);
+// The pace stays full for so long after a fault begins or ends. That covers a
+// failover at the default timeout, and the return of a server.
+constexpr absl::Duration kFullPaceFor = absl::Milliseconds(500);
 // Moments of a lasting fault at which it is asked what is in flight.
 constexpr int kLooks = 32;
 constexpr uint64_t kLingerOneIn = 10;
@@ -60,7 +65,10 @@ class Run {
         interrupt_(interrupt),
         report_(report),
         rule_(options.rule),
-        random_(options.seed) {}
+        random_(options.seed),
+        pacing_(options.pacing) {
+    pacing_.file = workplace.directory() + "/pace";
+  }
 
   absl::Status Start(Summary& summary);
   absl::Status Faults(Summary& summary);
@@ -76,6 +84,9 @@ class Run {
   absl::Status CheckRequests(int64_t whole_ns, Summary& summary);
   absl::Status WaitFor(absl::Duration duration);
   absl::Status WaitForAnswers(int64_t from_ns, const Concerns& target);
+  absl::Status WaitForLanding(const Fault& fault);
+  absl::Status Hold(const Fault& fault);
+  bool AllAnsweredBefore(int64_t at_ns) const;
   Concerns On(const Fault& fault) const;
   uint64_t InFlight(const Fault& fault, int64_t begin_ns, int64_t injected_ns,
                     int64_t healed_ns) const;
@@ -88,6 +99,7 @@ class Run {
   Report& report_;
   const ScalarRule rule_;
   BitGen random_;
+  Pacing pacing_;
   std::vector<FaultKind> kinds_;
   Layout layout_;
   StorageWatch storage_;
@@ -135,9 +147,8 @@ absl::Status Run::Start(Summary& summary) {
   PARAMO_ASSIGN_OR_RETURN(
       layout_, MakeTables(cluster_->address(), options_.durability, rule_,
                           options_.evict));
-  clients_ =
-      std::make_unique<Clients>(workplace_, cluster_->address(), rule_.name(),
-                                random_.Next(), options_.pace);
+  clients_ = std::make_unique<Clients>(workplace_, cluster_->address(),
+                                       rule_.name(), random_.Next(), pacing_);
   for (int i = 0; i < options_.clients; ++i) {
     PARAMO_RETURN_IF_ERROR(clients_->Start());
   }
@@ -186,6 +197,37 @@ absl::Status Run::WaitForAnswers(int64_t from_ns, const Concerns& target) {
   }
 }
 
+bool Run::AllAnsweredBefore(int64_t at_ns) const {
+  // A longer failure timeout indicates slow servers, such as instrumented ones.
+  const absl::Duration settled = std::max(kSettled, options_.failure_timeout);
+  return clients_->LeastAcked(Before(at_ns, settled), at_ns) > 0;
+}
+
+// A fault that does not land takes as long as one that does.
+absl::Status Run::WaitForLanding(const Fault& fault) {
+  const absl::Time deadline = absl::Now() + kLandingWithin;
+  while (true) {
+    PARAMO_RETURN_IF_ERROR(clients_->Poll());
+    const int64_t now_ns = MonotonicNanos();
+    if (absl::Now() > deadline || (AllAnsweredBefore(now_ns) &&
+                                   clients_->InFlight(now_ns, On(fault)) > 0)) {
+      return absl::OkStatus();
+    }
+    PARAMO_RETURN_IF_ERROR(WaitFor(kPollEvery));
+  }
+}
+
+// Waits for the length of the fault. At its end, every client has the full
+// pace.
+absl::Status Run::Hold(const Fault& fault) {
+  if (fault.silences()) {
+    PARAMO_RETURN_IF_ERROR(pacing_.SetFullFor(kFullPaceFor));
+  }
+  PARAMO_RETURN_IF_ERROR(WaitFor(fault.length() - pacing_.idle));
+  PARAMO_RETURN_IF_ERROR(pacing_.SetFull());
+  return WaitFor(pacing_.idle);
+}
+
 // The pushes that meet a fault: those with a row on the server, or those of the
 // client that dies. Without the coordinator, none may be hurt. A server that
 // was deposed before may be nobody's primary: its fault concerns every push, of
@@ -212,6 +254,7 @@ absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind, Summary& summary) {
   const Concerns anybody = [](uint32_t, uint64_t) { return true; };
   PARAMO_RETURN_IF_ERROR(cluster_->WaitUntilWhole(kWholeWithin));
   storage_.Read(*cluster_);
+  PARAMO_RETURN_IF_ERROR(pacing_.SetFull());
   const int64_t whole_ns = MonotonicNanos();
   PARAMO_RETURN_IF_ERROR(WaitForAnswers(whole_ns, anybody));
   PARAMO_RETURN_IF_ERROR(WaitFor(
@@ -221,16 +264,18 @@ absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind, Summary& summary) {
   Fault fault(kind, scene, random_);
   if (IsGrayFault(kind)) return GrayFault(fault, scene, summary);
 
+  PARAMO_RETURN_IF_ERROR(WaitForLanding(fault));
   const int64_t begin_ns = MonotonicNanos();
   const auto named = [&](const absl::Status& status) {
     return WithFault(status, fault);
   };
   PARAMO_RETURN_IF_ERROR(named(fault.Inject(scene)));
   const int64_t injected_ns = MonotonicNanos();
-  const absl::Status waited = WaitFor(fault.length());
+  const absl::Status waited = Hold(fault);
   const int64_t healed_ns = MonotonicNanos();
   PARAMO_RETURN_IF_ERROR(named(fault.Heal(scene)));
   PARAMO_RETURN_IF_ERROR(waited);
+  PARAMO_RETURN_IF_ERROR(pacing_.SetFullFor(kFullPaceFor));
   PARAMO_RETURN_IF_ERROR(named(cluster_->WaitUntilWhole(kWholeWithin)));
   const int64_t whole_again_ns = MonotonicNanos();
   PARAMO_RETURN_IF_ERROR(named(fault.Finish(scene)));
@@ -252,11 +297,9 @@ absl::StatusOr<FaultRecord> Run::OneFault(FaultKind kind, Summary& summary) {
   if (kind == FaultKind::kBitRot) {
     record.hurt = CountErrors(Requests(scene).histories(), whole_ns);
   }
-  // A longer failure timeout indicates slow servers, such as instrumented ones.
-  const absl::Duration settled = std::max(kSettled, options_.failure_timeout);
   // A storage fault has its own proof, and is too slow to repeat for this.
-  if (clients_->LeastAcked(Before(begin_ns, settled), begin_ns) == 0 &&
-      fault.victim() == 0 && !IsStorageFault(kind)) {
+  if (!AllAnsweredBefore(begin_ns) && fault.victim() == 0 &&
+      !IsStorageFault(kind)) {
     record.not_landed = "a client was not being answered before";
   } else if (record.in_flight == 0) {
     record.not_landed = "nothing was in flight on its target";

@@ -15,9 +15,9 @@
 
 #include "client/cli/interrupt.h"
 #include "client/cli/local/janitor.h"
-#include "tests/chaos/client_load.h"
 #include "tests/chaos/faults.h"
 #include "tests/chaos/isolation.h"
+#include "tests/chaos/pacing.h"
 #include "tests/chaos/report.h"
 
 namespace paramo::chaos {
@@ -36,7 +36,7 @@ struct RunOptions {
   bool evict = false;      // tables do not fit into memory
   std::string old_server;  // see ClusterOptions
   absl::Duration failure_timeout;
-  absl::Duration pace = kPace;  // between two pushes of a client
+  Pacing pacing;  // the run chooses the file
   // One gray failure in ten lasts this much longer, and the cluster is watched
   // for as long after it.
   absl::Duration linger;
