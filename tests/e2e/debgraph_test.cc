@@ -39,11 +39,11 @@ TEST(DebgraphDemo, LearnsAPackageGraphAndShowsNeighbours) {
   const std::string dump = dir.Write("dump", MakeDump());
   const std::string log = dir.path() + "/demo.log";
   const std::string json = dir.path() + "/demo.json";
-  auto demo = StartBinary(
-      "paramo",
-      {"demo", "debgraph", "--data", dump, "--sync", "bsp", "--epochs", "60",
-       "--servers", "2", "--neighbours", "group3-p7,nobody", "--json", json},
-      log, {absl::StrCat("TMPDIR=", dir.path())});
+  auto demo = StartBinary("paramo",
+                          {"demo", "debgraph", "--data", dump, "--sync", "bsp",
+                           "--epochs", "60", "--servers", "2", "--shards=4",
+                           "--neighbours", "group3-p7,nobody", "--json", json},
+                          log, {absl::StrCat("TMPDIR=", dir.path())});
   ASSERT_TRUE(demo->WaitFor(kHangLimit)) << ReadWholeFile(log);
   const std::string output = ReadWholeFile(log);
   ASSERT_TRUE(demo->succeeded()) << output;

@@ -3,12 +3,17 @@
 #include <gtest/gtest.h>
 #include <signal.h>
 
-#include <fstream>
+#include <algorithm>
+#include <memory>
 
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
 #include "nlohmann/json.hpp"
+#include "tests/e2e/fashion.h"
 #include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
+#include "tests/kit/fault_hold.h"
 
 namespace paramo::test {
 namespace {
@@ -29,10 +34,12 @@ std::vector<nlohmann::json> JsonLines(const std::string& file) {
 // `paramo demo`, with its output and its JSON Lines in a directory.
 class Demo {
  public:
-  explicit Demo(const std::vector<std::string>& args) {
+  explicit Demo(const std::vector<std::string>& args,
+                std::vector<std::string> environment = {}) {
     std::vector<std::string> all = {"demo", "fashion", "--json", json()};
     all.insert(all.end(), args.begin(), args.end());
-    process_ = StartBinary("paramo", all, log(), {"TMPDIR=" + dir_.path()});
+    environment.push_back("TMPDIR=" + dir_.path());
+    process_ = StartBinary("paramo", all, log(), environment);
   }
   std::string json() const { return dir_.path() + "/demo.json"; }
   std::string log() const { return dir_.path() + "/demo.log"; }
@@ -41,22 +48,10 @@ class Demo {
     const auto lines = JsonLines(json());
     return lines.empty() ? nlohmann::json() : lines.back();
   }
+  void Interrupt() { process_->Signal(SIGINT); }
   std::string Finish() {
     if (!process_->WaitFor(kHangLimit)) return "did not finish";
     return process_->Outcome();
-  }
-  // Kills the named worker once the job is `epochs` on its way.
-  void KillWorker(const std::string& name, double epochs) {
-    ASSERT_TRUE(WaitUntil([&] {
-      const auto now = last();
-      return now.contains("epoch") && now["epoch"] > epochs;
-    })) << output();
-    const std::string text = output();
-    const std::string mark = name + " (pid ";
-    const size_t at = text.find(mark);
-    ASSERT_NE(at, std::string::npos) << text;
-    const pid_t pid = std::stoi(text.substr(at + mark.size()));
-    ASSERT_EQ(kill(pid, SIGKILL), 0);
   }
 
  private:
@@ -93,7 +88,20 @@ void ExpectFlatResult(const nlohmann::json& result) {
 
 // A server dies in mid-run, and nothing comes out differently.
 TEST(Demo, BspTrainsLikeOneProcessThoughAServerIsKilled) {
-  Demo demo({"--epochs", "2", "--shards=4"});
+  const TempDir data;
+  CopyFashion(data, "train", 25'600);
+  CopyFashion(data, "t10k", 10'000);
+  const TempDir faults;
+  // The job cannot end before the demo has killed a server and shown progress.
+  auto hold = std::make_unique<FaultHold>(faults.path(), "worker.push.before",
+                                          /*allowed=*/700);
+  Demo demo({"--data", data.path(), "--epochs", "2", "--shards=4"},
+            {"PARAMO_FAULT_DIR=" + faults.path()});
+  EXPECT_TRUE(WaitUntil([&] {
+    return absl::StrContains(demo.output(), "with signal 9") &&
+           std::ranges::count(ReadWholeFile(demo.json()), '\n') >= 2;
+  }));
+  hold.reset();
   EXPECT_EQ(demo.Finish(), "exit status 0") << demo.output();
   const auto lines = JsonLines(demo.json());
   EXPECT_GT(lines.size(), 2u);
@@ -108,8 +116,8 @@ TEST(Demo, BspTrainsLikeOneProcessThoughAServerIsKilled) {
   EXPECT_EQ(result["error"], "");
   EXPECT_GT(result["metric"], 0.84);
   EXPECT_NEAR(result["metric"], result["reference_metric"].get<double>(), 0.01);
-  // 60,000 examples in batches of 64, twice; and a push has all the weights.
-  EXPECT_NEAR(result["pushes"].get<double>(), 2 * 938, 20);
+  // 25,600 examples in batches of 64, twice; and a push has all the weights.
+  EXPECT_NEAR(result["pushes"].get<double>(), 2 * 400, 10);
   EXPECT_GT(result["push_bytes"].get<double>(),
             result["pushes"].get<double>() * 4 * 235146);
   EXPECT_EQ(result["replicas"], 2);
@@ -121,29 +129,61 @@ TEST(Demo, BspTrainsLikeOneProcessThoughAServerIsKilled) {
   EXPECT_THAT(demo.output(), HasSubstr("PASS"));
 }
 
-// The job came to its end. Whether the verdict passes is another question: a
+TEST(Demo, TrainsOnTheInstalledDataByDefault) {
+  const TempDir faults;
+  auto hold = std::make_unique<FaultHold>(faults.path(), "worker.round.ended");
+  Demo demo({"--servers=1", "--workers=1", "--shards=4"},
+            {"PARAMO_FAULT_DIR=" + faults.path()});
+  EXPECT_GT(hold->Wait(), 0) << demo.output();
+  demo.Interrupt();
+  hold.reset();
+  EXPECT_THAT(demo.Finish(), HasSubstr("exit status"));
+  EXPECT_THAT(demo.output(), HasSubstr("interrupted"));
+}
+
+// A part of the data that is learned in few steps, because it has no pullovers
+// and no shirts. One process reaches 0.92 in two epochs of 64 steps.
+std::string CopyEasyFashion(const TempDir& dir) {
+  CopyFashion(dir, "train", 8'192, /*left_out=*/{2, 6});
+  CopyFashion(dir, "t10k", 2'000, /*left_out=*/{2, 6});
+  return dir.path();
+}
+
+// The job comes to its end. Whether the verdict passes is another question: a
 // death changes the batches, so the model is another one than the reference's.
-void ExpectFinishedInSpiteOfADeath(Demo& demo) {
+void ExpectFinishedInSpiteOfADeath(const std::string& sync) {
+  const TempDir data;
+  const TempDir faults;
+  // The two workers have 256 pushes to make.
+  auto hold = std::make_unique<FaultHold>(faults.path(), "worker.push.sent",
+                                          /*allowed=*/60);
+  Demo demo({"--data", CopyEasyFashion(data), "--epochs=2", "--sync", sync,
+             "--servers=2", "--replicas=1", "--shards=4"},
+            {"PARAMO_FAULT_DIR=" + faults.path()});
+  const pid_t worker = hold->Wait();
+  ASSERT_GT(worker, 0) << demo.output();
+  ASSERT_EQ(kill(worker, SIGKILL), 0);
+  hold.reset();
   EXPECT_THAT(demo.Finish(), ::testing::AnyOf("exit status 0", "exit status 1"))
       << demo.output();
   const auto result = demo.last();
   ExpectFlatResult(result);
   EXPECT_EQ(result["error"], "") << demo.output();
-  EXPECT_GT(result["metric"], 0.80);
+  EXPECT_GT(result["metric"], 0.86);
   EXPECT_THAT(demo.output(), HasSubstr("deaths: 1"));
   EXPECT_THAT(demo.output(), HasSubstr("killed by signal 9"));
+  // The demo tells its user which processes there are to kill.
+  EXPECT_THAT(demo.output(),
+              ::testing::ContainsRegex(absl::StrCat("started .*worker-. .pid ",
+                                                    worker, ".*; kill")));
 }
 
 TEST(Demo, AsyncSurvivesAWorkerKilledInMidRun) {
-  Demo demo({"--epochs=1", "--sync=async", "--replicas=1", "--shards=4"});
-  demo.KillWorker("worker-2", 0.3);
-  ExpectFinishedInSpiteOfADeath(demo);
+  ExpectFinishedInSpiteOfADeath("async");
 }
 
 TEST(Demo, BspSurvivesAWorkerKilledInMidRun) {
-  Demo demo({"--epochs=1", "--replicas=1", "--shards=4"});
-  demo.KillWorker("worker-1", 0.2);
-  ExpectFinishedInSpiteOfADeath(demo);
+  ExpectFinishedInSpiteOfADeath("bsp");
 }
 
 TEST(Demo, AFailureIsInTheJsonToo) {
@@ -155,17 +195,19 @@ TEST(Demo, AFailureIsInTheJsonToo) {
   EXPECT_THAT(result["error"].get<std::string>(), HasSubstr("/proc/none"));
 }
 
-// A quarter of the rounds of BspTrainsLikeOneProcess, of four steps each.
+// An epoch has 16 rounds, of four steps each.
 TEST(Demo, AveragedModelsTrainLikeOneProcess) {
-  Demo demo({"--epochs=2", "--local-steps=4", "--replicas=1", "--shards=4"});
+  const TempDir data;
+  Demo demo({"--data", CopyEasyFashion(data), "--epochs=3", "--local-steps=4",
+             "--servers=2", "--replicas=1", "--shards=4"});
   EXPECT_EQ(demo.Finish(), "exit status 0") << demo.output();
   const auto result = demo.last();
   ExpectFlatResult(result);
   EXPECT_EQ(result["pass"], true);
   EXPECT_EQ(result["local_steps"], 4);
-  EXPECT_GT(result["metric"], 0.82);
+  EXPECT_GT(result["metric"], 0.91);
   EXPECT_NEAR(result["metric"], result["reference_metric"].get<double>(), 0.01);
-  EXPECT_NEAR(result["pushes"].get<double>(), 2 * 235, 10);
+  EXPECT_NEAR(result["pushes"].get<double>(), 2 * 3 * 16, 6);
   EXPECT_THAT(demo.output(), HasSubstr("bsp, 4 local steps"));
 }
 

@@ -2,15 +2,14 @@
 // weight by weight.
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
-#include <zlib.h>
 
-#include <cstdint>
 #include <memory>
 #include <string>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_replace.h"
+#include "tests/e2e/fashion.h"
 #include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
 
@@ -19,31 +18,13 @@ namespace {
 
 using ::testing::HasSubstr;
 
-// Copies the first `count` items of a Fashion-MNIST file to `dir`. The copy is
-// not compressed, because inflating costs a worker more than training does.
-void CopyFashion(const TempDir& dir, const std::string& name,
-                 size_t header_bytes, size_t item_bytes, uint32_t count) {
-  const std::string path =
-      absl::StrCat("/usr/share/datasets/fashion-mnist/", name, ".gz");
-  std::string bytes(header_bytes + count * item_bytes, '\0');
-  gzFile file = gzopen(path.c_str(), "rb");
-  ASSERT_NE(file, nullptr) << path;
-  EXPECT_EQ(gzfread(bytes.data(), 1, bytes.size(), file), bytes.size()) << path;
-  gzclose(file);
-  // Bytes 4 to 7 hold the number of items, big-endian.
-  for (int i = 0; i < 4; ++i) bytes[7 - i] = static_cast<char>(count >> 8 * i);
-  dir.Write(name, bytes);
-}
-
 // Two workers train a job on a cluster of its own; the file of its weights.
 class TrainingTest : public ::testing::Test {
  protected:
-  // In batches of 64, an epoch has 235 steps, of which the last is short.
+  // In batches of 64, an epoch has 46 steps, of which the last is short.
   void SetUp() override {
-    CopyFashion(dir_, "train-images-idx3-ubyte", 16, 784, 15'000);
-    CopyFashion(dir_, "train-labels-idx1-ubyte", 8, 1, 15'000);
-    CopyFashion(dir_, "t10k-images-idx3-ubyte", 16, 784, 1'000);
-    CopyFashion(dir_, "t10k-labels-idx1-ubyte", 8, 1, 1'000);
+    CopyFashion(dir_, "train", 2'904);
+    CopyFashion(dir_, "t10k", 1'000);
   }
 
   std::string Job(const std::string& name, const std::string& rest) {
@@ -123,7 +104,7 @@ TEST_F(TrainingTest, EveryRuleScheduledAndClippedEqualsTheReference) {
                          "optimizer: {rule: ",
                          rule,
                          ", lr: 0.01, clipping: {value: 0.05, norm: 0.2}, "
-                         "schedule: {warmup: 20, kind: cosine, period: 200, "
+                         "schedule: {warmup: 8, kind: cosine, period: 30, "
                          "floor: 0.1}}\n"
                          "tables: {block: 1000}"));
     EXPECT_THAT(ExpectNear(Train(job), Reference(job), "1e-4"),
