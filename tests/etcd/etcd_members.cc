@@ -132,6 +132,7 @@ absl::Status EtcdMembers::Restart(int member) {
                   "--pdeathsig",
                   "KILL",
                   "/usr/bin/env",
+                  "GOMAXPROCS=1",  // idle threads of Go spin
                   "etcd",
                   "--name",
                   one.name,
@@ -149,6 +150,7 @@ absl::Status EtcdMembers::Restart(int member) {
                   absl::StrJoin(all, ","),
                   "--initial-cluster-token",
                   directory_,
+                  "--bcrypt-cost=4",  // the least; the default takes 0.1 s
                   "--logger",
                   "zap",
                   "--log-level",

@@ -4,6 +4,7 @@
 #include <grpcpp/grpcpp.h>
 
 #include <map>
+#include <memory>
 #include <optional>
 #include <set>
 
@@ -23,7 +24,6 @@
 namespace paramo {
 namespace {
 
-using test::SharedEtcd;
 using testing::HasSubstr;
 
 // One coordinator in this process, and its service as a client sees it.
@@ -94,14 +94,20 @@ class Node {
 
 class BadStoreTest : public testing::Test {
  protected:
+  // No member fails in these tests, so one is enough.
+  static void SetUpTestSuite() {
+    etcd_ = std::make_unique<test::EtcdCluster>(/*members=*/1);
+  }
+  static void TearDownTestSuite() { etcd_.reset(); }
+
   BadStoreTest() {
     EtcdKvOptions options;
-    options.endpoints = SharedEtcd().endpoints();
+    options.endpoints = etcd_->endpoints();
     options.prefix = absl::StrCat("/paramo/", cluster_, "/");
     static const SteadyClock clock;
     hand_ = *OpenEtcdKv(options, clock);
   }
-  void StartOne() { StartOne(SharedEtcd().endpoints(), test::kLongLease); }
+  void StartOne() { StartOne(etcd_->endpoints(), test::kLongLease); }
   void StartOne(std::vector<std::string> endpoints, absl::Duration lease) {
     one_ = std::make_unique<Node>(cluster_, std::move(endpoints), lease);
     ASSERT_TRUE(WaitUntil([this] { return one_->Leads(); }));
@@ -136,6 +142,7 @@ class BadStoreTest : public testing::Test {
     return leader == entries.end() ? 0 : leader->second.create_revision;
   }
 
+  static inline std::unique_ptr<test::EtcdCluster> etcd_;
   const std::string cluster_ = test::UniqueName();
   std::unique_ptr<KvStore> hand_;  // of somebody at the console
   std::unique_ptr<Node> one_;
@@ -143,7 +150,7 @@ class BadStoreTest : public testing::Test {
 
 TEST_F(BadStoreTest, TheOneThatDoesNotLeadNamesTheOneThatDoes) {
   StartOne();
-  Node two(cluster_, SharedEtcd().endpoints());
+  Node two(cluster_, etcd_->endpoints());
   grpc::Status status;
   EXPECT_TRUE(WaitUntil([&] {
     grpc::ClientContext context;
@@ -161,7 +168,7 @@ TEST_F(BadStoreTest, TheOneThatDoesNotLeadNamesTheOneThatDoes) {
 TEST_F(BadStoreTest, AnOrderlyStopHandsOverAtOnce) {
   StartOne();
   const v1::ClusterState before = *one_->State();
-  Node two(cluster_, SharedEtcd().endpoints());
+  Node two(cluster_, etcd_->endpoints());
   ASSERT_FALSE(two.Leads());
   const absl::Time start = absl::Now();
   one_->Stop();
@@ -220,7 +227,7 @@ TEST_F(BadStoreTest, E1_ALeadersKeyWrittenOverIsGivenUpAndMadeAgain) {
 
 TEST_F(BadStoreTest, E1_AForeignKeyWithoutLeaseIsWaitedFor) {
   Put("leader", "somebody");
-  one_ = std::make_unique<Node>(cluster_, SharedEtcd().endpoints());
+  one_ = std::make_unique<Node>(cluster_, etcd_->endpoints());
   EXPECT_FALSE(one_->Leads());
   EXPECT_EQ(Entries().size(), 1u);  // nothing was made
   Delete("leader");
@@ -292,23 +299,23 @@ TEST_F(BadStoreTest, E1_AnEntryChangedUnderTheLeaderEndsItsTerm) {
 }
 
 TEST_F(BadStoreTest, E1_AFullEtcdEndsTheTermAndRoomBeginsANewOne) {
-  StartOne(SharedEtcd().endpoints(), test::kShortLease);
+  StartOne(etcd_->endpoints(), test::kShortLease);
   const v1::ClusterState before = *one_->State();
-  SharedEtcd().SetNoSpace(true);
+  etcd_->SetNoSpace(true);
   const int64_t since = LeaderSince();
   // Reads go on; the first write fails, and with it the term.
   ASSERT_TRUE(WaitUntil([this] { return !one_->KeepsLeading(); }));
   EXPECT_TRUE(WaitUntil([&] { return LeaderSince() != since; }));
-  SharedEtcd().SetNoSpace(false);
+  etcd_->SetNoSpace(false);
   ASSERT_TRUE(WaitUntil([this] { return one_->Leads(); }));
   EXPECT_EQ(one_->State()->cluster_id(), before.cluster_id());
 }
 
 TEST_F(BadStoreTest, E1_ALeaderCutOffFromEtcdStepsDownByItself) {
-  auto proxy = std::make_unique<test::EtcdProxy>(SharedEtcd().endpoint(0));
+  auto proxy = std::make_unique<test::EtcdProxy>(etcd_->endpoint(0));
   Node cut_off(cluster_, {proxy->address()}, test::kShortLease);
   ASSERT_TRUE(WaitUntil([&] { return cut_off.Leads(); }));
-  Node other(cluster_, SharedEtcd().endpoints());
+  Node other(cluster_, etcd_->endpoints());
   EXPECT_FALSE(other.Leads());
   proxy.reset();
   // At no time do both answer; a session is never numbered twice.
@@ -369,7 +376,7 @@ class ProxiedTest : public BadStoreTest {
     }
   }
 
-  test::EtcdProxy proxy_{SharedEtcd().endpoint(0)};
+  test::EtcdProxy proxy_{etcd_->endpoint(0)};
 };
 
 TEST_F(ProxiedTest, E1_AnEtcdThatWantsAPasswordEndsTheTerm) {
@@ -401,7 +408,7 @@ TEST_F(ProxiedTest, E1_CompactionUnderASilentWatchHidesNothing) {
   const int watches = proxy_.calls("Watch");
   proxy_.SilenceWatches(true);
   EtcdKvOptions options;  // of some other user of this etcd
-  options.endpoints = SharedEtcd().endpoints();
+  options.endpoints = etcd_->endpoints();
   options.prefix = absl::StrCat("/", test::UniqueName(), "/");
   static const SteadyClock clock;
   auto elsewhere = *OpenEtcdKv(options, clock);

@@ -6,6 +6,7 @@
 #include <signal.h>
 
 #include <atomic>
+#include <memory>
 #include <optional>
 #include <thread>
 
@@ -23,11 +24,11 @@
 namespace paramo::test {
 namespace {
 
-// Coordinators and servers as processes, over the shared etcd.
+// Coordinators and servers as processes, over the etcd at `store`.
 class Fleet {
  public:
-  Fleet(int coordinators, int servers, absl::Duration lease)
-      : server_count_(servers), lease_(lease) {
+  Fleet(std::string store, int coordinators, int servers, absl::Duration lease)
+      : store_(std::move(store)), server_count_(servers), lease_(lease) {
     for (int i = 0; i < coordinators; ++i) {
       coordinators_.emplace_back("paramo-coordinator",
                                  absl::StrCat(dir_.path(), "/coordinator-", i));
@@ -47,8 +48,8 @@ class Fleet {
     std::vector<std::string> args = FailureFlags(kShortFailureTimeout);
     args.insert(args.end(),
                 {"--listen", address(i).empty() ? "127.0.0.1:0" : address(i),
-                 "--store", SharedEtcd().url(), "--cluster-name", name_,
-                 "--servers", absl::StrCat(server_count_), "--leader-lease",
+                 "--store", store_, "--cluster-name", name_, "--servers",
+                 absl::StrCat(server_count_), "--shards=4", "--leader-lease",
                  absl::FormatDuration(lease_)});
     coordinators_[i].Start(std::move(args));
     coordinators_[i].AwaitReady();
@@ -86,6 +87,7 @@ class Fleet {
   }
 
  private:
+  const std::string store_;
   const int server_count_;
   const absl::Duration lease_;
   const std::string name_ = UniqueName();
@@ -171,8 +173,12 @@ double SecondsUntilATableIsMade(Cluster& cluster, const std::string& name) {
 // Two coordinators, servers, a client, and its load where a test wants one.
 class FailoverTest : public ::testing::Test {
  protected:
+  // A test that breaks a member mends it.
+  static void SetUpTestSuite() { etcd_ = std::make_unique<EtcdCluster>(); }
+  static void TearDownTestSuite() { etcd_.reset(); }
+
   explicit FailoverTest(int servers = 2, absl::Duration lease = kShortLease)
-      : fleet_(/*coordinators=*/2, servers, lease),
+      : fleet_(etcd_->url(), /*coordinators=*/2, servers, lease),
         cluster_(fleet_.Connect()) {}
 
   void SetUp() override { ASSERT_NE(cluster_, nullptr); }
@@ -194,6 +200,7 @@ class FailoverTest : public ::testing::Test {
     load_->ExpectExact();
   }
 
+  static inline std::unique_ptr<EtcdCluster> etcd_;
   Fleet fleet_;
   std::unique_ptr<Cluster> cluster_;
   std::optional<Load> load_;
@@ -201,6 +208,9 @@ class FailoverTest : public ::testing::Test {
 
 class OneServerTest : public FailoverTest {
  protected:
+  static void SetUpTestSuite() {
+    etcd_ = std::make_unique<EtcdCluster>(/*members=*/1);
+  }
   OneServerTest() : FailoverTest(/*servers=*/1) {}
 };
 
@@ -222,25 +232,25 @@ TEST_F(FailoverTest, PushesGoOnWhileCoordinatorsAndEtcdDie) {
 
   // 2. A member of etcd that does not lead it.
   fleet_.StartCoordinator(first);
-  const int etcd_leader = SharedEtcd().leader();
+  const int etcd_leader = etcd_->leader();
   const int follower = (etcd_leader + 1) % 3;
-  SharedEtcd().Kill(follower);
+  etcd_->Kill(follower);
   const double after_member = SecondsUntilATableIsMade(*cluster_, "b");
   ExpectProgress();
-  SharedEtcd().Start(follower);
-  SharedEtcd().WaitForLeader();
+  etcd_->Start(follower);
+  etcd_->WaitForLeader();
 
   // 3. The leading coordinator and the leading member together.
   const int second = fleet_.AwaitLeader();
   ASSERT_GE(second, 0);
-  const int leader = SharedEtcd().leader();
+  const int leader = etcd_->leader();
   ASSERT_GE(leader, 0);
   fleet_.Signal(second, SIGKILL);
-  SharedEtcd().Kill(leader);
+  etcd_->Kill(leader);
   const double after_both = SecondsUntilATableIsMade(*cluster_, "c");
   ExpectProgress();
-  SharedEtcd().Start(leader);
-  SharedEtcd().WaitForLeader();
+  etcd_->Start(leader);
+  etcd_->WaitForLeader();
   fleet_.Stop(second, SIGKILL);
   fleet_.StartCoordinator(second);
 
@@ -265,11 +275,11 @@ TEST_F(FailoverTest, PushesGoOnWhileCoordinatorsAndEtcdDie) {
 
 TEST_F(FailoverTest, NoEtcdAtAllStopsOnlyChanges) {
   ASSERT_NO_FATAL_FAILURE(StartLoad());
-  for (int i = 0; i < 3; ++i) SharedEtcd().Kill(i);
+  for (int i = 0; i < 3; ++i) etcd_->Kill(i);
   ASSERT_TRUE(WaitUntil([&] { return fleet_.Leader() < 0; }));
   ExpectProgress();
-  for (int i = 0; i < 3; ++i) SharedEtcd().Start(i);
-  SharedEtcd().WaitForLeader();
+  for (int i = 0; i < 3; ++i) etcd_->Start(i);
+  etcd_->WaitForLeader();
   SecondsUntilATableIsMade(*cluster_, "later");
   ExpectProgress();
   ExpectNothingLost();
@@ -347,8 +357,7 @@ TEST_F(OneLeaderTest, StatusAndDoctorShowWhoLeads) {
   EXPECT_THAT(status.output, ::testing::ContainsRegex(
                                  fleet_.address(1 - leader) + " +stands by"));
   const Ran doctor = RunBinary(
-      "paramo",
-      {"doctor", "--etcd", absl::StrJoin(SharedEtcd().endpoints(), ",")});
+      "paramo", {"doctor", "--etcd", absl::StrJoin(etcd_->endpoints(), ",")});
   EXPECT_THAT(doctor.output, ::testing::HasSubstr("leads"));
   EXPECT_THAT(doctor.output, ::testing::HasSubstr("follows"));
 }
