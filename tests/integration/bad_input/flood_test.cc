@@ -52,6 +52,8 @@ TEST_F(FloodTest, O1_AReconnectStormKeepsNobodyOut) {
     ExpectServing();
     worst = std::max(worst, absl::Now() - start);
     ++served;
+    absl::SleepFor(
+        absl::Milliseconds(10));  // leaves the processors to the storm
   } while (storming > 0);
   for (std::thread& thread : storm) thread.join();
   RecordProperty("served", served);
@@ -65,13 +67,14 @@ TEST_F(FloodTest, O1_AReconnectStormKeepsNobodyOut) {
   ExpectUnharmed(64 * kMiB);
 }
 
-// A client that pushes one row as fast as it is answered, until told to stop.
+// A client that pushes one row until told to stop. While `hurry` is set, it
+// pushes as fast as it is answered.
 class Pusher {
  public:
-  Pusher(TestCluster& cluster, uint64_t key)
+  Pusher(TestCluster& cluster, uint64_t key, const std::atomic<bool>& hurry)
       : client_(cluster.Connect()), table_(client_->OpenTable("herd")) {
     EXPECT_TRUE(table_.ok()) << table_.status().ToString();
-    thread_ = std::thread([this, key] {
+    thread_ = std::thread([this, key, &hurry] {
       const std::vector<uint64_t> keys = {key};
       const std::vector<float> gradient = {1};
       while (!stop_) {
@@ -79,13 +82,12 @@ class Pusher {
         EXPECT_TRUE(ack.ok()) << ack.status().ToString();
         if (!ack.ok()) return;
         ++pushed_;
+        if (!hurry) absl::SleepFor(absl::Milliseconds(100));
       }
     });
   }
-  void Stop() {
-    stop_ = true;
-    thread_.join();
-  }
+  void RequestStop() { stop_ = true; }
+  void Join() { thread_.join(); }
   int pushed() const { return pushed_; }
   ClusterStats stats() const { return client_->stats(); }
   float Row(uint64_t key) {
@@ -106,8 +108,10 @@ class Pusher {
 // Forty clients lose a server in the same instant and find the next one in the
 // same instant. Each push counts once, and nobody asks much more than needed.
 TEST(HerdTest, O1_AHerdAfterAFailoverIsServed) {
-  TestCluster cluster(
-      {.servers = 3, .replicas = 2, .failure_timeout = kShortFailureTimeout});
+  TestCluster cluster({.servers = 3,
+                       .replicas = 2,
+                       .shards = 16,
+                       .failure_timeout = kShortFailureTimeout});
   ASSERT_TRUE(cluster.coordinator().CreateTable(CountingTable("herd", 1)).ok());
   ASSERT_TRUE(WaitUntil([&] {
     auto state = cluster.coordinator().State();
@@ -118,9 +122,10 @@ TEST(HerdTest, O1_AHerdAfterAFailoverIsServed) {
                        });
   }));
   constexpr int kClients = 40;
+  std::atomic<bool> hurry{false};
   std::vector<std::unique_ptr<Pusher>> herd;
   for (int i = 0; i < kClients; ++i) {
-    herd.push_back(std::make_unique<Pusher>(cluster, i));
+    herd.push_back(std::make_unique<Pusher>(cluster, i, hurry));
   }
   const auto all_go_on = [&herd] {
     std::vector<int> before;
@@ -132,19 +137,23 @@ TEST(HerdTest, O1_AHerdAfterAFailoverIsServed) {
       return true;
     });
   };
+  hurry = true;  // the kill meets pushes in flight
   EXPECT_TRUE(all_go_on());
   EXPECT_EQ(cluster.StopServer(0, SIGKILL), "killed by signal 9 (Killed)");
+  hurry = false;
   EXPECT_TRUE(all_go_on());
 
+  for (const auto& pusher : herd) pusher->RequestStop();
   uint64_t retries = 0;
   for (int i = 0; i < kClients; ++i) {
-    herd[i]->Stop();
+    herd[i]->Join();
     EXPECT_EQ(herd[i]->Row(i), -herd[i]->pushed()) << "client " << i;
     retries += herd[i]->stats().retries;
     // 5, 10, 20, 40, then 160 to 320 ms: within the 20 s that all_go_on waits
     // at most, a hundred; without waiting it would be thousands.
     EXPECT_LT(herd[i]->stats().retries, 60u) << "client " << i;
   }
+  EXPECT_GT(retries, 0u);
   RecordProperty("retries", static_cast<int>(retries));
 }
 

@@ -27,9 +27,10 @@ constexpr float kGradient[kDim] = {127, -64, 0, 0.3f};
 
 class CodecClusterTest : public LoadedClusterTest {
  protected:
-  CodecClusterTest()
+  explicit CodecClusterTest(int shards = 8)
       : LoadedClusterTest({.servers = 3,
                            .replicas = 2,
+                           .shards = shards,
                            .failure_timeout = kShortFailureTimeout}) {
     for (uint64_t key = 0; key < kKeys; ++key) {
       keys_.push_back(key);
@@ -128,7 +129,13 @@ TEST_F(CodecClusterTest, ARequestsCodecGoesBeforeItsTables) {
   EXPECT_THAT(row, ElementsAre(-3, -3, 0, 3));
 }
 
-TEST_F(CodecClusterTest, ATablesCodecIsWhatItsRequestsUse) {
+// With fewer shards, the requests of two codecs differ by more than their rows.
+class CodecBytesTest : public CodecClusterTest {
+ protected:
+  CodecBytesTest() : CodecClusterTest(/*shards=*/64) {}
+};
+
+TEST_F(CodecBytesTest, ATablesCodecIsWhatItsRequestsUse) {
   const auto other = cluster_.Connect();
   auto opened = other->OpenTable("int8");
   ASSERT_TRUE(opened.ok());

@@ -20,7 +20,10 @@ using ::testing::HasSubstr;
 
 class MoveTest : public CountedClusterTest {
  protected:
-  MoveTest() : CountedClusterTest({.servers = 3, .replicas = 2, .shards = 16}) {
+  static constexpr int kShards = 8;
+
+  MoveTest()
+      : CountedClusterTest({.servers = 3, .replicas = 2, .shards = kShards}) {
     EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
   }
 
@@ -71,11 +74,11 @@ TEST_F(MoveTest, ATransferCostsNoPush) {
   StartLoad();
   WaitForPushes(20);
   const double before = TakeWorstMs();
-  for (int shard = 0; shard < 16; ++shard) {
+  for (int shard = 0; shard < kShards; ++shard) {
     WaitForPushes(1);  // each transfer meets the load at full speed
     EXPECT_TRUE(WaitUntil([&] { return Transfer(shard); })) << shard;
   }
-  std::printf("longest push of 16 transfers: %.1f ms (%.1f ms without)\n",
+  std::printf("longest push of the transfers: %.1f ms (%.1f ms without)\n",
               TakeWorstMs(), before);
   CheckRows();
 }
@@ -233,6 +236,17 @@ class SmallLogTest : public CountedClusterTest {
                              "1MiB", "--flush-interval", "200ms"},
              .coordinator_args = {"--balance-after", "300ms"}},
             /*dim=*/64) {}
+
+  bool EachServerHolds(int shards) {
+    std::map<uint32_t, int> held;
+    const v1::ClusterState state = State();
+    for (const v1::Shard& shard : state.shards()) {
+      for (const v1::Replica& replica : shard.in_sync()) {
+        ++held[replica.server()];
+      }
+    }
+    return std::min({held[1], held[2], held[3]}) >= shards;
+  }
 };
 
 // It comes back with records of shards that have gone on elsewhere.
@@ -244,7 +258,9 @@ TEST_F(SmallLogTest, AServerThatLostShardsMeanwhileCutsItsLog) {
   WaitForPushes(50);
   EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
   cluster_.StartServer(0);
-  for (int i = 0; i < 20; ++i) WaitForPushes(100);  // 50 KiB each
+  EXPECT_TRUE(WaitUntil([&] { return EachServerHolds(/*shards=*/8); }));
+  // A push has 50 KiB, so each server logs more than 17 MiB.
+  WaitForPushes(700);
   for (int server = 0; server < 3; ++server) {
     EXPECT_TRUE(WaitUntil([&] {
       return cluster_.server(server).Metric("paramo_log_bytes") < (8 << 20);

@@ -1,6 +1,7 @@
 // Every write of a RowStore fails cleanly on a full disk and succeeds once
 // space is free, without a restart.
 #include <fcntl.h>
+#include <sys/mount.h>
 
 #include <functional>
 
@@ -15,6 +16,9 @@ class RowStoreFullDisk : public testing::Test {
  protected:
   void SetUp() override {
     if (!disk_.mounted()) GTEST_SKIP() << "mounting a tmpfs needs root";
+    // The tests fill the disk hundreds of times.
+    ASSERT_EQ(
+        mount(nullptr, dir_.path().c_str(), nullptr, MS_REMOUNT, "size=4m"), 0);
     // RocksDB cannot preallocate its MANIFEST, so writes to that fail too.
     FillDisk(/*free_pages=*/256);
     store_ = MustOpen(dir_.path());
