@@ -17,6 +17,9 @@ import time
 # Rules that can be taken out.
 MUTANTS = ("3_1_JOIN", "3_1_LEAVE", "3_2", "3_3_EPOCH", "3_3_TAIL",
            "3_4", "2_1")
+# Smaller bounds for the mutants whose counterexample is found late otherwise.
+# They only remove histories, so it is one within the full bounds too.
+SMALLER = {"3_1_LEAVE": ["CRASHES=0"], "3_3_TAIL": ["CRASHES=0"]}
 # No history within the bounds is longer; one that is would be an error.
 DEPTH = 1000
 # The states have few constant bytes, so compressing them only costs time.
@@ -25,22 +28,23 @@ COMPILE = ("cc", "-DSAFETY", "-DNOREDUCE", "-DNOCOMP", "-DMEMLIM=4096")
 HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
 
 
-def build(model, work, switch):
+def build(model, work, rule):
     """Translates and compiles one variant; returns its program."""
     os.makedirs(work, exist_ok=True)
-    define = ["-D" + switch] if switch else []
+    macros = [f"NO_RULE_{rule}", *SMALLER.get(rule, [])] if rule else []
+    define = ["-D" + macro for macro in macros]
     subprocess.run(["spin", "-a", *define, model], cwd=work, check=True)
     # A mutant fails so early that optimizing takes longer than it saves.
-    level = "-O0" if switch else "-O2"
+    level = "-O0" if rule else "-O2"
     subprocess.run([*COMPILE, level, "-o", "pan", "pan.c"], cwd=work,
                    check=True)
     return os.path.join(work, "pan")
 
 
-def search(program):
+def search(program, hash_bits):
     """Runs the search; returns what it found."""
     start = time.monotonic()
-    ran = subprocess.run([program, f"-m{DEPTH}", "-w24"], check=True,
+    ran = subprocess.run([program, f"-m{DEPTH}", f"-w{hash_bits}"], check=True,
                          cwd=os.path.dirname(program), text=True,
                          env=os.environ | HUGE_PAGES, stdout=subprocess.PIPE)
     failed = re.search(r"pan:1: (.*) \(at depth (\d+)\)", ran.stdout)
@@ -83,8 +87,7 @@ def main(model, work):
     for rule in (None, *MUTANTS):
         name = f"without rule {rule}" if rule else "all rules"
         directory = os.path.join(work, rule or "all")
-        switch = f"NO_RULE_{rule}" if rule else None
-        found = search(build(model, directory, switch))
+        found = search(build(model, directory, rule), 19 if rule else 24)
         problem = judge_mutant(found) if rule else judge_whole(found)
         print(f"{name}: {found['states']} states, {found['transitions']} "
               f"transitions, depth {found['depth']}, "
