@@ -1,6 +1,9 @@
 """paramo-worker with strategies allreduce and hybrid, against its reference."""
 
+import contextlib
+import functools
 import json
+import os
 import re
 import signal
 import struct
@@ -8,9 +11,11 @@ import subprocess
 
 import numpy as np
 import pytest
+from support import young_cluster
 from support.combinations import covering
+from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
-from support.processes import freeze, spawn
+from support.processes import PIPED, finish, freeze, spawn, started
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -18,6 +23,8 @@ from paramo.local import binary
 
 STRATEGIES = ["allreduce", "hybrid"]
 WORKERS = 3
+
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.fixture(scope="session")
@@ -42,6 +49,46 @@ def data(tmp_path_factory):
     return root
 
 
+@pytest.fixture(scope="session")
+def tiny_fashion(small_fashion, tmp_path_factory):
+    """Has the training images for 63 steps of a demo, and 2,500 test images."""
+    root = tmp_path_factory.mktemp("tiny")
+    for part, count in (("train", 8000), ("t10k", 2500)):
+        for name, header, size in (
+            (f"{part}-images-idx3-ubyte", 16, 28 * 28),
+            (f"{part}-labels-idx1-ubyte", 8, 1),
+        ):
+            with open(small_fashion / name, "rb") as file:
+                content = bytearray(file.read(header + count * size))
+            struct.pack_into(">I", content, 4, count)
+            (root / name).write_bytes(content)
+    return root
+
+
+def run_demo_with_kills(folder, *flags):
+    """Returns the result of one epoch in which the demo kills a server.
+
+    The demo polls the progress, and kills any worker before the server. A slow
+    worker gives it time, and the job's only save waits for it.
+    """
+    events = folder / "demo.json"
+    command = [binary("paramo"), "demo", *flags, f"--json={events}"]
+    command += ["--epochs=1", "--servers=2", "--shards=2", "--slow-factor=4"]
+    with (
+        FaultPoints() as faults,
+        faults.hold("worker.save.written") as save,
+        started(command, env=os.environ | faults.environment, **PIPED) as demo,
+    ):
+        for line in demo.stdout:
+            print(line, end="")
+            if line.startswith("killed server"):
+                save.release()
+        finish(demo)
+    result = json.loads(events.read_text().splitlines()[-1])
+    assert result["recovery_ms"] > 0
+    return result
+
+
 class Job:
     def __init__(self, address, name, data, root):
         self.address, self.name, self.data, self.root = (
@@ -51,6 +98,7 @@ class Job:
             root,
         )
         self.workers = []
+        self.faults = FaultPoints(root / "faults")
 
     def write(
         self,
@@ -65,7 +113,7 @@ class Job:
         workers=WORKERS,
         batch=48,
     ):
-        self.size = workers
+        self.strategy, self.size = strategy, workers
         source = f"format: idx, dir: {self.data}"
         model = f"kind: mlp, layers: {list(layers)}"
         if sparse or strategy == "hybrid":
@@ -94,6 +142,7 @@ class Job:
                         "--save-weights=weights.npz",
                     ],
                     cwd=self.root,
+                    env=os.environ | self.faults.environment,
                     log=self.root / f"{len(self.workers)}.log",
                 )
             )
@@ -102,8 +151,32 @@ class Job:
     def start_slowly(self):
         """Returns the workers in mid-training, rank 0 first."""
         workers = self.start("--slow-factor=500")
-        wait_until(lambda: any("after epoch 1" in self.log(w) for w in workers))
-        return sorted(workers, key=lambda w: "after epoch" not in self.log(w))
+        wait_until(lambda: self.has_evaluated(workers))
+        return sorted(workers, key=lambda w: not self.has_evaluated([w]))
+
+    @contextlib.contextmanager
+    def in_mid_training(self, start=None):
+        """Yields the workers of `start()` after the end of an epoch.
+
+        During the block, they get no further than their next save, or with the
+        strategy ps, than their next push.
+        """
+        point = "push.before" if self.strategy == "ps" else "save.written"
+        with self.faults.hold(f"worker.{point}") as hold:
+            workers = (start or self.start)()
+
+            def advance():
+                held = hold.held  # the log is at least as recent
+                if self.has_evaluated(workers):
+                    return True
+                hold.allow(len(held))
+                return False
+
+            wait_until(advance, period=0.005)
+            yield workers
+
+    def has_evaluated(self, workers):
+        return any("after epoch" in self.log(worker) for worker in workers)
 
     def log(self, worker):
         return (self.root / f"{self.workers.index(worker)}.log").read_text()
@@ -175,6 +248,7 @@ def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
                 strategy,
                 workers=2,
                 epochs=1,
+                batch=128,
                 rule=f"rule: {rule}, lr: 0.01, "
                 "clipping: {norm: 0.1}, schedule: {warmup: 5}",
                 extra=f"tables: {{prefix: {name}-{first}, block: 20}}",
@@ -204,13 +278,17 @@ def test_rank_0_fails_and_is_replaced(job, strategy, fault):
 
 
 @pytest.mark.leases_expire
-def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
-    """Rank 0 saves at every step, so it is usually stopped during a save."""
-    job.write("allreduce", layers=(16, 300, 300, 3), checkpoint_steps=1)
-    workers = job.start()
-    wait_until(lambda: any("after epoch 1" in job.log(w) for w in workers))
-    victim, *rest = sorted(workers, key=lambda w: "after " not in job.log(w))
-    freeze(victim.pid)
+@pytest.mark.parametrize("point", ["worker.save.before", "worker.save.written"])
+def test_a_suspended_rank_0_cannot_overwrite_the_result(
+    job, cluster, name, point
+):
+    """It is stopped in its third save, which goes to the spare copy."""
+    job.write("allreduce", checkpoint_steps=1, epochs=1, batch=144)
+    with job.faults.hold(point, allowed=2) as hold:
+        workers = job.start()
+        pid = hold.wait()
+        freeze(pid)
+    victim, *rest = sorted(workers, key=lambda worker: worker.pid != pid)
     job.finish(rest)
     checkpoint = cluster.table(f"{name}.checkpoint")
     final = checkpoint.pull([0, 1])
@@ -225,9 +303,10 @@ def test_a_suspended_rank_0_cannot_overwrite_the_result(job, cluster, name):
     [("allreduce", signal.SIGKILL), ("hybrid", signal.SIGTERM)],
 )
 def test_the_job_resumes_after_all_workers_end(job, strategy, fault):
-    job.write(strategy)
-    for worker in job.start_slowly():
-        worker.send_signal(fault)
+    job.write(strategy, epochs=3)
+    with job.in_mid_training() as workers:
+        for worker in workers:
+            worker.send_signal(fault)
     assert all(worker.wait(TIMEOUT) != 0 for worker in job.workers)
     job.check(job.start())
     assert job.state_from("the cluster", job.workers[WORKERS]) > 0
@@ -236,18 +315,23 @@ def test_the_job_resumes_after_all_workers_end(job, strategy, fault):
 @pytest.mark.leases_expire
 def test_sigterm_at_any_point_of_a_hybrid_step_loses_nothing(job):
     """One worker is suspended, so it sees the signal at another point."""
-    job.write("hybrid", epochs=60, rule="rule: momentum, lr: 0.001")
-    for turn in range(9):
-        workers = job.start("--slow-factor=3")
-        wait_until(lambda w=workers: "after ep" in "".join(map(job.log, w)))
-        late = workers[turn % WORKERS]
-        freeze(late.pid)
-        for worker in workers:
-            worker.terminate()
+    turns = 9  # each ends at most two epochs
+    job.write(
+        "hybrid",
+        epochs=2 * turns + 1,
+        rule="rule: momentum, lr: 0.001",
+        checkpoint_steps=1000,
+        batch=96,
+    )
+    start = functools.partial(job.start, "--slow-factor=3")
+    for turn in range(turns):
+        with job.in_mid_training(start) as workers:
+            late = workers[turn % WORKERS]
+            freeze(late.pid)
+            for worker in workers:
+                worker.terminate()
         late.send_signal(signal.SIGCONT)
         assert [worker.wait(TIMEOUT) for worker in workers] == [1] * WORKERS
-        if job.state_from("the cluster", late) > 400:  # of 1,260
-            break
     job.check(job.start())
 
 
@@ -266,11 +350,11 @@ def test_job_stop_ends_all_workers(job, strategy):
 )
 def test_a_stopped_job_continues(job, strategy, workers):
     job.write(strategy, workers=workers)
-    started = job.start_slowly()
+    stopped = job.start_slowly()
     command = ["job", "stop", job.name, f"--address={job.address}"]
     subprocess.run([binary("paramo"), *command], check=True)
-    job.finish(started)
-    assert all("was stopped" in job.log(worker) for worker in started)
+    job.finish(stopped)
+    assert all("was stopped" in job.log(worker) for worker in stopped)
     job.check(job.start())
 
 
@@ -305,20 +389,12 @@ def test_invalid_combinations_are_refused(job, options, text):
 @pytest.mark.parametrize(
     ("demo", "strategy"), [("fashion", "allreduce"), ("ctr", "hybrid")]
 )
-def test_demo_passes_with_a_worker_killed(demo, strategy, small_fashion):
-    output = subprocess.check_output(
-        [
-            binary("paramo"),
-            "demo",
-            demo,
-            "--tls" if demo == "ctr" else f"--data={small_fashion}",
-            f"--strategy={strategy}",
-            "--workers=3",
-            "--epochs=1",
-            "--shards=4",
-            "--kill-worker",
-            "--json=-",
-        ]
-    )
-    result = json.loads(output.splitlines()[-1])
+def test_demo_passes_with_a_worker_killed(
+    demo, strategy, tiny_fashion, tmp_path
+):
+    flags = [f"--data={tiny_fashion}"]
+    if demo == "ctr":
+        flags = ["--examples=25000", "--tls"]
+    flags += [f"--strategy={strategy}", "--workers=3", "--kill-worker"]
+    result = run_demo_with_kills(tmp_path, demo, *flags)
     assert (result["pass"], result["worker_deaths"]) == (True, 1)

@@ -125,8 +125,10 @@ def demo(flags):
     return result
 
 
-def test_demo_with_secure_aggregation_and_privacy():
-    result = demo("--secure --dp --workers=2 --rounds=5 --shards=4")
+def test_demo_with_secure_aggregation_and_privacy(small_fashion):
+    result = demo("--secure --dp --workers=2 --rounds=5 --sites=80 "
+                  "--per-round=40 --servers=2 --shards=4 "
+                  f"--data={small_fashion}")
     assert result["server_killed"] and result["dropouts"] > 0
     assert 0 < result["epsilon"] <= 8 and result["metric"] > 0.3
 

@@ -6,6 +6,7 @@ import subprocess
 import numpy as np
 import pytest
 from collectives import strategy_test
+from support import young_cluster
 from support.local_cluster import PatientCluster
 from support.waiting import TIMEOUT
 
@@ -13,6 +14,7 @@ import paramo
 from paramo.local import binary
 
 data, job = strategy_test.data, strategy_test.job  # fixtures
+young_clusters, address, cluster = young_cluster.FIXTURES
 with_residuals = pytest.mark.parametrize(
     ("strategy", "method"), [("ps", "topk:0.1"), ("allreduce", "powersgd:1")]
 )
@@ -56,8 +58,9 @@ def test_a_restored_snapshot_ends_with_the_same_bits(
 @with_residuals
 def test_stopped_workers_pass_their_residuals_on(job, strategy, method):
     job.write(strategy, extra=f"compress: {method}")
-    for worker in job.start_slowly():
-        worker.terminate()
+    with job.in_mid_training() as workers:
+        for worker in workers:
+            worker.terminate()
     assert all(worker.wait(TIMEOUT) != 0 for worker in job.workers)
     job.check(successors := job.start(), tolerance=0.05)
     assert any("loaded the residuals" in job.log(w) for w in successors)
@@ -107,10 +110,17 @@ def run_demo(*flags):
     return json.loads(done.stdout.splitlines()[-1])
 
 
-def test_the_demo_keeps_its_accuracy_with_30_times_fewer_bytes():
+@pytest.mark.parametrize(
+    "images", ["a third", pytest.param("all", marks=pytest.mark.soak)]
+)
+def test_the_demo_keeps_its_accuracy_with_30_times_fewer_bytes(
+    small_fashion, images
+):
     """rows/compression_push_test.py covers replicas and failovers."""
-    cluster = "--servers=1", "--replicas=1", "--shards=2", "--no-kill"
-    result = run_demo("fashion", "--compress=topk:0.01", "--epochs=1", *cluster)
+    flags = ["--servers=1", "--replicas=1", "--shards=2", "--no-kill"]
+    if images != "all":
+        flags.append(f"--data={small_fashion}")
+    result = run_demo("fashion", "--compress=topk:0.01", "--epochs=1", *flags)
     assert result["pass"]
     assert result["compression_ratio"] >= 30
     assert result["metric"] >= result["uncompressed_metric"] - 0.01

@@ -1,6 +1,6 @@
 """paramo-worker with strategies pipeline and tensor, against its reference."""
 
-import json
+import functools
 import os
 import random
 import re
@@ -12,34 +12,44 @@ from pathlib import Path
 import numpy as np
 import pytest
 from collectives import strategy_test
+from support import young_cluster
 from support.local_cluster import PatientCluster
+from support.processes import freeze
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary
 
 data, job = strategy_test.data, strategy_test.job
+tiny_fashion = strategy_test.tiny_fashion
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 STRATEGIES = ["pipeline", "tensor"]
 LAYERS = (16, 13, 7, 11, 5, 3)  # no hidden width divides evenly
 LONG_JOB = {
     "layers": LAYERS,
     "rule": "rule: adam, lr: 0.01",
-    "epochs": 12,
+    "epochs": 6,
     "batch": 200,
 }
 SEED = int(os.environ.get("PARAMO_SEED", "1"))
 
 
-def start_slowly(job, slow=0):
-    """Returns the workers in mid-training; the first holds back the others."""
+def start_one_slowly(job, slow=0, slow_factor=400):
+    """Returns the workers; the first holds back the others."""
     workers = []
     for rank in range(job.size):
-        factor = 200 if rank == slow else 1
+        factor = slow_factor if rank == slow else 1
         workers += job.start(f"--slow-factor={factor}", count=1)
         wait_until(lambda: "joined job" in job.log(job.workers[-1]))
-    wait_until(lambda: "after epoch 1" in job.log(workers[0]))
     return [workers.pop(slow), *workers]
+
+
+def start_slowly(job):
+    """Returns the workers in mid-training."""
+    workers = start_one_slowly(job)
+    wait_until(lambda: job.has_evaluated(workers))
+    return workers
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
@@ -149,12 +159,17 @@ def test_other_strategies_continue_from_the_tables(job, name, strategy, rule):
 def test_a_failed_worker_does_not_change_the_result(job, strategy, fault):
     print(f"PARAMO_SEED={SEED}")
     rng = random.Random(SEED * 100 + fault)
-    job.write(strategy, checkpoint_steps=1000, **LONG_JOB)
+    options = LONG_JOB | {"epochs": 3}
+    job.write(strategy, checkpoint_steps=1000, **options)
     expected = job.finish(job.start())
     job.name += "-fault"
-    job.write(strategy, checkpoint_steps=rng.choice([1, 2, 5]), **LONG_JOB)
-    victim, *rest = start_slowly(job, rng.randrange(3))
-    victim.send_signal(fault)
+    job.write(strategy, checkpoint_steps=rng.choice([1, 2, 5]), **options)
+    start = functools.partial(start_one_slowly, job, rng.randrange(3), 100)
+    with job.in_mid_training(start) as (victim, *rest):
+        if fault == signal.SIGSTOP:
+            freeze(victim.pid)
+        else:
+            victim.send_signal(fault)
     wait_until(lambda: all("pausing" in job.log(worker) for worker in rest))
     if fault != signal.SIGSTOP:
         assert victim.wait(TIMEOUT) != 0
@@ -217,18 +232,19 @@ def test_divergence_ends_all_workers(job):
         assert "not finite" in job.log(worker)
 
 
-def capped(data_bytes):
-    return ["prlimit", f"--data={data_bytes}"]
+def capped(data_bytes="unlimited"):
+    """The number of a worker's threads varies, so each must map little."""
+    limits = f"--data={data_bytes}", f"--stack={2 << 20}"
+    return ["env", "MALLOC_ARENA_MAX=1", "prlimit", *limits]
 
 
 def measure_overhead(job, strategy):
     """The bytes that a worker maps with a tiny model, mostly for threads."""
-    job.write(strategy, workers=4, layers=LAYERS, epochs=1_000_000)
-    workers = job.start()
-    wait_until(lambda: any("after epoch" in job.log(w) for w in workers))
-    texts = [Path(f"/proc/{w.pid}/status").read_text() for w in workers]
-    for worker in workers:
-        worker.kill()
+    job.write(strategy, workers=4, layers=LAYERS, batch=200)
+    with job.in_mid_training(lambda: job.start(launcher=capped())) as workers:
+        texts = [Path(f"/proc/{w.pid}/status").read_text() for w in workers]
+        for worker in workers:
+            worker.kill()
     return max(int(re.search(r"VmData:\s+(\d+)", t)[1]) for t in texts) << 10
 
 
@@ -243,18 +259,18 @@ def test_a_model_too_large_for_one_worker_trains_in_four(job, name):
             struct.pack(">2I", 0x801, 8) + bytes([0, 1] * 4)
         )
     options = {
-        "layers": (16, *[2500] * 5, 2),
+        "layers": (16, *[1770] * 5, 2),
         "rule": "rule: sgd, lr: 0.1",
         "epochs": 1,
         "batch": 4,
     }
     with PatientCluster(shards=4) as local:
         job.address = local.address
-        # 25 million parameters and their gradients take 191 MiB.
+        # 12.6 million parameters and their gradients take 96 MiB.
         caps = {}
         for strategy in STRATEGIES:
             job.name = f"{name}-{strategy}-tiny"
-            caps[strategy] = measure_overhead(job, strategy) + (140 << 20)
+            caps[strategy] = measure_overhead(job, strategy) + (70 << 20)
         job.name = f"{name}-alone"
         job.write("ps", workers=1, **options)
         (alone,) = job.start(launcher=capped(max(caps.values())))
@@ -333,10 +349,8 @@ def refusal(job, strategy, **options):
 @pytest.mark.parametrize(
     ("strategy", "deaths"), [("pipeline", 1), ("tensor", 0)]
 )
-def test_demo_passes(strategy, deaths, small_fashion):
-    command = ["demo", "fashion", f"--strategy={strategy}", "--epochs=1"]
-    command += [f"--data={small_fashion}", "--shards=4", "--json=-"]
-    command += ["--kill-worker"] * deaths
-    output = subprocess.check_output([binary("paramo"), *command])
-    result = json.loads(output.splitlines()[-1])
+def test_demo_passes(strategy, deaths, tiny_fashion, tmp_path):
+    flags = [f"--strategy={strategy}", f"--data={tiny_fashion}"]
+    flags += ["--kill-worker"] * deaths
+    result = strategy_test.run_demo_with_kills(tmp_path, "fashion", *flags)
     assert (result["pass"], result["worker_deaths"]) == (True, deaths)

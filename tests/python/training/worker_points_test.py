@@ -19,6 +19,7 @@ def kill_at(job, point):
     job.write(
         "allreduce" if activity in ("allreduce", "save") else "ps",
         epochs=2,
+        batch=96,  # 11 steps in an epoch
         workers=2 if activity == "allreduce" else 1,
         checkpoint_steps=2,
     )
