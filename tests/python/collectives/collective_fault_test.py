@@ -3,10 +3,10 @@
 import os
 import random
 import signal
-import sys
 from pathlib import Path
 
 import pytest
+from support.forked_python import FORKED_PYTHON
 from support.processes import freeze, spawn
 from support.storage_cluster import StorageCluster
 from support.waiting import TIMEOUT, wait_until
@@ -18,7 +18,7 @@ class Members:
     def __init__(self, address, directory):
         self.directory = directory
         self.command = [
-            sys.executable,
+            *FORKED_PYTHON,
             Path(__file__).with_name("collective_member.py"),
             address,
             "faults",
@@ -30,8 +30,12 @@ class Members:
 
     def start(self):
         path = self.directory / f"member-{len(self.outputs)}"
-        self.running.append(spawn(self.command, log=path, stderr=None))
+        command = [*self.command, path.with_suffix(".pid")]
+        self.running.append(spawn(command, log=path, stderr=None))
         self.outputs[self.running[-1]] = path
+
+    def pid(self, member):
+        return int(self.outputs[member].with_suffix(".pid").read_text())
 
     def last_lines(self):
         return {
@@ -93,15 +97,12 @@ def test_state_survives_faults_in_random_order(servers, members):
         victim = members.running.pop(rng.randrange(3))
         if fault == "coordinator":
             servers.kill("coordinator")
-        victim.send_signal(
-            {"stop": signal.SIGSTOP, "interrupt": signal.SIGINT}.get(
-                fault, signal.SIGKILL
-            )
-        )
+        signals = {"stop": signal.SIGSTOP, "interrupt": signal.SIGINT}
+        os.kill(members.pid(victim), signals.get(fault, signal.SIGKILL))
         servers.start()
         members.await_generation()
         if fault == "stop":
-            victim.send_signal(signal.SIGCONT)
+            os.kill(members.pid(victim), signal.SIGCONT)
             members.running.append(victim)
         else:
             members.start()
@@ -111,7 +112,7 @@ def test_state_survives_faults_in_random_order(servers, members):
 
 def test_ctrl_c_ends_a_wait_that_nothing_else_can(servers, members):
     servers.kill("coordinator")
-    freeze(members.running[0].pid)
+    freeze(members.pid(members.running[0]))
     for member in members.running[1:]:
-        member.send_signal(signal.SIGINT)
+        os.kill(members.pid(member), signal.SIGINT)
         assert member.wait(TIMEOUT) == -signal.SIGINT

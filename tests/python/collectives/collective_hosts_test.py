@@ -1,14 +1,15 @@
 """The addresses that the members of a group choose on several hosts."""
 
+import contextlib
 import json
+import shutil
 import subprocess
-import sys
 
 import numpy as np
 import pytest
-from support.processes import PIPED, finish
-from transport.network_test import BY_IP, start_coordinator
-from transport.network_test import network as network
+from support.private_network import Network
+from support.processes import finish
+from transport.network_test import BY_IP, start_coordinator, start_python
 
 import paramo
 from paramo.local import binary
@@ -17,7 +18,7 @@ MEMBER = """
 import json, sys, numpy, paramo
 options = json.loads(sys.argv[2])
 with paramo.connect(sys.argv[1]) as cluster:
-    with cluster.group("g", 2, min_size=2, lease=60, **options) as group:
+    with cluster.group(size=2, min_size=2, lease=60, **options) as group:
         print(group.all_reduce(numpy.ones(1))[0], flush=True)
         sys.stdin.read()
 """
@@ -31,9 +32,19 @@ with paramo.Gossip("g", model, 2, **json.loads(sys.argv[2])) as peer:
 SEVERAL = "198.51.100.2", "192.0.2.2", "203.0.113.2"
 
 
-def start(host, program, argument, **options):
-    command = sys.executable, "-c", program, argument, json.dumps(options)
-    return host.start(*command, stdin=subprocess.PIPE, **PIPED)
+@pytest.fixture
+def start(network, processes):
+    """Starts a program that ends with the test."""
+
+    def run(host, program, argument, **options):
+        pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
+        arguments = argument, json.dumps(options)
+        process = start_python(network, host, program, *arguments, **pipes)
+        processes.enter_context(process)
+        processes.callback(process.kill)
+        return process
+
+    return run
 
 
 def listening(host):
@@ -42,7 +53,17 @@ def listening(host):
     return {line.split()[3].rpartition(":")[0] for line in lines}
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
+def network(tmp_path_factory):
+    if subprocess.call(["unshare", "--net", "--mount", "true"]) != 0:
+        pytest.skip("creating network namespaces needs root")
+    if not shutil.which("dnsmasq"):
+        pytest.skip("dnsmasq is not installed")
+    with contextlib.ExitStack() as stack:
+        yield Network(tmp_path_factory.mktemp("network"), stack)
+
+
+@pytest.fixture(scope="module")
 def hosts(network):
     """The first has the cluster, and both have several addresses."""
     first = network.add_host("198.51.100.1", "192.0.2.1")
@@ -51,34 +72,45 @@ def hosts(network):
     return first, network.add_host(*SEVERAL)
 
 
-def test_members_listen_on_the_route_to_the_cluster(hosts):
+def test_members_listen_on_the_route_to_the_cluster(hosts, start, name):
     members = [
-        start(host, MEMBER, address, insecure_listen=True)
+        start(host, MEMBER, address, name=name, insecure_listen=True)
         for host, address in zip(hosts, ["localhost:7700", BY_IP], strict=True)
     ]
     assert [x.stdout.readline() for x in members] == ["2.0\n"] * 2
     assert listening(hosts[1]) == {"192.0.2.2"}
+    for member in members:  # the next test must not see their sockets
+        finish(member)
 
 
-def test_without_consent_members_stay_on_loopback(hosts):
-    members = [start(hosts[1], MEMBER, BY_IP) for _ in range(2)]
+def test_without_consent_members_stay_on_loopback(hosts, start, name):
+    members = [start(hosts[1], MEMBER, BY_IP, name=name) for _ in range(2)]
     assert [x.stdout.readline() for x in members] == ["2.0\n"] * 2
     assert listening(hosts[1]) == {"127.0.0.1"}
+    for member in members:
+        finish(member)
 
 
-def test_without_consent_a_member_elsewhere_is_told_what_to_pass(hosts):
-    members = [start(x, MEMBER, BY_IP, rank=i) for i, x in enumerate(hosts)]
+def test_without_consent_a_member_elsewhere_is_told_what_to_pass(
+    hosts, start, name
+):
+    members = [
+        start(host, MEMBER, BY_IP, name=name, rank=rank)
+        for rank, host in enumerate(hosts)
+    ]
     error = finish(members[1], status=1)[1]
     assert "tls_dir=" in error and "insecure_listen=True" in error
     assert "--" not in error
 
 
-def test_a_gossip_peer_listens_on_the_route_to_its_seeds(network, tmp_path):
+def test_a_gossip_peer_listens_on_the_route_to_its_seeds(
+    hosts, start, tmp_path
+):
     certs, seed = tmp_path / "certs", "192.0.2.1:7000"
     subprocess.run([binary("paramo"), "certs", "init", certs], check=True)
     tls = {"tls_dir": f"{certs}/trainer"}
-    start(network.add_host("192.0.2.1"), PEER, "0", listen=seed, **tls)
-    peer = start(network.add_host(*SEVERAL), PEER, "4", seeds=seed, **tls)
+    start(hosts[0], PEER, "0", listen=seed, **tls)
+    peer = start(hosts[1], PEER, "4", seeds=seed, **tls)
     address, value = finish(peer)[0].split()
     assert address.startswith("192.0.2.2:") and value == "2.0"
 

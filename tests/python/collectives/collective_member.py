@@ -1,16 +1,19 @@
 """A group member that trains until a file appears. Prints each generation.
 
-Usage: collective_member.py ADDRESS GROUP STOP_FILE
+Usage: collective_member.py ADDRESS GROUP STOP_FILE PID_FILE
 """
 
 import os
 import sys
+import time
 
 import numpy as np
 
 import paramo
 
-address, name, stop_file = sys.argv[1:]
+address, name, stop_file, pid_file = sys.argv[1:]
+with open(pid_file, "w") as file:
+    print(os.getpid(), file=file)
 weights, moments = np.zeros(300_001), np.zeros(3, np.int64)
 with (
     paramo.connect(address) as cluster,
@@ -35,4 +38,6 @@ with (
         if printed != group.generation:
             printed = group.generation
             print(group.generation, group.size, step, flush=True)
+        if group.size < 3:  # only a complete group gets a fault
+            time.sleep(0.1)
 print(step)

@@ -1,6 +1,7 @@
 """Gossip under deaths, partitions and malformed messages."""
 
 import contextlib
+import functools
 import json
 import os
 import random
@@ -8,18 +9,20 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
 from pathlib import Path
 
 import numpy as np
 import pytest
 from gossip_support import Peers
+from support.forked_python import FORKED_PYTHON
 from support.processes import freeze, started
 from support.waiting import wait_until
 from transport.network_test import network as network
+from transport.network_test import start_python
 
 SEED = int(os.environ.get("PARAMO_SEED", 1))
 HELLO, SHARE = 0, 5
+PEER = Path(__file__).with_name("gossip_peer.py").read_text()
 modes = pytest.mark.parametrize("asynchronous", [False, True])
 
 
@@ -31,15 +34,10 @@ def stack():
 
 class Peer:
     def __init__(self, start, **options):
-        self.process = start(
-            sys.executable,
-            Path(__file__).with_name("gossip_peer.py"),
-            json.dumps(options),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        self.address = self.process.stdout.readline().strip()
+        """`start` takes a program's text, its argument and `stdin`."""
+        self.process = start(PEER, json.dumps(options), stdin=subprocess.PIPE)
+        self.address, pid = self.process.stdout.readline().split()
+        self.pid = int(pid)
 
     def add(self, amount=0):
         print(amount, file=self.process.stdin, flush=True)
@@ -66,7 +64,7 @@ def test_partition_is_reported_and_heals(network, capfd, asynchronous):
     hosts = [network.add_host(f"192.0.2.{i}") for i in (1, 2)]
     peers = [
         Peer(
-            host.start,
+            functools.partial(start_python, network, host),
             size=4,
             seeds="192.0.2.1:7000",
             listen=f"0.0.0.0:{port}",
@@ -96,7 +94,7 @@ def test_peers_with_different_views_keep_mixing(network):
     hosts[1].ip("route add blackhole 192.0.2.3")
     peers = [
         Peer(
-            host.start,
+            functools.partial(start_python, network, host),
             size=3,
             seeds="192.0.2.1:7000",
             listen="0.0.0.0:7000",
@@ -114,7 +112,7 @@ def test_one_link_between_two_sides_carries_both_models(network):
     hosts = [network.add_host(f"192.0.2.{i + 1}") for i in range(4)]
     peers = [
         Peer(
-            host.start,
+            functools.partial(start_python, network, host),
             size=4,
             seeds="192.0.2.1:7000",
             listen="0.0.0.0:7000",
@@ -149,7 +147,9 @@ def test_survivors_agree_after_random_faults(stack, asynchronous):
     topology = choices.choice(["ring", "exponential"])
     peers = []
 
-    def start(*command, **options):
+    def start(*program, **options):
+        options |= {"stdout": subprocess.PIPE, "text": True}
+        command = [*FORKED_PYTHON, "-c", *program]
         return stack.enter_context(started(command, **options))
 
     for fault in choices.sample(["kill", "leave", "pause"], 3):
@@ -169,13 +169,13 @@ def test_survivors_agree_after_random_faults(stack, asynchronous):
         if fault == "leave":
             victim.process.stdin.close()
         elif fault == "kill":
-            victim.process.kill()
+            os.kill(victim.pid, signal.SIGKILL)
         else:
-            freeze(victim.process.pid)
+            freeze(victim.pid)
         reported = consensus(peers)["unreachable"]
         assert (victim.address in reported) == (fault != "leave")
         if fault == "pause":
-            victim.process.send_signal(signal.SIGCONT)
+            os.kill(victim.pid, signal.SIGCONT)
             peers.append(victim)
         gain = 3 if asynchronous else 1  # push-sum divides by a weight >= 1/3
         assert -1e-3 < consensus(peers)["value"] - before < gain + 1e-3

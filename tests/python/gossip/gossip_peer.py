@@ -5,6 +5,7 @@ and answered with the peer's state.
 """
 
 import json
+import os
 import select
 import sys
 
@@ -16,7 +17,7 @@ model = np.zeros(1000, "f4")
 peer = paramo.Gossip(
     "test", model, failure_timeout=1, **json.loads(sys.argv[1])
 )
-print(peer.address, flush=True)
+print(peer.address, os.getpid(), flush=True)
 with peer:
     while True:
         peer.mix()

@@ -1,14 +1,17 @@
 """Jobs whose worker processes are killed and started again."""
 
+import os
 import random
 import signal
-import sys
 
 import numpy as np
 import pytest
 from support.combinations import covering
+from support.fault_points import FaultPoints
+from support.forked_python import FORKED_PYTHON
 from support.jobs import summary
 from support.processes import PIPED, finish
+from support.storage_cluster import CLI_PERIOD
 from support.waiting import TIMEOUT, wait_until
 
 from paramo.local import binary
@@ -43,7 +46,7 @@ optimizer: {{rule: adagrad, lr: 0.1}}
 
 @pytest.fixture
 def start(processes):
-    return lambda *command: processes.start(command, **PIPED)
+    return lambda *command, **more: processes.start(command, **PIPED, **more)
 
 
 def output_of(process):
@@ -55,14 +58,15 @@ def output_of(process):
 def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
                                         at_once):
     """With (4, 3), rank 0 has an acknowledged step in the open round."""
-    command = [sys.executable, "-c", WORKER, address, name]
+    command = [*FORKED_PYTHON, "-c", WORKER, address, name]
     workers = [start(*command, *stop_at) for _ in range(2)]
     for worker in workers:
         assert worker.stdout.readline() == "paused\n"
     for worker in workers:
         worker.kill()
     if not at_once:
-        wait_until(lambda: summary(address, name)["phase"] == "waiting")
+        wait_until(lambda: summary(address, name)["phase"] == "waiting",
+                   CLI_PERIOD)
 
     workers = [start(*command) for _ in range(2)]
     assert [output_of(worker) for worker in workers] == ["8\n", "8\n"]
@@ -75,14 +79,15 @@ def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
 
 @pytest.mark.leases_expire
 def test_a_worker_declared_dead_is_told_when_it_leaves(address, name, start):
-    worker = start(sys.executable, "-c", f"""
-import signal, paramo
+    worker = start(*FORKED_PYTHON, "-c", f"""
+import os, signal, paramo
+print(os.getpid(), flush=True)
 with paramo.connect("{address}").job("{name}", workers=2) as job:
     job.clock()
     signal.raise_signal(signal.SIGSTOP)
 """)
-    wait_until(lambda: summary(address, name).get("deaths"))
-    worker.send_signal(signal.SIGCONT)
+    wait_until(lambda: summary(address, name).get("deaths"), CLI_PERIOD)
+    os.kill(int(worker.stdout.readline()), signal.SIGCONT)
     assert "were discarded" in worker.communicate(timeout=TIMEOUT)[1]
     assert worker.returncode == 1
 
@@ -93,14 +98,18 @@ def test_sigterm_is_no_success_and_the_job_resumes(address, name, start,
     data = tmp_path / "data.svm"
     data.write_text("".join(
         f"{rng.randrange(2)} {rng.randint(1, 9)}:1 {rng.randint(10, 19)}:1\n"
-        for _ in range(1000)))
+        for _ in range(100)))
     job_file = tmp_path / "job.yaml"
     job_file.write_text(JOB_FILE.format(name=name, data=data))
     command = [binary("paramo-worker"), "--job", job_file]
 
-    worker = start(*command, "--address", address, "--slow-factor", 1000)
-    assert any("after epoch 1" in line for line in worker.stderr)
-    worker.terminate()
+    # An epoch has 25 steps.
+    with (FaultPoints() as faults,
+          faults.hold("worker.pull.after", allowed=35) as hold):
+        worker = start(*command, "--address", address,
+                       env=os.environ | faults.environment)
+        hold.wait()
+        worker.terminate()
     assert "stopped by a signal" in worker.communicate(timeout=TIMEOUT)[1]
     assert worker.returncode == 1
     assert summary(address, name)["phase"] == "waiting"
