@@ -8,6 +8,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support import young_cluster
 
 torch = pytest.importorskip("torch")
 
@@ -38,6 +39,7 @@ from paramo.torch import (  # noqa: E402
 torch.set_num_threads(1)
 pytestmark = pytest.mark.filterwarnings("error::paramo.torch.DifferenceWarning")
 both = pytest.mark.parametrize("hybrid", [False, True])
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.fixture

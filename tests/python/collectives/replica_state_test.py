@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import copy
+import sys
 import threading
 import warnings
 
 import pytest
+from support import young_cluster
 
 torch = pytest.importorskip("torch")
 
@@ -32,6 +34,7 @@ from paramo.torch import attach, distribute, replicate  # noqa: E402
 
 torch.set_num_threads(1)
 placements = pytest.mark.parametrize("dense", ["servers", "allreduce", None])
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.fixture
@@ -289,8 +292,11 @@ def test_a_scheduler_is_at_the_models_step_after_a_kill(
 
 
 def quiet_import(module):
-    with warnings.catch_warnings():
+    """Hides large optional dependencies that these tests do not use."""
+    with warnings.catch_warnings(), pytest.MonkeyPatch.context() as patch:
         warnings.simplefilter("ignore")
+        for unused in {"scipy", "transformers"} - sys.modules.keys():
+            patch.setitem(sys.modules, unused, None)
         return pytest.importorskip(module)
 
 

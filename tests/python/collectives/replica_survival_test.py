@@ -6,6 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.combinations import covering
 from support.relay import Relay
 from support.waiting import wait_until
 
@@ -176,8 +177,7 @@ def lose_next_trailer(optimizer):
 
 
 @pytest.mark.leases_expire
-@pytest.mark.parametrize("freezes", [True, False])
-@pytest.mark.parametrize("order", ["dg", "gd", "dddg"])
+@covering(order=["dg", "gd", "dddg"], freezes=[False, True])
 def test_a_worker_of_two_runs_is_replaced(address, name, order, freezes):
     history = []  # of worker 0: the model, its step, and the contributors
 

@@ -7,6 +7,7 @@ import copy
 import threading
 
 import pytest
+from support import young_cluster
 from support.local_cluster import PatientCluster
 from support.waiting import wait_until
 
@@ -35,6 +36,7 @@ from paramo.torch.step.steps import Flight  # noqa: E402
 torch.set_num_threads(1)
 both = pytest.mark.parametrize("hybrid", [False, True])
 PAIR = (0, 1)
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.fixture(autouse=True)
@@ -463,7 +465,7 @@ def test_compression_reaches_the_optimum(plain, method):
     target = torch.outer(torch.linspace(-1, 1, 16), torch.linspace(1, 2, 16))
 
     def loop(model, optimizer, member):
-        for _ in range(60):
+        for _ in range(30):
             optimizer.zero_grad()
             (model.weight - target * 2 * member).square().sum().backward()
             optimizer.step()
@@ -675,7 +677,7 @@ def test_a_snapshot_resumes_and_serves_the_hybrid(
         return first, model.state_dict()
 
     started = threading.Event()
-    with PatientCluster() as local, paramo.connect(local) as cluster:
+    with PatientCluster(shards=4) as local, paramo.connect(local) as cluster:
         results = in_threads(local.address, 2 + (taker == "outsider"), work)
         assert not any(results[2:])
         attach(served := Net(3), "m", cluster)

@@ -1,5 +1,6 @@
 """Federations under killed processes, rollbacks, TLS and a memory limit."""
 
+import errno
 import os
 import random
 import sys
@@ -50,13 +51,27 @@ def test_a_secure_round_survives_a_dropout_and_a_kill_in_every_phase(nodes):
         assert sorted(run.trained) == list(range(3, 11))
 
 
+def written_parts(path):
+    """Skips the holes of a preallocated file."""
+    parts, end = [], 0
+    with open(path, "rb", buffering=0) as file:
+        while True:
+            try:
+                start = file.seek(end, os.SEEK_DATA)
+            except OSError as error:
+                assert error.errno == errno.ENXIO  # no further data
+                return parts
+            end = file.seek(start, os.SEEK_HOLE)
+            parts.append(os.pread(file.fileno(), end - start, start))
+
+
 def test_no_file_of_the_cluster_has_an_unmasked_update(nodes):
     def stored(*samples):
         nodes.kill()
-        files = [path.read_bytes().rstrip(b"\0")
-                 for path in nodes.root.rglob("*") if path.is_file()]
-        return any(sample.tobytes() in file
-                   for file in files for sample in samples)
+        parts = [part for path in nodes.root.rglob("*") if path.is_file()
+                 for part in written_parts(path)]
+        return any(sample.tobytes() in part
+                   for part in parts for sample in samples)
 
     updates = random_updates(3, 8).astype(np.float32)
     # The scale is 2^23, the last power of two below 2^29 / (16 x 3).

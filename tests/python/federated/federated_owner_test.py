@@ -10,11 +10,14 @@ import numpy as np
 import pytest
 from federated_support import Sites
 from numpy.testing import assert_array_equal
+from support import young_cluster
 from support.tls import call
 from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary
+
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 def test_wait_names_missing_sites_and_times_out(address, name):

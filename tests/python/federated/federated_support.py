@@ -49,7 +49,7 @@ class Sites(contextlib.ExitStack):
             self.step(wait=0)
             return self.owner.describe().state in ("done", "budget_spent")
 
-        wait_until(finished, period=0.002)
+        wait_until(finished)
         return self.owner.describe()
 
     @property

@@ -7,12 +7,15 @@ import numpy as np
 import pytest
 from federated_support import Sites, random_updates
 from numpy.testing import assert_allclose, assert_array_equal
+from support import young_cluster
 from support.waiting import wait_until
 
 import paramo
 from paramo.federated import dirichlet_partition, shard_partition
 
 PRIVACY = {"clip": 1, "noise": 2, "epsilon": 4.5}
+
+young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.mark.parametrize("secure", [False, True])

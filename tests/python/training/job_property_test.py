@@ -14,8 +14,17 @@ from support.jobs import add_one, counters, run_workers, summary
 
 import paramo
 
-SEEDS = range(int(os.environ.get("PARAMO_JOB_SEEDS", "30")))
 Step = collections.namedtuple("Step", "key clock dropped")
+
+
+def seeds(*chosen):
+    """The `chosen` seeds combine each policy with each way of leaving that
+    occurs among the first 30. By default, the others are left to soak."""
+    if count := os.environ.get("PARAMO_JOB_SEEDS"):
+        return pytest.mark.parametrize("seed", range(int(count)))
+    return pytest.mark.parametrize("seed", [
+        pytest.param(seed, marks=() if seed in chosen else pytest.mark.soak)
+        for seed in range(30)])
 
 
 class Crash(Exception):
@@ -47,7 +56,7 @@ def check_applied(table, steps, kind):
             assert not step.dropped
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@seeds(0, 1, 2, 4, 6, 9, 11, 13, 15, 16, 22, 23)
 def test_shared_data_is_trained_once(address, cluster, name, seed):
     rng = random.Random(seed)
     workers, batches = rng.randint(1, 4), rng.randint(1, 14)
@@ -84,7 +93,7 @@ def test_shared_data_is_trained_once(address, cluster, name, seed):
     assert summary(address, name)["phase"] == "done"
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@seeds(0, 1, 2, 4, 5, 6, 7, 10, 14, 16, 17, 19, 24, 27, 29)
 def test_uneven_steps_are_applied(address, cluster, name, seed):
     rng = random.Random(seed)
     workers = rng.randint(1, 4)
