@@ -10,7 +10,9 @@ from support.waiting import wait_until
 
 @pytest.fixture(scope="session")
 def ranks(tmp_path_factory):
-    pool = RankPool(tmp_path_factory.mktemp("ranks"), "external_model")
+    # A checkpoint would import the last two in each rank.
+    modules = "external_model", "fsspec", "torch.utils.serialization"
+    pool = RankPool(tmp_path_factory.mktemp("ranks"), *modules)
     yield pool
     pool.close()
 

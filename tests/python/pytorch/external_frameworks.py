@@ -4,6 +4,7 @@ With `kills`, the last rank dies in the second epoch. Otherwise the framework
 resumes from the checkpoint of the first.
 """
 
+import gc
 import os
 
 import accelerate
@@ -13,11 +14,12 @@ import torch
 import transformers
 from external_model import (
     BATCH,
-    EXAMPLES,
-    STEPS,
+    EPOCH,
+    EPOCH_STEPS,
     Net,
     Stack,
     is_last_rank,
+    lease_of,
     loss_of,
     plain_optimizer,
 )
@@ -27,7 +29,8 @@ from torch.utils.data import DataLoader
 from torchrec.optim import clipping, keyed, warmup
 
 Trainer = transformers.Trainer  # that package imports on first use
-KILL_STEP = len(STEPS) + 2
+KILL_STEP = len(EPOCH_STEPS) + 2
+gc.freeze()  # or Accelerate's collections would copy all memory in each fork
 
 
 class Scored(Net):
@@ -56,14 +59,15 @@ def distribute(model, name, kills):
             die()
 
     plain, scheduler = plain_optimizer(model)
-    options = {"name": name, "run": "a", "lease": 0.5, "scheduler": scheduler}
+    options = {"name": name, "run": "a", "scheduler": scheduler}
+    options |= {"lease": lease_of(kills)}
     optimizer = remote.distribute(model, plain, dense="external", **options)
     plain.register_step_post_hook(check)
     return optimizer, scheduler
 
 
 def with_accelerate(address, name, folder, kills):
-    loader = DataLoader(EXAMPLES, as_under_torchrun(address))
+    loader = DataLoader(EPOCH, as_under_torchrun(address))
     accelerator, model = accelerate.Accelerator(cpu=True), Scored()
     run, scheduler = distribute(model, name, kills)
     with run:
@@ -93,7 +97,7 @@ def with_transformers(address, name, folder, kills):
         disable_tqdm=True,
     )
     optimizer, scheduler = distribute(model := Scored(), name, kills)
-    data = [{"ids": ids} for ids in EXAMPLES]
+    data = [{"ids": ids} for ids in EPOCH]
     trainer = Trainer(
         model, arguments, train_dataset=data, optimizers=(optimizer, scheduler)
     )
@@ -125,7 +129,7 @@ class Module(lightning.LightningModule):
 
 def with_lightning(address, name, folder, kills):
     batch, size = as_under_torchrun(address), distributed.get_world_size()
-    sampler = torch.utils.data.DistributedSampler(EXAMPLES, shuffle=False)
+    sampler = torch.utils.data.DistributedSampler(EPOCH, shuffle=False)
     trainer = lightning.Trainer(
         max_epochs=2,
         accelerator="cpu",
@@ -133,9 +137,10 @@ def with_lightning(address, name, folder, kills):
         strategy="ddp",
         logger=False,
         enable_progress_bar=False,
+        enable_model_summary=False,
         callbacks=[lightning.callbacks.ModelCheckpoint(folder, "saved")],
     )
-    loader = DataLoader(EXAMPLES, batch, sampler=sampler)
+    loader = DataLoader(EPOCH, batch, sampler=sampler)
     path = None if kills else folder / "saved.ckpt"
     trainer.fit(Module(name, kills), loader, ckpt_path=path)
 
@@ -168,10 +173,11 @@ def torchrec_optimizer(model):
 def with_torchrec(address, name, folder, kills):
     """Its optimizers are around FSDP2's parameters, and then around DDP's."""
     kind, make = "fsdp" if kills else "ddp", torchrec_optimizer
-    with Stack(kind, address, name, make=make, run="a") as run:
+    options = {"run": "a", "lease": lease_of(kills)}
+    with Stack(kind, address, name, make, **options) as run:
         optimizer = run.optimizer
         run.save(folder / "start") if kills else run.load(folder / "saved")
-        for ids in (STEPS * 2)[optimizer.steps :]:
+        for ids in (EPOCH_STEPS * 2)[optimizer.steps :]:
             if kills and optimizer.steps == KILL_STEP and is_last_rank():
                 die()
             run.step(run.own(ids))
@@ -181,7 +187,7 @@ def with_torchrec(address, name, folder, kills):
 
 def plain_torchrec():
     optimizer, _ = torchrec_optimizer(model := Net())
-    for ids in STEPS * 2:
+    for ids in EPOCH_STEPS * 2:
         optimizer.zero_grad()
         loss_of(model(ids=ids)).backward()
         optimizer.step()

@@ -21,6 +21,8 @@ EXAMPLES = torch.randint(
     ROWS, (48, 4), generator=torch.Generator().manual_seed(0)
 )
 STEPS = EXAMPLES.split(BATCH)
+EPOCH = EXAMPLES[: 4 * BATCH]  # of the runs that take two epochs
+EPOCH_STEPS = EPOCH.split(BATCH)
 
 
 class Net(nn.Module):
@@ -44,6 +46,11 @@ class Net(nn.Module):
 
 def loss_of(scores, _=None):
     return (scores.float().sum(1) - 1).square().mean()
+
+
+def lease_of(kills):
+    """Only a run that is killed needs its leases to expire."""
+    return 0.5 if kills else 60
 
 
 def is_last_rank():
@@ -101,7 +108,7 @@ class Stack(contextlib.ExitStack):
         self._shard(distributed.get_world_size())
         self.plain, self.scheduler = make(self.model)
         self.cluster = self.enter_context(paramo.connect(address))
-        options = {"tables": ["items"], "lease": 0.5, **options}
+        options = {"tables": ["items"], "lease": 60, **options}
         self.optimizer = remote.distribute(
             self.model,
             self.plain,
@@ -114,10 +121,10 @@ class Stack(contextlib.ExitStack):
         self.push(self.optimizer)
         self._wrap()
 
-    def loader(self, batch=BATCH):
+    def loader(self, batch=BATCH, examples=EXAMPLES):
         size = self.optimizer.size
-        sampler = remote.Sampler(EXAMPLES, batch // size, shuffle=False)
-        return DataLoader(EXAMPLES, batch_sampler=sampler)
+        sampler = remote.Sampler(examples, batch // size, shuffle=False)
+        return DataLoader(examples, batch_sampler=sampler)
 
     def own(self, ids):
         return ids.chunk(self.optimizer.size)[self.optimizer.rank]
@@ -168,18 +175,21 @@ class Stack(contextlib.ExitStack):
 
     def _shard(self, size):
         model, kind = self.model, self.kind
-        grid = distributed.init_device_mesh(
-            "cpu", (size // 2, 2), mesh_dim_names=("outer", "inner")
-        )
-        mesh = grid if kind.startswith("hsdp") else grid["outer"]
+        if kind.startswith("ddp"):
+            return
+        if kind.startswith("fsdp"):
+            mesh = distributed.init_device_mesh("cpu", (size,))
+        else:
+            self._grid = grid = distributed.init_device_mesh(
+                "cpu", (size // 2, 2), mesh_dim_names=("outer", "inner")
+            )
+            mesh = grid if kind.startswith("hsdp") else grid["outer"]
         if kind == "tp":
             plan = {
                 "0": parallel.ColwiseParallel(),
                 "2": parallel.RowwiseParallel(),
             }
             parallel.parallelize_module(model.body, grid["inner"], plan)
-        elif kind.startswith("fsdp"):
-            mesh = distributed.init_device_mesh("cpu", (size,))
         elif self.is_pipelined and grid["inner"].get_local_rank():
             model.body = None
             model.items = model.items if model.is_tied else None
@@ -189,20 +199,19 @@ class Stack(contextlib.ExitStack):
             model.body = checkpoint_wrapper.checkpoint_wrapper(model.body)
             fully_shard(model.body, mesh=mesh)
             fully_shard(model.head, mesh=mesh)
-        elif kind.endswith("sdp") or (size > 2 and not kind.startswith("ddp")):
+        elif kind.endswith("sdp") or size > 2:
             tables = {model.items.weight} if model.items else set()
             fully_shard(model, mesh=mesh, ignored_params=tables)
-        self._grid = grid
 
     def _wrap(self):
-        model, grid = self.model, self._grid
+        model = self.model
         if self.kind == "ddp":
             self.module = DistributedDataParallel(model)
         elif self.kind == "ddp-dense":
             model.body = DistributedDataParallel(model.body)
             model.head = DistributedDataParallel(model.head)
         elif self.is_pipelined:
-            index, group = grid["inner"].get_local_rank(), grid.get_group(1)
+            index, group = self._grid.get_local_rank(1), self._grid.get_group(1)
             stage = pipelining.PipelineStage(
                 model, index, 2, torch.device("cpu"), group=group
             )

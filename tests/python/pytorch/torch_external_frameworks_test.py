@@ -6,7 +6,11 @@ import pytest
 from support.rank_pool import RankPool
 
 torch = pytest.importorskip("torch")
-from external_model import STEPS, one_process, stored_weights  # noqa: E402
+from external_model import (  # noqa: E402
+    EPOCH_STEPS,
+    one_process,
+    stored_weights,
+)
 
 pytest_plugins = ["external_fixtures"]
 
@@ -14,7 +18,9 @@ pytest_plugins = ["external_fixtures"]
 @pytest.fixture
 def fresh_ranks(tmp_path_factory):
     """The frameworks keep their ranks in global variables."""
-    pool = RankPool(tmp_path_factory.mktemp("ranks"), "external_frameworks")
+    # Accelerate would import the first one in each rank.
+    modules = "torchdata.stateful_dataloader", "external_frameworks"
+    pool = RankPool(tmp_path_factory.mktemp("ranks"), *modules)
     yield pool
     pool.close()
 
@@ -48,7 +54,7 @@ def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
 ):  # fmt: skip
     call = train, framework, address, name, tmp_path
     kill_and_restart(fresh_ranks, before, after, *call)
-    expected = dict(one_process(STEPS * 2))
+    expected = dict(one_process(EPOCH_STEPS * 2))
     if framework == "torchrec":
         expected = dict(*fresh_ranks.run(1, plain_torchrec))
     torch.testing.assert_close(stored_weights(address, name), expected)

@@ -60,7 +60,9 @@ def train_days(kind, address, name, folder):
     return weights
 
 
-@pytest.mark.parametrize("kind", ["ddp", "fsdp"])
+@pytest.mark.parametrize(
+    "kind", [pytest.param("ddp", marks=pytest.mark.soak), "fsdp"]
+)
 def test_a_new_run_starts_from_the_checkpoint_of_the_last(
     ranks, address, cluster, name, tmp_path, kind
 ):
@@ -330,7 +332,7 @@ def test_no_batch_is_repeated_while_a_worker_has_more(ranks, address, name):
 
 
 def train_with_a_failing_server(address, name, victim):
-    with Stack("fsdp", address, name, lease=60) as run:
+    with Stack("fsdp", address, name) as run:
         for ids in run.optimizer.batches(run.optimizer.prefetch(run.loader())):
             if run.optimizer.steps == 2 and run.optimizer.rank:
                 os.kill(victim, signal.SIGKILL)

@@ -50,7 +50,10 @@ def accumulate(kind, address, name):
         return run.weights()
 
 
-@pytest.mark.parametrize(("kind", "size"), [("ddp", 2), ("tp", 4)])
+@pytest.mark.parametrize(
+    ("kind", "size"),
+    [("ddp", 2), pytest.param("tp", 4, marks=pytest.mark.soak)],
+)
 def test_accumulation_equals_one_process(ranks, address, name, kind, size):
     results = ranks.run(size, accumulate, kind, address, name)
     assert_all_equal(results, one_process(STEPS))
@@ -81,8 +84,9 @@ def test_autocast_equals_one_process(ranks, address, name):
 
 
 def compiled(kind, address, name):
+    backend = "aot_eager_default_partitioner"  # the other one imports Inductor
     with Stack(kind, address, name) as run:
-        run.module = torch.compile(run.module, backend="aot_eager")
+        run.module = torch.compile(run.module, backend=backend)
         for ids in run.optimizer.prefetch(list(map(run.own, STEPS))):
             run.step(ids)
         return run.weights()
@@ -241,7 +245,7 @@ def test_no_table_gradient_passes_between_ranks(ranks, address, name):
 def prefetch_on_sharers(address, name):
     with Stack("tp", address, name) as run:
         optimizer, calls = run.optimizer, []
-        loader = optimizer.prefetch(run.loader(2), staleness=1)
+        loader = optimizer.prefetch(run.loader(4), staleness=1)
         for ids in optimizer.batches(loader):
             optimizer.zero_grad()
             before = run.cluster.stats["calls"]
@@ -254,7 +258,7 @@ def prefetch_on_sharers(address, name):
 def test_ranks_that_share_a_batch_prefetch_the_same_rows(ranks, address, name):
     results = ranks.run(2, prefetch_on_sharers, address, name)
     (calls, first), (other_calls, second) = results
-    assert calls == other_calls == [0] * 20
+    assert calls == other_calls == [0] * 8
     assert first["head.weight"].equal(second["head.weight"])
 
 
