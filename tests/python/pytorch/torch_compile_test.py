@@ -30,11 +30,21 @@ class Attention(nn.Module):
         return attend(self.query(x), x, x, is_causal=True)
 
 
-class Recommender(nn.Module):
+class Projection(nn.Linear):
+    """Inductor generates one kernel for it, which reads both inputs."""
+
     def __init__(self):
+        super().__init__(4, 4, bias=False)
+
+    def forward(self, items, times):
+        return super().forward(items + times)
+
+
+class Recommender(nn.Module):
+    def __init__(self, dense=Attention):
         super().__init__()
         self.items, self.times = nn.Embedding(30, 4), nn.Embedding(30, 4)
-        self.dense = Attention()
+        self.dense = dense()
 
     def forward(self, items, times):
         return self.dense(self.items(items), self.times(times))
@@ -93,14 +103,15 @@ def test_inductor_makes_one_graph_for_all_lengths(
     from torch._inductor import config
 
     monkeypatch.setattr(config, "compile_threads", 1)
-    # Setting these up takes longer than compiling the two kernels.
+    # Setting these up takes longer than compiling the kernel.
     monkeypatch.setattr(config, "pattern_matcher", False)
     monkeypatch.setattr(config, "fx_graph_cache", False)
     monkeypatch.setattr(config.cpp, "vec_isa_ok", False)
     monkeypatch.setattr(
         config, "cpp_cache_precompile_headers", False, raising=False
     )
-    model, counter = Recommender(), CompileCounterWithBackend("inductor")
+    model = Recommender(Projection)
+    counter = CompileCounterWithBackend("inductor")
     expected = trained_plainly(model)
     model.dense.compile(backend=counter, fullgraph=True, dynamic=True)
     with paramo.torch.distribute(

@@ -134,7 +134,8 @@ PREFETCHED = {
 
 @covering(setting=list(PREFETCHED), accumulate=[1, 3])
 def test_prefetch_gives_the_same_bits(client, name, setting, accumulate):
-    options, data, results = PREFETCHED[setting], batches(12), []
+    options, results = PREFETCHED[setting], []
+    data = batches(max(6, 3 * accumulate))
     for prefetches in (False, True):
         model = Tables()
         with distributed(model, client, name, **options) as optimizer:
@@ -152,7 +153,9 @@ def test_prefetch_gives_the_same_bits(client, name, setting, accumulate):
         torch.testing.assert_close(results[1], (losses, weights_of(model)))
 
 
-@pytest.mark.parametrize("accumulate", [1, 2])
+@pytest.mark.parametrize(
+    "accumulate", [pytest.param(1, marks=pytest.mark.soak), 2]
+)
 def test_two_workers_get_the_same_bits_through_a_failover(name, accumulate):
     seed = int(os.getenv("PARAMO_SEED") or random.randrange(2**32))
     print("PARAMO_SEED", seed)
@@ -174,7 +177,10 @@ def test_two_workers_get_the_same_bits_through_a_failover(name, accumulate):
             losses = train(model, optimizer, data, accumulate, kill)
             return losses, weights_of(model)
 
-    with paramo.LocalCluster(servers=2) as local, ThreadPoolExecutor() as pool:
+    with (
+        paramo.LocalCluster(servers=2, shards=4) as local,
+        ThreadPoolExecutor() as pool,
+    ):
         runs = [list(pool.map(work, range(2), [x, x])) for x in (0, 1)]
     assert_same_bits(*runs)
 

@@ -31,19 +31,24 @@ young_clusters, address, cluster = young_cluster.FIXTURES
 
 
 @pytest.mark.parametrize("placement", ["servers", "hybrid", "replicate"])
-def test_a_loader_resumes_from_its_state(client, placement):
+def test_a_loader_resumes_from_its_state(client, placement, monkeypatch):
     stateful = pytest.importorskip("torchdata.stateful_dataloader")
+    period = 64  # the default
+    if placement != "servers":  # each step also saves the model
+        period = 8
+        monkeypatch.setattr("paramo.torch.data.loader._STATE_BATCHES", period)
+    count = period + 12
 
     class Examples(torch.utils.data.Dataset):
         def __len__(self):
-            return 100
+            return count
 
         def __getitem__(self, index):
             loaded.append(index)
             return index
 
     taken = []
-    for steps in 1, 70, None:
+    for steps in 1, period + 6, None:
         loaded = []
         loader = stateful.StatefulDataLoader(Examples(), shuffle=True)
         model, optimizer = plain_model(client, f"state-{placement}", placement)
@@ -56,8 +61,9 @@ def test_a_loader_resumes_from_its_state(client, placement):
             step(model, optimizer, ids)
             taken += ids.tolist()
         kill(optimizer)
-    assert sorted(taken) == list(range(100))
-    assert len(loaded) == 100 - 65  # it has stored those of batches 1, 2 and 65
+    assert sorted(taken) == list(range(count))
+    # It has stored the states of batches 1, 2 and period + 1.
+    assert len(loaded) == count - (period + 1)
 
 
 def take_epochs(cluster, name, loader, epochs, placement="servers", steps=None):

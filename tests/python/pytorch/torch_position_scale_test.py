@@ -71,10 +71,13 @@ def join(cluster, name, placement, workers):
 
 
 @pytest.mark.parametrize("placement", ["servers", "replicate"])
-def test_sixteen_workers_store_their_states_without_a_commit(
+def test_many_workers_store_their_states_without_a_commit(
     address, placement, counts, monkeypatch
 ):
-    """Each stores the states after its batches 1 and 3."""
+    """Each stores the states after its batches 1 and 3.
+
+    One call for each worker would exceed the bound.
+    """
 
     def work(cluster, _):
         def costs():
@@ -95,7 +98,7 @@ def test_sixteen_workers_store_their_states_without_a_commit(
         return cost - before
 
     monkeypatch.setattr("paramo.torch.data.loader._STATE_BATCHES", 3)
-    name, workers = f"states{next(numbers)}", 16
+    name, workers = f"states{next(numbers)}", 8
     for cost in in_threads(address, workers, work):
         # It awaits its steps, reads the ledger in up to four calls and the
         # receipts in one, and writes its rows. A group needs only one round.

@@ -93,9 +93,10 @@ def test_any_number_of_workers_continues_one_order(
     address, client, placement, monkeypatch
 ):
     """The second run goes three steps beyond the end of its first lanes."""
-    monkeypatch.setattr("paramo.torch.data.sampler._LANE_BATCHES", 48)
-    program, taken = program_of(placement, examples=360), []
-    for workers, batch, steps in (1, 3, 5), (3, 1, 51), (2, 40, None):
+    monkeypatch.setattr("paramo.torch.data.sampler._LANE_BATCHES", 32)
+    program, taken = program_of(placement, examples=300), []
+    runs = (1, 3, 5), (2, 1, 35), (3, 40, 1), (2, 40, None)
+    for workers, batch, steps in runs:
         program = dataclasses.replace(program, workers=workers, batch=batch)
         taken += interleaved(run(address, program, steps))
     assert taken == order_of(program)
@@ -106,14 +107,14 @@ def test_any_number_of_workers_continues_one_order(
 def test_a_copy_and_a_rollback_have_their_own_position(
     address, client, placement, tmp_path
 ):
-    program = program_of(placement, source="stream", staleness=2)
+    program = program_of(placement, source="stream", staleness=2, examples=29)
     run(address, program, 4)
     before = program.counts(client)
     client.snapshot("early", tmp_path, models=[program.name])
     copy = dataclasses.replace(program, name=f"{program.name}-copy", workers=2)
     client.models.copy(program.name, copy.name)
     for each in program, copy:
-        assert len(interleaved(run(address, each))) == 50 - 12
+        assert len(interleaved(run(address, each))) == 29 - 12
         assert (each.counts(client) == 1).all()
     paramo.torch.continue_run(program.name, client)
     client.restore("early", tmp_path, overwrite=True)
