@@ -6,9 +6,26 @@ import zipfile
 import numpy as np
 import paramo
 import pytest
+from support.local_cluster import PatientCluster
 from support.snapshots import cli, cli_error, rows, run, table_names
 
 safetensors = pytest.importorskip("safetensors")
+
+SUFFIXES = [".safetensors", ".npz"]
+
+
+def mainly(suffix):
+    """For a test of logic that both formats share: only soak runs both."""
+    cases = [pytest.param(x, marks=() if x == suffix else pytest.mark.soak)
+             for x in SUFFIXES]
+    return pytest.mark.parametrize("export", cases, indirect=True)
+
+
+@pytest.fixture(scope="session")
+def local(local_faults):
+    """No test of this file depends on replication."""
+    with PatientCluster(servers=1, shards=2, faults=local_faults) as local:
+        yield local
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +42,7 @@ def history(cluster, tmp_path_factory):
     return store, states
 
 
-@pytest.fixture(params=[".safetensors", ".npz"])
+@pytest.fixture(params=SUFFIXES)
 def export(request, history, tmp_path):
     def export(snapshot, since=None, table="live", store=history[0]):
         path = tmp_path / f"{table}-{since}-{snapshot}{request.param}"
@@ -72,6 +89,7 @@ def test_deltas_apply_only_in_order(cluster, name, history, export):
     assert 11 in rows(table)
 
 
+@mainly(".npz")
 def test_a_full_export_over_other_rows_is_no_base(cluster, name, history,
                                                   export):
     def imported(*versions):
@@ -88,6 +106,7 @@ def test_a_full_export_over_other_rows_is_no_base(cluster, name, history,
     assert rows(cluster.table(name)) == history[1][2]
 
 
+@mainly(".safetensors")
 def test_an_interrupted_import_must_be_repeated(cluster, name, export):
     tls_support = pytest.importorskip("support.tls")
     cli(cluster, "table", "import", name, export("v0"))
@@ -104,6 +123,7 @@ def test_an_interrupted_import_must_be_repeated(cluster, name, export):
     cli(cluster, "table", "import", name, export("v2", "v1"))
 
 
+@mainly(".npz")
 def test_a_reused_snapshot_name_is_another_base(cluster, name, export,
                                                 tmp_path):
     cli(cluster, "table", "import", name, export("v0"))
@@ -114,6 +134,7 @@ def test_a_reused_snapshot_name_is_another_base(cluster, name, export,
         cluster, "table", "import", name, export("v1", "v0", store=store))
 
 
+@mainly(".safetensors")
 def test_exports_without_a_base_still_import(cluster, name, history, export,
                                              tmp_path):
     cli(cluster, "table", "import", name, export("v0"))

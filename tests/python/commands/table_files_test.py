@@ -7,6 +7,8 @@ import zipfile
 import numpy as np
 import paramo
 import pytest
+from support.combinations import covering
+from support.local_cluster import PatientCluster
 from support.snapshots import cli, cli_error, rows, table_names, train
 
 torch = pytest.importorskip("torch")
@@ -44,6 +46,13 @@ def load(path):
         return safe_numpy.load_file(path)
     with np.load(path) as file:
         return dict(file)
+
+
+@pytest.fixture(scope="session")
+def local(local_faults):
+    """No test of this file depends on replication."""
+    with PatientCluster(servers=1, shards=4, faults=local_faults) as local:
+        yield local
 
 
 @pytest.fixture
@@ -153,8 +162,8 @@ def test_sparse_round_trip(cluster, name, tmp_path, suffix, count):
                           arrays["values"])
 
 
-@pytest.mark.parametrize("suffix", [".npz", ".safetensors"])
-@pytest.mark.parametrize("shape", [(7,), (1100, 1001), (5, 30, 41)])
+@covering(suffix=[".npz", ".safetensors"],
+          shape=[(7,), (1100, 1001), (5, 30, 41)])
 def test_dense_round_trip(cluster, name, saved, tmp_path, suffix, shape):
     value = np.random.default_rng(0).standard_normal(shape, np.float32).T
     cli(cluster, "table", "import", name, saved(npz(value=value)))
