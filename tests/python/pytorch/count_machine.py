@@ -54,6 +54,7 @@ class Machine:
         self.workers, self.log, self.snapshots = [], [], []
         self.faults = nodes.faults
         self.tears = 0  # confirmed ones
+        self.steps_max = 12  # between two actions
         self.first_count = 0  # of each example, when the run began
         self.is_dense_exact, self.is_finished = True, False
 
@@ -97,7 +98,7 @@ class Machine:
 
     def train(self):
         """Lets the workers start and take a few steps."""
-        steps = self.random.randint(2, 12)
+        steps = min(self.random.randint(2, 12), self.steps_max)
         first = {x: x.shared.steps for x in self.workers}
         for worker in self.workers:
             worker.allow(steps)
@@ -139,6 +140,9 @@ class Machine:
         """A worker that has not begun to train has no handler yet."""
         for worker in workers:
             worker.send(number)
+        if number != signal.SIGKILL:  # the signal takes effect after a step
+            for worker in self.workers:
+                worker.allow(1)
         for worker in workers:
             status = worker.join()
             assert status in (0, EXPIRED, -number, 128 + number), status

@@ -24,6 +24,9 @@ BALLAST = 100_000  # rows of 256 bytes, so that a push takes many requests
 PARTITIONS = 3
 PUBLISH_STEPS = 12
 EXPIRED = 3  # the exit status of a worker whose job has given up on it
+# Seconds before a step without credit. Each such step waits longer, so that a
+# slow start of a peer uses up little of the run.
+_PAUSE, _PAUSE_MAX = 0.2, 2.0
 _EXPIRY = re.compile(
     "declared dead|a member|was removed|left its job|incarnation"
 )
@@ -177,8 +180,11 @@ class Worker:
 def _work(address, program, shared, fault_directory):
     def before_step(_):
         # Without credit it only slows down, since peers may need its steps.
-        if shared.steps >= shared.credit:
-            time.sleep(0.1)
+        began = time.monotonic()
+        while time.monotonic() < began + min(
+            _PAUSE * (shared.steps + 1 - shared.credit), _PAUSE_MAX
+        ):
+            time.sleep(_PAUSE / 3)
         shared.steps += 1
 
     def note(message, *_):

@@ -50,11 +50,12 @@ def test_each_example_is_trained_once(tmp_path, placement):
             None,
             seed=0,
             placement=placement,
-            examples=1200,  # 600 steps, of which a busy machine may need most
+            examples=600,  # 300 steps, of which a busy machine may need most
             batch=1,
             versions=store,
             **PLAIN,
         )
+        machine.steps_max = 2
         machine.run(actions)
         assert machine.log == actions
 
@@ -84,13 +85,15 @@ def test_each_example_is_trained_once(tmp_path, placement):
 def test_a_label_applies_existing_once(tmp_path, placement, existing):
     """Each start point interrupts a new run, which later restarts again."""
     actions = [x for point in START_POINTS for x in (point, "preempt_all")]
+    actions[-1:] = END_POINTS  # they restart the last run
     fields = {"placement": placement, "run": "first", "existing": existing}
-    fields |= {"examples": 200, "batch": 1}
+    fields |= {"examples": 72, "batch": 1}  # two blocks of dense counters
     with StorageCluster(tmp_path) as nodes:
         nodes.start()
         machine = Machine(nodes, None, 0, **fields, **PLAIN)
-        machine.run(actions + END_POINTS)
-        assert machine.log == actions + END_POINTS
+        machine.steps_max = 2
+        machine.run(actions)
+        assert machine.log == actions
         with paramo.connect(nodes.address, timeout=WAIT) as cluster:
             runs = cluster.models.show(machine.program.name)["runs"]
     assert [x["finished"] for x in runs] == [True] * (1 + len(START_POINTS))

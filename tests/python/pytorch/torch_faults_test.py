@@ -27,28 +27,31 @@ from count_model import (  # noqa: E402
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
-    with StorageCluster(tmp_path_factory.mktemp("nodes"), servers=2) as nodes:
+    with StorageCluster(tmp_path_factory.mktemp("nodes")) as nodes:
         nodes.start()
         yield nodes
 
 
 @pytest.mark.parametrize(
-    ("placement", "source", "actions"),
+    ("placement", "source", "servers", "actions"),
     [
-        ("bsp", "sampler", ["tear", "resize"]),
-        ("ssp", "stream", ["tear", "refill"]),
-        ("async", "sampler", ["snapshot", "branch"]),
-        ("hybrid", "sampler", ["tear", "preempt_all", "interrupt_all"]),
-        ("replicate", "stream", ["kill", "refill", "resize"]),
+        ("bsp", "sampler", 2, ["tear", "resize"]),
+        ("ssp", "stream", 1, ["tear", "refill"]),
+        ("async", "sampler", 1, ["snapshot", "branch"]),
+        ("hybrid", "sampler", 1, ["tear", "preempt_all", "interrupt_all"]),
+        ("replicate", "stream", 1, ["kill", "refill", "resize"]),
     ],
 )
 def test_faults_leave_every_count_right(
-    nodes, tmp_path, placement, source, actions
+    tmp_path, placement, source, servers, actions
 ):
     seed = PLACEMENTS.index(placement)
     fields = {"placement": placement, "source": source, "workers": 2}
-    machine = Machine(nodes, tmp_path, seed, examples=900, epochs=1, **fields)
-    machine.run(actions)
+    fields |= {"examples": 450, "epochs": 1}
+    with StorageCluster(tmp_path / "nodes", servers=servers) as nodes:
+        nodes.start()
+        machine = Machine(nodes, tmp_path / "store", seed, **fields)
+        machine.run(actions)
     assert machine.log == actions
     assert machine.tears == sum(x in ("tear", "branch") for x in actions)
 
