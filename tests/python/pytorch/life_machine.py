@@ -54,10 +54,11 @@ class Machine:
         self.name, self.workers, self.log, self.names = None, [], [], 0
         self.versions, self.runs = VersionActions(self), RunActions(self)
 
-    def run(self, actions, first=()):
-        """Takes the actions named in `first`, and then random ones."""
+    def run(self, actions, first=(), labels=(None, "first")):
+        """Takes the actions named in `first`, and then random ones. The first
+        run has one of `labels`."""
         try:
-            self.create()
+            self.create(self.random.choice(labels))
             for wanted in [*first, *[None] * actions]:
                 own = self.open_actions if self.name else self.idle_actions
                 choices = own() + self.versions.choices() + self.runs.choices()
@@ -87,7 +88,7 @@ class Machine:
             *[self.evaluate, self.freeze, self.unfreeze, self.change_rate],
             *[self.save, self.load, self.close, self.close, self.kill],
             *[self.copy, self.snapshot, self.restore, self.attach],
-            *[self.refresh, self.delete_open],
+            *[self.refresh, self.delete_open, self.switch_prefetch],
         ]
 
     def idle_actions(self):
@@ -95,7 +96,7 @@ class Machine:
             *[self.resume] * 4,
             *[self.reset, self.adapt, self.adapt, self.resume_other_model],
             *[self.copy, self.snapshot, self.restore, self.roll_back],
-            *[self.rename, self.attach, self.refresh],
+            *[self.rename, self.attach, self.refresh, self.switch_saves],
         ]
 
     # Checks
@@ -252,10 +253,14 @@ class Machine:
 
     # Actions
 
-    def create(self):
-        name = self.new_name()
-        label = self.random.choice([None, "first"])
-        self.start_anew(name, f"{self.root}-users", run=label)
+    def create(self, label):
+        self.start_anew(self.new_name(), f"{self.root}-users", run=label)
+
+    def switch_prefetch(self):
+        self.prefetch = not self.prefetch
+
+    def switch_saves(self):
+        self.every = 200 if self.every == 1 else 1
 
     def train(self):
         seeds = [self.seed() for _ in range(self.random.randint(1, 3))]

@@ -12,6 +12,7 @@ import paramo.torch
 ITEMS, DIM = 12, 3
 USERS = torch.tensor([10**15 + 7, -3, 2**40, 99, 5])  # hashed keys
 FREEZABLE = ("items", "first", "norm", "tied", "unused")
+TOLERANCES = {"rtol": 2e-3, "atol": 2e-4}
 
 
 class Net(nn.Module):
@@ -63,14 +64,21 @@ class Net(nn.Module):
             getattr(self, name).requires_grad_(name not in names)
 
 
+def _is_close(found, expected):
+    """Makes the check of `assert_close` at a tenth of its cost."""
+    if isinstance(expected, dict):
+        return found.keys() == expected.keys() and all(
+            _is_close(found[key], x) for key, x in expected.items()
+        )
+    is_alike = (found.shape, found.dtype) == (expected.shape, expected.dtype)
+    return is_alike and torch.allclose(found, expected, **TOLERANCES)
+
+
 def assert_same(found, expected, what):
-    torch.testing.assert_close(
-        found,
-        expected,
-        rtol=2e-3,
-        atol=2e-4,
-        msg=lambda text: f"{what}: {text}",
-    )
+    if not _is_close(found, expected):
+        torch.testing.assert_close(
+            found, expected, **TOLERANCES, msg=lambda text: f"{what}: {text}"
+        )
 
 
 def batch_of(seed, worker):

@@ -71,7 +71,7 @@ def run(cluster, kind, seed, prefix=""):
         return model.state_dict()
 
 
-def check(cluster, release, prefix=""):
+def check(cluster, release, prefix="", resumes=2):
     """Serves and resumes each model, which must match plain PyTorch."""
     for kind in kinds(release):
         plain, optimizers = build(kind, 0)
@@ -82,7 +82,7 @@ def check(cluster, release, prefix=""):
             torch.testing.assert_close(served.state_dict(), plain.state_dict())
         if kind in ("hybrid", "replicate"):
             paramo.torch.continue_run(prefix + kind, cluster)
-        for seed in (1, 2):
+        for seed in range(1, 1 + resumes):
             train(plain, optimizers, STEPS)
             found = run(cluster, kind, seed, prefix)
             torch.testing.assert_close(found, plain.state_dict())

@@ -64,6 +64,7 @@ def client(address):
 
 
 @EXPECTED_WARNINGS
+@pytest.mark.soak
 @pytest.mark.parametrize("setting", SETTINGS, ids=str)
 def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
     Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(11)
@@ -71,26 +72,34 @@ def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
 
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("placement", PLACEMENTS)
-def test_served_versions_match_pytorch(address, tmp_path, placement):
-    actions = (
-        "train publish serve close reset train publish promote kill rollback "
-        "resume_version resume train"
-    )
+def test_runs_and_served_versions_match_pytorch(address, tmp_path, placement):
+    """Two workers; all runs but the first have labels."""
+    after_nan = "resume" * (placement == "replicate")
+    actions = f"""
+        change_rate train publish snapshot delete_open abandon switch_saves
+        new_run switch_prefetch freeze train unfreeze evaluate save load attach
+        fail resume train close retry switch_saves
+        reset switch_prefetch nan_batch {after_nan} interrupt
+        resume serve abandon
+        resume publish promote kill rollback resume_version resume train close
+    """
     seed = 100 + PLACEMENTS.index(placement)
-    Machine(address, tmp_path, seed, placement, True, 2).run(0, actions.split())
+    machine = Machine(address, tmp_path, seed, placement, False, 2)
+    machine.run(0, actions.split(), labels=[None])
 
 
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("placement", PLACEMENTS)
-def test_labelled_runs_match_pytorch(address, tmp_path, placement):
-    actions = (
-        "change_rate train close new_run publish fail resume train close retry "
-        "reset nan_batch".split()
-        + ["resume"] * (placement == "replicate")
-        + "interrupt resume abandon resume close".split()
-    )
+def test_changes_and_copies_match_pytorch(address, tmp_path, placement):
+    """One worker, whose runs have no labels."""
+    actions = """
+        train attach switch_prefetch train refresh snapshot abandon switch_saves
+        adapt train kill resume_other_model roll_back rename
+        resume train copy close restore
+    """
     seed = 200 + PLACEMENTS.index(placement)
-    Machine(address, tmp_path, seed, placement, False, 2).run(0, actions)
+    machine = Machine(address, tmp_path, seed, placement, False, 1)
+    machine.run(0, actions.split(), labels=[None])
 
 
 @EXPECTED_WARNINGS
@@ -200,22 +209,20 @@ def test_a_closed_module_trains_under_another_name(client, name):
 
 
 @pytest.mark.parametrize("left_out", ["hidden", "rows"])
-@pytest.mark.parametrize("frozen", [False, True])
-def test_parameters_outside_the_optimizer_resume(
-    client, name, left_out, frozen
-):
+def test_parameters_outside_the_optimizer_resume(client, name, left_out):
     def rest(model):
         getattr(model, left_out).requires_grad_(not frozen)
         named = model.named_parameters()
         kept = [p for key, p in named if not key.startswith(left_out)]
         return optim.Adagrad(kept, 0.1, eps=1e-2)
 
-    first = day(client, name, Shop(1))[1]
-    start, end = day(client, name, Shop(2), rest, existing="resume")
-    torch.testing.assert_close(start, first)
-    torch.testing.assert_close(served(client, name), end)
-    start, _ = day(client, name, Shop(3), existing="resume")
-    torch.testing.assert_close(start, end)
+    last = day(client, name, Shop(1))[1]
+    for frozen in (False, True):  # noqa: B007
+        start, end = day(client, name, Shop(2), rest, 1, existing="resume")
+        torch.testing.assert_close(start, last)
+        torch.testing.assert_close(served(client, name), end)
+        start, last = day(client, name, Shop(3), steps=1, existing="resume")
+        torch.testing.assert_close(start, end)
 
 
 def test_a_frozen_embedding_becomes_a_table_with_its_values(client, name):
@@ -306,7 +313,7 @@ def test_adaptations_can_be_rolled_back(client, name, tmp_path):
     first = day(client, name, Shop())[1]
     client.snapshot("before", tmp_path, models=[name])
     for size in (8, 16):
-        day(client, name, Shop(width=size, dim=size), sgd, existing="adapt")
+        day(client, name, Shop(width=size, dim=size), sgd, 1, existing="adapt")
     client.restore("before", tmp_path, models=[name], overwrite=True)
     start, _ = day(client, name, Shop(1), existing="resume")
     torch.testing.assert_close(start, first)
@@ -358,14 +365,14 @@ def test_several_optimizers_share_one_model(client, name, order):
                 strict=True,
             )
         ]
-        result = train(model, *wrapped)
+        result = train(model, *wrapped, steps=1)
         for optimizer in wrapped:
             optimizer.close()
         return result
 
     plain = Shop()
     optimizers = two_optimizers(plain)
-    first, second = train(plain, *optimizers), train(plain, *optimizers)
+    first, second = (train(plain, *optimizers, steps=1) for _ in range(2))
     torch.testing.assert_close(run(name, 0, None), first)
     client.models.copy(name, f"{name}-b")
     torch.testing.assert_close(run(f"{name}-b", 1, "resume"), second)
@@ -383,43 +390,51 @@ def sgd(model):
 BF16 = {"table_options": {"storage": "bf16"}}
 
 
-@pytest.mark.parametrize("dense", ["servers", "allreduce"])
-@pytest.mark.parametrize(
-    "shape, options, named, new, report",
-    [
+# Each change has the new shape and options, the name in a refused resume, the
+# prefix of the new tensors, and a part of the report. It adds to those before.
+CHANGES = {
+    "shapes": [
         ({"width": 8}, {}, "hidden.weight", "hidden", "([4, 4] to [8, 4])"),
         ({"dim": 8}, {}, "rows.goods", "rows", "now 8 wide"),
         ({"features": ("goods", "ads")}, {}, "", "rows.ads", "rows.ads.weight"),
-        ({"features": ("ads",)}, {}, "", "rows.ads", "removed: rows.goods"),
+        ({"features": ("ads", "b")}, {}, "", "rows.b", "removed: rows.goods"),
         ({}, {"make": sgd}, "", "-", "adagrad to sgd"),
-        ({}, BF16, "rows.goods.weight", "-", "f32 to bf16"),
-        ({}, {"tables": []}, "rows.goods.weight", "-", "converted: rows.goods"),
     ],
-)
-def test_a_changed_model_keeps_what_fits(
-    client, name, capsys, dense, shape, options, named, new, report
-):
-    def run(model, existing, **options):
-        continue_run(name, client)
-        return day(
-            client, name, model, existing=existing, dense=dense, **options
-        )
+    "storage": [({}, BF16, "rows.goods.weight", "-", "f32 to bf16")],
+    "tables": [
+        ({}, {"tables": []}, "rows.goods.weight", "-", "converted: rows.goods")
+    ],
+}
 
-    first = day(client, name, Shop(), dense=dense)[1]
-    if named:
-        with pytest.raises(paramo.ParamoError, match=f'(?s){named}.*"adapt"'):
-            run(Shop(1, **shape), "resume", **options)
-        torch.testing.assert_close(served(client, name), first)
-    own = state(model := Shop(1, **shape))
-    start, end = run(model, "adapt", **options)
-    assert report in capsys.readouterr().out
-    expected = {k: own[k] if k.startswith(new) else first[k] for k in own}
-    tolerance = 1e-2 if options is BF16 else 0
-    torch.testing.assert_close(start, expected, rtol=tolerance, atol=0)
-    again, _ = run(Shop(2, **shape), "resume", **options)
-    torch.testing.assert_close(again, end)
-    tables = {x["name"] for x in client.tables() if f"{name}." in x["name"]}
-    assert tables == set(client.models.show(name)["tables"])
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+@pytest.mark.parametrize("changes", CHANGES)
+def test_a_changed_model_keeps_what_fits(client, name, capsys, dense, changes):
+    def run(model, existing):
+        continue_run(name, client)
+        given = {"existing": existing, "dense": dense, "steps": 1}
+        return day(client, name, model, **given, **options)
+
+    last, shape, options = day(client, name, Shop(), dense=dense)[1], {}, {}
+    for new_shape, new_options, named, new, report in CHANGES[changes]:
+        stored, shape = Shop(9, **shape), shape | new_shape
+        options |= new_options
+        if named:
+            with pytest.raises(
+                paramo.ParamoError, match=f'(?s){named}.*"adapt"'
+            ):
+                run(Shop(1, **shape), "resume")
+            torch.testing.assert_close(served(client, name, stored), last)
+        own = state(model := Shop(1, **shape))
+        start, end = run(model, "adapt")
+        assert report in capsys.readouterr().out
+        expected = {k: own[k] if k.startswith(new) else last[k] for k in own}
+        tolerance = 1e-2 if new_options is BF16 else 0
+        torch.testing.assert_close(start, expected, rtol=tolerance, atol=0)
+        again, last = run(Shop(2, **shape), "resume")
+        torch.testing.assert_close(again, end)
+        tables = {x["name"] for x in client.tables() if f"{name}." in x["name"]}
+        assert tables == set(client.models.show(name)["tables"])
 
 
 @pytest.mark.parametrize("dense", ["servers", "allreduce"])
@@ -613,7 +628,7 @@ def test_models_of_earlier_releases_are_adopted(tmp_path, release):
         cluster.restore("models", tmp_path, jobs=False)
         cluster.restore("models", tmp_path, prefix="trial.")
         if release == "d2cd986c":
-            released_models.check(cluster, release, "trial.")
+            released_models.check(cluster, release, "trial.", resumes=1)
         released_models.check(cluster, release)
         names = [table["name"] for table in cluster.tables()]
         assert not [x for x in names if x.endswith((".layout", ".replica"))]
