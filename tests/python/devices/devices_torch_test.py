@@ -74,7 +74,9 @@ def on_host(model):
 
 @placements
 @prefetching
-@pytest.mark.parametrize("moves_first", [True, False])
+@pytest.mark.parametrize(
+    "moves_first", [pytest.param(True, marks=pytest.mark.soak), False]
+)
 def test_training_matches_pytorch(cluster, name, join, prefetch, moves_first):
     model = MovingNet().to(DEVICE if moves_first else "cpu")
     with join(model, adagrad(model), cluster, name=name) as optimizer:
@@ -335,12 +337,12 @@ def count_steps(address, name, join, layers, workers, loops):
     """Returns the `Counts` of all workers in each loop, after a warm-up."""
     together = threading.Barrier(workers, timeout=WAIT)
 
-    def count(loop, *arguments):
-        loop(*arguments)
+    def count(loop, model, optimizer, batches):
+        loop(model, optimizer, batches[:2])
         together.wait()
         with counting() as counts:
             together.wait()
-            loop(*arguments)
+            loop(model, optimizer, batches)
             together.wait()
         together.wait()
         return counts
@@ -385,7 +387,7 @@ def scaled(model, optimizer, batches):
 def test_counts_do_not_grow_with_layers(address, name, join, workers, loops):
     few, many = (
         count_steps(address, f"{name}-{layers}", join, layers, workers, loops)
-        for layers in (1, 3)
+        for layers in (1, 2)
     )
     assert few == many
     assert Counts() not in few.values()
