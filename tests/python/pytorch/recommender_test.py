@@ -30,8 +30,12 @@ TORCHRUN = torchrun(
 )
 
 
-def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items():
+def test_it_outlives_a_server_and_a_worker_and_serves_the_top_items(
+    monkeypatch,
+):
     """Each worker has 120 batches, and reports step 100."""
+    # A busy machine must not put the surviving server out of sync.
+    monkeypatch.setenv("PARAMO_FAILURE_TIMEOUT", "5s")
     command = [*TORCHRUN, EXAMPLE, "train", f"--examples={2 * 120 * 128}"]
     with (
         paramo.LocalCluster(servers=2, shards=2) as local,
