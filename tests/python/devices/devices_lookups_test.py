@@ -78,10 +78,7 @@ def test_copies_and_waits_do_not_grow_with_tables(client, name, loop):
 
 @pytest.mark.parametrize("uses_all", [False, True])
 def test_calls_give_the_same_bits_however_they_are_pulled(uses_all):
-    # With a thread for the device, the three calls' gradients of the shared
-    # per-sample weights are added in an order that varies from run to run.
-    with torch.autograd.set_multithreading_enabled(False):
-        plain, alone, *others = train_repeated(uses_all, DEVICE)
+    plain, alone, *others = train_repeated(uses_all, DEVICE)
     torch.testing.assert_close(alone, plain)
     torch.testing.assert_close(others, [alone, alone], rtol=0, atol=0)
 

@@ -368,11 +368,13 @@ def test_a_write_moves_the_source_of_a_lazy_clone():
     assert clone.tolist() == [1, 1]
 
 
-def test_a_node_can_run_last():
+def test_nodes_can_run_last_in_a_given_order():
     order, x = [], torch.ones(1, requires_grad=True)
-    first, second = x * 2, x * 3
-    first.register_hook(lambda _: order.append(1))
-    second.register_hook(lambda _: order.append(2))
-    private.run_last(second.grad_fn)
-    (first + second).backward()
-    assert order == [1, 2]
+    earlier = sum(x * 1 for _ in range(3))  # takes the low sequence numbers
+    outputs = [x * 2 for _ in range(4)]
+    for index, output in enumerate(outputs):
+        output.register_hook(lambda _, index=index: order.append(index))
+    for index, number in (1, 1), (2, 2), (3, 0):
+        private.run_last(outputs[index].grad_fn, number)
+    sum(outputs, earlier).backward()
+    assert order == [0, 2, 1, 3]

@@ -81,9 +81,13 @@ def base_of(tensor: Tensor) -> Tensor:
     return tensor if tensor._base is None else tensor._base
 
 
-def run_last(node: Any) -> None:
-    """Makes a backward pass prefer all other nodes that are ready."""
-    node._set_sequence_nr(0)
+def run_last(node: Any, number: int) -> None:
+    """Makes a backward pass prefer the ordinary nodes that are ready.
+
+    Among such nodes, a higher `number` runs first. Equal numbers would run in
+    an order that depends on the timing of autograd's threads.
+    """
+    node._set_sequence_nr(number)
 
 
 def values_of(tensor: Tensor) -> Tensor:

@@ -7,6 +7,7 @@ of those serves all calls that have handed over by then, so any order is right.
 
 from __future__ import annotations
 
+import itertools
 from typing import Any, Protocol
 
 import torch
@@ -38,6 +39,7 @@ class SampleWeights:
 
     def __init__(self) -> None:
         self.has_run = False
+        self._call_numbers = itertools.count()
         # Each key of these two includes the number of the backward pass.
         self._handed: dict[Any, dict[Call, Tensor]] = {}
         self._results: dict[tuple[int, Call], Tensor] = {}
@@ -49,7 +51,8 @@ class SampleWeights:
         like = torch.empty(0, dtype=weights.dtype, device=weights.device)
         given = self, call, like, values
         late = _ToWeights.apply(weights, given)
-        private.run_last(late.grad_fn)
+        # Calls that share their weights add the gradients in a fixed order.
+        private.run_last(late.grad_fn, next(self._call_numbers))
         result: Tensor = _HandOver.apply(rows, late, given)
         return result
 
