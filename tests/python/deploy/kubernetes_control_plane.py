@@ -158,7 +158,9 @@ class ControlPlane:
                         objects.pop(uid, None)
 
         def follow_until_the_server_ends():
-            with contextlib.suppress(OSError, http.client.HTTPException):
+            # It is killed, possibly in the middle of an event.
+            with contextlib.suppress(OSError, http.client.HTTPException,
+                                     json.JSONDecodeError):
                 while True:  # The API server ends a watch that falls behind.
                     follow()
 
