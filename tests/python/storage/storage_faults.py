@@ -30,6 +30,7 @@ def status(cluster):
 
 
 def wait_until_healthy(cluster):
+    cluster.wait_until_in_sync()
     wait_until(lambda: status(cluster).get("health") == "ok", CLI_PERIOD)
 
 
@@ -42,12 +43,12 @@ def counter(cluster, name="counts", **options):
         yield client.table(name, dim=DIM, rule=paramo.SGD(lr=1), **options)
 
 
-def add_one(table):
-    table.push(KEYS, -np.ones((len(KEYS), DIM), np.float32))
+def add_one(table, keys=KEYS):
+    table.push(keys, np.full((len(keys), DIM), -1, np.float32))
 
 
-def counts(table):
-    values = table.pull(KEYS)
+def counts(table, keys=KEYS):
+    values = table.pull(keys)
     first = values.item(0)
     return {first, *values[values != first].tolist()}
 
@@ -60,11 +61,11 @@ def lead_all_shards(cluster, server):
         cluster.cli("shard", "transfer", str(shard), f"--to={number}")
 
 
-def counts_on(cluster, server):
+def counts_on(cluster, server, keys=KEYS):
     """Returns the counts in the replicas of `server`."""
     lead_all_shards(cluster, server)
     with paramo.connect(cluster.address, deadline=TIMEOUT) as client:
-        return counts(client.table("counts"))
+        return counts(client.table("counts"), keys)
 
 
 def in_sync_counts(cluster):

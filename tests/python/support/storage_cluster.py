@@ -99,15 +99,31 @@ class StorageCluster:
         return (self.root / f"{name}.out").read_text(errors="replace")
 
     def metric(self, name, metric):
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        url = f"http://{self._ready(name)['metrics']}/metrics"
-        with direct.open(url) as page:
-            return _number_after(page.read().decode(), metric)
+        return _number_after(self._metrics(name), metric)
+
+    def wait_until_in_sync(self):
+        """Waits until every shard has a primary and all its replicas.
+
+        The coordinator's gauges cost a tenth of a run of the command line.
+        """
+        def is_in_sync():
+            page = self._metrics("coordinator")
+            return not any(
+                _number_after(page, f"paramo_coordinator_shards_{state}")
+                for state in ("offline", "under_replicated"))
+
+        wait_until(is_in_sync, period=0.1)
 
     def proc(self, name, file, field):
         """Returns a number from a file in the process's /proc directory."""
         path = Path(f"/proc/{self.processes[name].pid}/{file}")
         return _number_after(path.read_text(), f"{field}:")
+
+    def _metrics(self, name):
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        url = f"http://{self._ready(name)['metrics']}/metrics"
+        with direct.open(url) as page:
+            return page.read().decode()
 
     def _ready(self, name):
         text = (self.root / f"{name}.addresses").read_text()
@@ -138,6 +154,11 @@ class StorageCluster:
         if process.poll() is not None:
             raise StartFailed(self.output(name))
         ready.with_suffix(".addresses").write_text(ready.read_text())
+
+
+def copy_sparse(source, target):
+    """Copies a directory's contents, but not the zeros of its log buffers."""
+    subprocess.run(["cp", "-aT", "--sparse=always", source, target], check=True)
 
 
 def failure_detection(timeout):
