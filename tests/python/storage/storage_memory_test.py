@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+from storage_faults import lead_all_shards
 from support.background import Background
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -19,32 +20,35 @@ LIMIT = 256 << 20
 FLAGS = [f"--memory-limit={LIMIT}", "--threads=2"]
 DIM = 1024
 BATCH = 512
+SGD = paramo.SGD(lr=1)
+MOMENTUM = paramo.Momentum(lr=1, momentum=0.5)  # a row is twice its gradient
 
 
 def connect(cluster):
     return paramo.connect(cluster.address, timeout=TIMEOUT, deadline=TIMEOUT)
 
 
-def batches(table_bytes):
-    """Yields keys and gradients. A momentum row is twice its gradient."""
-    sums = (np.arange(BATCH)[:, None] + np.arange(DIM)).astype(np.float32)
-    for first in range(0, table_bytes // (8 * DIM), BATCH):
-        yield np.arange(first, first + BATCH), sums + np.float32(first)
+def batches(total_bytes, stride=1):
+    """Yields keys, and gradients of `total_bytes` for a stride of 1."""
+    rows = np.arange(0, BATCH, stride)
+    sums = (rows[:, None] + np.arange(DIM)).astype(np.float32)
+    for first in range(0, total_bytes // (4 * DIM), BATCH):
+        yield rows + first, sums + np.float32(first)
 
 
-def fill(cluster, name, table_bytes):
+def fill(cluster, name, total_bytes, rule=SGD, **options):
     with connect(cluster) as client:
-        table = client.table(name, dim=DIM,
-                             rule=paramo.Momentum(lr=1, momentum=0.5))
-        for keys, gradients in batches(table_bytes):
+        table = client.table(name, dim=DIM, rule=rule, **options)
+        for keys, gradients in batches(total_bytes):
             table.push(keys, gradients)
 
 
-def check(cluster, name, table_bytes, factor=-1):
+def check(cluster, name, total_bytes, factor=-1, stride=1):
     with connect(cluster) as client:
         table = client.table(name)
-        for keys, gradients in batches(table_bytes):
-            assert (table.pull(keys) == factor * gradients).all()
+        for keys, gradients in batches(total_bytes, stride):
+            gradients *= factor
+            assert (table.pull(keys) == gradients).all()
 
 
 def check_peak(cluster, *names, limit=LIMIT):
@@ -60,68 +64,104 @@ def wait_for_replicas(cluster):
                period=0.2)
 
 
+def evicted_rows(cluster):
+    return {table["table"]: table["evicted_rows"]
+            for table in cluster.cli("status")["table_memory"]}
+
+
 @pytest.fixture
 def root(tmp_path):
     yield tmp_path
     shutil.rmtree(tmp_path)  # gigabytes, which pytest would keep
 
 
-def test_a_table_twice_the_limit_survives_kills(root):
+def check_a_large_table(root, table_bytes):
+    """It is written, recovered after a kill, and copied to a new replica."""
+    early = {"rule": MOMENTUM, "memory_budget": 1 << 20}
     with StorageCluster(root, servers=2, shards=8, flags=FLAGS) as cluster:
         cluster.start()
-        fill(cluster, "early", LIMIT // 8)
-        fill(cluster, "large", 2 * LIMIT)
+        fill(cluster, "early", LIMIT // 128, **early)
+        fill(cluster, "large", table_bytes)
         check_peak(cluster, *cluster.servers)
         cluster.kill()
         cluster.start()
-        check(cluster, "large", 2 * LIMIT)
+        check(cluster, "large", table_bytes, stride=16)
         # The velocity of evicted rows makes the second step 1.5 gradients.
-        fill(cluster, "early", LIMIT // 8)
-        check(cluster, "early", LIMIT // 8, factor=-2.5)
+        wait_until(lambda: evicted_rows(cluster).get("early"), CLI_PERIOD)
+        fill(cluster, "early", LIMIT // 128, **early)
+        check(cluster, "early", LIMIT // 128, factor=-2.5)
+        check_peak(cluster, *cluster.servers)
+
+        cluster.wait_until_in_sync()
+        # A clean stop needs no failure timeout.
+        leaving = cluster.processes.pop("server-2")
+        leaving.terminate()
+        assert leaving.wait(TIMEOUT) == 0
+        wait_until(lambda: cluster.metric(
+            "coordinator", "paramo_coordinator_shards_under_replicated"
+        ) == cluster.shards)
+        cluster.servers = ["server-1", "server-3"]
+        cluster.start()
+        cluster.wait_until_in_sync()
+        lead_all_shards(cluster, "server-3")
+        check(cluster, "large", table_bytes)
         check_peak(cluster, *cluster.servers)
 
 
-def test_a_new_replica_copies_more_than_the_limit(root):
-    with StorageCluster(root, servers=2, shards=8, flags=FLAGS,
-                        failure_timeout=FAILOVER) as cluster:
-        cluster.start()
-        fill(cluster, "early", LIMIT // 64)
-        wait_for_replicas(cluster)
-        cluster.kill("server-2")
-        fill(cluster, "large", LIMIT)
-        cluster.start()
-        wait_for_replicas(cluster)
-        check_peak(cluster, *cluster.servers)
-        cluster.kill("server-1")
-        check(cluster, "large", LIMIT)
+def test_a_table_above_the_limit_survives_kills_and_is_copied(root):
+    check_a_large_table(root, LIMIT)
 
 
-@pytest.mark.parametrize("admit_after", [1, 2])
-def test_keys_that_do_not_fit_into_memory_train_and_restart(root, admit_after):
-    """Rows get 32 MiB, which is 17 bytes for each of these keys."""
-    count, batch = 2_000_000, 50_000
-    spread = np.uint64(0x9E3779B97F4A7C15)
+def soak_a_table_twice_the_limit_survives_kills_and_is_copied(root):
+    check_a_large_table(root, 2 * LIMIT)
+
+
+def check_narrow_rows(root, count):
+    """Rows get 32 MiB. A row or a pending key takes over 45 bytes there."""
+    batch, spread = 50_000, np.uint64(0x9E3779B97F4A7C15)
+    admit_after = {"rows": 1, "pending": 2}
     ones = np.ones((batch, 1), np.float32)
     sample = np.arange(0, count, count // batch, dtype=np.uint64) * spread
+
+    def check_memory():
+        check_peak(cluster, "server-1")
+        # What cannot be evicted, against the keys of one table.
+        overhead = cluster.metric("server-1", "paramo_row_overhead_bytes")
+        print(f"overhead of {overhead / count:.1f} bytes for each key")
+        assert overhead < 16 * count
+        room = cluster.metric("server-1", "paramo_row_memory_limit_bytes")
+        assert room < 45 * count
+
     with StorageCluster(root, flags=FLAGS) as cluster:
         cluster.start()
         with connect(cluster) as client:
-            table = client.table("narrow", dim=1, rule=paramo.SGD(lr=1),
-                                 admit_after=admit_after)
-            for first in range(0, count, batch):
-                table.push(np.arange(first, first + batch, dtype=np.uint64)
-                           * spread, ones)
-        check_peak(cluster, "server-1")
+            tables = [client.table(name, dim=1, rule=SGD, admit_after=pushes)
+                      for name, pushes in admit_after.items()]
+            keys = np.arange(count, dtype=np.uint64) * spread
+            for part in keys.reshape(-1, batch):
+                for table in tables:
+                    table.push(part, ones)
+        check_memory()
         cluster.kill()
         cluster.start()
         with connect(cluster) as client:
-            table = client.table("narrow")
-            table.push(sample, ones)
-            assert (table.pull(sample) == admit_after - 3).all()
-            assert (table.read(sample + spread).state["count"] == 1).all()
-            assert not table.read(sample + np.uint64(1)).state["count"].any()
+            for name, pushes in admit_after.items():
+                table = client.table(name)
+                table.push(sample, ones)
+                assert (table.pull(sample) == pushes - 3).all()
+                assert (table.read(sample + spread).state["count"] == 1).all()
+                absent = table.read(sample + np.uint64(1))
+                assert not absent.state["count"].any()
             assert client.snapshot("all", str(root / "snapshots"))
-        check_peak(cluster, "server-1")
+        check_memory()
+
+
+def test_keys_that_do_not_fit_into_memory_train_and_restart(root):
+    check_narrow_rows(root, 750_000)
+
+
+def soak_millions_of_keys_train_and_restart(root):
+    check_narrow_rows(root, 2_000_000)
 
 
 def test_new_keys_are_refused_when_tables_alone_fill_the_memory(root):
@@ -149,10 +189,10 @@ def test_the_default_limit_follows_the_address_space_limit(root):
         cluster.start()
         limit = cluster.metric("server-1", "paramo_memory_limit_bytes")
         assert limit == 2 * LIMIT
-        fill(cluster, "large", LIMIT)
+        fill(cluster, "large", LIMIT // 2, MOMENTUM)
         cluster.kill()
         cluster.start()
-        check(cluster, "large", LIMIT // 4)
+        check(cluster, "large", LIMIT // 8)
 
 
 def test_defaults_follow_the_limit_and_the_cpus(root):
@@ -162,8 +202,8 @@ def test_defaults_follow_the_limit_and_the_cpus(root):
         cluster.start()
         # 80% of 2048, less 256
         assert "1382 MiB for rows; 1 threads" in cluster.output("server-1")
-        fill(cluster, "small", LIMIT // 16)
-        check(cluster, "small", LIMIT // 16)
+        fill(cluster, "small", LIMIT // 32, MOMENTUM)
+        check(cluster, "small", LIMIT // 32)
         assert cluster.metric("server-1", "paramo_rows_evicted_total") == 0
 
 
@@ -271,9 +311,6 @@ def soak_a_table_of_60_percent_of_the_limit(root):
                 pushes[chosen] += 1
         return pushes
 
-    def evicted_rows():
-        return cluster.cli("status")["table_memory"][0]["evicted_rows"]
-
     flags = [f"--memory-limit={limit}", "--threads=2"]
     with (StorageCluster(root, servers=2, shards=64, flags=flags,
                          failure_timeout=FAILOVER) as cluster,
@@ -285,7 +322,7 @@ def soak_a_table_of_60_percent_of_the_limit(root):
             cluster.kill("server-2")
             for keys in [*parts, *parts]:
                 table.push(keys, ones)
-            assert evicted_rows() == 0
+            assert evicted_rows(cluster)["t"] == 0
             check_peak(cluster, "server-1", limit=limit)
             loads = pool.map(overload, range(clients))
             try:
@@ -295,12 +332,12 @@ def soak_a_table_of_60_percent_of_the_limit(root):
             finally:
                 done.set()
             pushes = 2 + sum(loads)
-        print(f"{pushes.sum():.0f} pushes, {evicted_rows()} rows evicted")
+        print(f"{pushes.sum():.0f} pushes, evicted: {evicted_rows(cluster)}")
         check_peak(cluster, *cluster.servers, limit=limit)
         cluster.kill()
         cluster.start()
         with connect(cluster) as client:
             values = client.table("t").pull(parts[:, ::64].ravel())
         assert (values.reshape(len(parts), -1).T == -pushes).all()
-        assert evicted_rows() == 0
+        assert evicted_rows(cluster)["t"] == 0
         check_peak(cluster, *cluster.servers, limit=limit)
