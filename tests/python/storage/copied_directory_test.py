@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.combinations import covering
 from support.recovery_cluster import RecoveryCluster
-from support.storage_cluster import StartFailed
+from support.storage_cluster import StartFailed, copy_sparse
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -21,8 +22,9 @@ def production(tmp_path: Path) -> Iterator[RecoveryCluster]:
         nodes.create("--failure-timeout=30s")
         nodes.push("kept")
         nodes.stop()
+        (tmp_path / "staging").mkdir()
         for name in ("coordinator", "server-1"):
-            shutil.copytree(nodes.root / name, tmp_path / "staging" / name)
+            copy_sparse(nodes.root / name, tmp_path / "staging" / name)
         nodes.start_coordinator("--failure-timeout=30s")
         nodes.start_servers()
         nodes.push("kept")
@@ -79,8 +81,7 @@ def test_a_copy_does_not_replace_an_original_that_is_down(
     assert production.counts() == {"kept": {2}, "later": {1}}
 
 
-@pytest.mark.parametrize("killed", [False, True])
-@pytest.mark.parametrize("servers", [1, 2])
+@covering(servers=[1, 2], killed=[False, True])
 def test_a_restored_backup_never_overrules_another_replica(
         tmp_path: Path, servers: int, killed: bool) -> None:
     with RecoveryCluster(tmp_path, servers=servers) as nodes:
@@ -88,7 +89,7 @@ def test_a_restored_backup_never_overrules_another_replica(
         nodes.create("--failure-timeout=30s")
         nodes.push("t")
         nodes.stop()
-        shutil.copytree(directory, tmp_path / "backup")
+        copy_sparse(directory, tmp_path / "backup")
         # The backup must wait until this coordinator gives up a killed server.
         nodes.start_coordinator(f"--failure-timeout={3 if killed else 30}s")
         nodes.start_servers()
@@ -96,7 +97,7 @@ def test_a_restored_backup_never_overrules_another_replica(
         nodes.push("t")
         nodes.kill("server-1") if killed else nodes.stop()
         shutil.rmtree(directory)
-        shutil.copytree(tmp_path / "backup", directory)
+        copy_sparse(tmp_path / "backup", directory)
         nodes.start_coordinator()
         with pytest.raises(StartFailed, match="RESTORED"):
             nodes.start_servers("server-1")

@@ -1,6 +1,9 @@
 """`paramo table erase`, checked by searching the bytes of every file."""
 
+import errno
+import os
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -19,6 +22,28 @@ OTHERS = range(600)
 # Small segments are recycled, and a small buffer is searched quickly.
 FLAGS = ["--log-segment-bytes=64KiB", "--log-buffer-bytes=64MiB",
          "--flush-interval=1h"]
+
+
+def without_long_zeros(path):
+    """Returns a file's bytes, with long runs of zeros cut to one block."""
+    zeros, blocks, offset = bytes(1 << 14), [], 0
+    with open(path, "rb", buffering=0) as file:
+        # Reading ahead would turn preallocated space into data.
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
+        while True:
+            try:
+                start = file.seek(offset, os.SEEK_DATA)
+            except OSError as error:
+                assert error.errno == errno.ENXIO  # no more data
+                break
+            if not (block := file.read(len(zeros))):
+                break
+            if start > offset:
+                blocks.append(zeros)
+            if block != zeros or blocks[-1:] != [zeros]:
+                blocks.append(block)
+            offset = start + len(block)
+    return b"".join([*blocks, zeros])
 
 
 class User:
@@ -48,7 +73,7 @@ class User:
 
         def holds(path):
             try:
-                data = path.read_bytes().rstrip(b"\0") + bytes(8)
+                data = without_long_zeros(path)
             except FileNotFoundError:
                 return False
             return any(trace in data for trace in self.traces)
@@ -69,7 +94,7 @@ def users_table(cluster, **options):
 @pytest.mark.parametrize("options", [
     {}, {"memory_budget": 20_000, "durability": "synced"}], ids=str)
 def test_no_file_holds_the_row_and_other_rows_stay(tmp_path, options):
-    with StorageCluster(tmp_path, servers=2, flags=FLAGS) as nodes:
+    with StorageCluster(tmp_path, servers=2, shards=2, flags=FLAGS) as nodes:
         nodes.start()
         background = Background(nodes)
         with paramo.connect(nodes.address) as cluster:
@@ -95,8 +120,13 @@ def test_no_file_holds_the_row_and_other_rows_stay(tmp_path, options):
             del expected[0][USER]
 
             pushes = []
-            with repeating(lambda: pushes.append(
-                    counts.push(range(8), -np.ones((8, 1), np.float32)))):
+
+            def push():
+                pushes.append(
+                    counts.push(range(8), -np.ones((8, 1), np.float32)))
+                time.sleep(0.01)  # saves processor time
+
+            with repeating(push):
                 result = erase(nodes)
             assert result.returncode == 0, result.stderr
             assert user.holders(tmp_path) == set()
@@ -183,7 +213,8 @@ def test_servers_that_are_down_or_drained(tmp_path):
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
-    with StorageCluster(tmp_path_factory.mktemp("erase"), flags=FLAGS) as nodes:
+    root = tmp_path_factory.mktemp("erase")
+    with StorageCluster(root, shards=2, flags=FLAGS) as nodes:
         nodes.start()
         yield nodes
 

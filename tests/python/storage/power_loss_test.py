@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 from support.recovery_cluster import KEYS, ONES, RecoveryCluster, open_table
+from support.storage_cluster import copy_sparse
 from storage_compat_test import OTHER_BOOT, set_boot_id
 
 import paramo
@@ -80,8 +81,7 @@ def test_the_most_advanced_replica_is_chosen(nodes, lagging):
     nodes.push("rows")
     nodes.wait_for_replicas(2)
     nodes.stop()
-    shutil.copytree(nodes.root / lagging, nodes.root / "early",
-                    ignore=shutil.ignore_patterns("shm"))
+    copy_sparse(nodes.root / lagging, nodes.root / "early")
     nodes.start()
     nodes.wait_for_replicas(2)
     nodes.push("rows")
@@ -89,8 +89,9 @@ def test_the_most_advanced_replica_is_chosen(nodes, lagging):
     nodes.kill()
     for part in ("log", "rows"):  # this disk lost the second run's writes
         shutil.rmtree(nodes.root / lagging / part)
+        (nodes.root / "early" / part).rename(nodes.root / lagging / part)
     shutil.copytree(nodes.root / "early", nodes.root / lagging,
-                    ignore=shutil.ignore_patterns("meta*", "PARAMO"),
+                    ignore=shutil.ignore_patterns("meta*", "PARAMO", "shm"),
                     dirs_exist_ok=True)
     lose_power(nodes)
     nodes.start_coordinator()

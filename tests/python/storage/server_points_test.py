@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from storage_faults import (
     EVICTED,
+    KEYS,
     add_one,
     counter,
     counts,
@@ -19,7 +20,7 @@ from storage_faults import (
 )
 from support.background import Background
 from support.fault_points import point_names
-from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -27,7 +28,8 @@ import paramo
 pytestmark = pytest.mark.in_memory
 
 FLAGS = ["--flush-interval=20ms", "--log-segment-bytes=1MiB"]
-STEP_PAUSE = 0.03  # seconds, so that waiting takes little processor time
+STEP_PAUSE = 0.05  # seconds, so that waiting takes little processor time
+FEW_KEYS = KEYS[:64]  # enough to reach every shard
 ON_BACKUPS = "server.push.replicated"
 
 
@@ -43,12 +45,13 @@ def points(*activities):
 class Trainer:
     """Adds 1 to all rows in each step, on a thread, and checks each pull."""
 
-    def __init__(self, cluster, point):
+    def __init__(self, cluster, activities):
         self.cluster, self.steps, self.stop = cluster, 0, threading.Event()
-        self.in_rounds = point in points("round")
+        self.in_rounds = "round" in activities
         # Only the store has most rows of such a table.
-        is_stored = point in points("flush", "merge", "log_cut")
+        is_stored = "flush" in activities
         self.options = EVICTED if is_stored else {}
+        self.keys = KEYS if is_stored else FEW_KEYS
 
     def run(self):
         address = self.cluster.address
@@ -62,10 +65,10 @@ class Trainer:
                     client.job("job", sync=paramo.BSP(), lease=60)
                 )
             while not self.stop.wait(STEP_PAUSE):
-                add_one(table)
+                add_one(table, self.keys)
                 if self.in_rounds:
                     job.clock()
-                assert counts(table) == {self.steps + 1}
+                assert counts(table, self.keys) == {self.steps + 1}
                 self.steps += 1
 
     @contextlib.contextmanager
@@ -74,61 +77,71 @@ class Trainer:
         with counter(self.cluster, **self.options), ThreadPoolExecutor() as on:
             run = on.submit(self.run)
             try:
-                yield lambda ready, period=None: wait_until(
-                    lambda: ready() or (run.done() and run.result()), period
+                yield lambda ready: wait_until(
+                    lambda: ready() or (run.done() and run.result())
                 )
             finally:
                 self.stop.set()
         run.result()
 
 
-def train_through_a_kill(cluster, point, before_restart=lambda: True):
-    """Returns the number of steps, of which some follow the kill."""
-    trainer = Trainer(cluster, point)
-    pid = cluster.processes["server-1"].pid
-    with trainer.running() as wait:
-        wait(lambda: trainer.steps > 0)
-        with cluster.faults.hold(point, pid=pid, allowed=1) as hold:
-            wait(lambda: hold.held)
-            cluster.kill("server-1")
-        wait(before_restart, CLI_PERIOD)
-        cluster.start()
-        goal = trainer.steps + 2
-        wait(lambda: trainer.steps >= goal)
-    return trainer.steps
+def kill_at(cluster, point, wait):
+    """Kills the server that is the second to arrive at `point`."""
+    print(f"killing a server at {point}")
+    with cluster.faults.hold(point, allowed=1) as hold:
+        pid = wait(lambda: hold.held)[0]
+        [name] = [x for x in cluster.servers if cluster.processes[x].pid == pid]
+        cluster.kill(name)
+
+
+def take_two_steps(trainer, wait):
+    goal = trainer.steps + 2
+    wait(lambda: trainer.steps >= goal)
 
 
 @pytest.mark.parametrize(
-    "point",
-    [
-        point
-        for point in points(
-            "push", "round", "pull", "flush", "merge", "log_cut"
-        )
-        if point != ON_BACKUPS
-    ],
+    "activities",
+    [("push", "pull"), ("round",), ("flush", "merge", "log_cut")],
+    ids="-".join,
 )
-def test_the_only_server_recovers_from_its_log(tmp_path, point):
+def test_the_only_server_recovers_from_its_log(tmp_path, activities):
+    """Each recovery also has to survive the next kill."""
     with StorageCluster(tmp_path, shards=2, flags=FLAGS) as cluster:
         cluster.start()
-        steps = train_through_a_kill(cluster, point)
-        assert "is incomplete" not in cluster.output("server-1")
+        trainer = Trainer(cluster, activities)
+        with trainer.running() as wait:
+            take_two_steps(trainer, wait)
+            for point in points(*activities):
+                if point != ON_BACKUPS:
+                    kill_at(cluster, point, wait)
+                    cluster.start()
+                    take_two_steps(trainer, wait)
+                    assert "is incomplete" not in cluster.output("server-1")
         cluster.kill("server-1")
         cluster.start()
-        assert counts_on(cluster, "server-1") == {steps}
+        with counter(cluster, **trainer.options) as table:
+            assert counts(table, trainer.keys) == {trainer.steps}
 
 
-@pytest.mark.parametrize("point", points("push", "round"))
-def test_the_other_replica_takes_over(tmp_path, point):
-    def is_noticed():
-        return any(x["status"] == "down" for x in cluster.cli("server", "list"))
-
+@pytest.mark.parametrize("activity", ["push", "round"])
+def test_the_other_replica_takes_over(tmp_path, activity):
+    """The survivor leads all shards and is the next victim, so the pulls after
+    each kill also check the replicas that the previous victim has recovered.
+    """
     with StorageCluster(
         tmp_path, servers=2, shards=2, failure_timeout=FAILOVER
     ) as cluster:
         cluster.start()
-        steps = train_through_a_kill(cluster, point, is_noticed)
-        expect_on_both(cluster, steps)
+        trainer = Trainer(cluster, [activity])
+        with trainer.running() as wait:
+            take_two_steps(trainer, wait)
+            # Only at the start does each server have a backup and a primary.
+            for point in sorted(points(activity), key=ON_BACKUPS.__ne__):
+                cluster.wait_until_in_sync()
+                kill_at(cluster, point, wait)
+                take_two_steps(trainer, wait)  # they need the failover
+                cluster.start()
+        expect_on_both(cluster, trainer.steps, trainer.keys)
 
 
 @pytest.mark.parametrize("point", points("checkpoint"))
@@ -156,8 +169,8 @@ def test_an_interrupted_checkpoint_is_repeated(tmp_path, point):
         expect_on_both(cluster, 7)
 
 
-def expect_on_both(cluster, count):
+def expect_on_both(cluster, count, keys=KEYS):
     wait_until_healthy(cluster)
     assert in_sync_counts(cluster) == {2}
     for server in cluster.servers:
-        assert counts_on(cluster, server) == {count}
+        assert counts_on(cluster, server, keys) == {count}

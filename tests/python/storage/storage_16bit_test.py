@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,8 @@ import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
 from numpy.typing import NDArray
+from support.fault_points import FaultPoints
+from support.local_cluster import PatientCluster
 from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import wait_until
 
@@ -90,6 +93,19 @@ def safetensors_header(path: Path) -> Any:
     return json.loads(data[8:8 + int.from_bytes(data[:8], "little")])
 
 
+@pytest.fixture(scope="module")
+def address(local_faults: FaultPoints) -> Iterator[str]:
+    """Replicas have a test with a cluster of its own."""
+    with PatientCluster(servers=1, shards=4, faults=local_faults) as local:
+        yield local.address
+
+
+@pytest.fixture(scope="module")
+def cluster(address: str) -> Iterator[paramo.Cluster]:
+    with paramo.connect(address) as cluster:
+        yield cluster
+
+
 @pytest.fixture(autouse=True)
 def environment(address: str, tmp_path: Path,
                 monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,7 +183,7 @@ def test_replicas_and_replay_round_identically(tmp_path: Path) -> None:
         return all(server["replicas"] == nodes.shards
                    for server in nodes.cli("server", "list"))
 
-    with StorageCluster(tmp_path, servers=2, failure_timeout=FAILOVER,
+    with StorageCluster(tmp_path, servers=2, shards=2, failure_timeout=FAILOVER,
                         flags=["--flush-interval=100ms"]) as nodes:
         nodes.start()
         with paramo.connect(nodes.address, deadline=120) as cluster:
@@ -179,6 +195,7 @@ def test_replicas_and_replay_round_identically(tmp_path: Path) -> None:
             for seed, victims in enumerate([nodes.servers, ["server-1"],
                                             ["server-2"]]):
                 nodes.start()
+                nodes.wait_until_in_sync()
                 wait_until(in_sync, period=0.1)
                 for table in tables:
                     table.push(KEYS, random_rows(seed))

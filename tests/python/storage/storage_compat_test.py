@@ -3,6 +3,7 @@
 import ctypes
 import fcntl
 import re
+import shutil
 import struct
 import subprocess
 import zlib
@@ -13,6 +14,7 @@ import storage_16bit_sample as sample_16bit
 import storage_lifecycle as lifecycle
 import storage_records_sample as sample_records
 import storage_sample as sample
+from support.local_cluster import PatientCluster
 from support.storage_cluster import FAILOVER, PATIENT, StorageCluster
 
 import paramo
@@ -81,9 +83,20 @@ def set_boot_id(server, boot_id):
 
 
 def unpack(release, ending, root):
+    """Also keeps the archive's snapshots, to decompress it only once."""
     path = ARCHIVES / f"{release}-{ending}.tar.xz"
     subprocess.run(["tar", "-xof", path, "-C", root], check=True)
+    shutil.copytree(root, root.parent / path.name, dirs_exist_ok=True,
+                    ignore=shutil.ignore_patterns("server-*", "coordinator*"))
     return path
+
+
+def snapshots_of(release, root):
+    """Returns a directory with the snapshots and the recorded values."""
+    kept = root.parent / f"{release}-stopped.tar.xz"
+    if not kept.exists():
+        unpack(release, "stopped", root)
+    return kept
 
 
 def check_and_train(client, store, other_tables):
@@ -156,15 +169,21 @@ def check_upgrade(tmp_path, release, ending, rebooted):
                 check_and_restore(client, tmp_path / "snapshots")
 
 
+@pytest.fixture(scope="module")
+def cluster():
+    with paramo.connect(PatientCluster(servers=1, shards=2)) as cluster:
+        yield cluster
+
+
 @pytest.mark.parametrize("release", LIFECYCLE_RELEASES)
 def test_snapshots_of_a_release_restore_exactly(cluster, tmp_path, release):
-    unpack(release, "stopped", tmp_path)
+    root = snapshots_of(release, tmp_path)
     for phase in lifecycle.SNAPSHOT_PHASES:
-        restored = cluster.restore(f"phase-{phase}", tmp_path / "snapshots",
+        restored = cluster.restore(f"phase-{phase}", root / "snapshots",
                                    overwrite=True)
         lifecycle.check_row_counts(restored, phase)
         lifecycle.check(cluster, phase)
         if release in RELEASES_16BIT:
-            sample_16bit.check(cluster, tmp_path, "stored")
+            sample_16bit.check(cluster, root, "stored")
         lifecycle.train(cluster, phase + 1)
         lifecycle.check(cluster, phase + 1)

@@ -8,21 +8,30 @@ import os
 import random
 import re
 import shutil
-import subprocess
 
 import pytest
 import storage_sample as sample
-from support.storage_cluster import FAILOVER, StartFailed, StorageCluster
+from support.storage_cluster import (
+    FAILOVER,
+    StartFailed,
+    StorageCluster,
+    copy_sparse,
+)
 
 import paramo
 
+pytestmark = pytest.mark.in_memory
+
 SEED = int(os.environ.get("STORAGE_SEED", "1"))
 FLIPS = int(os.environ.get("STORAGE_FLIPS", "1"))
+# These files do not depend on how the server has ended, so the default run
+# damages them after only one ending.
+SAME_FOR_ALL_ENDINGS = r"/(CURRENT|IDENTITY|OPTIONS|LOG)"
 
 
 @pytest.fixture(scope="module", params=sample.ENDINGS)
 def original(request, tmp_path_factory):
-    root = tmp_path_factory.mktemp(request.param)
+    root = tmp_path_factory.mktemp(request.param, numbered=False)
     with StorageCluster(root, flags=sample.FLAGS) as cluster:
         sample.write(cluster, request.param)
     return root
@@ -31,7 +40,7 @@ def original(request, tmp_path_factory):
 def start_with_flip(original, root, file, bit):
     """Returns what became of the server; fails if it serves a wrong value."""
     shutil.rmtree(root)
-    subprocess.run(["cp", "-a", "--sparse=always", original, root], check=True)
+    copy_sparse(original, root)
     with open(root / file.relative_to(original), "r+b") as damaged:
         byte = os.pread(damaged.fileno(), 1, bit // 8)[0] ^ (1 << bit % 8)
         os.pwrite(damaged.fileno(), bytes([byte]), bit // 8)
@@ -55,7 +64,9 @@ def start_with_flip(original, root, file, bit):
     return "harmless"
 
 
-def test_random_flips_in_every_kind_of_file(original, tmp_path):
+@pytest.mark.parametrize(
+    "exhaustive", [False, pytest.param(True, marks=pytest.mark.soak)])
+def test_random_flips_in_every_kind_of_file(original, tmp_path, exhaustive):
     server = original / "server-1"
     kinds = collections.defaultdict(list)
     for file in sorted(server.rglob("*")):
@@ -66,6 +77,9 @@ def test_random_flips_in_every_kind_of_file(original, tmp_path):
             "marks/rows", "meta/N.log", "meta/N.sst", "rows/MANIFEST-N",
             "rows/N.sst"} <= set(kinds)
     rng = random.Random(SEED)
+    if original.name != sample.ENDINGS[0] and not exhaustive:
+        kinds = {kind: files for kind, files in kinds.items()
+                 if not re.search(SAME_FOR_ALL_ENDINGS, kind)}
     for files in list(kinds.values()) * FLIPS:
         file = rng.choice(files)
         # Most of the log buffer is unused; its header comes first.

@@ -94,6 +94,12 @@ class Ring:
             yield self.buffers[self.read % len(self.buffers)].copy_(batch)
 
 
+@pytest.fixture(scope="module")
+def unevicted():
+    """The result without eviction, for each placement of the dense layers."""
+    return {}
+
+
 @pytest.mark.parametrize(
     ("dense", "buffers", "wrap", "ahead"),
     [
@@ -104,7 +110,7 @@ class Ring:
     ],
 )
 def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
-    servers, client, name, dense, buffers, wrap, ahead
+    servers, client, unevicted, name, dense, buffers, wrap, ahead
 ):
     def run(name, evicts):
         model, loader, leads = Tables(), Ring(batches(16), buffers), []
@@ -139,7 +145,9 @@ def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
                 assert all(counts(servers, "announced_keys") == before)
             return losses, weights_of(model)
 
-    expected = run(f"{name}-all", evicts=False)
+    if dense not in unevicted:
+        unevicted[dense] = run(f"{name}-all", evicts=False)
+    expected = unevicted[dense]
     torch.testing.assert_close(run(name, evicts=True), expected, rtol=0, atol=0)
 
 

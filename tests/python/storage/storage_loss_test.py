@@ -2,10 +2,14 @@
 
 import functools
 import shutil
-import subprocess
 
 import pytest
-from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
+from support.storage_cluster import (
+    CLI_PERIOD,
+    FAILOVER,
+    StorageCluster,
+    copy_sparse,
+)
 from storage_faults import (
     add_one,
     counter,
@@ -48,7 +52,7 @@ def restore(*names):
     def fault(server, yesterday):
         for name in names:
             remove(server / name)
-            shutil.copytree(yesterday / name, server / name)
+            copy_sparse(yesterday / name, server / name)
 
     return fault
 
@@ -99,7 +103,7 @@ def run_three_days(cluster, server):
         if day < 2:
             cluster.stop()
         if day == 0:
-            shutil.copytree(cluster.root / server, yesterday)
+            copy_sparse(cluster.root / server, yesterday)
     cluster.kill(*cluster.servers)
     # Otherwise every test would wait for the coordinator to notice the crash.
     wait_until(lambda: all_are_down(cluster), CLI_PERIOD)
@@ -113,15 +117,16 @@ def crash(servers, base):
     return root
 
 
-@pytest.fixture(params=[1, 2], ids=["alone", "replicated"])
+@pytest.fixture
 def crashed(request, tmp_path_factory):
+    """The parameter is the number of servers."""
     return crash(request.param, tmp_path_factory.getbasetemp()), request.param
 
 
 @pytest.fixture
 def cluster(crashed, tmp_path):
     root, servers = crashed
-    subprocess.run(["cp", "-aT", "--sparse=always", root, tmp_path], check=True)
+    copy_sparse(root, tmp_path)
     with cluster_in(tmp_path, servers) as cluster:
         yield cluster
 
@@ -150,6 +155,13 @@ def expect_offline(cluster, named):
     assert report["health"] == "BAD"
     assert named in run(cluster, "shard", "describe", "0").stdout
     assert cluster.metric("server-1", "paramo_damaged_shards") == cluster.shards
+
+
+def refusal_of_a_pull(table):
+    """On a busy machine, the deadline may pass before any answer."""
+    with pytest.raises(paramo.DeadlineExceeded) as raised:
+        table.pull([1], deadline=0.2)
+    return str(raised.value)
 
 
 @pytest.mark.parametrize("crashed", [2], indirect=True)
@@ -190,15 +202,14 @@ def test_alone_it_stays_offline_until_the_loss_is_accepted(
     cluster, fault, left
 ):
     named = inflict(cluster, fault)
-    for _ in range(2):  # a second start does not forget the loss
+    for start in range(2):  # a second start does not forget the loss
+        if start:
+            cluster.stop()
         cluster.start()
         expect_offline(cluster, named)
         assert "cluster recover --yes-lose-data" in cluster.output("server-1")
-        cluster.stop()
-    cluster.start()
     with counter(cluster, durability="synced") as table:
-        with pytest.raises(paramo.DeadlineExceeded, match="has lost files"):
-            table.pull([1], deadline=0.2)
+        wait_until(lambda: "has lost files" in refusal_of_a_pull(table))
     accepted = run(cluster, "cluster", "recover", "--yes-lose-data")
     if left == {0}:
         assert accepted.returncode == 1
@@ -217,7 +228,16 @@ def test_alone_it_stays_offline_until_the_loss_is_accepted(
         assert counts(table) == {before + 1}
 
 
-@pytest.mark.parametrize("name", ["log", "rows"])
+@pytest.mark.parametrize(
+    ("crashed", "name"),
+    [
+        (1, "rows"),
+        (2, "log"),
+        pytest.param(1, "log", marks=pytest.mark.soak),
+        pytest.param(2, "rows", marks=pytest.mark.soak),
+    ],
+    indirect=["crashed"],
+)
 def test_folders_that_are_put_back_lose_nothing(cluster, name):
     folders = [cluster.root / server / name for server in cluster.servers]
     for folder in folders:

@@ -1,5 +1,7 @@
 """Row files are damaged under a running server."""
 
+import functools
+
 import numpy as np
 import pytest
 from storage_faults import (
@@ -17,18 +19,33 @@ from storage_faults import (
     wait_until_healthy,
 )
 from support.background import Background
-from support.storage_cluster import CLI_PERIOD, StorageCluster
+from support.storage_cluster import CLI_PERIOD, StorageCluster, copy_sparse
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
+SHARDS = 2
+
+
+@functools.cache
+def stopped_cluster(base, servers, **options):
+    root = base / f"stored-{servers}-{'-'.join(options)}"
+    with cluster_in(root, servers=servers) as cluster:
+        cluster.start()
+        with counter(cluster, **options) as table:
+            add_one(table)
+        cluster.stop()
+    return root
+
+
+def cluster_in(root, **options):
+    return StorageCluster(root, shards=SHARDS, **options)
+
 
 def start_with_stored_rows(cluster, **options):
-    """After the restart, the rows are in the store, and no flush is due."""
-    cluster.start()
-    with counter(cluster, **options) as table:
-        add_one(table)
-    cluster.stop()
+    """The rows are in the store, and no flush is due."""
+    base, servers = cluster.root.parent, len(cluster.servers)
+    copy_sparse(stopped_cluster(base, servers, **options), cluster.root)
     cluster.start()
     wait_until_healthy(cluster)
     Background(cluster).finish("merges")  # they replace files
@@ -74,7 +91,7 @@ def bsp_round(client, table, tmp_path):
 
 @pytest.mark.parametrize("use", [pull, push, scan, topk, snapshot, bsp_round])
 def test_clients_see_no_error_and_the_replica_is_repaired(tmp_path, use):
-    with StorageCluster(tmp_path, servers=2) as cluster:
+    with cluster_in(tmp_path, servers=2) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
         files = damage_rows(cluster)
         with paramo.connect(cluster.address, deadline=TIMEOUT) as client:
@@ -85,7 +102,7 @@ def test_clients_see_no_error_and_the_replica_is_repaired(tmp_path, use):
 @pytest.mark.parametrize("fault", [flip_bits, lambda file: file.unlink()])
 def test_the_scrub_repairs_unread_rows_before_they_are_needed(tmp_path, fault):
     flags = ["--direct-reads"]
-    with StorageCluster(tmp_path, servers=2, flags=flags) as cluster:
+    with cluster_in(tmp_path, servers=2, flags=flags) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
         files = row_files(cluster)
         for file in files:
@@ -97,7 +114,7 @@ def test_the_scrub_repairs_unread_rows_before_they_are_needed(tmp_path, fault):
 
 
 def test_a_table_in_memory_is_written_again_without_another_replica(tmp_path):
-    with StorageCluster(tmp_path) as cluster:
+    with cluster_in(tmp_path) as cluster:
         start_with_stored_rows(cluster)
         files = damage_rows(cluster)
         Background(cluster).finish("scrub")
@@ -111,7 +128,7 @@ def test_a_table_in_memory_is_written_again_without_another_replica(tmp_path):
 
 
 def test_without_an_intact_replica_the_other_rows_are_still_served(tmp_path):
-    with StorageCluster(tmp_path) as cluster:
+    with cluster_in(tmp_path) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
         names = [file.name for file in damage_rows(cluster)]
         with counter(cluster, **EVICTED) as table:
@@ -130,7 +147,7 @@ def test_without_an_intact_replica_the_other_rows_are_still_served(tmp_path):
 def test_damaged_shard_states_restart_the_server_in_place(tmp_path):
     flags = ["--scrub-interval=200ms"]
     # The server returns as another incarnation, so the cluster fails over.
-    with StorageCluster(
+    with cluster_in(
         tmp_path, servers=2, flags=flags, failure_timeout="3s"
     ) as cluster:
         start_with_stored_rows(cluster, **EVICTED)
@@ -148,7 +165,7 @@ def test_damaged_shard_states_restart_the_server_in_place(tmp_path):
             for file in set(folder.glob("*.sst")) - set(row_files(cluster)):
                 with open(file, "r+b") as entries:
                     entries.write(b"damaged")
-            wait_until(push_until_restarted, period=0.02)
+            wait_until(push_until_restarted, period=0.1)
         wait_until_healthy(cluster)
         assert "unusable shards" in cluster.output("server-1")
         assert counts_on(cluster, "server-1") == {pushes}

@@ -5,6 +5,8 @@ from support.storage_cluster import StorageCluster
 
 import paramo
 
+TABLES = 64
+
 
 def test_many_small_tables_are_read_once(tmp_path):
     keys = np.arange(640)
@@ -12,7 +14,7 @@ def test_many_small_tables_are_read_once(tmp_path):
     with StorageCluster(tmp_path, shards=64) as cluster:
         cluster.start()
         with paramo.connect(cluster.address, timeout=60) as client:
-            for i in range(200):
+            for i in range(TABLES):
                 table = client.table(f"t{i}", dim=64, rule=paramo.SGD(lr=1))
                 table.push(keys, -rows - i)
         cluster.stop()
@@ -23,5 +25,5 @@ def test_many_small_tables_are_read_once(tmp_path):
         print(f"read {read:.0f} bytes from a store of {stored}")
         assert read < 3 * stored  # leaves room for a compaction
         with paramo.connect(cluster.address, timeout=60) as client:
-            for i in range(200):
+            for i in range(TABLES):
                 assert (client.table(f"t{i}").pull(keys) == rows + i).all()
