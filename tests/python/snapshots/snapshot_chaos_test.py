@@ -9,12 +9,13 @@ import contextlib
 import itertools
 import os
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
 from snapshot_load import DIM, PAIRED, Client, counts_after
 from support.processes import started
-from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -43,14 +44,15 @@ class Chaos:
         self.random = random.Random(seed)
         self.store = root / "store"
         self.bounds = {}  # snapshot -> client -> fewest and most pushes
+        self.fewest = {}  # client -> pushes acknowledged before the last cut
         self.clients = []
         self.servers = stack.enter_context(
-            StorageCluster(root / "cluster", servers=3, shards=8,
+            StorageCluster(root / "cluster", servers=3, shards=4,
                            failure_timeout=FAILOVER))
         self.servers.start()
         self.cluster = stack.enter_context(paramo.connect(self.servers.address))
         self.wait_until_healthy()
-        for name, budget in [("hot", 0), ("cold", 1 << 17), ("model", 0)]:
+        for name, budget in [("hot", 0), ("cold", 1 << 15), ("model", 0)]:
             self.cluster.table(name, dim=DIM, rule=paramo.SGD(lr=1),
                                memory_budget=budget)
         # The first worker is never killed, so no round is empty.
@@ -58,6 +60,10 @@ class Chaos:
         self.worker = self.spawn("worker", "model")
         self.writers = [self.spawn("writer", name) for name in ("hot", "cold")]
         self.wait_until_healthy()
+        with self.full_load():
+            wait_until(lambda: any(
+                self.servers.metric(name, "paramo_rows_evicted_total")
+                for name in self.servers.servers))
 
     def spawn(self, role, table):
         client = Client(role, self.servers.address, table, len(self.clients),
@@ -67,9 +73,7 @@ class Chaos:
         return client
 
     def wait_until_healthy(self):
-        wait_until(lambda: all(
-            shard["state"] == "serving" and len(shard["in_sync"].split()) >= 2
-            for shard in self.servers.cli("shard", "list")), CLI_PERIOD)
+        self.servers.wait_until_in_sync()
         self.wait_for_pushes()
 
     def wait_for_pushes(self):
@@ -81,37 +85,64 @@ class Chaos:
 
     @contextlib.contextmanager
     def recording(self, name):
-        fewest = {client: client.acknowledged for client in self.clients}
         yield
-        self.bounds[name] = {client: (fewest.get(client, 0), client.begun)
+        self.bounds[name] = {client: (self.fewest.get(client, 0), client.begun)
                              for client in self.clients}
+
+    def hurry(self, is_hurried):
+        for client in self.clients:
+            client.hurry(is_hurried)
 
     @contextlib.contextmanager
     def full_load(self):
         """Outside this block, the clients pause to save processor time."""
-        for client in self.clients:
-            client.hurry(True)
+        self.hurry(True)
         self.wait_for_pushes()
         yield
-        for client in self.clients:
-            client.hurry(False)
+        self.hurry(False)
+
+    @contextlib.contextmanager
+    def loaded_until(self, point, start):
+        """Calls `start` to request a snapshot, and yields at `point`.
+
+        The load is full from just before the cut to the end of the block.
+        """
+        faults = self.servers.faults
+        with (faults.hold(point) as hold,
+              faults.hold("coordinator.snapshot.begun") as begun):
+            request = start()
+            begun.wait()
+            with self.full_load():
+                self.fewest = {c: c.acknowledged for c in self.clients}
+                begun.release()
+                self.held = hold.wait()
+                yield request
 
     def snapshot(self, name):
-        with self.full_load(), self.recording(name):
-            return self.cluster.snapshot(name, self.store)
+        def start():
+            return pool.submit(self.cluster.snapshot, name, self.store)
+
+        with self.recording(name), ThreadPoolExecutor() as pool:
+            with self.loaded_until(PHASES["commit"][0], start) as request:
+                pass
+            request.result()
 
     def snapshot_with_fault(self, role, phase):
+        def start():
+            return self.stack.enter_context(started([
+                binary("paramo"), "snapshot", "create", name,
+                f"--to={self.store}", f"--address={self.servers.address}",
+                f"--timeout={TIMEOUT}s"]))
+
         name = f"{role}-{phase}"
         point = self.random.choice(PHASES[phase])
         print(f"killing a {role} at {point}")
         with self.recording(name):
-            with self.full_load(), self.servers.faults.hold(point) as hold:
-                self.requester = self.stack.enter_context(started([
-                    binary("paramo"), "snapshot", "create", name,
-                    f"--to={self.store}", f"--address={self.servers.address}",
-                    f"--timeout={TIMEOUT}s"]))
-                self.held = hold.wait()
+            with self.loaded_until(point, start) as self.requester:
                 recover = getattr(self, f"kill_{role}")()
+                self.hurry(False)
+                if role in ("server", "coordinator"):
+                    self.verify_listed()
             if recover:
                 recover()
             assert self.requester.wait(2 * TIMEOUT) == 0 or role == "requester"
@@ -130,12 +161,10 @@ class Chaos:
         held = [name for name in self.servers.servers
                 if self.servers.processes[name].pid == self.held]
         self.servers.kill(self.random.choice(held or self.servers.servers))
-        self.verify_listed()
         return self.random.choice([self.servers.start, None])
 
     def kill_coordinator(self):
         self.servers.kill("coordinator")
-        self.verify_listed()
         return self.servers.start
 
     def kill_requester(self):
@@ -193,7 +222,7 @@ def test_every_listed_snapshot_restores_to_a_consistent_cut(tmp_path, seed):
                          for path in chaos.store.glob("manifests/*.manifest"))
     for marker in chaos.store.glob("pending/[!.]*"):
         assert int(marker.name, 16).to_bytes(8, "little") in manifests
-    with StorageCluster(tmp_path / "target", servers=2, shards=4) as servers:
+    with StorageCluster(tmp_path / "target", shards=2) as servers:
         servers.start()
         with paramo.connect(servers.address) as target:
             for name in chaos.bounds:

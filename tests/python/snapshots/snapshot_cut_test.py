@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 from support.jobs import add_one, counters, run_workers
-from support.storage_cluster import FAILOVER, StorageCluster
+from support.storage_cluster import FAILOVER, PATIENT, StorageCluster
 from support.waiting import wait_until
 
 import paramo
@@ -13,10 +13,12 @@ ROW_BYTES = 32 + 4
 
 
 @pytest.fixture
-def servers(tmp_path, monkeypatch):
+def servers(request, tmp_path, monkeypatch):
+    """The optional parameter is the failure timeout."""
+    timeout = getattr(request, "param", PATIENT)
     monkeypatch.setenv("PARAMO_REPLICAS", "1")
     with StorageCluster(tmp_path / "cluster", servers=2,
-                        failure_timeout=FAILOVER) as servers:
+                        failure_timeout=timeout) as servers:
         servers.start()
         yield servers
 
@@ -99,7 +101,7 @@ def test_a_restored_job_reads_the_rest_of_its_data(servers, cluster, store,
     def train(worker, snapshot_at):
         seen = counters(worker, "seen")
         with worker.job("job", sync=sync, workers=2) as job:
-            shards = job.shards(dataset=200, batch=2)
+            shards = job.shards(dataset=56, batch=2)
             first = job.step
             job.barrier("start")
             for shard in shards:
@@ -110,14 +112,14 @@ def test_a_restored_job_reads_the_rest_of_its_data(servers, cluster, store,
                 job.clock()
         return first
 
-    run_workers(servers.address, 2, lambda worker, _: train(worker, 40))
-    undisturbed = cluster.table("seen").pull(KEYS[:200])
+    run_workers(servers.address, 2, lambda worker, _: train(worker, 12))
+    undisturbed = cluster.table("seen").pull(KEYS[:56])
     clock = cluster.restore("a", store, overwrite=True).jobs["job"]
     firsts = run_workers(servers.address, 2, lambda w, _: train(w, None))
     assert firsts == [clock, clock]
-    repeated = cluster.table("seen").pull(KEYS[:200]) - undisturbed
+    repeated = cluster.table("seen").pull(KEYS[:56]) - undisturbed
     if sync == paramo.BSP():
-        assert clock == 20
+        assert clock == 6
         assert not repeated.any()
     else:
         assert repeated.min() == 0 and repeated.max() == 1
@@ -148,6 +150,7 @@ def test_a_schedule_survives_a_restart_and_retains(servers, cluster, table,
     assert_restores_table(cluster, store, names[2])
 
 
+@pytest.mark.parametrize("servers", [FAILOVER], indirect=True)
 def test_a_server_failure_lowers_the_estimated_mtbf(servers, cluster, table,
                                                     store):
     cluster.set_snapshot_schedule("auto", store, every=1)

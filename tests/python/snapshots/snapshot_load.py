@@ -15,7 +15,7 @@ KEYS = 4096  # per writer
 PAIRED = np.arange(64)  # in every push; enough keys to touch every shard
 IN_FLIGHT = 4
 BEGUN, ACKNOWLEDGED, HURRIED = 0, 1, 2
-PAUSE = 0.03  # seconds before each push of a client that is not hurried
+PAUSE = 0.25  # seconds before each push of a client that is not hurried
 
 
 def increments(keys):
@@ -71,8 +71,10 @@ class Client:
 
 
 def pace(ledger):
-    if not ledger[HURRIED]:
-        time.sleep(PAUSE)
+    for _ in range(10):
+        if ledger[HURRIED]:
+            return
+        time.sleep(PAUSE / 10)
 
 
 def write(table, first_key, ledger):

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+from support.background import Background
 from support.processes import spawn
 from support.snapshots import (
     cli,
@@ -30,7 +31,8 @@ UNSTORED = np.arange(10**6, 10**6 + 50)
 def servers(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_REPLICAS", "1")
-        with StorageCluster(tmp_path_factory.mktemp("m"), servers=2) as servers:
+        root = tmp_path_factory.mktemp("m")
+        with StorageCluster(root, servers=2, shards=2) as servers:
             servers.start()
             yield servers
 
@@ -206,11 +208,12 @@ def test_a_copy_is_equal_and_independent(cluster):
 
 
 def test_a_copy_keeps_evicted_narrow_and_unadmitted_rows(servers, cluster):
-    options = {"storage": "bf16", "admit_after": 2, "memory_budget": 1 << 20}
+    options = {"storage": "bf16", "admit_after": 2, "memory_budget": 1 << 18}
     source = cluster.table("a.t", 64, rule=paramo.Adagrad(lr=1), **options)
     for seed in range(2):
-        train(source, np.arange(10_000), seed)
+        train(source, np.arange(2500), seed)
     train(source, UNSTORED)
+    Background(servers).finish("eviction")
     describe(cluster, "a", t=entry("a.t"))
     cluster.models.copy("a", "b")
     copy = cluster.table("b.t")
@@ -244,7 +247,7 @@ def test_a_copy_during_training_is_at_one_step(servers, cluster):
             worker.job("run-job", lease=60) as job,
         ):
             tables = [worker.table(f"run.{name}") for name in "ab"]
-            while not done.is_set():
+            while not done.wait(0.005):  # the pause saves processor time
                 for table in tables:
                     table.pull(KEYS)
                     table.push(KEYS, -ones)
@@ -311,21 +314,18 @@ def test_a_killed_client_leaves_no_model(servers, cluster):
 
 @pytest.mark.parametrize("victim", ["coordinator", "server-2"])
 def test_a_copy_starts_again_after_a_crash(servers, cluster, victim):
-    def has_begun():
-        try:
-            staging = sorted(table_names(cluster) - {"big.t", "big.model"})
-            return staging and next(cluster.table(staging[0]).scan(), None)
-        except paramo.NotFound:  # it has just been published
-            return True
-
-    keys = np.arange(100_000)
+    keys = np.arange(5000)
     values = np.random.default_rng(0).random((len(keys), 64), np.float32)
     cluster.table("big.t", 64).assign(keys, values)
     describe(cluster, "big", t=entry("big.t"))
     with ThreadPoolExecutor() as pool:
-        copying = pool.submit(cluster.models.copy, "big", "copy")
-        wait_until(lambda: copying.done() or has_begun())
-        servers.kill(victim)
+        # The staging table has rows, and the copy is not complete.
+        late = servers.processes["server-2"].pid
+        with servers.faults.hold("server.snapshot.written", pid=late) as hold:
+            copying = pool.submit(cluster.models.copy, "big", "copy")
+            hold.wait()
+            assert "copy.t" not in table_names(cluster)
+            servers.kill(victim)
         servers.start()
         copying.result()
     assert table_names(cluster) == {

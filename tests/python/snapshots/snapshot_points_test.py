@@ -13,14 +13,19 @@ import paramo
 POINTS = [name for name in point_names() if ".snapshot." in name]
 
 
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with StorageCluster(tmp_path_factory.mktemp("cluster"), shards=2) as nodes:
+        yield nodes
+
+
 @pytest.mark.parametrize("point", POINTS)
-def test_it_is_complete_or_absent_and_the_request_succeeds(tmp_path, point):
+def test_it_is_complete_or_absent_and_the_request_succeeds(
+    nodes, tmp_path, point
+):
     store = paramo.SnapshotStore(tmp_path / "store")
     victim = "server-1" if point.startswith("server.") else "coordinator"
-    with (
-        ThreadPoolExecutor() as pool,
-        StorageCluster(tmp_path / "cluster") as nodes,
-    ):
+    with ThreadPoolExecutor() as pool:
         nodes.start()
         with paramo.connect(
             nodes.address, timeout=TIMEOUT, deadline=TIMEOUT
@@ -55,3 +60,5 @@ def test_it_is_complete_or_absent_and_the_request_succeeds(tmp_path, point):
             for name, expected in saved.items():
                 client.restore(name, store, prefix=f"{name}.", tables=["t"])
                 assert contents(client.table(f"{name}.t")) == expected, name
+            for table in client.tables():
+                client.drop(table["name"])

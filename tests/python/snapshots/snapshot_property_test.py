@@ -14,6 +14,7 @@ import paramo
 import pytest
 from support.local_cluster import PatientCluster
 from support.snapshots import contents, train
+from support.storage_cluster import copy_sparse
 from support.waiting import wait_until
 
 SEEDS = [int(seed) for seed in
@@ -192,7 +193,7 @@ class World:
         original.cluster.close()
         copy = Member(self.root / f"copy-{len(self.members)}",
                       scheduled=set(original.scheduled))
-        shutil.copytree(original.directory, copy.directory)
+        copy_sparse(original.directory, copy.directory)
         original.start()
         self.add(copy)
 

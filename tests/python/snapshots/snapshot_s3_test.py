@@ -26,6 +26,8 @@ from support.waiting import TIMEOUT, wait_until
 if not shutil.which("minio"):
     pytest.skip("minio is not on PATH", allow_module_level=True)
 
+LARGE_ROWS = 2250
+
 
 @contextlib.contextmanager
 def serving(server):
@@ -65,7 +67,15 @@ def proxy(minio, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(proxy):
-    with paramo.connect(PatientCluster(servers=2, replicas=1)) as cluster:
+    with paramo.connect(PatientCluster(servers=1, shards=2)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def pair(proxy):
+    """Each of its two servers writes its own chunks."""
+    local = PatientCluster(servers=2, replicas=1, shards=2)
+    with paramo.connect(local) as cluster:
         yield cluster
 
 
@@ -76,10 +86,13 @@ def store(name):
 
 @pytest.fixture
 def large(cluster, name):
-    """20 MB, so that each server needs a multipart upload."""
+    """9 MB, which needs a multipart upload."""
     table = cluster.table(name, dim=1000)
-    train(table, range(5000))
-    return table
+    train(table, range(LARGE_ROWS))
+    yield table
+    # Otherwise the server would store them during later tests.
+    for one in table_names(cluster) & {name, f"copy.{name}"}:
+        cluster.drop(one)
 
 
 def test_round_trip(cluster, large, store, minio, monkeypatch):
@@ -93,7 +106,7 @@ def test_round_trip(cluster, large, store, minio, monkeypatch):
     cli(cluster, "snapshot", "restore", "b", "--from", store.url,
         "--prefix", "copy.")
     assert contents(cluster.table(f"copy.{large.name}")) == contents(large)
-    assert store.delete("b") > 20e6
+    assert store.delete("b") > 9e6
     assert "<Key>" not in minio.request("GET", "/models",
                                         f"prefix={large.name}%2F")
 
@@ -110,7 +123,7 @@ def test_errors_and_lost_responses_are_retried(cluster, large, store, proxy,
 
     monkeypatch.setattr(proxy, "fault", fault)
     assert cluster.snapshot("a", store, tables=large.name).attempts == 1
-    assert store.verify("a").rows == 5000
+    assert store.verify("a").rows == LARGE_ROWS
     assert any("partNumber=2" in target for _, target in attempts)
 
 
@@ -131,7 +144,7 @@ def test_a_conflict_starts_a_new_upload(cluster, large, store, proxy, tmp_path,
     else:
         cluster.snapshot("a", tmp_path, tables=large.name)
         paramo.SnapshotStore(tmp_path).copy("a", store)
-    assert store.verify("a").rows == 5000
+    assert store.verify("a").rows == LARGE_ROWS
     assert completions.count(completions[0]) == 1
 
 
@@ -140,11 +153,20 @@ def test_listing_reads_all_pages(cluster, table, minio, proxy, monkeypatch):
     # the `+` that some versions of libcurl sign wrongly.
     url = "s3://paged/~~~"
     minio.request("PUT", "/paged")
-    for i in range(1001):
+    for i in range(3):
         minio.request("PUT", f"/paged/~~~/manifests/a{i}")
     cluster.snapshot("z", url, tables=table.name)
     targets = []
-    monkeypatch.setattr(proxy, "fault", lambda _, path: targets.append(path))
+
+    def shorten_the_first_page(method, target):
+        targets.append(target)
+        path, _, query = target.partition("?")
+        if "list-type" not in query or "continuation-token" in query:
+            return None
+        query = "&".join(sorted([*query.split("&"), "max-keys=2"]))
+        return minio.request(method, path, query).encode()
+
+    monkeypatch.setattr(proxy, "fault", shorten_the_first_page)
     assert [s.name for s in paramo.SnapshotStore(url).list()] == ["z"]
     assert any("continuation-token=" in t and "%2B" in t for t in targets)
 
@@ -178,7 +200,7 @@ def test_outage_during_a_snapshot_harms_nothing(cluster, large, store, minio,
         minio.kill()
         minio.start()
     assert [info.name for info in store.list()] == ["old"]
-    assert store.verify("old").rows == 5000
+    assert store.verify("old").rows == LARGE_ROWS
     cluster.snapshot("new", store, tables=large.name)
     cluster.restore("new", store, prefix="copy.")
     assert contents(cluster.table(f"copy.{large.name}")) == contents(large)
@@ -199,28 +221,32 @@ def test_outage_during_a_restore_harms_nothing(cluster, large, store, proxy,
     assert (table_names(cluster), contents(large)) == before
 
 
-@pytest.mark.parametrize("options, at_once", [({}, 8), ({"threads": 3}, 3)])
-def test_a_restore_reads_chunks_at_once_and_each_once(
-        cluster, name, store, proxy, monkeypatch, options, at_once):
-    tables = [cluster.table(f"{name}.{i}", dim=2) for i in range(6)]
+def test_a_restore_reads_chunks_at_once_and_each_once(pair, name, store, proxy,
+                                                      monkeypatch):
+    tables = [pair.table(f"{name}.{i}", dim=2) for i in range(6)]
     for table in tables:
         train(table, range(100))  # a chunk from each of the two servers
-    cluster.snapshot("a", store, tables=[table.name for table in tables])
-    reads, held = [], []
-    all_open = threading.Barrier(at_once, lambda: held.append(len(reads)))
+    pair.snapshot("a", store)
 
-    def fault(method, target):
-        if method == "GET" and "/chunks/" in target:
-            reads.append(target)
-            if not held:
-                all_open.wait(TIMEOUT)
+    def check(prefix, at_once, **options):
+        reads, held = [], []
+        all_open = threading.Barrier(at_once, lambda: held.append(len(reads)))
 
-    monkeypatch.setattr(proxy, "fault", fault)
-    cluster.restore("a", store, prefix="copy.", **options)
-    assert held == [at_once]
-    assert len(reads) == len(set(reads)) >= 12
-    for table in tables:
-        assert contents(cluster.table(f"copy.{table.name}")) == contents(table)
+        def fault(method, target):
+            if method == "GET" and "/chunks/" in target:
+                reads.append(target)
+                if not held:
+                    all_open.wait(TIMEOUT)
+
+        monkeypatch.setattr(proxy, "fault", fault)
+        pair.restore("a", store, prefix=prefix, **options)
+        assert held == [at_once]
+        assert len(reads) == len(set(reads)) >= 12
+        for table in tables:
+            assert contents(pair.table(prefix + table.name)) == contents(table)
+
+    check("default.", 8)
+    check("three.", 3, threads=3)
 
 
 def test_ctrl_c_cancels_a_snapshot(cluster, table, store, proxy, monkeypatch):
@@ -308,7 +334,7 @@ def test_copy_between_a_directory_and_s3(cluster, large, store, minio,
                                          tmp_path):
     cluster.snapshot("a", tmp_path / "first", tables=large.name)
     written = paramo.SnapshotStore(tmp_path / "first").copy("a", store)
-    assert store.copy("a", tmp_path / "last") == written > 20e6
+    assert store.copy("a", tmp_path / "last") == written > 9e6
     paramo.SnapshotStore(tmp_path / "last").verify("a")
     store.pin("a")
     with pytest.raises(paramo.FailedPrecondition, match="pinned"):
@@ -378,7 +404,7 @@ def issuer(request, minio, tmp_path, monkeypatch):
 
 
 def test_cluster_needs_no_keys_with_an_issuer(issuer, store):
-    with paramo.connect(PatientCluster(servers=1)) as cluster:
+    with paramo.connect(PatientCluster(servers=1, shards=2)) as cluster:
         table = cluster.table("t", dim=2)
         train(table, range(100))
         cluster.snapshot("a", store)
@@ -434,7 +460,7 @@ def test_bucket_with_object_lock_takes_snapshots(cluster, large, minio):
         b"<Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"))
     store = paramo.SnapshotStore("s3://locked")
     cluster.snapshot("a", store, tables=large.name)
-    assert store.verify("a").rows == 5000
+    assert store.verify("a").rows == LARGE_ROWS
     store.delete("a")
     assert store.list() == []
 

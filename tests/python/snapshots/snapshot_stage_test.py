@@ -39,14 +39,14 @@ def old_servers(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_REPLICAS", "1")
         root = tmp_path_factory.mktemp("old")
-        with StorageCluster(root, servers=2, shards=8) as servers:
+        with StorageCluster(root, servers=2, shards=2) as servers:
             servers.start()
             yield servers
 
 
 @pytest.fixture(scope="module")
 def new_servers(tmp_path_factory):
-    with StorageCluster(tmp_path_factory.mktemp("new"), shards=32) as servers:
+    with StorageCluster(tmp_path_factory.mktemp("new"), shards=4) as servers:
         servers.start()
         yield servers
 
@@ -112,6 +112,17 @@ def layered(cluster, store, layers, first=0):
     return table
 
 
+@pytest.fixture(scope="module")
+def history(old_servers, tmp_path_factory):
+    """A store with s0 to s3, which no test changes, and what each holds."""
+    store, saved = tmp_path_factory.mktemp("history"), {}
+    with emptied(old_servers) as old:
+        for layer in range(4):
+            layered(old, store, 1, first=layer)
+            saved[f"s{layer}"] = everything(old)
+    return store, saved
+
+
 def stage(cluster, name, store, **options):
     """Returns the bytes that the restore had to load."""
     reports = []
@@ -164,7 +175,7 @@ def test_the_last_step_reads_only_what_changed(old, new, old_servers, store):
     for file in staged_files:
         file.unlink()
     assert stage(new, "last", store, publish=True) == written < whole / 50
-    assert (old.shards, new.shards) == (8, 32)
+    assert (old.shards, new.shards) == (2, 4)
     assert everything(new) == everything(old)
 
 
@@ -208,21 +219,19 @@ def test_a_snapshot_that_skips_the_staged_one_applies(old, new, store):
     assert everything(new) == everything(old)
 
 
-def test_an_older_snapshot_is_loaded_in_full(old, new, store):
-    layered(old, store, 2)
-    expected = everything(old)
-    layered(old, store, 2, first=2)
+def test_an_older_snapshot_is_loaded_in_full(new, history):
+    store, saved = history
     stage(new, "s3", store)
     stage(new, "s1", store, publish=True)
-    assert everything(new) == expected
+    assert everything(new) == saved["s1"]
 
 
-def test_a_dropped_staging_table_is_loaded_in_full(old, new, store):
-    layered(old, store, 2)
+def test_a_dropped_staging_table_is_loaded_in_full(new, history):
+    store, saved = history
     stage(new, "s0", store)
     new.drop(max(table_names(new)))
     stage(new, "s1", store, publish=True)
-    assert everything(new) == everything(old)
+    assert everything(new) == saved["s1"]
 
 
 def test_a_crash_reloads_only_tables_without_a_log(old, store, tmp_path):
@@ -240,8 +249,8 @@ def test_a_crash_reloads_only_tables_without_a_log(old, store, tmp_path):
             assert everything(new) == everything(old)
 
 
-def test_an_increment_never_changes_published_tables(old, new, store):
-    layered(old, store, 2)
+def test_an_increment_never_changes_published_tables(new, history):
+    store, saved = history
     stage(new, "s0", store, publish=True)
     train(new.table("t"), range(1990, 2010))
     trained = everything(new)
@@ -249,16 +258,13 @@ def test_an_increment_never_changes_published_tables(old, new, store):
         stage(new, "s1", store, publish=True)
     assert everything(new) == trained
     stage(new, "s1", store, publish=True, overwrite=True)
-    assert everything(new) == everything(old)
+    assert everything(new) == saved["s1"]
 
 
 @pytest.mark.parametrize("then", ["s2", "s3"])
 @pytest.mark.parametrize("rounds", [0, 1, 3])
-def test_an_interrupted_step_can_be_repeated(old, new, store, rounds, then):
-    layered(old, store, 3)
-    expected = {"s2": everything(old)}
-    layered(old, store, 1, first=3)
-    expected["s3"] = everything(old)
+def test_an_interrupted_step_can_be_repeated(new, history, rounds, then):
+    store, saved = history
     whole = stage(new, "s0", store)
     seen = set()
 
@@ -272,13 +278,13 @@ def test_an_interrupted_step_can_be_repeated(old, new, store, rounds, then):
         stage(new, "s2", store, publish=True, progress=interrupt)
     assert "t" not in table_names(new)
     assert stage(new, then, store, publish=True) < whole / 10
-    assert everything(new) == expected[then]
+    assert everything(new) == saved[then]
 
 
 def test_a_step_that_was_killed_after_publishing_only_cleans_up(
-    old, new, new_servers, store, processes
+    new, new_servers, history, processes
 ):
-    layered(old, store, 1)
+    store, _ = history
     arguments = "snapshot", "restore", "s0", "--from", store, "--stage=move"
     with new_servers.faults.hold("client.restore.published") as hold:
         processes.start(
@@ -293,8 +299,8 @@ def test_a_step_that_was_killed_after_publishing_only_cleans_up(
     assert table_names(new) == {"t"} and contents(new.table("t")) == trained
 
 
-def test_parts_divide_each_round_and_wait_for_each_other(old, new, store):
-    layered(old, store, 4)
+def test_parts_divide_each_round_and_wait_for_each_other(new, history):
+    store, saved = history
     reports = {part: [] for part in range(3)}
 
     def run(part):
@@ -315,13 +321,13 @@ def test_parts_divide_each_round_and_wait_for_each_other(old, new, store):
             assert 0 < last.done < last.total
         for one in [*running, pool.submit(run, 2)]:
             one.result(TIMEOUT)
-    assert everything(new) == everything(old)
+    assert everything(new) == saved["s3"]
     loaded = sum(max(x.done for x in part) for part in reports.values())
     assert loaded == stage(new, "s3", store, prefix="again.")
 
 
-def test_a_killed_part_can_be_repeated(old, new, new_servers, store, processes):
-    layered(old, store, 3)
+def test_a_killed_part_can_be_repeated(new, new_servers, history, processes):
+    store, saved = history
     environment = os.environ | new_servers.faults.environment
 
     def start(part, **options):
@@ -342,13 +348,13 @@ def test_a_killed_part_can_be_repeated(old, new, new_servers, store, processes):
         outputs = {part: finish(start(part)), 1 - part: finish(other)}
         assert outputs[0][0].startswith("restored s2")
         assert outputs[1][0].startswith("loaded a part of s2")
-        assert everything(new) == everything(old)
+        assert everything(new) == saved["s2"]
         new.drop("t")
 
 
 @pytest.mark.parametrize("successor", ["s1", "s2"])
-def test_a_stalled_process_cannot_undo_later_layers(old, new, store, successor):
-    layered(old, store, 2 if successor == "s1" else 3)
+def test_a_stalled_process_cannot_undo_later_layers(new, history, successor):
+    store, saved = history
     stalled, released = threading.Event(), threading.Event()
 
     def stall(now):
@@ -366,7 +372,7 @@ def test_a_stalled_process_cannot_undo_later_layers(old, new, store, successor):
         with pytest.raises(paramo.Aborted, match="taken over"):
             first.result(TIMEOUT)
     assert stage(new, successor, store, publish=True) == 0
-    assert everything(new) == everything(old)
+    assert everything(new) == saved[successor]
 
 
 def test_several_processes_branch_and_resume(old, new, store, processes):

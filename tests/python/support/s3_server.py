@@ -90,7 +90,8 @@ class Minio:
 
 class Proxy(http.server.ThreadingHTTPServer):
     """Forwards to MinIO. `fault(method, target)` returns None, an HTTP status
-    to answer with, or "lose" to forward the request and drop the response.
+    or the bytes of a body to answer with, or "lose" to forward the request and
+    drop the response.
 
     It refuses uploads without Content-MD5, as S3 does under Object Lock."""
 
@@ -116,6 +117,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         if isinstance(fault, int):
             status, headers = fault, []
             answer = b"<Error><Code>Injected</Code></Error>"
+        elif isinstance(fault, bytes):
+            status, headers, answer = 200, [], fault
         else:
             status, headers, answer = self.server.minio.send(
                 self.command, self.path, self.headers, body)
