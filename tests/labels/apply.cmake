@@ -57,6 +57,15 @@ function(cost_in_turn value)
   endif()
 endfunction()
 
+# Runs the tests alone and before all others, so that no processor is idle while
+# CTest waits for other tests to end.
+function(first_and_alone)
+  find_tests(${ARGN})
+  if(matches)
+    set_tests_properties(${matches} PROPERTIES COST 1000 RUN_SERIAL ON)
+  endif()
+endfunction()
+
 # Keeps the temporary files of GoogleTest programs in memory, if there is room.
 # Journaling and syncing them takes a seventh of the processor time.
 function(in_memory)
