@@ -4,6 +4,7 @@
 #include <sys/mount.h>
 
 #include <functional>
+#include <vector>
 
 #include "absl/strings/match.h"
 #include "common/base/descriptor.h"
@@ -42,6 +43,8 @@ class RowStoreFullDisk : public testing::Test {
     for (;; ++pages) {
       ASSERT_LT(pages, 1000U);
       FillDisk(pages);
+      std::vector<Descriptor> kept;
+      if (refusals_ + pages == 0) kept = KeepDiskFull();
       const absl::Status status = write();
       std::filesystem::remove(disk_.ballast());
       if (status.ok()) break;
@@ -78,6 +81,19 @@ class RowStoreFullDisk : public testing::Test {
                              free_pages * 4096;
       return fallocate(ballast.get(), 0, 0, static_cast<off_t>(bytes)) == 0;
     }));
+  }
+
+  // Opens every file, so that a compaction frees no space by deleting one.
+  std::vector<Descriptor> KeepDiskFull() {
+    std::vector<Descriptor> files;
+    do {
+      FillDisk(/*free_pages=*/0);
+      for (const auto& file :
+           std::filesystem::directory_iterator(dir_.path() + "/rows")) {
+        files.emplace_back(open(file.path().c_str(), O_RDONLY | O_CLOEXEC));
+      }
+    } while (std::filesystem::space(dir_.path()).available > 0);
+    return files;
   }
 
   void ExpectSameAfterReopen() {
