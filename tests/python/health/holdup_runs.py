@@ -2,6 +2,7 @@
 
 import os
 import time
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import torch
@@ -80,5 +81,13 @@ def train_all(address, folder):
     (folder / f"pid{rank}").write_text(str(os.getpid()))
     with open(folder / f"log{rank}", "w") as log:
         os.dup2(log.fileno(), 2)
+
+    def train_and_report(kind):
+        try:
+            train(kind, address, folder)
+        except BaseException:
+            traceback.print_exc()  # the other threads delay the result
+            raise
+
     with ThreadPoolExecutor(len(OPTIONS)) as pool:
-        list(pool.map(lambda kind: train(kind, address, folder), OPTIONS))
+        list(pool.map(train_and_report, OPTIONS))

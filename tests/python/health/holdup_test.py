@@ -29,6 +29,16 @@ def test_every_placement_times_its_waits_and_names_a_hung_worker(
         text = log.read_text() if log.exists() else ""
         return re.findall(r"job (\w+)-job has waited \d+ s for (.*)", text)
 
+    def held_job(kind):
+        def describe():
+            return cli(local.address, "job", "describe", f"{kind}-job")
+
+        try:
+            return wait_until(lambda: (x := describe())["awaited"] and x, 0.5)
+        except AssertionError:
+            print(describe(), *(x.read_text() for x in tmp_path.glob("log*")))
+            raise
+
     def held_up():
         url = f"http://{local.processes[0]['metrics']}/metrics"
         return int(re.search(r"\n\w+_jobs_held_up (\d+)", request(url)[1])[1])
@@ -43,13 +53,7 @@ def test_every_placement_times_its_waits_and_names_a_hung_worker(
         assert not ranks.has_ended(0), finish()
         pid = int((tmp_path / "pid1").read_text())
         for kind in holdup_runs.OPTIONS:
-            job = wait_until(
-                lambda kind=kind: (
-                    x := cli(local.address, "job", "describe", f"{kind}-job")
-                )["awaited"]
-                and x,
-                period=0.5,
-            )
+            job = held_job(kind)
             by_pid = {x["pid"]: x for x in job["workers"]}
             second, [first] = by_pid.pop(pid), by_pid.values()
             cause = "has ended no step" if kind in hung else "is evaluating"
