@@ -57,6 +57,17 @@ def ignore(module: nn.Module, tables: Collection[Tensor]) -> None:
         ]
 
 
+def _active_wrapper_of(model: nn.Module) -> Any:
+    """Returns the wrapper in whose forward pass `model` is called, if any.
+
+    PyTorch keeps one active wrapper for all threads, so it may be another
+    model's.
+    """
+    wrapper = private.active_ddp()
+    held = set() if wrapper is None else set(wrapper.parameters())
+    return None if held.isdisjoint(model.parameters()) else wrapper
+
+
 def _check(
     modules: Iterable[Any],
     tables: Collection[Tensor],
@@ -95,7 +106,7 @@ class _FirstCall:
     def __call__(self, model: nn.Module, _: Any) -> None:
         if self._check is None or not torch.is_grad_enabled():
             return
-        self._check([private.active_ddp(), *model.modules()])
+        self._check([_active_wrapper_of(model), *model.modules()])
         self._handle.remove()
 
     def __reduce__(self) -> Any:
