@@ -1,11 +1,9 @@
 """One local cluster for the tests of a file, and a table of its own for each."""
 
 import gc
-import gzip
 import itertools
 import os
 import shutil
-import struct
 import tempfile
 import threading
 from multiprocessing.util import Finalize
@@ -15,6 +13,7 @@ from multiprocessing.util import Finalize
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 import pytest
+from support.fashion import copy_fashion
 from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
 from support.processes import Processes
@@ -146,12 +145,4 @@ def small_fashion(tmp_path_factory):
 
     An epoch is still long enough for the demo to kill a process in mid-run.
     """
-    root = tmp_path_factory.mktemp("fashion")
-    for part, count in (("train", 20_000), ("t10k", 10_000)):
-        for name, header, size in ((f"{part}-images-idx3-ubyte", 16, 28 * 28),
-                                   (f"{part}-labels-idx1-ubyte", 8, 1)):
-            with gzip.open(f"/usr/share/datasets/fashion-mnist/{name}.gz") as f:
-                data = bytearray(f.read(header + count * size))
-            struct.pack_into(">I", data, 4, count)
-            (root / name).write_bytes(data)
-    return root
+    return copy_fashion(tmp_path_factory.mktemp("fashion"), 20_000, 10_000)

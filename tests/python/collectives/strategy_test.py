@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 from support import young_cluster
 from support.combinations import covering
+from support.fashion import copy_fashion
 from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
 from support.processes import PIPED, finish, freeze, spawn, started
@@ -50,19 +51,9 @@ def data(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def tiny_fashion(small_fashion, tmp_path_factory):
+def tiny_fashion(tmp_path_factory):
     """Has the training images for 63 steps of a demo, and 2,500 test images."""
-    root = tmp_path_factory.mktemp("tiny")
-    for part, count in (("train", 8000), ("t10k", 2500)):
-        for name, header, size in (
-            (f"{part}-images-idx3-ubyte", 16, 28 * 28),
-            (f"{part}-labels-idx1-ubyte", 8, 1),
-        ):
-            with open(small_fashion / name, "rb") as file:
-                content = bytearray(file.read(header + count * size))
-            struct.pack_into(">I", content, 4, count)
-            (root / name).write_bytes(content)
-    return root
+    return copy_fashion(tmp_path_factory.mktemp("tiny"), 8000, 2500)
 
 
 def run_demo_with_kills(folder, *flags):

@@ -1,13 +1,11 @@
 """`paramo demo` on a machine that stalls its processes."""
 
-import gzip
 import json
 import os
 import re
-import struct
 import time
 
-import pytest
+from support.fashion import copy_fashion
 from support.fault_points import FaultPoints
 from support.processes import frozen, spawn
 from support.waiting import TIMEOUT, wait_until
@@ -19,22 +17,8 @@ STALL_SECONDS = 7
 STEPS, BATCH = 24, 128
 
 
-@pytest.fixture
-def images(tmp_path):
-    """A folder with the first images of Fashion-MNIST."""
-    for part, count in ("train", STEPS * BATCH), ("t10k", 1000):
-        for name, header, size in (
-            (f"{part}-images-idx3-ubyte", 16, 28 * 28),
-            (f"{part}-labels-idx1-ubyte", 8, 1),
-        ):
-            with gzip.open(f"/usr/share/datasets/fashion-mnist/{name}.gz") as f:
-                data = bytearray(f.read(header + count * size))
-            struct.pack_into(">I", data, 4, count)
-            (tmp_path / name).write_bytes(data)
-    return tmp_path
-
-
-def test_the_demo_outlasts_a_stalled_coordinator(images, tmp_path):
+def test_the_demo_outlasts_a_stalled_coordinator(tmp_path):
+    images = copy_fashion(tmp_path, STEPS * BATCH, 1000)
     log, results = tmp_path / "log", tmp_path / "results"
     command = [
         binary("paramo"), "demo", "fashion", f"--data={images}", "--epochs=1",
