@@ -63,8 +63,8 @@ quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
 # Those in the areas storage and coordinator stay on the disk.
 in_memory(bad_input bench client cluster e2e transport worker_)
 
-# Their floods fill two cores. A well-behaved push waits behind 64 MiB of flood,
-# which takes seconds with the whole machine, and its deadline with a fifth.
+# Their floods use both cores, and delay another client's push by seconds.
+# Beside other tests, that push can reach its deadline.
 first_and_alone(bad_input.OverloadTest bad_input.FrozenBackupTest)
 # These mostly wait, so they run beside the chaos tests, which have a cost of 100.
 cost(90 coordinators etcd_kv transport.Stall bad_input.DeadlineTest
