@@ -44,7 +44,8 @@ set_source_files_properties(${launch} PROPERTIES LANGUAGE CXX
   COMPILE_DEFINITIONS THRUST_DEVICE_SYSTEM=THRUST_DEVICE_SYSTEM_CPP
   COMPILE_OPTIONS -fno-sanitize=null)  # Thrust binds references to null tags
 add_library(device_emulator MODULE EXCLUDE_FROM_ALL
-  emulated_cuda.cc emulated_nccl.cc ${launch})
+  emulated_cuda.cc emulated_nccl.cc ${launch}
+  ${PROJECT_SOURCE_DIR}/common/cuda/runtime_exports.cc)
 add_dependencies(device_test device_emulator)
 list(TRANSFORM CUDAToolkit_INCLUDE_DIRS APPEND /cccl OUTPUT_VARIABLE cccl)
 target_include_directories(device_emulator SYSTEM PRIVATE ${cccl})

@@ -4,6 +4,12 @@ paramo_library(worker/compute
   PRIVATE_DEPS paramo::common_codec PkgConfig::OPENBLAS)
 
 if(PARAMO_HAS_CUDA)
-  paramo_cuda_module(paramo_cuda SOURCES cuda/cuda_device.cc DEPS CUDA::cublas)
+  add_library(paramo_any_cublas OBJECT cuda/any_cublas.cc)
+  target_include_directories(paramo_any_cublas SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})
+  set(cublas CUDA::cublas)
+  if(PARAMO_CUDA_PORTABLE)
+    set(cublas paramo_any_cublas)
+  endif()
+  paramo_cuda_module(paramo_cuda SOURCES cuda/cuda_device.cc DEPS ${cublas})
   paramo_cuda_source(paramo_cuda cuda/launch.cu)
 endif()

@@ -3,6 +3,7 @@
 set(PARAMO_CUDA AUTO CACHE STRING "Build the CUDA modules: AUTO, ON or OFF")
 set(PARAMO_CUDA_ARCHITECTURES 75 CACHE STRING
   "Compute capabilities in ascending order; the last is also embedded as PTX")
+option(PARAMO_CUDA_PORTABLE "The modules load beside the libraries of CUDA 12 and 13" OFF)
 set(PARAMO_HAS_CUDA OFF)
 set(PARAMO_HAS_NCCL OFF)
 string(TOUPPER "${PARAMO_CUDA}" cuda_mode)
@@ -36,6 +37,8 @@ if(NCCL_INCLUDE_DIR AND NCCL_LIBRARY)
 endif()
 if(nccl_nonblocking)
   set(PARAMO_HAS_NCCL ON)
+elseif(PARAMO_CUDA_PORTABLE)
+  message(FATAL_ERROR "PARAMO_CUDA_PORTABLE needs NCCL 2.14 or later")
 else()
   message(STATUS "Building without NCCL: version 2.14 or later was not found")
 endif()
@@ -48,8 +51,19 @@ function(paramo_cuda_module name)
   add_library(${name}_objects OBJECT ${ARG_SOURCES})
   target_include_directories(${name}_objects SYSTEM PUBLIC ${CUDAToolkit_INCLUDE_DIRS})
   target_link_libraries(${name}_objects PUBLIC paramo::common_base)
-  add_library(${name} MODULE $<TARGET_OBJECTS:${name}_objects>)
-  target_link_libraries(${name} PRIVATE paramo::common_base CUDA::cudart ${ARG_DEPS})
+  add_library(${name} MODULE $<TARGET_OBJECTS:${name}_objects>
+    ${PROJECT_SOURCE_DIR}/common/cuda/runtime_exports.cc)
+  target_link_libraries(${name} PRIVATE paramo::common_base ${ARG_DEPS})
+  if(PARAMO_CUDA_PORTABLE)
+    # The runtime of CUDA 12 also works with the drivers of CUDA 13.
+    target_link_libraries(${name} PRIVATE CUDA::cudart_static)
+    # PyTorch's global symbols must not replace the module's own.
+    set(exports ${PROJECT_BINARY_DIR}/cuda_module.map)
+    file(CONFIGURE OUTPUT ${exports} CONTENT "{ global: Paramo*; local: *; };\n")
+    target_link_options(${name} PRIVATE -Wl,--version-script=${exports})
+  else()
+    target_link_libraries(${name} PRIVATE CUDA::cudart)
+  endif()
   set_target_properties(${name} PROPERTIES
     LIBRARY_OUTPUT_DIRECTORY ${CMAKE_RUNTIME_OUTPUT_DIRECTORY}
     INSTALL_RPATH_USE_LINK_PATH ON)

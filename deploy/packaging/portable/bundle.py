@@ -17,8 +17,14 @@ from collections.abc import Iterable
 from pathlib import Path
 
 PRIVATE = "paramo_"
-# A process must have only one unwinder.
-UNWINDER = "libgcc_s.so.1"
+# A process must have only one unwinder, and shares NCCL with PyTorch.
+NOT_BUNDLED = {"libgcc_s.so.1", "libnccl.so.2"}
+# Where other packages of pip keep the libraries that our modules load.
+NEIGHBOURS = {
+    "libparamo_cuda.so": ["nvidia/cublas/lib", "nvidia/cu13/lib"],
+    "libparamo_nccl.so": ["nvidia/nccl/lib"],
+    "libparamo_parquet.so": ["pyarrow"],
+}
 TOOL_PREFIX = "x86_64-conda-linux-gnu-"
 
 
@@ -51,7 +57,7 @@ def dependencies(files: Iterable[Path], toolchain: Path) -> dict[str, Path]:
     while pending:
         for name in run("patchelf", "--print-needed", pending.pop()).split():
             path = toolchain / "lib" / name
-            if path.exists() and name not in found and name != UNWINDER:
+            if path.exists() and name not in found and name not in NOT_BUNDLED:
                 found[name] = path
                 pending.append(path)
     return found
@@ -94,13 +100,12 @@ def relink(
 ) -> None:
     """Makes `file` use the private names of the libraries and their symbols."""
     run("patchelf", "--rename-dynamic-symbols", renames, file)
-    search = [folder]
+    neighbours = NEIGHBOURS.get(file.name, [])
+    search = [folder, *(folder.parent / name for name in neighbours)]
     options = ["--set-soname", file.name] if file.parent == folder else []
     for name in run("patchelf", "--print-needed", file).split():
         if name in copies:
             options += ["--replace-needed", name, copies[name].name]
-        elif name.startswith("libarrow."):
-            search.append(folder.parent / "pyarrow")
     if options:
         run("patchelf", *options, file)
     paths = [f"$ORIGIN/{os.path.relpath(path, file.parent)}" for path in search]

@@ -3,7 +3,7 @@
 # shellcheck source=deploy/dev/side_build.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../dev/side_build.sh"
 
-python_versions=(3.10 3.11 3.12 3.13)
+python_versions=(3.10 3.11 3.12 3.13 3.14)
 
 # conda_environment DIRECTORY PACKAGE...  creates or updates it. An update keeps
 # the files of unchanged packages, so it does not cause a full build.
@@ -19,6 +19,11 @@ conda_environment() {
     --override-channels -c conda-forge "$@" >"$log" 2>&1 ||
     die_with_log "installing $prefix failed"
   echo "$*" >"$prefix/installed"
+}
+
+# python_environment DIRECTORY VERSION  never chooses a free-threaded build.
+python_environment() {
+  conda_environment "$1" "python=$2" "python_abi=$2=*_cp${2/./}" pip
 }
 
 # quietly COMMAND...  shows its output only if it fails.

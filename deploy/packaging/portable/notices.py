@@ -18,6 +18,8 @@ from bundle import PRIVATE
 COMPILED_IN = {
     "cli11",
     "cpp-httplib",
+    "cuda-cccl_linux-64",
+    "cuda-cudart-static_linux-64",
     "dlpack",
     "libarchive",
     "libhwy",

@@ -14,10 +14,6 @@ from paramo.check_gpu.outcome import Failed, run_program
 _LIBRARY = re.compile(
     r"(?m)/.*/lib(?:paramo_cuda|paramo_nccl|cuda|cudart|cublas|nccl)\.so[.\d]*$"
 )
-_VERSION_FUNCTIONS = {
-    "libcudart": "cudaRuntimeGetVersion",
-    "libnccl": "ncclGetVersion",
-}
 _VARIABLES = ("CUDA_", "NCCL_", "LD_LIBRARY_PATH")
 
 
@@ -42,12 +38,14 @@ def describe_machine() -> list[tuple[str, str]]:
 
 
 def _add_version(path: str) -> str:
-    function = _VERSION_FUNCTIONS.get(Path(path).name.split(".")[0])
-    if function is None:
-        return path
-    version = ctypes.c_int()
-    getattr(ctypes.CDLL(path), function)(ctypes.byref(version))
-    return f"{path} (version {version.value})" if version.value else path
+    name = Path(path).name
+    if name.startswith("libparamo_"):
+        return f"{path} (CUDA {ctypes.CDLL(path).ParamoCudaRuntimeVersion()})"
+    if name.startswith("libnccl."):
+        version = ctypes.c_int()
+        ctypes.CDLL(path).ncclGetVersion(ctypes.byref(version))
+        return f"{path} (version {version.value})"
+    return path
 
 
 def _list_gpus() -> list[str]:

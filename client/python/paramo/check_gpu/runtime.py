@@ -1,4 +1,7 @@
-"""Reaches the CUDA runtime through the GPU modules, which link it."""
+"""Reaches the CUDA runtime through the GPU modules, which link it.
+
+common/cuda/runtime_exports.cc defines the functions.
+"""
 
 import ctypes
 from pathlib import Path
@@ -11,13 +14,16 @@ from paramo import _core
 from paramo.check_gpu.outcome import Failed, Skipped
 from paramo.local import binary
 
-_MEMCPY_DEFAULT = 4  # cudaMemcpyDefault
-
 
 def load_cuda() -> ctypes.CDLL:
     """Loads the module that `paramo-worker` would load."""
     worker = Path(binary("paramo-worker")).resolve()
-    return _load("libparamo_cuda.so", worker.parent)
+    cuda = _load("libparamo_cuda.so", worker.parent)
+    if hasattr(cuda, "ParamoLoadCublas"):  # the wheel chooses it at run time
+        cuda.ParamoLoadCublas.restype = ctypes.c_char_p
+        if reason := cuda.ParamoLoadCublas():
+            raise Failed(reason.decode())
+    return cuda
 
 
 def load_nccl() -> ctypes.CDLL:
@@ -28,13 +34,13 @@ def load_nccl() -> ctypes.CDLL:
 def count_gpus(cuda: ctypes.CDLL) -> int:
     """Returns at least 1, or raises Skipped with the reason."""
     driver, count = ctypes.c_int(), ctypes.c_int()
-    cuda.cudaDriverGetVersion(ctypes.byref(driver))
+    cuda.ParamoCudaDriverGetVersion(ctypes.byref(driver))
     if driver.value == 0:
         raise Skipped(
             "no NVIDIA driver is installed (libcuda.so.1 was not found); "
             "a container needs an option such as `docker run --gpus all`"
         )
-    error = cuda.cudaGetDeviceCount(ctypes.byref(count))
+    error = cuda.ParamoCudaGetDeviceCount(ctypes.byref(count))
     if error or count.value == 0:
         raise Skipped(
             f"no GPU is usable: {_describe(cuda, error)} (the driver supports "
@@ -53,7 +59,7 @@ class GpuArray:
         self._host = np.array(values, dtype)
         self._bytes = ctypes.c_size_t(self._host.nbytes)
         self._data = ctypes.c_void_p()
-        self._call("cudaMalloc", ctypes.byref(self._data), self._bytes)
+        self._call("Malloc", ctypes.byref(self._data), self._bytes)
         self._copy(self._data, self._host.ctypes)
         self.__cuda_array_interface__ = {
             **self._host.__array_interface__,
@@ -66,11 +72,11 @@ class GpuArray:
         return self._host.tolist()
 
     def _copy(self, to: object, source: object) -> None:
-        self._call("cudaMemcpy", to, source, self._bytes, _MEMCPY_DEFAULT)
+        self._call("Memcpy", to, source, self._bytes)
 
     def _call(self, name: str, *arguments: object) -> None:
-        if error := getattr(self._cuda, name)(*arguments):
-            raise Failed(f"{name}: {_describe(self._cuda, error)}")
+        if error := getattr(self._cuda, f"ParamoCuda{name}")(*arguments):
+            raise Failed(f"cuda{name}: {_describe(self._cuda, error)}")
 
 
 def _load(name: str, folder: Path) -> ctypes.CDLL:
@@ -91,5 +97,5 @@ def _load(name: str, folder: Path) -> ctypes.CDLL:
 
 
 def _describe(cuda: ctypes.CDLL, error: int) -> str:
-    cuda.cudaGetErrorString.restype = ctypes.c_char_p
-    return str(cuda.cudaGetErrorString(error).decode())
+    cuda.ParamoCudaGetErrorString.restype = ctypes.c_char_p
+    return str(cuda.ParamoCudaGetErrorString(error).decode())
