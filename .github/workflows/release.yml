@@ -1,4 +1,4 @@
-# A tag vX.Y.Z pushes the image and the chart to the repository's registry, and
+# A tag vX.Y.Z pushes both images and the chart to the repository's registry, and
 # drafts a release with the wheel.
 # Checked with actionlint. This workflow has not run on a hosted service.
 name: Release
@@ -16,6 +16,8 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
+      - name: Make room for two releases of PyTorch
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Compare the tag with the version
         run: grep -F "\"paramo ${GITHUB_REF_NAME#v}\"" common/base/build.h
       - uses: mamba-org/setup-micromamba@v2
@@ -47,13 +49,18 @@ jobs:
         with:
           name: wheel
           path: build/dist
-      - name: Build the image and the chart
+      - name: Make room for the CUDA toolkit's image
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - name: Build the images and the chart
         run: |
           : "${REGISTRY:?set this repository variable to the host of GitHub Container Registry}"
           export IMAGE="$REGISTRY/${GITHUB_REPOSITORY,,}" VERSION="${GITHUB_REF_NAME#v}"
           printf 'IMAGE=%s\nVERSION=%s\n' "$IMAGE" "$VERSION" >>"$GITHUB_ENV"
           docker build -f deploy/docker/Dockerfile -t "$IMAGE:$VERSION" .
           docker run --rm "$IMAGE:$VERSION" paramo --version
+          docker build -f deploy/docker/Dockerfile -t "$IMAGE:$VERSION-cuda" --target cuda \
+            --build-arg BASE=nvidia/cuda:13.0.1-devel-ubuntu24.04 .
+          docker run --rm "$IMAGE:$VERSION-cuda" paramo-worker --version
           yq -i '.image.repository = strenv(IMAGE)' deploy/helm/paramo/values.yaml
           helm package deploy/helm/paramo -d build/dist
       - name: Push them
@@ -61,6 +68,7 @@ jobs:
           docker login "$REGISTRY" -u "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login "$REGISTRY" -u "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$IMAGE:$VERSION"
+          docker push "$IMAGE:$VERSION-cuda"
           helm push build/dist/*.tgz "oci://$IMAGE/charts"
       - name: Draft the release
         run: |

@@ -51,3 +51,8 @@ prepare_programs() {
     prepare "$@"
   fi
 }
+
+# Prints the oldest release of PyTorch that pyproject.toml allows.
+oldest_torch_version() {
+  sed -n 's/^torch = \["torch>=\(.*\)"\]$/\1/p' "$root/pyproject.toml"
+}

@@ -58,8 +58,8 @@ WORKDIR /tmp
 # The container runtime adds the driver. The image has no ld.so.cache, so the
 # path names the places that the loader does not search by itself.
 FROM runtime AS cuda
-RUN test -f /usr/bin/libparamo_cuda.so || \
-    { echo "the cuda target needs a BASE with the CUDA toolkit" >&2; exit 1; }
+RUN test -f /usr/bin/libparamo_cuda.so -a -f /usr/bin/libparamo_nccl.so || \
+    { echo "the cuda target needs a BASE with the CUDA toolkit and NCCL" >&2; exit 1; }
 ENV NVIDIA_DRIVER_CAPABILITIES=compute,utility \
     LD_LIBRARY_PATH=/usr/local/nvidia/lib64:/usr/lib64 \
     PARAMO_DEVICE=cuda

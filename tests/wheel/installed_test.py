@@ -83,6 +83,15 @@ def test_the_package_has_every_module_and_the_processor_check():
     assert (package / "libparamo_cpu.so").exists()
 
 
+def test_every_tag_names_an_abi_that_has_a_module():
+    """The tag `none` would admit free-threaded interpreters."""
+    wheel = importlib.metadata.distribution("paramo").read_text("WHEEL")
+    abis = set(re.findall(r"(?m)^Tag: \w+-(\w+)-", wheel))
+    modules = Path(paramo.__file__).parent.glob("_core.cpython-*.so")
+    assert abis == {"cp" + path.name.split("-")[1] for path in modules}
+    assert {"cp310", "cp314"} <= abis
+
+
 def test_the_recommender_of_the_readme_learns():
     readme = (SOURCE / "README.md").read_text()
     program = re.findall("```python\n(.*?)```", readme, re.DOTALL)[0]
