@@ -14,7 +14,7 @@ from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.position import PLACEMENT, without_position
 from paramo.torch.external.placement import External
 from paramo.torch.messages import invalid, warn
-from paramo.torch.model import extras
+from paramo.torch.model import extras, sharded_state
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
@@ -27,7 +27,8 @@ MOMENTS = "moments"
 
 
 class Checkpoints:
-    """Saving needs no peer. All ranks load, between two loops over batches.
+    """Saving needs no peer, unless a distributed checkpoint has sharded tensors
+    in `state=`. All ranks load, between two loops over batches.
 
     Attributes:
         tables_ahead: their steps since the last checkpoint that was loaded.
@@ -62,13 +63,14 @@ class Checkpoints:
             saved["state"][index] = {MOMENTS: packed}
             if is_template:
                 self._templates[rows] = packed
+        objects = {k: x.state_dict() for k, x in state.extras.items()}
         own = {
             "run": state.label,
             "steps": state.progress.steps,
             "run_steps": tenure.steps,
             "epoch": state.progress.epoch,
             "ledger": self._run.batches.feed.current().encode(),
-            "extras": {k: x.state_dict() for k, x in state.extras.items()},
+            "extras": sharded_state.gather(objects) if is_template else objects,
         }
         text = base64.b64encode(encode(own)).decode()
         saved["param_groups"][0][PLACEMENT] = text
@@ -161,10 +163,10 @@ class Checkpoints:
             if name not in saved:
                 warn(f"the checkpoint has no {name}=, which starts anew")
             elif is_same_run:
-                extra.load_state_dict(saved[name])
+                sharded_state.load(extra, saved[name])
             elif not extras.is_scheduler(extra):
-                own = extra.state_dict()
-                extra.load_state_dict(extras.with_own_options(own, saved[name]))
+                state = extras.with_own_options(extra.state_dict(), saved[name])
+                sharded_state.load(extra, state)
 
     def _load_position(self, own: dict[str, Any], is_same_run: bool) -> None:
         """Another run's checkpoint is the start of this run."""

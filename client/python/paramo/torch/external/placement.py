@@ -185,7 +185,9 @@ class External(Placement):
         )
         if self._has_dense:
             self._dense.load()
-            self._needs_checkpoint = not self._stopped.load()
+            stopped = self._stopped
+            is_whole = stopped.load() and stopped.has_all_moments()
+            self._needs_checkpoint = not is_whole
         team.settle = self.settle
         team.keeps_rows = options.keep_tables and state.progress.steps > 0
         team.snapshots = self.snapshots = Snapshots(
@@ -260,6 +262,13 @@ class External(Placement):
     def flush(self, is_stopping: bool) -> None:
         self._is_stopping = is_stopping
 
+    def stops_at_forward(self) -> bool:
+        """A later stage's forward pass would wait for the stopped stage."""
+        has_more = self._stopped.has_other_optimizer() or bool(
+            self._state.extras.keys() - {"scheduler", "scaler"}
+        )
+        return has_more and len(self._team.layout.stages) == 1
+
     def blocks(self, cluster: Cluster) -> bool:
         return self._team.ranks.size == 1 or cluster is self._state.cluster
 
@@ -323,6 +332,12 @@ class External(Placement):
             warn(
                 f"the tables of {state.name!r} resume at step {steps}, but the "
                 f"dense layers start from the program's values. {load}"
+            )
+        elif not self._stopped.has_all_moments():
+            warn(
+                f"{state.name!r} resumes at step {steps}, but the moments of "
+                f"the program's other optimizers start anew. {load}, or pass "
+                "those optimizers in state="
             )
         elif not isinstance(state.optimizer, SGD) or any(
             group["momentum"] for group in state.optimizer.param_groups

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import functools
+import zlib
 from typing import Any
 
 from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.torch.external.team import RankTeam
+from paramo.torch.model import sharded_state
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import Parts
 from paramo.torch.model.values import decode, encode
@@ -20,6 +22,7 @@ from paramo.torch.tensor import sharded
 _PREFIX = "stopped/"
 _HEAD = _PREFIX + "run"
 _MOMENTS = _PREFIX + "moments/"
+_EXTRAS = _PREFIX + "extras/"  # of the pipeline stages without the leader
 
 
 class StoppedState:
@@ -50,11 +53,14 @@ class StoppedState:
             if whole and ranks.rank == layout.stage[0]:
                 kind = _kind(parameter, optimizer)
                 records[_MOMENTS + name] = encode((kind, whole))
+        steps = self._state.progress.steps
+        extras = encode(sharded_state.gather(self._extras.state(steps)))
+        if layout.leader not in layout.stage:
+            records[self._stage_record()] = extras
         write = self._model.store.write
         for stage in layout.stages:
             ranks.run_on(stage[0], functools.partial(write, records))
-        steps = self._state.progress.steps
-        head = encode((self._state.label, steps, self._extras.save(steps)))
+        head = encode((self._state.label, steps, extras))
         ranks.run_on(layout.leader, functools.partial(write, {_HEAD: head}))
         self._is_stored = True
 
@@ -75,6 +81,8 @@ class StoppedState:
                     key: _placed(key, x, parameter, optimizer)
                     for key, x in moments.items()
                 }
+        own = self._stage_record()
+        extras = store.read([own]).get(own) or extras
         self._extras.load(extras, None, steps, adapts=True)
         return True
 
@@ -88,6 +96,27 @@ class StoppedState:
         if self._is_stored:
             self._is_stored = False
             self._team.ranks.run_on(self._team.layout.leader, delete)
+
+    def has_other_optimizer(self) -> bool:
+        """Whether a dense parameter trains outside the wrapped optimizer."""
+        return bool(self._parameters_outside([self._state.optimizer]))
+
+    def has_all_moments(self) -> bool:
+        """Whether `state=` has all the program's other optimizers."""
+        extras = self._state.extras.values()
+        given = [x for x in extras if isinstance(x, Optimizer)]
+        return not self._parameters_outside([self._state.optimizer, *given])
+
+    def _parameters_outside(self, optimizers: list[Optimizer]) -> set[Tensor]:
+        groups = (x for each in optimizers for x in each.param_groups)
+        inside = {x for group in groups for x in group["params"]}
+        dense = Parts(self._model.module).names
+        return {x for x in dense if x.requires_grad and x not in inside}
+
+    def _stage_record(self) -> str:
+        """Identifies the stage by its parameters, as the ranks may change."""
+        names = " ".join(Parts(self._model.module).names.values())
+        return f"{_EXTRAS}{zlib.crc32(names.encode()):08x}"
 
     def _parameters(self) -> list[tuple[str, Tensor, Optimizer]]:
         owners = {

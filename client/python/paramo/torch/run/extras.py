@@ -8,6 +8,7 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paramo.torch.messages import invalid
+from paramo.torch.model import sharded_state
 from paramo.torch.model.extras import is_scheduler, with_own_options
 from paramo.torch.model.values import decode, encode
 from paramo.torch.private import HAS_STEPPED
@@ -138,7 +139,7 @@ class Extras:
                     'pass a new run=, or existing="adapt", to start it anew',
                 )
         for key, state in states.items():
-            self.objects[key].load_state_dict(state)
+            sharded_state.load(self.objects[key], state)
         if "scheduler" in states:
             groups = self._optimizer.param_groups
             for group, rate in zip(groups, saved["rates"], strict=False):

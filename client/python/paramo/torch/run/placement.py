@@ -180,6 +180,11 @@ class Placement:
         """Whether a pending SIGTERM can take effect between these steps."""
         return True
 
+    def stops_at_forward(self) -> bool:
+        """Whether a stop outside `batches` waits for the next forward pass,
+        which shows that the loop has stepped all its other objects."""
+        return self._state.policy.stops_at_forward and bool(self._state.extras)
+
     def stop_clock(self) -> int | None:
         """Returns a count of steps that is the same on all workers, so that
         they can stop together. Without one, each stops by itself."""

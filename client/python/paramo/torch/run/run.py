@@ -442,13 +442,22 @@ class Run(Generic[P]):
             preemption.watch(self)
         if not (state.stopping.is_due_after_step() or self._is_preempted()):
             return
-        waits = state.policy.stops_at_forward and state.extras
+        waits = self.placement.stops_at_forward()
         if not (waits and state.model) or self._defers_stop:
             return self._stop()
         self._defers_stop = True
         for module in state.model.module.modules():
-            hook = module.register_forward_pre_hook(self._stop)
+            hook = module.register_forward_pre_hook(
+                self._stop_at_forward,
+                prepend=True,  # FSDP's hook replaces the parameters
+            )
             self._stop_hooks.enter_context(hook)
+
+    def _stop_at_forward(self, *_: Any) -> None:
+        """A rank may evaluate alone, while its peers wait at a barrier."""
+        stopping, trains = self.state.stopping, torch.is_grad_enabled()
+        if not stopping.is_voted or (stopping.has_agreed and trains):
+            self._stop()
 
     def _is_preempted(self) -> bool:
         return bool(
@@ -464,7 +473,7 @@ class Run(Generic[P]):
         ):
             self._stop()
 
-    def _stop(self, *_: Any) -> None:
+    def _stop(self) -> None:
         self._defers_stop = False
         self._stop_hooks.close()
         if self.state.stopping.has_agreed:

@@ -8,6 +8,10 @@ from typing import Any
 from torch import Tensor
 
 
+def is_in_use() -> bool:
+    return "torch.distributed.tensor" in sys.modules
+
+
 def is_sharded(tensor: Any) -> bool:
     package = sys.modules.get("torch.distributed.tensor")
     return isinstance(tensor, getattr(package, "DTensor", ()))
