@@ -349,7 +349,10 @@ class TableWeight(Virtual, nn.Parameter):
         if isinstance(source := getattr(grad, "source", None), SparseRows):
             keys, rows = source.nonzero()
             return SparseRows(self.source.count, keys, rows.float())
-        grad = (grad if grad.is_sparse else grad.to_sparse(1)).coalesce()
+        if not grad.is_sparse:  # `to_sparse` takes 30 us per row
+            keys = grad.ne(0).any(1).nonzero()[:, 0]
+            return SparseRows(self.source.count, keys.cpu(), grad[keys].float())
+        grad = grad.coalesce()
         if grad.sparse_dim() != 1:
             return self._from_dense(grad.to_dense())
         return SparseRows(
