@@ -81,11 +81,15 @@ def check_complete(
         entry = stored.entries.get(name)
         return entry is None or bool(entry.table and entry.table not in present)
 
-    missing = [
-        module_of(name)
-        for name, rows in parts.tables.items()
-        if lacks(name) and rows.name not in present
-    ]
+    absent = {k: x for k, x in parts.tables.items() if x.name not in present}
+    missing = [module_of(name) for name in absent if lacks(name)]
+    for name, rows in absent.items():
+        if not lacks(name) and (table := stored.entries[name].table):
+            raise invalid(
+                f"{module_of(name)} would start the new table {rows.name!r}, "
+                f"but the cluster's {stored.name!r} has its rows in {table!r}",
+                f"give the module its earlier name=, or {ADAPT}",
+            )
     missing += [
         name
         for parameter, name in parts.names.items()

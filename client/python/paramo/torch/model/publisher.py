@@ -39,6 +39,7 @@ class Publisher:
     def __init__(self, store: ModelStore) -> None:
         self._store = store
         self._last: _Publication | None = None
+        self._outcome: Publishing | None = None  # unless `start` has raised it
         self.destination: str | None = None
 
     def remember(self, url: str) -> None:
@@ -53,6 +54,7 @@ class Publisher:
         """
         deadline = time.monotonic() + timeout
         publication = _Publication(self._store, request)
+        self._outcome = publication.future
         if not self.wait(deadline):
             publication.waiting_for = "the previous version to be written"
             publication.give_up(timeout)
@@ -70,6 +72,7 @@ class Publisher:
         fault_point("run.publish.started")
         future = publication.future
         if publication.mistake:
+            self._outcome = None
             raise publication.mistake
         return future
 
@@ -78,6 +81,11 @@ class Publisher:
         return not self._last or self._await(
             self._last.ended, deadline, lambda: "the last version to be written"
         )
+
+    def failure(self) -> BaseException | None:
+        """Waits for the last version, and returns why it was not written."""
+        self.wait()
+        return self._outcome.exception() if self._outcome else None
 
     def _await(
         self, event: threading.Event, deadline: float, what: Callable[[], str]

@@ -46,6 +46,7 @@ class Label:
 
     Attributes:
         first_step: the model's step when the run began.
+        published_step: that of the last version that this worker has begun.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class Label:
     ) -> None:
         self.text, self._store, self._presence = text, store, presence
         self._optimizer, self.first_step = optimizer, 0
+        self.published_step: int | None = None
 
     def admit(self) -> None:
         """Called before the worker joins its peers.
@@ -83,7 +85,7 @@ class Label:
             run.get("phase") == Phase.FINISHED.value
             and run.get("label") == self.text
         ):
-            entry["finished"] |= run["step"] > entry["first_step"]
+            entry["finished"] |= _is_complete(entry, run["step"])
             if entry["finished"]:
                 self.finish(run["step"], waits_for_peers=False)
         if entry["finished"]:
@@ -109,6 +111,13 @@ class Label:
 
     def begin(self, steps: int) -> None:
         """Lists the run, once `existing=` has been applied."""
+        for last in runs.read(self._store)[-1:]:
+            if last["name"] != self.text and _is_interrupted(last):
+                print(
+                    f"paramo: run {last['name']!r} did not finish, and cannot "
+                    f"continue after run {self.text!r}",
+                    file=sys.stderr,
+                )
 
         def add(listed: list[runs.Entry]) -> None:
             entry: runs.Entry | None = self._find(listed)
@@ -146,6 +155,17 @@ class Label:
 
         runs.update(self._store, mark)
 
+    def await_version(self, steps: int) -> None:
+        """Keeps the peers from finishing the run at this step, because only
+        this worker learns whether the version gets written."""
+
+        def mark(listed: list[runs.Entry]) -> None:
+            if entry := self._find(listed):
+                entry |= {"publishing": steps, "finished": False}
+
+        self.published_step = steps
+        runs.update(self._store, mark)
+
     def finish(self, steps: int, waits_for_peers: bool) -> None:
         """With `waits_for_peers`, only the job's last worker ends the run."""
         member = Link(self._store.cluster).shared if waits_for_peers else None
@@ -154,6 +174,8 @@ class Label:
             if (entry := self._find(listed)) is None or entry["finished"]:
                 return
             entry["last_step"] = max(entry.get("last_step", 0), steps)
+            if entry.get("publishing", -1) == self.published_step:
+                del entry["publishing"]
             closed, live = set(entry.pop("closed", ())), set()
             if member:
                 sessions = [x for x in member.sessions(True)[1] if x.is_live]
@@ -162,7 +184,7 @@ class Label:
             if live - closed:
                 entry["closed"] = sorted(closed & live)
             else:
-                entry["finished"] = entry["last_step"] > entry["first_step"]
+                entry["finished"] = _is_complete(entry, entry["last_step"])
 
         fault_point("run.close.finishing")
         runs.update(self._store, end)
@@ -178,9 +200,25 @@ class Label:
         if self._store.phase() is Phase.FINISHED:
             self._store.write(run={"phase": Phase.CONTINUED.value})
 
+        def forget_version(listed: list[runs.Entry]) -> None:
+            (self._find(listed) or {}).pop("publishing", None)
+
+        runs.update(self._store, forget_version)
+
     def _is_marked(self) -> bool:
         entry = self._find(runs.read(self._store))
         return bool(entry and self._optimizer in entry["optimizers"])
 
     def _find(self, listed: list[runs.Entry]) -> runs.Entry | None:
         return next((x for x in listed if x["name"] == self.text), None)
+
+
+def _is_complete(entry: runs.Entry, steps: int) -> bool:
+    """Whether the run has trained, and lacks no version of its last step."""
+    return bool(steps > max(entry["first_step"], entry.get("publishing", 0)))
+
+
+def _is_interrupted(entry: runs.Entry) -> bool:
+    """A resumed version has its own run as it was at the publish."""
+    has_ended = entry["finished"] or "publishing" in entry
+    return bool(entry["optimizers"]) and not has_ended

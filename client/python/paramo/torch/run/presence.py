@@ -63,7 +63,7 @@ class Presence:
             if reads:
                 reads -= 1
                 self._records.forget()
-            elif not self._link.has_job(self._job):
+            elif not self._link.has_job(self._job) or self._was_restored():
                 self._commit(version, job=self._job)
             elif own := self._commit(version, is_preparing=True):
                 prepare()
@@ -170,6 +170,13 @@ class Presence:
     def _is_own(self, found: dict[str, Any]) -> bool:
         is_named = bool(self._label) and found.get("run") == self._label
         return is_named and "is_preparing" not in found
+
+    def _was_restored(self) -> bool:
+        """Whether a restore has brought this run along with its job, whose
+        clock counts the steps since the run's last save."""
+        found = self._records.get([ALIVE]).get(ALIVE)
+        is_own = found is not None and self._is_own(json.loads(found.value))
+        return is_own and self._store.run().get("job") == self._job
 
     def _live(self, job: str) -> list[Session]:
         member = self._link.member

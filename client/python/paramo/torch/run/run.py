@@ -386,7 +386,7 @@ class Run(Generic[P]):
             pace.between_steps = self._stop_between_steps
             self._batches = Batches(state, pace, existing == "adapt", self)
             feed = self._batches.feed
-        self.saver = Saver(state, placement, feed)
+        self.saver = Saver(state, placement, feed, tenure)
         with self._naming_errors():
             placement.team.start(
                 lambda: start.begin(state, placement, existing, tenure)

@@ -17,6 +17,7 @@ from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
 from paramo.torch.run.placement import Placement, Purpose
 from paramo.torch.run.state import RunState
+from paramo.torch.run.tenure import Tenure
 from paramo.versions import PublishRequest
 
 
@@ -24,8 +25,13 @@ class Saver:
     """The placement chooses the worker that saves, and writes the state."""
 
     def __init__(
-        self, state: RunState, placement: Placement, feed: Feed | None
+        self,
+        state: RunState,
+        placement: Placement,
+        feed: Feed | None,
+        tenure: Tenure | None,
     ) -> None:
+        self._tenure = tenure
         self._state, self.placement, self._feed = state, placement, feed
         self._thread = threading.get_ident()
 
@@ -93,6 +99,8 @@ class Saver:
                 return left_to_peer()
             for saver in savers:
                 saver.placement.save()
+                if saver._tenure:
+                    saver._tenure.before_publish()
             with self.placement.paused():
                 return model.publisher.start(request, timeout)
 

@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Callable
 
+from paramo.errors import Aborted
 from paramo.internal import Link
 from paramo.torch import foreign
 from paramo.torch.model.bound import BoundModel
@@ -42,6 +43,7 @@ class Tenure:
         self._first_step, self._is_recorded = 0, False
         self._is_announced = self._is_marked = self._has_stepped = False
         self._plan: StartPlan | None = None  # on the workers that have loaded
+        self._publisher = model.publisher
 
     @property
     def steps(self) -> int:
@@ -127,9 +129,19 @@ class Tenure:
             )
         self._check_progress(has_looped)
 
-    def finish(self, has_looped: bool) -> None:
-        """Called after the last save of a worker that has closed normally."""
+    def before_publish(self) -> None:
+        """Called on the worker that writes the version."""
         if self.label:
+            self.label.await_version(self._state.progress.steps)
+
+    def finish(self, has_looped: bool) -> None:
+        """Called after the last save of a worker that has closed normally.
+
+        Raises:
+            Aborted: the version of a labelled run's last step is missing.
+        """
+        if self.label:
+            self._check_last_version(self.label)
             waits = not self._state.policy.saves_together
             self.label.finish(self._state.progress.steps, waits)
         elif self._is_marked and not self._state.policy.saves_together:
@@ -138,6 +150,16 @@ class Tenure:
 
     def leave(self, has_ended: bool) -> None:
         self._presence.stop(has_ended and not self._state.cluster.closed)
+
+    def _check_last_version(self, label: Label) -> None:
+        is_last = label.published_step == self._state.progress.steps
+        if is_last and (failure := self._publisher.failure()):
+            raise Aborted(
+                f"run {label.text!r} stays unfinished, because its last "
+                "version was not published",
+                action=f"finish run {label.text}",
+                hint="fix the cause above, and start the run again",
+            ) from failure
 
     def _mark_step(self, label: Label, is_leader: bool) -> None:
         with self._store.combining():
