@@ -124,7 +124,7 @@ def main():
     parser.add_argument(
         "loads",
         nargs="*",
-        metavar="sdk|grpc:KEYS:CALLERS",
+        metavar="sdk|grpc|limited:KEYS:CALLERS",
         default=["sdk:100:1", "sdk:100:4", "sdk:20000:1", "grpc:20000:1"],
     )
     args = parser.parse_args()

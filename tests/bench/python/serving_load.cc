@@ -1,12 +1,13 @@
 // Sends lookups to a serving process for overload_bench.py.
 //
-//   serving_load ADDRESS sdk|grpc ROWS KEYS THREADS RATE SECONDS
+//   serving_load ADDRESS sdk|grpc|limited ROWS KEYS THREADS RATE SECONDS
 //
 // Each lookup has KEYS random keys below ROWS of the table `rows`, and a
 // deadline of one second. RATE lookups are due per second, whatever the replies
 // do, from at most THREADS threads. With a RATE of 0, each thread sends one
 // after the other. The output has a line for each lookup: its status code, its
-// due time and its latency, in seconds.
+// due time and its latency, in seconds. `limited` is plain gRPC with the limit
+// on calls in flight that docs/serve/serving.md recommends.
 #include <grpcpp/create_channel.h>
 
 #include <atomic>
@@ -14,7 +15,9 @@
 #include <cstdint>
 #include <cstdio>
 #include <functional>
+#include <memory>
 #include <random>
+#include <semaphore>
 #include <string>
 #include <thread>
 #include <vector>
@@ -31,6 +34,7 @@ using Lookup = std::function<int(const std::vector<uint64_t>& keys)>;
 
 constexpr std::chrono::milliseconds kDeadline{1000};
 constexpr size_t kSpareThreads = 32;
+constexpr int kInFlightMax = 16;
 
 struct Load {
   uint64_t rows;
@@ -69,6 +73,16 @@ Lookup GrpcLookup(const std::string& address) {
   };
 }
 
+Lookup LimitedLookup(const std::string& address) {
+  auto slots = std::make_shared<std::counting_semaphore<>>(kInFlightMax);
+  return [slots, send = GrpcLookup(address)](const auto& keys) -> int {
+    if (!slots->try_acquire()) return grpc::StatusCode::RESOURCE_EXHAUSTED;
+    const int code = send(keys);
+    slots->release();
+    return code;
+  };
+}
+
 // Sends one lookup after the other, each when it is due.
 void SendLookups(Load& load, const Lookup& lookup) {
   const auto elapsed = [&] { return Seconds(Clock::now() - load.start); };
@@ -93,8 +107,9 @@ void SendLookups(Load& load, const Lookup& lookup) {
 int main(int argc, char** argv) {
   const std::vector<std::string> words(argv, argv + argc);
   if (words.size() != 8) return 2;
-  const Lookup lookup =
-      words[2] == "sdk" ? SdkLookup(words[1]) : GrpcLookup(words[1]);
+  const Lookup lookup = words[2] == "sdk"       ? SdkLookup(words[1])
+                        : words[2] == "limited" ? LimitedLookup(words[1])
+                                                : GrpcLookup(words[1]);
   if (lookup({0}) != 0) return 1;
   Load load = {.rows = std::stoul(words[3]),
                .keys = std::stoul(words[4]),
