@@ -18,6 +18,7 @@ CALLS = [
     "deploy/wheel",
     "deploy/dev/check_wheel",
     "deploy/dev/pods",
+    "deploy/dev/pods --example",
 ]
 COMMANDS = sorted({call.split()[0] for call in CALLS})
 RECORDER = """#!/bin/bash
