@@ -166,7 +166,7 @@ def test_half_of_the_grace_period_is_left_for_the_save(settings, seconds):
     assert "PARAMO_LAUNCH" in found and "PARAMO_RUN" not in found
 
 
-def test_a_deployments_worker_runs_once_and_gets_sigterm():
+def test_a_deployments_worker_runs_once_and_gets_sigterm(tmp_path):
     sets = rendered(f"{OWN},worker.kind=Deployment", "Deployment")
     del sets["-admin"]
     [[worker]] = (x["template"]["spec"]["containers"] for x in sets.values())
@@ -175,17 +175,27 @@ def test_a_deployments_worker_runs_once_and_gets_sigterm():
     [launch] = (x for x in worker["env"] if x["name"] == "PARAMO_LAUNCH")
     assert launch["value"]
 
-    def stop_after_a_line(script):
-        with subprocess.Popen([*shell, sys.executable, "-Suc", script],
+    # A child of the shell may lose SIGTERM, and this `sleep` always does.
+    (tmp_path / "sleep").write_text(
+        f"#!/bin/sh\ntrap '' TERM; echo idle; exec {shutil.which('sleep')} $1")
+    (tmp_path / "sleep").chmod(0o755)
+    env = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+    def stop_after(lines, script):
+        with subprocess.Popen([*shell, sys.executable, "-Suc", script], env=env,
                               stdout=subprocess.PIPE, text=True) as process:
-            line = process.stdout.readline()
-            process.terminate()
-            return line, process.wait(TIMEOUT)
+            try:
+                text = "".join(process.stdout.readline() for _ in range(lines))
+                process.terminate()
+                return text, process.wait(TIMEOUT)
+            finally:
+                process.kill()
 
     assert subprocess.call([*shell, "sh", "-c", "exit 3"], timeout=TIMEOUT) == 3
-    line, status = stop_after_a_line("pass")
-    assert "has finished" in line and status == 143
-    assert stop_after_a_line(
+    text, status = stop_after(2, "pass")
+    assert "has finished" in text and status == 143
+    assert stop_after(
+        1,
         "import signal as s; s.pthread_sigmask(s.SIG_BLOCK, [s.SIGTERM]);"
         "print('training'); s.sigwait([s.SIGTERM]); raise SystemExit(7)"
     ) == ("training\n", 7)

@@ -8,7 +8,8 @@ worker-{{ toJson .Values.worker | sha256sum | trunc 8 }}
 {{- end }}
 
 {{/* Takes the root, and begins the list `command`. A Deployment restarts a
-container that succeeds, so there a shell outlives the program. */}}
+container that succeeds, so there a shell outlives the program. It ends `sleep`
+with SIGKILL, because a child that has only just been forked loses SIGTERM. */}}
 {{- define "paramo.workerCommand" -}}
 command:
 {{- if eq (.Values.worker.kind | default "Job") "Deployment" }}
@@ -18,6 +19,7 @@ command:
     trap 'kill $!; wait $!; exit $?' TERM
     "$@" &
     wait $! || exit
+    trap 'kill -s KILL $!; exit 143' TERM
     sleep 2147483647 &
     echo "the worker has finished; this pod idles until the Deployment is removed"
     wait $!
