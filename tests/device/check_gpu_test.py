@@ -83,7 +83,7 @@ def test_hostonly_report_explains_a_missing_gpu():
     assert status == 1 and "\nNothing was checked: " in report
     if (PROGRAMS / "libparamo_cuda.so").exists():
         assert re.search("no NVIDIA driver|no GPU is usable", report)
-        assert re.search(r"Library .*/libcudart\.so.* \(version \d+", report)
+        assert re.search(r"Library .*/libparamo_cuda\.so \(CUDA \d+", report)
 
 
 @pytest.mark.parametrize(
