@@ -124,13 +124,13 @@ def main():
     parser.add_argument(
         "loads",
         nargs="*",
-        metavar="sdk|grpc|limited:KEYS:CALLERS",
+        metavar="sdk|grpc|grpc-LIMIT:KEYS:CALLERS",
         default=["sdk:100:1", "sdk:100:4", "sdk:20000:1", "grpc:20000:1"],
     )
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
         store = args.store or stack.enter_context(tempfile.TemporaryDirectory())
-        if not Path(store, "m").exists():
+        if not Path(store, "models", "m").exists():
             publish(store, args.rows)
         local = start_server(stack, store, args)
         for load in args.loads:

@@ -1,13 +1,13 @@
 // Sends lookups to a serving process for overload_bench.py.
 //
-//   serving_load ADDRESS sdk|grpc|limited ROWS KEYS THREADS RATE SECONDS
+//   serving_load ADDRESS sdk|grpc|grpc-LIMIT ROWS KEYS THREADS RATE SECONDS
 //
 // Each lookup has KEYS random keys below ROWS of the table `rows`, and a
 // deadline of one second. RATE lookups are due per second, whatever the replies
 // do, from at most THREADS threads. With a RATE of 0, each thread sends one
 // after the other. The output has a line for each lookup: its status code, its
-// due time and its latency, in seconds. `limited` is plain gRPC with the limit
-// on calls in flight that docs/serve/serving.md recommends.
+// due time and its latency, in seconds. With a LIMIT, a plain gRPC caller fails
+// a lookup itself while that many are in flight.
 #include <grpcpp/create_channel.h>
 
 #include <atomic>
@@ -34,7 +34,6 @@ using Lookup = std::function<int(const std::vector<uint64_t>& keys)>;
 
 constexpr std::chrono::milliseconds kDeadline{1000};
 constexpr size_t kSpareThreads = 32;
-constexpr int kInFlightMax = 16;
 
 struct Load {
   uint64_t rows;
@@ -73,14 +72,20 @@ Lookup GrpcLookup(const std::string& address) {
   };
 }
 
-Lookup LimitedLookup(const std::string& address) {
-  auto slots = std::make_shared<std::counting_semaphore<>>(kInFlightMax);
+Lookup LimitedLookup(const std::string& address, int limit) {
+  auto slots = std::make_shared<std::counting_semaphore<>>(limit);
   return [slots, send = GrpcLookup(address)](const auto& keys) -> int {
     if (!slots->try_acquire()) return grpc::StatusCode::RESOURCE_EXHAUSTED;
     const int code = send(keys);
     slots->release();
     return code;
   };
+}
+
+Lookup MakeLookup(const std::string& address, const std::string& client) {
+  if (client == "sdk") return SdkLookup(address);
+  if (client == "grpc") return GrpcLookup(address);
+  return LimitedLookup(address, std::stoi(client.substr(client.find('-') + 1)));
 }
 
 // Sends one lookup after the other, each when it is due.
@@ -107,9 +112,7 @@ void SendLookups(Load& load, const Lookup& lookup) {
 int main(int argc, char** argv) {
   const std::vector<std::string> words(argv, argv + argc);
   if (words.size() != 8) return 2;
-  const Lookup lookup = words[2] == "sdk"       ? SdkLookup(words[1])
-                        : words[2] == "limited" ? LimitedLookup(words[1])
-                                                : GrpcLookup(words[1]);
+  const Lookup lookup = MakeLookup(words[1], words[2]);
   if (lookup({0}) != 0) return 1;
   Load load = {.rows = std::stoul(words[3]),
                .keys = std::stoul(words[4]),
