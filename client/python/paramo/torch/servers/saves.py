@@ -58,6 +58,7 @@ class Saves:
         self.buffers = SteppedBuffers(model.parts) if model else None
         self._own_steps = self._missed = 0
         self._are_extras_due = self._has_taken_over = False
+        self._is_clock_due = False  # the last save has another job's clock
         self._seen = 0, time.monotonic()  # the stored step, and since when
         # The writer's tasks also use these four.
         self._is_postponed = self._is_superseded = False
@@ -100,8 +101,12 @@ class Saves:
         if plan.keeps:
             run, member = model.store.run(), Link(self._cluster).member
             steps = run.get("step", 0)
+            since = -1  # the job's steps since the last save
             if member and run.get("job") == member.job.name:
-                steps += max(member.first_clock - run["job_step"], 0)
+                since = member.first_clock - run["job_step"]
+            steps += max(since, 0)
+            is_other_job = bool(member) and since < 0 and not plan.renews
+            self._is_clock_due = is_other_job and self.is_first
             last = torn = 0
             if self.is_first or self._extras.objects:
                 last, torn = recorded_steps(self._cluster, model.name)
@@ -136,6 +141,9 @@ class Saves:
         """The loop has by now updated the extras for the last step."""
         self.statistics.check()
         self._record_leader()
+        is_due, self._is_clock_due = self._is_clock_due, False
+        if is_due and self._model and team_of(self._cluster).is_leader:
+            self._model.store.write(run=self._run())
         if self._extras.objects:
             is_wrong = self._extras.observe(steps := self._progress.steps)
             if is_wrong and (team_of(self._cluster).is_leader or self.leads()):
