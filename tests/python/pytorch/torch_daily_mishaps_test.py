@@ -140,4 +140,4 @@ def test_slips_in_the_names_of_tables_and_models_are_reported(
         train(name, f"{name}-user")
     assert client.models.show(name)["entries"]["0.weight"]["table"] == table
     train(f"{name}-slip", table)
-    assert f"but with the existing {table}" in capsys.readouterr().err
+    assert f"the existing table(s) {table}" in capsys.readouterr().err

@@ -91,13 +91,14 @@ class BoundModel:
     def note_start(self) -> None:
         """Says that there is nothing to resume, which may be a misspelling."""
         tables = {table["name"] for table in self.cluster.tables()}
-        shared = sorted(tables & {x.name for x in self.parts.tables.values()})
+        own = {rows.name for rows in self.parts.tables.values()}
+        shared = ", ".join(sorted(tables & own))
         names = [x[:-6] for x in tables if x.endswith(".model")]
         similar = difflib.get_close_matches(self.name, set(names) - {self.name})
         print(
             f"paramo: there is no model {self.name!r} to resume, so it starts "
             "anew"
-            + (f", but with the existing {', '.join(shared)}" if shared else "")
+            + (f", but trains the existing table(s) {shared}" if shared else "")
             + (f"; the cluster has {', '.join(similar)}" if similar else ""),
             file=sys.stderr,
         )

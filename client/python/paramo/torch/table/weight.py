@@ -349,7 +349,7 @@ class TableWeight(Virtual, nn.Parameter):
         if isinstance(source := getattr(grad, "source", None), SparseRows):
             keys, rows = source.nonzero()
             return SparseRows(self.source.count, keys, rows.float())
-        if not grad.is_sparse:  # `to_sparse` takes 30 us per row
+        if not grad.is_sparse:  # `to_sparse` is far slower
             keys = grad.ne(0).any(1).nonzero()[:, 0]
             return SparseRows(self.source.count, keys.cpu(), grad[keys].float())
         grad = grad.coalesce()
