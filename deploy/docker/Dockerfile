@@ -9,6 +9,7 @@
 # The image that compiles the programs and provides their libraries.
 ARG BASE=debian:12-slim
 # `compiled`, or `prebuilt` to use what make-rootfs wrote to build/rootfs.
+# Debian 12's Buildah ignores this default: pass `--build-arg ROOTFS=compiled`.
 ARG ROOTFS=compiled
 
 FROM ${BASE} AS toolchain

@@ -27,7 +27,8 @@ build_base_image() {
 compile_image() {
   build_base_image
   build_image paramo:pods "$root" --file "$root/deploy/docker/Dockerfile" \
-    --layers --build-arg BASE=localhost/debian --build-arg JOBS="$(build_jobs)"
+    --layers --build-arg BASE=localhost/debian --build-arg JOBS="$(build_jobs)" \
+    --build-arg ROOTFS=compiled
 }
 
 # package_image DIRECTORY  takes the programs from there.
