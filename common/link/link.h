@@ -1,4 +1,4 @@
-// A byte stream between two workers. Links know nothing of groups or the
+// A byte stream between two processes. Links know nothing of groups or the
 // coordinator.
 #pragma once
 

@@ -88,6 +88,10 @@ absl::StatusOr<Descriptor> OpenSocket(int family, const Address& address) {
 
 }  // namespace
 
+std::unique_ptr<Link> AdoptSocket(Descriptor socket) {
+  return std::make_unique<TcpLink>(std::move(socket));
+}
+
 absl::StatusOr<Endpoint> Endpoint::Listen(const std::string& address,
                                           Security security) {
   Endpoint endpoint;

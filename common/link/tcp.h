@@ -12,6 +12,9 @@
 
 namespace paramo::link {
 
+// `socket` is connected, and does not block.
+std::unique_ptr<Link> AdoptSocket(Descriptor socket);
+
 // A listening socket, and the source of all links of one process.
 // Threads: one at a time.
 class Endpoint {

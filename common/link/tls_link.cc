@@ -17,10 +17,11 @@ constexpr size_t kReadAheadBytes = 68 << 10;  // four records per system call
 
 class TlsLink final : public Link {
  public:
-  TlsLink(std::unique_ptr<Link> plain, const Security& security, Side side)
+  TlsLink(std::unique_ptr<Link> plain, tls::Credentials& credentials, Side side,
+          AdmitPeer admit)
       : plain_(std::move(plain)),
-        material_(security.credentials->Current()),
-        group_(security.group),
+        material_(credentials.Current()),
+        admit_(std::move(admit)),
         ssl_(SSL_new(material_->context.get())) {
     SSL* ssl = ssl_.get();
     BIO* bio = BIO_new(BioMethod());
@@ -31,12 +32,19 @@ class TlsLink final : public Link {
                           SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
     SSL_set_read_ahead(ssl, 1);
     SSL_set_default_read_buffer_len(ssl, kReadAheadBytes);
-    // Both ends are workers, which have client certificates.
+    // A peer is a client or a worker, and both have client certificates.
     SSL_set_purpose(ssl, X509_PURPOSE_SSL_CLIENT);
     // Closing a socket with an unread ticket would discard the unsent data.
     SSL_set_num_tickets(ssl, 0);
     (side == Side::kAccepting ? SSL_set_accept_state
                               : SSL_set_connect_state)(ssl);
+  }
+
+  // With the restrictions of HTTP/2, and without resumption.
+  void AllowTls12() {
+    SSL_set_min_proto_version(ssl_.get(), TLS1_2_VERSION);
+    SSL_set_cipher_list(ssl_.get(), "ECDHE+AESGCM:ECDHE+CHACHA20");
+    SSL_set_options(ssl_.get(), SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET);
   }
 
   absl::StatusOr<size_t> Read(std::span<std::byte> bytes) override {
@@ -92,9 +100,7 @@ class TlsLink final : public Link {
       pem += tls::ToPem(PEM_write_bio_X509, sk_X509_value(chain, i));
     }
     PARAMO_ASSIGN_OR_RETURN(const auto peer, material_->CheckPeer(pem));
-    PARAMO_RETURN_IF_ERROR(
-        tls::CheckMethod(peer, "paramo.v1.Rendezvous/PollGroup"));
-    return peer.CheckName(group_);
+    return admit_(peer, pem);
   }
 
   // Returns whether an OpenSSL call succeeded, and records a fatal error.
@@ -142,7 +148,7 @@ class TlsLink final : public Link {
 
   const std::unique_ptr<Link> plain_;
   const std::shared_ptr<const tls::Material> material_;
-  const std::string group_;
+  const AdmitPeer admit_;
   const tls::Owned<SSL> ssl_;
   bool established_ = false;
   bool drained_ = false;  // the last Read found no complete record
@@ -154,7 +160,24 @@ class TlsLink final : public Link {
 std::unique_ptr<Link> Secure(std::unique_ptr<Link> plain,
                              const Security& security, Side side) {
   if (security.credentials == nullptr) return plain;
-  return std::make_unique<TlsLink>(std::move(plain), security, side);
+  const auto admit = [group = security.group](
+                         const tls::Identity& peer,
+                         const std::string& /*chain*/) -> absl::Status {
+    PARAMO_RETURN_IF_ERROR(
+        tls::CheckMethod(peer, "paramo.v1.Rendezvous/PollGroup"));
+    return peer.CheckName(group);
+  };
+  return std::make_unique<TlsLink>(std::move(plain), *security.credentials,
+                                   side, admit);
+}
+
+std::unique_ptr<Link> AcceptTlsClient(std::unique_ptr<Link> plain,
+                                      const tls::CredentialsPtr& credentials,
+                                      AdmitPeer admit) {
+  auto link = std::make_unique<TlsLink>(std::move(plain), *credentials,
+                                        Side::kAccepting, std::move(admit));
+  link->AllowTls12();
+  return link;
 }
 
 }  // namespace paramo::link

@@ -1,6 +1,6 @@
-// Limits a caller's calls in flight once they form a long queue. Small
-// requests wait in sockets and in gRPC, where no serving process can refuse
-// them, so the caller must keep the excess to itself.
+// Limits a caller's calls in flight once they form a long queue. The smallest
+// lookups cost little more to answer than to refuse, so they can pile up in the
+// sockets, and the caller must keep the excess to itself.
 //
 // Source: Little 1961, "A Proof for the Queuing Formula".
 #pragma once

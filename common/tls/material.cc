@@ -88,6 +88,18 @@ absl::StatusOr<Identity> VerifyPeer(const Material& material,
   return IdentityOf(chain[0].get());
 }
 
+// gRPC clients require that the server selects HTTP/2. Workers offer no
+// protocol.
+int SelectHttp2(SSL*, const unsigned char** selected, unsigned char* size,
+                const unsigned char* offered, unsigned offered_size, void*) {
+  static constexpr unsigned char kHttp2[] = {2, 'h', '2'};
+  const int result =
+      SSL_select_next_proto(const_cast<unsigned char**>(selected), size, kHttp2,
+                            sizeof kHttp2, offered, offered_size);
+  return result == OPENSSL_NPN_NEGOTIATED ? SSL_TLSEXT_ERR_OK
+                                          : SSL_TLSEXT_ERR_ALERT_FATAL;
+}
+
 }  // namespace
 
 absl::StatusOr<PemFiles> PemFiles::Read(const std::string& directory) {
@@ -122,6 +134,7 @@ absl::StatusOr<std::shared_ptr<const Material>> Material::Parse(
   if (context == nullptr) return absl::InternalError(TakeOpenSslError());
   material->context.reset(context, SSL_CTX_free);
   SSL_CTX_set_min_proto_version(context, TLS1_3_VERSION);
+  SSL_CTX_set_alpn_select_cb(context, SelectHttp2, nullptr);
   SSL_CTX_set_verify(context, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT,
                      nullptr);
   for (const auto& root : roots) {

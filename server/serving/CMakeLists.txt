@@ -3,10 +3,10 @@ paramo_library(server/serving
     scratch_store.cc version_loader.cc version_pool.cc
     follower.cc peers.cc replica.cc requests.cc service.cc model_records.cc
     indexer.cc search_meter.cc
-    layer_reader.cc peer_watch.cc request_metrics.cc work_queue.cc
+    backlog.cc layer_reader.cc peer_watch.cc request_metrics.cc work_queue.cc
   ALONE model_records.cc
   DEPS paramo::common_codec paramo::common_ranking paramo::common_serving paramo::common_versions
-    paramo::common_mem paramo::server_rule paramo::server_store
+    paramo::common_mem paramo::server_rpc paramo::server_rule paramo::server_store
   PRIVATE_DEPS paramo::client_model paramo::common_hash paramo::proto_grpc)
 paramo_binary(paramo-serve
   SOURCES serve_main.cc

@@ -12,15 +12,18 @@
 #include "common/metrics/metrics_http.h"
 #include "common/serving/limits.h"
 #include "common/transport/address.h"
-#include "common/transport/server/data_server.h"
+#include "common/transport/server/stream_counters.h"
+#include "server/rpc/server.h"
 #include "server/serving/requests.h"
 #include "server/serving/service.h"
 
 namespace paramo::serving {
 namespace {
 
-// gRPC also waits this long for idle clients, which do not answer its goodbye.
+// The server also waits this long for idle clients, which do not read.
 constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
+// Room for the other fields of a request whose keys or queries reach the limit.
+constexpr size_t kRequestSlackBytes = size_t{64} << 10;
 constexpr absl::Duration kStoreWaitMax = absl::Seconds(10);
 
 uint32_t StoreIdOf(const ReplicaOptions& options, const std::string& url) {
@@ -101,6 +104,7 @@ struct Replica::Parts {
         service(MakeService({.self = member,
                              .budgets = budgets,
                              .health = [this] { return CheckHealth(); },
+                             .backlog = backlog,
                              .lookup_queue = lookup_queue,
                              .search_queue = search_queue,
                              .loader = loader,
@@ -112,17 +116,15 @@ struct Replica::Parts {
 
   absl::Status StartServer(const ReplicaOptions& options) {
     PARAMO_ASSIGN_OR_RETURN(const Address listen, ParseAddress(options.listen));
-    DataServer::Options settings;
-    settings.listen = {options.listen};
-    settings.threads = static_cast<int>(options.cpus);
-    settings.side = {service};
-    settings.reflection = true;
-    settings.serving = false;
-    settings.connection_age_max = options.max_connection_age;
-    settings.message_bytes_max = kRequestBytesMax;
-    settings.metrics = &metrics;
-    settings.tls = options.tls;
-    PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(std::move(settings)));
+    const rpc::Server::Options settings = {
+        .listen = listen,
+        .threads = options.cpus,
+        .service = service,
+        .work = [this] { return backlog.RunSlice(); },
+        .request_bytes_max = kRequestBytesMax + kRequestSlackBytes,
+        .connection_age_max = options.max_connection_age,
+        .tls = options.tls};
+    PARAMO_ASSIGN_OR_RETURN(server, rpc::Server::Start(settings, metrics));
     address = Address{listen.host, server->port()}.ToString();
     return absl::OkStatus();
   }
@@ -151,6 +153,7 @@ struct Replica::Parts {
                        absl::FormatDuration(kStoreWaitMax)));
     }
     PARAMO_RETURN_IF_ERROR(follower.problem());
+    PARAMO_RETURN_IF_ERROR(backlog.CheckLoad());
     PARAMO_RETURN_IF_ERROR(lookup_queue.CheckLoad());
     return search_queue.CheckLoad();
   }
@@ -188,10 +191,12 @@ struct Replica::Parts {
   // Each part may use those above it.
   const SteadyClock clock{};
   MetricsRegistry metrics;
+  const StreamCounters streams{metrics};  // always 0, but released metrics
   const StoreInterrupter interrupter;
   const versions::Registry registry;
   const GroupMember member;
   const RequestBudgets budgets;
+  Backlog backlog{clock};
   WorkQueue lookup_queue;
   WorkQueue search_queue;
   PeerWatch peer_watch;
@@ -199,7 +204,7 @@ struct Replica::Parts {
   VersionLoader loader;
   VersionPool pool;
   Follower follower;
-  const SideService service;
+  const rpc::Service service;
   const MetricsRegistry::Token healthy = metrics.AddGaugeFunction(
       "paramo_serve_healthy", "0 while /healthz names a problem.", {},
       [this] { return CheckHealth().ok() ? 1.0 : 0.0; });
@@ -207,7 +212,7 @@ struct Replica::Parts {
       "paramo_serve_version_age_seconds",
       "Time since the current version was taken from training, or 0.", {},
       [this] { return VersionAgeSeconds(); });
-  std::unique_ptr<DataServer> server;
+  std::unique_ptr<rpc::Server> server;
   std::unique_ptr<MetricsHttp> http;
   std::string address;
   std::string metrics_address;

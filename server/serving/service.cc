@@ -23,6 +23,8 @@ namespace {
 constexpr absl::Duration kDefaultWait = absl::Minutes(1);
 constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
 constexpr size_t kLaneThreadsMax = 4096;
+// A larger lookup is never short, and waits in the WorkQueue instead.
+constexpr size_t kBacklogRequestBytesMax = size_t{64} << 10;
 constexpr absl::string_view kStillLoading = " is still loading";
 
 // The deadline of a call, and whether its caller has gone. Threads: any.
@@ -139,6 +141,20 @@ bool ParseOrRefuse(SideCall& call, const std::string& bytes, Request& request) {
   return false;
 }
 
+// Parses only the target. A peer writes it first, in fewer than 128 bytes.
+WorkQueue::Origin PeekOrigin(absl::string_view lookup) {
+  constexpr char kTargetTag = v1::LookupRequest::kTargetFieldNumber << 3 | 2;
+  if (lookup.size() < 2 || lookup[0] != kTargetTag) {
+    return WorkQueue::Origin::kClient;
+  }
+  const auto field = lookup.substr(2, lookup[1] & 0x7f);
+  v1::ServingTarget target;
+  return target.ParseFromArray(field.data(), field.size()) &&
+                 target.shard_count() != 0
+             ? WorkQueue::Origin::kPeer
+             : WorkQueue::Origin::kClient;
+}
+
 SideCall::Bytes Serialize(const google::protobuf::MessageLite& reply) {
   return std::make_shared<const std::string>(reply.SerializeAsString());
 }
@@ -183,27 +199,41 @@ class ServingService {
       return AnswerDescribe(scope, options_.pool, out);
     };
     Accept<v1::DescribeVersionRequest, v1::DescribeVersionReply>(
-        std::move(call), bytes, answer, lookup_class_, describes_);
+        Track(std::move(call)), bytes, answer, lookup_class_, describes_);
   }
 
-  void Lookup(Call call, const std::string& bytes) {
-    const auto answer = [this](RequestScope& scope, const auto& in, auto& out) {
-      absl::Status status = AnswerLookup(scope, in, out);
-      if (status.ok() && !scope.is_forwarded) CountKeys(out);
-      return status;
+  absl::Status AdmitLookup(const rpc::Preview& preview) {
+    const WorkQueue::Origin origin = PeekOrigin(preview.first_bytes);
+    absl::Status room = options_.backlog.CheckRoom(preview, origin);
+    if (!room.ok()) CountRefusal(origin, absl::ZeroDuration(), room);
+    return room;
+  }
+
+  void Lookup(Call call, std::string bytes) {
+    if (bytes.size() > kBacklogRequestBytesMax) {
+      return StartLookup(Track(std::move(call)), bytes);
+    }
+    const WorkQueue::Origin origin = PeekOrigin(bytes);
+    const absl::Duration timeout = call->timeout();
+    const size_t size = bytes.size();
+    auto job = [this, origin, tracked = Track(std::move(call)),
+                bytes = std::move(bytes)](const absl::Status& refusal) mutable {
+      if (refusal.ok()) return StartLookup(std::move(tracked), bytes);
+      CountRefusal(origin, tracked.life.Elapsed(), refusal);
+      tracked.call->Finish(refusal);
     };
-    Accept<v1::LookupRequest, v1::LookupReply>(std::move(call), bytes, answer,
-                                               lookup_class_, lookups_);
+    options_.backlog.Push(timeout, origin, size, std::move(job));
   }
 
   void ReadRecord(Call call, const std::string& bytes) {
     Accept<v1::ReadRecordRequest, v1::ReadRecordReply>(
-        std::move(call), bytes, AnswerRead, lookup_class_, reads_);
+        Track(std::move(call)), bytes, AnswerRead, lookup_class_, reads_);
   }
 
   void Retrieve(Call call, const std::string& bytes) {
-    Accept<v1::RetrieveRequest, v1::RetrieveReply>(
-        std::move(call), bytes, AnswerRetrieve, search_class_, retrievals_);
+    Accept<v1::RetrieveRequest, v1::RetrieveReply>(Track(std::move(call)),
+                                                   bytes, AnswerRetrieve,
+                                                   search_class_, retrievals_);
   }
 
   void DescribeReplica(Call call, const std::string& /*bytes*/) {
@@ -235,11 +265,41 @@ class ServingService {
   }
 
  private:
+  struct TrackedCall {
+    Call call;
+    CallLife life;
+  };
+
+  // Only a handler may call it.
+  TrackedCall Track(Call call) const {
+    CallLife life(*call, options_.clock);
+    return {std::move(call), std::move(life)};
+  }
+
+  void CountRefusal(WorkQueue::Origin origin, absl::Duration waited,
+                    const absl::Status& refusal) {
+    lookups_.RecordRequest(waited, refusal);
+    if (origin == WorkQueue::Origin::kClient) {
+      lookups_.RecordResponse(Outcome::kOverloaded);
+    }
+  }
+
+  void StartLookup(TrackedCall call, const std::string& bytes) {
+    const auto answer = [this](RequestScope& scope, const auto& in, auto& out) {
+      absl::Status status = AnswerLookup(scope, in, out);
+      if (status.ok() && !scope.is_forwarded) CountKeys(out);
+      return status;
+    };
+    Accept<v1::LookupRequest, v1::LookupReply>(std::move(call), bytes, answer,
+                                               lookup_class_, lookups_);
+  }
+
   // Runs on an event loop, and must not block.
   template <typename Request, typename Reply, typename Answer>
-  void Accept(Call call, const std::string& bytes, Answer answer,
+  void Accept(TrackedCall tracked, const std::string& bytes, Answer answer,
               RequestClass& resources, RequestMetrics& metrics) {
-    const CallLife life(*call, options_.clock);
+    Call& call = tracked.call;
+    const CallLife& life = tracked.life;
     Request request;
     if (!ParseOrRefuse(*call, bytes, request)) return;
     const bool is_forwarded = request.target().shard_count() != 0;
@@ -272,7 +332,11 @@ class ServingService {
     if constexpr (std::is_same_v<Request, v1::LookupRequest>) {
       VersionPtr current = options_.pool.current();
       if (current == nullptr) return absl::OkStatus();
-      if (!IsShortLookup(*current, request)) return scope.CheckRoom();
+      if (!IsShortLookup(*current, request)) {
+        absl::Status room = scope.CheckRoom();
+        if (!room.ok()) options_.backlog.NoteRefusal();
+        return room;
+      }
       const uint64_t wanted = request.target().version();
       if ((wanted == 0 || wanted == current->number) &&
           (scope.is_forwarded || options_.peers.sharding().count == 1)) {
@@ -374,17 +438,21 @@ class ServingService {
 
 }  // namespace
 
-SideService MakeService(const ServiceOptions& options) {
+rpc::Service MakeService(const ServiceOptions& options) {
   const auto bind =
       [service = std::make_shared<ServingService>(options)](auto method) {
         return std::bind_front(method, service);
       };
-  return {"paramo.v1.Serving",
-          {{"DescribeVersion", bind(&ServingService::DescribeVersion)},
-           {"Lookup", bind(&ServingService::Lookup)},
-           {"ReadRecord", bind(&ServingService::ReadRecord)},
-           {"Retrieve", bind(&ServingService::Retrieve)},
-           {"DescribeReplica", bind(&ServingService::DescribeReplica)}}};
+  return {
+      "paramo.v1.Serving",
+      {{"DescribeVersion", {.handler = bind(&ServingService::DescribeVersion)}},
+       {"Lookup",
+        {.admit = bind(&ServingService::AdmitLookup),
+         .handler = bind(&ServingService::Lookup)}},
+       {"ReadRecord", {.handler = bind(&ServingService::ReadRecord)}},
+       {"Retrieve", {.handler = bind(&ServingService::Retrieve)}},
+       {"DescribeReplica",
+        {.handler = bind(&ServingService::DescribeReplica)}}}};
 }
 
 }  // namespace paramo::serving

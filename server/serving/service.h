@@ -7,7 +7,8 @@
 #include <functional>
 #include <string>
 
-#include "common/transport/server/side_call.h"
+#include "server/rpc/server.h"
+#include "server/serving/backlog.h"
 #include "server/serving/follower.h"
 #include "server/serving/peers.h"
 #include "server/serving/work_queue.h"
@@ -26,6 +27,7 @@ struct ServiceOptions {
   GroupMember self;
   RequestBudgets budgets;
   std::function<absl::Status()> health;
+  Backlog& backlog;
   WorkQueue& lookup_queue;
   WorkQueue& search_queue;
   VersionLoader& loader;
@@ -38,6 +40,6 @@ struct ServiceOptions {
 
 // The methods share the service's state. Destroying the last of them waits for
 // the requests in progress.
-SideService MakeService(const ServiceOptions& options);
+rpc::Service MakeService(const ServiceOptions& options);
 
 }  // namespace paramo::serving

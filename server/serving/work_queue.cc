@@ -12,17 +12,20 @@ namespace {
 // A waiting request polls less and less often, because hundreds may wait.
 constexpr absl::Duration kQueuePollMin = absl::Milliseconds(100);
 constexpr absl::Duration kQueuePollMax = absl::Milliseconds(900);
-constexpr absl::Duration kRefusalMemory = absl::Seconds(3);
 
 }  // namespace
+
+absl::Status TooManyRequests(const std::string& work) {
+  return OverloadedError(
+      "more " + work +
+      " arrive than the serving process can answer within their "
+      "deadlines; send fewer, or add copies or processors");
+}
 
 WorkQueue::WorkQueue(Options options, const Clock& clock)
     : options_(std::move(options)),
       clock_(clock),
-      refusal_(OverloadedError(
-          "more " + options_.work +
-          " arrive than the serving process can answer within their "
-          "deadlines; send fewer, or add copies or processors")) {}
+      refusal_(TooManyRequests(options_.work)) {}
 
 absl::Status WorkQueue::CheckLoad() const {
   const MutexLock lock(mu_);
@@ -46,7 +49,11 @@ bool WorkQueue::HasFreeTurn() const {
 
 bool WorkQueue::MayWait(absl::Duration time_left, Origin origin) const {
   // The rest of the time covers errors of the estimate, and the reply.
-  const double share = origin == Origin::kPeer ? 0.75 : 0.5;
+  double share = origin == Origin::kPeer ? 0.75 : 0.5;
+  if (origin == Origin::kClient && waiting_.size() >= 8 * RunningMax() &&
+      clock_.Now() < refused_at_ + kSheddingTime) {
+    share /= 8;
+  }
   const auto position = static_cast<double>(waiting_.size() + 1);
   const absl::Duration expected =
       run_time_ * (1 + position / static_cast<double>(RunningMax()));

@@ -14,6 +14,16 @@
 
 namespace paramo::serving {
 
+// How long the health check reports a refusal.
+inline constexpr absl::Duration kRefusalMemory = absl::Seconds(3);
+
+// For this long after a refusal, a queue stays short. Under lasting overload, a
+// long queue only adds latency, threads and cache misses.
+inline constexpr absl::Duration kSheddingTime = absl::Milliseconds(500);
+
+// The OverloadedError for `work`, such as "searches".
+absl::Status TooManyRequests(const std::string& work);
+
 // It must outlive its turns. Threads: any.
 class WorkQueue {
  public:

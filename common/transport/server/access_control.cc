@@ -70,19 +70,26 @@ class AccessControl::Gate final : public grpc::AuthMetadataProcessor {
 
   grpc::Status Process(const InputMetadata& metadata, grpc::AuthContext* peer,
                        OutputMetadata*, OutputMetadata*) override {
-    absl::string_view method;
-    if (const auto path = metadata.find(":path"); path != metadata.end()) {
-      method =
-          absl::StripPrefix({path->second.data(), path->second.size()}, "/");
+    absl::string_view path;
+    if (const auto found = metadata.find(":path"); found != metadata.end()) {
+      path = {found->second.data(), found->second.size()};
     }
-    const auto caller =
-        tls::Identity::Parse(PropertyOf(*peer, GRPC_X509_CN_PROPERTY_NAME));
-    absl::Status status = CheckTrusted(ChainOf(*peer));
-    status.Update(caller.status());
-    if (status.ok()) status = tls::CheckMethod(*caller, method);
-    status = denials_.Record(caller.value_or(tls::Identity()), method, status);
+    const absl::Status status = Authorize(
+        ChainOf(*peer),
+        tls::Identity::Parse(PropertyOf(*peer, GRPC_X509_CN_PROPERTY_NAME)),
+        path);
     return {static_cast<grpc::StatusCode>(status.code()),
             std::string(status.message())};
+  }
+
+  absl::Status Authorize(const std::string& chain,
+                         const absl::StatusOr<tls::Identity>& caller,
+                         absl::string_view path) {
+    const absl::string_view method = absl::StripPrefix(path, "/");
+    absl::Status status = CheckTrusted(chain);
+    status.Update(caller.status());
+    if (status.ok()) status = tls::CheckMethod(*caller, method);
+    return denials_.Record(caller.value_or(tls::Identity()), method, status);
   }
 
   // Verifying a chain takes about a millisecond, so results are cached until
@@ -178,6 +185,12 @@ std::shared_ptr<grpc::ServerCredentials> AccessControl::MakeServerCredentials()
 bool AccessControl::IsStillTrusted(
     const grpc::ServerContextBase& context) const {
   return gate_->CheckTrusted(ChainOf(*context.auth_context())).ok();
+}
+
+absl::Status AccessControl::Authorize(const std::string& chain,
+                                      const tls::Identity& caller,
+                                      absl::string_view path) const {
+  return gate_->Authorize(chain, caller, path);
 }
 
 absl::Status AccessControl::Publish() {

@@ -39,6 +39,13 @@ class AccessControl {
   // False once the caller's certificate is revoked or its CA is removed.
   bool IsStillTrusted(const grpc::ServerContextBase& context) const;
 
+  // For a server that does its own handshakes. `chain` has the caller's
+  // certificates as PEM, and `path` is "/package.Service/Method".
+  // Errors: UNAUTHENTICATED, PERMISSION_DENIED
+  absl::Status Authorize(const std::string& chain, const tls::Identity& caller,
+                         absl::string_view path) const;
+  const tls::CredentialsPtr& credentials() const { return credentials_; }
+
  private:
   class Gate;
 

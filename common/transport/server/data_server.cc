@@ -135,11 +135,6 @@ absl::Status DataServer::Impl::Build() {
   grpc::ServerBuilder builder;
   ApplyServerSettings(builder, options.message_bytes_max,
                       options.handshake_timeout);
-  if (options.connection_age_max != absl::InfiniteDuration()) {
-    builder.AddChannelArgument(GRPC_ARG_MAX_CONNECTION_AGE_MS,
-                               static_cast<int>(absl::ToInt64Milliseconds(
-                                   options.connection_age_max)));
-  }
   grpc::reflection::InitProtoReflectionServerBuilderPlugin();  // link it
   if (!options.reflection) builder.SetOption(std::make_unique<NoReflection>());
   grpc::ResourceQuota quota("paramo");

@@ -57,9 +57,6 @@ class DataServer {
     size_t unsent_bytes_max = kStreamUnsentBytesMax;
     absl::Duration write_timeout = absl::Milliseconds(kWriteTimeoutMs);
     absl::Duration handshake_timeout = absl::Milliseconds(kHandshakeTimeoutMs);
-    // Clients are asked to reconnect after about this long. Calls in progress
-    // finish first.
-    absl::Duration connection_age_max = absl::InfiniteDuration();
     size_t message_bytes_max = kMessageBytesMax;
     size_t receive_bytes_max = kReceiveBytesDefault;
     // Fewer where the process may not have so many descriptors.

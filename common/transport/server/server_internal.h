@@ -17,6 +17,7 @@
 #include "common/transport/server/data_server.h"
 #include "common/transport/server/live_calls.h"
 #include "common/transport/server/side_call.h"
+#include "common/transport/server/stream_counters.h"
 #include "paramo/v1/data.grpc.pb.h"
 
 namespace paramo {
@@ -43,17 +44,6 @@ class RawSideService final : public grpc::Service {
  private:
   // With their paths as names, which gRPC points to.
   std::vector<SideMethod> methods_;
-};
-
-// Streams open, and those that the server ended before their clients did.
-struct StreamCounters {
-  explicit StreamCounters(MetricsRegistry& registry);
-
-  Gauge& open;
-  Counter& refused;        // by the handler, or what it says of shared memory
-  Counter& unsent_bytes;   // replies piled up
-  Counter& write_timeout;  // a reply was not taken
-  Counter& damaged;        // a request was not what its seal says
 };
 
 class ServerStream;

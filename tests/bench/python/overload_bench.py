@@ -25,7 +25,7 @@ from paramo.local import binary
 
 DIM, BATCH_ROWS, DEADLINE = 32, 100_000, 1.0
 OK, REFUSED = 0, 8  # status codes of gRPC
-PERIOD_US = 10_000
+PERIOD_US, QUOTA_US_MIN = 10_000, 1000
 SERVER_CPU, CALLER_CPU = sorted(os.sched_getaffinity(0))[:2]
 
 
@@ -45,16 +45,17 @@ def publish(store, rows):
 
 def create_group(stack, share):
     """Returns a control group that allows `share` of a processor."""
-    quota, root = round(share * PERIOD_US), Path("/sys/fs/cgroup")
+    period = max(PERIOD_US, round(QUOTA_US_MIN / share))
+    quota, root = round(share * period), Path("/sys/fs/cgroup")
     is_version_1 = (root / "cpu/cpu.cfs_quota_us").exists()
     group = (root / "cpu" if is_version_1 else root) / f"paramo-{os.getpid()}"
     group.mkdir()
     stack.callback(group.rmdir)
     if is_version_1:
-        (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
+        (group / "cpu.cfs_period_us").write_text(str(period))
         (group / "cpu.cfs_quota_us").write_text(str(quota))
     else:
-        (group / "cpu.max").write_text(f"{quota} {PERIOD_US}")
+        (group / "cpu.max").write_text(f"{quota} {period}")
     return group
 
 
@@ -95,8 +96,10 @@ def measure(target, callers, seconds):
     rates = {n: timely_rate(send(target, n, 0, 1), 1) for n in (1, 4, 16, 64)}
     threads = max(rates, key=rates.get)
     before = timely_rate(send(target, threads, 0, 2), 2)
-    # There are enough threads for every lookup to wait until its deadline.
-    waiting = min(round(4 * before * DEADLINE) + 64, 8192)
+    # Every lookup may wait until its deadline. The SDK needs a thread for each.
+    waiting = round(4 * before * DEADLINE) + 64
+    if target[1] == "sdk":
+        waiting = min(waiting, 8192)
     outcomes = send(target, waiting, 4 * before, seconds, callers)
     best = (before + timely_rate(send(target, threads, 0, 2), 2)) / 2
     codes, _, latency = outcomes
@@ -124,8 +127,8 @@ def main():
     parser.add_argument(
         "loads",
         nargs="*",
-        metavar="sdk|grpc|grpc-LIMIT:KEYS:CALLERS",
-        default=["sdk:100:1", "sdk:100:4", "sdk:20000:1", "grpc:20000:1"],
+        metavar="sdk|grpc:KEYS:CALLERS",
+        default=["sdk:100:1", "grpc:100:1", "sdk:20000:1", "grpc:20000:1"],
     )
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:

@@ -65,6 +65,18 @@ TEST_F(WorkQueueTest, KeepsItsRateAtFourTimesItsCapacity) {
   }
 }
 
+TEST_F(WorkQueueTest, StaysShortAfterARefusal) {
+  const auto fill = [&] {
+    while (Join(absl::Milliseconds(400)).ok()) continue;
+    return turns_.size();
+  };
+  EXPECT_EQ(fill(), 20U);
+  while (turns_.size() > 1) turns_.pop_back();
+  EXPECT_EQ(fill(), 9U);
+  clock_.Advance(kSheddingTime);
+  EXPECT_EQ(fill(), 20U);
+}
+
 TEST_F(WorkQueueTest, SkipsRequestsThatAreLateOrCancelled) {
   ASSERT_TRUE(Join(absl::Hours(1)).ok());
   ASSERT_TRUE(Join(absl::Milliseconds(100)).ok());

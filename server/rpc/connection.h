@@ -1,0 +1,60 @@
+// Moves bytes between a socket and its session, and applies the connection's
+// TLS and time limits.
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <span>
+#include <string>
+
+#include "common/base/descriptor.h"
+#include "common/link/link.h"
+#include "common/transport/server/access_control.h"
+#include "server/rpc/session.h"
+
+namespace paramo::rpc {
+
+// No call blocks. After any error, the owner destroys the connection.
+// Threads: one.
+class ClientConnection {
+ public:
+  struct Options {
+    Session::Options session;
+    const AccessControl* access;  // null without TLS
+    absl::Duration age_max;
+  };
+
+  ClientConnection(const Options& options, Descriptor socket, Caller caller);
+
+  // Passes what has arrived to the session, through the scratch space `buffer`.
+  absl::Status Read(std::span<std::byte> buffer);
+  absl::Status Write();
+  // Applies the time limits. A Write must follow.
+  absl::Status Tick(bool is_stopping);
+
+  // What Read or Write waits for.
+  pollfd Event() const;
+  Session& session() { return session_; }
+
+ private:
+  enum class Phase { kOpen, kAskedToLeave, kRefusing, kClosing };
+
+  void Enter(Phase phase);
+
+  const Clock& clock_;
+  const absl::Duration age_max_;
+  const std::shared_ptr<Caller> caller_;
+  std::string chain_;  // the client's certificates
+  std::unique_ptr<link::Link> link_;
+  Session session_;
+
+  Phase phase_ = Phase::kOpen;
+  absl::Duration entered_at_ = clock_.Now();
+
+  std::string output_;
+  size_t written_ = 0;        // of output_
+  bool has_written_ = false;  // since the last Tick
+  absl::Duration progress_at_ = entered_at_;
+};
+
+}  // namespace paramo::rpc

@@ -1,0 +1,81 @@
+// One thread and the connections that it serves. Each turn has three steps:
+//
+//   read all requests -> do a slice of queued work -> write all replies
+//
+// Reading comes first, so that excess requests reach the service and are
+// refused, instead of waiting in the sockets until they are late.
+#pragma once
+
+#include <atomic>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <thread>
+#include <vector>
+
+#include "absl/container/flat_hash_map.h"
+#include "server/rpc/connection.h"
+
+namespace paramo::rpc {
+
+// What a loop does after a slice of work.
+enum class Next {
+  kWait,      // for the next event
+  kContinue,  // More work is queued.
+  kPause,     // Requests are being refused, which costs less in batches.
+};
+
+// Threads: its owner's; mailbox() from any.
+class EventLoop {
+ public:
+  EventLoop(const ClientConnection::Options& options,
+            std::function<Next()> work);
+  ~EventLoop();
+
+  // Errors: those of the kernel if no descriptor is free
+  absl::Status Start();
+  // The thread ends when its clients have left, or after `grace`.
+  void Stop(absl::Duration grace);
+  void Join();
+
+  Mailbox& mailbox() { return *mailbox_; }
+
+ private:
+  struct Client {
+    std::unique_ptr<ClientConnection> connection;
+    int watched_events = 0;
+    bool is_touched = false;
+  };
+
+  void Run();
+  void ReadRequests(Next next);
+  void TakeMail();
+  void Tick(bool is_stopping);
+  void WriteReplies();
+  // Returns null if the connection has closed. Otherwise WriteReplies will
+  // visit it.
+  ClientConnection* Touch(uint64_t id);
+  absl::Status Watch(uint64_t id, Client& client);
+  void CloseOnError(uint64_t id, const absl::Status& status);
+
+  const ClientConnection::Options options_;
+  const std::function<Next()> work_;
+  const std::shared_ptr<Mailbox> mailbox_ = std::make_shared<Mailbox>();
+  const Descriptor epoll_;
+
+  // Stop writes stop_at_ once, and then sets the flag, which publishes it.
+  absl::Duration stop_at_;
+  std::atomic<bool> is_stopping_ = false;
+
+  // Used only by thread_. The id 0 stands for the mailbox.
+  absl::flat_hash_map<uint64_t, Client> clients_;
+  uint64_t last_id_ = 0;
+  std::vector<uint64_t> touched_;
+  Mailbox::Contents mail_;
+  std::vector<std::byte> buffer_;
+  absl::Duration warned_at_ = -absl::InfiniteDuration();
+
+  std::thread thread_;
+};
+
+}  // namespace paramo::rpc

@@ -1,0 +1,77 @@
+#include "server/rpc/server.h"
+
+#include <utility>
+
+#include "absl/strings/str_cat.h"
+#include "common/base/status.h"
+#include "server/rpc/reflection.h"
+
+namespace paramo::rpc {
+
+Server::Server(const Service& service) {
+  health_.SetServing(false);
+  for (const auto& [name, method] : service.methods) {
+    methods_[absl::StrCat("/", service.name, "/", name)] = method;
+  }
+  const SideService health = health_.Service();
+  for (const auto& [name, handler] : health.methods) {
+    methods_[absl::StrCat("/", health.name, "/", name)].handler = handler;
+  }
+  methods_[kReflectionPath].answer =
+      std::bind_front(Reflect, std::vector{service.name});
+}
+
+absl::StatusOr<std::unique_ptr<Server>> Server::Start(
+    const Options& options, MetricsRegistry& metrics) {
+  std::unique_ptr<Server> server(new Server(options.service));
+  std::vector<Listening> listening(1);
+  PARAMO_ASSIGN_OR_RETURN(listening[0], Listen(options.listen, {}));
+  server->port_ = listening[0].port;
+  if (options.tls != nullptr) {
+    PARAMO_ASSIGN_OR_RETURN(server->access_,
+                            AccessControl::Start(options.tls, metrics));
+  }
+  PARAMO_RETURN_IF_ERROR(server->StartLoops(options));
+  server->acceptor_ = std::make_unique<Acceptor>(
+      std::move(listening), WithinDescriptors({}), metrics);
+  auto assign = [&loops = server->loops_, count = size_t{0}](
+                    int /*listener*/, int socket) mutable {
+    loops[count++ % loops.size()]->mailbox().Post(Descriptor(socket));
+  };
+  PARAMO_RETURN_IF_ERROR(server->acceptor_->Start(assign));
+  return server;
+}
+
+absl::Status Server::StartLoops(const Options& options) {
+  const ClientConnection::Options settings = {
+      .session = {.methods = methods_,
+                  .clock = clock_,
+                  .partial_requests = partial_requests_,
+                  .request_bytes_max = options.request_bytes_max,
+                  .unsent_bytes_max = kStreamUnsentBytesMax},
+      .access = access_.get(),
+      .age_max = options.connection_age_max};
+  // A loop with more work wakes another, so one connection can use them all.
+  const auto share_work = [this, work = options.work] {
+    const Next next = work();
+    if (next != Next::kContinue) return next;
+    for (const auto& loop : loops_) {
+      if (loop->mailbox().WakeIfIdle()) break;
+    }
+    return next;
+  };
+  for (size_t i = 0; i < options.threads; ++i) {
+    loops_.push_back(std::make_unique<EventLoop>(settings, share_work));
+  }
+  for (const auto& loop : loops_) PARAMO_RETURN_IF_ERROR(loop->Start());
+  return absl::OkStatus();
+}
+
+void Server::Shutdown(absl::Duration grace) {
+  acceptor_.reset();
+  health_.Stop();
+  for (const auto& loop : loops_) loop->Stop(grace);
+  for (const auto& loop : loops_) loop->Join();
+}
+
+}  // namespace paramo::rpc

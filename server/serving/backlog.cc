@@ -1,0 +1,116 @@
+#include "server/serving/backlog.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace paramo::serving {
+namespace {
+
+constexpr size_t kBacklogBytesMax = size_t{32} << 20;
+constexpr size_t kCallBytes = 1024;  // the state of a call, without its request
+// So few are always accepted, because one stall can distort the estimate.
+constexpr size_t kBacklogMin = 16;
+// A client at its limit of calls queues the others, where none can be refused.
+// The backlog must therefore not stay near that limit.
+constexpr size_t kStandingBacklogMax = rpc::kCallsPerConnectionMax / 2;
+
+// Longer slices would save system calls, but their replies would wait longer
+// and leave the cache.
+constexpr absl::Duration kSlice = absl::Microseconds(250);
+
+double ToNanoseconds(absl::Duration time) {
+  return static_cast<double>(absl::ToInt64Nanoseconds(time));
+}
+
+}  // namespace
+
+Backlog::Backlog(const Clock& clock)
+    : clock_(clock), refusal_(TooManyRequests("lookups")) {}
+
+absl::Status Backlog::CheckRoom(const rpc::Preview& call, Origin origin) {
+  const MutexLock lock(mu_);
+  if (HasRoom(call, origin)) return absl::OkStatus();
+  refused_at_ = call.now;
+  return refusal_;
+}
+
+bool Backlog::HasRoom(const rpc::Preview& call, Origin origin) const {
+  const double timeout_ns = ToNanoseconds(call.timeout);
+  // The delay is that of an earlier reply, and a new one would wait longer.
+  if (ToNanoseconds(call.reply_delay) > std::max(timeout_ns / 8, 0.0) ||
+      bytes_ >= kBacklogBytesMax) {
+    return false;
+  }
+  const bool is_peer = origin == Origin::kPeer;
+  const size_t ahead = is_peer ? of_peers_.size() : size();
+  if (ahead < kBacklogMin) return true;
+  if (ahead >= kStandingBacklogMax &&
+      ToNanoseconds(call.now - busy_since_) > timeout_ns / 4) {
+    return false;
+  }
+  const double share = !is_peer && IsShedding(call.now) ? 1.0 / 32 : 0.5;
+  return static_cast<double>(ahead) * interval_ns_ <= share * timeout_ns;
+}
+
+void Backlog::Push(absl::Duration timeout, Origin origin, size_t bytes,
+                   Job job) {
+  const absl::Duration now = clock_.Now();
+  Entry entry = {now + (timeout - timeout / 4), bytes + kCallBytes,
+                 std::move(job)};
+  const MutexLock lock(mu_);
+  if (size() == 0) busy_since_ = moved_at_ = now;
+  bytes_ += entry.bytes;
+  (origin == Origin::kPeer ? of_peers_ : of_clients_)
+      .push_back(std::move(entry));
+}
+
+rpc::Next Backlog::RunSlice() {
+  const absl::Duration start = clock_.Now();
+  for (absl::Duration now = start;; now = clock_.Now()) {
+    Entry entry;
+    bool is_refused = false;
+    {
+      const MutexLock lock(mu_);
+      if (size() == 0) {
+        return start < refused_at_ + kSlice ? rpc::Next::kPause
+                                            : rpc::Next::kWait;
+      }
+      if (now - start >= kSlice) {
+        return rpc::Next::kContinue;
+      }
+      entry = Pop(now);
+      is_refused = now > entry.expires_at && size() >= kBacklogMin;
+      if (is_refused) refused_at_ = now;
+    }
+    entry.job(is_refused ? refusal_ : absl::OkStatus());
+  }
+}
+
+Backlog::Entry Backlog::Pop(absl::Duration now) {
+  std::deque<Entry>& queue = of_peers_.empty() ? of_clients_ : of_peers_;
+  Entry entry = std::move(queue.front());
+  queue.pop_front();
+  bytes_ -= entry.bytes;
+  // Another loop may have read the clock later, and taken the lock earlier.
+  now = std::max(now, moved_at_);
+  interval_ns_ += (ToNanoseconds(now - moved_at_) - interval_ns_) / 128;
+  moved_at_ = now;
+  return entry;
+}
+
+bool Backlog::IsShedding(absl::Duration now) const {
+  return now < refused_at_ + kSheddingTime;
+}
+
+void Backlog::NoteRefusal() {
+  const MutexLock lock(mu_);
+  refused_at_ = clock_.Now();
+}
+
+absl::Status Backlog::CheckLoad() const {
+  const MutexLock lock(mu_);
+  return clock_.Now() < refused_at_ + kRefusalMemory ? refusal_
+                                                     : absl::OkStatus();
+}
+
+}  // namespace paramo::serving
