@@ -131,13 +131,8 @@ struct Session::Callbacks {
 
   static int FrameSent(nghttp2_session* http, const nghttp2_frame* frame,
                        void* user) {
-    const int32_t id = frame->hd.stream_id;
-    if (EndsStream(*frame) &&
-        nghttp2_session_get_stream_remote_close(http, id) == 0) {
-      // The client need not send the rest of its request.
-      nghttp2_submit_rst_stream(http, 0, id, NGHTTP2_NO_ERROR);
-    } else if (frame->hd.type == NGHTTP2_GOAWAY &&
-               !std::exchange(Of(user).is_leaving_, true)) {
+    if (frame->hd.type == NGHTTP2_GOAWAY &&
+        !std::exchange(Of(user).is_leaving_, true)) {
       // The reply to this ping follows the client's last call. An earlier ping
       // would overtake the GOAWAY in nghttp2's queue.
       nghttp2_submit_ping(http, 0, nullptr);
