@@ -1,7 +1,10 @@
 #include "server/rpc/connection.h"
 
+#include <linux/sockios.h>
+#include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 
 #include <utility>
@@ -38,11 +41,23 @@ void KeepAlive(int socket) {
   }
 }
 
+std::string FindPeerHost(int socket) {
+  sockaddr_storage storage = {};
+  auto* address = reinterpret_cast<sockaddr*>(&storage);
+  socklen_t size = sizeof storage;
+  char host[NI_MAXHOST] = "?";
+  if (::getpeername(socket, address, &size) == 0) {
+    ::getnameinfo(address, size, host, sizeof host, nullptr, 0, NI_NUMERICHOST);
+  }
+  return host;
+}
+
 }  // namespace
 
 ClientConnection::ClientConnection(const Options& options, Descriptor socket,
                                    Caller caller)
     : clock_(options.session.clock),
+      host_(FindPeerHost(socket.get())),
       age_max_(AddJitter(options.age_max)),
       caller_(std::make_shared<Caller>(std::move(caller))),
       session_(options.session, caller_,
@@ -63,6 +78,7 @@ ClientConnection::ClientConnection(const Options& options, Descriptor socket,
 }
 
 absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
+  const absl::Duration delay = MeasureDelay();
   for (size_t total = 0; total < kTurnBytesMax;) {
     PARAMO_ASSIGN_OR_RETURN(const size_t size, link_->Read(buffer));
     if (size == 0) break;
@@ -70,14 +86,31 @@ absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
     if (phase_ == Phase::kClosing) continue;
     const absl::string_view bytes(reinterpret_cast<char*>(buffer.data()), size);
     for (size_t at = 0; at < size; at += kParseBytes) {
-      PARAMO_RETURN_IF_ERROR(session_.Receive(bytes.substr(at, kParseBytes)));
+      PARAMO_RETURN_IF_ERROR(
+          session_.Receive(bytes.substr(at, kParseBytes), delay));
       PARAMO_RETURN_IF_ERROR(session_.Produce(output_, kWriteBytes));
     }
   }
   return absl::OkStatus();
 }
 
+// On a slow link, the kernel's buffer alone can hold a deadline's replies.
+absl::Duration ClientConnection::MeasureDelay() {
+  int in_kernel = 0;
+  ::ioctl(link_->ReadEvent().fd, SIOCOUTQNSD, &in_kernel);
+  return delay_.Measure(written_total_ - in_kernel, clock_.Now());
+}
+
 absl::Status ClientConnection::Write() {
+  PARAMO_RETURN_IF_ERROR(Flush());
+  size_t waiting = output_.size() - written_;
+  // Otherwise only single calls wait for the client, and they delay no others.
+  if (waiting != 0 || session_.IsBlocked()) waiting += session_.unsent_bytes();
+  delay_.Queue(written_total_ + static_cast<int64_t>(waiting), clock_.Now());
+  return absl::OkStatus();
+}
+
+absl::Status ClientConnection::Flush() {
   if (phase_ == Phase::kClosing) return absl::OkStatus();
   for (size_t total = 0;;) {
     if (written_ == output_.size()) {
@@ -92,6 +125,7 @@ absl::Status ClientConnection::Write() {
         link_->Write(std::as_bytes(std::span(output_)).subspan(written_)));
     if (size == 0) return absl::OkStatus();
     written_ += size;
+    written_total_ += static_cast<int64_t>(size);
     total += size;
     has_written_ = true;
   }

@@ -10,6 +10,7 @@
 #include "common/base/descriptor.h"
 #include "common/link/link.h"
 #include "common/transport/server/access_control.h"
+#include "server/rpc/send_delay.h"
 #include "server/rpc/session.h"
 
 namespace paramo::rpc {
@@ -34,14 +35,18 @@ class ClientConnection {
 
   // What Read or Write waits for.
   pollfd Event() const;
+  const std::string& host() const { return host_; }
   Session& session() { return session_; }
 
  private:
   enum class Phase { kOpen, kAskedToLeave, kRefusing, kClosing };
 
+  absl::Status Flush();
+  absl::Duration MeasureDelay();
   void Enter(Phase phase);
 
   const Clock& clock_;
+  const std::string host_;
   const absl::Duration age_max_;
   const std::shared_ptr<Caller> caller_;
   std::string chain_;  // the client's certificates
@@ -54,6 +59,8 @@ class ClientConnection {
   std::string output_;
   size_t written_ = 0;        // of output_
   bool has_written_ = false;  // since the last Tick
+  int64_t written_total_ = 0;
+  SendDelay delay_;
   absl::Duration progress_at_ = entered_at_;
 };
 

@@ -148,16 +148,21 @@ absl::Status EventLoop::Watch(uint64_t id, Client& client) {
 
 void EventLoop::CloseOnError(uint64_t id, const absl::Status& status) {
   if (status.ok()) return;
-  clients_.erase(id);
+  const auto closed = clients_.extract(id);
   // A refused client does not learn the cause, so the log has it. Any peer can
   // provoke these lines, so their rate is limited.
+  const bool is_tls = absl::StartsWith(status.message(), "TLS: ");
   const bool is_refusal = absl::IsUnauthenticated(status) ||
-                          absl::IsInvalidArgument(status) ||
-                          absl::StartsWith(status.message(), "TLS: ");
+                          absl::IsInvalidArgument(status) || is_tls;
   const absl::Duration now = options_.session.clock.Now();
   if (!is_refusal || now < warned_at_ + absl::Seconds(1)) return;
   warned_at_ = now;
-  LogWarning("refusing a client: %s", status.message());
+  LogWarning(
+      "refusing a client on %s: %s%s", closed.mapped().connection->host(),
+      status.message(),
+      is_tls
+          ? "; it must use TLS, with a valid certificate from this process's CA"
+          : "");
 }
 
 }  // namespace paramo::rpc

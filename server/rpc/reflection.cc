@@ -2,9 +2,11 @@
 
 #include <google/protobuf/descriptor.h>
 #include <google/protobuf/descriptor.pb.h>
+#include <google/protobuf/text_format.h>
 #include <google/protobuf/unknown_field_set.h>
 
 #include "absl/status/status.h"
+#include "common/base/check.h"
 
 namespace paramo::rpc {
 namespace {
@@ -15,6 +17,43 @@ namespace pb = google::protobuf;
 // them, and a second copy would clash with it.
 enum Question { kFileByName = 3, kFileBySymbol = 4, kListServices = 7 };
 enum Answer { kOriginal = 2, kFiles = 4, kServices = 6, kError = 7 };
+
+constexpr char kHealthFile[] = R"(
+  name: "grpc/health/v1/health.proto" package: "grpc.health.v1" syntax: "proto3"
+  message_type {
+    name: "HealthCheckRequest"
+    field { name: "service" number: 1 type: TYPE_STRING }
+  }
+  message_type {
+    name: "HealthCheckResponse"
+    field { name: "status" number: 1 type_name: "ServingStatus" }
+    enum_type {
+      name: "ServingStatus"
+      value { name: "UNKNOWN" number: 0 }
+      value { name: "SERVING" number: 1 }
+      value { name: "NOT_SERVING" number: 2 }
+      value { name: "SERVICE_UNKNOWN" number: 3 }
+    }
+  }
+  service {
+    name: "Health"
+    method { name: "Check" input_type: "HealthCheckRequest"
+             output_type: "HealthCheckResponse" }
+    method { name: "Watch" input_type: "HealthCheckRequest"
+             output_type: "HealthCheckResponse" server_streaming: true }
+  })";
+
+// The program's generated files, and the health service, which has none.
+const pb::DescriptorPool& KnownFiles() {
+  static const auto* const pool = [] {
+    auto* made = new pb::DescriptorPool(pb::DescriptorPool::generated_pool());
+    pb::FileDescriptorProto health;
+    PARAMO_CHECK(pb::TextFormat::ParseFromString(kHealthFile, &health));
+    made->BuildFile(health);
+    return made;
+  }();
+  return *pool;
+}
 
 std::string EncodeFields(const pb::UnknownFieldSet& fields) {
   std::string bytes;
@@ -43,7 +82,7 @@ std::string DescribeFile(const pb::FileDescriptor* file) {
 
 std::string AnswerQuestion(const std::vector<std::string>& services,
                            const pb::UnknownFieldSet& request) {
-  const pb::DescriptorPool& pool = *pb::DescriptorPool::generated_pool();
+  const pb::DescriptorPool& pool = KnownFiles();
   for (int i = 0; i < request.field_count(); ++i) {
     const pb::UnknownField& field = request.field(i);
     if (field.type() != pb::UnknownField::TYPE_LENGTH_DELIMITED) continue;

@@ -8,7 +8,11 @@
 
 namespace paramo::rpc {
 
-Server::Server(const Service& service) {
+Server::Server(const Options& options, MetricsRegistry& metrics)
+    : partial_requests_(options.buffer_bytes_max),
+      unsent_replies_(options.buffer_bytes_max),
+      counters_(metrics) {
+  const Service& service = options.service;
   health_.SetServing(false);
   for (const auto& [name, method] : service.methods) {
     methods_[absl::StrCat("/", service.name, "/", name)] = method;
@@ -18,12 +22,12 @@ Server::Server(const Service& service) {
     methods_[absl::StrCat("/", health.name, "/", name)].handler = handler;
   }
   methods_[kReflectionPath].answer =
-      std::bind_front(Reflect, std::vector{service.name});
+      std::bind_front(Reflect, std::vector{service.name, health.name});
 }
 
 absl::StatusOr<std::unique_ptr<Server>> Server::Start(
     const Options& options, MetricsRegistry& metrics) {
-  std::unique_ptr<Server> server(new Server(options.service));
+  std::unique_ptr<Server> server(new Server(options, metrics));
   std::vector<Listening> listening(1);
   PARAMO_ASSIGN_OR_RETURN(listening[0], Listen(options.listen, {}));
   server->port_ = listening[0].port;
@@ -48,7 +52,8 @@ absl::Status Server::StartLoops(const Options& options) {
                   .clock = clock_,
                   .partial_requests = partial_requests_,
                   .request_bytes_max = options.request_bytes_max,
-                  .unsent_bytes_max = kStreamUnsentBytesMax},
+                  .unsent_replies = unsent_replies_,
+                  .dropped_replies = counters_.unsent_bytes},
       .access = access_.get(),
       .age_max = options.connection_age_max};
   // A loop with more work wakes another, so one connection can use them all.

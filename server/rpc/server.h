@@ -12,6 +12,7 @@
 #include "common/transport/address.h"
 #include "common/transport/server/acceptor.h"
 #include "common/transport/server/health.h"
+#include "common/transport/server/stream_counters.h"
 #include "server/rpc/event_loop.h"
 
 namespace paramo::rpc {
@@ -33,6 +34,8 @@ class Server {
     // All loops call it, at the same time.
     std::function<Next()> work;
     size_t request_bytes_max;
+    // Limits all incomplete requests, and separately all unsent replies.
+    size_t buffer_bytes_max;
     // Clients are asked to reconnect after about this long.
     absl::Duration connection_age_max;
     // If set, every call needs a certificate and a permission.
@@ -53,11 +56,13 @@ class Server {
   void Shutdown(absl::Duration grace);
 
  private:
-  explicit Server(const Service& service);
+  Server(const Options& options, MetricsRegistry& metrics);
   absl::Status StartLoops(const Options& options);
 
   const SteadyClock clock_{};
-  Budget partial_requests_{kReceiveBytesDefault};
+  Budget partial_requests_;
+  Budget unsent_replies_;
+  const StreamCounters counters_;
   Health health_;
   Methods methods_;
   int port_ = 0;

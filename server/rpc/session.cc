@@ -22,6 +22,8 @@ constexpr size_t kFrameHeaderBytes = 9;
 // These limit a client that sends without reading.
 constexpr size_t kQueuedFramesMax = 16 * kCallsPerConnectionMax;
 constexpr size_t kQueuedMessagesMax = 256;
+// A stalled client must not take the room for the replies of the others.
+constexpr size_t kUnsentBytesMin = size_t{1} << 20;
 
 absl::string_view AsText(const uint8_t* bytes, size_t size) {
   return {reinterpret_cast<const char*>(bytes), size};
@@ -37,6 +39,11 @@ nghttp2_nv MakeHeader(absl::string_view name, absl::string_view value) {
 }
 
 absl::Status ProtocolError(ssize_t code) {
+  if (code == NGHTTP2_ERR_BAD_CLIENT_MAGIC) {
+    return absl::InvalidArgumentError(
+        "the client does not speak gRPC, or it uses TLS and this process has "
+        "no --tls-dir");
+  }
   return absl::InvalidArgumentError(nghttp2_strerror(static_cast<int>(code)));
 }
 
@@ -53,10 +60,15 @@ bool OpensStream(const nghttp2_frame& frame) {
 }  // namespace
 
 struct Session::Stream {
+  struct Message {
+    SideCall::Bytes bytes;
+    BudgetCharge charge;
+  };
+
   bool WantsInput() const { return is_allowed && call == nullptr && !status; }
   // Of the first message, with its prefix.
   size_t BytesLeft() const {
-    return sizeof(MessagePrefix) + messages.front()->size() - offset;
+    return sizeof(MessagePrefix) + messages.front().bytes->size() - offset;
   }
 
   int32_t id = 0;
@@ -69,9 +81,8 @@ struct Session::Stream {
   std::shared_ptr<Call> call;  // shared with the handler
 
   bool has_responded = false;
-  absl::InlinedVector<SideCall::Bytes, 1> messages;
+  absl::InlinedVector<Message, 1> messages;
   size_t offset = 0;
-  absl::Duration queued_at;
   std::function<void(bool)> sent;
   std::optional<absl::Status> status;
 };
@@ -222,7 +233,9 @@ Session::~Session() {
   for (Stream& stream : streams_) Close(stream);
 }
 
-absl::Status Session::Receive(absl::string_view bytes) {
+absl::Status Session::Receive(absl::string_view bytes,
+                              absl::Duration reply_delay) {
+  reply_delay_ = reply_delay;
   received_at_ = options_.clock.Now();
   authorized_ = nullptr;
   const ssize_t result = nghttp2_session_mem_recv(
@@ -255,9 +268,6 @@ absl::Status Session::Produce(std::string& output, size_t bytes_max) {
     if (size == 0) break;
     output.append(reinterpret_cast<const char*>(frame), size);
   }
-  const bool has_room = output.size() < bytes_max &&
-                        nghttp2_session_get_remote_window_size(http_) > 0;
-  if (has_room || unsent_bytes_ == 0) reply_delay_ = absl::ZeroDuration();
   return absl::OkStatus();
 }
 
@@ -272,6 +282,10 @@ void Session::RefuseNewCalls() {
 bool Session::IsOver() const {
   return nghttp2_session_want_read(http_) == 0 &&
          nghttp2_session_want_write(http_) == 0;
+}
+
+bool Session::IsBlocked() const {
+  return nghttp2_session_get_remote_window_size(http_) <= 0;
 }
 
 Session::Stream* Session::Find(int32_t id) {
@@ -325,14 +339,18 @@ void Session::EndInput(Stream& stream) {
 }
 
 void Session::Respond(Stream& stream, SideCall::Bytes message) {
-  if (unsent_bytes_ > options_.unsent_bytes_max ||
-      stream.messages.size() >= kQueuedMessagesMax) {
-    return Finish(stream, absl::ResourceExhaustedError(
-                              "the client has not read its earlier replies"));
+  BudgetCharge charge;
+  if (stream.messages.size() >= kQueuedMessagesMax ||
+      (unsent_bytes_ > kUnsentBytesMin &&
+       !options_.unsent_replies.TryCharge(message->size(), charge))) {
+    options_.dropped_replies.Add();
+    return Finish(stream,
+                  absl::ResourceExhaustedError(
+                      "too many replies are waiting for this client; send "
+                      "fewer calls at once, or raise --memory-limit"));
   }
   unsent_bytes_ += message->size();
-  stream.messages.push_back(std::move(message));
-  stream.queued_at = options_.clock.Now();
+  stream.messages.push_back({std::move(message), std::move(charge)});
   if (std::exchange(stream.has_responded, true)) {
     nghttp2_session_resume_data(http_, stream.id);
     return;
@@ -372,7 +390,7 @@ void Session::SubmitStatus(const Stream& stream) {
 }
 
 void Session::WriteData(Stream& stream, size_t bytes) {
-  const std::string& message = *stream.messages.front();
+  const std::string& message = *stream.messages.front().bytes;
   const MessagePrefix prefix = MakePrefix(message.size());
   for (; bytes > 0 && stream.offset < prefix.size(); --bytes) {
     output_->push_back(prefix[stream.offset++]);
@@ -381,14 +399,15 @@ void Session::WriteData(Stream& stream, size_t bytes) {
   stream.offset += bytes;
   if (stream.BytesLeft() != 0) return;
   unsent_bytes_ -= message.size();
-  reply_delay_ = options_.clock.Now() - stream.queued_at;
   stream.messages.erase(stream.messages.begin());
   stream.offset = 0;
   if (stream.sent) std::exchange(stream.sent, nullptr)(true);
 }
 
 void Session::Close(Stream& stream) {
-  for (const auto& message : stream.messages) unsent_bytes_ -= message->size();
+  for (const auto& message : stream.messages) {
+    unsent_bytes_ -= message.bytes->size();
+  }
   if (stream.sent) stream.sent(false);
   if (stream.call != nullptr) stream.call->End();
 }

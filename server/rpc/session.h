@@ -12,6 +12,7 @@
 #include "absl/container/flat_hash_map.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
+#include "common/metrics/metrics.h"
 #include "server/rpc/call.h"
 
 struct nghttp2_session;
@@ -54,7 +55,10 @@ class Session {
     const Clock& clock;
     Budget& partial_requests;
     size_t request_bytes_max;
-    size_t unsent_bytes_max;  // Further replies become RESOURCE_EXHAUSTED.
+    // Without room in it, a reply becomes RESOURCE_EXHAUSTED, unless its
+    // connection has little to send.
+    Budget& unsent_replies;
+    Counter& dropped_replies;
   };
   using Authorize = std::function<absl::Status(absl::string_view path)>;
 
@@ -67,7 +71,7 @@ class Session {
 
   // Runs the handlers of the requests that `bytes` complete.
   // Errors: INVALID_ARGUMENT  the client violates HTTP/2; close the connection
-  absl::Status Receive(absl::string_view bytes);
+  absl::Status Receive(absl::string_view bytes, absl::Duration reply_delay);
   void Deliver(Reply reply);
   // Appends frames until `output` has about `bytes_max` bytes, or no frame is
   // ready. Errors: as for Receive
@@ -80,6 +84,8 @@ class Session {
 
   bool has_greeted() const { return has_greeted_; }
   bool IsOver() const;
+  // Whether the client's flow control holds back all replies.
+  bool IsBlocked() const;
   // Of replies that Produce has not yet returned.
   size_t unsent_bytes() const { return unsent_bytes_; }
 
@@ -107,13 +113,13 @@ class Session {
 
   // Valid during one Receive.
   absl::Duration received_at_;
+  absl::Duration reply_delay_;
   const Methods::value_type* authorized_ = nullptr;
   // Valid during one Produce.
   std::string* output_ = nullptr;
   size_t output_bytes_max_ = 0;
 
   size_t unsent_bytes_ = 0;
-  absl::Duration reply_delay_;
   // Under overload, most calls end with the same status.
   absl::Status last_error_;
   std::string last_error_text_;

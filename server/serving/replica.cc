@@ -12,7 +12,6 @@
 #include "common/metrics/metrics_http.h"
 #include "common/serving/limits.h"
 #include "common/transport/address.h"
-#include "common/transport/server/stream_counters.h"
 #include "server/rpc/server.h"
 #include "server/serving/requests.h"
 #include "server/serving/service.h"
@@ -24,6 +23,7 @@ namespace {
 constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
 // Room for the other fields of a request whose keys or queries reach the limit.
 constexpr size_t kRequestSlackBytes = size_t{64} << 10;
+constexpr size_t kBufferBytesMin = 4 * kLookupValueBytesMax;
 constexpr absl::Duration kStoreWaitMax = absl::Seconds(10);
 
 uint32_t StoreIdOf(const ReplicaOptions& options, const std::string& url) {
@@ -122,6 +122,8 @@ struct Replica::Parts {
         .service = service,
         .work = [this] { return backlog.RunSlice(); },
         .request_bytes_max = kRequestBytesMax + kRequestSlackBytes,
+        .buffer_bytes_max =
+            std::max(kBufferBytesMin, options.request_bytes_max / 4),
         .connection_age_max = options.max_connection_age,
         .tls = options.tls};
     PARAMO_ASSIGN_OR_RETURN(server, rpc::Server::Start(settings, metrics));
@@ -191,7 +193,6 @@ struct Replica::Parts {
   // Each part may use those above it.
   const SteadyClock clock{};
   MetricsRegistry metrics;
-  const StreamCounters streams{metrics};  // always 0, but released metrics
   const StoreInterrupter interrupter;
   const versions::Registry registry;
   const GroupMember member;

@@ -18,8 +18,8 @@ constexpr absl::Duration kQueuePollMax = absl::Milliseconds(900);
 absl::Status TooManyRequests(const std::string& work) {
   return OverloadedError(
       "more " + work +
-      " arrive than the serving process can answer within their "
-      "deadlines; send fewer, or add copies or processors");
+      " arrive than the serving process can answer in time or keep waiting; "
+      "send fewer at once, or add copies, processors, memory or bandwidth");
 }
 
 WorkQueue::WorkQueue(Options options, const Clock& clock)

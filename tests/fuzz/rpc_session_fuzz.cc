@@ -19,11 +19,11 @@ void Converse(const Session::Options& options, absl::string_view input) {
                     return path == "/denied" ? absl::PermissionDeniedError("no")
                                              : absl::OkStatus();
                   });
-  absl::Status status = session.Receive("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+  absl::Status status = session.Receive("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", {});
   const size_t step = 1 + input.size() % 61;
   for (size_t at = 0; at < input.size() && status.ok(); at += step) {
     if (at == 20 * step) session.AskToLeave();
-    if (!session.Receive(input.substr(at, step)).ok()) break;
+    if (!session.Receive(input.substr(at, step), {}).ok()) break;
     Mailbox::Contents mail;
     mailbox->Take(mail);
     for (Reply& reply : mail.replies) session.Deliver(std::move(reply));
@@ -55,7 +55,8 @@ void FuzzSession(absl::string_view input) {
   };
   const FakeClock clock;
   Budget budget(256);
-  Converse({methods, clock, budget, 200, 100}, input);
+  Counter dropped;
+  Converse({methods, clock, budget, 200, budget, dropped}, input);
   PARAMO_CHECK(open == 0 && budget.held() == 0);
 }
 

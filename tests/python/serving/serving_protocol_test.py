@@ -2,17 +2,19 @@
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import socket
 import ssl
+import struct
 
 import grpc
 import numpy as np
 import pytest
 from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
 from support.local_cluster import PatientCluster
-from support.serving import plain_channel, release, repeating, serve
+from support.serving import page, plain_channel, release, repeating, serve
 from support.tls import call, channel, cli, messages, probe, sign
 from support.versions import describe
 from support.waiting import TIMEOUT, wait_until
@@ -57,11 +59,15 @@ def secured(store, tmp_path):
         yield local.addresses[0], certs
 
 
-def start_lookup(link, keys, **options):
+def encode_lookup(keys):
     tables = [{"name": "m.rows", "keys": keys}]
     request = messages()["paramo.v1.LookupRequest"](tables=tables)
+    return request.SerializeToString()
+
+
+def start_lookup(link, keys, **options):
     return link.unary_unary(f"/{LOOKUP}").future(
-        request.SerializeToString(), timeout=TIMEOUT, **options
+        encode_lookup(keys), timeout=TIMEOUT, **options
     )
 
 
@@ -127,11 +133,13 @@ def test_bad_calls_name_their_cause_and_spare_the_connection(link):
 
 def test_reflection_describes_the_service(link):
     questions = [b"\x3a\x00", b"\x22\x11paramo.v1.Serving", b"\x22\x01x"]
+    questions.append(b"\x22\x1bgrpc.health.v1.Health.Check")
     ask = link.stream_stream(f"/{REFLECTION}")
-    services, file, unknown = ask(iter(questions), timeout=TIMEOUT)
+    services, file, unknown, health = ask(iter(questions), timeout=TIMEOUT)
     assert field(services, 6, 1, 1) == b"paramo.v1.Serving"
     file = descriptor_pb2.FileDescriptorProto.FromString(field(file, 4, 1))
     assert "Lookup" in [method.name for method in file.service[0].method]
+    assert b"NOT_SERVING" in field(health, 4, 1)
     assert field(unknown, 7, 1) == grpc.StatusCode.NOT_FOUND.value[0]
 
 
@@ -140,6 +148,38 @@ def test_another_protocol_is_disconnected(store):
         other.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert len(other.makefile("rb").read()) < 100  # only the settings
         check_lookups(link, [3])
+
+
+def test_a_client_that_does_not_read_is_limited_and_harms_no_other(store):
+    def send_frame(kind, flags, stream, body=b""):
+        head = struct.pack(">IBBI", len(body), kind, flags, stream)[1:]
+        stalled.sendall(head + body)
+
+    def send_lookup(timeout):
+        stream, body = next(streams), encode_lookup(range(1000))
+        path = b"\x04\x19/" + LOOKUP.encode()  # literal headers of HPACK
+        send_frame(1, 4, stream, path + b"\x00\x0cgrpc-timeout\x02" + timeout)
+        send_frame(0, 1, stream, struct.pack(">BI", 0, len(body)) + body)
+
+    def count(labels):
+        text = page(local.metrics_addresses[0], "/metrics")[1]
+        return float(re.search(labels + r"} (\S+)", text)[1])
+
+    streams = iter(range(1, 2**31, 2))
+    with (
+        connected(store, "--memory-limit=256MiB") as (local, link),
+        dial(local.addresses[0]) as stalled,
+    ):
+        stalled.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        send_frame(4, 0, 0)
+        for _ in range(400):
+            send_lookup(b"1H")
+        # 33 MiB hold 269 replies of 129 kB.
+        wait_until(lambda: count('reason="unsent_bytes"') == 400 - 269)
+        refusals = 'method="Lookup",outcome="overloaded"'
+        assert count(refusals) == 0
+        wait_until(lambda: send_lookup(b"1S") or count(refusals))
+        check_lookups(link, [1000] * 4)
 
 
 def test_calls_in_flight_survive_the_renewal_of_a_connection(store):
