@@ -1,13 +1,41 @@
 #include "common/tls/credentials.h"
 
+#include <ctime>
 #include <filesystem>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/tls/x509.h"
 
 namespace paramo::tls {
+namespace {
+
+constexpr absl::Duration kClockSkewMax = absl::Minutes(1);
+
+// Helm's certificates begin at the moment of their issue, by the clock of the
+// machine that runs Helm. A process on a node whose clock is behind waits for
+// that moment instead of failing. Load reports all errors.
+void AwaitValidity(const std::string& directory) {
+  const auto pem = ReadPemFile(directory + "/tls.crt");
+  const auto chain = ParseCertificates(pem.value_or(""), "tls.crt");
+  if (!chain.ok()) return;
+  tm begin = {};
+  ASN1_TIME_to_tm(X509_get0_notBefore(chain->front().get()), &begin);
+  // OpenSSL reads this clock, which has whole seconds.
+  const absl::Duration wait = absl::FromTM(begin, absl::UTCTimeZone()) -
+                              absl::FromTimeT(std::time(nullptr));
+  if (wait <= absl::ZeroDuration() || wait > kClockSkewMax) return;
+  LogWarning(
+      "waiting %s until tls.crt becomes valid; this machine's clock may be "
+      "behind",
+      absl::FormatDuration(wait));
+  absl::SleepFor(wait + absl::Milliseconds(100));
+}
+
+}  // namespace
 
 std::string DirectoryOf(const CredentialsPtr& credentials) {
   return credentials == nullptr ? "" : credentials->directory();
@@ -18,6 +46,7 @@ Credentials::Credentials(std::string directory)
 
 absl::StatusOr<CredentialsPtr> Credentials::Open(const std::string& directory) {
   if (directory.empty()) return CredentialsPtr();
+  AwaitValidity(directory);
   std::error_code error;
   CredentialsPtr credentials(
       new Credentials(std::filesystem::absolute(directory, error)));

@@ -18,7 +18,8 @@ inline constexpr absl::Duration kReloadPeriod = absl::Seconds(1);
 // call Reload periodically, and clients reload in Current. Threads: any.
 class Credentials {
  public:
-  // Returns null for an empty `directory`.
+  // Returns null for an empty `directory`. Waits for a certificate that becomes
+  // valid within a minute.
   // Errors: INVALID_ARGUMENT naming the file and its fault
   static absl::StatusOr<CredentialsPtr> Open(const std::string& directory);
 

@@ -359,3 +359,8 @@ def test_revocation_covers_or_names_an_identitys_certificates(tmp_path):
     assert is_revoked(other)
     shutil.rmtree(ca / "issued")
     assert "older than its record" in cli("certs", "revoke", eve, "--ca", ca)
+
+
+def test_a_certificate_from_a_clock_that_is_ahead_is_awaited(secure, tmp_path):
+    sign(tmp_path, secure.ca, "admin", days=(3 / 86400, 1))
+    cli("table", "list", f"--address={secure.address}", f"--tls-dir={tmp_path}")
