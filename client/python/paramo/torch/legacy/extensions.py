@@ -11,6 +11,7 @@ import functools
 import mmap
 import os
 import struct
+from pathlib import Path
 
 import torch
 
@@ -47,6 +48,8 @@ def _find_after(_loads: int) -> str | None:
         # The fields are address, permissions, offset, device, inode and path.
         lines = [line.rstrip("\n").split(maxsplit=5) for line in maps]
     paths = {x[5] for x in lines if len(x) == 6 and "x" in x[1]}
+    # A conda package has only links there, to libraries in another folder.
+    paths -= {os.path.realpath(x) for x in Path(own).glob("lib/*")}
     return next(
         (x for x in sorted(paths) if not x.startswith(own) and _takes(x)), None
     )
