@@ -107,9 +107,8 @@ def test_inductor_makes_one_graph_for_all_lengths(
     monkeypatch.setattr(config, "pattern_matcher", False)
     monkeypatch.setattr(config, "fx_graph_cache", False)
     monkeypatch.setattr(config.cpp, "vec_isa_ok", False)
-    monkeypatch.setattr(
-        config, "cpp_cache_precompile_headers", False, raising=False
-    )
+    if hasattr(config, "cpp_cache_precompile_headers"):
+        monkeypatch.setattr(config, "cpp_cache_precompile_headers", False)
     model = Recommender(Projection)
     counter = CompileCounterWithBackend("inductor")
     expected = trained_plainly(model)
@@ -155,7 +154,9 @@ def test_a_graph_takes_views_and_changes_outputs_in_place(client, name):
     plain = copy.deepcopy(model)
     train(through(plain, dense), sgd(plain), batches())
     fast = torch.compile(dense, backend=counter, fullgraph=True, dynamic=True)
-    with paramo.torch.distribute(model, sgd(model), client, name=name) as made:
+    # The manual advises defer=False for such a graph on older releases.
+    options = {"name": name, "defer": torch.__version__ >= "2.13"}
+    with paramo.torch.distribute(model, sgd(model), client, **options) as made:
         train(through(model, fast), made, batches())
         torch.testing.assert_close(model.state_dict(), plain.state_dict())
     assert counter.frame_count == 1

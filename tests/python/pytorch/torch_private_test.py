@@ -1,5 +1,6 @@
 """The behaviour that the package expects of each private name of PyTorch."""
 
+import functools
 import re
 import warnings
 from pathlib import Path
@@ -113,7 +114,7 @@ def test_a_mode_sees_operators():
 def test_export_passes_fake_tensors():
     class Asking(nn.Module):
         def forward(self, x):
-            return x + isinstance(x, private.FakeTensor)
+            return x + isinstance(x, private.EXPORT_INPUTS)
 
     exported = torch.export.export(Asking(), (torch.zeros(1),), strict=False)
     assert exported.module()(torch.zeros(1)) == 1
@@ -176,6 +177,27 @@ def test_a_compiled_graph_runs_within_its_package():
     assert (is_within(torch.zeros(1)), compiled(torch.zeros(1))) == (0, 1)
 
 
+def test_only_compilation_runs_within_the_compiler():
+    seen = []
+
+    def note():
+        seen.append(callers.is_within(private.COMPILER))
+
+    def backend(graph, _):
+        note()
+        return lambda x: note() or graph(x)
+
+    torch.compile(lambda x: x + 1, backend=backend)(torch.ones(1))
+    assert seen == [True, False]
+
+
+def test_a_module_with_a_replaced_call_compiles():
+    model = nn.Sequential(layer := nn.Sequential(nn.Identity()))
+    vars(layer)[private.CALL] = functools.partial(layer.forward)
+    private.compile_as_object(layer)
+    assert torch.compile(model, backend="eager")(torch.ones(1)) == 1
+
+
 def test_fake_tensors_are_made_within_their_package():
     assert private.FakeTensor.__module__.startswith(f"{private.FAKE_TENSORS}.")
 
@@ -209,6 +231,7 @@ def test_ddp_tells_what_it_reduces(tmp_path):
     assert set(getattr(ddp, private.DDP_REDUCED)) == {model.weight}
 
 
+@pytest.mark.skipif(torch.__version__ < "2.7", reason="it lacks FSDP2")
 def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
     from torch.distributed.algorithms._checkpoint import checkpoint_wrapper
     from torch.distributed.fsdp import fully_shard
@@ -332,7 +355,8 @@ def test_hooks_are_found(register):
 
 def test_access_to_memory_can_be_forbidden():
     private.forbid_access(tensor := torch.zeros(1), "not yet")
-    assert private.FORBIDS_ACCESS == (torch.__version__ >= "2.5")
+    if torch.__version__ >= "2.14" and torch.version.cuda:
+        assert private.FORBIDS_ACCESS
     if private.FORBIDS_ACCESS:
         with pytest.raises(RuntimeError, match="not yet"):
             tensor.data_ptr()

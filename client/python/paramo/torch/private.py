@@ -12,11 +12,15 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 from torch._subclasses import FakeTensor as FakeTensor
+from torch._subclasses.functional_tensor import FunctionalTensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._python_dispatch import TorchDispatchMode as TorchDispatchMode
 from torch.utils._pytree import tree_flatten as tree_flatten
 from torch.utils._pytree import tree_leaves as tree_leaves
 from torch.utils._pytree import tree_map_only as tree_map_only
+
+# What `torch.export` passes to a module. PyTorch 2.4 passes the second class.
+EXPORT_INPUTS = FakeTensor, FunctionalTensor
 
 _C: Any = torch._C
 _aten: Any = torch.ops.aten
@@ -58,6 +62,7 @@ TENSOR_DICTS = "_parameters", "_buffers"  # of a module
 COMPILED = "_orig_mod"  # the child of the result of `torch.compile`
 RECOMPUTED = "_checkpoint_wrapped_module"  # the child of `checkpoint_wrapper`
 COMPILED_RUNTIME = "torch._functorch._aot_autograd"  # calls a compiled graph
+COMPILER = "torch._dynamo.convert_frame"  # traces and compiles a graph
 FAKE_TENSORS = "torch._subclasses"  # describes the inputs of a traced graph
 DDP_IGNORED = "_ddp_params_and_buffers_to_ignore"
 DDP_REDUCED = "_module_parameters"
@@ -148,10 +153,17 @@ def mark_overflow(scaler: Any, optimizer: Any) -> None:
         found.fill_(1)
 
 
+def compile_as_object(module: nn.Module) -> None:
+    """Lets PyTorch 2.4 compile a module with replaced methods. Later releases
+    treat all modules in this way."""
+    if torch.__version__ < "2.5":
+        vars(module)["torchdynamo_force_dynamic"] = True
+
+
 def forbid_access(tensor: Tensor, message: str | None) -> None:
     """Makes each request for the memory's address raise. None undoes that.
 
-    It does nothing in PyTorch 2.4.
+    It does nothing in PyTorch 2.4, or in a build without CUDA.
     """
     if FORBIDS_ACCESS:
         storage = tensor.untyped_storage()._cdata

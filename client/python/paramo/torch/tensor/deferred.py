@@ -107,13 +107,15 @@ class Deferred(Tensor):
     def _memory(self) -> Tensor:
         """A plain tensor over this memory, which is filled for a graph.
 
-        Guards read it as well, and need only its sizes. A wait there would end
-        the group of lookups at each graph break, and hide the pull's errors.
+        The compiler and its guards read it as well, and need only its sizes. A
+        wait there would end the group of lookups at each graph break, and hide
+        the pull's errors.
         """
         if self._is_traced:
             return self._plain()
         if self._wait is not None and callers.is_within(
-                private.COMPILED_RUNTIME):
+                private.COMPILED_RUNTIME) and not callers.is_within(
+                    private.COMPILER):
             wait_for([self])
         with private.without_dispatch():
             alias = self._alias
@@ -125,6 +127,12 @@ class Deferred(Tensor):
         """Keeps the class, as `nn.Parameter` requires of a subclass."""
         plain = Tensor.detach(self)
         return plain if self._is_traced else Deferred.over(plain, None)
+
+    def set_(self, *args: Any, **kwargs: Any) -> Tensor:
+        """Before PyTorch 2.14, the compiler gives its stand-in a fake storage,
+        which only the tensor inside can take."""
+        Tensor.set_(self._plain() if self._is_traced else self, *args, **kwargs)
+        return self
 
     # The remaining methods reach the memory without an operator.
 

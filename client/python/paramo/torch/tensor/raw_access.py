@@ -28,8 +28,8 @@ def forbid(buffer: Tensor) -> None:
     """Makes every access to the memory of `buffer` raise a RuntimeError.
 
     Other devices are left alone, because their allocators and backends may ask
-    for the address without reading the values. There, and in PyTorch 2.4, such
-    code reads the NaN in the buffer.
+    for the address without reading the values. There, and if PyTorch cannot
+    forbid access, such code reads the NaN in the buffer.
     """
     if private.is_profiling():  # the profiler records addresses
         allow(buffer)
