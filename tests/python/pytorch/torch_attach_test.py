@@ -86,15 +86,18 @@ def test_bags_pool_as_in_pytorch(client, name, mode, padding):
     distribute(copy.deepcopy(plain), client, name).close()
     attached = attach(served := copy.deepcopy(plain), name, client)
     ids, offsets = torch.tensor([9, 4, 9, 2, 4]), torch.tensor([0, 3, 3, 4, 5])
-    weights = torch.rand(5) if mode == "sum" else None
+    weights = torch.rand(5, requires_grad=True) if mode == "sum" else None
     for inputs in (
         (ITEMS.int(),),
         (ITEMS[2:],),
         (ids, offsets, weights),
+        (ids, offsets, None if weights is None else weights.detach()),
         (ids[:0], offsets * 0),
         (ids, torch.arange(5 + has_last)),
         (torch.arange(5000).view(-1, 2) % 20,),
     ):
+        # With this option, PyTorch 2.4 drops the last bag of a matrix.
+        plain.include_last_offset = has_last and inputs[0].ndim == 1
         assert_close(served(*inputs), plain(*inputs))
     assert served(ids, offsets[: int(has_last)]).tolist() == []
     with attached.pin():

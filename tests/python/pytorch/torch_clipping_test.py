@@ -156,9 +156,7 @@ def test_a_worker_without_batches_does_not_hold_up_its_peer(
             for ids in optimizer.batches([[rank]] * (1 + 2 * rank)):
                 optimizer.zero_grad()
                 model(ids).backward()
-                own = nn.utils.get_total_norm(
-                    [x.grad for x in model.parameters()]
-                )
+                own = nn.utils.clip_grad_norm_(model.parameters(), torch.inf)
                 norms.append((own, optimizer.clip_grad_norm_(1)))
                 optimizer.step()
         return norms

@@ -5,7 +5,7 @@ import warnings
 import pytest
 from support.rank_pool import RankPool
 
-torch = pytest.importorskip("torch")
+torch = pytest.importorskip("torch", minversion="2.7")
 from external_model import (  # noqa: E402
     EPOCH_STEPS,
     one_process,

@@ -7,7 +7,7 @@ import warnings
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch")
+torch = pytest.importorskip("torch", minversion="2.7")
 import paramo.torch as remote  # noqa: E402
 from external_model import (  # noqa: E402
     ROWS,
@@ -385,3 +385,10 @@ def train_alone(address, name):
 
 def test_one_process_needs_no_process_group(address, name):
     assert_all_equal([train_alone(address, name)], one_process(STEPS))
+
+
+def test_pytorch_2_4_is_refused(monkeypatch):
+    plain = torch.optim.SGD((model := Net()).parameters())
+    monkeypatch.setattr(torch, "__version__", type(torch.__version__)("2.4.1"))
+    with pytest.raises(ValueError, match="needs PyTorch 2.5"):
+        remote.distribute(model, plain, dense="external")

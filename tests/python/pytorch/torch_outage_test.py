@@ -29,6 +29,8 @@ RUNS = {
     "hybrid": (2, PLACEMENTS["hybrid"]),
     "replicate": (2, PLACEMENTS["replicate"]),
 }
+if torch.__version__ < "2.5":
+    del RUNS["external"]
 
 
 class Site(contextlib.ExitStack):
@@ -128,7 +130,9 @@ def test_an_outage_ends_no_run(site, kind, tmp_path):
     assert {x["deaths"] for x in jobs if x["job"].startswith(kind)} == {0}
 
 
-@pytest.mark.parametrize("placement", ["job", "hybrid", "external"])
+@pytest.mark.parametrize(
+    "placement", [x for x in ("job", "hybrid", "external") if x in RUNS]
+)
 def test_an_epoch_ends_without_the_coordinator(site, placement):
     workers, wrap = RUNS[placement]
     meet = threading.Barrier(workers + 1, timeout=TIMEOUT).wait

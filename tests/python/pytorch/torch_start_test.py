@@ -66,6 +66,8 @@ class Counter:
             return
         if type(function.__self__).__name__ != "PyCapsule":
             return
+        if (function.__module__ or "").startswith("torch"):
+            return
         if "/paramo/" not in frame.f_code.co_filename:
             return
         if event == "c_call":

@@ -101,7 +101,7 @@ def _start_server(listener, owner, kind):
 
 def serve(owner, path, kind):
     """Returns a request in each fork, and never returns in the server."""
-    listener, ended = socket.socket(fileno=0), os.pidfd_open(owner)
+    listener, ended = socket.socket(fileno=0), _open_process(owner)
     os.setpgid(0, 0)
     _preload(path, kind)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -112,6 +112,15 @@ def serve(owner, path, kind):
                 os.close(ended)
                 return _supervise(client)
     os._exit(0)
+
+
+def _open_process(pid):
+    """Like `os.pidfd_open`, which conda's builds of Python lack."""
+    import ctypes
+
+    if (descriptor := ctypes.CDLL(None).syscall(434, pid, 0)) < 0:
+        raise ProcessLookupError(pid)
+    return descriptor
 
 
 def _preload(path, kind):
@@ -180,7 +189,7 @@ def _supervise(client):
     try:
         for file in files:
             os.close(file)
-        ended = os.pidfd_open(pid)
+        ended = _open_process(pid)
         while ended not in select.select([client, ended], [], [])[0]:
             if not (number := client.recv(1)):
                 os.killpg(pid, signal.SIGKILL)

@@ -127,9 +127,11 @@ class Lookup:
                 "the offsets of the bags do not ascend",
                 "pass the start of each bag in the input",
             )
+        # PyTorch 2.4 fails if only the weights require a gradient.
+        has_grad = self._weights is not None and self._weights.requires_grad
         return nn.functional.embedding_bag(
             torch.from_numpy(places),
-            torch.from_numpy(rows),
+            torch.from_numpy(rows).requires_grad_(has_grad),
             None if offsets is None else torch.from_numpy(offsets),
             mode=self.how.mode or "",
             per_sample_weights=self._weights,

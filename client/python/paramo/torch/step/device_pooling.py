@@ -128,7 +128,9 @@ class _Joined:
         ids, offsets, weights = self._upload(padding)
         with torch.enable_grad():
             weights = weights.detach().requires_grad_()
-            pooled = self._pool(self.rows(), padding, ids, offsets, weights)
+            # PyTorch 2.4 fails if only the weights require a gradient.
+            rows = self.rows().detach().requires_grad_()
+            pooled = self._pool(rows, padding, ids, offsets, weights)
             return torch.autograd.grad(pooled, weights, grad)[0]
 
     def _padding(self, matters: bool) -> int | None:
