@@ -1,4 +1,7 @@
 # For deploy/dev/sanitize.
 if(PARAMO_SANITIZE STREQUAL thread)
-  target_sources(paramo-server PRIVATE tsan_hooks.cc)
+  foreach(program paramo-serve paramo-server paramo-worker)
+    target_sources(${program} PRIVATE tsan_hooks.cc)
+  endforeach()
+  target_sources(paramo-worker PRIVATE tsan_signals.cc)
 endif()
