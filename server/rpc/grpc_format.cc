@@ -17,6 +17,14 @@ MessagePrefix MakePrefix(size_t message_bytes) {
   return prefix;
 }
 
+size_t PeekLength(absl::string_view bytes) {
+  if (bytes.size() < sizeof(MessagePrefix)) return 0;
+  size_t length = 0;
+  for (const unsigned char byte : bytes.substr(1, 4))
+    length = length << 8 | byte;
+  return length;
+}
+
 absl::Duration ParseTimeout(absl::string_view text) {
   uint32_t count = 0;
   if (!absl::SimpleAtoi(text.substr(0, text.size() - 1), &count)) {

@@ -17,6 +17,9 @@ namespace paramo::rpc {
 using MessagePrefix = std::array<char, 5>;
 
 MessagePrefix MakePrefix(size_t message_bytes);
+// Returns the length in the prefix that `bytes` begin with, or 0 if they are
+// too few.
+size_t PeekLength(absl::string_view bytes);
 
 // Parses the header grpc-timeout, such as "250m". An invalid value means no
 // timeout.

@@ -312,9 +312,9 @@ void Session::Read(Stream& stream, absl::string_view bytes) {
   const Method& method = stream.method->second;
   const absl::Duration timeout = stream.deadline - received_at_;
   if (method.admit && !std::exchange(stream.has_data, true)) {
-    const absl::Status admitted =
-        method.admit({received_at_, timeout, reply_delay_,
-                      absl::ClippedSubstr(bytes, sizeof(MessagePrefix))});
+    const absl::Status admitted = method.admit(
+        {received_at_, timeout, reply_delay_,
+         absl::ClippedSubstr(bytes, sizeof(MessagePrefix)), PeekLength(bytes)});
     if (!admitted.ok()) return Finish(stream, admitted);
   }
   while (stream.WantsInput() && !bytes.empty()) {

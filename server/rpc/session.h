@@ -29,6 +29,7 @@ struct Preview {
   // How long the connection's replies currently wait for the network.
   absl::Duration reply_delay;
   absl::string_view first_bytes;  // of the request; possibly none
+  size_t request_bytes = 0;       // 0 if not yet known
 };
 // An error refuses the call, whose request is then discarded without a copy.
 using Admit = std::function<absl::Status(const Preview& preview)>;

@@ -21,10 +21,14 @@ namespace {
 
 // How long a request without a deadline waits for a version or another shard.
 constexpr absl::Duration kDefaultWait = absl::Minutes(1);
+constexpr double kWaitShare = 0.95;  // of a deadline
 constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
 constexpr size_t kLaneThreadsMax = 4096;
-// A larger lookup is never short, and waits in the WorkQueue instead.
+// A larger lookup skips the Backlog, and waits only in the WorkQueue.
 constexpr size_t kBacklogRequestBytesMax = size_t{64} << 10;
+// A short lookup has at most 8 KiB of keys. If the WorkQueue is full, a request
+// above this size is refused before it is parsed.
+constexpr size_t kLongLookupBytes = size_t{12} << 10;
 constexpr absl::string_view kStillLoading = " is still loading";
 
 // The deadline of a call, and whether its caller has gone. Threads: any.
@@ -42,7 +46,7 @@ class CallLife {
   // Leaves time for an error that names the cause to reach the caller.
   absl::Duration WaitLimit() const {
     const bool is_endless = timeout_ == absl::InfiniteDuration();
-    return (is_endless ? kDefaultWait : 0.95 * timeout_) - Elapsed();
+    return (is_endless ? kDefaultWait : kWaitShare * timeout_) - Elapsed();
   }
 
  private:
@@ -205,6 +209,11 @@ class ServingService {
   absl::Status AdmitLookup(const rpc::Preview& preview) {
     const WorkQueue::Origin origin = PeekOrigin(preview.first_bytes);
     absl::Status room = options_.backlog.CheckRoom(preview, origin);
+    if (room.ok() && preview.request_bytes > kLongLookupBytes) {
+      room =
+          options_.lookup_queue.CheckRoom(kWaitShare * preview.timeout, origin);
+      if (!room.ok()) options_.backlog.NoteRefusal();
+    }
     if (!room.ok()) CountRefusal(origin, absl::ZeroDuration(), room);
     return room;
   }

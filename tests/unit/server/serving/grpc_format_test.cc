@@ -31,6 +31,12 @@ TEST(GrpcFormatTest, EscapesAndCutsAStatusText) {
   EXPECT_LT(EncodeStatusText(std::string(9000, '\x80')).size(), 7100U);
 }
 
+TEST(GrpcFormatTest, PeeksOnlyAtAWholePrefix) {
+  const std::string whole = Framed(std::string(40'000, 'a'));
+  EXPECT_EQ(PeekLength(whole.substr(0, 5)), 40'000U);
+  EXPECT_EQ(PeekLength(whole.substr(0, 4)), 0U);
+}
+
 TEST(GrpcFormatTest, ReadsMessagesFromFramesOfAnySize) {
   const std::vector<std::string> sent = {"a", "", std::string(300, 'b'), ""};
   std::string stream;
