@@ -17,6 +17,7 @@ namespace {
 
 constexpr int kTickMs = 100;
 constexpr std::chrono::milliseconds kPauseTime{1};
+constexpr absl::Duration kUnreadTime = absl::Milliseconds(2);
 constexpr size_t kReadBytes = size_t{32} << 10;
 static_assert(POLLIN == EPOLLIN && POLLOUT == EPOLLOUT);
 
@@ -76,17 +77,24 @@ void EventLoop::Run() {
 }
 
 void EventLoop::ReadRequests(Next next) {
+  const Clock& clock = options_.session.clock;
+  if (next == Next::kContinueUnread && clock.Now() < read_at_ + kUnreadTime) {
+    return;
+  }
   if (next == Next::kPause) std::this_thread::sleep_for(kPauseTime);
-  const bool waits = next != Next::kContinue && mailbox_->BeginWait();
+  const bool waits = !HasMoreWork(next) && mailbox_->BeginWait();
   const int wait_ms = clients_.empty() ? -1 : kTickMs;
   std::array<epoll_event, 1024> events;
   const int count = ::epoll_wait(epoll_.get(), events.data(), events.size(),
                                  waits ? wait_ms : 0);
   if (waits) mailbox_->EndWait();
+  // The first connection gets the room in a full queue, so they take turns.
+  ++reads_;
   for (int i = 0; i < count; ++i) {
-    const uint64_t id = events[i].data.u64;
+    const uint64_t id = events[(reads_ + i) % count].data.u64;
     if (auto* client = Touch(id)) CloseOnError(id, client->Read(buffer_));
   }
+  read_at_ = clock.Now();
 }
 
 void EventLoop::TakeMail() {

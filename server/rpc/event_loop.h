@@ -22,8 +22,15 @@ namespace paramo::rpc {
 enum class Next {
   kWait,      // for the next event
   kContinue,  // More work is queued.
-  kPause,     // Requests are being refused, which costs less in batches.
+  // The same two while requests are being refused, which costs less in batches.
+  // The loop then reads its sockets less often.
+  kPause,
+  kContinueUnread,
 };
+
+inline bool HasMoreWork(Next next) {
+  return next == Next::kContinue || next == Next::kContinueUnread;
+}
 
 // Threads: its owner's; mailbox() from any.
 class EventLoop {
@@ -73,6 +80,8 @@ class EventLoop {
   std::vector<uint64_t> touched_;
   Mailbox::Contents mail_;
   std::vector<std::byte> buffer_;
+  absl::Duration read_at_;
+  size_t reads_ = 0;
   absl::Duration warned_at_ = -absl::InfiniteDuration();
 
   std::thread thread_;

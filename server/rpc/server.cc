@@ -59,7 +59,7 @@ absl::Status Server::StartLoops(const Options& options) {
   // A loop with more work wakes another, so one connection can use them all.
   const auto share_work = [this, work = options.work] {
     const Next next = work();
-    if (next != Next::kContinue) return next;
+    if (!HasMoreWork(next)) return next;
     for (const auto& loop : loops_) {
       if (loop->mailbox().WakeIfIdle()) break;
     }

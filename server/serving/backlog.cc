@@ -76,7 +76,8 @@ rpc::Next Backlog::RunSlice() {
                                             : rpc::Next::kWait;
       }
       if (now - start >= kSlice) {
-        return rpc::Next::kContinue;
+        return IsShedding(now) ? rpc::Next::kContinueUnread
+                               : rpc::Next::kContinue;
       }
       entry = Pop(now);
       is_refused = now > entry.expires_at && size() >= kBacklogMin;

@@ -41,7 +41,7 @@ class BacklogTest : public testing::Test {
   }
 
   void Drain() {
-    while (backlog_.RunSlice() == rpc::Next::kContinue) continue;
+    while (rpc::HasMoreWork(backlog_.RunSlice())) continue;
   }
 
   FakeClock clock_;
