@@ -3,7 +3,7 @@ paramo_library(server/serving
     scratch_store.cc version_loader.cc version_pool.cc
     follower.cc peers.cc replica.cc requests.cc service.cc model_records.cc
     indexer.cc search_meter.cc
-    backlog.cc layer_reader.cc peer_watch.cc request_metrics.cc work_queue.cc
+    admission/backlog.cc layer_reader.cc peer_watch.cc request_metrics.cc admission/work_queue.cc
   ALONE model_records.cc
   DEPS paramo::common_codec paramo::common_ranking paramo::common_serving paramo::common_versions
     paramo::common_mem paramo::server_rpc paramo::server_rule paramo::server_store

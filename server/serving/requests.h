@@ -9,9 +9,9 @@
 #include "common/mem/budget.h"
 #include "common/serving/replica_call.h"
 #include "common/tls/identity.h"
+#include "server/serving/admission/work_queue.h"
 #include "server/serving/loaded_version.h"
 #include "server/serving/peers.h"
-#include "server/serving/work_queue.h"
 
 namespace paramo::v1 {
 class LookupReply;

@@ -8,10 +8,10 @@
 #include <string>
 
 #include "server/rpc/server.h"
-#include "server/serving/backlog.h"
+#include "server/serving/admission/backlog.h"
+#include "server/serving/admission/work_queue.h"
 #include "server/serving/follower.h"
 #include "server/serving/peers.h"
-#include "server/serving/work_queue.h"
 
 namespace paramo::serving {
 

@@ -1,4 +1,4 @@
-#include "server/serving/backlog.h"
+#include "server/serving/admission/backlog.h"
 
 #include <gtest/gtest.h>
 

@@ -1,4 +1,4 @@
-#include "server/serving/work_queue.h"
+#include "server/serving/admission/work_queue.h"
 
 #include <gtest/gtest.h>
 

@@ -10,7 +10,7 @@
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "server/rpc/event_loop.h"
-#include "server/serving/work_queue.h"
+#include "server/serving/admission/work_queue.h"
 
 namespace paramo::serving {
 
