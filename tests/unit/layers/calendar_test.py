@@ -24,6 +24,7 @@ DATES = {
     "common/base/log.cc": "time of a log line",
     "common/blob/s3_client.cc": "signatures, and expiry of credentials",
     "common/tls/authority.cc": "expiry of certificates",
+    "common/tls/credentials.cc": "start of a certificate's validity",
     "server/coordinator/coordinator.cc": "session ids that outlast the store",
     "server/coordinator/core_requests.cc": "snapshot schedules",
     "server/coordinator/dashboard/health_json.cc": "expiry of certificates",
