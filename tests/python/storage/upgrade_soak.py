@@ -269,13 +269,13 @@ def test_a_rolling_upgrade_fails_and_loses_no_push(tmp_path, order):
         assert nodes.counts() == {"resident": {count}, "evicted": {count}}
 
 
-# A kill or a stop ends before the failure timeout, so only lost files make a
-# server install a checkpoint, which --evict requires.
-@pytest.mark.parametrize("flags", [["--evict", "--kinds=kill9,stop,lost_files"],
-                                   ["--rule=adam", "--kinds=kill9,stop"]],
+# --evict requires a rebuilt replica. Faults last up to 2 s, and only one that
+# outlasts the failure timeout makes the coordinator drop a replica.
+@pytest.mark.parametrize("flags", [["--evict", "--failure-timeout=1s"],
+                                   ["--rule=adam", "--failure-timeout=3s"]],
                          ids=["evict", "adam"])
 def test_a_mixed_cluster_survives_faults(flags):
     subprocess.run(
         [binary("paramo-chaos"), f"--old-server={RELEASED}/bin/paramo-server",
-         "--replicas=2", "--faults=16", "--seed=1", "--failure-timeout=3s",
+         "--replicas=2", "--faults=16", "--seed=1", "--kinds=kill9,stop",
          *flags], check=True)
