@@ -9,6 +9,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 remote = pytest.importorskip("paramo.torch")
 dcp = pytest.importorskip("torch.distributed.checkpoint")
 states = pytest.importorskip("torch.distributed.checkpoint.state_dict")
+savers = pytest.importorskip("checkpoint_savers")
 nn, optim, close = torch.nn, torch.optim, torch.testing.assert_close
 
 pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is")
@@ -107,9 +108,9 @@ def test_a_new_run_continues_from_a_checkpoint(
 
 
 @pytest.mark.skipif(torch.__version__ < "2.5", reason="it lacks the protocol")
-@covering(kind=["hashed", "snapshots", "bags"], background=[True, False])
+@covering(kind=["hashed", "snapshots", "bags"], saver=savers.SAVERS)
 def test_a_direct_state_dict_loads_into_a_new_table(
-    address, name, tmp_path, kind, background
+    address, name, tmp_path, kind, saver
 ):
     first = Run(address, f"{name}-a", kind, optim.SGD, tmp_path)
     second = Run(address, f"{name}-b", kind, optim.SGD, tmp_path)
@@ -121,10 +122,7 @@ def test_a_direct_state_dict_loads_into_a_new_table(
         assert {type(x) for x in loaded.values()} == {torch.Tensor}
         # The keys of EmbeddingBags contain the tables' names.
         saved = dict(zip(state, saved.values(), strict=True))
-        if background:
-            dcp.async_save(saved, checkpoint_id=first.folder).result()
-        else:
-            dcp.save(saved, checkpoint_id=first.folder)
+        savers.start_save(saver, saved, first.folder)()
         dcp.load(state, checkpoint_id=first.folder)
         second.model.load_state_dict(state)
         close(second.model().detach(), expected)

@@ -9,9 +9,10 @@ import signal
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.7")
+torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
+from checkpoint_savers import SAVERS, start_save  # noqa: E402
 from external_model import (  # noqa: E402
     ROWS,
     STEPS,
@@ -133,7 +134,7 @@ def test_the_newer_tables_can_stay(ranks, address, cluster, name, tmp_path):
         torch.testing.assert_close(found, {**one_process(STEPS[:2]), **tables})
 
 
-def roll_back_hashed_rows(address, name, folder, in_snapshots):
+def roll_back_hashed_rows(address, name, folder, in_snapshots, saver):
     """Returns the outputs after three steps, and again after two rollbacks."""
 
     def state():
@@ -144,14 +145,12 @@ def roll_back_hashed_rows(address, name, folder, in_snapshots):
         for ids in keys[optimizer.steps :]:
             if saves:
                 path = folder / str(optimizer.steps)
-                saving = dcp.async_save(
-                    state(), checkpoint_id=path, process_group=group
-                )
+                wait = start_save(saver, state(), path, process_group=group)
             optimizer.zero_grad()
             model(ids[optimizer.rank]).square().sum().backward()
             optimizer.step()
             if saves:
-                saving.result()
+                wait()
         return model(keys).detach()
 
     keys = torch.tensor([[3, 1 << 40], [5, 1 << 41], [3, -7]])
@@ -178,11 +177,12 @@ def roll_back_hashed_rows(address, name, folder, in_snapshots):
             return results
 
 
+@pytest.mark.parametrize("saver", SAVERS)
 @pytest.mark.parametrize("in_snapshots", [False, True])
-def test_hashed_rows_and_moments_return_to_an_asynchronous_checkpoint(
-    ranks, address, name, tmp_path, in_snapshots
+def test_hashed_rows_and_moments_return_to_a_checkpoint(
+    ranks, address, name, tmp_path, in_snapshots, saver
 ):
-    arguments = address, name, tmp_path, in_snapshots
+    arguments = address, name, tmp_path, in_snapshots, saver
     for first, *others in ranks.run(2, roll_back_hashed_rows, *arguments):
         torch.testing.assert_close(others, [first, first])
 

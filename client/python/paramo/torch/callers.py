@@ -5,6 +5,7 @@ PyTorch has no hook for these cases:
 - DDP must not reduce or broadcast a table that the program built itself.
 - Checkpoints that release 0.3.0 wrote through `torch.distributed.checkpoint`
   have other keys than a direct `state_dict`.
+- That package must load entries whose saved size differs from the present one.
 - With dense="external", the ranks must clip by one norm and keep one loss
   scale, and Accelerate must not read and load the tables' moments.
 - TorchRec's wrappers may be built after `distribute`.

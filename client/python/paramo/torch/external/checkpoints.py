@@ -7,7 +7,6 @@ import weakref
 from typing import Any
 
 import torch
-from torch import Tensor
 
 from paramo.torch import callers
 from paramo.torch.data.ledger import Ledger
@@ -20,6 +19,7 @@ from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
 from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows, by_handle
+from paramo.torch.tensor.resizable import Resizable
 
 # The only key in a table's state. `torch.distributed.checkpoint` loads only the
 # keys that it finds, so the moments are serialized into one `Resizable` tensor.
@@ -38,7 +38,7 @@ class Checkpoints:
         self._run, self._state, self._place = run, run.state, run.placement
         self.tables_ahead = 0
         # The moments that were last given to `torch.distributed.checkpoint`.
-        self._templates = weakref.WeakValueDictionary[Rows, Tensor]()
+        self._templates = weakref.WeakValueDictionary[Rows, Resizable]()
         # With `flatten_optimizer_state_dict`, PyTorch loads only present keys.
         run.state.optimizer.param_groups[0][PLACEMENT] = None
         run.cleanup.callback(self._remove_key)
@@ -59,7 +59,7 @@ class Checkpoints:
             data = torch.frombuffer(
                 bytearray(encode(moments)), dtype=torch.uint8
             )
-            packed = data.as_subclass(checkpoint.Resizable)
+            packed = data.as_subclass(Resizable)
             saved["state"][index] = {MOMENTS: packed}
             if is_template:
                 self._templates[rows] = packed
@@ -142,7 +142,11 @@ class Checkpoints:
         rows.checks.moments_loaded()
         if saved.keys() - {MOMENTS}:  # those of a plain optimizer
             saved = {key: x for key, x in saved.items() if key != MOMENTS}
-        elif saved and saved[MOMENTS] is self._templates.get(rows):
+        elif (
+            saved
+            and saved[MOMENTS] is self._templates.get(rows)
+            and not saved[MOMENTS].is_load_target
+        ):
             warn(
                 f"no checkpoint has replaced the moments of {rows.name}. Load "
                 "a checkpoint of the plain model before distribute"

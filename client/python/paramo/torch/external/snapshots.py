@@ -44,6 +44,10 @@ class LateReference(tuple[int, ...]):
             return iter(())
         return iter(self._make().tolist())
 
+    def __len__(self) -> int:
+        """A storage writer compares it with the length of its copy."""
+        return sum(1 for _ in self)
+
     def __reduce_ex__(self, protocol: Any) -> Any:
         return tuple, (list(iter(self)),)
 

@@ -18,6 +18,7 @@ from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.weight import TableWeight
+from paramo.torch.tensor.resizable import Resizable
 
 
 class TableModule(nn.Module):
@@ -126,7 +127,7 @@ class TableModule(nn.Module):
             for key, value in entries.items():
                 destination[prefix + name + key] = (
                     value if key in ("weight", "seed")
-                    else value.as_subclass(checkpoint.Resizable))
+                    else value.as_subclass(Resizable))
 
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
                               *results: Any, **_: Any) -> None:

@@ -10,7 +10,6 @@ from torch import Tensor
 
 from paramo.rules import Constant, Zeros
 from paramo.snapshot import SnapshotStore
-from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.names import step_count_name
 from paramo.torch.table import loaded_rows, row_ages, translate
@@ -27,34 +26,6 @@ def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
             and ((keys >= 0) & (keys < rows.count)).all()):
         return torch.arange(rows.count, device="cpu")
     return None
-
-
-class Resizable(Tensor):
-    """An entry of a state_dict whose size depends on the stored rows.
-
-    `torch.distributed.checkpoint` loads a tensor in place, but replaces a value
-    that it stored as bytes. All other uses see an ordinary tensor.
-    """
-
-    __torch_function__: Any = private.no_torch_function
-
-    def __create_write_items__(self, name: str, _: Any) -> list[Any]:
-        from torch.distributed.checkpoint import metadata, planner
-
-        return [planner.WriteItem(metadata.MetadataIndex(name),
-                                  planner.WriteItemType.BYTE_IO)]
-
-    def __reduce_ex__(self, protocol: Any) -> Any:
-        plain: Any = self.as_subclass(Tensor)
-        return plain.__reduce_ex__(protocol)
-
-    def __deepcopy__(self, memo: Any) -> Any:
-        """PyTorch takes an empty subclass for a wrapper, and refuses it."""
-        return self.clone().as_subclass(Resizable)
-
-    def new_empty(self, *args: Any, **kwargs: Any) -> Any:
-        """Keeps the class in the copies of `async_save`."""
-        return super().new_empty(*args, **kwargs).as_subclass(Resizable)
 
 
 def stored_tables(rows: Rows) -> list[str]:
