@@ -7,21 +7,22 @@ import warnings
 import paramo
 import pytest
 
-torch = pytest.importorskip("torch", minversion="2.7")
+torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
 from external_model import (  # noqa: E402
     ROWS,
     STEPS,
     Net,
     Stack,
+    fully_shard,
     is_last_rank,
     loss_of,
     one_process,
     plain_optimizer,
+    require_pipelines,
 )
 from torch import distributed, nn  # noqa: E402
 from torch.distributed import pipelining  # noqa: E402
-from torch.distributed.fsdp import fully_shard  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
 from torch.utils._python_dispatch import TorchDispatchMode  # noqa: E402
 
@@ -361,6 +362,7 @@ def train_traced(address, name):
 
 
 def test_a_traced_pipeline_equals_one_process(ranks, address, name):
+    require_pipelines()
     results = ranks.run(2, train_traced, address, name)
     assert_all_equal(results, one_process(STEPS, is_tied=False))
 

@@ -13,6 +13,8 @@ from multiprocessing import forkserver
 from typing import NamedTuple
 from unittest import mock
 
+import pytest
+
 from support.processes import fork_context
 from support.waiting import TIMEOUT
 
@@ -44,12 +46,12 @@ class RankPool:
     def start(self, size, function, *args, **options):
         """Returns a function that waits for each rank's result or `Failed`.
 
-        Paramo's warnings are errors.
+        Paramo's warnings are errors. A rank may skip the test.
         """
         call = next(self._stores), size, function, args, options
         for rank in range(size):
             self._pipe(rank).send(call)
-        return lambda: [self._result(rank) for rank in range(size)]
+        return lambda: self._results(size)
 
     def has_ended(self, rank):
         return self._ranks[rank][1].poll()
@@ -68,6 +70,13 @@ class RankPool:
             other.close()
             self._ranks[rank] = process, own
         return self._ranks[rank][1]
+
+    def _results(self, size):
+        results = [self._result(rank) for rank in range(size)]
+        for result in results:
+            if isinstance(result, Failed) and result.kind == "Skipped":
+                pytest.skip(result.trace.splitlines()[-1])
+        return results
 
     def _result(self, rank):
         process, pipe = self._ranks[rank]
