@@ -1,6 +1,7 @@
 """Lightning, Accelerate, Transformers and the optimizers of TorchRec."""
 
 import warnings
+from importlib.util import find_spec
 
 import pytest
 from support.rank_pool import RankPool
@@ -13,6 +14,9 @@ from external_model import (  # noqa: E402
 )
 
 pytest_plugins = ["external_fixtures"]
+pytestmark = pytest.mark.skipif(
+    not find_spec("accelerate"), reason="the frameworks are not installed"
+)
 
 
 @pytest.fixture
