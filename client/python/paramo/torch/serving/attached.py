@@ -66,10 +66,10 @@ def attach(
     Parts that have buffers but no `reset_parameters` cannot be on the meta
     device. A version's buffers must have the model's shapes. An id beyond the
     size of an `nn.Embedding` raises IndexError; with `unknown="zeros"` it gives
-    zeros, which count in a bag's mean. Replicas cannot list rows, so
+    zeros, which count in a bag's mean. Serving processes cannot list rows, so
     `state_dict` and `copy.deepcopy` of a table need the live model or a
     snapshot. Refreshes keep a version loaded if `refresh_every` is well below
-    the replicas' `--grace`.
+    the serving processes' `--grace`.
 
     Args:
         name: as given to `distribute`.
@@ -77,8 +77,8 @@ def attach(
         version: a number or a `Version`, or an alias to follow. The default is
             the alias of `replicas`, or "production" with only a `store`.
         store: the URL of the versions; by default, the cluster names it.
-        replicas: the addresses of serving replicas, or a `Replicas`. Without
-            them, a private local replica serves the version until `close`.
+        replicas: the addresses of serving processes, or a `Replicas`. Without
+            them, a private local process serves the version until `close`.
         strict: False ignores stored parameters that the model lacks, and
             accepts tables of another size. The larger size limits the ids.
         prefix: the path of `model` within the trained module.
@@ -255,9 +255,9 @@ class Attached:
         )
 
     def close(self) -> None:
-        """Stops refreshing, and stops a private replica.
+        """Stops refreshing, and stops a private serving process.
 
-        Unless it used such a replica, the model stays usable.
+        Unless it used such a process, the model stays usable.
         """
         self._closed.set()
         if self._timer:
