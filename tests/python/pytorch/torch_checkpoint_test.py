@@ -107,7 +107,6 @@ def test_a_new_run_continues_from_a_checkpoint(
             close(run.train(2), expected)
 
 
-@pytest.mark.skipif(torch.__version__ < "2.5", reason="it lacks the protocol")
 @covering(kind=["hashed", "snapshots", "bags"], saver=savers.SAVERS)
 def test_a_direct_state_dict_loads_into_a_new_table(
     address, name, tmp_path, kind, saver

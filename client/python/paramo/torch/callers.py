@@ -5,7 +5,7 @@ PyTorch has no hook for these cases:
 - DDP must not reduce or broadcast a table that the program built itself.
 - Checkpoints that release 0.3.0 wrote through `torch.distributed.checkpoint`
   have other keys than a direct `state_dict`.
-- That package must load entries whose saved size differs from the present one.
+- That package drops saved entries of an optimizer; see run/given_state.py.
 - With dense="external", the ranks must clip by one norm and keep one loss
   scale, and Accelerate must not read and load the tables' moments.
 - TorchRec's wrappers may be built after `distribute`.
@@ -26,6 +26,7 @@ _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 _CLIPPING = "torch.nn.utils.clip_grad."
 _LIBRARIES = (*_REDUCERS, "paramo.torch.", "torch._", "torch.amp.", "torch.fx.",
               "torch.nn.modules.module.", "torch.nn.parameter.", "torch.optim.")
+_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
 _LISTINGS = ("parameters", "named_parameters")
 
 
@@ -65,6 +66,15 @@ def ddp_broadcasts_parameters() -> bool:
 def in_distributed_checkpoint() -> bool:
     """Inspects the stack only in a program that has imported that package."""
     return _CHECKPOINT[:-1] in sys.modules and is_within(_CHECKPOINT[:-1])
+
+
+def given_optimizer_state() -> dict[str, Any]:
+    """Returns the argument of PyTorch's running `set_state_dict`, or {}."""
+    for frame in _stack() if _CHECKPOINT[:-1] in sys.modules else ():
+        if (_module(frame) == f"{_CHECKPOINT}state_dict."
+                and frame.f_code.co_name in _SETTERS):
+            return frame.f_locals["optim_state_dict"] or {}
+    return {}
 
 
 def is_within(package: str) -> bool:

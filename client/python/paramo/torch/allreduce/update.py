@@ -22,7 +22,7 @@ from paramo.torch.model import finite
 from paramo.torch.run import interrupts
 from paramo.torch.run.placement import Send, Step, average, weighted_mean
 from paramo.torch.run.state import RunState
-from paramo.torch.step import table_set
+from paramo.torch.step import optimizer_state, table_set
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined
@@ -156,6 +156,21 @@ class Update:
             self._is_applying = False
         if self._state.policy.repeats_closure:
             step.result = result
+
+    def create_moments(self) -> None:
+        """Takes the step at rate 0 with which PyTorch prepares a checkpoint.
+
+        It is not a step of the run, and needs no peer.
+        """
+        members = combined.members_of(self._state.optimizer)
+        self._is_applying = True
+        try:
+            with table_set.hiding_tables(self._state.optimizer):
+                for member in members:
+                    member.step()
+        finally:
+            self._is_applying = False
+        optimizer_state.zero_moments(members)
 
     def mean(self, values: Tensor, weight: float) -> Tensor:
         self._team.check_open()

@@ -6,7 +6,7 @@ import base64
 import weakref
 from typing import Any
 
-import torch
+from torch import Tensor
 
 from paramo.torch import callers
 from paramo.torch.data.ledger import Ledger
@@ -17,13 +17,13 @@ from paramo.torch.model import extras, sharded_state
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
-from paramo.torch.table import checkpoint
+from paramo.torch.table import checkpoint, templates
 from paramo.torch.table.rows import Rows, by_handle
-from paramo.torch.tensor.resizable import Resizable
 
 # The only key in a table's state. `torch.distributed.checkpoint` loads only the
 # keys that it finds, so the moments are serialized into one `Resizable` tensor.
 MOMENTS = "moments"
+_ELSEWHERE = "in_snapshot"  # the only key of moments that a snapshot holds
 
 
 class Checkpoints:
@@ -38,7 +38,7 @@ class Checkpoints:
         self._run, self._state, self._place = run, run.state, run.placement
         self.tables_ahead = 0
         # The moments that were last given to `torch.distributed.checkpoint`.
-        self._templates = weakref.WeakValueDictionary[Rows, Resizable]()
+        self._templates = weakref.WeakValueDictionary[Rows, Tensor]()
         # With `flatten_optimizer_state_dict`, PyTorch loads only present keys.
         run.state.optimizer.param_groups[0][PLACEMENT] = None
         run.cleanup.callback(self._remove_key)
@@ -48,6 +48,7 @@ class Checkpoints:
         assert tenure is not None
         state.pipeline.tables.bind()
         self._place.settle()
+        templates.fit_in_loads()
         saved = state.optimizer.state_dict()
         is_template = callers.in_distributed_checkpoint()
         for group in saved["param_groups"] if is_template else ():
@@ -55,14 +56,13 @@ class Checkpoints:
                 saved["state"].setdefault(key, {})
         for index, rows in self._tables().items():
             is_inline = rows not in self._place.snapshots.stores
-            moments = checkpoint.save_moments(rows) if is_inline else {}
-            data = torch.frombuffer(
-                bytearray(encode(moments)), dtype=torch.uint8
+            packed = checkpoint.pack(
+                checkpoint.save_moments(rows) if is_inline else {_ELSEWHERE: 1}
             )
-            packed = data.as_subclass(Resizable)
             saved["state"][index] = {MOMENTS: packed}
             if is_template:
                 self._templates[rows] = packed
+                rows.checks.saved_rows.note_moments()
         objects = {k: x.state_dict() for k, x in state.extras.items()}
         own = {
             "run": state.label,
@@ -142,22 +142,19 @@ class Checkpoints:
         rows.checks.moments_loaded()
         if saved.keys() - {MOMENTS}:  # those of a plain optimizer
             saved = {key: x for key, x in saved.items() if key != MOMENTS}
-        elif (
-            saved
-            and saved[MOMENTS] is self._templates.get(rows)
-            and not saved[MOMENTS].is_load_target
-        ):
+        elif saved and saved[MOMENTS] is self._templates.get(rows):
             warn(
                 f"no checkpoint has replaced the moments of {rows.name}. Load "
                 "a checkpoint of the plain model before distribute"
             )
-        if MOMENTS in saved and rows in self._place.snapshots.stores:
-            return  # its snapshot has them
 
         def load() -> None:
             packed = saved.get(MOMENTS)
-            moments = saved if packed is None else decode(packed.cpu().numpy())
-            checkpoint.load_moments(rows, moments)
+            moments = saved if packed is None else checkpoint.unpack(packed)
+            has_store = rows in self._place.snapshots.stores
+            is_empty = packed is not None and not moments
+            if _ELSEWHERE not in moments and not (has_store and is_empty):
+                checkpoint.load_moments(rows, moments)
 
         self._place.team.once_for(rows.spec.declared, load)
         rows.pusher.step_count.forget()

@@ -31,18 +31,18 @@ class LateReference(tuple[int, ...]):
     snapshot for that one would be wasted. That package accepts a tuple.
     """
 
-    _make: Callable[[], Tensor]
+    make_reference: Callable[[], Tensor]
 
     @staticmethod
     def of(make: Callable[[], Tensor]) -> LateReference:
         made = LateReference()
-        made._make = functools.cache(make)
+        made.make_reference = functools.cache(make)
         return made
 
     def __iter__(self) -> Iterator[int]:
         if callers.is_within(_LOADER):  # it is about to replace this entry
             return iter(())
-        return iter(self._make().tolist())
+        return iter(self.make_reference().tolist())
 
     def __len__(self) -> int:
         """A storage writer compares it with the length of its copy."""

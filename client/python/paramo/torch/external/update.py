@@ -6,7 +6,6 @@ import math
 import zlib
 from typing import Any
 
-from torch import Tensor, optim
 from torch.optim import Optimizer
 
 from paramo._core import fault_point
@@ -21,12 +20,11 @@ from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.placement import Step
 from paramo.torch.run.state import RunState
-from paramo.torch.step import clipping, table_set
+from paramo.torch.step import clipping, optimizer_state, table_set
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined, gradient
 from paramo.torch.tensor import samples, sharded
 
-_START_AT_ZERO = optim.Adam, optim.AdamW, optim.RMSprop
 _NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much
 
 
@@ -102,11 +100,7 @@ class Update:
         """
         members = combined.members_of(self._state.optimizer)
         self._step_dense(members)
-        for member in members:
-            if type(member) in _START_AT_ZERO:  # the step must leave no trace
-                for value in private.tree_leaves(list(member.state.values())):
-                    if isinstance(value, Tensor):
-                        value.zero_()
+        optimizer_state.zero_moments(members)
 
     def refuse_own_step(self, *_: Any) -> None:
         if not self._is_applying:

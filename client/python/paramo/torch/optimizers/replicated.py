@@ -6,6 +6,7 @@ import contextlib
 import functools
 import math
 import numbers
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -17,7 +18,7 @@ from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.errors import Cancelled
 from paramo.internal import Link
-from paramo.torch import ddp, foreign, private
+from paramo.torch import callers, ddp, foreign, private
 from paramo.torch.allreduce.local_steps import Outer
 from paramo.torch.allreduce.placement import OnWorkers, Options
 from paramo.torch.data.position import Position
@@ -184,7 +185,16 @@ class ReplicatedOptimizer(RunOptimizer):
         """`param_groups`, `state` and the hooks are the wrapped optimizer's."""
         if name == "optimizer" or name.startswith("__"):
             raise AttributeError(name)
-        return getattr(self.optimizer, name)
+        found = getattr(self.optimizer, name)
+        if name == "state" and callers.in_distributed_checkpoint():
+            # PyTorch creates the dense moments only if `state` is empty.
+            return found if any(found.values()) else defaultdict(dict)
+        return found
+
+    def _paramo_step(self, *args: Any, **kwargs: Any) -> Any:
+        if callers.in_distributed_checkpoint():
+            return self._paramo_run.placement.update.create_moments()
+        return super()._paramo_step(*args, **kwargs)
 
     @property
     def rank(self) -> int:

@@ -33,7 +33,7 @@ from paramo.torch.model.finite import SaveGuard
 from paramo.torch.model.parts import Parts
 from paramo.torch.private import HAS_STEPPED
 from paramo.torch.registry import registry
-from paramo.torch.run import preemption, process, start
+from paramo.torch.run import given_state, preemption, process, start
 from paramo.torch.run.backup import Backup
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.commit import Commit
@@ -47,6 +47,7 @@ from paramo.torch.run.tenure import Tenure
 from paramo.torch.run.timing import Timing
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Pipeline
+from paramo.torch.table import templates
 
 P = TypeVar("P", bound=Placement)
 
@@ -201,9 +202,12 @@ class Run(Generic[P]):
             Position(progress.steps, ledger.epoch).add_to(saved, ledger)
         if own := self.placement.state_dict():
             saved["param_groups"][0][PLACEMENT] = own
+        given_state.add_expected_keys(saved)
+        templates.fit_in_loads()
         return saved
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
+        given_state.add_flattened_entries(saved)
         found = Position.found_in(saved["param_groups"])
         own = saved["param_groups"][0].get(PLACEMENT) if found else None
         saved = without_position(saved) if found else saved

@@ -29,6 +29,7 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
             f"the lookup in {rows.name} cannot be traced",
             "load the state_dict into a plain model first",
         )
+    rows.checks.saved_rows.check_lookup()
     rows.checks.check_saved()
 
 

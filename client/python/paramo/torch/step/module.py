@@ -15,7 +15,7 @@ from paramo.torch import callers, foreign
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step.reads import reads
-from paramo.torch.table import checkpoint
+from paramo.torch.table import checkpoint, templates
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.weight import TableWeight
 from paramo.torch.tensor.resizable import Resizable
@@ -108,6 +108,7 @@ class TableModule(nn.Module):
                  "connection is closed")
             return
         self._settle()
+        templates.fit_in_loads()
         for index, (name, rows) in enumerate(self._rows.items()):
             rows.checks.check_saved()
             metadata: dict[str, Any] = {}
@@ -119,6 +120,7 @@ class TableModule(nn.Module):
             if not is_plain and callers.in_distributed_checkpoint():
                 destination[prefix + _parameter_name(name, index)] = (
                     checkpoint.in_one_entry(rows, entries))
+                rows.checks.saved_rows.note_copy(entries.values())
                 continue
             if not entries:
                 warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
@@ -128,6 +130,8 @@ class TableModule(nn.Module):
                 destination[prefix + name + key] = (
                     value if key in ("weight", "seed")
                     else value.as_subclass(Resizable))
+            rows.checks.saved_rows.note_copy(
+                destination[prefix + name + key] for key in entries)
 
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
                               *results: Any, **_: Any) -> None:
@@ -151,6 +155,7 @@ class TableModule(nn.Module):
                     "call model.train() first")
             if entries:
                 rows.checks.watch(None)
+                rows.checks.saved_rows.note_load()
                 checkpoint.load_rows(rows, entries, metadata.get(packed, {}))
             elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
                 warn(f"the state_dict has no rows for {rows.name}; the table "

@@ -6,14 +6,17 @@ from collections import defaultdict
 from typing import Any
 
 import torch
+from torch import optim
 
 from paramo.cluster import Cluster
-from paramo.torch import callers
+from paramo.torch import callers, private
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import checkpoint, translate
+from paramo.torch.table import checkpoint, templates, translate
 from paramo.torch.table.rows import by_handle
 from paramo.torch.team import team_of
+
+_START_AT_ZERO = optim.Adam, optim.AdamW, optim.RMSprop, optim.SGD
 
 
 class AbsentState(defaultdict[Any, Any]):
@@ -28,7 +31,7 @@ class AbsentState(defaultdict[Any, Any]):
         self._optimizer = optimizer
 
     def _report(self) -> None:
-        if any(
+        if not callers.given_optimizer_state() and any(
             translate.rule_of(self._optimizer, group).name != "sgd"
             for group in self._optimizer.param_groups
         ):
@@ -60,6 +63,15 @@ class AbsentState(defaultdict[Any, Any]):
         return iter(())
 
 
+def zero_moments(optimizers: list[optim.Optimizer]) -> None:
+    """Undoes the step with which PyTorch creates moments for a checkpoint."""
+    for optimizer in optimizers:
+        if type(optimizer) in _START_AT_ZERO:
+            for value in private.tree_leaves(list(optimizer.state.values())):
+                if isinstance(value, torch.Tensor):
+                    value.zero_()
+
+
 def save(
     cluster: Cluster,
     optimizer: torch.optim.Optimizer,
@@ -71,11 +83,12 @@ def save(
     plain = callers.in_distributed_checkpoint()
     saved: dict[str, Any] = {"state": {}, "param_groups": []}
     moments = dense.moments() if dense else {}
-    first = 0
+    first, table_numbers = 0, []
     for group in optimizer.param_groups:
         listed = group["params"] if plain else tables.given(group)
         for index, parameter in enumerate(listed, first):
             if rows := by_handle.get(id(parameter)):
+                table_numbers.append(index)
                 state = (
                     checkpoint.save_moments_in_fixed_keys(rows)
                     if plain
@@ -85,12 +98,17 @@ def save(
                 state = moments[parameter]
             else:
                 state = optimizer.state.get(parameter, {})
+                if plain:
+                    state = dict(state)
+                    templates.mark_optional(state.values())
             if state or plain:
                 saved["state"][index] = state
         saved["param_groups"].append(
             {**group, "params": list(range(first, first + len(listed)))}
         )
         first += len(listed)
+    if not plain:
+        templates.mark_optimizer(saved, table_numbers)
     if others := [
         rows for rows in tables.adopted if rows.spec.unscaled or not plain
     ]:

@@ -35,6 +35,7 @@ def parts(optimizer: Optimizer, tables: Mapping[Rows, Group]) -> list[Any]:
     scales, result = translate.Scales(), []
     for rows, (keys, grad) in grads.items():
         rows.note_push()
+        rows.checks.saved_rows.check_step()
         pusher, rule = rows.pusher, rows.pusher.rule
         if rule and (ruler := pusher.ruled_by(optimizer, tables[rows])):
             state = ruler[0].state.setdefault(rows.gradient.handle, {})

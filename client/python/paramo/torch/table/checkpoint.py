@@ -1,5 +1,6 @@
 """Saves and loads a table's rows and moments as entries of a state_dict."""
 
+import io
 import json
 import uuid
 from typing import Any
@@ -12,9 +13,10 @@ from paramo.rules import Constant, Zeros
 from paramo.snapshot import SnapshotStore
 from paramo.torch.messages import invalid, warn
 from paramo.torch.names import step_count_name
-from paramo.torch.table import loaded_rows, row_ages, translate
+from paramo.torch.table import loaded_rows, row_ages, templates, translate
 from paramo.torch.table.rows import Rows
 from paramo.torch.team import team_of
+from paramo.torch.tensor.resizable import Resizable
 
 ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
 _INLINE_BYTES_MAX = 1 << 30
@@ -94,8 +96,9 @@ def load_rows(rows: Rows, entries: dict[str, Tensor],
         return
     if "snapshot" in entries:
         if not (reference := bytes(map(int, entries["snapshot"]))):
-            raise invalid(f"the checkpoint has no snapshot of {rows.name}",
-                          "load one of the plain model before distribute")
+            warn(f"the checkpoint has no rows for {rows.name}; the table is "
+                 "unchanged")
+            return
         name, url, table = json.loads(reference)
         team.once_for(rows.spec.declared,
                       lambda: _restore(rows, name, url, table))
@@ -164,14 +167,30 @@ def save_moments_in_fixed_keys(rows: Rows) -> dict[str, Any]:
                                     table.read([0]).state,
                                     torch.Size([1, rows.dim])))
     state: dict[str, Any] = save_moments(rows)
+    rows.checks.saved_rows.note_moments()
     if not names or state.keys() == set(names):
+        templates.mark_moments(state.values())
         return state
-    return dict.fromkeys(names, ()) | {names[0]: tuple(state.items())}
+    return {name: pack(state if name == names[0] else {}) for name in names}
+
+
+def pack(state: dict[str, Any]) -> Tensor:
+    """Serializes moments, for PyTorch's functions that accept only tensors."""
+    torch.save(state, stream := io.BytesIO())
+    data = torch.frombuffer(bytearray(stream.getbuffer()), dtype=torch.uint8)
+    return data.as_subclass(Resizable)
+
+
+def unpack(data: Tensor) -> dict[str, Any]:
+    stream = io.BytesIO(data.cpu().numpy().data)
+    return dict(torch.load(stream, map_location="cpu", weights_only=True))
 
 
 def load_moments(rows: Rows, state: dict[str, Any]) -> None:
     """Accepts the result of a `save_moments` or PyTorch's own state."""
-    if any(isinstance(value, tuple) for value in state.values()):
+    if any(getattr(x, "dtype", None) is torch.uint8 for x in state.values()):
+        state = dict(pair for x in state.values() for pair in unpack(x).items())
+    elif any(isinstance(x, tuple) for x in state.values()):  # up to 0.4.0
         state = dict(pair for pairs in state.values() for pair in pairs)
     rows.checks.moments_loaded()
     table = rows.source()

@@ -10,6 +10,7 @@ from paramo.rules import Rule
 from paramo.torch import private
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.table import translate
+from paramo.torch.table.saved_rows import SavedRows
 
 
 class RowChecks:
@@ -17,6 +18,7 @@ class RowChecks:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self.saved_rows = SavedRows(name)
         self.has_outside_keys = False  # a lookup had one beyond the size
         self._warned_of_rule = False
         self._state: tuple[dict[str, Any], int] | None = None

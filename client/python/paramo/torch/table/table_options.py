@@ -34,6 +34,13 @@ def by_module(
             pattern, tables, "table_options", "table"
         ):
             chosen[module] |= options[pattern]
+    for module, name in tables.items():
+        has_no_store = getattr(module, "_snapshots", "") is None
+        if has_no_store and chosen[module].get("snapshots"):
+            warn(
+                f"table_options does not apply to {name or 'the model'}, which "
+                "already is a table; pass snapshots= to its constructor"
+            )
     return chosen
 
 
