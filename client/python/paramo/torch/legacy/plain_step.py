@@ -66,6 +66,7 @@ def _surround_step(optimizer: Any, *_: Any) -> None:
     _follow_step(optimizer)
 
 
+@torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
 def _follow_step(optimizer: Any) -> None:
     getattr(optimizer, POST_HOOKS)[__name__] = _after_step
     getattr(optimizer, POST_HOOKS).move_to_end(__name__, last=False)
