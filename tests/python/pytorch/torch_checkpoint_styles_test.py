@@ -13,6 +13,7 @@ import paramo.torch as remote  # noqa: E402
 import torch.distributed.checkpoint as dcp  # noqa: E402
 from checkpoint_savers import start_save  # noqa: E402
 from torch import nn, optim  # noqa: E402
+from torch.distributed.checkpoint import format_utils  # noqa: E402
 from torch.distributed.checkpoint import state_dict as states  # noqa: E402
 from torch.utils.data import DataLoader  # noqa: E402
 
@@ -187,6 +188,17 @@ def test_moments_in_the_tuples_of_release_0_4_still_load(start, tmp_path):
         expected = list(steps)
     with start("hashed") as second:
         second.load(tmp_path)
+        torch.testing.assert_close(list(second.steps()), expected)
+
+
+def test_a_checkpoint_converted_to_one_file_has_the_moments(start, tmp_path):
+    with start("hashed", style="direct") as first:
+        expected = first.save_midway("direct", tmp_path)
+    format_utils.dcp_to_torch_save(tmp_path, tmp_path / "file")
+    state = torch.load(tmp_path / "file", weights_only=True)
+    with start("hashed") as second:
+        second.model.load_state_dict(state["model_state_dict"])
+        second.optimizer.load_state_dict(state["optim_state_dict"])
         torch.testing.assert_close(list(second.steps()), expected)
 
 

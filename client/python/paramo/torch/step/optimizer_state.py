@@ -131,10 +131,12 @@ def save(
 
 
 def states_by_key(state_dict: dict[str, Any]) -> dict[Any, dict[str, Any]]:
-    """`torch.distributed.checkpoint` loads a resized entry of key 0 as "0"."""
+    """`torch.distributed.checkpoint` can turn the key 0 into "0"."""
     states = {key: dict(x) for key, x in state_dict["state"].items()}
-    for key in [x for x in states if isinstance(x, int) and str(x) in states]:
-        states[key] |= states.pop(str(key))
+    for group in state_dict["param_groups"]:
+        for key in group["params"]:
+            if isinstance(key, int) and str(key) in states:
+                states[key] = states.get(key, {}) | states.pop(str(key))
     return states
 
 
