@@ -228,6 +228,8 @@ def test_a_copy_of_the_rows_is_not_silently_used_as_the_table(
         states.get_optimizer_state_dict(run.model, run.optimizer)
         with pytest.warns(match="an older copy of"):
             next(steps)
+        with pytest.warns(match="an older copy of"):
+            dcp.save({"model": cached}, checkpoint_id=tmp_path / "old")
         dcp.load(cached, checkpoint_id=tmp_path / "dcp")
         with pytest.warns(match="loaded into a copy of"):
             next(steps)

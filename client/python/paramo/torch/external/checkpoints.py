@@ -17,7 +17,7 @@ from paramo.torch.model import extras, sharded_state
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
-from paramo.torch.table import checkpoint, templates
+from paramo.torch.table import checkpoint, planners
 from paramo.torch.table.rows import Rows, by_handle
 
 # The only key in a table's state. `torch.distributed.checkpoint` loads only the
@@ -48,7 +48,7 @@ class Checkpoints:
         assert tenure is not None
         state.pipeline.tables.bind()
         self._place.settle()
-        templates.fit_in_loads()
+        planners.wrap()
         saved = state.optimizer.state_dict()
         is_template = callers.in_distributed_checkpoint()
         for group in saved["param_groups"] if is_template else ():

@@ -47,7 +47,7 @@ from paramo.torch.run.tenure import Tenure
 from paramo.torch.run.timing import Timing
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Pipeline
-from paramo.torch.table import templates
+from paramo.torch.table import planners
 
 P = TypeVar("P", bound=Placement)
 
@@ -203,7 +203,7 @@ class Run(Generic[P]):
         if own := self.placement.state_dict():
             saved["param_groups"][0][PLACEMENT] = own
         given_state.add_expected_keys(saved)
-        templates.fit_in_loads()
+        planners.wrap()
         return saved
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:

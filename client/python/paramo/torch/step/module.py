@@ -15,7 +15,7 @@ from paramo.torch import callers, foreign
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step.reads import reads
-from paramo.torch.table import checkpoint, templates
+from paramo.torch.table import checkpoint, planners
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.weight import TableWeight
 from paramo.torch.tensor.resizable import Resizable
@@ -108,7 +108,7 @@ class TableModule(nn.Module):
                  "connection is closed")
             return
         self._settle()
-        templates.fit_in_loads()
+        planners.wrap()
         for index, (name, rows) in enumerate(self._rows.items()):
             rows.checks.check_saved()
             metadata: dict[str, Any] = {}

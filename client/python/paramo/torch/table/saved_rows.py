@@ -7,14 +7,19 @@ rely on that when they save one dict repeatedly, or only load into it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from torch import Tensor
 from torch.utils.weak import WeakIdKeyDictionary
 
 from paramo.torch.messages import warn
 
-_owners: Any = WeakIdKeyDictionary()
+_copies: Any = WeakIdKeyDictionary()
+
+
+class _Copy(NamedTuple):
+    owner: SavedRows
+    steps: int
 
 
 class SavedRows:
@@ -25,19 +30,27 @@ class SavedRows:
         self._is_current = False  # rows were copied since the last step
         self._has_new_moments = False  # and so were moments, for a checkpoint
         self._expects_load = False
+        self._steps = 0
 
     @staticmethod
     def of_entry(entry: Any) -> SavedRows | None:
         """Accepts any value of a state dict."""
-        match entry:
-            case tuple([(str(), first), *_]):  # see `in_one_entry`
-                entry = first
-        key = _identity(entry)
-        return None if key is None else _owners.get(key)
+        copy = _find_copy(entry)
+        return copy.owner if copy else None
+
+    @staticmethod
+    def check_save(state: Any) -> None:
+        """Accepts the nested state that a distributed checkpoint saves."""
+        if isinstance(state, dict | list):
+            for value in state.values() if isinstance(state, dict) else state:
+                SavedRows.check_save(value)
+        elif (copy := _find_copy(state)) and copy.steps != copy.owner._steps:
+            copy.owner._warn_of_old_copy()
 
     def note_copy(self, entries: Iterable[Any]) -> None:
         self._is_current = True
-        _owners.update((_identity(entry), self) for entry in entries)
+        copy = _Copy(self, self._steps)
+        _copies.update((_identity(entry), copy) for entry in entries)
 
     def note_moments(self) -> None:
         self._has_new_moments = True
@@ -58,14 +71,26 @@ class SavedRows:
             )
 
     def check_step(self) -> None:
+        """Also covers `async_save`, whose planner gets unknown copies."""
+        self._steps += 1
         lacks_rows = self._has_new_moments and not self._is_current
         self._has_new_moments = self._is_current = False
-        if lacks_rows and self in list(_owners.values()):
-            warn(
-                "the optimizer's state was read for a checkpoint, but the "
-                f"model's state dict has an older copy of {self._name}; get "
-                "the model's state again for each checkpoint"
-            )
+        if lacks_rows and any(x.owner is self for x in list(_copies.values())):
+            self._warn_of_old_copy()
+
+    def _warn_of_old_copy(self) -> None:
+        warn(
+            f"the model's state dict has an older copy of {self._name}; get "
+            "the model's state again for each checkpoint"
+        )
+
+
+def _find_copy(entry: Any) -> _Copy | None:
+    match entry:
+        case tuple([(str(), first), *_]):  # see `in_one_entry`
+            entry = first
+    key = _identity(entry)
+    return None if key is None else _copies.get(key)
 
 
 def _identity(entry: Any) -> Any:

@@ -3,16 +3,13 @@
 `torch.distributed.checkpoint` reads only the keys that this template has, and
 only tensors of the template's size. Paramo's entries depend on the stored rows
 and on the run's progress, so a new run would lose or refuse some of them.
-PyTorch has no hook for that, so this module wraps `set_up_planner` of its
-default load planner. Other entries of the template are left as they are.
+Other entries of the template are left as they are.
 """
 
 from __future__ import annotations
 
 import collections
-import functools
-import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -22,7 +19,6 @@ from torch.utils.weak import WeakIdKeyDictionary
 from paramo.torch.table.saved_rows import SavedRows
 from paramo.torch.tensor.resizable import Resizable
 
-_PLANNERS = "torch.distributed.checkpoint.default_planner"
 # Those of data/position.py. A flattened state has them at the end of its keys.
 _POSITION, _PLACEMENT = "paramo_position", "paramo_placement"
 
@@ -49,27 +45,11 @@ def mark_optimizer(state_dict: dict[str, Any], tables: list[int]) -> None:
     _optimizers.append((state_dict["param_groups"][0]["params"], tables))
 
 
-def fit_in_loads() -> None:
-    """Wraps the planner, if the program has imported it."""
-    planner = getattr(sys.modules.get(_PLANNERS), "DefaultLoadPlanner", None)
-    if planner is not None:
-        _wrap(planner)
-
-
-@functools.cache
-def _wrap(planner: Any) -> None:
-    original: Callable[..., None] = planner.set_up_planner
-
-    @functools.wraps(original)
-    def set_up_planner(
-        self: Any, state_dict: Any, metadata: Any = None, *args: Any, **kw: Any
-    ) -> None:
-        # Readers of other formats do not say how the entries were nested.
-        if isinstance(getattr(metadata, "planner_data", None), dict):
-            _fit(state_dict, _nest(metadata))
-        original(self, state_dict, metadata, *args, **kw)
-
-    planner.set_up_planner = set_up_planner
+def fit(template: Any, metadata: Any) -> None:
+    """Changes a state dict, given the `Metadata` of a checkpoint."""
+    # Readers of other formats do not say how the entries were nested.
+    if isinstance(getattr(metadata, "planner_data", None), dict):
+        _fit(template, _nest(metadata))
 
 
 def _nest(metadata: Any) -> dict[Any, Any]:
