@@ -6,7 +6,7 @@
 A control group limits the process to a share of one processor, so that callers
 on another processor can overload it. Both processors also run an idle loop,
 which keeps their speed independent of the load. Each overload is compared with
-the best rate of 1 to 64 sequential callers, measured just before and after it.
+the best rate of 1 to 512 sequential callers, measured just before and after it.
 """
 
 import argparse
@@ -93,7 +93,9 @@ def timely_rate(outcomes, seconds):
 
 
 def measure(target, callers, seconds):
-    rates = {n: timely_rate(send(target, n, 0, 1), 1) for n in (1, 4, 16, 64)}
+    # Small lookups reach their best rate only with hundreds in flight.
+    counts = 1, 4, 16, 64, 256, 512
+    rates = {n: timely_rate(send(target, n, 0, 1), 1) for n in counts}
     threads = max(rates, key=rates.get)
     before = timely_rate(send(target, threads, 0, 2), 2)
     # Every lookup may wait until its deadline. The SDK needs a thread for each.
