@@ -17,6 +17,7 @@ constexpr size_t kStandingBacklogMax = rpc::kCallsPerConnectionMax / 2;
 // Longer slices would save system calls, but their replies would wait longer
 // and leave the cache.
 constexpr absl::Duration kSlice = absl::Microseconds(250);
+constexpr double kBusyNsMax = 5e8;
 
 double ToNanoseconds(absl::Duration time) {
   return static_cast<double>(absl::ToInt64Nanoseconds(time));
@@ -48,8 +49,12 @@ bool Backlog::HasRoom(const rpc::Preview& call, Origin origin) const {
       ToNanoseconds(call.now - busy_since_) > timeout_ns / 4) {
     return false;
   }
-  const double share = !is_peer && IsShedding(call.now) ? 1.0 / 32 : 0.5;
-  return static_cast<double>(ahead) * interval_ns_ <= share * timeout_ns;
+  const auto jobs = static_cast<double>(ahead);
+  if (is_peer || !IsShedding(call.now)) {
+    return jobs * interval_ns_ <= timeout_ns / 2;
+  }
+  const double interval_ns = std::max(interval_ns_, busy_ns_ / busy_jobs_);
+  return jobs * interval_ns <= timeout_ns / 32;
 }
 
 void Backlog::Push(absl::Duration timeout, Origin origin, size_t bytes,
@@ -94,7 +99,14 @@ Backlog::Entry Backlog::Pop(absl::Duration now) {
   bytes_ -= entry.bytes;
   // Another loop may have read the clock later, and taken the lock earlier.
   now = std::max(now, moved_at_);
-  interval_ns_ += (ToNanoseconds(now - moved_at_) - interval_ns_) / 128;
+  const double interval_ns = ToNanoseconds(now - moved_at_);
+  interval_ns_ += (interval_ns - interval_ns_) / 128;
+  if (busy_ns_ > kBusyNsMax) {
+    busy_ns_ /= 2;
+    busy_jobs_ /= 2;
+  }
+  busy_ns_ += interval_ns;
+  ++busy_jobs_;
   moved_at_ = now;
   return entry;
 }

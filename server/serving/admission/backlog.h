@@ -61,6 +61,10 @@ class Backlog {
   absl::Duration moved_at_ ABSL_GUARDED_BY(mu_);
   // The time between the starts of waiting jobs, as a moving average.
   double interval_ns_ ABSL_GUARDED_BY(mu_) = 0;
+  // A longer average. It includes the pauses of a processor limit, between
+  // which thousands of small lookups can run.
+  double busy_ns_ ABSL_GUARDED_BY(mu_) = 0;
+  double busy_jobs_ ABSL_GUARDED_BY(mu_) = 1;
   absl::Duration refused_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };
 

@@ -74,6 +74,17 @@ TEST_F(BacklogTest, KeepsLatencyLowUnderOverloadAndRecovers) {
   for (int i = 0; i < 4000; ++i) ASSERT_TRUE(Offer(absl::Seconds(1)));
 }
 
+TEST_F(BacklogTest, CountsThePausesOfAProcessorLimit) {
+  for (int period = 0; period < 30; ++period) {
+    clock_.Advance(absl::Milliseconds(50));
+    Overload(absl::Milliseconds(50), absl::Seconds(1));
+  }
+  latencies_.clear();
+  Drain();
+  // A 32nd of a second's work, at 5,000 lookups a second.
+  EXPECT_NEAR(latencies_.size(), 156, 25);
+}
+
 TEST_F(BacklogTest, StaysBelowTheCallLimitOfOneConnection) {
   Overload(absl::Seconds(6), absl::Seconds(8));
   latencies_.clear();
