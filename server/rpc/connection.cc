@@ -20,9 +20,6 @@ namespace {
 // One connection moves this much before the others get their turn.
 constexpr size_t kTurnBytesMax = size_t{4} << 20;
 constexpr size_t kWriteBytes = size_t{128} << 10;
-// Refused calls end after each such part, so that the next calls reuse their
-// memory while it is in the cache.
-constexpr size_t kParseBytes = size_t{4} << 10;
 // An idle gRPC client reads its socket only every few seconds.
 constexpr absl::Duration kLeaveTimeout = absl::Seconds(20);
 
@@ -85,11 +82,8 @@ absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
     total += size;
     if (phase_ == Phase::kClosing) continue;
     const absl::string_view bytes(reinterpret_cast<char*>(buffer.data()), size);
-    for (size_t at = 0; at < size; at += kParseBytes) {
-      PARAMO_RETURN_IF_ERROR(
-          session_.Receive(bytes.substr(at, kParseBytes), delay));
-      PARAMO_RETURN_IF_ERROR(session_.Produce(output_, kWriteBytes));
-    }
+    PARAMO_RETURN_IF_ERROR(session_.Receive(bytes, delay));
+    PARAMO_RETURN_IF_ERROR(session_.Produce(output_, kWriteBytes));
   }
   return absl::OkStatus();
 }

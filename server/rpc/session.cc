@@ -10,6 +10,7 @@
 #include "absl/container/inlined_vector.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
+#include "common/base/status.h"
 #include "server/rpc/grpc_format.h"
 
 namespace paramo::rpc {
@@ -18,12 +19,12 @@ namespace {
 // Requests must not wait in the client, where the server cannot refuse them.
 constexpr int32_t kWindowBytes = 64 << 20;
 constexpr uint32_t kFrameBytesMax = (16 << 20) - 1;
-constexpr size_t kFrameHeaderBytes = 9;
 // These limit a client that sends without reading.
 constexpr size_t kQueuedFramesMax = 16 * kCallsPerConnectionMax;
 constexpr size_t kQueuedMessagesMax = 256;
 // A stalled client must not take the room for the replies of the others.
 constexpr size_t kUnsentBytesMin = size_t{1} << 20;
+constexpr absl::Duration kSlowLinkDelay = absl::Milliseconds(20);
 
 absl::string_view AsText(const uint8_t* bytes, size_t size) {
   return {reinterpret_cast<const char*>(bytes), size};
@@ -59,7 +60,7 @@ bool OpensStream(const nghttp2_frame& frame) {
 
 }  // namespace
 
-struct Session::Stream {
+struct Session::Stream : Head {
   struct Message {
     SideCall::Bytes bytes;
     BudgetCharge charge;
@@ -73,10 +74,7 @@ struct Session::Stream {
 
   int32_t id = 0;
   std::list<Stream>::iterator place;
-  const Methods::value_type* method = nullptr;
-  absl::Duration deadline = absl::InfiniteDuration();
   bool is_allowed = false;
-  bool has_data = false;
   MessageReader reader;
   std::shared_ptr<Call> call;  // shared with the handler
 
@@ -95,28 +93,10 @@ struct Session::Callbacks {
                           void* user) {
     if (!OpensStream(*frame)) return 0;
     Stream& stream = Of(user).streams_.emplace_front();
+    static_cast<Head&>(stream) = Of(user).head_;
     stream.id = frame->hd.stream_id;
     stream.place = Of(user).streams_.begin();
     return nghttp2_session_set_stream_user_data(http, stream.id, &stream);
-  }
-
-  static int ReadHeader(nghttp2_session*, const nghttp2_frame* frame,
-                        const uint8_t* name, size_t name_size,
-                        const uint8_t* value, size_t size, uint8_t /*flags*/,
-                        void* user) {
-    const bool is_path = AsText(name, name_size) == ":path";
-    if (!is_path && AsText(name, name_size) != "grpc-timeout") return 0;
-    Session& self = Of(user);
-    Stream* stream = self.Find(frame->hd.stream_id);
-    // Trailers must not replace the method that was authorized.
-    if (stream == nullptr || !OpensStream(*frame)) return 0;
-    if (is_path) {
-      const auto found = self.options_.methods.find(AsText(value, size));
-      if (found != self.options_.methods.end()) stream->method = &*found;
-    } else {
-      stream->deadline = self.received_at_ + ParseTimeout(AsText(value, size));
-    }
-    return 0;
   }
 
   static int ReadData(nghttp2_session*, uint8_t /*flags*/, int32_t id,
@@ -136,12 +116,15 @@ struct Session::Callbacks {
     } else if (frame->hd.type == NGHTTP2_PING && self.is_leaving_ &&
                (frame->hd.flags & NGHTTP2_FLAG_ACK) != 0) {
       self.RefuseNewCalls();
+    } else if (frame->hd.type == NGHTTP2_SETTINGS) {
+      self.has_sent_headers_ = false;
     }
     return 0;
   }
 
   static int FrameSent(nghttp2_session* http, const nghttp2_frame* frame,
                        void* user) {
+    if (frame->hd.type == NGHTTP2_HEADERS) Of(user).has_sent_headers_ = true;
     if (frame->hd.type == NGHTTP2_GOAWAY &&
         !std::exchange(Of(user).is_leaving_, true)) {
       // The reply to this ping follows the client's last call. An earlier ping
@@ -191,13 +174,12 @@ struct Session::Callbacks {
     PARAMO_CHECK(nghttp2_session_callbacks_new(&all) == 0 &&
                  nghttp2_option_new(&option) == 0);
     nghttp2_session_callbacks_set_on_begin_headers_callback(all, BeginHeaders);
-    nghttp2_session_callbacks_set_on_header_callback(all, ReadHeader);
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(all, ReadData);
     nghttp2_session_callbacks_set_on_frame_recv_callback(all, FrameReceived);
     nghttp2_session_callbacks_set_on_frame_send_callback(all, FrameSent);
     nghttp2_session_callbacks_set_on_stream_close_callback(all, StreamClosed);
     nghttp2_session_callbacks_set_send_data_callback(all, SendData);
-    // Only two headers are read, so the others need no validation.
+    // The gate has replaced the headers.
     nghttp2_option_set_no_http_messaging(option, 1);
     nghttp2_option_set_no_closed_streams(option, 1);
     nghttp2_option_set_max_outbound_ack(option, kQueuedFramesMax);
@@ -238,9 +220,13 @@ absl::Status Session::Receive(absl::string_view bytes,
   reply_delay_ = reply_delay;
   received_at_ = options_.clock.Now();
   authorized_ = nullptr;
-  const ssize_t result = nghttp2_session_mem_recv(
-      http_, reinterpret_cast<const uint8_t*>(bytes.data()), bytes.size());
-  if (result < 0) return ProtocolError(result);
+  const auto screen = std::bind_front(&Session::Screen, this);
+  const auto pass = [this](absl::string_view part) {
+    const ssize_t result = nghttp2_session_mem_recv(
+        http_, reinterpret_cast<const uint8_t*>(part.data()), part.size());
+    return result < 0 ? ProtocolError(result) : absl::OkStatus();
+  };
+  PARAMO_RETURN_IF_ERROR(gate_.Receive(bytes, {screen, pass}));
   if (nghttp2_session_get_outbound_queue_size(http_) > kQueuedFramesMax) {
     return ProtocolError(NGHTTP2_ERR_FLOODED);
   }
@@ -261,6 +247,7 @@ void Session::Deliver(Reply reply) {
 absl::Status Session::Produce(std::string& output, size_t bytes_max) {
   output_ = &output;
   output_bytes_max_ = bytes_max;
+  if (output.size() < bytes_max) gate_.Produce(output);
   while (output.size() < bytes_max) {
     const uint8_t* frame = nullptr;
     const ssize_t size = nghttp2_session_mem_send(http_, &frame);
@@ -294,16 +281,43 @@ Session::Stream* Session::Find(int32_t id) {
   return static_cast<Stream*>(nghttp2_session_get_stream_user_data(http_, id));
 }
 
+absl::Status Session::Screen(const Headers& headers,
+                             absl::string_view request) {
+  if (head_.method == nullptr || head_.method->first != headers.path) {
+    const auto found = options_.methods.find(headers.path);
+    head_.method = found == options_.methods.end() ? nullptr : &*found;
+  }
+  head_.deadline = received_at_ + headers.timeout;
+  // nghttp2 compresses its refusals, which is better on a slow link.
+  head_.is_screened = !request.empty() && has_sent_headers_ && !is_leaving_ &&
+                      reply_delay_ < kSlowLinkDelay && head_.method != nullptr;
+  if (!head_.is_screened) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(CheckAccess(*head_.method));
+  return CheckRoom(head_.method->second, headers.timeout, request);
+}
+
+absl::Status Session::CheckAccess(const Methods::value_type& method) {
+  if (!authorize_ || &method == authorized_) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(authorize_(method.first));
+  authorized_ = &method;
+  return absl::OkStatus();
+}
+
+absl::Status Session::CheckRoom(const Method& method, absl::Duration timeout,
+                                absl::string_view bytes) const {
+  if (!method.admit) return absl::OkStatus();
+  return method.admit({received_at_, timeout, reply_delay_,
+                       absl::ClippedSubstr(bytes, sizeof(MessagePrefix)),
+                       PeekLength(bytes)});
+}
+
 void Session::Open(Stream& stream) {
   if (stream.method == nullptr) {
     return Finish(stream, absl::UnimplementedError(
                               "a serving process has no such method"));
   }
-  if (authorize_ && stream.method != authorized_) {
-    const absl::Status allowed = authorize_(stream.method->first);
-    if (!allowed.ok()) return Finish(stream, allowed);
-    authorized_ = stream.method;
-  }
+  const absl::Status allowed = CheckAccess(*stream.method);
+  if (!allowed.ok()) return Finish(stream, allowed);
   stream.is_allowed = true;
 }
 
@@ -311,10 +325,8 @@ void Session::Read(Stream& stream, absl::string_view bytes) {
   if (!stream.WantsInput()) return;
   const Method& method = stream.method->second;
   const absl::Duration timeout = stream.deadline - received_at_;
-  if (method.admit && !std::exchange(stream.has_data, true)) {
-    const absl::Status admitted = method.admit(
-        {received_at_, timeout, reply_delay_,
-         absl::ClippedSubstr(bytes, sizeof(MessagePrefix)), PeekLength(bytes)});
+  if (!std::exchange(stream.is_screened, true)) {
+    const absl::Status admitted = CheckRoom(method, timeout, bytes);
     if (!admitted.ok()) return Finish(stream, admitted);
   }
   while (stream.WantsInput() && !bytes.empty()) {

@@ -14,6 +14,7 @@
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
 #include "server/rpc/call.h"
+#include "server/rpc/gate.h"
 
 struct nghttp2_session;
 
@@ -91,10 +92,19 @@ class Session {
   size_t unsent_bytes() const { return unsent_bytes_; }
 
  private:
+  struct Head {
+    const Methods::value_type* method = nullptr;
+    absl::Duration deadline;
+    bool is_screened = false;  // The method has admitted or refused the call.
+  };
   struct Stream;
   struct Callbacks;
 
   Stream* Find(int32_t id);
+  absl::Status Screen(const Headers& headers, absl::string_view request);
+  absl::Status CheckAccess(const Methods::value_type& method);
+  absl::Status CheckRoom(const Method& method, absl::Duration timeout,
+                         absl::string_view bytes) const;
   void Open(Stream& stream);
   void Read(Stream& stream, absl::string_view bytes);
   void EndInput(Stream& stream);
@@ -107,10 +117,15 @@ class Session {
   const Options options_;
   const std::shared_ptr<const Caller> caller_;
   const Authorize authorize_;
+  Gate gate_;
+  Head head_;  // of the HEADERS frame that the gate passes next
   nghttp2_session* http_ = nullptr;
   std::list<Stream> streams_;  // nghttp2 finds them by their ids
   bool has_greeted_ = false;
   bool is_leaving_ = false;
+  // Since the client's last SETTINGS. The first headers after those must come
+  // from nghttp2, because they announce any new size of HPACK's table.
+  bool has_sent_headers_ = false;
 
   // Valid during one Receive.
   absl::Duration received_at_;

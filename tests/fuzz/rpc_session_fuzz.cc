@@ -20,7 +20,7 @@ void Converse(const Session::Options& options, absl::string_view input) {
                                              : absl::OkStatus();
                   });
   absl::Status status = session.Receive("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", {});
-  const size_t step = 1 + input.size() % 61;
+  const size_t step = 1 + input.size() % 251;
   for (size_t at = 0; at < input.size() && status.ok(); at += step) {
     if (at == 20 * step) session.AskToLeave();
     if (!session.Receive(input.substr(at, step), {}).ok()) break;
