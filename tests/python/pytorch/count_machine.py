@@ -123,9 +123,11 @@ class Machine:
             for worker in self.workers:
                 worker.allow(10**9)
             self.look_after()
-            # A worker that comes too late waits for the peers of a new job.
+            # Without a label, a worker that comes too late waits for the peers
+            # of a new job. With one, it may be the worker that ends the run.
             return self.is_finished and not any(
-                x.shared.is_open and x.process.is_alive() for x in self.workers
+                (x.shared.is_open or self.program.run) and x.process.is_alive()
+                for x in self.workers
             )
 
         wait_until(has_finished)
