@@ -20,7 +20,7 @@ namespace py = pybind11;
 namespace paramo::python {
 namespace {
 
-// Returns the job's id and a list of (session, rank, live, gone, silent).
+// Returns the job's id and a list with the fields of each JobSession.
 py::tuple ListSessions(ClusterHandle& cluster, const std::string& job,
                        bool fetch) {
   const JobSessions found =
@@ -31,7 +31,8 @@ py::tuple ListSessions(ClusterHandle& cluster, const std::string& job,
   py::list members;
   for (const JobSession& member : found.members) {
     members.append(py::make_tuple(member.session, member.rank, member.live,
-                                  member.gone, member.silent));
+                                  member.gone, member.silent,
+                                  member.silent_ms));
   }
   return py::make_tuple(found.job, members);
 }

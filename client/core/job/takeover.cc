@@ -1,7 +1,7 @@
 #include "paramo/takeover.h"
 
+#include <map>
 #include <memory>
-#include <set>
 
 #include "absl/strings/str_cat.h"
 #include "client/core/calls/errors.h"
@@ -49,15 +49,14 @@ Result<JobSessions> FetchJobSessions(Cluster& cluster, const std::string& job) {
     return client::FromAbsl(report.status(),
                             absl::StrCat("describe job ", job));
   }
-  std::set<uint32_t> silent;
+  std::map<uint32_t, uint32_t> silent_ms;
   for (const v1::WorkerReport& worker : (*report)->workers()) {
-    if (worker.silent_ms() > (*report)->spec().lease_ms() / 2) {
-      silent.insert(worker.worker());
-    }
+    silent_ms[worker.worker()] = worker.silent_ms();
   }
   JobSessions found = SessionsOf((*report)->state());
   for (JobSession& member : found.members) {
-    member.silent = member.live && silent.contains(member.rank);
+    if (member.live) member.silent_ms = silent_ms[member.rank];
+    member.silent = member.silent_ms > (*report)->spec().lease_ms() / 2;
   }
   return found;
 }

@@ -20,6 +20,8 @@ struct JobSession {
   bool gone = false;
   // It is live, but has missed its heartbeats. Only FetchJobSessions sets this.
   bool silent = false;
+  // Since a live member's last heartbeat. Only FetchJobSessions sets this.
+  uint32_t silent_ms = 0;
 };
 
 struct JobSessions {

@@ -232,6 +232,7 @@ class Session(NamedTuple):
     is_live: bool
     is_gone: bool
     is_silent: bool = False  # it is live, but has missed its heartbeats
+    silent_ms: int = 0  # since the last heartbeat of a live member
 
 
 class Membership:
@@ -313,6 +314,15 @@ class Membership:
         native = self.job._cluster._core
         job_id, rows = _core.job_sessions(native, self.job.name, fetch)
         return job_id, [Session(*row) for row in rows]
+
+    def await_heartbeats(self, since: float) -> None:
+        """Waits until each member has left, or has sent a heartbeat after the
+        monotonic time `since`. That takes at most about one lease."""
+        while True:
+            elapsed_ms = (time.monotonic() - since) * 1000
+            if all(x.silent_ms <= elapsed_ms for x in self.sessions(True)[1]):
+                return
+            time.sleep(_POLL_SECONDS)
 
     def meet(self, barrier: str, is_writer: bool) -> None:
         """A barrier in a phase in which only one worker writes records. That

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from typing import Any
 
 from paramo._core import fault_point
@@ -55,6 +56,7 @@ class Label:
         self.text, self._store, self._presence = text, store, presence
         self._optimizer, self.first_step = optimizer, 0
         self.published_step: int | None = None
+        self._started_at = time.monotonic()
 
     def admit(self) -> None:
         """Called before the worker joins its peers.
@@ -187,6 +189,10 @@ class Label:
                 entry["finished"] = _is_complete(entry, entry["last_step"])
 
         fault_point("run.close.finishing")
+        if member and member.first_clock:
+            # The worker that this one replaces stays live until its lease
+            # expires, but will never end the run.
+            member.await_heartbeats(self._started_at)
         runs.update(self._store, end)
         self._presence.note_finish()
 

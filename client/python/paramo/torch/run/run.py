@@ -385,6 +385,8 @@ class Run(Generic[P]):
         placement.join(cleanup)
         state.timing.note_start()
         Link(state.cluster).note_barrier()
+        if tenure:
+            tenure.after_join()
         if state.model:
             pace = placement.make_pace(state.model)
             pace.between_steps = self._stop_between_steps

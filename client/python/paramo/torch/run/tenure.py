@@ -54,6 +54,13 @@ class Tenure:
         if self.label and self._is_first:
             self.label.admit()
 
+    def after_join(self) -> None:
+        """If the peers have just finished the run, this worker has created a
+        new job, in which it would wait for them. A group checks that itself."""
+        if self.label and self._is_first:
+            if not self._state.policy.saves_together:
+                self.label.check_open()
+
     def occasion(self) -> Occasion:
         if self.label:
             return Occasion.NEW if self.label.is_new() else Occasion.RESTART
