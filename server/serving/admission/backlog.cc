@@ -30,6 +30,10 @@ Backlog::Backlog(const Clock& clock)
 
 absl::Status Backlog::CheckRoom(const rpc::Preview& call, Origin origin) {
   const MutexLock lock(mu_);
+  if (IsShedding(call.now)) {
+    pause_ns_ = std::max(pause_ns_, ToNanoseconds(call.now - arrived_at_));
+  }
+  arrived_at_ = std::max(arrived_at_, call.now);
   if (HasRoom(call, origin)) return absl::OkStatus();
   refused_at_ = call.now;
   return refusal_;
@@ -50,11 +54,11 @@ bool Backlog::HasRoom(const rpc::Preview& call, Origin origin) const {
     return false;
   }
   const auto jobs = static_cast<double>(ahead);
-  if (is_peer || !IsShedding(call.now)) {
-    return jobs * interval_ns_ <= timeout_ns / 2;
-  }
-  const double interval_ns = std::max(interval_ns_, busy_ns_ / busy_jobs_);
-  return jobs * interval_ns <= timeout_ns / 32;
+  const double pace_ns = busy_ns_ / busy_jobs_;
+  const double wait_ns = jobs * std::max(interval_ns_, pace_ns);
+  if (is_peer || !IsShedding(call.now)) return wait_ns <= timeout_ns / 2;
+  return wait_ns <= timeout_ns / 32 ||
+         jobs * pace_ns < std::min(pause_ns_, timeout_ns / 4);
 }
 
 void Backlog::Push(absl::Duration timeout, Origin origin, size_t bytes,
@@ -107,6 +111,7 @@ Backlog::Entry Backlog::Pop(absl::Duration now) {
   }
   busy_ns_ += interval_ns;
   ++busy_jobs_;
+  pause_ns_ = std::max(pause_ns_ - busy_ns_ / busy_jobs_, 0.0);
   moved_at_ = now;
   return entry;
 }

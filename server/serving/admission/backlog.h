@@ -64,7 +64,11 @@ class Backlog {
   // A longer average. It includes the pauses of a processor limit, between
   // which thousands of small lookups can run.
   double busy_ns_ ABSL_GUARDED_BY(mu_) = 0;
-  double busy_jobs_ ABSL_GUARDED_BY(mu_) = 1;
+  double busy_jobs_ ABSL_GUARDED_BY(mu_) = 128;  // dampens an early stall
+  // After a pause, the requests of that whole time arrive at once. The backlog
+  // then accepts as much work, or it would run empty. Each job uses up a part.
+  double pause_ns_ ABSL_GUARDED_BY(mu_) = 0;
+  absl::Duration arrived_at_ ABSL_GUARDED_BY(mu_);
   absl::Duration refused_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };
 

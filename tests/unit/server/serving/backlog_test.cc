@@ -17,7 +17,7 @@ class BacklogTest : public testing::Test {
 
   bool Offer(absl::Duration timeout, Origin origin = Origin::kClient,
              size_t bytes = 800) {
-    const rpc::Preview call = {clock_.Now(), timeout, reply_delay_, ""};
+    const rpc::Preview call = {clock_.Now(), timeout, reply_delay_};
     if (!backlog_.CheckRoom(call, origin).ok()) return false;
     backlog_.Push(timeout, origin, bytes,
                   [=, this](const absl::Status& refusal) {
@@ -83,6 +83,37 @@ TEST_F(BacklogTest, CountsThePausesOfAProcessorLimit) {
   Drain();
   // A 32nd of a second's work, at 5,000 lookups a second.
   EXPECT_NEAR(latencies_.size(), 156, 25);
+}
+
+TEST_F(BacklogTest, AcceptsTheWorkOfAPauseOnce) {
+  const auto fill = [&] {
+    int count = 0;
+    while (Offer(absl::Seconds(1))) ++count;
+    return count;
+  };
+  Overload(absl::Seconds(2), absl::Seconds(1));
+  clock_.Advance(absl::Milliseconds(1));
+  Drain();  // takes 31 ms
+  clock_.Advance(absl::Milliseconds(68));
+  EXPECT_NEAR(fill(), 1000, 20);
+  Overload(absl::Milliseconds(200), absl::Seconds(1));
+  EXPECT_LT(latencies_.back(), absl::Milliseconds(35));
+  Drain();
+  clock_.Advance(absl::Milliseconds(400));
+  EXPECT_NEAR(fill(), 2500, 50);  // a quarter of the deadline
+}
+
+TEST_F(BacklogTest, RefusesABurstThatAProcessorLimitWouldMakeLate) {
+  for (int period = 0; period < 20; ++period) {
+    for (int i = 0; i < 1000; ++i) Offer(absl::InfiniteDuration());
+    clock_.Advance(absl::Milliseconds(300));
+    Drain();
+  }
+  int count = 0;
+  while (Offer(absl::Seconds(1))) ++count;
+  // Half a second's work is 1,250 lookups, and 5,000 without the pauses.
+  EXPECT_GE(count, 1250);
+  EXPECT_LT(count, 2500);
 }
 
 TEST_F(BacklogTest, StaysBelowTheCallLimitOfOneConnection) {
