@@ -60,9 +60,9 @@ class Gauge {
 // a unit small enough to be whole (nanoseconds, bytes, rows). Threads: any.
 class Histogram {
  public:
-  void Record(uint64_t value) {
-    buckets_[BucketOf(value)].fetch_add(1, std::memory_order_relaxed);
-    sum_.Add(value);
+  void Record(uint64_t value, uint64_t times = 1) {
+    buckets_[BucketOf(value)].fetch_add(times, std::memory_order_relaxed);
+    sum_.Add(value * times);
   }
 
   uint64_t Count() const;

@@ -8,47 +8,13 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/rpc/grpc_format.h"
 
 namespace paramo::rpc {
 namespace {
 
-// Enough to refuse all calls that a client may have in flight. Further refusals
-// go through nghttp2, whose queue the session limits.
-constexpr size_t kOutputBytesMax = size_t{1} << 20;
-constexpr size_t kKeptBytesMax = size_t{64} << 10;
-constexpr uint32_t kWindowUpdateBytes = 1 << 20;
 constexpr size_t kPriorityBytes = 5;
-// Entries of HPACK's static table (RFC 7541, appendix A).
+// An entry of HPACK's static table (RFC 7541, appendix A).
 constexpr char kMethodPost = '\x83';
-constexpr char kStatus200 = '\x88';
-
-uint32_t LoadBigEndian(const char* bytes) {
-  uint32_t value = 0;
-  for (int i = 0; i < 4; ++i) value = value << 8 | uint8_t(bytes[i]);
-  return value;
-}
-
-void StoreBigEndian(uint32_t value, char* bytes) {
-  for (int i = 3; i >= 0; --i, value >>= 8) bytes[i] = static_cast<char>(value);
-}
-
-// A literal without indexing leaves HPACK's table to nghttp2.
-void AppendField(absl::string_view name, absl::string_view value,
-                 std::string& block) {
-  block += '\0';
-  for (const absl::string_view text : {name, value}) {
-    size_t size = text.size();
-    if (size >= 0x7f) {
-      block += '\x7f';
-      for (size -= 0x7f; size >= 0x80; size >>= 7) {
-        block += static_cast<char>(size | 0x80);
-      }
-    }
-    block += static_cast<char>(size);
-    absl::StrAppend(&block, text);
-  }
-}
 
 // Leaves the compressed headers. Returns false if the payload is too short.
 bool RemovePaddingAndPriority(uint8_t flags, absl::string_view& payload) {
@@ -69,23 +35,12 @@ absl::Status MalformedHeaders() {
 
 }  // namespace
 
-Gate::Frame Gate::Frame::Parse(absl::string_view header) {
-  return {LoadBigEndian(header.data()) >> 8, static_cast<uint8_t>(header[3]),
-          static_cast<uint8_t>(header[4]),
-          LoadBigEndian(&header[5]) & INT32_MAX};
-}
-
-void Gate::Frame::Write(char* header) const {
-  StoreBigEndian(size << 8 | type, header);
-  header[4] = static_cast<char>(flags);
-  StoreBigEndian(stream, header + 5);
-}
-
 absl::Status Gate::Receive(absl::string_view bytes, const Receiver& receiver) {
   while (!bytes.empty()) {
     if (use_ == Use::kReadHeaders) {
       PARAMO_RETURN_IF_ERROR(ReadHeaders(bytes, receiver));
     } else if (bytes_left_ == 0) {
+      if (TakeCredit(bytes)) continue;
       PARAMO_RETURN_IF_ERROR(BeginFrame(bytes, receiver));
     } else {
       const absl::string_view part = bytes.substr(0, bytes_left_);
@@ -94,13 +49,32 @@ absl::Status Gate::Receive(absl::string_view bytes, const Receiver& receiver) {
       if (use_ == Use::kPass) PARAMO_RETURN_IF_ERROR(receiver.pass(part));
     }
   }
-  return absl::OkStatus();
+  return PassCredit(receiver);
 }
 
-void Gate::Produce(std::string& output) {
-  output += output_;
-  output_.clear();
-  if (output_.capacity() > kKeptBytesMax) output_.shrink_to_fit();
+// gRPC's C++ client may enlarge the connection's window with every call. Such
+// frames are added up, except invalid ones, which nghttp2 must report.
+bool Gate::TakeCredit(absl::string_view& bytes) {
+  if (bytes.size() < sizeof(WindowUpdate) || !is_part_whole_ ||
+      expects_continuation_) {
+    return false;
+  }
+  const Frame frame = Frame::Parse(bytes);
+  if (frame.type != NGHTTP2_WINDOW_UPDATE || frame.stream != 0 ||
+      frame.size != sizeof credit_) {
+    return false;
+  }
+  const uint32_t credit = LoadBigEndian(&bytes[kFrameHeaderBytes]);
+  if (credit == 0 || credit > INT32_MAX - credit_) return false;
+  credit_ += credit;
+  bytes.remove_prefix(sizeof(WindowUpdate));
+  return true;
+}
+
+absl::Status Gate::PassCredit(const Receiver& receiver) {
+  if (credit_ == 0) return absl::OkStatus();
+  const WindowUpdate update = MakeWindowUpdate(std::exchange(credit_, 0));
+  return receiver.pass({update.data(), update.size()});
 }
 
 absl::Status Gate::BeginFrame(absl::string_view& bytes,
@@ -122,6 +96,8 @@ absl::Status Gate::BeginFrame(absl::string_view& bytes,
     return ReadHeaders(bytes, receiver);
   }
   bytes_left_ = frame_.size;
+  // Otherwise the credit would have to wait for the rest of this frame.
+  if (frame_.size > bytes.size()) PARAMO_RETURN_IF_ERROR(PassCredit(receiver));
   // The client may not have the refusal yet. To nghttp2, a frame for a stream
   // beyond its last one is an error.
   const bool is_removed =
@@ -158,13 +134,9 @@ absl::Status Gate::Screen(absl::string_view& bytes, const Receiver& receiver) {
   absl::string_view request;
   if (stream > last_stream_ && stream % 2 == 1) {
     last_stream_ = stream;
-    if (ends == 0 && output_.size() < kOutputBytesMax) {
-      request = TakeRequest(rest);
-    }
+    if (ends == 0) request = TakeRequest(rest);
   }
-  const absl::Status verdict = receiver.screen(reader_.headers(), request);
-  if (!verdict.ok()) {
-    Refuse(verdict, request.size());
+  if (receiver.screen(stream, reader_.headers(), request)) {
     bytes = rest;
     return absl::OkStatus();
   }
@@ -207,28 +179,6 @@ bool Gate::Collect(absl::string_view& bytes, size_t size,
   if (whole.size() < size) whole = part_.append(whole.data(), whole.size());
   is_part_whole_ = whole.size() == size;
   return is_part_whole_;
-}
-
-void Gate::Refuse(const absl::Status& status, size_t request_bytes) {
-  std::string& frame = refusal_frame_;
-  if (status != last_refusal_) {
-    last_refusal_ = status;
-    frame = std::string(kFrameHeaderBytes, '\0') + kStatus200;
-    AppendField("content-type", "application/grpc", frame);
-    AppendField("grpc-status", std::to_string(status.raw_code()), frame);
-    AppendField("grpc-message", EncodeStatusText(status.message()), frame);
-  }
-  const auto size = static_cast<uint32_t>(frame.size() - kFrameHeaderBytes);
-  const uint8_t flags = NGHTTP2_FLAG_END_HEADERS | NGHTTP2_FLAG_END_STREAM;
-  Frame{size, NGHTTP2_HEADERS, flags, opening_.stream}.Write(frame.data());
-  output_ += frame;
-
-  removed_bytes_ += request_bytes;
-  if (removed_bytes_ < kWindowUpdateBytes) return;
-  std::array<char, kFrameHeaderBytes + 4> update;
-  Frame{4, NGHTTP2_WINDOW_UPDATE}.Write(update.data());
-  StoreBigEndian(std::exchange(removed_bytes_, 0), &update[kFrameHeaderBytes]);
-  output_.append(update.data(), update.size());
 }
 
 }  // namespace paramo::rpc

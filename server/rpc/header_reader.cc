@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "common/base/check.h"
+#include "server/rpc/frame.h"
 #include "server/rpc/grpc_format.h"
 
 namespace paramo::rpc {
@@ -15,9 +16,6 @@ constexpr size_t kValueBytesMax = 256;  // longer than any method's path
 absl::string_view AsText(const uint8_t* bytes, size_t size) {
   return {reinterpret_cast<const char*>(bytes), std::min(size, kValueBytesMax)};
 }
-
-// Such a field only names an entry of HPACK's table, and changes nothing.
-bool IsIndex(unsigned char byte) { return byte > 0x80 && byte < 0xff; }
 
 }  // namespace
 
@@ -47,7 +45,7 @@ bool HeaderReader::Read(absl::string_view block) {
     if (name == "grpc-timeout") headers_.timeout = ParseTimeout(value);
   }
   nghttp2_hd_inflate_end_headers(inflater_);
-  if (std::ranges::all_of(block, IsIndex)) {
+  if (HasOnlyIndexes(block)) {
     repeatable_.assign(block.data(), block.size());
   }
   return true;

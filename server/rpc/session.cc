@@ -24,7 +24,6 @@ constexpr size_t kQueuedFramesMax = 16 * kCallsPerConnectionMax;
 constexpr size_t kQueuedMessagesMax = 256;
 // A stalled client must not take the room for the replies of the others.
 constexpr size_t kUnsentBytesMin = size_t{1} << 20;
-constexpr absl::Duration kSlowLinkDelay = absl::Milliseconds(20);
 
 absl::string_view AsText(const uint8_t* bytes, size_t size) {
   return {reinterpret_cast<const char*>(bytes), size};
@@ -117,14 +116,13 @@ struct Session::Callbacks {
                (frame->hd.flags & NGHTTP2_FLAG_ACK) != 0) {
       self.RefuseNewCalls();
     } else if (frame->hd.type == NGHTTP2_SETTINGS) {
-      self.has_sent_headers_ = false;
+      self.refusals_.Forget();  // They may resize HPACK's table.
     }
     return 0;
   }
 
   static int FrameSent(nghttp2_session* http, const nghttp2_frame* frame,
                        void* user) {
-    if (frame->hd.type == NGHTTP2_HEADERS) Of(user).has_sent_headers_ = true;
     if (frame->hd.type == NGHTTP2_GOAWAY &&
         !std::exchange(Of(user).is_leaving_, true)) {
       // The reply to this ping follows the client's last call. An earlier ping
@@ -195,10 +193,10 @@ struct Session::Callbacks {
 };
 
 Session::Session(const Options& options, std::shared_ptr<const Caller> caller,
-                 Authorize authorize)
+                 Admitter::Authorize authorize)
     : options_(options),
       caller_(std::move(caller)),
-      authorize_(std::move(authorize)),
+      admitter_(std::move(authorize)),
       http_(Callbacks::Create(*this)) {
   const auto settings = std::to_array<nghttp2_settings_entry>(
       {{NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, kCallsPerConnectionMax},
@@ -217,16 +215,16 @@ Session::~Session() {
 
 absl::Status Session::Receive(absl::string_view bytes,
                               absl::Duration reply_delay) {
-  reply_delay_ = reply_delay;
-  received_at_ = options_.clock.Now();
-  authorized_ = nullptr;
   const auto screen = std::bind_front(&Session::Screen, this);
   const auto pass = [this](absl::string_view part) {
     const ssize_t result = nghttp2_session_mem_recv(
         http_, reinterpret_cast<const uint8_t*>(part.data()), part.size());
     return result < 0 ? ProtocolError(result) : absl::OkStatus();
   };
-  PARAMO_RETURN_IF_ERROR(gate_.Receive(bytes, {screen, pass}));
+  admitter_.BeginBatch(options_.clock.Now(), reply_delay);
+  const absl::Status received = gate_.Receive(bytes, {screen, pass});
+  admitter_.EndBatch();
+  PARAMO_RETURN_IF_ERROR(received);
   if (nghttp2_session_get_outbound_queue_size(http_) > kQueuedFramesMax) {
     return ProtocolError(NGHTTP2_ERR_FLOODED);
   }
@@ -247,13 +245,16 @@ void Session::Deliver(Reply reply) {
 absl::Status Session::Produce(std::string& output, size_t bytes_max) {
   output_ = &output;
   output_bytes_max_ = bytes_max;
-  if (output.size() < bytes_max) gate_.Produce(output);
+  if (output.size() < bytes_max) refusals_.Produce(output);
   while (output.size() < bytes_max) {
     const uint8_t* frame = nullptr;
     const ssize_t size = nghttp2_session_mem_send(http_, &frame);
     if (size < 0) return ProtocolError(size);
     if (size == 0) break;
     output.append(reinterpret_cast<const char*>(frame), size);
+    refusals_.Observe(
+        AsText(frame, size),
+        nghttp2_session_get_hd_deflate_dynamic_table_size(http_) != 0);
   }
   return absl::OkStatus();
 }
@@ -281,34 +282,28 @@ Session::Stream* Session::Find(int32_t id) {
   return static_cast<Stream*>(nghttp2_session_get_stream_user_data(http_, id));
 }
 
-absl::Status Session::Screen(const Headers& headers,
-                             absl::string_view request) {
+bool Session::Screen(uint32_t id, const Headers& headers,
+                     absl::string_view request) {
   if (head_.method == nullptr || head_.method->first != headers.path) {
     const auto found = options_.methods.find(headers.path);
     head_.method = found == options_.methods.end() ? nullptr : &*found;
   }
-  head_.deadline = received_at_ + headers.timeout;
-  // nghttp2 compresses its refusals, which is better on a slow link.
-  head_.is_screened = !request.empty() && has_sent_headers_ && !is_leaving_ &&
-                      reply_delay_ < kSlowLinkDelay && head_.method != nullptr;
-  if (!head_.is_screened) return absl::OkStatus();
-  PARAMO_RETURN_IF_ERROR(CheckAccess(*head_.method));
-  return CheckRoom(head_.method->second, headers.timeout, request);
-}
-
-absl::Status Session::CheckAccess(const Methods::value_type& method) {
-  if (!authorize_ || &method == authorized_) return absl::OkStatus();
-  PARAMO_RETURN_IF_ERROR(authorize_(method.first));
-  authorized_ = &method;
-  return absl::OkStatus();
-}
-
-absl::Status Session::CheckRoom(const Method& method, absl::Duration timeout,
-                                absl::string_view bytes) const {
-  if (!method.admit) return absl::OkStatus();
-  return method.admit({received_at_, timeout, reply_delay_,
-                       absl::ClippedSubstr(bytes, sizeof(MessagePrefix)),
-                       PeekLength(bytes)});
+  head_.is_screened =
+      !request.empty() && !is_leaving_ && head_.method != nullptr;
+  if (head_.is_screened) {
+    const absl::Status& access = admitter_.CheckAccess(*head_.method);
+    const absl::Status& verdict =
+        access.ok() ? admitter_.CheckRoom(head_.method->second, headers.timeout,
+                                          request)
+                    : access;
+    if (!verdict.ok() && refusals_.Write(id, verdict)) {
+      refusals_.ReturnWindow(request.size());
+      return true;
+    }
+    head_.verdict = verdict;
+  }
+  head_.deadline = admitter_.now() + headers.timeout;
+  return false;
 }
 
 void Session::Open(Stream& stream) {
@@ -316,17 +311,19 @@ void Session::Open(Stream& stream) {
     return Finish(stream, absl::UnimplementedError(
                               "a serving process has no such method"));
   }
-  const absl::Status allowed = CheckAccess(*stream.method);
-  if (!allowed.ok()) return Finish(stream, allowed);
+  if (!stream.is_screened) {
+    stream.verdict = admitter_.CheckAccess(*stream.method);
+  }
+  if (!stream.verdict.ok()) return Finish(stream, stream.verdict);
   stream.is_allowed = true;
 }
 
 void Session::Read(Stream& stream, absl::string_view bytes) {
   if (!stream.WantsInput()) return;
   const Method& method = stream.method->second;
-  const absl::Duration timeout = stream.deadline - received_at_;
+  const absl::Duration timeout = stream.deadline - admitter_.now();
   if (!std::exchange(stream.is_screened, true)) {
-    const absl::Status admitted = CheckRoom(method, timeout, bytes);
+    const absl::Status& admitted = admitter_.CheckRoom(method, timeout, bytes);
     if (!admitted.ok()) return Finish(stream, admitted);
   }
   while (stream.WantsInput() && !bytes.empty()) {

@@ -4,17 +4,17 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <list>
 #include <memory>
 #include <string>
 
-#include "absl/container/flat_hash_map.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
+#include "server/rpc/admitter.h"
 #include "server/rpc/call.h"
 #include "server/rpc/gate.h"
+#include "server/rpc/refusal_writer.h"
 
 struct nghttp2_session;
 
@@ -22,31 +22,6 @@ namespace paramo::rpc {
 
 // A client keeps further calls to itself until earlier ones end.
 inline constexpr uint32_t kCallsPerConnectionMax = 4096;
-
-// What is known of a call when its request begins to arrive.
-struct Preview {
-  absl::Duration now;
-  absl::Duration timeout;
-  // How long the connection's replies currently wait for the network.
-  absl::Duration reply_delay;
-  absl::string_view first_bytes;  // of the request; possibly none
-  size_t request_bytes = 0;       // 0 if not yet known
-};
-// An error refuses the call, whose request is then discarded without a copy.
-using Admit = std::function<absl::Status(const Preview& preview)>;
-
-// Has `handler` or `answer`. The functions run on an event loop, and must not
-// block.
-struct Method {
-  Admit admit = nullptr;
-  // Gets the first message of a call.
-  decltype(SideMethod::handler) handler = nullptr;
-  // Returns the reply to each message, until the client ends the call.
-  std::function<std::string(const std::string& request)> answer = nullptr;
-};
-
-// By path, such as "/paramo.v1.Serving/Lookup".
-using Methods = absl::flat_hash_map<std::string, Method>;
 
 // Destroying a session ends its calls. Threads: one.
 class Session {
@@ -62,11 +37,10 @@ class Session {
     Budget& unsent_replies;
     Counter& dropped_replies;
   };
-  using Authorize = std::function<absl::Status(absl::string_view path)>;
 
   // `authorize` may be null.
   Session(const Options& options, std::shared_ptr<const Caller> caller,
-          Authorize authorize);
+          Admitter::Authorize authorize);
   ~Session();
   Session(const Session&) = delete;
   Session& operator=(const Session&) = delete;
@@ -96,15 +70,13 @@ class Session {
     const Methods::value_type* method = nullptr;
     absl::Duration deadline;
     bool is_screened = false;  // The method has admitted or refused the call.
+    absl::Status verdict;
   };
   struct Stream;
   struct Callbacks;
 
   Stream* Find(int32_t id);
-  absl::Status Screen(const Headers& headers, absl::string_view request);
-  absl::Status CheckAccess(const Methods::value_type& method);
-  absl::Status CheckRoom(const Method& method, absl::Duration timeout,
-                         absl::string_view bytes) const;
+  bool Screen(uint32_t id, const Headers& headers, absl::string_view request);
   void Open(Stream& stream);
   void Read(Stream& stream, absl::string_view bytes);
   void EndInput(Stream& stream);
@@ -116,21 +88,15 @@ class Session {
 
   const Options options_;
   const std::shared_ptr<const Caller> caller_;
-  const Authorize authorize_;
+  Admitter admitter_;
   Gate gate_;
+  RefusalWriter refusals_;
   Head head_;  // of the HEADERS frame that the gate passes next
   nghttp2_session* http_ = nullptr;
   std::list<Stream> streams_;  // nghttp2 finds them by their ids
   bool has_greeted_ = false;
   bool is_leaving_ = false;
-  // Since the client's last SETTINGS. The first headers after those must come
-  // from nghttp2, because they announce any new size of HPACK's table.
-  bool has_sent_headers_ = false;
 
-  // Valid during one Receive.
-  absl::Duration received_at_;
-  absl::Duration reply_delay_;
-  const Methods::value_type* authorized_ = nullptr;
   // Valid during one Produce.
   std::string* output_ = nullptr;
   size_t output_bytes_max_ = 0;

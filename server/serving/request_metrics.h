@@ -32,6 +32,8 @@ class RequestMetrics {
   void RecordRequest(absl::Duration time, const absl::Status& status);
   // Only for the requests of clients, so that a failure counts once.
   void RecordResponse(Outcome outcome);
+  // Does both, for requests of clients that were refused on arrival.
+  void RecordRefusals(size_t count);
 
  private:
   static constexpr std::array kOutcomeNames = {

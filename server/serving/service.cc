@@ -28,7 +28,7 @@ constexpr size_t kLaneThreadsMax = 4096;
 constexpr size_t kBacklogRequestBytesMax = size_t{64} << 10;
 // A short lookup has at most 8 KiB of keys. If the WorkQueue is full, a request
 // above this size is refused before it is parsed.
-constexpr size_t kLongLookupBytes = size_t{12} << 10;
+constexpr size_t kLongLookupBytes = size_t{8} << 10;
 constexpr absl::string_view kStillLoading = " is still loading";
 
 // The deadline of a call, and whether its caller has gone. Threads: any.
@@ -146,17 +146,17 @@ bool ParseOrRefuse(SideCall& call, const std::string& bytes, Request& request) {
 }
 
 // Parses only the target. A peer writes it first, in fewer than 128 bytes.
-WorkQueue::Origin PeekOrigin(absl::string_view lookup) {
+bool IsFromPeer(absl::string_view lookup) {
   constexpr char kTargetTag = v1::LookupRequest::kTargetFieldNumber << 3 | 2;
-  if (lookup.size() < 2 || lookup[0] != kTargetTag) {
-    return WorkQueue::Origin::kClient;
-  }
+  if (lookup.size() < 2 || lookup[0] != kTargetTag) return false;
   const auto field = lookup.substr(2, lookup[1] & 0x7f);
   v1::ServingTarget target;
   return target.ParseFromArray(field.data(), field.size()) &&
-                 target.shard_count() != 0
-             ? WorkQueue::Origin::kPeer
-             : WorkQueue::Origin::kClient;
+         target.shard_count() != 0;
+}
+
+WorkQueue::Origin OriginOf(bool is_from_peer) {
+  return is_from_peer ? WorkQueue::Origin::kPeer : WorkQueue::Origin::kClient;
 }
 
 SideCall::Bytes Serialize(const google::protobuf::MessageLite& reply) {
@@ -207,7 +207,7 @@ class ServingService {
   }
 
   absl::Status AdmitLookup(const rpc::Preview& preview) {
-    const WorkQueue::Origin origin = PeekOrigin(preview.first_bytes);
+    const WorkQueue::Origin origin = OriginOf(preview.has_priority);
     absl::Status room = options_.backlog.CheckRoom(preview, origin);
     if (room.ok() && preview.request_bytes > kLongLookupBytes) {
       room =
@@ -218,11 +218,13 @@ class ServingService {
     return room;
   }
 
+  void CountRefusedLookups(size_t calls) { lookups_.RecordRefusals(calls); }
+
   void Lookup(Call call, std::string bytes) {
     if (bytes.size() > kBacklogRequestBytesMax) {
       return StartLookup(Track(std::move(call)), bytes);
     }
-    const WorkQueue::Origin origin = PeekOrigin(bytes);
+    const WorkQueue::Origin origin = OriginOf(IsFromPeer(bytes));
     const absl::Duration timeout = call->timeout();
     const size_t size = bytes.size();
     auto job = [this, origin, tracked = Track(std::move(call)),
@@ -457,6 +459,8 @@ rpc::Service MakeService(const ServiceOptions& options) {
       {{"DescribeVersion", {.handler = bind(&ServingService::DescribeVersion)}},
        {"Lookup",
         {.admit = bind(&ServingService::AdmitLookup),
+         .has_priority = IsFromPeer,
+         .count_refusals = bind(&ServingService::CountRefusedLookups),
          .handler = bind(&ServingService::Lookup)}},
        {"ReadRecord", {.handler = bind(&ServingService::ReadRecord)}},
        {"Retrieve", {.handler = bind(&ServingService::Retrieve)}},

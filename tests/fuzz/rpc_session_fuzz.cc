@@ -41,9 +41,9 @@ void FuzzSession(absl::string_view input) {
     return Reflect({"a.B"}, request);
   };
   methods["/echo"].admit = [](const Preview& call) {
-    return call.first_bytes.size() == 3 ? absl::AbortedError("")
-                                        : absl::OkStatus();
+    return call.request_bytes == 3 ? absl::AbortedError("") : absl::OkStatus();
   };
+  methods["/echo"].count_refusals = [](size_t n) { PARAMO_CHECK(n > 0); };
   methods["/echo"].handler = [&](const auto& call, const std::string& request) {
     open += 2;
     call->WhenOver([&] { --open; });

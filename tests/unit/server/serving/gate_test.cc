@@ -36,7 +36,7 @@ class Http2Client {
     nghttp2_session_client_new(&http, all, this);
     nghttp2_session_callbacks_del(all);
     SetTableSize(4096);
-    nghttp2_session_set_local_window_size(http, 0, 0, INT32_MAX);
+    nghttp2_session_set_local_window_size(http, 0, 0, 100000);
   }
   ~Http2Client() { nghttp2_session_del(http); }
 
@@ -109,12 +109,21 @@ class Http2Client {
 };
 
 // "/full" refuses every call. "/echo" returns the timeout and the request.
+// "/fail" returns the request as an error, which enters HPACK's table.
 class GateTest : public testing::Test {
  protected:
   GateTest() {
     methods_["/full"].admit = [this](const Preview&) {
       ++refusals_;
+      ++decisions_;
       return absl::ResourceExhaustedError(reason_);
+    };
+    methods_["/full"].count_refusals = [this](size_t n) { refusals_ += n; };
+    methods_["/full"].has_priority = [](absl::string_view request) {
+      return request == "first";
+    };
+    methods_["/fail"].handler = [](const auto& call, const auto& request) {
+      call->Finish(absl::NotFoundError(request));
     };
     methods_["/denied"].handler = [](auto, auto) { ADD_FAILURE(); };
     methods_["/echo"].handler = [](const auto& call, const auto& request) {
@@ -126,11 +135,11 @@ class GateTest : public testing::Test {
   }
 
   // Delivers the client's bytes in parts, until both sides have nothing to say.
-  void Converse(size_t part = 1 << 20, absl::Duration delay = {}) {
+  void Converse(size_t part = 1 << 20) {
     for (client_.Flush(); !client_.output.empty(); client_.Flush()) {
       const std::string input = std::exchange(client_.output, {});
       for (size_t at = 0; at < input.size(); at += part) {
-        ASSERT_EQ(session_.Receive(input.substr(at, part), delay),
+        ASSERT_EQ(session_.Receive(input.substr(at, part), {}),
                   absl::OkStatus());
       }
       Mailbox::Contents mail;
@@ -151,13 +160,18 @@ class GateTest : public testing::Test {
                         absl::ClippedSubstr(call.data, sizeof(MessagePrefix)));
   }
 
-  // nghttp2 would compress the reason.
-  bool HasGateRefused() const {
-    return sent_.find(reason_) != std::string::npos;
+  // nghttp2 would answer the ping first.
+  bool BypassesNghttp2(absl::string_view request) {
+    nghttp2_submit_ping(client_.http, 0, nullptr);
+    const int32_t id = client_.Call("/full", request);
+    Converse();
+    EXPECT_EQ(Outcome(id), "8" + reason_);
+    return Frame::Parse(sent_).type == NGHTTP2_HEADERS;
   }
 
   std::string reason_ = std::string(300, 'a');
-  int refusals_ = 0;
+  size_t refusals_ = 0;
+  int decisions_ = 0;
   Methods methods_;
   FakeClock clock_;
   Budget budget_{size_t{1} << 30};
@@ -176,24 +190,29 @@ class GateTest : public testing::Test {
 TEST_F(GateTest, EachCallGetsItsOwnOutcome) {
   std::mt19937 random(1);
   const auto chance = [&](unsigned in) { return random() % in == 0; };
-  for (int turn = 0; turn < 500; ++turn) {
+  for (int turn = 0; turn < 1500; ++turn) {
     SCOPED_TRACE(turn);
-    reason_.assign(1 + turn, 'a');
+    reason_.assign(1 + turn / 10, 'a');
     std::map<int32_t, std::string> expected;
-    int refused = refusals_;
+    size_t refused = refusals_;
+    if (chance(5)) {
+      const std::string text(random() % 400, 'x');
+      expected[client_.Call("/fail", text)] = "5" + text;
+    }
     for (int i = 0; i < 12; ++i) {
-      if (chance(60)) client_.SetTableSize(chance(2) ? 0 : random() % 4096);
+      if (chance(200)) client_.SetTableSize(chance(2) ? 0 : random() % 4096);
       client_.padding = chance(8) ? random() % 200 : 0;
       const std::string request(random() % (chance(40) ? 40000 : 90), 'a' + i);
       const std::string timeout =
           absl::StrCat(chance(3) ? random() % 999 : 7, "m");
       const std::string other(chance(60) ? 20000 : 0, '~');  // two frames
-      const std::string path = chance(3)   ? "/echo"
-                               : chance(8) ? "/denied"
-                                           : "/full";
+      const std::string path = chance(3)    ? "/echo"
+                               : chance(20) ? "/denied"
+                                            : "/full";
       const int32_t id = client_.Call(path, request, timeout, other);
       refused += path == "/full" ? 1 : 0;
       if (chance(8)) nghttp2_submit_window_update(client_.http, 0, id, 5);
+      if (chance(2)) nghttp2_submit_window_update(client_.http, 0, 0, 5);
       if (chance(8)) {
         nghttp2_submit_rst_stream(client_.http, 0, id, NGHTTP2_CANCEL);
       } else if (path == "/echo") {
@@ -211,20 +230,38 @@ TEST_F(GateTest, EachCallGetsItsOwnOutcome) {
 TEST_F(GateTest, ReturnsTheWindowOfRefusedCalls) {
   const std::string request(16000, 'a');
   for (int i = 0; i < 5000; ++i) {  // more than the connection's 64 MiB
-    const int32_t id = client_.Call("/full", request);
-    Converse();
-    ASSERT_EQ(Outcome(id), "8" + reason_);
-    ASSERT_EQ(HasGateRefused(), i > 0);
+    ASSERT_EQ(BypassesNghttp2(request), i > 1);
   }
 }
 
-TEST_F(GateTest, CompressesRefusalsOnASlowLink) {
-  for (int i = 0; i < 2; ++i) {
+TEST_F(GateTest, RepeatsARefusalInThirteenBytes) {
+  for (int i = 0; i < 3; ++i) {
     const int32_t id = client_.Call("/full", "a");
-    Converse(1000, absl::Milliseconds(50));
+    Converse();
     EXPECT_EQ(Outcome(id), "8" + reason_);
   }
-  EXPECT_LT(sent_.size(), 20U);
+  EXPECT_EQ(sent_.size(), 13U);
+}
+
+TEST_F(GateTest, RepeatsARefusalToAClientWithoutATable) {
+  client_.SetTableSize(0);
+  for (int i = 0; i < 3; ++i) EXPECT_EQ(BypassesNghttp2("a"), i > 0);
+}
+
+TEST_F(GateTest, ExtendsARefusalOnlyToCallsWithNoBetterChance) {
+  const auto decides_again = [&](const char* request, const char* timeout) {
+    decisions_ = 0;
+    client_.Call("/full", "12345", "2S");
+    client_.Call("/full", request, timeout);
+    Converse();
+    return decisions_ - 1;
+  };
+  EXPECT_EQ(decides_again("abcde", "2S"), 0);
+  EXPECT_EQ(decides_again("larger", "1S"), 0);
+  EXPECT_EQ(decides_again("less", "2S"), 1);
+  EXPECT_EQ(decides_again("abcde", "3S"), 1);
+  EXPECT_EQ(decides_again("first", "2S"), 1);
+  EXPECT_EQ(refusals_, 10U);
 }
 
 TEST_F(GateTest, RefusesOversizedHeadersBeforeTheyArrive) {
