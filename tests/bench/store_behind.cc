@@ -24,7 +24,8 @@ struct Progress {
   double unstored = 0;
 };
 
-absl::StatusOr<Sample> TimeStoring(BenchCluster& cluster) {
+absl::StatusOr<Sample> TimeStoring(BenchCluster& cluster,
+                                   const RowsSpec& spec) {
   client::Control control({cluster.address()});
   PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(kAnswerWithin));
   const auto cpu = CpuOfAll(cluster.pids());
@@ -40,7 +41,11 @@ absl::StatusOr<Sample> TimeStoring(BenchCluster& cluster) {
     }
     return now;
   };
+  const Progress before_push = {absl::Now(), cpu(), spec.table_rows};
+  PARAMO_RETURN_IF_ERROR(PushToEveryRow(cluster, spec));
   PARAMO_ASSIGN_OR_RETURN(Progress begin, look());
+  // If the flush has already collected every row, the time includes the push.
+  if (begin.uncollected == 0) begin = before_push;
   const absl::Time deadline = begin.time + kStoredWithin;
   Progress now;
   do {
@@ -74,8 +79,7 @@ absl::StatusOr<Subject> WriteBehindCase(Lab& lab, const std::string& rule,
   PARAMO_ASSIGN_OR_RETURN(BenchCluster * cluster,
                           lab.StartStoring(flush_interval));
   auto run = [=](absl::Duration) -> absl::StatusOr<Sample> {
-    PARAMO_RETURN_IF_ERROR(PushToEveryRow(*cluster, spec));
-    PARAMO_ASSIGN_OR_RETURN(Sample sample, TimeStoring(*cluster));
+    PARAMO_ASSIGN_OR_RETURN(Sample sample, TimeStoring(*cluster, spec));
     sample.bytes = sample.rows * static_cast<double>(row_bytes);
     return sample;
   };
