@@ -18,7 +18,7 @@ class Admitter {
   // `authorize` may be null.
   explicit Admitter(Authorize authorize) : authorize_(std::move(authorize)) {}
 
-  // The checks belong between these two.
+  // A batch is one read from the socket. Every check must be inside a batch.
   void BeginBatch(absl::Duration now, absl::Duration reply_delay);
   void EndBatch();
 

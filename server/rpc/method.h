@@ -28,9 +28,9 @@ struct Method {
   Admit admit = nullptr;
   // Gets the first bytes of a request, possibly none.
   bool (*has_priority)(absl::string_view first_bytes) = nullptr;
-  // If this is set, a refusal extends to the following calls of its batch,
-  // unless they have priority, more time or a smaller request. This gets their
-  // number.
+  // If this is set, a refusal also applies to later calls of the same read,
+  // unless they have priority, more time or a smaller request. `admit` does not
+  // see those calls, so this function receives their number.
   std::function<void(size_t calls)> count_refusals = nullptr;
   // Gets the first message of a call.
   decltype(SideMethod::handler) handler = nullptr;

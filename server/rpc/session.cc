@@ -116,7 +116,7 @@ struct Session::Callbacks {
                (frame->hd.flags & NGHTTP2_FLAG_ACK) != 0) {
       self.RefuseNewCalls();
     } else if (frame->hd.type == NGHTTP2_SETTINGS) {
-      self.refusals_.Forget();  // They may resize HPACK's table.
+      self.refusals_.Forget();  // SETTINGS may resize HPACK's table.
     }
     return 0;
   }

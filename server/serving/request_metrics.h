@@ -32,7 +32,7 @@ class RequestMetrics {
   void RecordRequest(absl::Duration time, const absl::Status& status);
   // Only for the requests of clients, so that a failure counts once.
   void RecordResponse(Outcome outcome);
-  // Does both, for requests of clients that were refused on arrival.
+  // Records both the request and the response of clients' refused calls.
   void RecordRefusals(size_t count);
 
  private:
