@@ -70,7 +70,9 @@ void EventLoop::Run() {
       next_tick = now + absl::Milliseconds(kTickMs);
     }
     WriteReplies();
-    if (is_stopping && (clients_.empty() || now >= stop_at_)) break;
+    // The work may be for a client of another loop.
+    const bool is_done = clients_.empty() && !HasMoreWork(next);
+    if (is_stopping && (is_done || now >= stop_at_)) break;
   }
   mailbox_->Close();
   clients_.clear();

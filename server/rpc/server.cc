@@ -57,16 +57,17 @@ absl::Status Server::StartLoops(const Options& options) {
       .access = access_.get(),
       .age_max = options.connection_age_max};
   // A loop with more work wakes another, so one connection can use them all.
-  const auto share_work = [this, work = options.work] {
-    const Next next = work();
-    if (!HasMoreWork(next)) return next;
+  const auto share_work = [this, work = options.service.work](size_t number) {
+    const auto [next, has_work_to_share] = work(number);
+    if (!has_work_to_share) return next;
     for (const auto& loop : loops_) {
       if (loop->mailbox().WakeIfIdle()) break;
     }
     return next;
   };
   for (size_t i = 0; i < options.threads; ++i) {
-    loops_.push_back(std::make_unique<EventLoop>(settings, share_work));
+    loops_.push_back(
+        std::make_unique<EventLoop>(settings, std::bind_front(share_work, i)));
   }
   for (const auto& loop : loops_) PARAMO_RETURN_IF_ERROR(loop->Start());
   return absl::OkStatus();

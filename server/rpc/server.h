@@ -17,9 +17,18 @@
 
 namespace paramo::rpc {
 
+// The result of a slice of work.
+struct Slice {
+  Next next;
+  bool has_work_to_share = false;
+};
+
 struct Service {
   std::string name;                                  // with its package
   absl::flat_hash_map<std::string, Method> methods;  // by name
+  // Does a short slice of the work that handlers have queued. All loops call it
+  // at the same time, each with its number, counted from 0.
+  std::function<Slice(size_t loop)> work;
 };
 
 // Offers one service, with grpc.health.v1 and reflection. Calls may outlive the
@@ -30,9 +39,6 @@ class Server {
     Address listen;  // Port 0 selects a free one.
     size_t threads;
     Service service;
-    // Does a short slice of the work that handlers have queued.
-    // All loops call it, at the same time.
-    std::function<Next()> work;
     size_t request_bytes_max;
     // Limits all incomplete requests, and separately all unsent replies.
     size_t buffer_bytes_max;

@@ -2,7 +2,7 @@ paramo_library(server/serving
   SOURCES disk_layer.cc layer_cache.cc layered_table.cc loaded_version.cc memory_layer.cc
     scratch_store.cc version_loader.cc version_pool.cc
     follower.cc peers.cc replica.cc requests.cc service.cc model_records.cc
-    indexer.cc search_meter.cc
+    indexer.cc search_meter.cc lookup.cc admission/step_queue.cc
     admission/backlog.cc layer_reader.cc peer_watch.cc request_metrics.cc admission/work_queue.cc
   ALONE model_records.cc
   DEPS paramo::common_codec paramo::common_ranking paramo::common_serving paramo::common_versions

@@ -44,18 +44,22 @@ GroupMember MemberOf(const ReplicaOptions& options, const std::string& url) {
           .number = options.replica};
 }
 
-// Each waiting request has a thread. A full queue must fit in its budget, even
-// with twice as many forwarded requests.
+// A full queue must fit in its budget, even with twice as many forwarded
+// requests.
 WorkQueue::Options QueueOptions(const char* work, size_t running_max,
-                                size_t budget_bytes,
-                                std::function<size_t()> wanted = nullptr) {
+                                size_t budget_bytes) {
   const size_t requests_max = budget_bytes / kRequestBytesMin;
   const size_t running = std::clamp<size_t>(requests_max / 2, 1, running_max);
   return {
       .work = work,
       .running_max = running,
-      .waiting_max = std::min<size_t>((requests_max - running) * 2 / 5, 1024),
-      .running_wanted = std::move(wanted)};
+      .waiting_max = std::min<size_t>((requests_max - running) * 2 / 5, 1024)};
+}
+
+WorkQueue::Options LoopQueueOptions(size_t loops, size_t budget_bytes) {
+  WorkQueue::Options options = QueueOptions("lookups", loops, budget_bytes);
+  options.running_max = loops;  // even in a small budget; see StepQueue
+  return options;
 }
 
 }  // namespace
@@ -68,16 +72,10 @@ struct Replica::Parts {
         member(MemberOf(options, registry.store().url())),
         budgets{.lookup_bytes = options.request_bytes_max / 3,
                 .search_bytes = options.request_bytes_max / 6},
-        // More lookups than processors would starve the event loops, so they
-        // run only if they may wait for the disk.
-        lookup_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
-                                  budgets.lookup_bytes,
-                                  [this, cpus = size_t{options.cpus}] {
-                                    return loader.cache().disk_bytes() == 0
-                                               ? cpus
-                                               : SIZE_MAX;
-                                  }),
-                     clock),
+        loop_queue(LoopQueueOptions(options.cpus, budgets.lookup_bytes), clock),
+        disk_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
+                                budgets.lookup_bytes),
+                   clock),
         // One spare turn lets a short search pass long ones.
         search_queue(
             QueueOptions("searches", options.cpus + 1, budgets.search_bytes),
@@ -105,7 +103,8 @@ struct Replica::Parts {
                              .budgets = budgets,
                              .health = [this] { return CheckHealth(); },
                              .backlog = backlog,
-                             .lookup_queue = lookup_queue,
+                             .loop_queue = loop_queue,
+                             .disk_queue = disk_queue,
                              .search_queue = search_queue,
                              .loader = loader,
                              .pool = pool,
@@ -120,7 +119,6 @@ struct Replica::Parts {
         .listen = listen,
         .threads = options.cpus,
         .service = service,
-        .work = [this] { return backlog.RunSlice(); },
         .request_bytes_max = kRequestBytesMax + kRequestSlackBytes,
         .buffer_bytes_max =
             std::max(kBufferBytesMin, options.request_bytes_max / 4),
@@ -156,7 +154,8 @@ struct Replica::Parts {
     }
     PARAMO_RETURN_IF_ERROR(follower.problem());
     PARAMO_RETURN_IF_ERROR(backlog.CheckLoad());
-    PARAMO_RETURN_IF_ERROR(lookup_queue.CheckLoad());
+    PARAMO_RETURN_IF_ERROR(loop_queue.CheckLoad());
+    PARAMO_RETURN_IF_ERROR(disk_queue.CheckLoad());
     return search_queue.CheckLoad();
   }
 
@@ -198,7 +197,8 @@ struct Replica::Parts {
   const GroupMember member;
   const RequestBudgets budgets;
   Backlog backlog{clock};
-  WorkQueue lookup_queue;
+  WorkQueue loop_queue;
+  WorkQueue disk_queue;
   WorkQueue search_queue;
   PeerWatch peer_watch;
   Peers peers;

@@ -2,9 +2,7 @@
 
 #include <algorithm>
 #include <atomic>
-#include <cstring>
 #include <future>
-#include <map>
 #include <numeric>
 #include <utility>
 
@@ -12,113 +10,14 @@
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/ranking/queries.h"
-#include "common/serving/limits.h"
 #include "paramo/v1/serving.pb.h"
 
 namespace paramo::serving {
 namespace {
 
-constexpr size_t kKeysPerMemoryStep = 1024;
-constexpr size_t kShortLookupBytesMax = size_t{256} << 10;
-
-bool HasRowsOnDisk(const LayeredTable& table) {
-  return std::ranges::any_of(table.levels, [](const auto& level) {
-    return level.layer->disk_bytes() != 0;
-  });
-}
-
-// A lookup gives way to other threads after this many keys. On disk it takes
-// all keys at once, so that it reads each page only once.
-size_t KeysPerStep(const LayeredTable& table) {
-  return HasRowsOnDisk(table) ? kLookupKeysMax : kKeysPerMemoryStep;
-}
-
 WorkQueue::Origin OriginOf(const RequestScope& scope) {
   return scope.is_forwarded ? WorkQueue::Origin::kPeer
                             : WorkQueue::Origin::kClient;
-}
-
-absl::Status MalformedPeerReply() {
-  return absl::DataLossError("another replica sent a reply of the wrong size");
-}
-
-// The keys of a lookup that belong to one other shard.
-class ForwardedLookup {
- public:
-  void Add(int table, const std::string& name, uint32_t index, Key key) {
-    if (origins_.empty() || origins_.back().table != table) {
-      origins_.push_back({table, {}});
-      request_.add_tables()->set_name(name);
-    }
-    origins_.back().indexes.push_back(index);
-    request_.mutable_tables()->rbegin()->add_keys(key);
-  }
-
-  ReplicaCall MakeCall(const RequestScope& scope, uint32_t shard) {
-    scope.SetForwardTarget(shard, *request_.mutable_target());
-    return {&scope.peers.OfShard(shard), &request_, &reply_};
-  }
-
-  absl::Status CopyRowsTo(v1::LookupReply& whole) const {
-    if (reply_.tables_size() != request_.tables_size()) {
-      return MalformedPeerReply();
-    }
-    for (size_t part = 0; part < origins_.size(); ++part) {
-      const std::vector<uint32_t>& indexes = origins_[part].indexes;
-      const auto& from = reply_.tables(part);
-      auto& to = *whole.mutable_tables(origins_[part].table);
-      const size_t bytes = to.dim() * sizeof(float);
-      if (from.found().size() != indexes.size() ||
-          from.values().size() != indexes.size() * bytes) {
-        return MalformedPeerReply();
-      }
-      char* const values = to.mutable_values()->data();
-      char* const found = to.mutable_found()->data();
-      for (size_t i = 0; i < indexes.size(); ++i) {
-        std::memcpy(values + indexes[i] * bytes, &from.values()[i * bytes],
-                    bytes);
-        found[indexes[i]] = from.found()[i];
-      }
-    }
-    return absl::OkStatus();
-  }
-
- private:
-  struct Origin {
-    int table;
-    std::vector<uint32_t> indexes;
-  };
-
-  std::vector<Origin> origins_;  // one per table of request_
-  v1::LookupRequest request_;
-  v1::LookupReply reply_;
-};
-
-absl::StatusOr<std::vector<const LayeredTable*>> AdmitLookup(
-    RequestScope& scope, const v1::LookupRequest& request) {
-  if (std::cmp_greater(request.tables_size(), kLookupTablesMax)) {
-    return absl::InvalidArgumentError(
-        absl::StrCat("the lookup has ", request.tables_size(),
-                     " tables; the limit is ", kLookupTablesMax));
-  }
-  std::vector<const LayeredTable*> tables;
-  size_t keys = 0;
-  size_t bytes = 0;
-  for (const auto& part : request.tables()) {
-    PARAMO_ASSIGN_OR_RETURN(tables.emplace_back(),
-                            scope.OpenTable(part.name()));
-    keys += part.keys_size();
-    bytes += part.keys_size() * sizeof(float) * tables.back()->dim;
-  }
-  if (keys > kLookupKeysMax || bytes > kLookupValueBytesMax) {
-    return absl::OutOfRangeError(
-        absl::StrCat("the lookup has ", keys, " keys and ", bytes,
-                     " bytes of values; the limits are ", kLookupKeysMax,
-                     " and ", kLookupValueBytesMax));
-  }
-  // The message, and its forwarded parts both parsed and serialized.
-  PARAMO_RETURN_IF_ERROR(scope.Reserve(3 * (bytes + keys * sizeof(Key))));
-  return tables;
 }
 
 absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
@@ -232,81 +131,8 @@ void RequestScope::SetForwardTarget(uint32_t shard,
   target.set_shard_count(peers.sharding().count);
 }
 
-absl::Status LoadOnOtherShards(const RequestScope& scope) {
-  const Sharding& sharding = scope.peers.sharding();
-  std::vector<ForwardedLookup> empty(sharding.count - 1);
-  std::vector<ReplicaCall> calls(empty.size());
-  for (size_t i = 0; i < calls.size(); ++i) {
-    calls[i] = empty[i].MakeCall(scope, i < sharding.shard ? i : i + 1);
-  }
-  return CallReplicas("Lookup", absl::MakeSpan(calls), scope.forwarding);
-}
-
-bool IsShortLookup(const LoadedVersion& version,
-                   const v1::LookupRequest& request) {
-  size_t keys = 0;
-  size_t bytes = 0;
-  for (const auto& part : request.tables()) {
-    keys += std::max(part.keys_size(), 1);
-    if (keys > kKeysPerMemoryStep) return false;
-    const auto table = version.FindTable(part.name());
-    if (!table.ok() || HasRowsOnDisk(**table)) return false;
-    bytes += part.keys_size() * sizeof(float) * (*table)->dim;
-  }
-  return bytes <= kShortLookupBytesMax;
-}
-
-absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
-                          v1::LookupReply& reply) {
-  WorkQueue::Turn turn(scope.queue);
-  if (!IsShortLookup(*scope.version, request)) {
-    PARAMO_RETURN_IF_ERROR(scope.Join(turn));
-    PARAMO_RETURN_IF_ERROR(turn.Await(scope.forwarding.cancelled));
-  }
-  PARAMO_ASSIGN_OR_RETURN(const auto tables, AdmitLookup(scope, request));
-  std::map<uint32_t, ForwardedLookup> forwarded;  // by shard
-  for (int part = 0; part < request.tables_size(); ++part) {
-    const LayeredTable& table = *tables[part];
-    const absl::Span<const Key> keys = request.tables(part).keys();
-    std::vector<uint32_t> own;
-    own.reserve(keys.size());
-    for (size_t i = 0; i < keys.size(); ++i) {
-      if (table.sharding.Owns(keys[i])) {
-        own.push_back(i);
-      } else {
-        const uint32_t shard = table.sharding.ShardOf(keys[i]);
-        forwarded[shard].Add(part, table.name, i, keys[i]);
-      }
-    }
-    auto& rows = *reply.add_tables();
-    rows.set_dim(table.dim);
-    rows.mutable_values()->resize(keys.size() * table.dim * sizeof(float));
-    rows.mutable_found()->resize(keys.size());
-    const size_t step_keys = KeysPerStep(table);
-    for (size_t first = 0; first < own.size(); first += step_keys) {
-      if (first != 0) turn.GiveWay();
-      const auto step = absl::MakeSpan(own).subspan(first, step_keys);
-      PARAMO_RETURN_IF_ERROR(table.Lookup(keys, {step.begin(), step.end()},
-                                          rows.mutable_values()->data(),
-                                          rows.mutable_found()->data()));
-    }
-  }
-  turn.End();
-  if (scope.is_forwarded && !forwarded.empty()) {
-    return absl::FailedPreconditionError(
-        "a forwarded lookup has keys of another shard");
-  }
-  std::vector<ReplicaCall> calls;
-  calls.reserve(forwarded.size());
-  for (auto& [shard, lookup] : forwarded) {
-    calls.push_back(lookup.MakeCall(scope, shard));
-  }
-  PARAMO_RETURN_IF_ERROR(
-      CallReplicas("Lookup", absl::MakeSpan(calls), scope.forwarding));
-  for (const auto& [shard, lookup] : forwarded) {
-    PARAMO_RETURN_IF_ERROR(lookup.CopyRowsTo(reply));
-  }
-  return absl::OkStatus();
+absl::Status MalformedPeerReply() {
+  return absl::DataLossError("another replica sent a reply of the wrong size");
 }
 
 absl::Status AnswerRetrieve(RequestScope& scope,

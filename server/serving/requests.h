@@ -1,5 +1,5 @@
-// Answers the requests that span shards: from this replica's rows, and from one
-// replica of each other shard, at the same version.
+// The state that all requests have, and the search over this replica's rows and
+// one replica of each other shard, at the same version.
 #pragma once
 
 #include <cstddef>
@@ -14,8 +14,6 @@
 #include "server/serving/peers.h"
 
 namespace paramo::v1 {
-class LookupReply;
-class LookupRequest;
 class RetrieveReply;
 class RetrieveRequest;
 class ServingTarget;
@@ -49,17 +47,9 @@ struct RequestScope {
   BudgetCharge charge = {};
 };
 
-// Succeeds once a replica of each other shard has loaded the request's version.
-absl::Status LoadOnOtherShards(const RequestScope& scope);
-
-// Whether the lookup reads only a few rows, all from memory. Waiting for a turn
-// or for another thread would cost about as much as such a lookup itself.
-bool IsShortLookup(const LoadedVersion& version,
-                   const v1::LookupRequest& request);
+absl::Status MalformedPeerReply();
 
 // Errors: see serving.proto
-absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
-                          v1::LookupReply& reply);
 absl::Status AnswerRetrieve(RequestScope& scope,
                             const v1::RetrieveRequest& request,
                             v1::RetrieveReply& reply);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <atomic>
 #include <memory>
+#include <optional>
 #include <type_traits>
 #include <utility>
 
@@ -13,6 +14,8 @@
 #include "common/base/worker_pool.h"
 #include "common/serving/limits.h"
 #include "paramo/v1/serving.pb.h"
+#include "server/serving/admission/step_queue.h"
+#include "server/serving/lookup.h"
 #include "server/serving/request_metrics.h"
 #include "server/serving/requests.h"
 
@@ -24,9 +27,9 @@ constexpr absl::Duration kDefaultWait = absl::Minutes(1);
 constexpr double kWaitShare = 0.95;  // of a deadline
 constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
 constexpr size_t kLaneThreadsMax = 4096;
-// A larger lookup skips the Backlog, and waits only in the WorkQueue.
+// A larger lookup skips the Backlog, and waits only in a WorkQueue.
 constexpr size_t kBacklogRequestBytesMax = size_t{64} << 10;
-// A short lookup has at most 8 KiB of keys. If the WorkQueue is full, a request
+// A short lookup has at most 8 KiB of keys. If a WorkQueue is full, a request
 // above this size is refused before it is parsed.
 constexpr size_t kLongLookupBytes = size_t{8} << 10;
 constexpr absl::string_view kStillLoading = " is still loading";
@@ -134,7 +137,18 @@ struct Exchange {
   CallLife life;
   Request request;
   RequestMetrics& metrics;
+  WorkerPool& threads;
   RequestScope scope;
+};
+
+// A lookup in the StepQueue.
+struct LongLookup {
+  explicit LongLookup(Exchange<v1::LookupRequest> received)
+      : exchange(std::move(received)) {}
+
+  Exchange<v1::LookupRequest> exchange;
+  v1::LookupReply reply;
+  SteppedLookup steps{exchange.scope, exchange.request, reply};
 };
 
 template <typename Request>
@@ -186,6 +200,10 @@ void Conclude(Exchange<Request>& exchange, absl::Status status,
   exchange.call->Finish(status, std::move(reply));
 }
 
+absl::Status CallerGone() {
+  return absl::CancelledError("the caller has gone");
+}
+
 absl::Status StillLoading(uint64_t version) {
   return absl::UnavailableError(
       absl::StrCat("version ", version, kStillLoading));
@@ -210,8 +228,9 @@ class ServingService {
     const WorkQueue::Origin origin = OriginOf(preview.has_priority);
     absl::Status room = options_.backlog.CheckRoom(preview, origin);
     if (room.ok() && preview.request_bytes > kLongLookupBytes) {
-      room =
-          options_.lookup_queue.CheckRoom(kWaitShare * preview.timeout, origin);
+      const absl::Duration time_left = kWaitShare * preview.timeout;
+      room = options_.loop_queue.CheckRoom(time_left, origin);
+      if (room.ok()) room = options_.disk_queue.CheckRoom(time_left, origin);
       if (!room.ok()) options_.backlog.NoteRefusal();
     }
     if (!room.ok()) CountRefusal(origin, absl::ZeroDuration(), room);
@@ -275,6 +294,14 @@ class ServingService {
     call->Finish(absl::OkStatus(), Serialize(reply));
   }
 
+  // Short and long lookups take turns, so that neither can starve the other.
+  rpc::Slice Work(size_t loop) {
+    const rpc::Next next = options_.backlog.RunSlice();
+    const StepQueue::Remaining steps = long_lookups_.RunStep(loop);
+    return {steps.for_this_loop ? options_.backlog.ContinueWorking() : next,
+            steps.for_other_loops || rpc::HasMoreWork(next)};
+  }
+
  private:
   struct TrackedCall {
     Call call;
@@ -301,18 +328,93 @@ class ServingService {
       if (status.ok() && !scope.is_forwarded) CountKeys(out);
       return status;
     };
-    Accept<v1::LookupRequest, v1::LookupReply>(std::move(call), bytes, answer,
+    auto exchange = Receive<v1::LookupRequest>(std::move(call), bytes,
                                                lookup_class_, lookups_);
+    if (!exchange) return;
+    RequestScope& scope = exchange->scope;
+    scope.version = options_.pool.Find(exchange->request.target().version());
+    if (scope.version != nullptr) {
+      const LookupKind kind = ClassifyLookup(*scope.version, exchange->request);
+      if (kind == LookupKind::kLong) return QueueSteps(*std::move(exchange));
+      if (kind == LookupKind::kOnDisk) {
+        const absl::Status room = scope.CheckRoom();
+        if (!room.ok()) return RefuseLookup(*exchange, room);
+      } else if (scope.is_forwarded || options_.peers.sharding().count == 1) {
+        return Respond<v1::LookupReply>(*exchange, answer);
+      }
+    }
+    RespondOnThread<v1::LookupReply>(*std::move(exchange), answer);
+  }
+
+  void RefuseLookup(Exchange<v1::LookupRequest>& exchange,
+                    const absl::Status& refusal) const {
+    options_.backlog.NoteRefusal();
+    Conclude(exchange, refusal);
+  }
+
+  void QueueSteps(Exchange<v1::LookupRequest> exchange) {
+    const absl::Status opened =
+        OpenVersion(exchange.request.target(), exchange.scope);
+    if (!opened.ok()) return Conclude(exchange, opened);
+    const auto lookup = std::make_shared<LongLookup>(std::move(exchange));
+    const RequestScope& scope = lookup->exchange.scope;
+    const absl::Status queued = long_lookups_.Push(
+        scope.forwarding.timeout, OriginOf(scope.is_forwarded),
+        std::bind_front(&ServingService::RunStep, this, lookup));
+    if (!queued.ok()) RefuseLookup(lookup->exchange, queued);
+  }
+
+  bool RunStep(const std::shared_ptr<LongLookup>& lookup, absl::Status status) {
+    if (lookup->exchange.life.IsCancelled()) status = CallerGone();
+    if (status.ok()) {
+      const absl::StatusOr<bool> has_more = lookup->steps.ReadStep();
+      if (has_more.value_or(false)) return true;
+      status = has_more.status();
+    }
+    if (!status.ok()) {
+      Conclude(lookup->exchange, status);
+    } else if (lookup->steps.needs_other_shards()) {
+      lookup->exchange.threads.Run([this, lookup] { Complete(*lookup); });
+    } else {
+      Complete(*lookup);
+    }
+    return false;
+  }
+
+  void Complete(LongLookup& lookup) {
+    RequestScope& scope = lookup.exchange.scope;
+    scope.forwarding.timeout = lookup.exchange.life.WaitLimit();
+    const absl::Status status = lookup.steps.Forward();
+    if (!status.ok()) return Conclude(lookup.exchange, status);
+    if (!scope.is_forwarded) CountKeys(lookup.reply);
+    lookup.reply.set_version(scope.version->number);
+    Conclude(lookup.exchange, status, Serialize(lookup.reply));
   }
 
   // Runs on an event loop, and must not block.
   template <typename Request, typename Reply, typename Answer>
-  void Accept(TrackedCall tracked, const std::string& bytes, Answer answer,
+  void Accept(TrackedCall call, const std::string& bytes, Answer answer,
               RequestClass& resources, RequestMetrics& metrics) {
+    auto exchange =
+        Receive<Request>(std::move(call), bytes, resources, metrics);
+    if (!exchange) return;
+    if constexpr (std::is_same_v<Request, v1::RetrieveRequest>) {
+      const absl::Status room = exchange->scope.CheckRoom();
+      if (!room.ok()) return Conclude(*exchange, room);
+    }
+    RespondOnThread<Reply>(*std::move(exchange), answer);
+  }
+
+  // Parses a request and reserves its memory, or ends the call with an error.
+  template <typename Request>
+  std::optional<Exchange<Request>> Receive(TrackedCall tracked,
+                                           const std::string& bytes,
+                                           RequestClass& resources,
+                                           RequestMetrics& metrics) {
     Call& call = tracked.call;
     const CallLife& life = tracked.life;
     Request request;
-    if (!ParseOrRefuse(*call, bytes, request)) return;
+    if (!ParseOrRefuse(*call, bytes, request)) return std::nullopt;
     const bool is_forwarded = request.target().shard_count() != 0;
     Lane& lane = is_forwarded ? resources.forwarded : resources.direct;
     RequestScope scope = {
@@ -324,45 +426,25 @@ class ServingService {
         .forwarding = {.timeout = life.WaitLimit(),
                        .repeats = !request.target().fail_fast(),
                        .cancelled = [life] { return life.IsCancelled(); }}};
-    Exchange<Request> exchange = {std::move(call), life, std::move(request),
-                                  metrics, std::move(scope)};
-    absl::Status status = exchange.scope.Reserve(bytes.size());
-    if (status.ok()) status = Triage(exchange.request, exchange.scope);
-    if (!status.ok()) return Conclude(exchange, status);
-    if (exchange.scope.version != nullptr) {
-      return Respond<Reply>(exchange, answer);
-    }
-    auto kept = std::make_shared<Exchange<Request>>(std::move(exchange));
-    lane.threads.Run([this, kept, answer] { Respond<Reply>(*kept, answer); });
+    Exchange<Request> exchange = {std::move(call),    life,
+                                  std::move(request), metrics,
+                                  lane.threads,       std::move(scope)};
+    const absl::Status reserved = exchange.scope.Reserve(bytes.size());
+    if (reserved.ok()) return exchange;
+    Conclude(exchange, reserved);
+    return std::nullopt;
   }
 
-  // Refuses a request that its queue has no room for. Sets the scope's version
-  // if the request will wait for nothing.
-  template <typename Request>
-  absl::Status Triage(const Request& request, RequestScope& scope) const {
-    if constexpr (std::is_same_v<Request, v1::LookupRequest>) {
-      VersionPtr current = options_.pool.current();
-      if (current == nullptr) return absl::OkStatus();
-      if (!IsShortLookup(*current, request)) {
-        absl::Status room = scope.CheckRoom();
-        if (!room.ok()) options_.backlog.NoteRefusal();
-        return room;
-      }
-      const uint64_t wanted = request.target().version();
-      if ((wanted == 0 || wanted == current->number) &&
-          (scope.is_forwarded || options_.peers.sharding().count == 1)) {
-        scope.version = std::move(current);
-      }
-    } else if constexpr (std::is_same_v<Request, v1::RetrieveRequest>) {
-      return scope.CheckRoom();
-    }
-    return absl::OkStatus();
+  template <typename Reply, typename Request, typename Answer>
+  void RespondOnThread(Exchange<Request> exchange, Answer answer) const {
+    auto kept = std::make_shared<Exchange<Request>>(std::move(exchange));
+    kept->threads.Run([this, kept, answer] { Respond<Reply>(*kept, answer); });
   }
 
   template <typename Reply, typename Request, typename Answer>
   void Respond(Exchange<Request>& exchange, Answer answer) const {
     if (exchange.life.IsCancelled()) {
-      return Conclude(exchange, absl::CancelledError("the caller has gone"));
+      return Conclude(exchange, CallerGone());
     }
     RequestScope& scope = exchange.scope;
     Reply reply;
@@ -393,6 +475,8 @@ class ServingService {
     if (scope.version == nullptr) {
       PARAMO_ASSIGN_OR_RETURN(scope.version,
                               AwaitVersion(target, scope.forwarding));
+    } else if (target.version() != 0) {
+      options_.pool.Keep(target.version());
     }
     const Sharding& sharding = options_.peers.sharding();
     if (scope.is_forwarded &&
@@ -440,11 +524,13 @@ class ServingService {
       "paramo_serve_keys_total", "Keys in the answered lookups of clients.");
   Counter& unknown_keys_ = options_.metrics.AddCounter(
       "paramo_serve_unknown_keys_total", "Those keys that had no row.");
-  // Last, because their threads use the other members.
-  RequestClass lookup_class_{options_.lookup_queue,
+  // Their threads use the members above.
+  RequestClass lookup_class_{options_.disk_queue,
                              options_.budgets.lookup_bytes};
   RequestClass search_class_{options_.search_queue,
                              options_.budgets.search_bytes};
+  // Its jobs hold memory of lookup_class_.
+  StepQueue long_lookups_{options_.loop_queue};
 };
 
 }  // namespace
@@ -465,7 +551,8 @@ rpc::Service MakeService(const ServiceOptions& options) {
        {"ReadRecord", {.handler = bind(&ServingService::ReadRecord)}},
        {"Retrieve", {.handler = bind(&ServingService::Retrieve)}},
        {"DescribeReplica",
-        {.handler = bind(&ServingService::DescribeReplica)}}}};
+        {.handler = bind(&ServingService::DescribeReplica)}}},
+      bind(&ServingService::Work)};
 }
 
 }  // namespace paramo::serving

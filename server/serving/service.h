@@ -1,6 +1,6 @@
-// Service Serving of serving.proto. The server's event loops answer short
-// lookups. Each other request gets a thread, which may wait for its turn, the
-// disk, other shards or a version.
+// Service Serving of serving.proto. The server's event loops look up the rows
+// in memory. A request gets a thread only to search, or to wait for the disk,
+// other shards or a version.
 #pragma once
 
 #include <cstddef>
@@ -28,7 +28,9 @@ struct ServiceOptions {
   RequestBudgets budgets;
   std::function<absl::Status()> health;
   Backlog& backlog;
-  WorkQueue& lookup_queue;
+  WorkQueue& loop_queue;  // for long lookups in memory; one turn per event loop
+  WorkQueue&
+      disk_queue;  // also for long lookups that have waited for a version
   WorkQueue& search_queue;
   VersionLoader& loader;
   VersionPool& pool;

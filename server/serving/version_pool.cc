@@ -102,9 +102,12 @@ uint64_t VersionPool::prepared() const {
   return prepared_;
 }
 
-VersionPtr VersionPool::current() const {
+VersionPtr VersionPool::current() const { return Find(0); }
+
+VersionPtr VersionPool::Find(uint64_t number) const {
   const MutexLock lock(mu_);
-  return current_ == 0 ? nullptr : slots_.at(current_).version;
+  const auto slot = slots_.find(number == 0 ? current_ : number);
+  return slot == slots_.end() ? nullptr : slot->second.version;
 }
 
 std::vector<uint64_t> VersionPool::ListLoaded() const {

@@ -50,6 +50,8 @@ class VersionPool {
 
   uint64_t prepared() const;
   VersionPtr current() const;  // null before the first switch
+  // Returns null unless the version is loaded. 0 stands for the current one.
+  VersionPtr Find(uint64_t number) const;
   std::vector<uint64_t> ListLoaded() const;
 
  private:

@@ -84,16 +84,20 @@ rpc::Next Backlog::RunSlice() {
         return start < refused_at_ + kSlice ? rpc::Next::kPause
                                             : rpc::Next::kWait;
       }
-      if (now - start >= kSlice) {
-        return IsShedding(now) ? rpc::Next::kContinueUnread
-                               : rpc::Next::kContinue;
-      }
+      if (now - start >= kSlice) break;
       entry = Pop(now);
       is_refused = now > entry.expires_at && size() >= kBacklogMin;
       if (is_refused) refused_at_ = now;
     }
     entry.job(is_refused ? refusal_ : absl::OkStatus());
   }
+  return ContinueWorking();
+}
+
+rpc::Next Backlog::ContinueWorking() const {
+  const MutexLock lock(mu_);
+  return IsShedding(clock_.Now()) ? rpc::Next::kContinueUnread
+                                  : rpc::Next::kContinue;
 }
 
 Backlog::Entry Backlog::Pop(absl::Duration now) {

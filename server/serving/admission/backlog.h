@@ -29,6 +29,8 @@ class Backlog {
   void Push(absl::Duration timeout, Origin origin, size_t bytes, Job job);
   // Runs jobs for a short time, on the calling thread.
   rpc::Next RunSlice();
+  // How a loop goes on if it has other work.
+  rpc::Next ContinueWorking() const;
 
   // Reports that a later stage has refused a lookup.
   void NoteRefusal();

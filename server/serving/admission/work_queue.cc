@@ -1,7 +1,6 @@
 #include "server/serving/admission/work_queue.h"
 
 #include <algorithm>
-#include <thread>
 #include <utility>
 
 #include "common/serving/overload.h"
@@ -33,30 +32,25 @@ absl::Status WorkQueue::CheckLoad() const {
                                                      : absl::OkStatus();
 }
 
-size_t WorkQueue::RunningMax() const {
-  if (!options_.running_wanted) return options_.running_max;
-  return std::clamp<size_t>(options_.running_wanted(), 1, options_.running_max);
-}
-
 absl::Status WorkQueue::Refuse() {
   refused_at_ = clock_.Now();
   return refusal_;
 }
 
 bool WorkQueue::HasFreeTurn() const {
-  return waiting_.empty() && running_ < RunningMax();
+  return waiting_.empty() && running_ < running_max();
 }
 
 bool WorkQueue::MayWait(absl::Duration time_left, Origin origin) const {
   // The rest of the time covers errors of the estimate, and the reply.
   double share = origin == Origin::kPeer ? 0.75 : 0.5;
-  if (origin == Origin::kClient && waiting_.size() >= 8 * RunningMax() &&
+  if (origin == Origin::kClient && waiting_.size() >= 8 * running_max() &&
       clock_.Now() < refused_at_ + kSheddingTime) {
     share /= 8;
   }
   const auto position = static_cast<double>(waiting_.size() + 1);
   const absl::Duration expected =
-      run_time_ * (1 + position / static_cast<double>(RunningMax()));
+      run_time_ * (1 + position / static_cast<double>(running_max()));
   const size_t waiting_max =
       options_.waiting_max * (origin == Origin::kPeer ? 2 : 1);
   return expected <= share * time_left && waiting_.size() < waiting_max;
@@ -101,14 +95,6 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
   return absl::CancelledError("the caller has gone");
 }
 
-void WorkQueue::Turn::GiveWay() const {
-  {
-    const MutexLock lock(queue_.mu_);
-    if (queue_.waiting_.empty()) return;
-  }
-  std::this_thread::yield();
-}
-
 void WorkQueue::Turn::End() {
   const MutexLock lock(queue_.mu_);
   const State state = std::exchange(state_, State::kOutside);
@@ -123,7 +109,7 @@ void WorkQueue::Turn::End() {
     average += (took - average) / (average == absl::ZeroDuration() ? 1 : 8);
   }
   --queue_.running_;
-  while (!queue_.waiting_.empty() && queue_.running_ < queue_.RunningMax()) {
+  while (!queue_.waiting_.empty() && queue_.running_ < queue_.running_max()) {
     Turn& next = *queue_.waiting_.front();
     queue_.waiting_.pop_front();
     ++queue_.running_;

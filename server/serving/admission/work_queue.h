@@ -31,8 +31,6 @@ class WorkQueue {
     std::string work;  // for messages, such as "searches"
     size_t running_max = 1;
     size_t waiting_max = 0;
-    // May lower running_max for the moment. It is called under a lock.
-    std::function<size_t()> running_wanted = nullptr;
   };
 
   // A forwarded request is refused later than a client's, because another shard
@@ -53,10 +51,6 @@ class WorkQueue {
     // Blocks until the request may run. It polls `cancelled` meanwhile.
     // Errors: CANCELLED; OverloadedError once too little time is left
     absl::Status Await(const std::function<bool()>& cancelled);
-    // While other requests wait, offers the processor to the threads that
-    // receive and refuse requests. If those fell behind, the excess would wait
-    // unseen in the sockets, and every reply would be late.
-    void GiveWay() const;
     // Lets the next request run. Idempotent.
     void End();
 
@@ -80,8 +74,9 @@ class WorkQueue {
   // Fails for a few seconds after a refusal.
   absl::Status CheckLoad() const;
 
+  size_t running_max() const { return options_.running_max; }
+
  private:
-  size_t RunningMax() const;
   bool HasFreeTurn() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool MayWait(absl::Duration time_left, Origin origin) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);

@@ -91,35 +91,6 @@ TEST_F(WorkQueueTest, SkipsRequestsThatAreLateOrCancelled) {
   EXPECT_TRUE(turns_[3].Await(Stays).ok());
 }
 
-TEST_F(WorkQueueTest, FollowsAChangingLimit) {
-  size_t wanted = 1;
-  WorkQueue queue({.work = "lookups",
-                   .running_max = 2,
-                   .waiting_max = 2,
-                   .running_wanted = [&] { return wanted; }},
-                  clock_);
-  std::deque<WorkQueue::Turn> turns;
-  const auto count_admitted = [&] {
-    int count = 0;
-    while (turns.emplace_back(queue)
-               .Join(absl::Hours(1), WorkQueue::Origin::kClient)
-               .ok()) {
-      ++count;
-    }
-    turns.pop_back();
-    return count;
-  };
-  EXPECT_EQ(count_admitted(), 3);
-  wanted = 100;
-  turns.pop_front();
-  EXPECT_EQ(count_admitted(), 2);  // both waiting requests were called
-  wanted = 1;
-  turns.pop_front();
-  EXPECT_EQ(count_admitted(), 0);
-  turns.pop_front();
-  EXPECT_EQ(count_admitted(), 1);
-}
-
 TEST_F(WorkQueueTest, ThreadsTakeTurns) {
   int count = 0;  // guarded by the turn
   const auto work = [&] {
@@ -128,7 +99,6 @@ TEST_F(WorkQueueTest, ThreadsTakeTurns) {
       ASSERT_TRUE(turn.Join(absl::Hours(1), WorkQueue::Origin::kClient).ok());
       ASSERT_TRUE(turn.Await(Stays).ok());
       const int before = count;
-      turn.GiveWay();
       std::this_thread::yield();
       count = before + 1;
     }
