@@ -27,9 +27,7 @@ const absl::Status& Admitter::CheckRoom(const Method& method,
                                         absl::string_view bytes) {
   if (!method.admit) return room_ = absl::OkStatus();
   const size_t size = PeekLength(bytes);
-  const bool has_priority =
-      method.has_priority &&
-      method.has_priority(absl::ClippedSubstr(bytes, sizeof(MessagePrefix)));
+  const bool has_priority = method.HasPriority(bytes);
   if (&method == last_.method && !has_priority && timeout <= last_.timeout &&
       size >= last_.request_bytes) {
     ++last_.repeats;

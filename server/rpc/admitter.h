@@ -28,6 +28,7 @@ class Admitter {
                                 absl::string_view bytes);
 
   absl::Duration now() const { return now_; }
+  absl::Duration reply_delay() const { return reply_delay_; }
 
  private:
   struct Refusal {

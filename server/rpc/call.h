@@ -72,16 +72,21 @@ struct Caller {
 class Call final : public SideCall {
  public:
   Call(std::shared_ptr<const Caller> caller, int32_t stream,
-       absl::Duration timeout)
-      : caller_(std::move(caller)), stream_(stream), timeout_(timeout) {}
+       absl::Duration timeout, absl::Duration buffered_for)
+      : caller_(std::move(caller)),
+        stream_(stream),
+        timeout_(timeout),
+        buffered_for_(buffered_for) {}
 
   void Send(Bytes message, std::function<void(bool ok)> sent) override;
-  void Finish(const absl::Status& status, Bytes last) override;
+  void Finish(const absl::Status& status, Bytes last = nullptr) override;
   void WhenOver(std::function<void()> over) override {
     when_over_ = std::move(over);
   }
   const tls::Identity& identity() const override { return caller_->identity; }
   absl::Duration timeout() const override { return timeout_; }
+  // The time in a CallBuffer, which has been subtracted from the timeout.
+  absl::Duration buffered_for() const { return buffered_for_; }
 
   // For the loop, when the call's stream has closed.
   void End() {
@@ -92,6 +97,7 @@ class Call final : public SideCall {
   const std::shared_ptr<const Caller> caller_;
   const int32_t stream_;
   const absl::Duration timeout_;
+  const absl::Duration buffered_for_;
   std::function<void()> when_over_;  // used only by the loop
 };
 

@@ -3,6 +3,7 @@
 #include <pthread.h>
 #include <sys/epoll.h>
 
+#include <algorithm>
 #include <array>
 #include <cerrno>
 #include <chrono>
@@ -24,7 +25,7 @@ static_assert(POLLIN == EPOLLIN && POLLOUT == EPOLLOUT);
 }  // namespace
 
 EventLoop::EventLoop(const ClientConnection::Options& options,
-                     std::function<Next()> work)
+                     std::function<Slice()> work)
     : options_(options),
       work_(std::move(work)),
       epoll_(::epoll_create1(EPOLL_CLOEXEC)),
@@ -59,9 +60,11 @@ void EventLoop::Join() {
 void EventLoop::Run() {
   pthread_setname_np(pthread_self(), "rpc");
   absl::Duration next_tick;
-  for (Next next = Next::kWait;;) {
-    ReadRequests(next);
-    next = work_();
+  for (Slice slice;;) {
+    ReadRequests(slice.next);
+    OpenBuffered(slice.calls_wanted);
+    slice = work_();
+    if (!buffered_.empty()) slice.next = Next::kContinueUnread;
     const bool is_stopping = is_stopping_;
     TakeMail();
     const absl::Duration now = options_.session.clock.Now();
@@ -71,7 +74,7 @@ void EventLoop::Run() {
     }
     WriteReplies();
     // The work may be for a client of another loop.
-    const bool is_done = clients_.empty() && !HasMoreWork(next);
+    const bool is_done = clients_.empty() && !HasMoreWork(slice.next);
     if (is_stopping && (is_done || now >= stop_at_)) break;
   }
   mailbox_->Close();
@@ -92,11 +95,33 @@ void EventLoop::ReadRequests(Next next) {
   if (waits) mailbox_->EndWait();
   // The first connection gets the room in a full queue, so they take turns.
   ++reads_;
-  for (int i = 0; i < count; ++i) {
-    const uint64_t id = events[(reads_ + i) % count].data.u64;
-    if (auto* client = Touch(id)) CloseOnError(id, client->Read(buffer_));
-  }
+  for (int i = 0; i < count; ++i) Read(events[(reads_ + i) % count].data.u64);
   read_at_ = clock.Now();
+}
+
+void EventLoop::Read(uint64_t id) {
+  ClientConnection* client = Touch(id);
+  if (client == nullptr) return;
+  const size_t before = client->session().buffered_calls();
+  const absl::Status read = client->Read(buffer_);
+  const size_t after = client->session().buffered_calls();
+  if (after > before) buffered_.push_back({id, after - before});
+  CloseOnError(id, read);
+}
+
+void EventLoop::OpenBuffered(size_t count) {
+  while (count > 0 && !buffered_.empty()) {
+    auto& [id, left] = buffered_.front();
+    ClientConnection* client = Touch(id);
+    left = client == nullptr
+               ? 0
+               : std::min(left, client->session().buffered_calls());
+    const size_t part = std::min(count, left);
+    if (part != 0) CloseOnError(id, client->session().OpenBuffered(part));
+    count -= part;
+    left -= part;
+    if (left == 0) buffered_.pop_front();
+  }
 }
 
 void EventLoop::TakeMail() {

@@ -8,6 +8,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <memory>
 #include <thread>
@@ -32,11 +33,18 @@ inline bool HasMoreWork(Next next) {
   return next == Next::kContinue || next == Next::kContinueUnread;
 }
 
+// The result of a slice of work.
+struct Slice {
+  Next next = Next::kWait;
+  bool has_work_to_share = false;  // with other loops
+  size_t calls_wanted = 0;  // from this loop's CallBuffers, for the next slice
+};
+
 // Threads: its owner's; mailbox() from any.
 class EventLoop {
  public:
   EventLoop(const ClientConnection::Options& options,
-            std::function<Next()> work);
+            std::function<Slice()> work);
   ~EventLoop();
 
   // Errors: those of the kernel if no descriptor is free
@@ -54,8 +62,15 @@ class EventLoop {
     bool is_touched = false;
   };
 
+  struct BufferedCalls {
+    uint64_t connection;
+    size_t count;  // or fewer, if the session has opened some by itself
+  };
+
   void Run();
   void ReadRequests(Next next);
+  void Read(uint64_t id);
+  void OpenBuffered(size_t count);
   void TakeMail();
   void Tick(bool is_stopping);
   void WriteReplies();
@@ -66,7 +81,7 @@ class EventLoop {
   void CloseOnError(uint64_t id, const absl::Status& status);
 
   const ClientConnection::Options options_;
-  const std::function<Next()> work_;
+  const std::function<Slice()> work_;
   const std::shared_ptr<Mailbox> mailbox_ = std::make_shared<Mailbox>();
   const Descriptor epoll_;
 
@@ -78,6 +93,7 @@ class EventLoop {
   absl::flat_hash_map<uint64_t, Client> clients_;
   uint64_t last_id_ = 0;
   std::vector<uint64_t> touched_;
+  std::deque<BufferedCalls> buffered_;  // in the order of their arrival
   Mailbox::Contents mail_;
   std::vector<std::byte> buffer_;
   absl::Duration read_at_;

@@ -3,10 +3,12 @@
 
 #include <cstddef>
 #include <functional>
+#include <memory>
 #include <string>
 
 #include "absl/container/flat_hash_map.h"
 #include "server/rpc/call.h"
+#include "server/rpc/grpc_format.h"
 
 namespace paramo::rpc {
 
@@ -25,6 +27,12 @@ using Admit = std::function<absl::Status(const Preview& preview)>;
 // Has `handler` or `answer`. The functions run on an event loop, and must not
 // block.
 struct Method {
+  // `bytes` begin a message, with its prefix.
+  bool HasPriority(absl::string_view bytes) const {
+    return has_priority != nullptr &&
+           has_priority(absl::ClippedSubstr(bytes, sizeof(MessagePrefix)));
+  }
+
   Admit admit = nullptr;
   // Gets the first bytes of a request, possibly none.
   bool (*has_priority)(absl::string_view first_bytes) = nullptr;
@@ -32,8 +40,11 @@ struct Method {
   // unless they have priority, more time or a smaller request. `admit` does not
   // see those calls, so this function receives their number.
   std::function<void(size_t calls)> count_refusals = nullptr;
+  // Lets admitted calls without priority wait in a CallBuffer.
+  bool may_be_buffered = false;
   // Gets the first message of a call.
-  decltype(SideMethod::handler) handler = nullptr;
+  std::function<void(std::shared_ptr<Call>, std::string request)> handler =
+      nullptr;
   // Returns the reply to each message, until the client ends the call.
   std::function<std::string(const std::string& request)> answer = nullptr;
 };

@@ -53,17 +53,18 @@ absl::Status Server::StartLoops(const Options& options) {
                   .partial_requests = partial_requests_,
                   .request_bytes_max = options.request_bytes_max,
                   .unsent_replies = unsent_replies_,
-                  .dropped_replies = counters_.unsent_bytes},
+                  .dropped_replies = counters_.unsent_bytes,
+                  .buffered_calls = options.buffered_calls},
       .access = access_.get(),
       .age_max = options.connection_age_max};
   // A loop with more work wakes another, so one connection can use them all.
   const auto share_work = [this, work = options.service.work](size_t number) {
-    const auto [next, has_work_to_share] = work(number);
-    if (!has_work_to_share) return next;
+    const Slice slice = work(number);
+    if (!slice.has_work_to_share) return slice;
     for (const auto& loop : loops_) {
       if (loop->mailbox().WakeIfIdle()) break;
     }
-    return next;
+    return slice;
   };
   for (size_t i = 0; i < options.threads; ++i) {
     loops_.push_back(

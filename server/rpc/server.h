@@ -17,12 +17,6 @@
 
 namespace paramo::rpc {
 
-// The result of a slice of work.
-struct Slice {
-  Next next;
-  bool has_work_to_share = false;
-};
-
 struct Service {
   std::string name;                                  // with its package
   absl::flat_hash_map<std::string, Method> methods;  // by name
@@ -39,6 +33,8 @@ class Server {
     Address listen;  // Port 0 selects a free one.
     size_t threads;
     Service service;
+    // The server counts the calls in its CallBuffers here.
+    std::atomic<size_t>& buffered_calls;
     size_t request_bytes_max;
     // Limits all incomplete requests, and separately all unsent replies.
     size_t buffer_bytes_max;

@@ -59,7 +59,7 @@ bool OpensStream(const nghttp2_frame& frame) {
 
 }  // namespace
 
-struct Session::Stream : Head {
+struct Session::Stream : CallHead {
   struct Message {
     SideCall::Bytes bytes;
     BudgetCharge charge;
@@ -92,7 +92,7 @@ struct Session::Callbacks {
                           void* user) {
     if (!OpensStream(*frame)) return 0;
     Stream& stream = Of(user).streams_.emplace_front();
-    static_cast<Head&>(stream) = Of(user).head_;
+    static_cast<CallHead&>(stream) = Of(user).head_;
     stream.id = frame->hd.stream_id;
     stream.place = Of(user).streams_.begin();
     return nghttp2_session_set_stream_user_data(http, stream.id, &stream);
@@ -216,11 +216,7 @@ Session::~Session() {
 absl::Status Session::Receive(absl::string_view bytes,
                               absl::Duration reply_delay) {
   const auto screen = std::bind_front(&Session::Screen, this);
-  const auto pass = [this](absl::string_view part) {
-    const ssize_t result = nghttp2_session_mem_recv(
-        http_, reinterpret_cast<const uint8_t*>(part.data()), part.size());
-    return result < 0 ? ProtocolError(result) : absl::OkStatus();
-  };
+  const auto pass = std::bind_front(&Session::Pass, this);
   admitter_.BeginBatch(options_.clock.Now(), reply_delay);
   const absl::Status received = gate_.Receive(bytes, {screen, pass});
   admitter_.EndBatch();
@@ -229,6 +225,35 @@ absl::Status Session::Receive(absl::string_view bytes,
     return ProtocolError(NGHTTP2_ERR_FLOODED);
   }
   return absl::OkStatus();
+}
+
+absl::Status Session::Pass(absl::string_view bytes) {
+  if (buffer_.size() == 0) return Feed(bytes);
+  buffer_.Append(bytes);
+  return FeedBuffered(0);
+}
+
+absl::Status Session::OpenBuffered(size_t count) {
+  admitter_.BeginBatch(options_.clock.Now(), admitter_.reply_delay());
+  absl::Status opened = FeedBuffered(count);
+  admitter_.EndBatch();
+  return opened;
+}
+
+absl::Status Session::FeedBuffered(size_t count) {
+  // Unsent replies may be waiting for a WINDOW_UPDATE that is in the buffer.
+  if (buffer_.MustFlush() || unsent_bytes_ != 0) count = buffer_.size();
+  for (; count > 0 && buffer_.size() > 0; --count) {
+    PARAMO_RETURN_IF_ERROR(Feed(buffer_.Pop(admitter_.now(), head_)));
+  }
+  buffer_.Trim();
+  return absl::OkStatus();
+}
+
+absl::Status Session::Feed(absl::string_view bytes) {
+  const ssize_t result = nghttp2_session_mem_recv(
+      http_, reinterpret_cast<const uint8_t*>(bytes.data()), bytes.size());
+  return result < 0 ? ProtocolError(result) : absl::OkStatus();
 }
 
 void Session::Deliver(Reply reply) {
@@ -298,11 +323,14 @@ bool Session::Screen(uint32_t id, const Headers& headers,
                     : access;
     if (!verdict.ok() && refusals_.Write(id, verdict)) {
       refusals_.ReturnWindow(request.size());
+      buffer_.NoteRefusal(admitter_.now());
       return true;
     }
     head_.verdict = verdict;
   }
   head_.deadline = admitter_.now() + headers.timeout;
+  head_.buffered_for = absl::ZeroDuration();
+  buffer_.Offer(head_, request, admitter_.now());
   return false;
 }
 
@@ -334,7 +362,8 @@ void Session::Read(Stream& stream, absl::string_view bytes) {
     if (method.answer) {
       Respond(stream, std::make_shared<std::string>(method.answer(**request)));
     } else {
-      stream.call = std::make_shared<Call>(caller_, stream.id, timeout);
+      stream.call = std::make_shared<Call>(caller_, stream.id, timeout,
+                                           stream.buffered_for);
       method.handler(stream.call, std::move(**request));
     }
   }

@@ -2,6 +2,7 @@
 // implements HTTP/2, and this class maps its streams to calls.
 #pragma once
 
+#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <list>
@@ -13,6 +14,7 @@
 #include "common/metrics/metrics.h"
 #include "server/rpc/admitter.h"
 #include "server/rpc/call.h"
+#include "server/rpc/call_buffer.h"
 #include "server/rpc/gate.h"
 #include "server/rpc/refusal_writer.h"
 
@@ -36,6 +38,7 @@ class Session {
     // connection has little to send.
     Budget& unsent_replies;
     Counter& dropped_replies;
+    std::atomic<size_t>& buffered_calls;  // of all sessions
   };
 
   // `authorize` may be null.
@@ -45,9 +48,13 @@ class Session {
   Session(const Session&) = delete;
   Session& operator=(const Session&) = delete;
 
-  // Runs the handlers of the requests that `bytes` complete.
+  // Runs the handlers of the requests that `bytes` complete, or buffers them.
   // Errors: INVALID_ARGUMENT  the client violates HTTP/2; close the connection
   absl::Status Receive(absl::string_view bytes, absl::Duration reply_delay);
+  // Runs the handlers of the oldest `count` buffered calls, or of all.
+  // Errors: as for Receive
+  absl::Status OpenBuffered(size_t count);
+  size_t buffered_calls() const { return buffer_.size(); }
   void Deliver(Reply reply);
   // Appends frames until `output` has about `bytes_max` bytes, or no frame is
   // ready. Errors: as for Receive
@@ -66,17 +73,14 @@ class Session {
   size_t unsent_bytes() const { return unsent_bytes_; }
 
  private:
-  struct Head {
-    const Methods::value_type* method = nullptr;
-    absl::Duration deadline;
-    bool is_screened = false;  // The method has admitted or refused the call.
-    absl::Status verdict;
-  };
   struct Stream;
   struct Callbacks;
 
   Stream* Find(int32_t id);
   bool Screen(uint32_t id, const Headers& headers, absl::string_view request);
+  absl::Status Pass(absl::string_view bytes);
+  absl::Status FeedBuffered(size_t count);
+  absl::Status Feed(absl::string_view bytes);
   void Open(Stream& stream);
   void Read(Stream& stream, absl::string_view bytes);
   void EndInput(Stream& stream);
@@ -91,7 +95,8 @@ class Session {
   Admitter admitter_;
   Gate gate_;
   RefusalWriter refusals_;
-  Head head_;  // of the HEADERS frame that the gate passes next
+  CallBuffer buffer_{options_.buffered_calls};
+  CallHead head_;  // of the HEADERS frame that nghttp2 gets next
   nghttp2_session* http_ = nullptr;
   std::list<Stream> streams_;  // nghttp2 finds them by their ids
   bool has_greeted_ = false;

@@ -72,6 +72,7 @@ struct Replica::Parts {
         member(MemberOf(options, registry.store().url())),
         budgets{.lookup_bytes = options.request_bytes_max / 3,
                 .search_bytes = options.request_bytes_max / 6},
+        backlog(options.cpus, clock),
         loop_queue(LoopQueueOptions(options.cpus, budgets.lookup_bytes), clock),
         disk_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
                                 budgets.lookup_bytes),
@@ -119,6 +120,7 @@ struct Replica::Parts {
         .listen = listen,
         .threads = options.cpus,
         .service = service,
+        .buffered_calls = backlog.buffered(),
         .request_bytes_max = kRequestBytesMax + kRequestSlackBytes,
         .buffer_bytes_max =
             std::max(kBufferBytesMin, options.request_bytes_max / 4),
@@ -196,7 +198,7 @@ struct Replica::Parts {
   const versions::Registry registry;
   const GroupMember member;
   const RequestBudgets budgets;
-  Backlog backlog{clock};
+  Backlog backlog;
   WorkQueue loop_queue;
   WorkQueue disk_queue;
   WorkQueue search_queue;

@@ -37,8 +37,10 @@ constexpr absl::string_view kStillLoading = " is still loading";
 // The deadline of a call, and whether its caller has gone. Threads: any.
 class CallLife {
  public:
-  CallLife(SideCall& call, const Clock& clock)
-      : clock_(&clock), start_(clock.Now()), timeout_(call.timeout()) {
+  CallLife(rpc::Call& call, const Clock& clock)
+      : clock_(&clock),
+        start_(clock.Now() - call.buffered_for()),
+        timeout_(call.timeout() + call.buffered_for()) {
     call.WhenOver([is_over = is_over_] { *is_over = true; });
   }
 
@@ -211,7 +213,7 @@ absl::Status StillLoading(uint64_t version) {
 
 class ServingService {
  public:
-  using Call = std::shared_ptr<SideCall>;
+  using Call = std::shared_ptr<rpc::Call>;
 
   explicit ServingService(const ServiceOptions& options) : options_(options) {}
 
@@ -296,10 +298,11 @@ class ServingService {
 
   // Short and long lookups take turns, so that neither can starve the other.
   rpc::Slice Work(size_t loop) {
-    const rpc::Next next = options_.backlog.RunSlice();
+    rpc::Slice slice = options_.backlog.RunSlice();
     const StepQueue::Remaining steps = long_lookups_.RunStep(loop);
-    return {steps.for_this_loop ? options_.backlog.ContinueWorking() : next,
-            steps.for_other_loops || rpc::HasMoreWork(next)};
+    if (steps.for_this_loop) slice.next = options_.backlog.ContinueWorking();
+    slice.has_work_to_share |= steps.for_other_loops;
+    return slice;
   }
 
  private:
@@ -547,6 +550,7 @@ rpc::Service MakeService(const ServiceOptions& options) {
         {.admit = bind(&ServingService::AdmitLookup),
          .has_priority = IsFromPeer,
          .count_refusals = bind(&ServingService::CountRefusedLookups),
+         .may_be_buffered = true,
          .handler = bind(&ServingService::Lookup)}},
        {"ReadRecord", {.handler = bind(&ServingService::ReadRecord)}},
        {"Retrieve", {.handler = bind(&ServingService::Retrieve)}},

@@ -1,6 +1,7 @@
 // The input is what a client sends to a serving process after HTTP/2's preface.
 // Oracle: no denied call runs, every call ends once, and all memory is
 // returned.
+#include <atomic>
 #include <memory>
 #include <string>
 #include <utility>
@@ -24,6 +25,7 @@ void Converse(const Session::Options& options, absl::string_view input) {
   for (size_t at = 0; at < input.size() && status.ok(); at += step) {
     if (at == 20 * step) session.AskToLeave();
     if (!session.Receive(input.substr(at, step), {}).ok()) break;
+    if (!session.OpenBuffered(at / step % 3).ok()) break;
     Mailbox::Contents mail;
     mailbox->Take(mail);
     for (Reply& reply : mail.replies) session.Deliver(std::move(reply));
@@ -44,6 +46,7 @@ void FuzzSession(absl::string_view input) {
     return call.request_bytes == 3 ? absl::AbortedError("") : absl::OkStatus();
   };
   methods["/echo"].count_refusals = [](size_t n) { PARAMO_CHECK(n > 0); };
+  methods["/echo"].may_be_buffered = true;
   methods["/echo"].handler = [&](const auto& call, const std::string& request) {
     open += 2;
     call->WhenOver([&] { --open; });
@@ -56,8 +59,9 @@ void FuzzSession(absl::string_view input) {
   const FakeClock clock;
   Budget budget(256);
   Counter dropped;
-  Converse({methods, clock, budget, 200, budget, dropped}, input);
-  PARAMO_CHECK(open == 0 && budget.held() == 0);
+  std::atomic<size_t> buffered = 0;
+  Converse({methods, clock, budget, 200, budget, dropped, buffered}, input);
+  PARAMO_CHECK(open == 0 && budget.held() == 0 && buffered == 0);
 }
 
 }  // namespace

@@ -2,6 +2,7 @@
 // is refused here, where a refusal costs a small fraction of an answer.
 #pragma once
 
+#include <atomic>
 #include <cstddef>
 #include <deque>
 #include <functional>
@@ -22,13 +23,17 @@ class Backlog {
   // Answers the request, or refuses it if it has waited too long after all.
   using Job = std::function<void(const absl::Status& refusal)>;
 
-  explicit Backlog(const Clock& clock);
+  Backlog(size_t loops, const Clock& clock);
+
+  // Admitted lookups that the RPC server has yet to open. They count as
+  // waiting.
+  std::atomic<size_t>& buffered() { return buffered_; }
 
   // Errors: OverloadedError
   absl::Status CheckRoom(const rpc::Preview& call, Origin origin);
   void Push(absl::Duration timeout, Origin origin, size_t bytes, Job job);
   // Runs jobs for a short time, on the calling thread.
-  rpc::Next RunSlice();
+  rpc::Slice RunSlice();
   // How a loop goes on if it has other work.
   rpc::Next ContinueWorking() const;
 
@@ -48,17 +53,24 @@ class Backlog {
     return of_peers_.size() + of_clients_.size();
   }
   bool IsShedding(absl::Duration now) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  rpc::Next ContinueAt(absl::Duration now) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool HasRoom(const rpc::Preview& call, Origin origin) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  rpc::Slice EndSlice(absl::Duration start, size_t jobs_run)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   Entry Pop(absl::Duration now) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
+  const size_t open_calls_wanted_;
   const Clock& clock_;
   const absl::Status refusal_;
+  std::atomic<size_t> buffered_ = 0;
 
   mutable Mutex mu_;
   std::deque<Entry> of_peers_ ABSL_GUARDED_BY(mu_);
   std::deque<Entry> of_clients_ ABSL_GUARDED_BY(mu_);
   size_t bytes_ ABSL_GUARDED_BY(mu_) = 0;
+  bool is_idle_ ABSL_GUARDED_BY(mu_) = true;
   absl::Duration busy_since_ ABSL_GUARDED_BY(mu_);
   absl::Duration moved_at_ ABSL_GUARDED_BY(mu_);
   // The time between the starts of waiting jobs, as a moving average.

@@ -170,7 +170,7 @@ def test_excess_searches_are_refused_and_lookups_pass(store, versions, faults):
         assert 0 < metric(local, name) < refused + 100
 
 
-def test_short_lookups_need_no_thread(store, versions):
+def test_lookups_in_memory_need_no_thread(store, versions):
     def request_threads():
         names = []
         for path in Path(f"/proc/{local.pids[0]}/task").glob("*/comm"):
@@ -181,9 +181,42 @@ def test_short_lookups_need_no_thread(store, versions):
     with serve("m", store) as (local, client), ThreadPoolExecutor(32) as pool:
         replies = pool.map(client.lookup, [KEYS] * 320)
         assert {reply.version for reply in replies} == {1}
+        local.wait_for(versions.promote(2).version)
+        for number in 1, 2:
+            reply = client.lookup({"m.rows": np.arange(5000)}, version=number)
+            assert reply.version == number
         assert request_threads() == 0
-        client.lookup({"m.rows": np.arange(2000)})
+        client.topk("m.rows", QUERY, 1)
         assert request_threads() == 1
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_long_lookups_of_mixed_widths_match_pulls(
+    cluster, name, tmp_path, shards
+):
+    random = np.random.default_rng(0)
+    tables = [
+        cluster.table(f"{name}.t{dim}", dim, init=paramo.Normal(1))
+        for dim in (1, 64, 300)
+    ]
+    for table in tables:
+        table.assign(range(500), random.random((500, table.dim), np.float32))
+    describe(cluster, name, *(table.name for table in tables))
+    release(cluster, name, tmp_path)
+    sizes = [0, 1, 218, 219, 1023, 1024, 1025, 4000]  # around a step's end
+    with (
+        serve(name, tmp_path, shards=shards) as (local, _),
+        paramo.Replicas(local.addresses[0], deadline=TIMEOUT) as client,
+    ):
+        for _ in range(40):
+            keys = {
+                table.name: random.permutation(4000)[: random.choice(sizes)]
+                for table in tables
+            }
+            got = client.lookup(keys)
+            for table, part in zip(tables, keys.values(), strict=True):
+                assert np.array_equal(got.rows[table.name], table.pull(part))
+                assert np.array_equal(got.found[table.name], part < 500)
 
 
 def test_a_held_copy_delays_no_search(store, versions, faults):

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
 from support.local_cluster import PatientCluster
+from support.processes import frozen
 from support.serving import page, plain_channel, release, repeating, serve
 from support.tls import call, channel, cli, messages, probe, sign
 from support.versions import describe
@@ -98,6 +99,24 @@ def field(message, *numbers):
 def test_a_burst_of_all_sizes_gets_its_own_rows(store, shards):
     with connected(store, shards=shards) as (_, link):
         check_lookups(link, [30_000, 0, 2000] * 2 + [1, 127, 128] * 200)
+
+
+def test_lookups_between_refused_ones_get_their_own_rows(store):
+    def count_refusals_after_a_burst():
+        hurried, patient = [], []
+        with frozen(local.pids[0]):
+            for key in range(len(ROWS)):
+                hurried.append(lookup.future(encode_lookup([0]), timeout=0.002))
+                patient.append(start_lookup(link, [key] * 50))
+        for row, future in zip(ROWS, patient, strict=True):
+            assert row.tobytes() * 50 in future.result()
+        text = page(local.metrics_addresses[0], "/metrics")[1]
+        return float(re.search(r'"Lookup",outcome="overloaded"} (.+)', text)[1])
+
+    with connected(store) as (local, link):
+        lookup = link.unary_unary(f"/{LOOKUP}")
+        check_lookups(link, [1000] * 50)
+        wait_until(lambda: count_refusals_after_a_burst() > len(ROWS))
 
 
 def test_thousands_of_cancelled_calls_keep_the_connection(link):

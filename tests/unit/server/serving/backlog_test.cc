@@ -41,16 +41,32 @@ class BacklogTest : public testing::Test {
   }
 
   void Drain() {
-    while (rpc::HasMoreWork(backlog_.RunSlice())) continue;
+    while (rpc::HasMoreWork(backlog_.RunSlice().next)) continue;
   }
 
   FakeClock clock_;
-  Backlog backlog_{clock_};
+  Backlog backlog_{/*loops=*/1, clock_};
   absl::Duration reply_delay_;
   std::vector<absl::Duration> latencies_;
   std::vector<Origin> origins_;
   size_t dropped_ = 0;
 };
+
+TEST_F(BacklogTest, CountsBufferedCallsAsWaiting) {
+  Overload(absl::Seconds(1), absl::Seconds(1));
+  Drain();
+  backlog_.buffered() = 1000;
+  EXPECT_FALSE(Offer(absl::Seconds(1)));
+  EXPECT_TRUE(Offer(absl::Seconds(1), Origin::kPeer));
+  backlog_.buffered() = 0;
+  EXPECT_TRUE(Offer(absl::Seconds(1)));
+}
+
+TEST_F(BacklogTest, WantsBufferedCallsEvenIfItIsLong) {
+  EXPECT_EQ(backlog_.RunSlice().calls_wanted, 32U);
+  for (int i = 0; i < 100; ++i) ASSERT_TRUE(Offer(absl::Seconds(1)));
+  EXPECT_EQ(backlog_.RunSlice().calls_wanted, 3U);  // as many as have run
+}
 
 TEST_F(BacklogTest, AnswersBurstsThatFitTheirDeadline) {
   for (int burst = 0; burst < 3; ++burst) {

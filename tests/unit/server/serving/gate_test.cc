@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <array>
+#include <atomic>
 #include <map>
 #include <memory>
 #include <random>
@@ -131,7 +132,21 @@ class GateTest : public testing::Test {
       call->Finish(absl::OkStatus(), std::make_shared<std::string>(
                                          absl::StrCat(timeout, "m", request)));
     };
+    methods_["/echo"].admit = [](const Preview&) { return absl::OkStatus(); };
+    methods_["/echo"].has_priority = methods_["/full"].has_priority;
+    methods_["/echo"].may_be_buffered = true;
     Converse();
+  }
+
+  // Returns the number of buffered calls after this one has arrived.
+  size_t Send(absl::string_view path, absl::string_view request) {
+    last_id_ = client_.Call(path, request);
+    EXPECT_TRUE(session_.Receive(std::exchange(client_.output, {}), {}).ok());
+    return buffered_;
+  }
+
+  void StartRefusing() {
+    for (int i = 0; i < 3; ++i) BypassesNghttp2("a");
   }
 
   // Delivers the client's bytes in parts, until both sides have nothing to say.
@@ -141,7 +156,11 @@ class GateTest : public testing::Test {
       for (size_t at = 0; at < input.size(); at += part) {
         ASSERT_EQ(session_.Receive(input.substr(at, part), {}),
                   absl::OkStatus());
+        if (at % 7 == 6) {
+          ASSERT_TRUE(session_.OpenBuffered(1).ok());
+        }
       }
+      ASSERT_TRUE(session_.OpenBuffered(SIZE_MAX).ok());
       Mailbox::Contents mail;
       mailbox_->Take(mail);
       for (Reply& reply : mail.replies) session_.Deliver(std::move(reply));
@@ -176,15 +195,18 @@ class GateTest : public testing::Test {
   FakeClock clock_;
   Budget budget_{size_t{1} << 30};
   Counter dropped_;
+  std::atomic<size_t> buffered_ = 0;
   std::shared_ptr<Mailbox> mailbox_ = std::make_shared<Mailbox>();
-  Session session_{{methods_, clock_, budget_, 1 << 20, budget_, dropped_},
-                   std::make_shared<Caller>(Caller{mailbox_}),
-                   [](absl::string_view path) {
-                     return path == "/denied" ? absl::PermissionDeniedError("")
-                                              : absl::OkStatus();
-                   }};
+  Session session_{
+      {methods_, clock_, budget_, 1 << 20, budget_, dropped_, buffered_},
+      std::make_shared<Caller>(Caller{mailbox_}),
+      [](absl::string_view path) {
+        return path == "/denied" ? absl::PermissionDeniedError("")
+                                 : absl::OkStatus();
+      }};
   Http2Client client_;
   std::string sent_;
+  int32_t last_id_ = 0;
 };
 
 TEST_F(GateTest, EachCallGetsItsOwnOutcome) {
@@ -262,6 +284,44 @@ TEST_F(GateTest, ExtendsARefusalOnlyToCallsWithNoBetterChance) {
   EXPECT_EQ(decides_again("abcde", "3S"), 1);
   EXPECT_EQ(decides_again("first", "2S"), 1);
   EXPECT_EQ(refusals_, 10U);
+}
+
+TEST_F(GateTest, BuffersCallsOnlyAfterARecentRefusal) {
+  EXPECT_EQ(Send("/echo", "a"), 0U);
+  StartRefusing();
+  StartRefusing();  // The reply above has changed HPACK's table.
+  EXPECT_EQ(Send("/echo", "b"), 1U);
+  const int32_t first = last_id_;
+  EXPECT_EQ(Send("/full", "-"), 1U);
+  EXPECT_EQ(Send("/echo", "c"), 2U);
+  const int32_t second = last_id_;
+  clock_.Advance(absl::Milliseconds(100));
+  ASSERT_TRUE(session_.OpenBuffered(1).ok());
+  clock_.Advance(absl::Milliseconds(400));
+  EXPECT_EQ(Send("/echo", "d"), 0U);
+  BypassesNghttp2("a");
+  // The time in the buffer counts against the timeout.
+  EXPECT_EQ(Outcome(first), "0900mb");
+  EXPECT_EQ(Outcome(second), "0500mc");
+}
+
+TEST_F(GateTest, OtherCallsDoNotWaitBehindBufferedOnes) {
+  StartRefusing();
+  EXPECT_EQ(Send("/echo", "a"), 1U);
+  EXPECT_EQ(Send("/echo", "first"), 0U);
+  EXPECT_EQ(Send("/echo", "a"), 1U);
+  EXPECT_EQ(Send("/echo", std::string(600, 'a')), 0U);
+  EXPECT_EQ(Send("/echo", "a"), 1U);
+  EXPECT_EQ(Send("/fail", "a"), 0U);
+}
+
+TEST_F(GateTest, LimitsTheBufferedBytes) {
+  StartRefusing();
+  size_t most = 0;
+  for (int i = 0; i < 1500; ++i) {
+    most = std::max(most, Send("/echo", std::string(488, 'a')));
+  }
+  EXPECT_EQ(most, 512U);  // of 512 bytes each, with their frames
 }
 
 TEST_F(GateTest, RefusesOversizedHeadersBeforeTheyArrive) {
