@@ -30,6 +30,7 @@ from paramo.local import binary
 
 DIM, BATCH_ROWS, DEADLINE = 32, 100_000, 1.0
 RECOVERY_SECONDS = 1.0  # after a refusal, the queues stay short for 0.5 s
+KEY_FACTOR = np.uint64(0x9E3779B97F4A7C15)  # as in serving_load.cc
 OK, REFUSED = 0, 8  # status codes of gRPC
 PERIOD_US, QUOTA_US_MIN = 10_000, 1000
 SERVER_CPU, CALLER_CPU = sorted(os.sched_getaffinity(0))[:2]
@@ -43,7 +44,8 @@ def publish(store, rows):
     random = np.random.default_rng(0)
     with paramo.connect(paramo.LocalCluster()) as cluster:
         table = cluster.table("m.rows", DIM)
-        for keys in np.array_split(np.arange(rows), -(-rows // BATCH_ROWS)):
+        hashed = np.arange(rows, dtype=np.uint64) * KEY_FACTOR
+        for keys in np.array_split(hashed, -(-rows // BATCH_ROWS)):
             table.assign(keys, random.random((len(keys), DIM), np.float32))
         records = paramo.Records(cluster, "m.model")
         records.commit({"manifest": json.dumps(manifest).encode()})
@@ -107,11 +109,14 @@ def start_server(stack, store, args):
 
 
 def start_idle_loops(stack):
+    """Returns a function that gives the callers' unused processor seconds."""
     for cpu in SERVER_CPU, CALLER_CPU:
         loop = ["chrt", "--idle", "0", "sh", "-c", "while :; do :; done"]
         idle = subprocess.Popen(["taskset", "-c", str(cpu), *loop])
         stack.enter_context(idle)
         stack.callback(idle.kill)
+    times = Path(f"/proc/{idle.pid}/schedstat")
+    return lambda: int(times.read_text().split()[0]) / 1e9
 
 
 def send(target, threads, rate, seconds, callers=1):
@@ -141,7 +146,7 @@ def find_best_count(target):
     return max(rates, key=rates.get)
 
 
-def measure(target, control, callers, seconds):
+def measure(target, control, callers, seconds, idle_seconds):
     client, _, keys = target[-3:]
     threads = find_best_count(control)
     time.sleep(RECOVERY_SECONDS)
@@ -153,12 +158,14 @@ def measure(target, control, callers, seconds):
     if client == "sdk":
         waiting = min(waiting, 8192)
     time.sleep(RECOVERY_SECONDS)
+    idle_before = idle_seconds()
     with ThreadPoolExecutor(1) as pool:
         compared = pool.submit(send, control, threads, 0, seconds)
         outcomes = send(target, waiting, 4 * before, seconds, callers)
+    spare = (idle_seconds() - idle_before) / seconds
     best = timely_rate(compared.result(), seconds)
     # The machine's speed has changed, or the callers lack processor time.
-    is_valid = 3.5 <= 4 * before / best <= 4.5
+    is_valid = 3.5 <= 4 * before / best <= 4.5 and spare >= 0.2
     is_valid &= (compared.result()[0] == OK).all()
     codes, _, latency = outcomes
     kept, refusals = timely_rate(outcomes, seconds), latency[codes == REFUSED]
@@ -169,7 +176,8 @@ def measure(target, control, callers, seconds):
         f"{best:.0f} a second ({kept / best:.2f}) at "
         f"{4 * before / best:.1f} times that rate; {late:.1%} late; "
         f"median refusal {refusal_ms:.2f} ms; longest wait "
-        f"{latency.max():.2f} s{'' if is_valid else '; not a valid trial'}",
+        f"{latency.max():.2f} s; callers idle {spare:.0%}"
+        f"{'' if is_valid else '; not a valid trial'}",
         flush=True,
     )
 
@@ -198,11 +206,11 @@ def main():
         if not Path(store, "models", "m").exists():
             publish(store, args.rows)
         commands = [start_server(stack, store, args) for _ in range(2)]
-        start_idle_loops(stack)
+        idle_seconds = start_idle_loops(stack)
         for load in args.loads:
             client, keys, callers = load.split(":")
             targets = [(*x, client, args.rows, keys) for x in commands]
-            measure(*targets, int(callers), args.seconds)
+            measure(*targets, int(callers), args.seconds, idle_seconds)
 
 
 if __name__ == "__main__":

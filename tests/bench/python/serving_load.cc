@@ -2,7 +2,7 @@
 //
 //   serving_load ADDRESS sdk|grpc ROWS KEYS CALLS RATE SECONDS
 //
-// Each lookup has KEYS random keys below ROWS of the table `rows`, and a
+// Each lookup has KEYS random keys out of ROWS in the table `rows`, and a
 // deadline of one second. RATE lookups are due per second, whatever the replies
 // do, with at most CALLS in flight. With a RATE of 0, each reply starts the
 // next lookup. The output has a line for each lookup: its status code, its due
@@ -30,6 +30,8 @@ using Seconds = std::chrono::duration<double>;
 
 constexpr std::chrono::milliseconds kDeadline{1000};
 constexpr size_t kSpareThreads = 32;
+// Spreads the rows' numbers over all 64 bits, like hashed features.
+constexpr uint64_t kKeyFactor = 0x9E3779B97F4A7C15;
 
 struct Load {
   double Elapsed() const { return Seconds(Clock::now() - start).count(); }
@@ -38,7 +40,7 @@ struct Load {
   }
   std::vector<uint64_t> DrawKeys(std::mt19937_64& random) const {
     std::vector<uint64_t> drawn(keys);
-    for (uint64_t& key : drawn) key = random() % rows;
+    for (uint64_t& key : drawn) key = random() % rows * kKeyFactor;
     return drawn;
   }
   void Report(int code, double due) const {
