@@ -165,7 +165,8 @@ def measure(target, control, callers, seconds, idle_seconds):
     spare = (idle_seconds() - idle_before) / seconds
     best = timely_rate(compared.result(), seconds)
     # The machine's speed has changed, or the callers lack processor time.
-    is_valid = 3.5 <= 4 * before / best <= 4.5 and spare >= 0.2
+    is_valid = 3.5 <= 4 * before / best <= 4.5
+    is_valid &= spare >= 0.2 or client == "http2"  # which never sleeps
     is_valid &= (compared.result()[0] == OK).all()
     codes, _, latency = outcomes
     kept, refusals = timely_rate(outcomes, seconds), latency[codes == REFUSED]
@@ -197,7 +198,7 @@ def main():
     parser.add_argument(
         "loads",
         nargs="*",
-        metavar="sdk|grpc:KEYS:CALLERS",
+        metavar="sdk|grpc|http2:KEYS:CALLERS",
         default=["sdk:100:1", "grpc:100:1", "sdk:20000:1", "grpc:20000:1"],
     )
     args = parser.parse_args()

@@ -1,6 +1,6 @@
 // Sends lookups to a serving process for overload_bench.py.
 //
-//   serving_load ADDRESS sdk|grpc ROWS KEYS CALLS RATE SECONDS
+//   serving_load ADDRESS sdk|grpc|http2 ROWS KEYS CALLS RATE SECONDS
 //
 // Each lookup has KEYS random keys out of ROWS in the table `rows`, and a
 // deadline of one second. RATE lookups are due per second, whatever the replies
@@ -8,11 +8,15 @@
 // next lookup. The output has a line for each lookup: its status code, its due
 // time and its latency, in seconds.
 #include <grpcpp/create_channel.h>
+#include <netinet/tcp.h>
+#include <poll.h>
 
+#include <algorithm>
 #include <atomic>
 #include <chrono>
 #include <cstdint>
 #include <cstdio>
+#include <deque>
 #include <memory>
 #include <random>
 #include <string>
@@ -20,8 +24,10 @@
 #include <vector>
 
 #include "absl/synchronization/mutex.h"
+#include "common/base/descriptor.h"
 #include "paramo/serving.h"
 #include "paramo/v1/serving.grpc.pb.h"
+#include "server/rpc/frame.h"
 
 namespace {
 
@@ -144,6 +150,140 @@ bool SendWithGrpc(Load& load) {
   return true;
 }
 
+// Writes HTTP/2's frames itself, because gRPC's library needs several times as
+// long for a small lookup as the server does. At a fixed rate it never sleeps,
+// so that most calls get their own packet, as they do with gRPC. A reply must
+// be under 64 KiB, and a call without one is reported as refused.
+class FrameCaller {
+ public:
+  explicit FrameCaller(Load& load) : load_(load) {
+    request_.add_tables()->set_name("rows");
+    AddFrame(kSettings, 0, 0, "");
+    AddWindow(1 << 30);
+  }
+
+  bool Run() {
+    if (!Connect()) return false;
+    const size_t calls_max = std::min<size_t>(load_.calls_max, 4096);
+    load_.start = Clock::now();
+    for (double due = load_.NextDue(); due < load_.seconds || load_.busy > 0;) {
+      while (load_.busy < calls_max && due < load_.seconds &&
+             due <= load_.Elapsed()) {
+        AddCall(due);
+        due = load_.NextDue();
+      }
+      if (!Exchange()) return false;
+    }
+    for (const auto& [due, latency, code] : calls_) {
+      std::printf("%d %.6f %.6f\n", code, due, latency);
+    }
+    return true;
+  }
+
+ private:
+  using Frame = paramo::rpc::Frame;
+  static constexpr size_t kHeaderBytes = paramo::rpc::kFrameHeaderBytes;
+  static constexpr uint8_t kData = 0, kHeaders = 1, kSettings = 4;
+  static constexpr uint8_t kEndStream = 1, kAck = 1, kEndHeaders = 4;
+
+  struct Call {
+    double due;
+    double latency = 0;
+    int code = grpc::RESOURCE_EXHAUSTED;
+  };
+
+  bool Connect() {
+    const size_t colon = load_.address.find(':');
+    sockaddr_in peer = {};
+    peer.sin_family = AF_INET;
+    peer.sin_port = htons(std::stoi(load_.address.substr(colon + 1)));
+    peer.sin_addr.s_addr = inet_addr(load_.address.substr(0, colon).c_str());
+    const int on = 1;
+    ::setsockopt(socket_.get(), IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    return ::connect(socket_.get(), reinterpret_cast<sockaddr*>(&peer),
+                     sizeof peer) == 0;
+  }
+
+  void AddFrame(uint8_t type, uint8_t flags, uint32_t stream,
+                const std::string& payload) {
+    char header[kHeaderBytes];
+    Frame{static_cast<uint32_t>(payload.size()), type, flags, stream}.Write(
+        header);
+    output_.append(header, kHeaderBytes) += payload;
+  }
+
+  void AddWindow(uint32_t bytes) {
+    const auto update = paramo::rpc::MakeWindowUpdate(bytes);
+    output_.append(update.data(), update.size());
+  }
+
+  void AddCall(double due) {
+    const uint32_t stream = 2 * calls_.size() + 1;
+    // The first call adds its headers to HPACK's table, and the others name
+    // them.
+    AddFrame(
+        kHeaders, kEndHeaders, stream,
+        calls_.empty()
+            ? "\x83\x44\x19/paramo.v1.Serving/Lookup\x40\x0cgrpc-timeout\x02"
+              "1S"
+            : "\x83\xbf\xbe");
+    const std::vector<uint64_t> keys = load_.DrawKeys(random_);
+    request_.mutable_tables(0)->mutable_keys()->Assign(keys.begin(),
+                                                       keys.end());
+    std::string message(1 + sizeof(uint32_t), '\0');
+    paramo::rpc::StoreBigEndian(request_.ByteSizeLong(), &message[1]);
+    request_.AppendToString(&message);
+    AddFrame(kData, kEndStream, stream, message);
+    calls_.push_back({due});
+    ++load_.busy;
+  }
+
+  // Returns false if the server has closed the connection.
+  bool Exchange() {
+    pollfd event = {socket_.get(), POLLIN, 0};
+    if (!output_.empty()) {
+      const ssize_t sent =
+          ::send(event.fd, output_.data(), output_.size(), MSG_DONTWAIT);
+      output_.erase(0, std::max<ssize_t>(sent, 0));
+    }
+    if (load_.rate == 0 && output_.empty()) ::poll(&event, 1, -1);
+    char bytes[128 << 10];
+    const ssize_t size = ::recv(event.fd, bytes, sizeof bytes, MSG_DONTWAIT);
+    if (size > 0) ReadFrames(input_.append(bytes, size));
+    return size != 0;
+  }
+
+  void ReadFrames(absl::string_view rest) {
+    const double now = load_.Elapsed();
+    uint32_t data_bytes = 0;
+    while (rest.size() >= kHeaderBytes) {
+      const Frame frame = Frame::Parse(rest);
+      if (rest.size() < kHeaderBytes + frame.size) break;
+      rest.remove_prefix(kHeaderBytes + frame.size);
+      if (frame.type == kSettings && frame.flags == 0) {
+        AddFrame(kSettings, kAck, 0, "");
+      } else if (frame.type == kData) {
+        calls_[frame.stream / 2].code = grpc::OK;
+        data_bytes += frame.size;
+      } else if (frame.type == kHeaders && (frame.flags & kEndStream) != 0) {
+        Call& call = calls_[frame.stream / 2];
+        call.latency = now - call.due;
+        --load_.busy;
+      }
+    }
+    input_.erase(0, input_.size() - rest.size());
+    if (data_bytes != 0) AddWindow(data_bytes);
+  }
+
+  Load& load_;
+  const paramo::Descriptor socket_{::socket(AF_INET, SOCK_STREAM, 0)};
+  std::mt19937_64 random_{std::random_device{}()};
+  paramo::v1::LookupRequest request_;
+  std::deque<Call> calls_;
+  std::string output_ = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+  std::string input_;
+};
+
 }  // namespace
 
 int main(int argc, char** argv) {
@@ -156,5 +296,6 @@ int main(int argc, char** argv) {
                .calls_max = std::stoul(words[5]),
                .rate = std::stod(words[6]),
                .seconds = std::stod(words[7])};
+  if (words[2] == "http2") return FrameCaller(load).Run() ? 0 : 1;
   return (words[2] == "sdk" ? SendWithSdk : SendWithGrpc)(load) ? 0 : 1;
 }
