@@ -16,6 +16,7 @@ constexpr size_t kIdleBytesMax = size_t{8} << 10;
 void CallBuffer::Offer(const CallHead& head, absl::string_view request,
                        absl::Duration now) {
   may_newest_wait_ = MayWait(head, request, now);
+  was_last_screened_ = head.is_screened;
   if (calls_.empty() && !may_newest_wait_) return;
   if (popped_ > bytes_.size() / 2) bytes_.erase(0, std::exchange(popped_, 0));
   calls_.push_back({head, now});
@@ -29,9 +30,7 @@ bool CallBuffer::MayWait(const CallHead& head, absl::string_view request,
     return false;
   }
   // The end of a read often splits one call, which should not flush the others.
-  if (!head.is_screened) {
-    return !calls_.empty() && calls_.back().head.is_screened;
-  }
+  if (!head.is_screened) return !calls_.empty() && was_last_screened_;
   return head.verdict.ok() && request.size() <= kBufferedRequestBytesMax &&
          !head.method->second.HasPriority(request);
 }

@@ -33,7 +33,10 @@ class CallBuffer {
   CallBuffer(const CallBuffer&) = delete;
   CallBuffer& operator=(const CallBuffer&) = delete;
 
-  void NoteRefusal(absl::Duration now) { refused_at_ = now; }
+  void NoteRefusal(absl::Duration now) {
+    refused_at_ = now;
+    was_last_screened_ = true;
+  }
   // Precedes each HEADERS frame. Adds the call if it may wait, or if earlier
   // calls wait. `request` is empty unless it has arrived whole.
   void Offer(const CallHead& head, absl::string_view request,
@@ -63,7 +66,8 @@ class CallBuffer {
   std::atomic<size_t>& total_;
   std::deque<Entry> calls_;
   std::string bytes_;
-  size_t popped_ = 0;  // of bytes_
+  size_t popped_ = 0;               // of bytes_
+  bool was_last_screened_ = false;  // of all calls, including refused ones
   bool may_newest_wait_ = false;
   absl::Duration refused_at_ = -absl::InfiniteDuration();
 };

@@ -315,6 +315,22 @@ TEST_F(GateTest, OtherCallsDoNotWaitBehindBufferedOnes) {
   EXPECT_EQ(Send("/fail", "a"), 0U);
 }
 
+TEST_F(GateTest, OccasionalSplitCallsDoNotFlushTheBuffer) {
+  const auto send_split = [&] {
+    client_.Call("/echo", "split");
+    for (const char& byte : std::exchange(client_.output, {})) {
+      EXPECT_TRUE(session_.Receive({&byte, 1}, {}).ok());
+    }
+    return buffered_.load();
+  };
+  StartRefusing();
+  EXPECT_EQ(Send("/echo", "a"), 1U);
+  EXPECT_EQ(send_split(), 2U);
+  EXPECT_EQ(Send("/full", "a"), 2U);
+  EXPECT_EQ(send_split(), 3U);
+  EXPECT_EQ(send_split(), 0U);
+}
+
 TEST_F(GateTest, LimitsTheBufferedBytes) {
   StartRefusing();
   size_t most = 0;
