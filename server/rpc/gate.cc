@@ -98,11 +98,11 @@ absl::Status Gate::BeginFrame(absl::string_view& bytes,
   bytes_left_ = frame_.size;
   // Otherwise the credit would have to wait for the rest of this frame.
   if (frame_.size > bytes.size()) PARAMO_RETURN_IF_ERROR(PassCredit(receiver));
-  // The client may not have the refusal yet. To nghttp2, a frame for a stream
-  // beyond its last one is an error.
-  const bool is_removed =
-      frame_.stream > last_passed_stream_ && frame_.stream <= last_stream_;
-  use_ = is_removed && frame_.type != NGHTTP2_DATA ? Use::kDrop : Use::kPass;
+  // To nghttp2, a frame for a stream beyond its last one ends the connection.
+  // But the client may not have the refusal of a removed call yet, and gRPC's
+  // client also resets calls that end before it has sent their headers.
+  const bool is_unknown = frame_.stream > last_passed_stream_;
+  use_ = is_unknown && frame_.type != NGHTTP2_DATA ? Use::kDrop : Use::kPass;
   return use_ == Use::kPass ? receiver.pass(header) : absl::OkStatus();
 }
 

@@ -340,6 +340,17 @@ TEST_F(GateTest, LimitsTheBufferedBytes) {
   EXPECT_EQ(most, 512U);  // of 512 bytes each, with their frames
 }
 
+TEST_F(GateTest, IgnoresFramesForACallThatWasNeverSent) {
+  for (const uint8_t type : {NGHTTP2_RST_STREAM, NGHTTP2_WINDOW_UPDATE}) {
+    std::string frame(kFrameHeaderBytes + 4, '\1');
+    Frame{4, type, 0, 99}.Write(frame.data());
+    client_.output += frame;
+    const int32_t id = client_.Call("/echo", "a");
+    Converse();
+    EXPECT_EQ(Outcome(id), "01000ma");
+  }
+}
+
 TEST_F(GateTest, RefusesOversizedHeadersBeforeTheyArrive) {
   const absl::string_view header("\1\0\1\1\4\0\0\0\1", kFrameHeaderBytes);
   EXPECT_EQ(session_.Receive(header, {}).message(),
