@@ -109,6 +109,7 @@ absl::Status RequestScope::Reserve(size_t bytes) {
                        charge)) {
     return absl::OkStatus();
   }
+  queue.NoteShortage();
   return absl::ResourceExhaustedError(
       "too many requests are in progress; add replicas or raise their "
       "--memory-limit");

@@ -26,10 +26,15 @@ WorkQueue::WorkQueue(Options options, const Clock& clock)
       clock_(clock),
       refusal_(TooManyRequests(options_.work)) {}
 
+void WorkQueue::NoteShortage() {
+  const MutexLock lock(mu_);
+  shortage_at_ = clock_.Now();
+}
+
 absl::Status WorkQueue::CheckLoad() const {
   const MutexLock lock(mu_);
-  return clock_.Now() < refused_at_ + kRefusalMemory ? refusal_
-                                                     : absl::OkStatus();
+  const absl::Duration last = std::max(refused_at_, shortage_at_);
+  return clock_.Now() < last + kRefusalMemory ? refusal_ : absl::OkStatus();
 }
 
 absl::Status WorkQueue::Refuse() {

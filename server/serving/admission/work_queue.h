@@ -71,6 +71,8 @@ class WorkQueue {
   // Refuses a request as Join would, before it has a thread.
   absl::Status CheckRoom(absl::Duration time_left, Origin origin);
 
+  // Reports a refusal for lack of memory. It affects only CheckLoad.
+  void NoteShortage();
   // Fails for a few seconds after a refusal.
   absl::Status CheckLoad() const;
 
@@ -91,6 +93,7 @@ class WorkQueue {
   std::list<Turn*> waiting_ ABSL_GUARDED_BY(mu_);
   absl::Duration run_time_ ABSL_GUARDED_BY(mu_);  // a moving average
   absl::Duration refused_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
+  absl::Duration shortage_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };
 
 }  // namespace paramo::serving

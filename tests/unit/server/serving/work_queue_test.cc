@@ -77,6 +77,14 @@ TEST_F(WorkQueueTest, StaysShortAfterARefusal) {
   EXPECT_EQ(fill(), 20U);
 }
 
+TEST_F(WorkQueueTest, ReportsAShortageOfMemoryButStaysLong) {
+  queue_.NoteShortage();
+  EXPECT_TRUE(IsOverloaded(queue_.CheckLoad()));
+  for (int i = 0; i < 20; ++i) EXPECT_TRUE(Join(absl::Milliseconds(400)).ok());
+  clock_.Advance(kRefusalMemory);
+  EXPECT_TRUE(queue_.CheckLoad().ok());
+}
+
 TEST_F(WorkQueueTest, SkipsRequestsThatAreLateOrCancelled) {
   ASSERT_TRUE(Join(absl::Hours(1)).ok());
   ASSERT_TRUE(Join(absl::Milliseconds(100)).ok());
