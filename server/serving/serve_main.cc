@@ -1,5 +1,6 @@
 // paramo-serve: serves the published versions of a model.
 #include <malloc.h>
+#include <sys/prctl.h>
 
 #include <algorithm>
 #include <cstdio>
@@ -186,6 +187,16 @@ void PlanResources(uint64_t memory_limit, ReplicaOptions& replica) {
   }
 }
 
+// A burst on a sharded group leaves thousands of sleeping threads. Recent Linux
+// kernels size a process's futex table by its processors, so waking one thread
+// can then scan hundreds of others. Older kernels reject the call.
+void EnlargeFutexTable() {
+  constexpr int kFutexHash = 78;     // PR_FUTEX_HASH
+  constexpr uint64_t kSetSlots = 1;  // PR_FUTEX_HASH_SET_SLOTS
+  constexpr uint64_t kSlots = 16384;
+  ::prctl(kFutexHash, kSetSlots, kSlots, 0UL, 0UL);
+}
+
 absl::Status Serve(const Options& options) {
   StopSignal stop;
   const ParentWatch parent(options.parent_fd,
@@ -228,6 +239,7 @@ int Main(int argc, char** argv) {
   ParseLogLevel(options.log_level, level);
   SetLog(level, "serve");
   TuneProcess();
+  EnlargeFutexTable();
   PlanResources(options.memory_limit, options.replica);
   absl::Status status = CheckCpu();
   if (status.ok()) status = Serve(options);
