@@ -40,7 +40,7 @@ area(storage integration_log server_log server_store server_table
   bad_input.Database bad_input.Store chaos.Evicting fuzz.stored_runs)
 area(tools bench integration_chaos layers tests_ "[a-z0-9_.]*sanitiz"
   soak.combinations)
-area(torch pytorch/ python.replica_ python.replica$ python.federated_torch
+area(torch pytorch/*/ python.replica_ python.replica$ python.federated_torch
   soak.model_life soak.example_counts python.devices)
 area(training e2e.Debgraph e2e.Demo e2e.Training server_agreement server_sync
   "worker_(compute|job|model|parallel|step)" python.strategy fuzz.job

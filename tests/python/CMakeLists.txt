@@ -1,5 +1,6 @@
 # The Python package against real servers: one CTest test per file, and one
 # folder per area. support/ has the helpers that several areas share.
+# pytorch/ has a folder per subject, and their shared helpers in fixtures/.
 if(NOT TARGET paramo_python)
   return()
 endif()
@@ -33,12 +34,15 @@ function(paramo_python_test name)
     ENVIRONMENT "${python_environment}" WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
 endfunction()
 
-file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*/*_test.py)
+file(GLOB files CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/*/*_test.py
+  ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/*/*_test.py)
 # These files share one process and one cluster.
-file(GLOB position_files ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/torch_position_*_test.py)
+file(GLOB position_files
+  ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/position/torch_position_*_test.py)
 list(REMOVE_ITEM files ${position_files})
 paramo_python_test(torch_position ${pytest_with_torch} ${position_files})
-file(GLOB external_files ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/torch_external_[rs]*_test.py)
+file(GLOB external_files
+  ${CMAKE_CURRENT_SOURCE_DIR}/pytorch/external/torch_external_[rs]*_test.py)
 list(REMOVE_ITEM files ${external_files})
 paramo_python_test(torch_external ${pytest_with_torch} ${external_files})
 foreach(file ${files})
@@ -81,8 +85,8 @@ paramo_soak_test(snapshot_chaos ENVIRONMENT PARAMO_CHAOS_SEEDS=2-21
 paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
-paramo_soak_test(model_life COMMAND ${soak} pytorch/torch_life_test.py)
-paramo_soak_test(example_counts COMMAND ${soak} pytorch/torch_faults_test.py)
+paramo_soak_test(model_life COMMAND ${soak} pytorch/life/torch_life_test.py)
+paramo_soak_test(example_counts COMMAND ${soak} pytorch/position/torch_faults_test.py)
 # The combinations of parameters that the default run leaves out.
 foreach(file ${files} ${position_files} ${external_files})
   file(STRINGS ${file} has_more REGEX "@covering|mark.soak")

@@ -28,7 +28,9 @@ _MEMORY_FOLDER, _MEMORY_BYTES_MIN = "/dev/shm", 8 << 30
 
 
 def _areas(items):
-    return {item.path.parent.name for item in items}
+    folders = {item.path.parent for item in items}
+    return {"pytorch" if folder.parent.name == "pytorch" else folder.name
+            for folder in folders}
 
 
 @pytest.hookimpl(hookwrapper=True)

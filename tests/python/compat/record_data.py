@@ -15,7 +15,7 @@ from pathlib import Path
 import released_positions
 import released_versions
 from data import shares_test
-from pytorch import released_models
+from pytorch.life import released_models
 
 TESTS = Path(__file__).parents[2]
 

@@ -11,7 +11,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import released_positions as positions  # noqa: E402
 import released_versions as shop  # noqa: E402
-from pytorch import released_models  # noqa: E402
+from pytorch.life import released_models  # noqa: E402
 
 from paramo.torch import attach  # noqa: E402
 

@@ -2,7 +2,7 @@
 
 Other modules only override private methods of the classes that they extend,
 and name the operators that they intercept. Each name here has a test in
-tests/python/pytorch/torch_private_test.py.
+tests/python/pytorch/tables/torch_private_test.py.
 """
 
 from __future__ import annotations
