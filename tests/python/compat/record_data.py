@@ -12,7 +12,9 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+import released_external
 import released_positions
+import released_runs
 import released_versions
 from data import shares_test
 from pytorch.life import released_models
@@ -26,6 +28,8 @@ def main(commit):
         "torch": lambda directory: released_models.write(commit, directory),
         "positions": released_positions.write,
         "versions": released_versions.write,
+        "runs": released_runs.write,
+        "external": released_external.write,
         "job": shares_test.write_unfinished_job,
     }
     for name, write in writers.items():

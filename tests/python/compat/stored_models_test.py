@@ -1,9 +1,7 @@
 """Models, data positions and versions that releases since 0.4.0 stored."""
 
-import subprocess
-from pathlib import Path
-
 import pytest
+from archives import unpack
 
 import paramo
 
@@ -15,14 +13,7 @@ from pytorch.life import released_models  # noqa: E402
 
 from paramo.torch import attach  # noqa: E402
 
-ARCHIVES = Path(__file__).parents[2] / "compat"
-RELEASES = ["97d8b3fd"]
-
-
-def unpack(release, name, directory):
-    archive = ARCHIVES / f"{release}-{name}.tar.xz"
-    subprocess.run(["tar", "-xof", archive, "-C", directory], check=True)
-    return directory
+RELEASES = ["97d8b3fd", "c5e0233e"]
 
 
 @pytest.fixture(scope="module", params=RELEASES)

@@ -105,8 +105,12 @@ def train(model, **options): pass
 class Error(KeyError): pass
 class Pair(NamedTuple):
     key: int
+class _Computed:
+    def __init__(self, read): self.read = read
+    def __get__(self, instance, owner): return self.read(instance)
 class Base:
-    pass
+    @_Computed
+    def rank(self): return 0
 class Store(Base):
     def __init__(self, name): self.dim = 1
     def __len__(self): return 0
@@ -153,6 +157,7 @@ def python_breaks(tmp_path, monkeypatch):
         [(CONNECT, AS_CLASS)],
         [(PULL, ""), ("class Base:\n", f"class Base:\n{PULL}")],
         [("self.dim = 1", "pass\n    dim = property(lambda self: 1)")],
+        [("@_Computed", "@property")],
         [("(KeyError)", "(KeyError, ValueError)")],
     ],
 )

@@ -238,7 +238,11 @@ def write_unfinished_job(directory):
 
 @pytest.mark.parametrize(
     "release, rows",
-    [("d2cd986c", RELEASED_TRAINING_ROWS), ("97d8b3fd", TRAINING_ROWS)],
+    [
+        ("d2cd986c", RELEASED_TRAINING_ROWS),
+        ("97d8b3fd", TRAINING_ROWS),
+        ("c5e0233e", TRAINING_ROWS),
+    ],
 )
 def test_a_released_job_resumes_with_its_survey(job, empty, release, rows):
     """The archive is a snapshot of this job after a few rounds."""

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import storage_16bit_sample as sample_16bit
+import storage_decay_sample as sample_decay
 import storage_lifecycle as lifecycle
 import storage_records_sample as sample_records
 import storage_sample as sample
@@ -22,13 +23,15 @@ import paramo
 pytestmark = pytest.mark.in_memory
 
 ARCHIVES = Path(__file__).parents[2] / "compat"
-RELEASES = ["9063798", "a2f3b90", "d2cd986c", "97d8b3fd"]
+RELEASES = ["9063798", "a2f3b90", "d2cd986c", "97d8b3fd", "c5e0233e"]
 # These archives also hold the tables and snapshots of storage_lifecycle.py.
 LIFECYCLE_RELEASES = RELEASES[1:]
 # These also hold the tables of storage_16bit_sample.py.
 RELEASES_16BIT = RELEASES[2:]
 # These also hold the tables of storage_records_sample.py.
 RECORDS_RELEASES = RELEASES[3:]
+# These also hold the tables of storage_decay_sample.py.
+DECAY_RELEASES = RELEASES[4:]
 THIS_BOOT = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
 OTHER_BOOT = b"00000000-0000-4000-8000-000000000000"
 # Each archive, and whether the machine has rebooted since it was written. The
@@ -148,6 +151,9 @@ def check_upgrade(tmp_path, release, ending, rebooted):
                             "--yes-lose-data")
         with paramo.connect(cluster.address, timeout=60) as client:
             other_tables = set()
+            if release in DECAY_RELEASES:
+                sample_decay.check(client)
+                other_tables |= sample_decay.NAMES
             if release in RECORDS_RELEASES:
                 sample_records.check(client)
                 other_tables |= sample_records.NAMES
@@ -165,6 +171,8 @@ def check_upgrade(tmp_path, release, ending, rebooted):
         cluster.start()
         with paramo.connect(cluster.address, timeout=60) as client:
             sample.check_values(client, sample.STEPS + 1)
+            if release in DECAY_RELEASES:
+                sample_decay.check_values(client, sample_decay.STEPS + 1)
             if release in LIFECYCLE_RELEASES:
                 check_and_restore(client, tmp_path / "snapshots")
 

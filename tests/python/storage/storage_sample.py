@@ -5,8 +5,8 @@ compat/record_data.py.
 
 Committed archives depend on the tables and gradients defined here. Archives
 since release 0.2.0 also hold the tables of storage_lifecycle.py, since 0.3.0
-those of storage_16bit_sample.py, and since 0.4.0 those of
-storage_records_sample.py.
+those of storage_16bit_sample.py, since 0.4.0 those of
+storage_records_sample.py, and since 0.5.0 those of storage_decay_sample.py.
 """
 
 import sys
@@ -16,6 +16,7 @@ from pathlib import Path
 
 import numpy as np
 import storage_16bit_sample as sample_16bit
+import storage_decay_sample as sample_decay
 import storage_lifecycle as lifecycle
 import storage_records_sample as sample_records
 from support.storage_cluster import StorageCluster
@@ -120,10 +121,12 @@ def _write_all(cluster, ending):
         lifecycle.write_logged(client)
         sample_16bit.write_logged(client, cluster.root)
         sample_records.write_logged(client)
+        sample_decay.write_logged(client)
 
     sample_16bit.write_stored(cluster)
     lifecycle.write_stored(cluster)
     sample_records.write_stored(cluster)
+    sample_decay.write_stored(cluster)
     write(cluster, ending, write_logged)
 
 

@@ -38,6 +38,7 @@ table describe shop.rows
 table neighbours shop.rows 1
 table export shop.rows rows.npz
 table import imported rows.npz
+table erase imported --key=1
 table drop imported --yes
 model list
 model show shop
@@ -52,6 +53,7 @@ model rollback shop
 model promote shop 2 --alias=canary
 model versions shop
 model versions shop --history
+model copy-version shop 2 --to=live
 model unalias shop canary
 model prune shop --keep=2
 model branch shop 1 trial
@@ -62,6 +64,8 @@ snapshot describe first --from=store
 snapshot verify first --from=store
 snapshot restore first --from=store --prefix=old. --dry-run
 snapshot restore first --from=store --prefix=old.
+snapshot restore first --from=store --prefix=new. --stage=move --no-publish
+snapshot unstage move
 snapshot export first ads ads.npz --from=store
 snapshot copy first --from=store --to=copies
 snapshot pin first --from=store
@@ -84,8 +88,10 @@ doctor
 _MAPS = re.compile(r"\.(entries|metrics|unseen|params|rule_params)$")
 # The contents of these depend on timing.
 _VARYING = re.compile(r"\.(problems|staleness|warnings|last_warnings)$")
-# A server adds this family only after its first periodic measurement.
-_LATE_METRIC = "paramo_largest_table_fill"
+# A process adds these families only after its first periodic measurement.
+_LATE_METRICS = re.compile(
+    r" paramo_(largest_table_fill|table_crowding|(disk|link|probe)_seconds)"
+)
 _TYPES = {
     bool: "boolean",
     dict: "object",
@@ -144,7 +150,7 @@ def metrics(program, text):
         elif not line.startswith("#"):
             for label in re.findall(r'[{,](\w+)="', line):
                 surface[f"{family}{{{label}}}"] = ""
-    return {k: v for k, v in surface.items() if _LATE_METRIC not in k}
+    return {k: v for k, v in surface.items() if not _LATE_METRICS.search(k)}
 
 
 def _paths(path, value):

@@ -22,6 +22,8 @@ RETURNED = """
     Job Models Pulled RestorePlan Site SnapshotInfo SnapshotProgress
     SnapshotSchedule SnapshotTable Table Version
 """.split()
+# Overrides of methods that only PyTorch calls.
+_INTERNAL = {"profile_hook_step"}
 _KINDS = {
     griffe.ParameterKind.positional_only: inspect.Parameter.POSITIONAL_ONLY,
     griffe.ParameterKind.positional_or_keyword: (
@@ -101,7 +103,7 @@ def _class_entries(path, target, exported):
     return surface | {
         f"python {path}.{name}": detail
         for name, detail in members.items()
-        if name[0] != "_" or name in PROTOCOLS
+        if (name[0] != "_" and name not in _INTERNAL) or name in PROTOCOLS
     }
 
 
@@ -131,12 +133,19 @@ def _resolve(target):
 def _member(member):
     if member.is_class:
         return "class"
-    if not member.is_function:
+    if not member.is_function or _is_descriptor(member):
         return "attribute"
     if "staticmethod" in member.labels:
         return f"staticmethod {_signature(member.parameters)}"
     kind = "classmethod" if "classmethod" in member.labels else "method"
     return f"{kind} {_signature(list(member.parameters)[1:])}"
+
+
+def _is_descriptor(function):
+    """Whether a class of its module makes a property of the function."""
+    classes = function.module.classes
+    names = {str(x.value) for x in function.decorators} & classes.keys()
+    return any("__get__" in classes[name].members for name in names)
 
 
 def _signature(parameters):

@@ -1,0 +1,160 @@
+"""Labelled runs and external checkpoints that releases since 0.5.0 stored."""
+
+import contextlib
+
+import pytest
+from archives import unpack
+from support.local_cluster import PatientCluster
+from support.rank_pool import RankPool
+
+import paramo
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+
+import released_external as external  # noqa: E402
+import released_runs as runs  # noqa: E402
+from released_runs import RUN_STEPS, STORED_STEPS  # noqa: E402
+
+from paramo.torch import RunFinished  # noqa: E402
+
+RELEASES = ["c5e0233e"]
+REMAINING_STEPS = RUN_STEPS - STORED_STEPS
+
+
+@contextlib.contextmanager
+def new_cluster():
+    with PatientCluster(shards=2) as local, paramo.connect(local) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def labelled(release, tmp_path_factory):
+    store = unpack(release, "runs", tmp_path_factory.mktemp("runs"))
+    with new_cluster() as cluster:
+        cluster.restore("runs", store)
+        yield cluster
+
+
+@pytest.fixture
+def files(release, tmp_path):
+    return unpack(release, "external", tmp_path)
+
+
+@pytest.fixture(scope="module")
+def ranks(tmp_path_factory):
+    pool = RankPool(tmp_path_factory.mktemp("ranks"), "released_external")
+    with contextlib.closing(pool):
+        yield pool
+
+
+def assert_trained(weights, model, *steps_per_run):
+    torch.testing.assert_close(weights, runs.expected(model, *steps_per_run))
+
+
+def assert_exits(cluster, placement, ending, label):
+    with (
+        pytest.raises(RunFinished) as raised,
+        runs.opened(cluster, placement, ending, label, 1, existing="reset"),
+    ):
+        pass
+    assert raised.value.code == 0
+
+
+def listed_runs(cluster, name):
+    listed = cluster.models.show(name)["runs"]
+    return [(x["name"], x["first_step"], x["last_step"]) for x in listed]
+
+
+@pytest.mark.parametrize("placement", runs.PLACEMENTS)
+def test_a_finished_label_exits_and_a_new_one_continues(labelled, placement):
+    assert_exits(labelled, placement, "finished", "monday")
+    with runs.opened(labelled, placement, "finished", "tuesday", 1) as run:
+        model, optimizer, _ = run
+        assert (optimizer.steps, optimizer.run_steps) == (RUN_STEPS, 0)
+        assert runs.train(*run) == RUN_STEPS
+        assert_trained(model.weights(), runs.Net(0), RUN_STEPS, RUN_STEPS)
+    assert listed_runs(labelled, f"{placement}-finished") == [
+        ("monday", 0, RUN_STEPS),
+        ("tuesday", RUN_STEPS, 2 * RUN_STEPS),
+    ]
+
+
+@pytest.mark.parametrize("placement", runs.PLACEMENTS)
+def test_an_unfinished_label_restarts_where_it_stopped(labelled, placement):
+    model_of = labelled, placement, "unfinished"
+    assert_exits(*model_of, "monday")
+    # A restart resets nothing.
+    with runs.opened(*model_of, "tuesday", 1, existing="reset") as run:
+        model, optimizer, _ = run
+        assert (optimizer.run_steps, optimizer.epoch) == (STORED_STEPS, 1)
+        assert_trained(model.weights(), runs.Net(0), RUN_STEPS, STORED_STEPS)
+        assert runs.train(*run) == REMAINING_STEPS
+        assert_trained(model.weights(), runs.Net(0), RUN_STEPS, RUN_STEPS)
+    assert_exits(*model_of, "tuesday")
+
+
+def test_the_servers_keep_applying_the_weight_decay(labelled):
+    stored = labelled.table("bsp-finished.rows.items").rule_params
+    assert stored["weight_decay"] == pytest.approx(runs.ADAGRAD["weight_decay"])
+
+
+def continue_run(files, address, name, label):
+    """Returns the step at the start, the steps taken and the last weights."""
+    with external.Run(files, address, name, label, seed=1) as run:
+        first = run.optimizer.steps
+        if name in external.CHECKPOINTS:
+            run.load()
+        assert run.optimizer.steps == STORED_STEPS
+        assert_trained(run.model.weights(), external.Net(0), STORED_STEPS)
+        return first, run.train(), run.model.weights()
+
+
+@pytest.fixture(scope="module")
+def restored(release, tmp_path_factory):
+    files = unpack(release, "external", tmp_path_factory.mktemp("external"))
+    with new_cluster() as cluster:
+        cluster.restore("external", files / "cluster")
+        yield cluster
+
+
+@pytest.fixture
+def empty():
+    with new_cluster() as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("name", external.CHECKPOINTS)
+def test_a_checkpoint_rolls_back_its_cluster(ranks, restored, files, name):
+    call = files, restored.address, name, "monday"
+    for first, taken, weights in ranks.run(2, continue_run, *call):
+        assert (first, taken) == (STORED_STEPS + 1, REMAINING_STEPS)
+        assert_trained(weights, external.Net(0), RUN_STEPS)
+
+
+@pytest.mark.parametrize("name", external.CHECKPOINTS)
+def test_a_checkpoint_loads_into_an_empty_cluster(ranks, empty, files, name):
+    """Also changes the number of ranks."""
+    call = files, empty.address, name, "monday"
+    ((first, taken, weights),) = ranks.run(1, continue_run, *call)
+    assert (first, taken) == (0, REMAINING_STEPS)
+    assert_trained(weights, external.Net(0), RUN_STEPS)
+
+
+@pytest.mark.parametrize("name", ["save-snapshots", "dcp-inline"])
+def test_a_new_label_starts_from_a_checkpoint(ranks, empty, files, name):
+    call = files, empty.address, name, "tuesday"
+    for _, taken, weights in ranks.run(2, continue_run, *call):
+        assert taken == RUN_STEPS
+        assert_trained(weights, external.Net(0), STORED_STEPS, RUN_STEPS)
+
+
+def test_a_stopped_run_continues_without_a_checkpoint(ranks, restored, files):
+    call = files, restored.address, external.STOPPED, "monday"
+    for _, taken, weights in ranks.run(2, continue_run, *call):
+        assert taken == REMAINING_STEPS
+        assert_trained(weights, external.Net(0), RUN_STEPS)
