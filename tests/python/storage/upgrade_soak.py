@@ -71,8 +71,8 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
                 optimizer.step()
             print(model(torch.arange(3)).tolist())
 """
-NEW_RULES = [paramo.SGD(weight_decay=0.1), paramo.PartialRowwiseAdam(),
-             paramo.RowwiseAdagrad(initial_accumulator_value=0.1)]
+RULES = [paramo.SGD(weight_decay=0.1), paramo.PartialRowwiseAdam(),
+         paramo.RowwiseAdagrad(initial_accumulator_value=0.1)]
 
 
 class MixedCluster(RecoveryCluster):
@@ -151,10 +151,10 @@ def test_mixed_replicas_are_identical(tmp_path, coordinator):
 
 def train_with_decay(version, nodes, *names):
     old = {"PYTHONPATH": str(RELEASED / "python")}
-    return subprocess.run(
+    return subprocess.check_output(
         [sys.executable, "-c", TRAINER, nodes.address, *names],
         env=os.environ | (old if version == "released" else {}),
-        capture_output=True, text=True, check=False)
+        text=True).splitlines()
 
 
 @pytest.mark.parametrize("old", ["coordinator", "server-1"])
@@ -163,35 +163,30 @@ def test_weight_decay_passes_through_an_upgrade(tmp_path, old):
                            for name in ("coordinator", "server-1"))
     with MixedCluster(tmp_path) as nodes:
         nodes.create_as(coordinator, [server, "current"], replicas=2)
-        *_, first, second = train_with_decay(
-            "released", nodes, "a", "b", "b").stdout.splitlines()
-        assert train_with_decay("current", nodes, "c").stdout.strip() == first
-        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
-            for rule in NEW_RULES:
-                with pytest.raises(paramo.ParamoError, match=(
-                        "has no parameter|unknown rule|upgrade it to 0.5.0")):
-                    client.table("t", dim=1, rule=rule)
+        _, first, second = train_with_decay("released", nodes, "a", "b", "b")
+        assert train_with_decay("current", nodes, "c") == [first]
         nodes.upgrade(old)
         resumed = train_with_decay("current", nodes, "a", "c", "d")
-        assert resumed.stdout.splitlines()[:2] == [second] * 2
-        assert "weight_decay" in train_with_decay("released", nodes, "d").stderr
+        assert resumed == [second, second, first]
+        assert train_with_decay("released", nodes, "d") == [second]
 
 
-def test_new_rules_have_equal_replicas_after_a_kill(tmp_path):
+def test_rules_have_equal_mixed_replicas_after_a_kill(tmp_path):
     def read(client):
-        batches = [client.table(rule.name).read(KEYS) for rule in NEW_RULES]
+        batches = [client.table(rule.name).read(KEYS) for rule in RULES]
         return [x.values.tobytes() for x in batches]
 
     with MixedCluster(tmp_path) as nodes:
-        nodes.create_as("current", ["current", "current"], replicas=2)
+        nodes.create_as("current", ["released", "current"], replicas=2)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
-            for rule in NEW_RULES * 3:
+            for rule in RULES * 3:
                 table = client.table(rule.name, dim=DIM, rule=rule,
                                      init=paramo.Normal(1))
                 table.push(KEYS, table.pull(KEYS) ** 2)
             before = read(client)
             nodes.kill(*nodes.servers)
-            nodes.start_servers()
+            nodes.start_as("released", "server-1")
+            nodes.start_as("current", "server-2")
             for server in "1", "2":
                 nodes.wait_for_replicas(2)
                 nodes.cli("server", "drain", server)
