@@ -11,6 +11,7 @@ import re
 import shlex
 import sys
 
+import paramo
 import pytest
 from support.local_cluster import PatientCluster
 from support.manual_blocks import BLOCK, SOURCE, blocks, read
@@ -71,14 +72,32 @@ def terminal(tmp_path):
         yield terminal
 
 
-def test_getting_started_runs_in_a_fresh_shell(tmp_path):
+def test_a_built_checkout_runs_in_a_fresh_shell(tmp_path):
+    section = guide("install").split("## From a checkout")[1].split("\n#")[0]
     with Terminal(tmp_path) as terminal:
-        terminal.follow(read("docs/start/getting_started.md"))
+        terminal.follow(section)
+        terminal.follow("```sh\nparamo-server --version\n```")
+        terminal.follow("```python\nimport paramo\n```")
+
+
+def test_the_data_guide_predicts_ratings_from_csv(terminal, tmp_path):
+    terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
+    terminal.follow(guide("data"))
+    scores, (_, *rows) = (
+        [x.split(",") for x in (tmp_path / name).read_text().splitlines()]
+        for name in ("scores.csv", "test.csv")
+    )
+    pairs = list(zip(scores, rows, strict=True))
+    assert all(score[0] == row[0] for score, row in pairs)
+    errors = [(float(score[1]) - float(row[-1])) ** 2 for score, row in pairs]
+    # The noise has the variance 0.25, and the ratings 1.17.
+    assert sum(errors) / len(errors) < 0.35
 
 
 def test_the_readme_trains_the_model_of_the_benchmark(terminal):
     require("torch")
-    first, _, program = blocks(read("README.md"))
+    first, *others = blocks(read("README.md"))
+    (program,) = (x for x in others if x.language == "python")
     check_build_commands(first.code)
     comparison = f"""
 import runpy
@@ -146,7 +165,7 @@ def test_examples_run_against_a_cluster(terminal, page):
 
 def test_the_daily_guide_trains_each_day_once(terminal, address):
     require("torch")
-    days, program, commands, shown = blocks(read("docs/train/daily.md"))
+    days, program, commands, shown = blocks(read("docs/train/daily.md"))[:4]
     terminal.env["PARAMO_ADDRESS"] = address
     terminal.start_python(days.code)()
     output = ""
@@ -155,6 +174,26 @@ def test_the_daily_guide_trains_each_day_once(terminal, address):
         arguments = f"__import__('sys').argv = {words}\n"
         output += terminal.start_python(arguments + program.code)()
     assert output == shown.code
+
+
+def test_the_daily_guide_undoes_a_day_under_ddp(terminal, address):
+    require("torch")
+    days, *_, program, commands, shown = blocks(read("docs/train/daily.md"))
+    terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
+    terminal.env["PARAMO_ADDRESS"] = address
+    terminal.start_python(days.code)()
+    outputs = []
+    for line in commands.code.splitlines():
+        if not line.startswith("torchrun"):
+            terminal.follow(f"```sh\n{line}\n```")
+            continue
+        words = [program.title, line.partition(f"2 {program.title} ")[2]]
+        code = f"__import__('sys').argv = {words}\n{program.code}"
+        with rank_environments(2) as envs:
+            waits = [terminal.start_python(code, **env) for env in envs]
+            outputs += "".join(wait() for wait in waits).splitlines(True)[-1:]
+    assert "".join(outputs) == shown.code
+    assert len(paramo.SnapshotStore(terminal.directory / "rows").list()) == 2
 
 
 def test_serving_examples_run_after_the_cluster_stops(terminal):
