@@ -63,8 +63,10 @@ absl::Status RunOwner(const WorkerOptions& options,
   PARAMO_RETURN_IF_ERROR(FromClient(federation.status()));
   PARAMO_RETURN_IF_ERROR(FromClient(federation->Create(
       settings.text, model.layout, {model.initial.data(), model.shared})));
-  LogInfo("federation %s expects %d sites; start each with --site NAME",
-          target.name, settings.sites);
+  LogInfo(
+      "federation %s expects %d sites (federated.sites); start each with "
+      "--site NAME",
+      target.name, settings.sites);
   PARAMO_RETURN_IF_ERROR(FollowRounds(*federation, stop));
   const Result<std::vector<float>> values = federation->FetchModel();
   PARAMO_RETURN_IF_ERROR(FromClient(values.status()));

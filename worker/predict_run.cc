@@ -8,7 +8,9 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
+#include "absl/strings/str_join.h"
 #include "absl/strings/str_replace.h"
+#include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/text/unicode.h"
@@ -19,6 +21,7 @@
 #include "worker/model/scorer.h"
 #include "worker/model/sparse_math.h"
 #include "worker/replicated/checkpoint.h"
+#include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/stored/saved_tables.h"
 #include "worker/step/stored/schema_table.h"
@@ -240,11 +243,40 @@ absl::Status PredictFromFile(const WorkerOptions& options) {
   return PrintScores(options, *schema, *rows);
 }
 
+// Fails with the names of the models that can predict if no table has `name`
+// as its prefix.
+absl::Status CheckModelExists(Cluster& cluster, const std::string& name) {
+  constexpr size_t kNamesShownMax = 20;
+  const auto tables = cluster.ListTables();
+  PARAMO_RETURN_IF_ERROR(FromClient(tables.status()));
+  std::vector<std::string> models;
+  for (const TableInfo& table : *tables) {
+    if (table.spec.name.starts_with(name + ".")) return absl::OkStatus();
+    absl::string_view model = table.spec.name;
+    if (absl::ConsumeSuffix(&model, ".schema")) models.emplace_back(model);
+  }
+  std::ranges::sort(models);
+  if (models.size() > kNamesShownMax) {
+    models.resize(kNamesShownMax);
+    models.emplace_back("...");
+  }
+  return absl::NotFoundError(absl::StrCat(
+      "no model is named ", Printable(name),
+      models.empty() ? "; the cluster has no logistic or deepfm model"
+                     : "; the logistic and deepfm models are ",
+      absl::StrJoin(models, ", ")));
+}
+
 absl::Status PredictFromCluster(const WorkerOptions& options) {
   JobFile job = options.job;
   if (!options.model_prefix.empty()) job.table_prefix = options.model_prefix;
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
   PARAMO_ASSIGN_OR_RETURN(auto stored, FetchSchema(*cluster, job.table_prefix));
+  if (!stored.has_value()) {
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(CheckModelExists(*cluster, job.table_prefix),
+                 "--predict needs a trained model"));
+  }
   const auto schema = ChooseSchema(job, std::move(stored));
   if (!schema.ok()) {
     return Annotate(schema.status(), "tables " + job.table_prefix + ".*");

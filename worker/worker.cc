@@ -279,7 +279,6 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectTrainer(
   auto cluster = ConnectWorker(options);
   for (int attempt = 1; attempt < kConnectAttempts; ++attempt) {
     if (!absl::IsUnavailable(cluster.status()) || stop) break;
-    LogWarning("still connecting: %s", ToString(cluster.status()));
     cluster = ConnectWorker(options);
   }
   if (cluster.ok()) {
@@ -296,6 +295,7 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
   PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
   auto created = cluster.CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
+  LogIfModelContinues(cluster, work);
   return *created;
 }
 

@@ -13,6 +13,7 @@
 #include "common/tls/flags.h"
 #include "worker/data/files/s3_location.h"
 #include "worker/job/job_columns.h"
+#include "worker/preflight.h"
 #include "worker/setting_warnings.h"
 #include "worker/step/stored/staged_weights.h"
 #include "worker/worker.h"
@@ -75,8 +76,8 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .FlagOnly();
   config
       .Text("model", options.model_prefix,
-            "predict with the cluster's tables PREFIX.*")
-      .Unit("PREFIX")
+            "predict with this model of the cluster")
+      .Unit("NAME")
       .FlagOnly();
   config
       .Text("id", options.id_column,
@@ -85,8 +86,8 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .FlagOnly();
   config
       .Switch("record-schema", options.record_schema,
-              "do not train; give a cluster's model of release 0.2.0 the "
-              "schema of this job file and its data")
+              "instead of training, store the schema of this job file and its "
+              "data in a model from release 0.2.0")
       .FlagOnly()
       .Rare();
   config.Check([&options]() -> absl::Status {
@@ -143,6 +144,16 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
       "--json needs --reference or strategy gossip");
 }
 
+// Reads the job file, if there is one, into `options`.
+absl::Status LoadJob(const std::string& file, const std::string& cache_dir,
+                     WorkerOptions& options) {
+  if (!file.empty()) {
+    PARAMO_ASSIGN_OR_RETURN(options.job, ReadJobFile(file));
+  }
+  options.job.cache_dir = cache_dir;
+  return CheckStrategyFlags(options, options.job);
+}
+
 int Main(int argc, char** argv) {
   WorkerOptions options;
   std::string job_file;
@@ -151,13 +162,15 @@ int Main(int argc, char** argv) {
   std::string cache_dir = options.job.cache_dir;
   int parent_fd = -1;
 
-  Config config("paramo-worker", "trains a job's model with a cluster");
+  Config config("paramo-worker",
+                "trains a built-in model from a job file, or predicts with it");
   config.Text("job", job_file, "the job file (docs/reference/job_file.md)").Unit("FILE");
-  config.Addresses("address", options.addresses, "where the cluster is");
+  config.Addresses("address", options.addresses,
+                   "the address of the cluster's coordinator");
   config.Text("site", options.site, "strategy federated: train as this site")
       .Unit("NAME");
   config.Addresses("seeds", options.seeds,
-                   "strategy gossip: some other workers");
+                   "strategy gossip: the addresses of some peers");
   config
       .Text("device", device,
             "cpu, auto, cuda, cuda:N, or several GPUs as in cuda:0,1 "
@@ -168,7 +181,7 @@ int Main(int argc, char** argv) {
                  "(docs/strategies/strategies.md)");
   config
       .Text("advertise", options.network.advertise,
-            "tell other workers this address instead")
+            "the address that others use, if not --listen")
       .Unit("HOST:PORT");
   tls::DeclareDirectory(config, options.tls);
   config.Switch("insecure-listen", options.network.insecure_listen,
@@ -180,22 +193,24 @@ int Main(int argc, char** argv) {
       .Unit("FILE");
   config
       .Switch("reference", options.reference,
-              "train in this process alone, by the rounds of bsp")
+              "train without a cluster, in the same rounds as bsp")
       .FlagOnly();
   config
       .Text("json", options.json_file,
-            "JSON Lines of --reference or gossip; - is stdout")
+            "--reference or gossip: write results; - is stdout")
       .Unit("FILE")
       .FlagOnly();
   AddPredictFlags(config, options);
-  config.Text("cache-dir", cache_dir, "temporary space for data")
+  config.Text("cache-dir", cache_dir, "the directory for temporary data")
       .Unit("DIR");
-  config.Text("trace-dir", options.trace_dir, "write a Chrome trace here")
+  config
+      .Text("trace-dir", options.trace_dir,
+            "write a Chrome trace to this directory")
       .Unit("DIR");
   config.Number("slow-factor", options.slow_factor, {1, 1000},
-                "for experiments: make computing take this many times as long");
+                "slow computation down by this factor, for experiments");
   config.Choice("log-level", log_level, {"debug", "info", "warning", "error"},
-                "least level logged");
+                "the lowest level to log");
   config
       .Int("parent-fd", parent_fd, {-1, 1 << 20}, "stop when this pipe closes")
       .FlagOnly()
@@ -210,25 +225,27 @@ int Main(int argc, char** argv) {
     if (job_file.empty() && options.load_file.empty() &&
         options.model_prefix.empty()) {
       return absl::InvalidArgumentError(
-          "--predict with --address needs --model PREFIX or --job FILE");
+          "--predict with --address needs --model NAME or --job FILE");
     }
     absl::StatusOr<DeviceChoice> choice = DeviceChoice::Parse(device);
     if (!choice.ok()) return Annotate(choice.status(), "--device");
     options.device = *std::move(choice);
     return absl::OkStatus();
   });
+  config.Preflight([&]() -> absl::Status {
+    SetLog(LogLevel::kWarning, "worker");
+    PARAMO_RETURN_IF_ERROR(LoadJob(job_file, cache_dir, options));
+    PARAMO_RETURN_IF_ERROR(PreflightWorker(options, job_file));
+    WarnAboutSettings(options);
+    return absl::OkStatus();
+  });
   if (auto status = config.ParseMain(argc, argv)) return *status;
   std::set_new_handler(OutOfMemoryHandler(options));
-  absl::StatusOr<JobFile> job =
-      job_file.empty() ? JobFile() : ReadJobFile(job_file);
-  if (const absl::Status valid =
-          job.ok() ? CheckStrategyFlags(options, *job) : job.status();
+  if (const absl::Status valid = LoadJob(job_file, cache_dir, options);
       !valid.ok()) {
     std::fprintf(stderr, "paramo-worker: %s\n", ToString(valid).c_str());
     return kExitConfig;
   }
-  options.job = *std::move(job);
-  options.job.cache_dir = cache_dir;
 
   LogLevel level = LogLevel::kInfo;
   ParseLogLevel(log_level, level);

@@ -31,12 +31,12 @@ std::string Lower(absl::string_view name, absl::string_view prefix) {
   return absl::AsciiStrToLower(name);
 }
 
+}  // namespace
+
 std::string ShapeText(const v1::TableSpec& spec) {
   if (!spec.has_tensor()) return "sparse";
   return absl::StrCat("[", absl::StrJoin(spec.tensor().shape(), ", "), "]");
 }
-
-}  // namespace
 
 std::string RuleText(const v1::UpdateRule& rule) {
   // Sorted: a protobuf map has no order.

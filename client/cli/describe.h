@@ -15,11 +15,13 @@ class ListJobsReply;
 class Sync;
 class Shard;
 class Table;
+class TableSpec;
 class UpdateRule;
 }  // namespace paramo::v1
 
 namespace paramo::cli {
 
+std::string ShapeText(const v1::TableSpec& spec);
 std::string RuleText(const v1::UpdateRule& rule);  // "adagrad lr=0.05"
 std::string InitializerText(
     const v1::Initializer& initializer);     // "uniform:0.01"

@@ -21,13 +21,13 @@ namespace {
 struct Command {
   const char* group;  // "" when the name stands alone
   const char* name;
-  const char* summary;
+  const char* summary;  // for its group's help; kOverview has the others
   int (*run)(const Args& args);
 };
 
 int RunVersion(const Args& args) {
   std::string output = "table";
-  Config config("paramo version", "the version");
+  Config config("paramo version", "shows the version");
   config.LeaveFileAlone();  // or a wrong one would hide the version
   AddOutput(config, output);
   config.Example("paramo version --output json");
@@ -43,30 +43,29 @@ int RunServe(const Args& args) {
 }
 
 constexpr Command kCommands[] = {
-    {"", "dev", "start a whole cluster on this machine", RunDev},
-    {"", "demo", "start one, train a real model on it, judge the result",
-     RunDemo},
-    {"", "bench", "how fast it is on this machine, case by case", RunBench},
-    {"", "status", "servers, shards, tables and jobs of a cluster", RunStatus},
+    {"", "dev", "", RunDev},
+    {"", "demo", "", RunDemo},
+    {"", "bench", "", RunBench},
+    {"", "status", "", RunStatus},
     {"table", "create", "create a table", RunTableCreate},
     {"table", "list", "list tables", RunTableList},
-    {"table", "describe", "show one table", RunTableDescribe},
-    {"table", "alter", "change hyper-parameters of a table", RunTableAlter},
-    {"table", "drop", "remove a table and its rows", RunTableDrop},
+    {"table", "describe", "show a table's settings", RunTableDescribe},
+    {"table", "alter", "change a table's settings", RunTableAlter},
+    {"table", "drop", "delete a table and its rows", RunTableDrop},
     {"table", "erase", "remove keys from a table and from the servers' files",
      RunTableErase},
     {"table", "export", "write a table to a safetensors or .npz file",
      RunTableExport},
     {"table", "import", "load rows from a safetensors or .npz file",
      RunTableImport},
-    {"table", "neighbours", "rows that point the same way as one",
+    {"table", "neighbours", "find a row's nearest rows by cosine similarity",
      RunTableNeighbours},
     {"model", "list", "list models", RunModelList},
     {"model", "show", "show a model's parameters and buffers", RunModelShow},
     {"model", "copy", "copy a model while training continues", RunModelCopy},
     {"model", "rename", "rename a model", RunModelRename},
     {"model", "delete", "delete a model's tables and its job", RunModelDelete},
-    {"model", "publish", "make the next version of a model", RunModelPublish},
+    {"model", "publish", "publish a new version of a model", RunModelPublish},
     {"model", "versions", "list a model's versions", RunModelVersions},
     {"model", "promote", "point an alias to a version", RunModelPromote},
     {"model", "rollback", "undo an alias's last promotion", RunModelRollback},
@@ -76,7 +75,7 @@ constexpr Command kCommands[] = {
      RunModelCopyVersion},
     {"model", "branch", "create a new model from a version", RunModelBranch},
     {"model", "resume", "return a model to a version", RunModelResume},
-    {"", "serve", "serve the published versions of a model", RunServe},
+    {"", "serve", "", RunServe},
     {"snapshot", "create", "save tables and jobs while training continues",
      RunSnapshotCreate},
     {"snapshot", "restore", "load a snapshot into a cluster",
@@ -88,7 +87,8 @@ constexpr Command kCommands[] = {
     {"snapshot", "delete", "delete a snapshot", RunSnapshotDelete},
     {"snapshot", "copy", "copy a snapshot to another store", RunSnapshotCopy},
     {"snapshot", "pin", "protect a snapshot from deletion", RunSnapshotPin},
-    {"snapshot", "unpin", "remove that protection", RunSnapshotUnpin},
+    {"snapshot", "unpin", "allow a snapshot to be deleted again",
+     RunSnapshotUnpin},
     {"snapshot", "export", "write a table or its changes to a file",
      RunSnapshotExport},
     {"snapshot", "schedule", "take snapshots periodically",
@@ -97,25 +97,28 @@ constexpr Command kCommands[] = {
      RunSnapshotSchedules},
     {"snapshot", "unschedule", "remove a schedule", RunSnapshotUnschedule},
     {"snapshot", "unstage", "drop an unpublished stage", RunSnapshotUnstage},
-    {"server", "list", "servers, and how many shards they lead", RunServerList},
-    {"server", "drain", "let other servers take what one holds",
+    {"server", "list", "list servers with their shard and replica counts",
+     RunServerList},
+    {"server", "drain", "move a server's shards and replicas to other servers",
      RunServerDrain},
-    {"server", "undrain", "let a drained server take part again",
+    {"server", "undrain", "let a drained server hold shards again",
      RunServerUndrain},
-    {"shard", "list", "shards, their primaries and replicas", RunShardList},
-    {"shard", "describe", "show one shard", RunShardDescribe},
-    {"shard", "transfer", "let another in-sync replica lead a shard",
+    {"shard", "list", "list shards with their primaries and replicas",
+     RunShardList},
+    {"shard", "describe", "show a shard and its replicas", RunShardDescribe},
+    {"shard", "transfer", "make another in-sync replica a shard's primary",
      RunShardTransfer},
-    {"shard", "unsafe-promote", "let a lost shard go on from what is left",
-     RunShardUnsafePromote},
+    {"shard", "unsafe-promote",
+     "restart an offline shard, possibly losing data", RunShardUnsafePromote},
     {"cluster", "recover", "recover from a lost coordinator or a power loss",
      RunClusterRecover},
     {"cluster", "rebuild-limit", "limit the bandwidth of rebuilds and moves",
      RunClusterRebuildLimit},
     {"job", "list", "list jobs", RunJobList},
-    {"job", "describe", "show one job and its workers", RunJobDescribe},
+    {"job", "describe", "show a job and its workers", RunJobDescribe},
     {"job", "stop", "stop a job after the current step", RunJobStop},
-    {"job", "delete", "remove a job and its progress", RunJobDelete},
+    {"job", "delete", "delete a job's progress, but keep its model",
+     RunJobDelete},
     {"certs", "init", "create a CA and a certificate for each role",
      RunCertsInit},
     {"certs", "issue", "issue or renew a certificate", RunCertsIssue},
@@ -126,10 +129,9 @@ constexpr Command kCommands[] = {
      RunFederationDescribe},
     {"federation", "delete", "delete a federation and its model",
      RunFederationDelete},
-    {"config", "show", "settings in force, and where they come from",
-     RunConfigShow},
-    {"", "doctor", "what this machine lacks, and how to mend it", RunDoctor},
-    {"", "version", "the version", RunVersion},
+    {"config", "show", "show a program's effective settings", RunConfigShow},
+    {"", "doctor", "", RunDoctor},
+    {"", "version", "", RunVersion},
 };
 
 std::string FullName(const Command& command) {
@@ -137,40 +139,67 @@ std::string FullName(const Command& command) {
                       command.name);
 }
 
-// These groups take one line of the overview, which has to fit one screen.
-const char* GroupSummary(absl::string_view group) {
-  if (group == "model") return "list, copy, publish and promote models";
-  if (group == "snapshot")
-    return "create, restore, list, verify, schedule and more";
-  if (group == "shard") return "list, describe, transfer and promote shards";
-  if (group == "cluster") return "recover a cluster, or limit its rebuilds";
-  if (group == "certs") return "issue and revoke TLS certificates";
-  if (group == "federation") return "describe and delete federations";
-  return nullptr;
+// A group takes one line, so that the overview fits one screen.
+constexpr char kOverview[] =
+    R"(paramo: the command-line tool of the Paramo parameter server
+
+Usage: paramo COMMAND [FLAGS]
+
+Try Paramo on this machine:
+  dev                   run a local cluster until Ctrl-C
+  demo                  train a model on a local cluster, and check it
+  bench                 run benchmarks
+
+Train and serve:
+  table ...             create, inspect, import, export and drop tables
+  job ...               list, describe, stop and delete training jobs
+  model ...             list, copy, delete and publish models
+  federation ...        describe and delete federations
+  serve                 serve the published versions of a model
+
+Operate a cluster:
+  status                show its health, servers, tables and jobs
+  doctor                check this machine and a cluster, and suggest fixes
+  snapshot ...          create, restore, verify and schedule snapshots
+  server ...            list and drain servers
+  shard ...             list, describe, transfer and promote shards
+  cluster ...           recover a cluster, or limit its rebuilds
+  certs ...             issue and revoke TLS certificates
+  config ...            show a program's effective settings
+  version               show the version
+
+Separate programs run a cluster and train on it:
+  paramo-coordinator    manages the servers, shards, tables and jobs
+  paramo-server         stores shards of tables, and serves pulls and pushes
+  paramo-worker         trains a built-in model from a job file
+
+Examples:
+  paramo demo
+  paramo dev --servers 3
+  paramo status --address 127.0.0.1:7700
+
+Every command and program has its own --help.
+)";
+
+// Returns "" unless `word` is the short name of one of the separate programs.
+std::string ProgramHint(const std::string& word) {
+  if (word != "coordinator" && word != "server" && word != "worker") return "";
+  return absl::StrCat("to start a ", word, ", run the program `paramo-", word,
+                      "`");
 }
 
 std::string Help(const std::string& group) {
+  if (group.empty()) return kOverview;
   std::string out =
-      group.empty()
-          ? "paramo: a parameter server run as a service\n\n"
-            "Usage: paramo COMMAND [FLAGS]\n\n"
-          : absl::StrCat("Usage: paramo ", group, " COMMAND [FLAGS]\n\n");
+      absl::StrCat("Usage: paramo ", group, " COMMAND [FLAGS]\n\n");
   for (const Command& command : kCommands) {
-    if (!group.empty() && group != command.group) continue;
-    const char* folded = group.empty() ? GroupSummary(command.group) : nullptr;
-    std::string line = "  " + (folded ? absl::StrCat(command.group, " ...")
-                                      : FullName(command));
+    if (group != command.group) continue;
+    std::string line = "  " + FullName(command);
     line.resize(24, ' ');
-    absl::StrAppend(&line, folded ? folded : command.summary, "\n");
-    if (!out.ends_with(line)) out += line;
+    absl::StrAppend(&out, line, command.summary, "\n");
   }
-  if (group.empty()) {
-    out +=
-        "\nExamples:\n"
-        "  paramo demo\n"
-        "  paramo dev --servers 3\n"
-        "  paramo status --address 127.0.0.1:7700\n"
-        "`paramo COMMAND --help` says more.\n";
+  if (group == "server") {
+    out += "\nTo start a server, run the program `paramo-server`.\n";
   }
   return out;
 }
@@ -185,11 +214,16 @@ int Unknown(const std::string& group, const std::string& word) {
       words.push_back(command.name);
     }
   }
-  const std::string suggestion = Suggest(word, words);
-  std::fprintf(
-      stderr, "paramo: there is no command `%s%s%s`%s\n", group.c_str(),
-      group.empty() ? "" : " ", Printable(word, 64).c_str(),
-      suggestion.empty() ? "; `paramo --help` lists them" : suggestion.c_str());
+  const std::string prefix = group.empty() ? "" : group + " ";
+  const std::string program = ProgramHint(group.empty() ? word : group);
+  std::string advice = Suggest(word, words);
+  if (!program.empty() && (advice.empty() || group.empty())) {
+    advice = "; " + program;
+  } else if (advice.empty()) {
+    advice = absl::StrCat("; `paramo ", prefix, "--help` lists them");
+  }
+  std::fprintf(stderr, "paramo: there is no command `%s%s`%s\n", prefix.c_str(),
+               Printable(word, 64).c_str(), advice.c_str());
   return kExitUsage;
 }
 

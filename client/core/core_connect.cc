@@ -15,6 +15,7 @@
 #include "common/base/build.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/clock/reminder.h"
 #include "common/tls/credentials.h"
 #include "common/transport/address.h"
 #include "common/transport/client/data_client.h"
@@ -228,6 +229,7 @@ std::shared_ptr<Session> Core::OpenedSession() {
 absl::Status Core::WaitForShards() {
   const absl::Duration until =
       clock_.Now() + absl::FromChrono(options_.timeout);
+  Reminder reminder(clock_);
   while (true) {
     const absl::Status ready =
         view_->WaitComplete(std::min(kConnectStep, until - clock_.Now()));
@@ -235,6 +237,13 @@ absl::Status Core::WaitForShards() {
     if (clock_.Now() >= until) {
       return absl::UnavailableError(
           absl::StrCat(ready.message(), startup_notes_.Text()));
+    }
+    if (reminder.TakeDue()) {
+      options_.log(absl::StrCat(
+          "still connecting: ", ready.message(), startup_notes_.Text(),
+          view_->map() != nullptr ? ""
+                                  : "; check the address, and that "
+                                    "paramo-coordinator is running"));
     }
     AskStartingServers();
   }

@@ -21,6 +21,7 @@
 #include <optional>
 #include <string>
 #include <type_traits>
+#include <utility>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -119,6 +120,11 @@ class Config {
   void LeaveFileAlone() { reads_file_ = false; }
   // A rule over several settings, checked after all are set.
   void Check(std::function<absl::Status()> rule);
+  // A check that only --check-config runs, after all rules. It looks for the
+  // errors that the program would find later, such as a missing input file.
+  void Preflight(std::function<absl::Status()> check) {
+    preflights_.push_back(std::move(check));
+  }
 
   // ---- Parsing --------------------------------------------------------------
 
@@ -178,6 +184,7 @@ class Config {
   std::deque<Setting> settings_;  // references stay valid
   std::vector<std::string> examples_;
   std::vector<std::function<absl::Status()>> rules_;
+  std::vector<std::function<absl::Status()>> preflights_;
   std::vector<std::string> warnings_;
 
   bool reads_file_ = true;

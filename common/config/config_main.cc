@@ -87,8 +87,8 @@ std::string Config::Help(bool rare_too) const {
     }
   }
   if (left_out > 0) {
-    absl::StrAppend(&out, "\n--help-all has ", left_out,
-                    " more, for special needs.\n");
+    absl::StrAppend(&out, "\n--help-all lists ", left_out,
+                    left_out == 1 ? " more flag.\n" : " more flags.\n");
   }
   if (!examples_.empty()) absl::StrAppend(&out, "\nExamples:\n");
   for (const std::string& example : examples_) {

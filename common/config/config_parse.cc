@@ -188,6 +188,8 @@ absl::Status Config::Parse(const std::vector<std::string>& args,
   // Showing must work while something required is still missing.
   if (!show_config_.empty()) return absl::OkStatus();
   for (const auto& rule : rules_) PARAMO_RETURN_IF_ERROR(rule());
+  if (!check_config_) return absl::OkStatus();
+  for (const auto& check : preflights_) PARAMO_RETURN_IF_ERROR(check());
   return absl::OkStatus();
 }
 

@@ -19,6 +19,7 @@
 #include "common/health/speed_checks.h"
 #include "common/health/table_check.h"
 #include "common/health/zone_check.h"
+#include "common/routing/missing_servers.h"
 #include "paramo/v1/monitor.pb.h"
 
 namespace paramo::health {
@@ -186,6 +187,8 @@ Result Shards(const Observation& seen) {
   const std::string found = absl::StrCat(
       serving, " of ", seen.state.shard_count(), " serving", others);
   if (serving == seen.state.shard_count()) return Good(found);
+  const std::string missing = DescribeMissingServers(seen.state);
+  if (!missing.empty()) return Finding{"", Verdict::kBad, found, missing};
   const Names damaged = DamagedServers(seen.state, [&](const v1::Shard& shard) {
     return !HasIntactReplica(seen.state, shard);
   });

@@ -3,7 +3,7 @@ add_subdirectory(dashboard)
 paramo_library(server/coordinator COLD
   SOURCES
     changes.cc coordinator.cc core.cc core_requests.cc loop.cc membership.cc
-    request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
+    preflight.cc request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
     dashboard/access.cc dashboard/dashboard.cc dashboard/health_json.cc
     dashboard/server_poller.cc dashboard/version_poller.cc
     federation_host.cc membership_messages.cc server_contact.cc

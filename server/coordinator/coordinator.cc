@@ -20,6 +20,7 @@
 #include "common/health/latency.h"
 #include "common/health/trouble_monitor.h"
 #include "common/metrics/metrics_http.h"
+#include "common/routing/missing_servers.h"
 #include "common/transport/address.h"
 #include "common/transport/client/state_watch.h"
 #include "common/transport/server/advertise.h"
@@ -34,6 +35,7 @@
 #include "server/coordinator/leader/leadership.h"
 #include "server/coordinator/monitor/monitor.h"
 #include "server/coordinator/monitor/placement_progress.h"
+#include "server/coordinator/preflight.h"
 #include "server/coordinator/request_policy.h"
 #include "server/coordinator/service.h"
 #include "server/coordinator/validate.h"
@@ -42,40 +44,19 @@
 namespace paramo {
 namespace {
 
-// Of the embedded store, in the data directory.
-constexpr char kStoreName[] = "/store";
 constexpr char kEtcdScheme[] = "etcd://";
 // Of a lease, what is never used: for clocks that differ in speed.
 constexpr double kLeaseMargin = 0.15;
 
-// A directory without our store is taken only when nobody else's files are in
-// it, a server's for one. lost+found is the root of a freshly made volume.
-absl::Status CheckOurs(const std::string& dir) {
-  std::error_code error;
-  if (std::filesystem::exists(dir + kStoreName, error)) return absl::OkStatus();
-  for (const auto& entry : std::filesystem::directory_iterator(dir, error)) {
-    const std::string name = entry.path().filename().string();
-    if (name == "lost+found") continue;
-    return absl::FailedPreconditionError(absl::StrCat(
-        dir, " is not a coordinator's data directory and not empty (it has ",
-        Printable(name), "); give an empty or a new directory"));
-  }
-  return absl::OkStatus();
-}
-
 absl::Status MakeDataDir(const std::string& path) {
-  if (path.empty()) {
-    return absl::InvalidArgumentError(
-        "no data directory; give --data-dir DIR, where the cluster's state "
-        "is kept, or --store etcd://HOST:PORT,...");
-  }
+  PARAMO_RETURN_IF_ERROR(CheckStoreDirectory(path));
   std::error_code error;
   std::filesystem::create_directories(path, error);
   if (error) {
     return absl::InvalidArgumentError(
         absl::StrCat("data directory ", path, ": ", error.message()));
   }
-  return CheckOurs(path);
+  return absl::OkStatus();
 }
 
 absl::StatusOr<std::unique_ptr<KvStore>> OpenStore(
@@ -91,9 +72,23 @@ absl::StatusOr<std::unique_ptr<KvStore>> OpenStore(
   }
   PARAMO_RETURN_IF_ERROR(MakeDataDir(options.data_dir));
   EmbeddedKvOptions embedded;
-  embedded.path = options.data_dir + kStoreName;
+  embedded.path = options.data_dir + kEmbeddedStorePath;
   embedded.clock = &clock;
   return OpenEmbeddedKv(embedded);
+}
+
+// `before` is null for the first state of a term.
+void LogMissingServers(const v1::ClusterState* before,
+                       const v1::ClusterState& state) {
+  const std::string missing = DescribeMissingServers(state);
+  if (missing == (before == nullptr ? "" : DescribeMissingServers(*before))) {
+    return;
+  }
+  if (missing.empty()) {
+    LogInfo("all expected servers have registered");
+  } else {
+    LogInfo("waiting to place the shards: %s", missing);
+  }
 }
 
 absl::Status WithRecoveryHint(const absl::Status& status) {
@@ -243,6 +238,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.fence = fence;
   core_options.cluster_id = cluster_id;
   auto publish = [this](std::shared_ptr<const v1::ClusterState> state) {
+    LogMissingServers(watch.state().get(), *state);
     if (!state->servers().empty()) cluster_id = state->cluster_id();
     watch.Publish(state);
     monitor->OnState(*state);

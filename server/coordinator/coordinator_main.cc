@@ -14,10 +14,12 @@
 #include "common/base/status.h"
 #include "common/blob/store_locations.h"
 #include "common/config/config.h"
+#include "common/config/paths.h"
 #include "common/tls/flags.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "server/coordinator/coordinator.h"
+#include "server/coordinator/preflight.h"
 #include "server/rule/rule.h"
 
 namespace paramo {
@@ -41,18 +43,18 @@ void DeclareFailureTimes(Config& config, CoordinatorOptions& options) {
   config
       .Duration("failure-timeout", times.failure,
                 {absl::Milliseconds(100), absl::Minutes(1)},
-                "a server that is silent for this long is down")
+                "consider a server down after this much silence")
       .Rare();
   config
-      .Duration(
-          "heartbeat-interval", times.heartbeat, {},
-          "of servers' heartbeats and probes; 0s = 1/6 of --failure-timeout")
+      .Duration("heartbeat-interval", times.heartbeat, {},
+                "the time between heartbeats and between probes; 0s means a "
+                "sixth of --failure-timeout")
       .Rare();
   config
       .Duration("stall-timeout", times.stall,
                 {absl::ZeroDuration(), absl::Minutes(10)},
-                "work that makes no progress for this long counts against its "
-                "server; 0s = 700ms more than --failure-timeout")
+                "consider a server stalled if its work makes no progress for "
+                "this long; 0s means --failure-timeout plus 700ms")
       .Rare();
   config
       .Duration("restart-grace", options.restart_grace,
@@ -84,70 +86,73 @@ void DeclareFailureTimes(Config& config, CoordinatorOptions& options) {
 std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
   CoordinatorOptions& options = flags.coordinator;
   Config config("paramo-coordinator",
-                "knows servers, shards, tables and jobs; never parameters");
-  config.Address("listen", options.listen, "serve here; port 0 = any");
+                "manages a cluster's servers, shards, tables and jobs");
+  config.Address("listen", options.listen,
+                 "the address to listen on; port 0 picks a free port");
   config
       .Text("advertise", options.advertise,
-            "tell others this address instead of the one listened on")
+            "the address that others use, if not --listen")
       .Unit("HOST:PORT");
   config
       .Text("store", flags.store,
-            "where the cluster's state is: `embedded`, in the data directory; "
-            "or in etcd, for more than one coordinator")
+            "where to keep the cluster's state: in --data-dir, or in etcd to "
+            "run several coordinators")
       .Unit("embedded|etcd://HOST:PORT,...");
-  config.Text("data-dir", options.data_dir, "of the embedded store")
+  config
+      .Text("data-dir", options.data_dir, "the directory of the embedded store")
       .Unit("DIR");
   config.Text("cluster-name", options.cluster_name,
-              "in etcd, keys lie below /paramo/NAME/");
+              "with etcd, use the key prefix /paramo/NAME/");
   config
       .Duration("leader-lease", options.leader_lease,
                 {absl::Seconds(2), absl::Seconds(60)},
-                "with etcd, a leader that is silent so long is replaced")
+                "with etcd, replace the leader after this much silence")
       .Rare();
   config
-      .Duration("etcd-history", options.etcd_history, {},
-                "compact what etcd remembers beyond this; 0s = do not, it is "
-                "done by others")
+      .Duration(
+          "etcd-history", options.etcd_history, {},
+          "compact etcd's history beyond this age; 0s disables compaction")
       .Rare();
   DeclareEtcdSecurity(config, options.etcd_security);
-  config.Int("servers", options.servers_expected,
-             {1, static_cast<int64_t>(kServersMax)},
-             "place the shards once so many servers are up; later ones get "
-             "theirs by and by");
+  config.Int(
+      "servers", options.servers_expected,
+      {1, static_cast<int64_t>(kServersMax)},
+      "wait for this many servers before placing shards; more can join later");
   config.Int("replicas", options.replicas, {0, 7},
-             "replicas of every shard, on servers of their own; 0 = as "
-             "stored, and at least 2 with --servers 2 or more");
+             "replicas of each shard; 0 keeps the cluster's number, but raises "
+             "it to 2 if --servers is above 1");
   config
       .Duration("balance-after", options.balance_after,
                 {absl::ZeroDuration(), absl::Hours(24)},
-                "spread replicas and primaries evenly again, one by one, "
-                "once every shard has had all its replicas for so long; "
-                "0s = never")
+                "rebalance replicas and primaries once all shards have been "
+                "fully replicated for this long; 0s disables rebalancing")
       .Rare();
   DeclareFailureTimes(config, options);
   config.Int("shards", options.shards, {0, kShardsMax},
-             "of a new cluster, a power of two; 0 = 64, or as stored");
+             "shards of a new cluster, a power of two; 0 means 64, or an "
+             "existing cluster's number");
   config
       .Text("metrics-listen", options.metrics_listen,
-            "serve Prometheus text here; empty = not at all")
+            "serve Prometheus metrics at this address")
       .Unit("HOST:PORT");
   config
       .Text("dashboard-listen", options.dashboard_listen,
-            "serve the dashboard here")
+            "serve the dashboard at this address")
       .Unit("HOST:PORT");
   config
       .Text("dashboard-password-file", options.dashboard_password_file,
-            "the dashboard's password; required beyond loopback")
+            "a file with the dashboard's password; required on a non-loopback "
+            "address")
       .Unit("FILE")
       .Rare();
   config
       .Int("connections-per-peer", options.connections_per_peer_max,
            {1, static_cast<int64_t>(kConnectionsMax)},
-           "connections that one address may have open")
+           "the most connections from one address")
       .Rare();
   config
       .Text("tcp-congestion", options.tcp_congestion,
-            "congestion control, as the kernel calls it; empty = its default")
+            "the TCP congestion control algorithm, if not the kernel's default")
       .Unit("NAME")
       .Rare();
   tls::DeclareDirectory(config, options.tls);
@@ -156,13 +161,14 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
                 "allow non-loopback addresses without TLS");
   config
       .Switch("reflection", options.reflection,
-              "describe the services to tools such as grpcurl")
+              "enable gRPC reflection, for tools such as grpcurl")
       .Rare();
   config.Choice("log-level", flags.log_level,
-                {"debug", "info", "warning", "error"}, "lines to write");
+                {"debug", "info", "warning", "error"},
+                "the lowest level to log");
   config
       .Text("ready-file", flags.ready_file,
-            "write the addresses here once serving")
+            "write the addresses to this file when ready")
       .FlagOnly()
       .Unit("FILE");
   config
@@ -174,6 +180,10 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
     PARAMO_RETURN_IF_ERROR(ParseStore(flags.store, flags.coordinator.etcd));
     if (flags.coordinator.advertise.empty()) return absl::OkStatus();
     return ParseHostPort(flags.coordinator.advertise).status();
+  });
+  config.Preflight([&flags]() -> absl::Status {
+    PARAMO_RETURN_IF_ERROR(PreflightCoordinator(flags.coordinator));
+    return CheckCanWriteFile("--ready-file", flags.ready_file);
   });
   config.Example("paramo-coordinator --data-dir /var/lib/paramo --servers 3");
   config.Example("paramo-coordinator --store etcd://e1:2379,e2:2379,e3:2379");

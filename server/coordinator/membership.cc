@@ -206,6 +206,8 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
     sets_.SetDrained(server->id(), false);
   }
   Store(*server);
+  LogInfo("server %d at %s has registered", server->id(),
+          Printable(server->address()));
   ServerUp(*server, now, request.continues());
   DrainReplaced(server->name());
   WarnOfSharedName(*server);
@@ -546,6 +548,7 @@ void Membership::FillState(v1::ClusterState* state) const {
   }
   for (ShardId id = 0; id < options_.shard_count; ++id) {
     FillShard(id, state->add_shards());
+    if (!placed(id)) state->set_servers_expected(options_.servers_expected);
   }
 }
 

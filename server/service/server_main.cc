@@ -13,13 +13,16 @@
 #include "common/base/status.h"
 #include "common/blob/store_locations.h"
 #include "common/config/config.h"
+#include "common/config/paths.h"
 #include "common/config/value.h"
 #include "common/tls/flags.h"
 #include "common/transport/address.h"
+#include "common/transport/server/advertise.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "server/service/server.h"
 #include "server/service/storage/memory_plan.h"
+#include "server/store/disk/data_dir.h"
 
 namespace paramo {
 namespace {
@@ -46,24 +49,24 @@ void DeclareResources(Config& config, ServerOptions& server) {
   };
   server.threads = WithDerivedSizes({}).threads;
   config.Int("threads", server.threads, {1, 256},
-             "threads that read requests and run shards; one per CPU if unset");
+             "threads that handle requests; one per CPU if unset");
   size("memory-limit", server.memory_limit, {kMemoryLimitMin},
        "memory to use; rows that do not fit are evicted to disk")
       .Default("from cgroup, rlimits and RAM");
   size("held-bytes", server.held_bytes_max, {1 << 20},
-       "requests in memory at most; beyond it they are refused");
+       "memory for requests; further ones are refused");
   size("reply-bytes", server.reply_bytes_max, {1 << 20},
-       "replies in memory at most, those of waiting pulls above all")
+       "memory for replies, mainly those of waiting pulls")
       .Rare();
   size("receive-bytes", server.receive_bytes_max, {2 * kMessageBytesMax},
-       "messages that are arriving at most; beyond it gRPC ends calls")
+       "memory for partly received messages; above it, gRPC cancels calls")
       .Rare();
   size("log-buffer-bytes", server.log_buffer_bytes,
        {kMessageBytesMax, kLogBufferBytesMax},
-       "records at most that wait for the disk")
+       "memory for log records that are not yet on disk")
       .Rare();
   size("log-segment-bytes", server.log_segment_bytes, {kLogSegmentBytesMin},
-       "one file of the log; four more are kept for new ones")
+       "the size of a log file; four spare files are kept")
       .Rare();
   config.Duration("replay-time", server.replay_time,
                   {absl::Seconds(1), absl::Hours(1)},
@@ -77,13 +80,14 @@ void DeclareResources(Config& config, ServerOptions& server) {
 }
 
 void DeclarePlacement(Config& config, Options& options) {
-  config.Text("zone", options.server.zone, "replicas avoid sharing a zone")
+  config
+      .Text("zone", options.server.zone,
+            "the failure zone; replicas prefer different zones")
       .Unit("NAME");
   config
       .Text("name", options.server.name,
-            "unique name; an empty server replaces a lost one of the same name")
-      .Unit("NAME")
-      .Rare();
+            "a unique name; a new server replaces a lost one of the same name")
+      .Unit("NAME");
   const Setting& handover =
       config
           .Duration(
@@ -99,47 +103,53 @@ void DeclarePlacement(Config& config, Options& options) {
 void Declare(Config& config, Options& options) {
   ServerOptions& server = options.server;
   config.Addresses("coordinator", server.coordinators,
-                   "where the coordinator is (required)");
-  config.Addresses("address", options.address,
-                   "the same, by the name that it has for clients and tools");
-  config.Text("data-dir", server.data_dir, "rows and identity (required)")
+                   "the coordinators' addresses (required)");
+  config
+      .Addresses("address", options.address,
+                 "an alias of --coordinator, so that PARAMO_ADDRESS also works "
+                 "for servers")
+      .Rare();
+  config
+      .Text("data-dir", server.data_dir,
+            "the directory for this server's data (required)")
       .Unit("DIR");
   config.Address("listen", server.listen,
-                 "serve here; port 0 takes a free one");
+                 "the address to listen on; port 0 picks a free port");
   config
       .Text("advertise", server.advertise,
-            "tell others this address instead of the one listened on")
+            "the address that others use, if not --listen")
       .Unit("HOST:PORT");
   config.Address("metrics-listen", server.metrics_listen,
-                 "Prometheus page here");
+                 "serve Prometheus metrics at this address");
   DeclarePlacement(config, options);
   DeclareResources(config, server);
   config
       .Int("connections-per-peer", server.connections_per_peer_max,
            {1, static_cast<int64_t>(kConnectionsMax)},
-           "connections that one address may have open")
+           "the most connections from one address")
       .Rare();
   config
       .Choice("shm", options.shm, {"on", "off"},
-              "shared memory with clients of this user on this machine")
+              "use shared memory with local clients of the same user")
       .Rare();
   config
       .Text("tcp-congestion", server.tcp_congestion,
-            "congestion control, as the kernel calls it; empty = its default")
+            "the TCP congestion control algorithm, if not the kernel's default")
       .Unit("NAME")
       .Rare();
   config
       .Size("spill-bytes", server.spill_bytes,
             {0, static_cast<int64_t>(kSpillBytesMax)},
-            "disk at most for what open rounds hold")
+            "disk space for the pushes of open rounds")
       .Rare();
-  const Setting& interval = config.Duration(
-      "flush-interval", server.flush_interval, {},
-      "storing begins when a changed row has waited this long; if unset, "
-      "later for tables that take long to store");
+  const Setting& interval =
+      config.Duration("flush-interval", server.flush_interval, {},
+                      "flush a changed row after this long; if unset, tables "
+                      "that flush slowly wait longer");
   config
-      .Duration("scrub-interval", server.scrub_interval, {},
-                "time in which all row files are checked once; 0 = never")
+      .Duration(
+          "scrub-interval", server.scrub_interval, {},
+          "verify all row files once in this period; 0s disables verification")
       .Rare();
   config
       .Switch("direct-reads", server.direct_reads,
@@ -147,23 +157,27 @@ void Declare(Config& config, Options& options) {
       .Rare();
   config
       .Duration("register-timeout", server.register_timeout, {},
-                "how long to look for the coordinator at the start")
+                "exit if no coordinator accepts this server within this time "
+                "after its start")
       .Rare();
   config
       .Switch("keep-log", server.keep_log,
-              "never cut the log: whole histories, for proofs")
+              "never truncate the log, so that tests can replay it")
       .Rare();
-  config.Switch("reflection", server.reflection, "serve gRPC reflection")
+  config
+      .Switch("reflection", server.reflection,
+              "enable gRPC reflection, for tools such as grpcurl")
       .Rare();
   tls::DeclareDirectory(config, server.tls);
   DeclareStoreLocations(config, server.snapshot_locations);
   config.Switch("insecure-listen", options.insecure_listen,
                 "allow non-loopback addresses without TLS");
   config.Choice("log-level", options.log_level,
-                {"debug", "info", "warning", "error"}, "lines to write");
+                {"debug", "info", "warning", "error"},
+                "the lowest level to log");
   config
       .Text("ready-file", options.ready_file,
-            "write address= and metrics= here when ready")
+            "write the addresses to this file when ready")
       .Unit("FILE");
   config
       .Int("parent-fd", options.parent_fd, {-1, 1 << 20},
@@ -191,6 +205,17 @@ void Declare(Config& config, Options& options) {
   });
   config.Example(
       "paramo-server --coordinator 127.0.0.1:7700 --data-dir /tmp/server-1");
+}
+
+absl::Status Preflight(const Options& options) {
+  const ServerOptions& server = options.server;
+  PARAMO_RETURN_IF_ERROR(CheckCanMakeDirectory("--data-dir", server.data_dir));
+  PARAMO_RETURN_IF_ERROR(CheckNotForeign(server.data_dir));
+  if (!server.advertise.empty()) {
+    PARAMO_RETURN_IF_ERROR(
+        ChooseAdvertisedAddress(server.advertise, {}, {}).status());
+  }
+  return CheckCanWriteFile("--ready-file", options.ready_file);
 }
 
 // Waits up to `timeout` for the first cluster state. Returns false if the
@@ -265,8 +290,9 @@ std::optional<int> Serve(Options& options) {
 int Main(int argc, char** argv) {
   Options options;
   Config config("paramo-server",
-                "holds shards of parameters; serves pulls and pushes");
+                "stores shards of tables, and serves pulls and pushes");
   Declare(config, options);
+  config.Preflight([&options] { return Preflight(options); });
   if (auto exit_status = config.ParseMain(argc, argv)) return *exit_status;
   if (absl::Status cpu = CheckCpu(); !cpu.ok()) {
     std::fprintf(stderr, "paramo-server: %s\n", ToString(cpu).c_str());

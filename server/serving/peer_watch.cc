@@ -64,11 +64,13 @@ PeerSurvey PeerWatch::Survey(uint64_t version) const {
   const size_t lacking =
       std::find(covered.begin(), covered.end(), false) - covered.begin();
   if (lacking < covered.size()) {
-    survey.coverage = absl::UnavailableError(
+    survey.coverage = absl::UnavailableError(absl::StrCat(
         causes[lacking].empty()
             ? absl::StrCat("no replica of shard ", lacking,
                            " has loaded version ", version)
-            : absl::StrCat("shard ", lacking, " ", causes[lacking]));
+            : absl::StrCat("shard ", lacking, " ", causes[lacking]),
+        "; waiting for ", std::count(covered.begin(), covered.end(), false),
+        " of ", covered.size(), " shards (--shards) from --peers"));
   }
   return survey;
 }

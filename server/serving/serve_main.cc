@@ -18,6 +18,7 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/config/config.h"
+#include "common/config/paths.h"
 #include "common/tls/flags.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
@@ -63,12 +64,16 @@ void DeclareModel(Config& config, Options& options) {
   ReplicaOptions& replica = options.replica;
   config.Text("model", replica.model, "the model to serve (required)")
       .Unit("NAME");
-  config.Text("store", replica.store, "where it is published (required)")
+  config
+      .Text("store", replica.store,
+            "the store in which it is published (required)")
       .Unit("URL");
   const Setting& alias =
       config.Text("alias", replica.alias, "the alias to follow, or `latest`")
           .Unit("NAME");
-  config.Int("model-version", replica.version, {1}, "a fixed version instead")
+  config
+      .Int("model-version", replica.version, {1},
+           "serve this version instead of an alias")
       .Default("");
   config
       .Texts("approximate", options.approximate,
@@ -105,11 +110,12 @@ void DeclareModel(Config& config, Options& options) {
 
 void DeclareGroup(Config& config, ReplicaOptions& replica) {
   config.Int("shards", replica.shards, {1, kShardsMax},
-             "parts into which the replicas divide the rows");
+             "divide the rows into this many shards");
   config.Addresses("peers", replica.peers,
                    "all replicas; number i holds shard i modulo --shards");
-  const Setting& position = config.Int("replica", replica.replica, {0},
-                                       "this one's number in --peers, from 0");
+  const Setting& position =
+      config.Int("replica", replica.replica, {0},
+                 "this replica's index in --peers, from 0");
   config.Check([&]() -> absl::Status {
     const size_t count = replica.peers.size();
     if (count == 0 && replica.shards == 1) return absl::OkStatus();
@@ -127,15 +133,15 @@ void DeclareGroup(Config& config, ReplicaOptions& replica) {
 void DeclareProcess(Config& config, Options& options) {
   ReplicaOptions& replica = options.replica;
   config.Address("listen", replica.listen,
-                 "serve here; port 0 takes a free one");
+                 "the address to listen on; port 0 picks a free port");
   config.Address("metrics-listen", replica.metrics_listen,
-                 "metrics and health checks here");
+                 "serve metrics and health checks at this address");
   options.memory_limit = std::max<uint64_t>(AvailableMemory(), kMemoryLimitMin);
   config
       .Size("memory-limit", options.memory_limit, {kMemoryLimitMin},
             "memory to use; other rows are served from disk")
       .Default("from cgroup, rlimits and RAM");
-  config.Text("data-dir", replica.data_dir, "scratch space for those rows")
+  config.Text("data-dir", replica.data_dir, "the directory for rows on disk")
       .Unit("DIR")
       .Default("$TMPDIR or /var/tmp");
   config.Duration("drain-time", options.drain_time,
@@ -150,10 +156,11 @@ void DeclareProcess(Config& config, Options& options) {
   config.Switch("insecure-listen", options.insecure_listen,
                 "allow non-loopback addresses without TLS");
   config.Choice("log-level", options.log_level,
-                {"debug", "info", "warning", "error"}, "lines to write");
+                {"debug", "info", "warning", "error"},
+                "the lowest level to log");
   config
       .Text("ready-file", options.ready_file,
-            "write address= and metrics= here when ready")
+            "write the addresses to this file when ready")
       .Unit("FILE")
       .Rare();
   config
@@ -166,6 +173,23 @@ void DeclareProcess(Config& config, Options& options) {
     PARAMO_RETURN_IF_ERROR(CheckListen(replica.listen, allowed));
     return CheckListen(replica.metrics_listen, allowed);
   });
+}
+
+// A missing version is no error, because a replica waits for it.
+absl::Status Preflight(const Options& options) {
+  const ReplicaOptions& replica = options.replica;
+  PARAMO_RETURN_IF_ERROR(CheckCanMakeDirectory("--data-dir", replica.data_dir));
+  PARAMO_RETURN_IF_ERROR(CheckCanWriteFile("--ready-file", options.ready_file));
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto registry,
+      versions::Registry::Open(replica.store, replica.model));
+  const auto version = registry.Resolve(
+      replica.version == 0 ? replica.alias : absl::StrCat(replica.version));
+  if (!absl::IsNotFound(version.status())) return version.status();
+  std::fprintf(stderr, "paramo serve: warning: %s: %s\n",
+               registry.store().url().c_str(),
+               std::string(version.status().message()).c_str());
+  return absl::OkStatus();
 }
 
 void PlanResources(uint64_t memory_limit, ReplicaOptions& replica) {
@@ -233,6 +257,7 @@ int Main(int argc, char** argv) {
   DeclareModel(config, options);
   DeclareGroup(config, options.replica);
   DeclareProcess(config, options);
+  config.Preflight([&options] { return Preflight(options); });
   config.Example("paramo serve --model shop --store /srv/models");
   if (auto exit_status = config.ParseMain(argc, argv)) return *exit_status;
   LogLevel level = LogLevel::kInfo;

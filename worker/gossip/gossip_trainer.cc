@@ -19,6 +19,10 @@ absl::Status GossipTrainer::Run() {
   Gossip& gossip = options_.gossip;
   LogInfo("listening; start other peers with --seeds %s", gossip.address());
   Report("listening");
+  if (const size_t peers = options_.work.job.workers; peers > 1) {
+    LogInfo("the job file has `workers: %d`, so the job starts with %d peers",
+            peers, peers);
+  }
   absl::Status status = FromClient(gossip.Join(options_.model.values()));
   if (absl::IsFailedPrecondition(status)) {
     return Annotate(status,

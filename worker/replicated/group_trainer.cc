@@ -7,6 +7,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/peer_wait_log.h"
 #include "worker/step/progress.h"
 
 namespace paramo {
@@ -78,22 +79,25 @@ absl::StatusOr<bool> GroupTrainer::AwaitWorkers(size_t needed) {
         std::ranges::count_if(report->workers, &WorkerReport::live);
     if (std::max<size_t>(live, needed) <= group_->size()) return false;
     if (poll % kPollsPerWarning == 0) {
-      LogWarning("waiting for workers: %d of %d are present", group_->size(),
-                 file_.workers);
+      LogWarning(
+          "waiting for workers: %d of %d are present; the job file has "
+          "`workers: %d`",
+          group_->size(), file_.workers, file_.workers);
     }
     absl::SleepFor(kWorkersPoll);
   }
 }
 
 absl::Status GroupTrainer::MeetAt(const std::string& barrier) {
+  PeerWaitLog log(file_.job, time_);
   while (true) {
     PARAMO_RETURN_IF_ERROR(CheckJob());
-    absl::Status status =
-        FromClient(job_.Barrier(barrier, std::chrono::seconds(2)));
+    const Status met = job_.Barrier(barrier, std::chrono::seconds(2));
+    absl::Status status = FromClient(met);
     if (absl::IsNotFound(status))
       return absl::FailedPreconditionError(status.message());
     if (!IsTransient(status)) return status;
-    LogInfo("still at barrier %s: %s", barrier, status.message());
+    log.Note(met.message(), [this] { return job_.Describe(); });
   }
 }
 

@@ -8,8 +8,10 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/strings/strip.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "paramo/job.h"
+#include "paramo/records.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/job_identity.h"
@@ -78,6 +80,33 @@ absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
       StartOverCommands(cluster, job)));
 }
 
+// Empty unless paramo-worker has stored one, which only logistic and deepfm
+// models have. ClusterModel::Publish writes it.
+std::string FetchWorkerManifest(Cluster& cluster, const JobFile& job) {
+  const auto found =
+      Records(cluster, job.table_prefix + ".model").Get({"manifest"});
+  if (!found.ok() || !found->contains("manifest")) return "";
+  const std::string& manifest = found->at("manifest").value;
+  return absl::StrContains(manifest, "\"worker_job\"") ? manifest : "";
+}
+
+// The loop that removes a model without a manifest; empty if it has no tables.
+std::string DropTablesCommand(Cluster& cluster, const JobFile& job) {
+  std::set<std::string> names;
+  if (const auto tables = cluster.ListTables(); tables.ok()) {
+    for (const TableInfo& table : *tables) {
+      absl::string_view name = table.spec.name;
+      if (absl::ConsumePrefix(&name, job.table_prefix + ".") &&
+          IsBuiltIn(name) && (name != "model" || job.classifier())) {
+        names.insert(table.spec.name);
+      }
+    }
+  }
+  if (names.empty()) return "";
+  return absl::StrCat("for t in ", absl::StrJoin(names, " "),
+                      "; do paramo table drop $t --yes; done");
+}
+
 }  // namespace
 
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
@@ -115,25 +144,37 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
   return absl::OkStatus();
 }
 
+void LogIfModelContinues(Cluster& cluster, const Workload& work) {
+  if (work.start_fingerprint != 0) return;
+  const Result<Table> table = cluster.OpenTable(ModelSpecs(work).front().name);
+  if (!table.ok()) return;
+  RowBatch batch;
+  const Result<bool> has_rows = table->Scan({.batch_rows = 1}).Next(batch);
+  if (!has_rows.ok() || !*has_rows) return;
+  LogInfo(
+      "continuing the stored model %s; to start over, stop the workers and run "
+      "%s",
+      work.job.table_prefix, StartOverCommands(cluster, work.job));
+}
+
 std::string StartOverCommands(Cluster& cluster, const JobFile& job) {
+  const std::string manifest = FetchWorkerManifest(cluster, job);
+  const auto has = [&manifest](const char* key, const std::string& value) {
+    return absl::StrContains(manifest,
+                             absl::StrCat("\"", key, "\": \"", value, "\""));
+  };
+  // `paramo model delete` includes the job that last trained the model.
+  const bool includes_job =
+      has("origin", job.table_prefix) && has("worker_job", job.job);
   std::vector<std::string> commands;
-  if (Job::Find(cluster, job.job).ok()) {
+  if (!includes_job && Job::Find(cluster, job.job).ok()) {
     commands.push_back("paramo job delete " + job.job);
   }
-  std::set<std::string> names;
-  if (const auto tables = cluster.ListTables(); tables.ok()) {
-    for (const TableInfo& table : *tables) {
-      absl::string_view name = table.spec.name;
-      if (absl::ConsumePrefix(&name, job.table_prefix + ".") &&
-          IsBuiltIn(name) && (name != "model" || job.classifier())) {
-        names.insert(table.spec.name);
-      }
-    }
-  }
-  if (!names.empty()) {
-    commands.push_back(absl::StrCat("for t in ", absl::StrJoin(names, " "),
-                                    "; do paramo table drop $t --yes; done"));
-  }
+  const std::string removal =
+      manifest.empty()
+          ? DropTablesCommand(cluster, job)
+          : absl::StrCat("paramo model delete ", job.table_prefix, " --yes");
+  if (!removal.empty()) commands.push_back(removal);
   return absl::StrCat("`", absl::StrJoin(commands, " && "), "`");
 }
 

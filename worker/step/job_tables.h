@@ -14,6 +14,10 @@ namespace paramo {
 //         ALREADY_EXISTS       a table has other settings
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work);
 
+// Logs how to start over if the model's tables hold trained rows, unless
+// --load-weights replaces them. Call it before joining the job.
+void LogIfModelContinues(Cluster& cluster, const Workload& work);
+
 // Returns the shell commands, in backquotes, that remove what exists of the job
 // and its model.
 std::string StartOverCommands(Cluster& cluster, const JobFile& job);

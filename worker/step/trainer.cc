@@ -12,6 +12,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/peer_wait_log.h"
 #include "worker/step/state_scope.h"
 
 namespace paramo {
@@ -296,16 +297,17 @@ void Trainer::SaveResiduals() {
 
 absl::Status Trainer::MeetAt(const std::string& barrier) {
   const StateScope scope(job_, WorkerState::kAwaitsWorkers);
+  PeerWaitLog log(file_.job, time_);
   while (!stopping()) {
     ReportProgress();
-    const absl::Status status =
-        FromClient(job_.Barrier(barrier, std::chrono::seconds(2)));
+    const Status met = job_.Barrier(barrier, std::chrono::seconds(2));
+    const absl::Status status = FromClient(met);
     if (status.ok()) return status;
     if (absl::IsNotFound(status)) return absl::AbortedError(status.message());
     const bool may_pass =
         absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status);
     if (!may_pass) return status;
-    LogInfo("still at barrier %s: %s", barrier, std::string(status.message()));
+    log.Note(met.message(), [this] { return job_.Describe(); });
   }
   return absl::CancelledError("asked to stop");
 }

@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/time.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/recovery_plan.h"
 #include "client/cli/describe.h"
@@ -153,7 +154,7 @@ std::string ToJson(const Report& report) {
 int RunClusterRecover(const Args& args) {
   RecoverFlags flags;
   Config config("paramo cluster recover",
-                "rebuilds the coordinator's state and recovers offline shards");
+                "recovers the coordinator's state and offline shards");
   config
       .Switch("allow-missing-servers", flags.allow_missing_servers,
               "proceed without servers that may have newer data")
@@ -164,14 +165,14 @@ int RunClusterRecover(const Args& args) {
       .FlagOnly();
   config
       .Switch("allow-empty", flags.allow_empty,
-              "restart shards of which no copy is left without their rows")
+              "restart a shard empty if no copy of it is left")
       .FlagOnly();
   flags.cluster.AddTo(config);
   config.Example("paramo cluster recover");
   config.Example("paramo cluster recover --yes-lose-data");
   if (auto status = config.ParseMain(args)) return *status;
 
-  client::Control control(flags.cluster.address, flags.cluster.tls);
+  ClusterControl control(flags.cluster);
   const auto store = control.RecoverCluster(flags.allow_missing_servers,
                                             flags.cluster.timeout);
   if (!store.ok()) return Fail(store.status());

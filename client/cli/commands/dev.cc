@@ -9,6 +9,7 @@
 #include "common/base/limits.h"
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
+#include "common/config/paths.h"
 
 namespace paramo::cli {
 namespace {
@@ -69,26 +70,30 @@ absl::Status Dev(const DevOptions& options) {
 
 int RunDev(const Args& args) {
   DevOptions options;
-  Config config("paramo dev", "a whole cluster on this machine, until Ctrl-C");
-  config.Int("servers", options.cluster.servers, {1, 64}, "server processes");
+  Config config("paramo dev", "runs a cluster on this machine until Ctrl-C");
+  config.Int("servers", options.cluster.servers, {1, 64},
+             "the number of servers");
   config.Int("replicas", options.cluster.replicas, {0, 7},
-             "replicas of every shard; 0: two, or one on one server");
+             "replicas of each shard; 0 means two, or one if there is only one "
+             "server");
   config
       .Int("shards", options.cluster.shards, {0, kShardsMax},
-           "shards, a power of two; fixed for the cluster's life")
+           "the number of shards, a power of two; it cannot be changed later")
       .Default("8 for each server");
-  config.Text("dir", options.cluster.dir, "keep data and logs in this folder")
+  config
+      .Text("dir", options.cluster.dir, "keep data and logs in this directory")
       .Unit("DIR");
   config
       .Duration("failure-timeout", options.cluster.failure_timeout, {},
-                "a server that is silent for this long is down")
+                "consider a server down after this much silence")
       .Default("3s");
   config
       .Switch("tls", options.cluster.tls,
               "issue certificates and use mutual TLS")
       .FlagOnly();
   config.Choice("log-level", options.cluster.log_level,
-                {"debug", "info", "warning", "error"}, "of the processes");
+                {"debug", "info", "warning", "error"},
+                "the log level of the coordinator and servers");
   config
       .Int("parent-fd", options.parent_fd, {-1, 1 << 20},
            "stop when this pipe closes")
@@ -98,6 +103,8 @@ int RunDev(const Args& args) {
   config.Check([&] { return options.cluster.Check(); });
   config.Example("paramo dev");
   config.Example("paramo dev --servers 5 --dir /tmp/my-cluster");
+  config.Preflight(
+      [&] { return CheckCanMakeDirectory("--dir", options.cluster.dir); });
   if (auto status = config.ParseMain(args)) return *status;
   // A cluster in a terminal is mostly idle, and heartbeats are its main cost.
   // One that a program starts keeps the coordinator's fast default.

@@ -166,16 +166,20 @@ int RunDoctor(const Args& args) {
   std::vector<std::string> etcd;
   EtcdSecurityOptions etcd_security;
   flags.timeout = absl::Seconds(3);
-  Config config("paramo doctor", "what this machine lacks, and how to mend it");
-  config.Addresses("address", flags.address, "also ask this cluster");
+  Config config("paramo doctor",
+                "checks this machine and a cluster, and suggests fixes");
+  config.Addresses("address", flags.address,
+                   "also check the cluster at this address");
   tls::DeclareDirectory(config, flags.tls);
   config.Addresses("etcd", etcd,
-                   "also ask these members of the etcd that coordinators use");
+                   "also check these members of the coordinators' etcd");
   DeclareEtcdSecurity(config, etcd_security);
   config.Duration("timeout", flags.timeout, {absl::Milliseconds(1)},
-                  "wait for each at most this long");
+                  "how long to wait for each response");
   AddOutput(config, flags.output);
+  config.Preflight([&] { return ReadEtcdSecurity(etcd_security).status(); });
   config.Example("paramo doctor");
+  config.Example("paramo doctor --address 127.0.0.1:7700");
   config.Example("paramo doctor --etcd 127.0.0.1:2379");
   if (auto status = config.ParseMain(args)) return *status;
   const auto security = ReadEtcdSecurity(etcd_security);

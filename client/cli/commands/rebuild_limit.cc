@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_replace.h"
 #include "absl/strings/strip.h"
+#include "client/cli/cluster_control.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
@@ -61,7 +62,7 @@ int RunClusterRebuildLimit(const Args& args) {
   Config config("paramo cluster rebuild-limit",
                 "shows or sets the bandwidth of rebuilds and moves");
   config.OptionalPositional("limit", text,
-                            "bytes per second and server, or `none`");
+                            "bytes per second for each server, or `none`");
   config.Check([&]() -> absl::Status {
     if (text.empty()) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(wanted, ParseRebuildLimit(text));
@@ -72,7 +73,7 @@ int RunClusterRebuildLimit(const Args& args) {
   config.Example("paramo cluster rebuild-limit 50MB");
   config.Example("paramo cluster rebuild-limit none");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   if (wanted) {
     const absl::Status set = control.LimitRebuilds(*wanted, flags.timeout);
     if (!set.ok()) return Fail(set);

@@ -3,6 +3,7 @@
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/drain.h"
@@ -128,11 +129,11 @@ int ShowServers(client::Control& control, const ClusterFlags& flags) {
 int RunServerList(const Args& args) {
   ClusterFlags flags;
   Config config("paramo server list",
-                "every server: the shards that it leads, and all replicas");
+                "lists the servers with their shard and replica counts");
   flags.AddTo(config);
   config.Example("paramo server list");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   return ShowServers(control, flags);
 }
 
@@ -141,15 +142,15 @@ int RunServerDrain(const Args& args) {
   ServerArgument which;
   absl::Duration within = absl::Minutes(5);
   Config config("paramo server drain",
-                "empties a server: others take what it leads and holds");
+                "moves a server's shards and replicas to other servers");
   which.AddTo(config);
   config.Duration("within", within, {absl::ZeroDuration(), absl::Hours(24)},
-                  "wait so long; 0s = do not wait");
+                  "how long to wait for the moves; 0s does not wait");
   flags.AddTo(config);
   config.Example("paramo server drain 2");
   config.Example("paramo server drain 2 --within 30m");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   absl::Status status = which.Resolve(control, flags.timeout);
   if (!status.ok()) return Fail(status);
   status = control.DrainServer(which.server, /*undo=*/false, flags.timeout);
@@ -169,7 +170,7 @@ int RunServerUndrain(const Args& args) {
   flags.AddTo(config);
   config.Example("paramo server undrain 2");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   absl::Status status = which.Resolve(control, flags.timeout);
   if (!status.ok()) return Fail(status);
   status = control.DrainServer(which.server, /*undo=*/true, flags.timeout);

@@ -4,6 +4,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/shard.h"
@@ -79,11 +80,12 @@ int ShowShard(const ClusterFlags& flags, client::Control& control,
 
 int RunShardList(const Args& args) {
   ClusterFlags flags;
-  Config config("paramo shard list", "every shard: primary, replicas, state");
+  Config config("paramo shard list",
+                "lists the shards with their primaries, replicas and states");
   flags.AddTo(config);
   config.Example("paramo shard list --output json");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   auto state = control.State(flags.timeout);
   if (!state.ok()) return Fail(state.status());
   const auto witnesses = FetchWitnesses(control, **state);
@@ -96,12 +98,12 @@ int RunShardList(const Args& args) {
 int RunShardDescribe(const Args& args) {
   ClusterFlags flags;
   ShardArgument which;
-  Config config("paramo shard describe", "one shard and its replicas");
+  Config config("paramo shard describe", "shows a shard and its replicas");
   which.AddTo(config);
   flags.AddTo(config);
   config.Example("paramo shard describe 17");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   return ShowShard(flags, control, which.shard);
 }
 
@@ -110,7 +112,7 @@ int RunShardTransfer(const Args& args) {
   ShardArgument which;
   uint32_t to = 0;
   Config config("paramo shard transfer",
-                "lets another in-sync replica of a shard lead it");
+                "makes another in-sync replica a shard's primary");
   which.AddTo(config);
   config.Int("to", to, {0, UINT32_MAX}, "the server that has the replica")
       .FlagOnly()
@@ -122,7 +124,7 @@ int RunShardTransfer(const Args& args) {
   });
   config.Example("paramo shard transfer 17 --to 2");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   const absl::Status moved =
       control.TransferShard(which.shard, to, flags.timeout);
   if (!moved.ok()) return Fail(moved);

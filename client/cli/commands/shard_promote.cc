@@ -4,6 +4,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/commands/shard.h"
 #include "client/cli/describe.h"
 #include "client/core/control/control.h"
@@ -98,12 +99,15 @@ int RunShardUnsafePromote(const Args& args) {
   bool empty = false;
   bool consent = false;
   Config config("paramo shard unsafe-promote",
-                "lets a lost shard go on with what is left of it");
+                "restarts an offline shard, and may lose data");
   which.AddTo(config);
-  config.Int("server", server, {0, UINT32_MAX}, "go on from what this one has")
+  config
+      .Int("server", server, {0, UINT32_MAX},
+           "use this server's incomplete replica")
       .FlagOnly()
       .Unit("SERVER");
-  config.Switch("empty", empty, "begin without any data").FlagOnly();
+  config.Switch("empty", empty, "restart the shard without any rows")
+      .FlagOnly();
   config
       .Switch("yes-lose-data", consent,
               "accept that acknowledged pushes are lost")
@@ -117,7 +121,7 @@ int RunShardUnsafePromote(const Args& args) {
   config.Example("paramo shard unsafe-promote 17 --server 2");
   config.Example("paramo shard unsafe-promote 17 --empty --yes-lose-data");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   auto state = control.State(flags.timeout);
   if (!state.ok()) return Fail(state.status());
   if (which.shard >= (*state)->shard_count()) {

@@ -4,6 +4,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/federation.h"
@@ -70,8 +71,19 @@ void KeepOwnTables(const tls::CredentialsPtr& tls, v1::ClusterState& state) {
                tables.end());
 }
 
+// `paramo table describe` shows the other settings.
+Records TableOverview(const v1::ClusterState& state) {
+  Records records({"table", "id", "dim", "shape", "rule"});
+  for (const v1::Table& table : state.tables()) {
+    const v1::TableSpec& spec = table.spec();
+    records.Add({spec.name(), table.id(), spec.dim(), ShapeText(spec),
+                 spec.rule().name()});
+  }
+  return records;
+}
+
 absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(flags.timeout));
   KeepOwnTables(flags.tls, *state);
   // Any server has the rest, when the coordinator is away or is not named.
@@ -130,7 +142,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       coordinators.empty() ? "" : Section("coordinators", coordinators),
       Section("servers", servers),
       memory.empty() ? "" : Section("memory", memory),
-      Section("tables", TableRecords(*state)),
+      Section("tables", TableOverview(*state)),
       table_memory.empty() ? "" : Section("table memory", table_memory),
       TableSummaryText(*state, checked.processes),
       jobs.ok()
@@ -142,7 +154,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
 }
 
 absl::StatusOr<std::string> JobListText(const ClusterFlags& flags) {
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   PARAMO_ASSIGN_OR_RETURN(auto jobs, control.ListJobs(flags.timeout));
   const Records records = JobRecords(*jobs);
   if (flags.json()) return records.Json() + "\n";
@@ -179,9 +191,22 @@ std::string StepPartsText(const StepParts& parts) {
       parts.note.empty() ? "" : "\n");
 }
 
+// A worker that has finished before all have joined is not awaited again.
+std::string MissingWorkersText(const v1::JobReport& job) {
+  const int64_t missing =
+      int64_t{job.spec().workers()} -
+      std::ranges::count_if(job.workers(), [](const v1::WorkerReport& worker) {
+        return worker.live() || worker.left_because() == "done";
+      });
+  if (job.state().phase() != v1::JOB_PHASE_WAITING || missing <= 0) return "";
+  return absl::StrCat("\nwaiting for ", missing, " of ", job.spec().workers(),
+                      " workers to join; the job's `workers` sets that "
+                      "number\n");
+}
+
 absl::StatusOr<std::string> JobText(const ClusterFlags& flags,
                                     const std::string& name) {
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   v1::ListJobsReply one;
   v1::JobReport* const job = one.add_jobs();
   PARAMO_ASSIGN_OR_RETURN(*job, FetchJob(control, name, flags.timeout));
@@ -201,15 +226,17 @@ absl::StatusOr<std::string> JobText(const ClusterFlags& flags,
   }
   const std::string verdict = StepVerdict(*job);
   return absl::StrCat(
-      JobRecords(one).Table(), Section("workers", workers), StepPartsText(parts),
+      JobRecords(one).Table(), Section("workers", workers),
+      StepPartsText(parts),
       verdict.empty() ? "" : absl::StrCat("\n", verdict, "\n"),
-      staleness.empty() ? ""
-                        : absl::StrCat("\nclocks that pushes are behind   ",
-                                       staleness.Text(), "\n"),
-      "\nbatches repeated ", job->batches_repeated(),
+      MissingWorkersText(*job),
+      staleness.empty()
+          ? ""
+          : absl::StrCat("\nstaleness: ", staleness.Sentence(), "\n"),
+      "\nbatches repeated after a failure: ", job->batches_repeated(),
       job->error().empty()
           ? ""
-          : absl::StrCat("\nerror ", Printable(job->error(), 512)),
+          : absl::StrCat("\nerror: ", Printable(job->error(), 512)),
       "\n");
 }
 
@@ -223,7 +250,8 @@ int Show(const absl::StatusOr<std::string>& text) {
 
 int RunStatus(const Args& args) {
   ClusterFlags flags;
-  Config config("paramo status", "servers, shards, tables and jobs");
+  Config config("paramo status",
+                "shows a cluster's health, servers, tables and jobs");
   flags.AddTo(config);
   config.Example("paramo status --address 127.0.0.1:7700");
   config.Example("PARAMO_ADDRESS=127.0.0.1:7700 paramo status --output json");
@@ -233,7 +261,7 @@ int RunStatus(const Args& args) {
 
 int RunJobList(const Args& args) {
   ClusterFlags flags;
-  Config config("paramo job list", "every job of the cluster");
+  Config config("paramo job list", "lists the jobs of a cluster");
   flags.AddTo(config);
   config.Example("paramo job list --output json");
   if (auto status = config.ParseMain(args)) return *status;
@@ -243,7 +271,7 @@ int RunJobList(const Args& args) {
 int RunJobDescribe(const Args& args) {
   ClusterFlags flags;
   std::string name;
-  Config config("paramo job describe", "one job and its workers");
+  Config config("paramo job describe", "shows a job and its workers");
   config.Positional("job", name, "the job's name");
   flags.AddTo(config);
   config.Example("paramo job describe fashion");
@@ -254,12 +282,13 @@ int RunJobDescribe(const Args& args) {
 int RunJobStop(const Args& args) {
   ClusterFlags flags;
   std::string name;
-  Config config("paramo job stop", "saves and stops a run after its step");
+  Config config("paramo job stop",
+                "stops a job after its current step, and keeps its progress");
   config.Positional("job", name, "the job's name");
   flags.AddTo(config);
   config.Example("paramo job stop fashion");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   const auto before = control.DescribeJob(name, flags.timeout);
   if (absl::IsUnavailable(before.status()) ||
       absl::IsDeadlineExceeded(before.status())) {
@@ -288,12 +317,12 @@ int RunJobDelete(const Args& args) {
   ClusterFlags flags;
   std::string name;
   Config config("paramo job delete",
-                "removes a job's clock and data position; its tables stay");
+                "deletes a job's progress, but keeps its model");
   config.Positional("job", name, "the job's name");
   flags.AddTo(config);
   config.Example("paramo job delete fashion");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   const absl::Status deleted = control.DeleteJob(name, flags.timeout);
   if (!deleted.ok()) return Fail(deleted);
   return ShowDone(flags, absl::StrCat("deleted job ", name),

@@ -1,5 +1,6 @@
 // `paramo table ...`, except export.
 #include "absl/strings/str_cat.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/table_spec.h"
 #include "client/cli/describe.h"
@@ -30,17 +31,19 @@ struct RowLimitFlags {
   void AddTo(Config& config) {
     config
         .Int("admit-after", admit_after, {1, UINT32_MAX},
-             "pushes until a key gets a row")
-        .Default("as it is")
+             "pushes that a key needs to get a row")
+        .Default("unchanged")
         .FlagOnly();
     config
         .Duration("expire-after", expire_after,
                   {absl::ZeroDuration(), absl::Hours(24 * 3650)},
-                  "of rows not updated; 0s lifts it")
-        .Default("as it is")
+                  "delete rows not updated for this long; 0s disables expiry")
+        .Default("unchanged")
         .FlagOnly();
-    config.Int("max-rows", max_rows, {0, INT64_MAX}, "rows to keep; 0 lifts it")
-        .Default("as it is")
+    config
+        .Int("max-rows", max_rows, {0, INT64_MAX},
+             "the most rows to keep; 0 removes the limit")
+        .Default("unchanged")
         .FlagOnly();
   }
 
@@ -63,9 +66,12 @@ int RunTableCreate(const Args& args) {
   TableFlags table;
   v1::TableSpec spec;
   Config config("paramo table create",
-                "creates a table, or opens an equal one");
-  config.Positional("name", table.name, "[a-z0-9][a-z0-9._-]*");
-  config.Int("dim", table.dim, {1, kDimMax}, "floats of a sparse table's row")
+                "creates a table, unless an identical one exists");
+  config.Positional("name", table.name,
+                    "the table's name: [a-z0-9][a-z0-9._-]*");
+  config
+      .Int("dim", table.dim, {1, kDimMax},
+           "the number of floats in a sparse table's row")
       .Default("")
       .FlagOnly();
   config
@@ -76,26 +82,31 @@ int RunTableCreate(const Args& args) {
               "adam, adamw, partial_rowwise_adam, ftrl")
       .Unit("RULE")
       .FlagOnly();
-  config.Texts("param", table.params, "of the rule; repeat for more")
+  config
+      .Texts("param", table.params, "a hyperparameter of the rule; repeatable")
       .Unit("NAME=NUMBER")
       .FlagOnly();
   config
       .Text("init", table.init, "constant|uniform|normal:A, xavier:I,O")
       .Unit("KIND")
       .FlagOnly();
-  config.Text("tensor", table.tensor, "a dense tensor of this shape, 784,256")
+  config
+      .Text("tensor", table.tensor,
+            "create a dense tensor, for example 784,256")
       .Unit("SHAPE")
       .FlagOnly();
   static_assert(kTensorDimDefault == 4096, "the default of --block");
-  config.Int("block", table.block, {1, kDimMax}, "elements of a tensor's row")
+  config
+      .Int("block", table.block, {1, kDimMax},
+           "elements in each row of a tensor")
       .Default("4096")
       .FlagOnly();
   config
       .Text("non-finite", table.non_finite,
-            "NaN, inf: reject, skip or clip:MAX")
+            "NaN or inf: reject, skip or clip:MAX")
       .Unit("POLICY")
       .FlagOnly();
-  config.Int("seed", table.seed, {}, "of the initializer")
+  config.Int("seed", table.seed, {}, "the initializer's seed")
       .Default("any")
       .FlagOnly();
   config
@@ -105,19 +116,21 @@ int RunTableCreate(const Args& args) {
       .FlagOnly();
   config
       .Choice("codec", table.codec, CodecNames(),
-              "on the wire: f32, f16, bf16 or int8")
+              "wire format: f32, f16, bf16 or int8")
       .Unit("CODEC")
       .FlagOnly();
-  config.Choice("storage", table.storage, StorageNames(), "how values are kept")
+  config
+      .Choice("storage", table.storage, StorageNames(),
+              "the format of stored values")
       .FlagOnly();
   config
       .Size("memory-budget", table.memory_budget, {0, INT64_MAX},
-            "of rows in memory, e.g. 512MiB")
+            "memory for rows, such as 512MiB")
       .Default("none")
       .FlagOnly();
   config
       .Int("admit-after", table.admit_after, {1, UINT32_MAX},
-           "pushes until a key gets a row")
+           "pushes that a key needs to get a row")
       .FlagOnly();
   config
       .Duration("expire-after", table.expire_after,
@@ -138,7 +151,7 @@ int RunTableCreate(const Args& args) {
   config.Example(
       "paramo table create w0 --tensor 784,256 --init xavier:784,256");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   auto reply = control.CreateTable(spec, flags.timeout);
   if (!reply.ok()) return Fail(reply.status());
   return ShowTable(flags, (*reply)->table());
@@ -146,11 +159,11 @@ int RunTableCreate(const Args& args) {
 
 int RunTableList(const Args& args) {
   ClusterFlags flags;
-  Config config("paramo table list", "every table of the cluster");
+  Config config("paramo table list", "lists the tables of a cluster");
   flags.AddTo(config);
   config.Example("paramo table list --output json");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   auto reply = control.ListTables(flags.timeout);
   if (!reply.ok()) return Fail(reply.status());
   Records records = EmptyTableRecords();
@@ -167,12 +180,12 @@ int RunTableList(const Args& args) {
 int RunTableDescribe(const Args& args) {
   ClusterFlags flags;
   std::string name;
-  Config config("paramo table describe", "shows one table");
-  config.Positional("table", name, "its name");
+  Config config("paramo table describe", "shows a table's settings");
+  config.Positional("table", name, "the table's name");
   flags.AddTo(config);
   config.Example("paramo table describe ads");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   auto table = control.DescribeTable(name, flags.timeout);
   if (!table.ok()) return Fail(table.status());
   return ShowTable(flags, **table);
@@ -188,19 +201,22 @@ int RunTableAlter(const Args& args) {
   GradientFlags gradients;
   RowLimitFlags limits;
   v1::AlterTableRequest request;
-  Config config("paramo table alter", "changes hyper-parameters of a table");
-  config.Positional("table", name, "its name");
-  config.Text("rule", rule, "another rule with the same slots").FlagOnly();
-  config.Texts("param", params, "of the rule; repeat for more")
+  Config config("paramo table alter", "changes a table's settings");
+  config.Positional("table", name, "the table's name");
+  config.Text("rule", rule, "another rule with the same optimizer state")
+      .FlagOnly();
+  config.Texts("param", params, "a hyperparameter of the rule; repeatable")
       .Unit("NAME=NUMBER")
       .FlagOnly();
-  config.Text("non-finite", non_finite, "reject, skip or clip:MAX")
+  config
+      .Text("non-finite", non_finite,
+            "for NaN or inf: reject, skip or clip:MAX")
       .Unit("POLICY")
       .FlagOnly();
   config
       .Size("memory-budget", memory_budget, {0, INT64_MAX},
-            "bytes of rows in memory, such as 512MiB; 0 lifts it")
-      .Default("as it is")
+            "memory for rows, such as 512MiB; 0 removes the limit")
+      .Default("unchanged")
       .FlagOnly();
   limits.AddTo(config);
   gradients.AddTo(config);
@@ -232,7 +248,7 @@ int RunTableAlter(const Args& args) {
   config.Example("paramo table alter ads --param lr=0.01");
   config.Example("paramo table alter ads --schedule warmup:500+cosine:10000");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   if (request.has_rule() && request.rule().name().empty()) {
     // Parameters alone are for the rule that the table has.
     auto table = control.DescribeTable(name, flags.timeout);
@@ -251,9 +267,10 @@ int RunTableDrop(const Args& args) {
   ClusterFlags flags;
   std::string name;
   bool yes = false;
-  Config config("paramo table drop", "removes a table and its rows, for good");
-  config.Positional("table", name, "its name");
-  config.Switch("yes", yes, "really; nothing brings the rows back").FlagOnly();
+  Config config("paramo table drop",
+                "permanently deletes a table and its rows");
+  config.Positional("table", name, "the table's name");
+  config.Switch("yes", yes, "confirm the deletion").FlagOnly();
   flags.AddTo(config);
   config.Check([&]() -> absl::Status {
     if (yes) return absl::OkStatus();
@@ -262,7 +279,7 @@ int RunTableDrop(const Args& args) {
   });
   config.Example("paramo table drop ads --yes");
   if (auto status = config.ParseMain(args)) return *status;
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   const absl::Status dropped = control.DropTable(name, flags.timeout);
   if (!dropped.ok()) return Fail(dropped);
   return ShowDone(flags, absl::StrCat("dropped ", name),

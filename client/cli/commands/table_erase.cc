@@ -8,6 +8,7 @@
 
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/cluster_purge.h"
 #include "client/cli/commands/table_rows.h"
@@ -70,7 +71,7 @@ absl::Status CheckStillErased(const Table& table,
 
 absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
                                         const ClusterFlags& flags) {
-  client::Control control(flags.address, flags.tls);
+  ClusterControl control(flags);
   PARAMO_ASSIGN_OR_RETURN(const auto described,
                           control.DescribeTable(erasure.table, flags.timeout));
   if (described->spec().has_tensor()) {
@@ -130,9 +131,9 @@ int RunTableErase(const Args& args) {
   Erasure erasure;
   std::vector<std::string> keys;
   Config config("paramo table erase",
-                "removes deleted rows from the servers' files, for good");
-  config.Positional("table", erasure.table, "its name");
-  config.Texts("key", keys, "deletes this key first; repeat for more")
+                "permanently removes deleted rows from the servers' files");
+  config.Positional("table", erasure.table, "the table's name");
+  config.Texts("key", keys, "delete this key first; repeatable")
       .Unit("INTEGER")
       .FlagOnly();
   config

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/table_rows.h"
 #include "client/core/control/control.h"
@@ -43,7 +44,7 @@ absl::Status Export(const ClusterFlags& flags, const std::string& name,
   std::vector<uint64_t> keys;
   uint64_t elements = client::Elements(layout.shape);
   if (layout.shape.empty()) {
-    client::Control control(flags.address, flags.tls);
+    ClusterControl control(flags);
     PARAMO_ASSIGN_OR_RETURN(keys,
                             ListKeys(control, table->info().id, flags.timeout));
     layout = {{{"keys", keys}}, "values", {keys.size(), dim}};
@@ -65,9 +66,8 @@ int RunTableExport(const Args& args) {
   std::string name;
   std::string file;
   Config config("paramo table export", "writes a table's values to a file");
-  config.Positional("table", name, "its name");
-  config.Positional("file", file,
-                    "what to write; ends in .safetensors or .npz");
+  config.Positional("table", name, "the table's name");
+  config.Positional("file", file, "the .safetensors or .npz file to write");
   flags.AddTo(config);
   config.Check([&] { return CheckTensorFileName(file); });
   config.Example("paramo table export ads ads.npz");

@@ -10,6 +10,7 @@
 #include "client/cli/commands/table_spec.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/config/paths.h"
 #include "common/routing/storage_formats.h"
 
 namespace paramo::cli {
@@ -157,7 +158,8 @@ int RunTableImport(const Args& args) {
   ImportSelection selection;
   bool any_base = false;
   Config config("paramo table import", "overwrites rows with those of a file");
-  config.Positional("table", name, "created with the rule sgd if missing");
+  config.Positional("table", name,
+                    "the table; a missing one is created with rule sgd");
   config.Positional("file", path, "a safetensors, .npz or .npy file");
   config.Text("array", selection.array, "the array that holds the values")
       .Unit("NAME")
@@ -167,10 +169,14 @@ int RunTableImport(const Args& args) {
       .FlagOnly();
   config.Switch("row-numbers", selection.row_numbers, "give row i the key i")
       .FlagOnly();
-  config.Choice("storage", storage, StorageNames(), "of a new table")
+  config
+      .Choice("storage", storage, StorageNames(),
+              "the storage format of a new table")
       .Default("as exported, or f32")
       .FlagOnly();
-  config.Switch("any-base", any_base, "apply a delta whatever the table holds")
+  config
+      .Switch("any-base", any_base,
+              "apply a delta even if the table is not at its base")
       .FlagOnly();
   flags.AddTo(config);
   config.Check([&] {
@@ -182,6 +188,7 @@ int RunTableImport(const Args& args) {
   config.Example("paramo table import ads ads.npz");
   config.Example(
       "paramo table import words model.safetensors --array wte.weight");
+  config.Preflight([&path] { return CheckCanReadFile("FILE", path); });
   if (auto status = config.ParseMain(args)) return *status;
   const auto done = Import(flags, name, path, selection, storage, any_base);
   if (!done.ok()) return Fail(Annotate(done.status(), "importing " + path));

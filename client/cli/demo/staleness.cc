@@ -58,6 +58,22 @@ std::string Staleness::Text() const {
   return text;
 }
 
+std::string Staleness::Sentence() const {
+  std::string text;
+  for (const auto& [highest, pushes] : counts_) {
+    const double percent = 100 * ShareOf(pushes);
+    const std::string share =
+        percent < 0.5 ? "<1" : absl::StrFormat("%.0f", percent);
+    if (text.empty()) {
+      text = absl::StrCat(share, " % of the pushes were ", GroupName(highest),
+                          highest == 1 ? " clock" : " clocks", " behind");
+    } else {
+      absl::StrAppend(&text, ", ", share, " % were ", GroupName(highest));
+    }
+  }
+  return text;
+}
+
 std::string Staleness::Json() const {
   std::string text;
   for (const auto& group : counts_) {

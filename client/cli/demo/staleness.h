@@ -26,6 +26,8 @@ class Staleness {
 
   bool empty() const { return pushes_ == 0; }
   std::string Text() const;  // "0: 61 %  1: 30 %  2-3: 9 %"
+  // "61 % of the pushes were 0 clocks behind, 30 % were 1, 9 % were 2-3"
+  std::string Sentence() const;
   std::string Json() const;  // {"0": 0.61, "1": 0.3, "2-3": 0.09}
 
  private:

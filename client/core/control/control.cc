@@ -5,6 +5,7 @@
 
 #include "client/core/control/control_internal.h"
 #include "common/clock/deadline.h"
+#include "common/clock/reminder.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
 #include "common/transport/grpc_time.h"
@@ -77,6 +78,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
   request.set_once(true);
   absl::Duration pause = kAskPauseFirst;
   LastCause errors;
+  Reminder reminder(clock_);
   bool was_answered = false;
   while (true) {
     absl::Status last;
@@ -109,6 +111,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
     if (!deadline.SleepBeforeRetry(pause)) {
       return was_answered ? last : WithLead(kNobodyAnswered, last);
     }
+    if (retry_log_ && reminder.TakeDue()) retry_log_(last);
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }

@@ -113,6 +113,12 @@ class Control {
   }
   OutageWait* outage_wait() const { return outage_wait_.get(); }
 
+  // `log` gets the cause when a call has been retrying for 5 s, and then less
+  // and less often. Set it before the first call.
+  void set_retry_log(std::function<void(const absl::Status& cause)> log) {
+    retry_log_ = std::move(log);
+  }
+
   // ---- Cluster state --------------------------------------------------------
 
   // `address` may be a coordinator's or a server's. The first state is newer
@@ -284,6 +290,7 @@ class Control {
   // Index of the coordinator found last. Relaxed: a hint.
   std::atomic<size_t> preferred_{0};
   std::shared_ptr<OutageWait> outage_wait_;  // shared so that it is opaque
+  std::function<void(const absl::Status&)> retry_log_;  // may be empty
   Mutex mu_;
   // Entries are never removed, so references to them stay valid.
   std::map<std::string, ControlChannel> channels_ ABSL_GUARDED_BY(mu_);

@@ -12,6 +12,7 @@
 #include "client/core/control/outage_wait.h"
 #include "client/core/control/tried.h"
 #include "common/clock/deadline.h"
+#include "common/clock/reminder.h"
 #include "common/transport/grpc_time.h"
 #include "common/transport/not_leading.h"
 #include "common/transport/resolver.h"
@@ -149,6 +150,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
   const absl::Duration began = clock_.Now() - tried.elapsed;
   absl::Duration pause = kAskPauseFirst;
   LastCause errors;
+  Reminder reminder(clock_);
   absl::Status explanation;
   while (true) {
     absl::Status last;
@@ -222,6 +224,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       outage_wait_->Log(clock_.Now() - began, last);
     }
     if (!deadline.SleepBeforeRetry(pause)) return last;
+    if (retry_log_ && reminder.TakeDue()) retry_log_(last);
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }

@@ -11,6 +11,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
+#include "common/routing/missing_servers.h"
 #include "common/transport/resolver.h"
 #include "paramo/rows.h"
 #include "paramo/v1/cluster.pb.h"
@@ -166,9 +167,11 @@ absl::Status View::WaitComplete(absl::Duration timeout) {
     if (absl::IsPermissionDenied(last_failure_)) return last_failure_;
     if (deadline.Wait(changed_, mu_)) continue;
     if (map_ != nullptr) {
-      return absl::UnavailableError(
-          "the cluster has shards without a server: it is starting, or "
-          "servers are down");
+      const std::string missing =
+          state_ == nullptr ? "" : DescribeMissingServers(*state_);
+      return absl::UnavailableError(absl::StrCat(
+          "the cluster has shards without a server: ",
+          missing.empty() ? "it is starting, or servers are down" : missing));
     }
     const std::string& watched = watchers_[0].address;
     if (last_failure_.ok() && !watched.empty() &&

@@ -93,8 +93,14 @@ void LeaderLoop::Run() {
 
 void LeaderLoop::Follow() {
   absl::StatusOr<Election::Leader> leader = election_.Look();
+  std::string logged;
   while (leader.ok() && leader->there) {
     hooks_.follow(leader->address);
+    if (logged != leader->address) {
+      logged = leader->address;
+      LogInfo("standing by while the coordinator at %s leads",
+              Printable(logged));
+    }
     if (leader->lease == 0) {
       Report(absl::FailedPreconditionError(
           "the key `leader` has no lease, so that it will not go by itself: "

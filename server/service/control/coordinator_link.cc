@@ -7,10 +7,12 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "common/base/build.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
+#include "common/clock/reminder.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/lineage.h"
 #include "common/transport/client/control_channel.h"
@@ -55,6 +57,20 @@ bool IsPassing(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status) ||
          absl::IsAborted(status) || absl::IsResourceExhausted(status) ||
          absl::IsAlreadyExists(status);
+}
+
+void LogRegistrationWait(const std::vector<std::string>& coordinators,
+                         const absl::Status& cause, absl::Duration left) {
+  const bool is_silent =
+      absl::IsUnavailable(cause) || absl::IsDeadlineExceeded(cause);
+  LogWarning(
+      "waiting for the coordinator at %s: %s%s; --register-timeout ends the "
+      "wait in %s",
+      absl::StrJoin(coordinators, ","), cause.message(),
+      is_silent
+          ? "; check --coordinator, and that paramo-coordinator is running"
+          : "",
+      absl::FormatDuration(absl::Ceil(left, absl::Seconds(1))));
 }
 
 // Adds the report unless the cluster state already shows it.
@@ -145,6 +161,7 @@ void CoordinatorLink::NextCoordinator(size_t coordinator) {
 absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     absl::Duration timeout) {
   Deadline deadline(clock_, timeout);
+  Reminder reminder(clock_);
   bool awaits_recovery = false;
   for (;;) {
     v1::RegisterServerRequest request;
@@ -204,8 +221,12 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     }
     if (deadline.passed()) {
       return absl::UnavailableError(absl::StrCat(
-          "registering with the coordinator: ", ToString(status),
+          "registering with the coordinator at ",
+          absl::StrJoin(options_.coordinators, ","), ": ", ToString(status),
           " (is paramo-coordinator running, and is --coordinator right?)"));
+    }
+    if (!absl::IsAborted(status) && reminder.TakeDue()) {
+      LogRegistrationWait(options_.coordinators, status, deadline.left());
     }
     if (!absl::IsAborted(status)) NextCoordinator(coordinator);
     if (!WaitUnlessStopping(absl::Milliseconds(100)) ||

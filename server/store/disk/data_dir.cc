@@ -151,6 +151,14 @@ absl::Status CheckIdentity(const DataDirFile& file,
 
 }  // namespace
 
+absl::Status CheckNotForeign(const std::string& dir) {
+  std::error_code error;
+  const bool is_used = fs::exists(fs::path(dir) / kFileName, error) ||
+                       fs::exists(fs::path(dir) / kLockName, error);
+  return is_used || !fs::exists(dir, error) ? absl::OkStatus()
+                                            : CheckUnused(dir);
+}
+
 absl::Status SyncDirectory(const std::string& dir) {
   const int fd = open(dir.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   if (fd < 0) return ErrnoStatus(errno, absl::StrCat("opening ", dir));

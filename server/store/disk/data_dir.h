@@ -22,6 +22,10 @@ inline constexpr uint32_t kDataFormatVersion = 1;
 // Until then a file that was made or renamed in it may be gone after a crash.
 absl::Status SyncDirectory(const std::string& dir);
 
+// Fails with FAILED_PRECONDITION if `dir` has files and no server has used it.
+// Changes nothing.
+absl::Status CheckNotForeign(const std::string& dir);
+
 // The content of the file PARAMO; docs/formats/data_dir.md shows one.
 struct DataDirFile {
   uint32_t format_version = kDataFormatVersion;

@@ -119,7 +119,8 @@ def test_a_cpp_program_trains_with_the_debian_package(tmp_path):
     for name in ("paramo-server", "paramo-coordinator"):
         unit = (usr / f"lib/systemd/system/{name}.service").read_text()
         assert f"ExecStart={name}\n" in unit
-        run(usr / "bin" / name, "--check-config",
+        # systemd would create the unit's own directory.
+        run(usr / "bin" / name, "--check-config", f"--data-dir={name}",
             **dict(re.findall(r"Environment=(\w+)=(.*)", unit)))
 
 

@@ -13,6 +13,7 @@
 #include "common/routing/record_table.h"
 #include "paramo/records.h"
 #include "worker/step/client_status.h"
+#include "worker/step/peer_wait_log.h"
 #include "worker/step/stored/released_survey.h"
 
 namespace paramo {
@@ -166,14 +167,14 @@ absl::StatusOr<std::vector<std::string>> Gather(
 absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
                                                const std::atomic<bool>& stop) {
   // The job's creator drops an old table before it joins.
-  for (int poll = 1;; ++poll) {
+  const SteadyClock clock;
+  PeerWaitLog log(job.spec().name, clock);
+  while (true) {
     PARAMO_RETURN_IF_ERROR(Check(job, stop));
     const Result<JobReport> report = job.Describe();
     PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
     if (report->phase != JobPhase::kWaiting) break;
-    if (poll % kPollsPerMessage == 0) {
-      LogInfo("waiting for all %d workers to join", job.spec().workers);
-    }
+    log.Note(/*cause=*/"", [&report] { return report; });
     absl::SleepFor(kPoll);
   }
   PARAMO_ASSIGN_OR_RETURN(const SurveyRecords records,

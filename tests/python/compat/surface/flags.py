@@ -42,7 +42,8 @@ def parse(command, text):
 
 def _commands(parent):
     """The overview lists some groups as `GROUP ...`, and others in full."""
-    text = _run(parent, "--help").partition("\nExamples:")[0]
+    text = _run(parent, "--help")
+    text = re.split(r"\nExamples:|\nSeparate programs", text)[0]
     for line in re.findall(r"^  (\S.*)", text, re.M):
         command = f"paramo {line[:22].strip()}"
         if command.endswith(" ..."):

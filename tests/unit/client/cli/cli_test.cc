@@ -106,15 +106,27 @@ TEST(Cli, HelpOfEveryProgramFitsAScreenAndTellsOfTheRest) {
     SCOPED_TRACE(program);
     ExpectFitsAScreen(RunTool(program, "--help"));
   }
-  EXPECT_THAT(RunTool("paramo-server", "--help").output,
-              AllOf(HasSubstr("--help-all has"), Not(HasSubstr("--keep-log"))));
+  EXPECT_THAT(
+      RunTool("paramo-server", "--help").output,
+      AllOf(HasSubstr("--help-all lists"), Not(HasSubstr("--keep-log"))));
   EXPECT_THAT(RunTool("paramo-server", "--help-all").output,
               AllOf(HasSubstr("--data-dir DIR"), HasSubstr("--keep-log")));
 }
 
 TEST(Cli, HelpOfAGroupKeepsNamesAndSummariesApart) {
   EXPECT_THAT(Paramo("shard --help").output,
-              HasSubstr("  shard unsafe-promote  let a lost shard"));
+              HasSubstr("  shard unsafe-promote  restart an offline"));
+}
+
+TEST(Cli, NamesTheProgramThatACommandStandsFor) {
+  for (const char* word : {"coordinator", "server", "worker"}) {
+    const std::string program = absl::StrCat("paramo-", word);
+    EXPECT_THAT(Paramo("--help").output, HasSubstr(program));
+    for (const char* rest : {"", " --help", " start", " --data-dir d"}) {
+      EXPECT_THAT(Paramo(absl::StrCat(word, rest)).output, HasSubstr(program));
+    }
+  }
+  EXPECT_THAT(Paramo("server drian").output, HasSubstr("mean `drain`?"));
 }
 
 TEST(Cli, SuggestsCommandsAndFlags) {

@@ -199,6 +199,12 @@ TEST_F(ConfigTest, ExitsWith0WhenOnlyAsked) {
   EXPECT_EQ(config_.ParseMain({"--check-config", "--shards", "8"}), kExitOk);
 }
 
+TEST_F(ConfigTest, OnlyCheckConfigRunsAPreflight) {
+  config_.Preflight([] { return absl::NotFoundError("no input"); });
+  EXPECT_EQ(config_.ParseMain({"--shards", "8"}), std::nullopt);
+  EXPECT_EQ(config_.ParseMain({"--check-config"}), kExitConfig);
+}
+
 TEST_F(ConfigTest, RunsOtherwise) {
   EXPECT_EQ(config_.ParseMain({"--shards", "8"}), std::nullopt);
 }
