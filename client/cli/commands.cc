@@ -10,11 +10,12 @@
 namespace paramo::cli {
 
 void ClusterFlags::AddTo(Config& config) {
-  config.Addresses("address", address, "any address of the cluster");
+  config.Addresses("address", address,
+                   "the address of the cluster's coordinator");
   tls::DeclareDirectory(config, tls);
   config.Duration("timeout", timeout,
                   {absl::Milliseconds(1), absl::Minutes(10)},
-                  "give up after this");
+                  "how long to wait for a response");
   AddOutput(config, output);
   config.Check([this]() -> absl::Status {
     if (!address.empty()) return absl::OkStatus();
@@ -29,7 +30,7 @@ std::string ClusterFlags::Addresses() const {
 }
 
 void AddOutput(Config& config, std::string& output) {
-  config.Choice("output", output, {"table", "json"}, "form of the answer");
+  config.Choice("output", output, {"table", "json"}, "the output format");
 }
 
 int Fail(const absl::Status& status) {
@@ -43,8 +44,8 @@ std::string ExplainFailure(const absl::Status& status) {
   if (absl::StartsWith(text, client::kNoLeaderAnswered) ||
       absl::StartsWith(text, client::kNobodyAnswered)) {
     text +=
-        "; check --address, and start the coordinator if it is down. Runs "
-        "outlast its outage, and `paramo status` also works with a server's "
+        "; check --address, and start the coordinator if it is down. Training "
+        "continues without it, and `paramo status` also works with a server's "
         "address";
   }
   return text;

@@ -55,24 +55,25 @@ void WarnIfOpen(const std::string& file) {
 void DeclareEtcdSecurity(Config& config, EtcdSecurityOptions& options) {
   config
       .Text("etcd-ca-file", options.ca_file,
-            "speak TLS to etcd, whose certificate one of these authorities "
-            "signed (PEM)")
+            "connect to etcd with TLS, and trust these CAs (PEM)")
       .Unit("FILE")
       .Rare();
   config
       .Text("etcd-cert-file", options.cert_file,
-            "with TLS, show etcd this certificate (PEM)")
+            "the client certificate for etcd (PEM)")
       .Unit("FILE")
       .Rare();
-  config.Text("etcd-key-file", options.key_file, "that certificate's key (PEM)")
+  config
+      .Text("etcd-key-file", options.key_file,
+            "the key of that certificate (PEM)")
       .Unit("FILE")
       .Rare();
-  config.Text("etcd-user", options.user, "tell etcd to be this user")
+  config.Text("etcd-user", options.user, "log in to etcd as this user")
       .Unit("NAME")
       .Rare();
   config
       .Text("etcd-password-file", options.password_file,
-            "the first line is that user's password")
+            "a file whose first line is that user's password")
       .Unit("FILE")
       .Rare();
 }

@@ -13,7 +13,8 @@ Setting& DeclareDirectory(Config& config, CredentialsPtr& credentials) {
     return absl::OkStatus();
   });
   return config
-      .Text("tls-dir", *directory, "mutual TLS: ca.crt, tls.crt and tls.key")
+      .Text("tls-dir", *directory,
+            "use mutual TLS with its ca.crt, tls.crt and tls.key")
       .Unit("DIR");
 }
 

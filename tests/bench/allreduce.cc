@@ -106,7 +106,8 @@ class Ranks {
 class AllReduceBench final : public Bench {
  public:
   void Declare(Config& config) override {
-    config.Int("ranks", ranks_, {2, 64}, "processes").Default("2, then 4");
+    config.Int("ranks", ranks_, {2, 64}, "the number of processes")
+        .Default("2, then 4");
     config.Text("python", python_, "a Python that has PyTorch, for Gloo")
         .Unit("PROGRAM");
   }

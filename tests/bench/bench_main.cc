@@ -28,26 +28,24 @@ struct Entry {
 };
 
 constexpr Entry kBenches[] = {
-    {"floors", "what the machine and gRPC give without Paramo",
-     "memory, sockets, gRPC echo, adagrad alone, a file appended to",
-     MakeFloors},
+    {"floors", "the speed of this machine and gRPC without Paramo",
+     "memory, sockets, gRPC echo, adagrad alone and file appends", MakeFloors},
     {"wire", "dense push and pull, 4 KB to 16 MB",
      "one server, nothing logged; floors: gRPC echo and TCP", MakeWire},
     {"rows", "sparse push and pull",
-     "codec, backup, memory budget and more by flag; floor: gRPC echo",
+     "flags choose the codec, replicas and more; floor: gRPC echo",
      MakeRowsBench},
     {"latency", "small requests one at a time, and at a fixed rate",
      "p50, p99 and p99.9 of 16 rows of 16 floats; floor: gRPC echo",
      MakeLatency},
-    {"overload", "what is still done when four times as much is asked",
-     "floor: what one client with four pushes in flight reaches", MakeOverload},
-    {"store", "the log, its recovery, and rows written behind",
+    {"overload", "throughput under four times the sustainable load",
+     "floor: one client with four pushes in flight", MakeOverload},
+    {"store", "logging, recovery, and background flushes of rows",
      "floors: the same bytes appended, synced as often, and read", MakeStore},
-    {"scale", "more strands, more servers, more rows",
+    {"scale", "scaling with threads, servers and rows",
      "10^5 to 10^7 rows (--rows-max: 10^8); floor: the smallest", MakeScale},
-    {"snapshot", "writing and restoring a snapshot, and pushes meanwhile",
-     "floors: a file appended to and synced, and pushes alone",
-     MakeSnapshotBench},
+    {"snapshot", "snapshots, restores and concurrent pushes",
+     "floors: synced file appends, and pushes alone", MakeSnapshotBench},
     {"allreduce", "ring all-reduce of 1 to 64 MiB among 2 and 4 processes",
      "floor: PyTorch's Gloo backend", MakeAllReduceBench},
     {"large",
@@ -55,23 +53,24 @@ constexpr Entry kBenches[] = {
      "once per size, at default settings; floor: the disk", MakeLargeBench},
 };
 
-constexpr char kAbout[] = R"(paramo bench: how fast this machine's Paramo is
+constexpr char kAbout[] =
+    R"(paramo bench: measures Paramo's speed on this machine
 
 Usage: paramo bench BENCH [FLAGS]     (BENCH --help lists the flags)
 
 )";
 
 constexpr char kReading[] = R"(
-Servers are started for it, as processes of their own. A floor moves the same
-bytes in as many messages, and does nothing else. Each case and its floor, in
-turns, is a round; there are --rounds of them. A row shows
+Servers are started as separate processes. A floor is a baseline that moves the
+same bytes in as many messages, and does nothing else. Each of the --rounds runs
+a case and then its floor. A row shows:
   value      the median of the rounds
-  CPU        of all processes, client and servers
+  CPU        the CPU use of the client and all servers
   spread     (largest - smallest) / median
-  of floor   the floor's median, and its CPU
-  ratio      value / of floor; beside it what is asked, and whether it is met
-Noisy is a row during which others used the machine. The exit status is 0 also
-when targets are missed. docs/reference/benchmarks.md explains the results.
+  of floor   the floor's median and CPU use
+  ratio      value / of floor, followed by the target and whether it is met
+A row is marked noisy if other processes used the machine. A missed target does
+not change the exit status. See docs/reference/benchmarks.md.
 
 Examples:
   paramo bench rows --rows 256 --dim 16 --rule adam --keys zipf
@@ -114,17 +113,16 @@ struct Flags {
         .hidden = !has_rounds;
     config
         .Duration("time", time, {absl::Milliseconds(1), absl::Minutes(10)},
-                  "of one run, at least")
+                  "the minimum time of one run")
         .hidden = !has_rounds;
     config
         .Duration("wait", wait, {absl::ZeroDuration(), absl::Hours(1)},
-                  "for a quiet machine, in all; what is longer is marked")
+                  "the total time to wait for a quiet machine; later rows may "
+                  "be marked noisy")
         .Rare();
-    config.Text("json", json, "write each row as a JSON object, one a line")
+    config.Text("json", json, "write the rows to this file as JSON Lines")
         .Unit("FILE");
-    config
-        .Switch("smoke", smoke,
-                "tiny sizes, to see that it works; figures mean nothing")
+    config.Switch("smoke", smoke, "use tiny sizes, only to check that it runs")
         .Rare();
   }
 };
@@ -248,7 +246,7 @@ int RunAll(const Args& args) {
     if (!chosen.ok()) return cli::Fail(chosen.status());
     benches.push_back(std::move(*chosen));
   }
-  Config config("paramo bench all", "all benches");
+  Config config("paramo bench all", "runs all benchmarks");
   flags.AddTo(config);
   config.Example("paramo bench all --json results.jsonl");
   if (auto status = config.ParseMain(args)) return *status;

@@ -54,16 +54,21 @@ class LargeBench final : public Bench {
         .Default("1e6,1e7,1e8");
     config.Int("dim", dim_, {0, 1024}, "floats of a row's value")
         .Default("32, and 16 from 1e8 rows");
-    config.Number("seconds", seconds_, {0.01, 86'400}, "of sustained pushes");
-    config.Int("intervals", intervals_, {1, 1000}, "of the rate over time");
+    config.Number("seconds", seconds_, {0.01, 86'400},
+                  "the duration of sustained pushes");
+    config.Int("intervals", intervals_, {1, 1000},
+               "intervals for which the rate is reported");
     config.Duration("load-max", load_max_, {absl::Seconds(1), absl::Hours(24)},
                     "stop pushing if a snapshot or a catch-up takes longer");
     config.Int("servers", servers_, {1, 2},
                "with 2, each holds every row, and catch-up is measured");
     config.Int("tables", tables_, {1, 64},
                "each push has keys of every table; a click model has 26");
-    config.Choice("keys", keys_, {"uniform", "zipf"}, "after the fill");
-    config.Size("memory-limit", memory_limit_, {}, "of each server")
+    config.Choice("keys", keys_, {"uniform", "zipf"},
+                  "how keys are drawn once the tables are full");
+    config
+        .Size("memory-limit", memory_limit_, {},
+              "the memory limit of each server")
         .Default("the server's, and 2GiB from 1e8 rows");
     config
         .Texts("server-flags", server_flags_,

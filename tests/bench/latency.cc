@@ -28,8 +28,8 @@ class Latency final : public Bench {
     config.Number("rate", rate_, {1, 1e6},
                   "requests a second, open loop; not with --write-behind");
     config.Switch("write-behind", write_behind_,
-                  "instead: pushes at half of the rate that the machine can "
-                  "take, while rows are stored, against while none are");
+                  "instead, compare pushes with and without background "
+                  "flushes, at half the peak rate");
   }
 
   absl::Status Prepare(Lab& lab, Plan& plan, bool smoke) override {

@@ -78,7 +78,8 @@ class Overload final : public Bench {
     config.Int("rows", spec_.rows, {1, 65536}, "keys of a request");
     config.Int("dim", spec_.dim, {1, 65536}, "floats of a row");
     config.Text("rule", spec_.rule, "update rule of the pushes");
-    config.Int("clients", clients_, {1, 1024}, "who ask for more together");
+    config.Int("clients", clients_, {1, 1024},
+               "clients that overload the server together");
   }
 
   absl::Status Prepare(Lab& lab, Plan& plan, bool smoke) override {

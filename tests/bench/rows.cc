@@ -42,35 +42,37 @@ class Rows final : public Bench {
     config.Text("rule", options_.spec.rule, "update rule")
         .Default("adagrad, or sgd with a codec");
     config.Choice("codec", options_.spec.codec, cli::CodecNames(),
-                  "how rows travel; another than f32 is held against it");
+                  "the wire format; others are compared with f32");
     config.Int("table-rows", options_.spec.table_rows, {1, 1 << 30},
-               "rows of the table, all there before");
+               "rows of the table, which is filled first");
     config.Choice("keys", options_.keys, {"uniform", "zipf"},
                   "how keys are drawn");
-    config.Switch(
-        "repeat-keys", options_.spec.repeat_keys,
-        "the same lists of keys again and again, as in an evaluation");
+    config.Switch("repeat-keys", options_.spec.repeat_keys,
+                  "repeat the same lists of keys, as an evaluation does");
     config.Choice("durability", options_.durability,
                   {"replicated", "logged", "synced"},
-                  "of the table; a log has no part in the first");
-    config.Int("servers", options_.cluster.servers, {1, 64}, "processes");
+                  "the table's durability; `replicated` skips the log");
+    config.Int("servers", options_.cluster.servers, {1, 64},
+               "server processes");
     config.Int("replicas", options_.cluster.replicas, {0, 7},
-               "of every shard; 0: two, or one on one server");
+               "replicas of each shard; 0 means two, or one if there is only "
+               "one server");
     config
         .Int("shards", options_.cluster.shards, {0, 4096},
-             "of the cluster, a power of two")
+             "the number of shards, a power of two")
         .Default("8 for each server");
     config.Int("in-flight", options_.in_flight, {1, 256}, "requests at a time");
     config.Choice("lane", options_.lane, {"grpc", "shm"},
-                  "how requests go; shared memory is held against gRPC");
+                  "the transport; shared memory is compared with gRPC");
     config.Switch("memory-budget", options_.memory_budget,
-                  "instead: zipf keys, a tenth of the rows in memory, against "
-                  "all of them there");
+                  "instead, compare a tenth of the rows in memory with all of "
+                  "them, for zipf keys");
     config.Switch("backup", options_.backup,
-                  "instead: only what a backup costs");
+                  "instead, measure only the cost of a backup");
     config
         .Duration("flush-interval", options_.flush_interval, {},
-                  "of the servers; below --time, storing rows is measured too")
+                  "the servers' flush interval; below --time, flushes are "
+                  "measured too")
         .Rare();
     config.Check([this] { return options_.cluster.Check(); });
   }

@@ -32,15 +32,17 @@ struct Smallest {
 class Scale final : public Bench {
  public:
   void Declare(Config& config) override {
-    config.Int("servers-max", servers_max_, {1, 64}, "processes");
+    config.Int("servers-max", servers_max_, {1, 64},
+               "the most server processes");
     config.Int("rows-max", rows_max_, {1000, 100'000'000},
                "rows of the largest table; 10^8 take 20 GB and minutes");
     config
         .Int("table-rows", table_rows_, {1000, 1'000'000'000},
              "rows of the table without a server; 10^8 take 14 GB and minutes")
         .Default("10^8; a tenth where 16 GiB are not free");
-    config.Switch("large", large_,
-                  "instead: that table on a server, against one of 10^6 rows");
+    config.Switch(
+        "large", large_,
+        "instead, compare that table on a server with one of 10^6 rows");
   }
 
   absl::Status Prepare(Lab& lab, Plan& plan, bool smoke) override {

@@ -17,9 +17,9 @@ class Store final : public Bench {
   void Declare(Config& config) override {
     config.Size("record-bytes", log_.record_bytes, {1, 64 << 20},
                 "payload of a log record");
-    config.Size("log-bytes", log_.bytes, {1 << 20}, "of the log, each run");
+    config.Size("log-bytes", log_.bytes, {1 << 20}, "bytes to log in each run");
     config.Int("store-rows", rows_, {1, 1 << 24},
-               "dirty rows of an idle server, which it writes behind");
+               "changed rows that an idle server flushes");
     config.Int("cold-rows", cold_rows_, {1, 1 << 24},
                "evicted rows, of which some are fetched back");
   }

@@ -53,7 +53,7 @@ class Wire final : public Bench {
               "bytes of the parameters, a power of two")
         .Default("4KiB to 16MiB");
     config.Choice("lane", lane_, {"grpc", "shm"},
-                  "how big messages go: shm is shared memory");
+                  "the transport of large messages; shm is shared memory");
     config.Check([this]() -> absl::Status {
       if (std::has_single_bit(size_) || size_ == 0) return absl::OkStatus();
       return absl::InvalidArgumentError("--size is not a power of two");

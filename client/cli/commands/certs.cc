@@ -97,7 +97,9 @@ struct CertsCommand {
   }
 
   void AddDays() {
-    config.Int("days", days, {1, tls::kAuthorityDays}, "validity period")
+    config
+        .Int("days", days, {1, tls::kAuthorityDays},
+             "days until the certificate expires")
         .FlagOnly();
   }
 
@@ -129,8 +131,8 @@ struct CertsCommand {
 }  // namespace
 
 int RunCertsInit(const Args& args) {
-  CertsCommand command("init", "create a CA and a certificate for each role",
-                       "an existing CA in DIR/ca is kept");
+  CertsCommand command("init", "creates a CA and a certificate for each role",
+                       "where to write them; a CA in DIR/ca is reused");
   command.AddDays();
   command.config.Example("paramo certs init certs");
   if (auto status = command.config.ParseMain(args)) return *status;
@@ -142,7 +144,7 @@ int RunCertsInit(const Args& args) {
 }
 
 int RunCertsIssue(const Args& args) {
-  CertsCommand command("issue", "issue or renew a certificate",
+  CertsCommand command("issue", "issues or renews a certificate",
                        "the TLS directory to write");
   Config& config = command.config;
   std::string role;
@@ -156,7 +158,8 @@ int RunCertsIssue(const Args& args) {
       config.Text("name", name, "the holder, as shown in the audit log")
           .FlagOnly();
   const Setting& scoped =
-      config.Text("prefix", prefix, "allow only table and job names with it")
+      config
+          .Text("prefix", prefix, "allow only tables and jobs with this prefix")
           .FlagOnly();
   command.AddDays();
   tls::Identity identity;
@@ -185,8 +188,9 @@ int RunCertsIssue(const Args& args) {
 }
 
 int RunCertsTrust(const Args& args) {
-  CertsCommand command("trust", "add a CA's root and revocation list",
-                       "the TLS directory to change");
+  CertsCommand command(
+      "trust", "adds a CA's root and revocation list to a TLS directory",
+      "the TLS directory to change");
   bool only = false;
   command.AddAuthority();
   command.config.Switch("only", only, "remove all other roots").FlagOnly();
@@ -200,12 +204,13 @@ int RunCertsTrust(const Args& args) {
 }
 
 int RunCertsRevoke(const Args& args) {
-  CertsCommand command("revoke", "add a certificate to the CA's ca.crl",
+  CertsCommand command("revoke",
+                       "adds a certificate to the CA's revocation list",
                        "a TLS directory, or a certificate file");
   command.AddAuthority();
   bool all = false;
   command.config
-      .Switch("all", all, "also the other certificates of its identity")
+      .Switch("all", all, "also revoke its identity's other certificates")
       .FlagOnly();
   command.config.Example("paramo certs revoke certs/ads --ca certs/ca --all");
   if (auto status = command.config.ParseMain(args)) return *status;
@@ -229,8 +234,8 @@ int RunCertsRevoke(const Args& args) {
 }
 
 int RunCertsDescribe(const Args& args) {
-  CertsCommand command("describe", "check a TLS directory",
-                       "holds ca.crt, tls.crt and tls.key");
+  CertsCommand command("describe", "checks a TLS directory",
+                       "the directory with ca.crt, tls.crt and tls.key");
   command.config.Example("paramo certs describe certs/node");
   if (auto status = command.config.ParseMain(args)) return *status;
   return command.Show({command.path});

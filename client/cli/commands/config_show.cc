@@ -22,11 +22,13 @@ int RunConfigShow(const Args& args) {
   std::string binary = "server";
   std::string output = "table";
   bool origin = false;
-  Config config("paramo config show", "the settings in force of one binary");
+  Config config("paramo config show",
+                "shows the effective settings of a program");
   config.LeaveFileAlone();  // it is the other binary's
   config.OptionalPositional("binary", binary,
                             "server (default), coordinator or worker");
-  config.Switch("origin", origin, "say where each value comes from").FlagOnly();
+  config.Switch("origin", origin, "show where each value comes from")
+      .FlagOnly();
   AddOutput(config, output);
   config.Check([&]() -> absl::Status {
     const std::vector<std::string> known = {"server", "coordinator", "worker"};

@@ -35,8 +35,8 @@ int RunFederationDescribe(const Args& args) {
   ClusterFlags flags;
   std::string name;
   Config config("paramo federation describe",
-                "shows a federation's rounds, warnings and spent budget");
-  config.Positional("federation", name, "its name");
+                "shows a federation's rounds and privacy budget");
+  config.Positional("federation", name, "the federation's name");
   flags.AddTo(config);
   config.Example("paramo federation describe clinics");
   if (auto status = config.ParseMain(args)) return *status;
@@ -70,8 +70,8 @@ int RunFederationDelete(const Args& args) {
   std::string name;
   bool yes = false;
   Config config("paramo federation delete",
-                "deletes a federation and its model, and stops its sites");
-  config.Positional("federation", name, "its name");
+                "stops and deletes a federation and its model");
+  config.Positional("federation", name, "the federation's name");
   config.Switch("yes", yes, "confirm the deletion").FlagOnly();
   flags.AddTo(config);
   config.Check([&] {

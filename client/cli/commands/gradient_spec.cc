@@ -73,17 +73,18 @@ void GradientFlags::AddTo(Config& config) {
       .FlagOnly();
   config
       .Text("schedule", schedule,
-            "of lr by clock: [warmup:N+] constant, step:EVERY,DECAY or "
+            "learning rate by clock: [warmup:N+] constant, step:EVERY,DECAY or "
             "cosine:OVER[,FLOOR]")
       .Unit("SCHEDULE")
       .FlagOnly();
   config
       .Choice("staleness-scaling", staleness_scaling, {"on", "off"},
-              "async: lr / (1 + staleness); off at first")
+              "async: divide lr by 1 + staleness (initially off)")
       .FlagOnly();
   config
       .Number("delay-compensation", delay_compensation,
-              {0, kDelayCompensationMax}, "async: lambda of DC-ASGD; 0 is off")
+              {0, kDelayCompensationMax},
+              "async: the lambda of DC-ASGD; 0 disables it")
       .Unit("X")
       .Default("")
       .FlagOnly();

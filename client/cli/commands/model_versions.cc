@@ -30,11 +30,11 @@ struct VersionFlags {
   // For a command that needs the cluster only to find the store.
   void AddOptionalCluster(Config& config) {
     config.Addresses("address", cluster.address,
-                     "any address of the cluster; not needed with --store");
+                     "the cluster's address; not needed with --store");
     tls::DeclareDirectory(config, cluster.tls);
     config.Duration("timeout", cluster.timeout,
                     {absl::Milliseconds(1), absl::Minutes(10)},
-                    "give up on the cluster after this");
+                    "how long to wait for the cluster");
     AddOutput(config, cluster.output);
     config.Check([this] {
       if (!store.empty() || !cluster.address.empty()) return absl::OkStatus();
@@ -74,7 +74,8 @@ void AddAliasFlags(Config& config, AliasOptions& options) {
 Setting& AddKeepFlag(Config& config, uint32_t& keep) {
   return config
       .Int("keep", keep, {0, UINT32_MAX},
-           "from now on, keep this many versions and those of aliases; 0: all")
+           "from now on, keep this many versions plus those with an alias; 0 "
+           "keeps all")
       .Default("")
       .FlagOnly();
 }
@@ -211,7 +212,7 @@ int LoadModelVersion(const VersionFlags& flags, const std::string& version,
 
 int RunModelPublish(const Args& args) {
   Config config("paramo model publish",
-                "makes a model's next version while training continues");
+                "publishes a new version while training continues");
   VersionFlags flags(config);
   PublishOptions options;
   std::vector<std::string> metrics;
@@ -219,7 +220,8 @@ int RunModelPublish(const Args& args) {
   config.Texts("metric", metrics, "a metric of the version; repeatable")
       .Unit("NAME=NUMBER")
       .FlagOnly();
-  config.Text("notes", options.notes, "describes the version").FlagOnly();
+  config.Text("notes", options.notes, "a description of the version")
+      .FlagOnly();
   const Setting& keep_flag = AddKeepFlag(config, keep);
   config.Switch("full", options.full, "share no files with earlier versions")
       .FlagOnly();
@@ -330,7 +332,7 @@ int RunModelPrune(const Args& args) {
 
 int RunModelCopyVersion(const Args& args) {
   Config config("paramo model copy-version",
-                "copies a version to another store, and moves no alias");
+                "copies a version to another store, without aliases");
   VersionFlags flags(config);
   std::string version;
   std::string to;

@@ -65,15 +65,15 @@ int RunTableNeighbours(const Args& args) {
   ClusterFlags flags;
   Question question;
   Config config("paramo table neighbours",
-                "the rows of a sparse table nearest to one, by cosine");
-  config.Positional("table", question.table, "its name");
+                "finds a row's nearest rows by cosine similarity");
+  config.Positional("table", question.table, "the table's name");
   config.Positional("key", question.key,
-                    "a key, or a name where keys are hashes of names");
-  config.Int("k", question.k, {1, 10000}, "how many");
+                    "a key, or a name if the keys are hashes of names");
+  config.Int("k", question.k, {1, 10000}, "the number of rows to show");
   config
       .Text("names", question.names,
-            "names to print for keys, one per line or an apt-cache dumpavail; "
-            "KEY is one of them")
+            "print names from this file instead of keys; it has one name per "
+            "line, or the output of apt-cache dumpavail, and must include KEY")
       .Unit("FILE");
   config
       .Text("column", question.column,
@@ -82,9 +82,9 @@ int RunTableNeighbours(const Args& args) {
       .Unit("NAME");
   flags.AddTo(config);
   config.Example("paramo table neighbours ads 4711 --k 5");
+  config.Example("apt-cache pkgnames > names");
   config.Example(
-      "apt-cache pkgnames > names; paramo table neighbours debgraph.target "
-      "firefox-esr --names names");
+      "paramo table neighbours debgraph.target firefox-esr --names names");
   if (auto status = config.ParseMain(args)) return *status;
   absl::StatusOr<Records> records = Answer(question, flags);
   if (!records.ok()) return Fail(records.status());

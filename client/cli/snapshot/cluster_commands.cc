@@ -15,13 +15,13 @@ namespace paramo::cli {
 namespace {
 
 void AddTablesFlag(Config& config, std::vector<std::string>& tables) {
-  config.Texts("table", tables, "only this table; repeat for more")
+  config.Texts("table", tables, "include only this table; repeatable")
       .Unit("NAME")
       .FlagOnly();
 }
 
 void AddModelsFlag(Config& config, std::vector<std::string>& models) {
-  config.Texts("model", models, "only this model; repeat for more")
+  config.Texts("model", models, "include only this model; repeatable")
       .Unit("NAME")
       .FlagOnly();
 }
@@ -153,7 +153,7 @@ int RunSnapshotCreate(const Args& args) {
   CreateSnapshotOptions options;
   Config config("paramo snapshot create",
                 "saves tables and jobs while training continues");
-  config.Positional("name", name, "[a-z0-9][a-z0-9._-]*");
+  config.Positional("name", name, "the snapshot's name: [a-z0-9][a-z0-9._-]*");
   AddStoreFlag(config, "to", url);
   AddTablesFlag(config, options.tables);
   AddModelsFlag(config, models);
@@ -203,7 +203,7 @@ int RunSnapshotRestore(const Args& args) {
   config.Switch("no-jobs", no_jobs, "restore only the tables").FlagOnly();
   config
       .Choice("newer-jobs", newer_jobs, {"refuse", "remove", "keep"},
-              "for unfinished jobs that the snapshot lacks")
+              "what to do with unfinished jobs that the snapshot lacks")
       .FlagOnly();
   AddLoadFlags(config, options.load);
   config.Switch("no-publish", no_publish, "leave the rows in the --stage")
@@ -257,7 +257,9 @@ int RunSnapshotSchedule(const Args& args) {
   config.Positional("name", schedule.name, "the prefix of its snapshots");
   AddStoreFlag(config, "to", schedule.url);
   AddTablesFlag(config, schedule.tables);
-  config.Duration("every", every, {absl::Seconds(1)}, "a fixed interval")
+  config
+      .Duration("every", every, {absl::Seconds(1)},
+                "the time between snapshots")
       .Default("adaptive")
       .FlagOnly();
   config

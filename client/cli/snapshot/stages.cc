@@ -53,7 +53,7 @@ int RunSnapshotUnstage(const Args& args) {
   std::string name;
   Config config("paramo snapshot unstage",
                 "drops the tables of a stage that was not published");
-  config.Positional("stage", name, "as given to --stage");
+  config.Positional("stage", name, "the name that was given to --stage");
   flags.AddTo(config);
   config.Example("paramo snapshot unstage move");
   if (auto status = config.ParseMain(args)) return *status;

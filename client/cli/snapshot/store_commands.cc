@@ -42,7 +42,8 @@ int RunSnapshotList(const Args& args) {
 }
 
 int RunSnapshotDescribe(const Args& args) {
-  Config config("paramo snapshot describe", "shows its tables and jobs");
+  Config config("paramo snapshot describe",
+                "shows a snapshot's tables and jobs");
   StoredSnapshotFlags flags(config);
   config.Example("paramo snapshot describe monday --from /mnt/backups");
   if (auto status = config.ParseMain(args)) return *status;
@@ -135,8 +136,11 @@ int RunSnapshotExport(const Args& args) {
   StoredSnapshotFlags flags(config);
   ExportOptions options;
   config.Positional("table", options.table, "a table of the snapshot");
-  config.Positional("file", options.file, "ends in .safetensors or .npz");
-  config.Text("since", options.since, "only the changes since this snapshot")
+  config.Positional("file", options.file,
+                    "the .safetensors or .npz file to write");
+  config
+      .Text("since", options.since,
+            "export only the changes since this snapshot")
       .Unit("NAME")
       .FlagOnly();
   config.Check([&] { return CheckTensorFileName(options.file); });

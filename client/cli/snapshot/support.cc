@@ -56,7 +56,9 @@ void AddStoreFlag(Config& config, const char* name, std::string& url) {
 }
 
 void AddLoadFlags(Config& config, LoadOptions& load) {
-  config.Int("threads", load.threads, {1, 256}, "the files to read at once")
+  config
+      .Int("threads", load.threads, {1, 256},
+           "the number of files to read at once")
       .FlagOnly();
   config
       .Text("stage", load.stage,
