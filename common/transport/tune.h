@@ -24,7 +24,7 @@ void KeepMemory();
 // all of the process: by default whichever wakes takes what has come, and
 // wakes the thread that wants it. Before the first use of gRPC, and only where
 // all services are on loops of their own (side_call.h).
-// What it gives: docs/reference/benchmarks.md, "Small requests". Trades: a wait
+// What it gives: docs/internals/profiles.md, "Small requests". Trades: a wait
 // costs more the more connections there are; with thousands,
 // GRPC_POLL_STRATEGY=epoll1 in the environment takes it back.
 void PollOwnConnections();

@@ -1,7 +1,7 @@
 // Direct writes of SST files, from huge pages. The disk is told of each piece
 // of memory by itself, and takes some 250 in one request: 4 MiB in RocksDB's
 // own buffer are 1,024 pieces, here they are two. That is worth a copy
-// (docs/reference/benchmarks.md, "What storing rows costs").
+// (docs/internals/profiles.md, "What storing rows costs").
 #pragma once
 
 #include <cstddef>

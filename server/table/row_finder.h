@@ -5,7 +5,7 @@
 // page tables for each. A processor overlaps walks only of prefetches that
 // follow each other closely, so a batch goes through one short loop for each
 // step. (A pipeline that asks for key i + 8 while it works on key i took half
-// as long again: docs/reference/benchmarks.md, "Table alone".)
+// as long again: docs/internals/profiles.md, "Table alone".)
 #pragma once
 
 #include <cstddef>

@@ -68,7 +68,7 @@ struct Row {
   bool met = false;
   double spread = 0;
   bool noisy = false;
-  std::string explained_in;  // a heading of docs/reference/benchmarks.md
+  std::string explained_in;  // a heading of benchmarks.md or profiles.md
 };
 
 // Of a row, what is known before the runs.

@@ -12,7 +12,7 @@
 namespace paramo::bench {
 namespace {
 
-// A heading of docs/reference/benchmarks.md.
+// A heading of docs/internals/profiles.md.
 constexpr char kWhyMissed[] = "Rows through the whole path";
 
 struct Options {

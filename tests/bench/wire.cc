@@ -16,7 +16,7 @@ namespace {
 
 // What is asked of that size; none where nothing is.
 struct Asks {
-  // Headings of docs/reference/benchmarks.md.
+  // Headings of docs/internals/profiles.md.
   static constexpr char kDense[] = "Dense push and pull against their floors";
   static constexpr char kSmall[] = "Small requests";
   static constexpr char kShared[] = "Through shared memory";

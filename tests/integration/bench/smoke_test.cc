@@ -74,8 +74,10 @@ TEST_P(SmokeTest, WritesWholeLines) {
   RunParamoBench(std::move(args));
 
   const std::vector<std::string> lines = Lines(name + ".jsonl");
-  const std::vector<std::string> docs =
+  std::vector<std::string> docs =
       Lines(PARAMO_SOURCE_DIR "/docs/reference/benchmarks.md");
+  const auto profiles = Lines(PARAMO_SOURCE_DIR "/docs/internals/profiles.md");
+  docs.insert(docs.end(), profiles.begin(), profiles.end());
   EXPECT_GE(lines.size(), 2u);
   for (const std::string& line : lines) {
     SCOPED_TRACE(line);

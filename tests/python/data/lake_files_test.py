@@ -176,7 +176,7 @@ def test_a_table_warns_and_its_recipe_works(write, upload, monkeypatch):
         with started("--predict", pattern, LOAD) as worker:
             assert f"package {library}" in worker.communicate()[1]
 
-    page = (SOURCE / "docs/train/data.md").read_text()
+    page = (SOURCE / "docs/reference/data_details.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     (recipe,) = (code for code in blocks if f"from {library}" in code)
     exec(recipe, {})  # noqa: S102

@@ -104,10 +104,10 @@ def encode(train, test, numeric, categorical):
     reason="needs the Parquet module",
 )
 def test_the_manual_predicts_ratings_as_well_as_ridge(tmp_path):
-    page = (SOURCE / "docs/train/data.md").read_text()
+    page = (SOURCE / "docs/reference/data_details.md").read_text()
     with Terminal(tmp_path) as terminal:
         terminal.env["PATH"] += f":{BUILD}/bin"
-        terminal.follow(page.split("\n## ")[0])
+        terminal.follow(page.split("\n## A Parquet example")[1])
     frames = [pd.read_parquet(f"{x}.parquet") for x in ("train", "test")]
     genres = preprocessing.MultiLabelBinarizer().fit(frames[0].genres)
     x_train, x_test = (
