@@ -11,6 +11,7 @@
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "paramo/model_step.h"
 #include "paramo/v1/manifest.pb.h"
 
 namespace paramo::model {
@@ -121,6 +122,7 @@ absl::StatusOr<std::optional<uint64_t>> ReadSavedStep(
   const ModelInfo& info = saved.model.info;
   const bool has_receipts = info.dense == "servers" || info.dense == "external";
   if (!has_receipts || !info.step) return info.step;
+  StepCounts counts = {*info.step, RoundsSinceSave(snapshot, saved)};
   const auto receipts =
       client::FindTable(snapshot, TableName(info.name, ".position"));
   if (receipts.ok()) {
@@ -129,11 +131,10 @@ absl::StatusOr<std::optional<uint64_t>> ReadSavedStep(
     uint64_t step = 0;
     if (row.size() >= kStepsOffset + sizeof step) {
       std::memcpy(&step, &row[kStepsOffset], sizeof step);
-      // Unlike the job's clock, it does not count empty rounds.
-      if (step >= *info.step) return step;
+      counts.recorded = step;
     }
   }
-  return *info.step + RoundsSinceSave(snapshot, saved);
+  return DeriveStep(counts, StepUse::kVersion);
 }
 
 uint64_t RoundsSinceSave(const v1::Manifest& snapshot,
