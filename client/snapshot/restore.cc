@@ -49,6 +49,7 @@ class Staging {
                             core_.control().ListJobs(timeout()));
     RestorePlan plan = ComputeRestorePlan(selection_, options_, *tables, *jobs,
                                           FetchJobWrites(core_, *jobs));
+    if (options_.review) PARAMO_RETURN_IF_ERROR(ToAbsl(options_.review(plan)));
     request_.clear_jobs();
     for (const v1::ManifestJob& job : saved_jobs_) {
       if (LoadsJob(plan, job.name())) *request_.add_jobs() = job;

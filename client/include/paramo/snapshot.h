@@ -115,6 +115,19 @@ struct LoadOptions {
   uint32_t parts = 1;
 };
 
+struct RestorePlan {
+  struct Step {
+    std::string kind;  // "table" or "job"
+    std::string name;  // in the cluster
+    // "create", "replace", "remove", or "stale" for what keeps its present
+    // state although the restore takes other tables back in time.
+    std::string action;
+  };
+  std::vector<Step> steps;
+  std::vector<std::string> warnings;
+  Status refusal;  // why RestoreSnapshot would fail now; OK if it would not
+};
+
 struct RestoreOptions {
   // Names in the snapshot. Empty means all.
   std::vector<std::string> tables = {};
@@ -133,19 +146,9 @@ struct RestoreOptions {
   // Raises each table's expiry time and row limit, if it has them, so far that
   // the cluster deletes no restored row.
   bool keep_rows = false;
-};
-
-struct RestorePlan {
-  struct Step {
-    std::string kind;  // "table" or "job"
-    std::string name;  // in the cluster
-    // "create", "replace", "remove", or "stale" for what keeps its present
-    // state although the restore takes other tables back in time.
-    std::string action;
-  };
-  std::vector<Step> steps;
-  std::vector<std::string> warnings;
-  Status refusal;  // why RestoreSnapshot would fail now; OK if it would not
+  // May add warnings or a refusal to the plan, before the rows are loaded and
+  // again before they are published. SelectModels of paramo/model.h sets it.
+  std::function<Status(RestorePlan&)> review = {};
 };
 
 // Says what RestoreSnapshot would do, and changes nothing. Reads only the

@@ -20,6 +20,7 @@ DATES = {
     "client/python/paramo/trace.py": "aligns the traces of several hosts",
     "client/snapshot/copy.cc": "stored time of a copy",
     "client/snapshot/inspect.cc": "retention of unfinished snapshots",
+    "client/snapshot/load_rows.cc": "ages of loaded rows",
     "client/snapshot/restore.cc": "ages of restored rows",
     "common/base/log.cc": "time of a log line",
     "common/blob/s3_client.cc": "signatures, and expiry of credentials",

@@ -1,0 +1,167 @@
+// Makes a table equal to a snapshot's by writing only the rows that differ.
+// See docs/internals/restore.md.
+#include <algorithm>
+#include <utility>
+#include <vector>
+
+#include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
+#include "client/core/core.h"
+#include "client/core/key_lister.h"
+#include "client/snapshot/final_rows.h"
+#include "client/snapshot/results.h"
+#include "client/snapshot/row_merger.h"
+#include "client/snapshot/snapshot_reader.h"
+#include "common/base/mutex.h"
+#include "common/base/status.h"
+#include "common/snapshot/repository.h"
+#include "paramo/checkpoint.h"
+#include "paramo/v1/manifest.pb.h"
+
+namespace paramo::client {
+namespace {
+
+// Comparing so many bytes takes about as long as a probe.
+constexpr uint64_t kProbedBytesMin = uint64_t{8} << 20;
+constexpr size_t kDiscardedBytesMax = size_t{4} << 20;  // in one request
+
+absl::Status CheckLoadable(const TableSpec& saved, const TableSpec& target,
+                           RowPart part) {
+  if (saved.dim != target.dim || !saved.shape.empty()) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "the saved table ", saved.name, " has rows of width ", saved.dim,
+        ", but table ", target.name, " has width ", target.dim));
+  }
+  const auto is_same = [](const Slot& a, const Slot& b) {
+    return a.name == b.name && a.floats == b.floats;
+  };
+  if (part == RowPart::kValues ||
+      std::ranges::equal(SlotsOf(saved), SlotsOf(target), is_same)) {
+    return absl::OkStatus();
+  }
+  return absl::InvalidArgumentError(absl::StrCat(
+      "the saved table ", saved.name, " has the moments of ", saved.rule.name,
+      ", but table ", target.name, " has the rule ", target.rule.name,
+      "; load only the weights"));
+}
+
+bool HaveSameChunks(const v1::ManifestTable& a, const v1::ManifestTable& b) {
+  return std::ranges::equal(AllChunks(a), AllChunks(b), {}, &Chunk::key,
+                            &Chunk::key);
+}
+
+// A snapshot of an unchanged table lists the files of its parent and no others.
+// The probe stops at the first byte that it writes. After any failure, the
+// caller compares the rows instead.
+bool ProbeUnchanged(Cluster& cluster, BlobStore& store,
+                    const v1::ManifestTable& saved, const Table& target,
+                    const std::string& probe) {
+  const auto is_empty = [](const SnapshotProgress& now) {
+    return now.bytes_written == 0 && now.attempt <= 1;
+  };
+  const auto created =
+      CreateSnapshot(cluster, probe, store.url(),
+                     {.tables = {target.name()}, .progress = is_empty});
+  if (!created.ok()) return false;
+  SnapshotRepository repository(store);
+  const auto manifest = repository.Load(probe);
+  repository.Delete(probe, absl::Now()).IgnoreError();
+  return manifest.ok() && manifest->tables_size() == 1 &&
+         HaveSameChunks(manifest->tables(0), saved);
+}
+
+// Also verifies every file.
+absl::StatusOr<std::vector<uint64_t>> ReadSortedKeys(
+    BlobStore& store, const v1::ManifestTable& saved, const RowMerger& merger,
+    const ProgressCallback& progress) {
+  Mutex mu;
+  std::vector<uint64_t> keys;
+  const auto add = [&](RowRecords records) {
+    const MutexLock lock(mu);
+    for (const char* record : records) {
+      if (merger.Keeps(record)) keys.push_back(RecordHeader::Of(record).key);
+    }
+    return absl::OkStatus();
+  };
+  PARAMO_RETURN_IF_ERROR(
+      VisitFinalRows(store, saved, "verifying", progress, add));
+  std::ranges::sort(keys);
+  return keys;
+}
+
+absl::Status DiscardOtherKeys(Cluster& cluster, const Table& target,
+                              const std::vector<uint64_t>& saved,
+                              RowMerger& merger) {
+  const size_t row_bytes =
+      RowRecordBytes(target.dim(), SlotFloats(target.info().spec));
+  const size_t batch = std::max<size_t>(kDiscardedBytesMax / row_bytes, 1);
+  KeyLister lister(cluster.core(), target, {.action = "load table"});
+  while (!lister.done()) {
+    std::vector<uint64_t> keys;
+    PARAMO_RETURN_IF_ERROR(ToAbsl(lister.Next(keys)));
+    std::erase_if(keys, [&](uint64_t key) {
+      return std::ranges::binary_search(saved, key);
+    });
+    for (size_t at = 0; at < keys.size(); at += batch) {
+      PARAMO_RETURN_IF_ERROR(merger.Discard(
+          std::span(keys).subspan(at, std::min(batch, keys.size() - at))));
+    }
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
+                              const std::string& name, const std::string& url,
+                              const LoadRowsOptions& options) {
+  PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
+  PARAMO_ASSIGN_OR_RETURN(const v1::Manifest manifest,
+                          SnapshotRepository(*store).Load(name));
+  PARAMO_ASSIGN_OR_RETURN(const v1::ManifestTable* saved,
+                          FindTable(manifest, options.table));
+  PARAMO_ASSIGN_OR_RETURN(const SnapshotInfo info, Summarize(manifest));
+  const SnapshotInfo::TableEntry& entry = *std::ranges::find_if(
+      info.tables, [&](const auto& x) { return x.spec.name == options.table; });
+  PARAMO_RETURN_IF_ERROR(
+      CheckLoadable(entry.spec, target.info().spec, options.part));
+  const bool is_own =
+      manifest.cluster_id() == cluster.core().view().map()->cluster_id() &&
+      saved->id() == target.info().id;
+  if (is_own && !options.probe.empty() && entry.bytes >= kProbedBytesMin &&
+      ProbeUnchanged(cluster, *store, *saved, target, options.probe)) {
+    return false;
+  }
+  const int64_t now = absl::ToUnixSeconds(absl::Now());
+  const int64_t age = now - manifest.created_unix_ms() / 1000;
+  RowMerger merger(
+      target, {.part = options.part,
+               .dry_run = options.dry_run,
+               .saved_admit_after = entry.spec.admit_after,
+               .age_seconds = static_cast<uint32_t>(std::max<int64_t>(age, 0)),
+               .now_seconds = static_cast<uint32_t>(now)});
+  {  // Deleting first leaves room for the saved rows under max_rows.
+    PARAMO_ASSIGN_OR_RETURN(
+        const auto keys,
+        ReadSortedKeys(*store, *saved, merger, options.progress));
+    PARAMO_RETURN_IF_ERROR(DiscardOtherKeys(cluster, target, keys, merger));
+  }
+  const auto merge = [&](RowRecords records) { return merger.Merge(records); };
+  PARAMO_RETURN_IF_ERROR(
+      VisitFinalRows(*store, *saved, "loading", options.progress, merge));
+  return merger.has_changed();
+}
+
+}  // namespace
+}  // namespace paramo::client
+
+namespace paramo {
+inline namespace sdk {
+
+Result<bool> LoadSnapshotRows(Cluster& cluster, const Table& target,
+                              const std::string& name, const std::string& url,
+                              const LoadRowsOptions& options) {
+  return client::SnapshotResult(
+      "restore", client::LoadRows(cluster, target, name, url, options));
+}
+
+}  // namespace sdk
+}  // namespace paramo
