@@ -1,7 +1,7 @@
 paramo_library(client/model COLD
   SOURCES catalog.cc copy.cc manifest.cc model.cc names.cc publication.cc remove.cc
     snapshots.cc table_batch.cc load_version.cc publish_version.cc saved_model.cc
-    surroundings.cc version_store.cc versions.cc
+    sharing.cc surroundings.cc version_store.cc versions.cc
     copy_version.cc finite_check.cc version_shapes.cc
   DEPS paramo::client_snapshot
   PRIVATE_DEPS paramo::client_records paramo::common_hash paramo::common_versions

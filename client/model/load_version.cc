@@ -22,8 +22,9 @@ namespace {
 // What the cluster has under the target's name.
 struct Displaced {
   Surroundings around;
-  TableSpecs tables;  // of the model, except shared ones
-  std::string store;  // that the model remembers, if any
+  TableSpecs tables;        // of the model, except shared ones
+  std::string store;        // that the model remembers, if any
+  std::string checkpoints;  // its record of that name, if any
 };
 
 // The destructor drops the staging tables unless they may have been published.
@@ -33,6 +34,7 @@ class VersionLoader {
                 const std::optional<std::string>& branch)
       : cluster_(cluster),
         saved_(saved),
+        loaded_(saved.model),
         target_(branch.value_or(saved.model.info.name)),
         replaces_(!branch) {}
 
@@ -43,8 +45,16 @@ class VersionLoader {
     DropTables(cluster_, tables).IgnoreError();
   }
 
-  absl::Status Run(const VersionInfo& version, const RestoreOptions& options) {
+  // Adds to the version's warnings.
+  absl::Status Run(VersionInfo& version, const RestoreOptions& options) {
     PARAMO_ASSIGN_OR_RETURN(const Catalog before, Catalog::Fetch(cluster_));
+    if (replaces_) {
+      PARAMO_ASSIGN_OR_RETURN(const Displaced old, FindDisplaced(before));
+      PARAMO_ASSIGN_OR_RETURN(
+          loaded_.manifest,
+          WithOwnTables(saved_.model, before, old.around.shared, old.tables,
+                        version.warnings));
+    }
     PARAMO_RETURN_IF_ERROR(Plan(before).status());
     PARAMO_RETURN_IF_ERROR(Stage(version, options));
     // Loading can take hours, in which the cluster may have changed.
@@ -67,12 +77,12 @@ class VersionLoader {
   absl::StatusOr<Displaced> Plan(const Catalog& catalog) {
     PARAMO_ASSIGN_OR_RETURN(Displaced old, FindDisplaced(catalog));
     Publication publication = {{}, old.around.jobs, replaces_};
-    for (const ModelTable& table : TablesUnder(saved_.model, target_)) {
+    for (const ModelTable& table : TablesUnder(loaded_, target_)) {
       const auto other = old.around.shared.find(table.name);
       if (replaces_ && other != old.around.shared.end()) {
-        return absl::FailedPreconditionError(
-            absl::StrCat("model ", Printable(other->second),
-                         " also uses table ", table.name, "; branch instead"));
+        return absl::FailedPreconditionError(absl::StrCat(
+            "model ", Printable(other->second), " also uses table ", table.name,
+            "; repeat the command, or branch instead"));
       }
       const bool is_foreign = catalog.tables().contains(table.name) &&
                               !old.tables.contains(table.name);
@@ -105,13 +115,15 @@ class VersionLoader {
     const auto own = old.tables.find(TableName(target_, kStoreSuffix));
     if (own != old.tables.end()) {
       old.store = ReadVersionStore(cluster_, target_, own->second).value_or("");
+      auto found = Records(cluster_, own->first).Get({kCheckpointsRecord});
+      if (found.ok()) old.checkpoints = (*found)[kCheckpointsRecord].value;
     }
     return old;
   }
 
   absl::Status Stage(const VersionInfo& version, RestoreOptions options) {
     const auto from = TablesUnder(saved_.model, saved_.model.info.name);
-    const auto to = TablesUnder(saved_.model, target_);
+    const auto to = TablesUnder(loaded_, target_);
     for (size_t i = 0; i < from.size(); ++i) {
       if (!saved_.tables.contains(from[i].name)) continue;
       options.tables.push_back(from[i].name);
@@ -130,11 +142,25 @@ class VersionLoader {
                                                /*replaces=*/true)
                                  .status());
     }
-    if (!saved_.records.contains("run")) return absl::OkStatus();
-    const std::string run = ContinuedRun(saved_.records.at("run").value,
-                                         saved_.model.info, version.step);
+    const std::string run =
+        ContinuedRun(SavedRecord("run"), saved_.model.info, version.step);
+    const std::string checkpoints =
+        WithUndoneCheckpoints(old.checkpoints, SavedRecord(kCheckpointsRecord),
+                              version.step.value_or(0));
+    RecordChanges changes;
+    if (!run.empty()) changes["run"] = run;
+    if (!checkpoints.empty()) changes[kCheckpointsRecord] = checkpoints;
+    if (loaded_.manifest.text != saved_.model.manifest.text) {
+      changes["manifest"] = loaded_.manifest.text;
+    }
+    if (changes.empty()) return absl::OkStatus();
     return client::ToAbsl(
-        Records(cluster_, table.spec.name).Commit({{"run", run}}).status());
+        Records(cluster_, table.spec.name).Commit(changes).status());
+  }
+
+  std::string SavedRecord(const std::string& name) const {
+    const auto found = saved_.records.find(name);
+    return found == saved_.records.end() ? "" : found->second.value;
   }
 
   // Tables that the version lacks get staging names in the same step, so that
@@ -162,6 +188,7 @@ class VersionLoader {
 
   Cluster& cluster_;
   const SavedModel& saved_;
+  StoredModel loaded_;  // its manifest names no table of another model
   const std::string target_;
   const bool replaces_;
   const uint64_t staging_id_ = MakeStagingId(target_);

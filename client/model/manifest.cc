@@ -291,6 +291,52 @@ std::optional<uint64_t> ParseSaveClock(const std::string& run,
   return clock.get<uint64_t>();
 }
 
+std::string WithRenamedTables(const Manifest& manifest,
+                              const std::map<std::string, std::string>& names) {
+  Json json = ParseObject(manifest.text);
+  for (Json& entry : json["entries"]) {
+    const auto found = names.find(TextOf(Member(entry, "table")));
+    if (found != names.end()) entry["table"] = found->second;
+  }
+  return Dump(json);
+}
+
+CheckpointStores ParseCheckpointStores(const std::string& text,
+                                       const std::string& model) {
+  const Json record = ParseObject(text);
+  const Json& own = Member(record, "snapshots");
+  CheckpointStores stores = {TextOf(Member(own, "prefix")), {}};
+  if (TextOf(Member(own, "model")) != model) return stores;
+  for (const Json& url : Member(own, "stores")) {
+    if (url.is_string()) stores.urls.push_back(TextOf(url));
+  }
+  return stores;
+}
+
+std::string WithUndoneCheckpoints(const std::string& present,
+                                  const std::string& version, uint64_t step) {
+  Json record = ParseObject(present);
+  if (!Member(record, "starts").is_object()) return version;
+  const Json saved = ParseObject(version);
+  const Json& kept = Member(saved, "starts");
+  Json starts = Json::object();
+  for (const auto& start : record["starts"].items()) {
+    if (!kept.contains(start.key())) starts[start.key()] = -1;
+  }
+  if (kept.is_object() && !kept.empty()) {
+    starts.update(kept);
+    // Only the last start can have gone on after the version.
+    if (starts.back().is_null()) starts.back() = step;
+  }
+  record["starts"] = std::move(starts);
+  return Dump(record);
+}
+
+bool HasUnsavedLoad(const std::string& run) {
+  const Json json = ParseObject(run);
+  return Member(json, "unsaved_load") == true;
+}
+
 std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info) {
   Json json = ParseObject(manifest.text);
   json["name"] = info.name;

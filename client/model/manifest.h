@@ -48,6 +48,27 @@ std::string ContinuedRun(const std::string& run, const ModelInfo& model,
 std::optional<uint64_t> ParseSaveClock(const std::string& run,
                                        const ModelInfo& model);
 
+// Returns the manifest's text with other tables in its entries.
+std::string WithRenamedTables(const Manifest& manifest,
+                              const std::map<std::string, std::string>& names);
+
+inline constexpr char kCheckpointsRecord[] = "checkpoints";
+
+// Where the checkpoints of a model have their snapshots.
+struct CheckpointStores {
+  std::string prefix;  // of the snapshots' names
+  std::vector<std::string> urls;
+};
+// Returns none if a model of another name wrote the record "checkpoints".
+CheckpointStores ParseCheckpointStores(const std::string& text,
+                                       const std::string& model);
+// Returns the record "checkpoints" of a model that goes back from `present` to
+// a version. It marks the checkpoints since that version as undone.
+std::string WithUndoneCheckpoints(const std::string& present,
+                                  const std::string& version, uint64_t step);
+// Whether the record "run" says that rows were loaded after the last save.
+bool HasUnsavedLoad(const std::string& run);
+
 // Returns ModelInfo::json.
 std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info);
 

@@ -7,6 +7,7 @@
 #include "client/model/catalog.h"
 #include "client/model/names.h"
 #include "client/model/operations.h"
+#include "client/model/sharing.h"
 
 namespace paramo {
 namespace {
@@ -63,6 +64,21 @@ Status DeleteModel(Cluster& cluster, const std::string& name) {
   return ModelStatus("delete", model::Delete(cluster, name));
 }
 
+Result<std::vector<std::string>> DescribeModelRemains(Cluster& cluster,
+                                                      const std::string& name) {
+  auto remains = model::DescribeRemains(cluster, name);
+  if (!remains.ok()) return ModelStatus("delete", remains.status());
+  return *std::move(remains);
+}
+
+Result<std::map<std::string, std::string>> FindOtherModelsTables(
+    Cluster& cluster, const std::string& name) {
+  const auto catalog = model::Catalog::Fetch(cluster);
+  const auto all = catalog.ok() ? catalog->ReadAll() : catalog.status();
+  if (!all.ok()) return ModelStatus("list", all.status());
+  return model::OtherUsers(*all, {name});
+}
+
 Result<std::vector<std::string>> FindModelTables(
     Cluster& cluster, const std::vector<std::string>& models) {
   std::set<std::string> tables;
@@ -78,6 +94,9 @@ Status SelectModels(Cluster& cluster, const std::string& snapshot,
                     const std::string& url,
                     const std::vector<std::string>& models,
                     RestoreOptions& options) {
+  options.review = [&cluster](RestorePlan& plan) {
+    return ModelStatus("restore", model::ReviewRestore(cluster, plan));
+  };
   // The other parts load the tables that part 0 selects.
   if (models.empty() || options.load.part > 0) return {};
   const Result<SnapshotInfo> info = DescribeSnapshot(snapshot, url);

@@ -15,6 +15,8 @@ absl::Status Copy(Cluster& cluster, const std::string& source,
 absl::Status Rename(Cluster& cluster, const std::string& source,
                     const std::string& target);
 absl::Status Delete(Cluster& cluster, const std::string& name);
+absl::StatusOr<std::vector<std::string>> DescribeRemains(
+    Cluster& cluster, const std::string& name);
 
 absl::StatusOr<std::vector<std::string>> FindTablesInSnapshot(
     Cluster& cluster, const SnapshotInfo& snapshot, const std::string& url,

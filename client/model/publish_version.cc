@@ -242,6 +242,13 @@ class PublishAttempt {
           " have not saved it; give them checkpoint_steps=, or call "
           "optimizer.publish() in the training loop"));
     }
+    const auto run = saved.records.find("run");
+    if (run != saved.records.end() && HasUnsavedLoad(run->second.value)) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "the workers of model ", Printable(model.name),
+          " have loaded other rows since they saved the dense layers; call "
+          "optimizer.publish() or optimizer.checkpoint() after the load"));
+    }
     const uint64_t ahead = RoundsSinceSave(snapshot, saved);
     if (ahead == 0) return absl::OkStatus();
     PARAMO_RETURN_IF_ERROR(CheckPaused(snapshot, JobName(model.name)));

@@ -7,11 +7,14 @@
 #include "client/model/publication.h"
 #include "client/model/surroundings.h"
 #include "client/model/table_batch.h"
+#include "client/model/version_store.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
 namespace paramo::model {
 namespace {
+
+constexpr size_t kUrlBytesMax = 800;  // in a message
 
 // Returns the model, or what a failed start or copy has left under its name.
 absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
@@ -85,6 +88,38 @@ absl::Status Delete(Cluster& cluster, const std::string& name) {
                  "the model may be partly deleted; delete it again"));
   }
   return absl::OkStatus();
+}
+
+absl::StatusOr<std::vector<std::string>> DescribeRemains(
+    Cluster& cluster, const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
+  PARAMO_ASSIGN_OR_RETURN(const StoredModel model,
+                          ReadForDeletion(catalog, name));
+  PARAMO_ASSIGN_OR_RETURN(const auto all, catalog.ReadAll());
+  std::vector<std::string> remains;
+  for (const auto& [table, user] : OtherUsers(all, {name})) {
+    if (std::ranges::count(model.info.tables, table) == 0) continue;
+    remains.push_back(absl::StrCat("table ", table, " remains, because model ",
+                                   Printable(user), " uses it"));
+  }
+  const auto own = catalog.tables().find(TableName(name, kStoreSuffix));
+  if (own == catalog.tables().end()) return remains;
+  if (const auto url = ReadVersionStore(cluster, name, own->second); url.ok()) {
+    remains.push_back(
+        absl::StrCat("its versions remain in ", Printable(*url, kUrlBytesMax)));
+  }
+  // Damaged records must not prevent the deletion.
+  auto records = Records(cluster, own->first).Get({kCheckpointsRecord});
+  if (!records.ok()) return remains;
+  const CheckpointStores stores =
+      ParseCheckpointStores((*records)[kCheckpointsRecord].value, name);
+  for (const std::string& url : stores.urls) {
+    remains.push_back(absl::StrCat(
+        "the snapshots of its checkpoints, ", Printable(stores.prefix, 128),
+        "STEP-*, remain in ", Printable(url, kUrlBytesMax),
+        "; `paramo snapshot delete` removes them"));
+  }
+  return remains;
 }
 
 }  // namespace paramo::model

@@ -36,7 +36,8 @@ void AddWorkerJob(const Catalog& catalog, const StoredModel& model,
 absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
                                     const ModelInfo& model) {
   PARAMO_ASSIGN_OR_RETURN(const auto all, catalog.ReadAll());
-  Surroundings found = {{JobName(model.name)}, {}, {}};
+  Surroundings found = {
+      {JobName(model.name)}, {}, OtherUsers(all, {model.name})};
   std::vector<std::string> parts;
   for (const StoredModel& other : all) {
     if (other.info.name == model.name) {
@@ -46,10 +47,6 @@ absl::StatusOr<Surroundings> Survey(const Catalog& catalog,
     if (other.owner == model.name) {
       found.jobs.push_back(JobName(other.info.name));
       parts.push_back(TableName(other.info.name, kStoreSuffix));
-      continue;
-    }
-    for (const std::string& table : other.info.tables) {
-      found.shared[table] = other.info.name;
     }
   }
   std::set<std::string> own;

@@ -1,18 +1,18 @@
 // What else a cluster holds for a model, and what the model shares.
 #pragma once
 
-#include <map>
 #include <string>
 #include <vector>
 
 #include "client/model/catalog.h"
+#include "client/model/sharing.h"
 
 namespace paramo::model {
 
 struct Surroundings {
   std::vector<std::string> jobs;
-  std::vector<std::string> helpers;           // tables
-  std::map<std::string, std::string> shared;  // table -> another model
+  std::vector<std::string> helpers;  // tables
+  TableUsers shared;                 // the tables of all other models
 };
 
 // Errors: those of Catalog::ReadAll

@@ -1,5 +1,5 @@
-// The input is a model's manifest, a released layout, or the record "run" or
-// "runs".
+// The input is a model's manifest, a released layout, or the record "run",
+// "runs" or "checkpoints".
 #include <string>
 
 #include "client/model/manifest.h"
@@ -23,6 +23,11 @@ void CheckParsed(const absl::StatusOr<Manifest>& manifest, ModelInfo info) {
     entry.table = TableName(relocation.Resolve(entry.table));
     if (entry.table.size() % 2 == 0) entry.spec.emplace();
   }
+  if (!info.entries.empty()) {
+    const std::string renamed =
+        WithRenamedTables(*manifest, {{"shop.rows.items", "shop.items--2"}});
+    PARAMO_CHECK(ParseManifest(renamed).ok());
+  }
   const auto again = ParseManifest(DescribeAsJson(*manifest, info));
   PARAMO_CHECK(again.ok() && again->entries.size() == info.entries.size());
 }
@@ -40,6 +45,13 @@ void CheckInput(const std::string& text) {
   info.runs = ParseRuns(text);
   PARAMO_CHECK(ParseRuns(DescribeAsJson({}, info)).size() == info.runs.size());
   PARAMO_CHECK(!ParseSaveClock(ContinuedRun(text, info, 7), info));
+  // The record of a resumed model is one that a later resume accepts.
+  const std::string undone =
+      WithUndoneCheckpoints(text, text.substr(text.size() / 2), 7);
+  PARAMO_CHECK(
+      ParseCheckpointStores(WithUndoneCheckpoints(undone, undone, 7), "shop")
+          .urls == ParseCheckpointStores(undone, "shop").urls);
+  PARAMO_CHECK(HasUnsavedLoad(WithoutMoments(text)) == HasUnsavedLoad(text));
   TableSpecs tables;
   tables["old.shop.rows.items"].spec.dim = 4;
   tables["old.shop.0.0"].spec.shape = {2, 3};

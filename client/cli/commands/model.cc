@@ -197,10 +197,15 @@ int RunModelDelete(const Args& args) {
   config.Example("paramo model delete shop-v2 --yes");
   if (auto status = config.ParseMain(args)) return *status;
   return WithCluster(flags, [&](Cluster& cluster) {
+    const auto remains = DescribeModelRemains(cluster, name);
+    if (!remains.ok()) return Fail(remains.status());
     const Status status = DeleteModel(cluster, name);
     if (!status.ok()) return Fail(status);
-    return ShowDone(flags, "deleted " + Printable(name),
-                    {{"name", name}, {"deleted", true}});
+    std::string text = "deleted " + Printable(name);
+    for (const std::string& line : *remains) absl::StrAppend(&text, "\n", line);
+    return ShowDone(
+        flags, text,
+        {{"name", name}, {"deleted", true}, {"remains", ListCell(*remains)}});
   });
 }
 

@@ -11,6 +11,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -91,13 +92,24 @@ Status RenameModel(Cluster& cluster, const std::string& source,
 // Errors: FAILED_PRECONDITION  it has live workers
 Status DeleteModel(Cluster& cluster, const std::string& name);
 
+// Returns sentences that say what DeleteModel leaves: the tables that other
+// models use, the model's versions, and the snapshots of its checkpoints.
+Result<std::vector<std::string>> DescribeModelRemains(Cluster& cluster,
+                                                      const std::string& name);
+
+// Maps each table of all other models to the name of one model that uses it.
+// The model `name` need not exist. Cost: a read of each manifest.
+Result<std::map<std::string, std::string>> FindOtherModelsTables(
+    Cluster& cluster, const std::string& name);
+
 // Returns the models' tables, for CreateSnapshotOptions::tables.
 Result<std::vector<std::string>> FindModelTables(
     Cluster& cluster, const std::vector<std::string>& models);
 
 // Adds the models' tables in a snapshot to `options.tables`, and their jobs to
 // `options.only_jobs`. To read a manifest, it loads its table under a staging
-// name and drops it again.
+// name and drops it again. Also without `models`, it makes the restore refuse
+// to replace a table that a restored model shares with another model.
 // Errors: those of RestoreSnapshot
 Status SelectModels(Cluster& cluster, const std::string& snapshot,
                     const std::string& url,

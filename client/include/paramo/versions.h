@@ -152,7 +152,9 @@ Result<VersionInfo> BranchModel(Cluster& cluster, const ModelVersions& versions,
                                 const ProgressCallback& progress = {});
 
 // Replaces the model in the cluster, if it is there, with one of its versions.
-// Errors: FAILED_PRECONDITION  it has live workers, or shares a table
+// In place of a table that another model uses, the model gets a table of its
+// own, which the result's `warnings` name.
+// Errors: FAILED_PRECONDITION  it has live workers
 //         ALREADY_EXISTS       an unrelated table has a name that it needs
 Result<VersionInfo> ResumeModel(Cluster& cluster, const ModelVersions& versions,
                                 const std::string& version,
