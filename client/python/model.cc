@@ -9,6 +9,7 @@
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/wait.h"
+#include "paramo/model_step.h"
 #include "paramo/versions.h"
 
 namespace paramo::python {
@@ -53,9 +54,22 @@ void RenameNamedModel(ClusterHandle& handle, const std::string& source,
   }));
 }
 
-void DeleteNamedModel(ClusterHandle& handle, const std::string& name) {
+// Returns what remains of the model.
+std::vector<std::string> DeleteNamedModel(ClusterHandle& handle,
+                                          const std::string& name) {
+  auto remains = ValueOrRaise(AwaitModelCall(handle, [=](Cluster& cluster) {
+    return DescribeModelRemains(cluster, name);
+  }));
   RaiseUnlessOk(AwaitModelCall(
       handle, [=](Cluster& cluster) { return DeleteModel(cluster, name); }));
+  return remains;
+}
+
+std::map<std::string, std::string> FindTablesOfOthers(ClusterHandle& handle,
+                                                      const std::string& name) {
+  return ValueOrRaise(AwaitModelCall(handle, [=](Cluster& cluster) {
+    return FindOtherModelsTables(cluster, name);
+  }));
 }
 
 std::string FindStoreOfVersions(ClusterHandle& handle,
@@ -182,6 +196,11 @@ void BindModel(pybind11::module_& module) {
   module.def("copy_model", CopyNamedModel);
   module.def("rename_model", RenameNamedModel);
   module.def("delete_model", DeleteNamedModel);
+  module.def("find_other_models_tables", FindTablesOfOthers);
+  module.def("resumed_step", [](uint64_t saved, uint64_t rounds_since_save,
+                                uint64_t recorded) {
+    return DeriveStep({saved, rounds_since_save, recorded}, StepUse::kResume);
+  });
   BindVersions(module);
 }
 

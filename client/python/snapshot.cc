@@ -10,6 +10,7 @@
 #include "client/python/errors.h"
 #include "client/python/handle.h"
 #include "client/python/wait.h"
+#include "paramo/checkpoint.h"
 #include "paramo/model.h"
 
 namespace py = pybind11;
@@ -84,7 +85,6 @@ py::dict CreateNamed(ClusterHandle& handle, Text name, Text url,
 
 RestoreOptions WithModels(ClusterHandle& handle, Text name, Text url,
                           const Names& models, RestoreOptions options) {
-  if (models.empty()) return options;
   return ValueOrRaise(AwaitCoordinator(
       handle, [=](Cluster& cluster) mutable -> Result<RestoreOptions> {
         const Status status = SelectModels(cluster, name, url, models, options);
@@ -118,9 +118,11 @@ py::dict RestoreNamed(ClusterHandle& handle, Text name, Text url,
 }
 
 void RestoreKeepingRows(ClusterHandle& handle, Text name, Text url,
-                        const Names& tables, const py::object& progress) {
+                        const std::map<std::string, std::string>& tables,
+                        const py::object& progress) {
   RestoreOptions options;
-  options.tables = tables;
+  for (const auto& names : tables) options.tables.push_back(names.first);
+  options.rename = tables;
   options.jobs = false;
   options.keep_rows = true;
   const auto use = handle.Open();
@@ -128,6 +130,29 @@ void RestoreKeepingRows(ClusterHandle& handle, Text name, Text url,
     options.progress = fn;
     return RestoreSnapshot(**use, name, url, options);
   });
+}
+
+bool LoadSavedRows(ClusterHandle& handle, const Table& target, Text name,
+                   Text url, Text table, int part, bool dry_run, Text probe,
+                   const py::object& progress) {
+  const auto use = handle.Open();
+  return RunWithProgress(progress, [&](const auto& fn) {
+    return LoadSnapshotRows(
+        **use, target, name, url,
+        {table, static_cast<RowPart>(part), dry_run, probe, fn});
+  });
+}
+
+// The width, the rows and the seed of each table.
+std::map<std::string, std::tuple<uint32_t, uint64_t, uint64_t>>
+DescribeSavedTables(Text name, Text url) {
+  const SnapshotInfo info =
+      ValueOrRaise(AwaitBlocking([=] { return DescribeSnapshot(name, url); }));
+  std::map<std::string, std::tuple<uint32_t, uint64_t, uint64_t>> tables;
+  for (const auto& [spec, rows, bytes] : info.tables) {
+    tables[spec.name] = {spec.dim, rows, spec.seed};
+  }
+  return tables;
 }
 
 py::tuple PlanNamed(ClusterHandle& handle, Text name, Text url,
@@ -244,6 +269,8 @@ void BindSnapshot(py::module_& module) {
   module.def("create_snapshot", &CreateNamed);
   module.def("restore_snapshot", &RestoreNamed);
   module.def("restore_keeping_rows", &RestoreKeepingRows);
+  module.def("load_snapshot_rows", &LoadSavedRows);
+  module.def("describe_saved_tables", &DescribeSavedTables);
   module.def("plan_restore", &PlanNamed);
   module.def("pin_snapshot", &PinStored);
   module.def("copy_snapshot", &CopyStored);

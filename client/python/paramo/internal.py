@@ -194,14 +194,15 @@ class Link:
         self.native.drop_tables(list(names))
 
     def restore_fixed(
-        self, snapshot: str, url: Location, tables: Iterable[str]
+        self, snapshot: str, url: Location, tables: Mapping[str, str]
     ) -> None:
-        """Restores tables whose limits then delete no rows."""
+        """Restores tables under the names that they map to. Their limits then
+        delete no rows."""
         _core.restore_keeping_rows(
             self.native,
             snapshot,
             SnapshotStore(url).url,
-            list(tables),
+            dict(tables),
             lambda *progress: None,
         )
 

@@ -106,16 +106,20 @@ class Models:
         self._cluster._before_write()
         core.rename_model(self._cluster._core, source, target)
 
-    def delete(self, name: str) -> None:
+    def delete(self, name: str) -> builtins.list[str]:
         """Removes a model's job and tables, except tables that others use.
 
         The manifest goes last, so repeating an interrupted call finishes it.
+
+        Returns:
+            Sentences that say what remains: the tables that other models use,
+            the model's versions, and the snapshots of its checkpoints.
 
         Raises:
             FailedPrecondition: it has live workers.
         """
         self._cluster._before_write()
-        core.delete_model(self._cluster._core, name)
+        return core.delete_model(self._cluster._core, name)
 
     def publish(
         self,
@@ -206,10 +210,11 @@ class Models:
         """Replaces the model with one of its versions, and returns that.
 
         The next workers continue from there. With `store`, the cluster need not
-        have the model. The other options are those of `branch`.
+        have the model. The other options are those of `branch`. In place of a
+        table that another model uses, it gets one of its own, with a warning.
 
         Raises:
-            FailedPrecondition: it has live workers, or shares a table.
+            FailedPrecondition: it has live workers.
             AlreadyExists: an unrelated table has a name that it needs.
         """
         load = _load_options(threads, stage, part)

@@ -264,7 +264,8 @@ class SnapshotMethods:
             Aborted: another process has taken over the stage.
             AlreadyExists: a name is taken and `overwrite` is false.
             FailedPrecondition: a table to replace has another dim or shape, a
-                job to replace or remove has live workers, or see `newer_jobs`.
+                job to replace or remove has live workers, a restored model
+                shares a table with another model, or see `newer_jobs`.
         """
         self._before_write()
         return _info(core.restore_snapshot(

@@ -127,6 +127,31 @@ def test_the_life_of_a_model(team, name, dense, request):
     assert not team.models.list()
 
 
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_a_second_run_continues_the_default_name(team, name, dense):
+    model = Model(team)
+    for label in "ab":
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        options = {"dense": dense, "run": label, "existing": "resume"}
+        with distribute(model, plain, team, **options) as optimizer:
+            step(model, optimizer)
+    assert [(x["name"], x["step"]) for x in team.models.list()] == [
+        (f"{name}.dense", 2)
+    ]
+
+
+def test_a_reset_leaves_the_table_of_another_model(team, name):
+    def train(own):
+        model = Model(team, name=f"{name}.users")
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        with distribute(model, plain, team, name=own, existing="reset") as run:
+            step(model, run)
+        return team.table(f"{name}.users").pull(IDS).tolist()
+
+    assert train(None) == train(f"{name}.trial")
+    assert f"{name}.trial.rows.hashed" in table_names(team)
+
+
 def test_a_default_table_is_named_at_its_first_use(become, name):
     lazy_cluster.cache_clear()
     address = os.environ.pop("PARAMO_ADDRESS")

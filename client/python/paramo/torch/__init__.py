@@ -16,6 +16,7 @@ from paramo.torch.messages import (DenseEmbeddingWarning, DenseTrafficWarning,
                                    DifferenceWarning)
 from paramo.torch.optimizers.distributed import DistributedOptimizer
 from paramo.torch.optimizers.external import ExternalOptimizer
+from paramo.torch.retention import prune_snapshots
 from paramo.torch.run.label import RunFinished
 from paramo.torch.run.stopping import RunStopped
 from paramo.torch.serving import Attached, DensePart, attach
@@ -28,4 +29,5 @@ __all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DenseTrafficWarning",
            "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
            "RunFinished", "RunStopped",
            "Sampler", "Stream", "attach", "continue_run", "distribute",
-           "DensePart", "feature_key", "prefetch", "replicate", "reset_run"]
+           "DensePart", "feature_key", "prefetch", "prune_snapshots",
+           "replicate", "reset_run"]

@@ -167,6 +167,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     process.prepare(cluster, name, options["run"], optimizer, timeout)
     name = name or default_model_name(cluster)
     optimizer = combined.unwrap(optimizer, dense)
+    order.check_not_loaded(optimizer)
     for group in optimizer.param_groups:
         for parameter in group["params"]:
             if built := by_handle.get(id(parameter)):

@@ -53,7 +53,7 @@ class _SingleTable(TableModule):
                                                      embedding_dim):
             raise invalid(f"the weight has shape {_weight.shape}",
                           "pass [num_embeddings, embedding_dim]")
-        super().__init__(cluster or lazy_cluster(), snapshots)
+        super().__init__(cluster or lazy_cluster())
         self._hides_from_ddp = not _converts
         if padding_idx is not None and padding_idx < 0 and num_embeddings:
             padding_idx += num_embeddings
@@ -69,6 +69,7 @@ class _SingleTable(TableModule):
                          _converts, is_numbered, is_derived=is_default)
         options |= {"init": init or Normal(1), "seed": digest(f"{seed} {name}")}
         rows = self._rows[""] = Rows(self.cluster, spec, rule, options, winner)
+        rows.store = None if snapshots is None else str(snapshots)
         if padding_idx is not None:
             rows.local.padding = padding_idx, torch.zeros(
                 embedding_dim, dtype=torch.float32, device="cpu")
@@ -226,18 +227,19 @@ class Embedding(_SingleTable, nn.Embedding):
     `state_dict` holds PyTorch's `weight` if all keys are below
     `num_embeddings`, and otherwise `keys` and `values`. It omits a table above
     1 GiB, with a warning. The module keeps those rows until its next lookup, to
-    detect changes. With `snapshots`, each call instead takes a snapshot of rows
-    and moments, which all workers must load together. `copy.deepcopy` copies
-    the stored rows into the process.
+    detect changes. With `snapshots`, this state and the optimizer's instead
+    refer to a snapshot, which all workers must load together. `copy.deepcopy`
+    copies the stored rows into the process.
 
     The optimizer that holds `parameters()` drives the step. With `rule`, that
     can be any optimizer, and its scheduler scales the rule's rate. It need not
     be wrapped, because the constructor installs a step hook on all optimizers
     of the process; `distribute` does not. An unwrapped optimizer's `state_dict`
-    lacks the table's moments, and a new one resets them for all workers. The
-    module may then be inside or beside `DistributedDataParallel`: row gradients
-    are averaged over the default process group after each backward pass, in
-    which every rank must use a table.
+    lacks the table's moments, so a snapshot of the module loads them too, and a
+    new optimizer resets them for all workers. The module may then be inside or
+    beside `DistributedDataParallel`: row gradients are averaged over the
+    default process group after each backward pass, in which every rank must use
+    a table.
 
     Args:
         num_embeddings: sizes the weight in `state_dict`; may be None.

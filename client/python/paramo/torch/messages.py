@@ -1,7 +1,11 @@
 """Warnings and errors of the PyTorch integration."""
 
+import contextlib
 import numbers
+import sys
+import threading
 import warnings
+from collections.abc import Iterator
 from typing import Any
 
 from paramo.errors import InvalidArgument
@@ -33,6 +37,18 @@ class DenseTrafficWarning(UserWarning):
 
 def warn(message: str) -> None:
     warnings.warn(message, DifferenceWarning, stacklevel=2)
+
+
+@contextlib.contextmanager
+def notice_after(seconds: float, text: str) -> Iterator[None]:
+    """Prints `text` to stderr if the block takes longer than `seconds`."""
+    timer = threading.Timer(seconds, print, [text], {"file": sys.stderr})
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def invalid(message: str, hint: str) -> InvalidArgument:

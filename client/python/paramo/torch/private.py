@@ -153,6 +153,16 @@ def mark_overflow(scaler: Any, optimizer: Any) -> None:
         found.fill_(1)
 
 
+def add_state_hooks(module: nn.Module, saved: Any, loading: Any) -> list[Any]:
+    """Registers hooks after `state_dict` and before `load_state_dict`, which
+    get the module's metadata. Returns their handles."""
+    own: Any = module
+    return [
+        own._register_state_dict_hook(saved),
+        own._register_load_state_dict_pre_hook(loading),
+    ]
+
+
 def compile_as_object(module: nn.Module) -> None:
     """Lets PyTorch 2.4 compile a module with replaced methods. Later releases
     treat all modules in this way."""

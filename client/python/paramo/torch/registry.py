@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import weakref
 from collections.abc import Iterator
 from typing import Any
@@ -81,7 +82,13 @@ _registries = weakref.WeakKeyDictionary[Cluster, Registry]()
 
 
 def default_model_name(cluster: Cluster) -> str:
-    return Link(cluster).within_prefix(registry(cluster).unused_name("dense"))
+    """The name is reserved, and later released, with the prefix."""
+    return registry(cluster).unused_name(Link(cluster).within_prefix("dense"))
+
+
+def is_default_model_name(cluster: Cluster, name: str) -> bool:
+    stem = re.escape(Link(cluster).within_prefix("dense"))
+    return bool(re.fullmatch(stem + r"(-\d+)?", name))
 
 
 def registry(cluster: Cluster) -> Registry:

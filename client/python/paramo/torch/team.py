@@ -6,7 +6,7 @@ import io
 import os
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 import torch
@@ -21,6 +21,7 @@ from paramo.torch.messages import warn
 from paramo.torch.private import collectives_of, tree_map_only
 from paramo.torch.registry import registry
 
+T = TypeVar("T")
 Task = Callable[[], object]
 
 _LEASES_SECONDS = 15.0  # five default leases
@@ -32,6 +33,8 @@ _ANNOUNCEMENT_SLOT = 1 << 31  # between those of `gather` and of `Meeting`
 # The empty steps of each job, and the step at which it refused a change.
 _empty_steps = weakref.WeakKeyDictionary[Job, int]()
 _refused_at = weakref.WeakKeyDictionary[Job, int]()
+# The workers of each job that announced its last empty step.
+_assigners = weakref.WeakKeyDictionary[Job, int]()
 # Release 0.4.0 has no labels, so none of its workers starts one of these.
 labelled_jobs = weakref.WeakSet[Job]()
 
@@ -42,10 +45,11 @@ class Team:
     Attributes:
         is_exclusive: only their run's optimizer may step the tables.
         keeps_rows: the tables ignore a checkpoint that the program loads.
+        pauses_for_snapshots: a snapshot waits until the workers have paused.
         snapshots: takes them for `state_dict`, if the workers share them.
     """
 
-    is_exclusive = keeps_rows = False
+    is_exclusive = keeps_rows = pauses_for_snapshots = False
     snapshots: Any = None
 
     def __init__(self, cluster: Cluster) -> None:
@@ -101,17 +105,33 @@ class Team:
         for _ in range(tables - 1):
             self.once(lambda: None)
 
-    def once_for(self, table: str, task: Task) -> None:
-        """As `once`, among the workers that have the table of this name."""
-        self.once(task)
-
     def write_alike(self, table: str, task: Task) -> None:
         """Follows `prepare_assign`. The `task` of any one worker suffices."""
         task()
 
+    def write_once(self, table: str, task: Task) -> None:
+        """As `write_alike`, but only one of the workers that have the table of
+        this name runs `task`, while the others wait."""
+        self.once(task)
+
+    def agree_on(self, table: str, question: Callable[[], T]) -> T:
+        """Returns what the cluster answers to the workers that have a table."""
+        return question()
+
+    def load_together(self) -> bool:
+        """Whether all workers are known to have called `prepare_assign`."""
+        return True
+
     def gather(self, value: Any) -> list[Any]:
         """Returns the live workers' values (containers of tensors) by rank."""
         return [value]
+
+    def allow_loads(self) -> None:
+        """Accepts a load before the first step, unless peers are training.
+
+        The caller knows that the load is not part of the script's set-up, which
+        a restart repeats: the run is new, or the checkpoint is the model's own.
+        """
 
     def prepare_assign(self) -> bool:
         """Orders a change of weights. Returns False if it must be left out."""
@@ -245,7 +265,8 @@ class JobTeam(Team):
         empty = _empty_steps.get(job, 0)
         is_new = 0 < self._member.first_clock == job.step - empty
         _empty_steps[job] = empty + 1
-        if (count := self._end_empty_step()) >= workers:
+        count = _assigners[job] = self._end_empty_step()
+        if count >= workers:
             return True
         pipelines = registry(self._cluster).pipelines
         if is_new and any(x.dense.moved() for x in pipelines):
@@ -264,6 +285,17 @@ class JobTeam(Team):
                 "worker, or on rank 0 before distribute"
             )
         return True
+
+    def write_once(self, table: str, task: Task) -> None:
+        """Under BSP, a worker knows whether the others will meet it."""
+        if self._member.policy == "bsp" and not self.load_together():
+            task()
+        else:
+            self.once(task)
+
+    def load_together(self) -> bool:
+        has_all = _assigners.get(self._job, 0) >= self.size
+        return has_all and self._member.policy == "bsp"
 
     def _end_empty_step(self) -> int:
         """Returns the number of workers that have announced one too."""

@@ -6,6 +6,7 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import torch
 from life_model import (
     FREEZABLE,
@@ -18,6 +19,7 @@ from life_model import (
     optimizer_of,
 )
 from life_runs import RunActions
+from life_sharing import SharingActions
 from life_versions import VersionActions
 from support.replicas import WAIT, die, step_and_save
 
@@ -53,6 +55,7 @@ class Machine:
         self.oracles, self.snapshots, self.served = {}, [], {}
         self.name, self.workers, self.log, self.names = None, [], [], 0
         self.versions, self.runs = VersionActions(self), RunActions(self)
+        self.sharing, self.rows_store = SharingActions(self), None
 
     def run(self, actions, first=(), labels=(None, "first")):
         """Takes the actions named in `first`, and then random ones. The first
@@ -62,6 +65,7 @@ class Machine:
             for wanted in [*first, *[None] * actions]:
                 own = self.open_actions if self.name else self.idle_actions
                 choices = own() + self.versions.choices() + self.runs.choices()
+                choices += self.sharing.choices()
                 action = self.random.choice(
                     [x for x in choices if wanted in (None, x.__name__)]
                 )
@@ -79,7 +83,7 @@ class Machine:
         finally:
             for worker in self.workers:
                 worker.end()
-            self.versions.close()
+            self.versions.end()
             self.admin.close()
 
     def open_actions(self):
@@ -164,9 +168,12 @@ class Machine:
             options |= {"lease": 60}
         if oracle.placement == "hybrid":
             options |= {"dense": "allreduce"}
+        if self.rows_store:
+            options |= {"table_options": {"snapshots": self.rows_store}}
 
         def work(worker):
-            model = worker.model = build(worker.cluster, oracle, seed)
+            model = build(worker.cluster, oracle, seed, self.rows_store)
+            worker.model = model
             if change:
                 change(model)
             model.freeze(oracle.frozen)
@@ -284,6 +291,7 @@ class Machine:
         self.on_workers(work)
         for seed in seeds:
             self.oracle.step(seed, self.size)
+        self.sharing.note_training()
 
     def evaluate(self):
         batch = batch_of(self.seed(), 0)
@@ -346,9 +354,9 @@ class Machine:
         else:
             self.stop(die)
 
-    def resume(self):
+    def resume(self, name=None):
         """A restart has the arguments of the first start, even "reset"."""
-        oracle = self.oracles[name := self.any_model()]
+        oracle = self.oracles[name := name or self.any_model()]
         options = {"existing": "resume"}
         if oracle.is_restartable:
             options = {"existing": oracle.existing, "run": oracle.label}
@@ -406,34 +414,42 @@ class Machine:
         name, snapshot = self.any_model(), self.new_name()
         with self.saved(name):
             self.admin.snapshot(snapshot, self.store, models=[name])
-        self.snapshots.append(
-            (snapshot, name, copy.deepcopy(self.oracles[name]))
-        )
+        oracle = copy.deepcopy(self.oracles[name])
+        table = self.sharing.table_of(name)
+        self.snapshots.append((snapshot, name, oracle, table))
 
     def restore(self):
         if self.snapshots:
-            snapshot, name, oracle = self.random.choice(self.snapshots)
+            snapshot, name, oracle, _ = self.random.choice(self.snapshots)
             prefix = f"{self.new_name()}."
             self.admin.restore(snapshot, self.store, prefix=prefix)
             self.add(prefix + name, copy.deepcopy(oracle))
 
     def roll_back(self):
-        if self.snapshots:
-            snapshot, name, oracle = self.random.choice(self.snapshots)
-            if name in self.oracles:
-                self.allow_restart(name)
-                self.admin.restore(
-                    snapshot, self.store, overwrite=True, jobs=False
-                )
-                self.oracles[name] = copy.deepcopy(oracle)
+        if not self.snapshots:
+            return
+        snapshot, name, oracle, table = self.random.choice(self.snapshots)
+        options = {"overwrite": True, "jobs": False}
+        if name in self.oracles and table and self.sharing.others(name, table):
+            with pytest.raises(paramo.FailedPrecondition, match=table):
+                self.admin.restore(snapshot, self.store, **options)
+        elif name in self.oracles:
+            self.allow_restart(name)
+            self.admin.restore(snapshot, self.store, **options)
+            self.oracles[name] = copy.deepcopy(oracle)
 
     def rename(self):
         """Another model may take the old name, whose readers then follow."""
         old, new = self.any_model(), self.new_name()
+        if self.sharing.others(old):
+            with pytest.raises(paramo.FailedPrecondition, match="also uses"):
+                self.admin.models.rename(old, new)
+            return
+        shared = set(filter(self.sharing.others, self.oracles))
         self.admin.models.rename(old, new)
         successor = self.any_model()
         self.oracles[new] = self.oracles[old]
-        if successor == old:
+        if successor in {old, *shared}:
             self.forget(old)
         else:
             self.admin.models.rename(successor, old)

@@ -150,12 +150,19 @@ class Oracle:
     def forget_moments(self):
         self.optimizer = optimizer_of(self.model, self.kind, self.rate)
 
+    def take_users(self, other):
+        """Takes the rows and moments of a table that both models use."""
+        own, shared = self.model.users.weight, other.model.users.weight
+        own.data.copy_(shared.data)
+        if moments := other.optimizer.state.get(shared):
+            self.optimizer.state[own] = copy.deepcopy(moments)
 
-def build(cluster, oracle, seed):
+
+def build(cluster, oracle, seed, snapshots=None):
     """Returns a new model for a worker's program."""
     if oracle.placement == "replicate":
         return Net(seed)
     users = paramo.torch.Embedding(
-        None, DIM, cluster=cluster, name=oracle.users
+        None, DIM, cluster=cluster, name=oracle.users, snapshots=snapshots
     )
     return Net(seed, users)

@@ -44,6 +44,7 @@ class VersionActions:
         self.machine, self.random = machine, machine.random
         self.models = machine.admin.models
         self.releases, self.served = {}, None
+        self.readers = {}  # of each version, by name and number
 
     def choices(self):
         if not self.releases:
@@ -58,6 +59,9 @@ class VersionActions:
             assert [x.number for x in found] == list(releases.oracles)
             aliased = [x.number for x in found if x.aliases]
             assert aliased == releases.production[-1:]
+        for (name, number), (model, _) in self.readers.items():
+            expected = self.releases[name].oracles[number].model.values()
+            assert_same(model.values(), expected, f"version {number} of {name}")
         if self.served:
             releases, model, attached = self.served
             number = releases.production[-1]
@@ -69,6 +73,23 @@ class VersionActions:
         if self.served:
             self.served[2].close()
         self.served = None
+
+    def end(self):
+        self.close()
+        for _, attached in self.readers.values():
+            attached.close()
+
+    def read(self, name, number):
+        """Attaches a new version, and closes those that retention deleted."""
+        machine, kept = self.machine, self.releases[name].oracles
+        for gone in [
+            x for x in self.readers if x[0] == name and x[1] not in kept
+        ]:
+            self.readers.pop(gone)[1].close()
+        model = build(machine.admin, kept[number], machine.seed())
+        options = {"version": number, "store": machine.store}
+        attached = paramo.torch.attach(model, name, **options)
+        self.readers[name, number] = model, attached
 
     def any_version(self):
         name = self.random.choice(sorted(self.releases))
@@ -90,6 +111,8 @@ class VersionActions:
         releases = Releases(self.models.versions(name))
         releases = self.releases.setdefault(name, releases)
         releases.add(version, machine.oracles[name])
+        self.read(name, version.number)
+        return version.number
 
     def promote(self):
         name, number = self.any_version()
@@ -125,8 +148,8 @@ class VersionActions:
         oracle = self.releases[name].oracles[number]
         self.machine.add(target, copy.deepcopy(oracle))
 
-    def resume_version(self):
-        name, number = self.any_version()
+    def resume_version(self, *version):
+        name, number = version or self.any_version()
         self.models.resume(name, number, store=self.machine.store)
         oracle = self.releases[name].oracles[number]
         self.machine.add(name, copy.deepcopy(oracle))

@@ -103,6 +103,25 @@ def test_changes_and_copies_match_pytorch(address, tmp_path, placement):
 
 
 @EXPECTED_WARNINGS
+@pytest.mark.parametrize(
+    ("placement", "workers"), [("servers", 1), ("hybrid", 2)]
+)
+def test_shared_tables_and_checkpoints_match_pytorch(
+    address, tmp_path, placement, workers
+):
+    actions = """
+        train snapshot close share save train evaluate_checkpoint close
+        roll_back rename switch_checkpoints share train save train
+        evaluate_checkpoint undo train close share train save load train close
+        share train close reset train close share train close adapt train
+    """
+    machine = Machine(
+        address, tmp_path, 300 + workers, placement, False, workers
+    )
+    machine.run(0, actions.split(), labels=["first"])
+
+
+@EXPECTED_WARNINGS
 def soak_sequences_of_actions_match_pytorch(address, tmp_path):
     end = time.monotonic() + float(os.environ.get("PARAMO_SOAK_SECONDS", 1800))
     first = first_seed()

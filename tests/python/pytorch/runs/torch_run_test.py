@@ -76,7 +76,7 @@ def test_steps_equal_those_of_pytorch(start, capsys):
 
 
 def test_a_closed_run_resumes_or_is_reset(start, client, name):
-    capitals = f"Ranker-{name}"
+    capitals = f"{name}-Ranker"
     with start("reset", name=capitals) as run:
         run.train(run.optimizer.prefetch(BATCHES[:2]))
     run.optimizer.close()  # a second time

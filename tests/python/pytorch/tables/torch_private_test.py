@@ -402,3 +402,20 @@ def test_nodes_can_run_last_in_a_given_order():
         private.run_last(outputs[index].grad_fn, number)
     sum(outputs, earlier).backward()
     assert order == [0, 2, 1, 3]
+
+
+def test_state_hooks_share_the_metadata_of_a_module():
+    model, seen = nn.Sequential(nn.Linear(1, 1)), []
+
+    def saved(module, state, prefix, metadata):
+        metadata["mark"] = prefix
+
+    def loading(state, prefix, metadata, *_):
+        seen.append((sorted(state), metadata["mark"]))
+
+    handles = private.add_state_hooks(model[0], saved, loading)
+    model.load_state_dict(model.state_dict())
+    for handle in handles:
+        handle.remove()
+    model.load_state_dict(model.state_dict())
+    assert seen == [(["0.bias", "0.weight"], "0.")]

@@ -166,7 +166,8 @@ class GroupPace(Pace):
     def _offer(self) -> Offer:
         marks = self.cursor.handed()
         is_renewed = self._job and self._job.token is not self._token
-        return Offer(marks, self._is_replay(), bool(marks and is_renewed))
+        is_void = bool(marks and is_renewed)
+        return Offer(marks | self.counted.marks(), self._is_replay(), is_void)
 
     def _is_replay(self) -> bool:
         mask = self.cursor.mask if self._job else ()

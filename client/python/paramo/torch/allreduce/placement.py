@@ -100,6 +100,9 @@ class OnWorkers(Placement):
     def survey(self) -> Survey:
         return self._startup.survey()
 
+    def has_dense_layers(self) -> bool:
+        return self._startup.has_save
+
     def reset(self, plan: StartPlan) -> None:
         model = self._model
         tensors = positional_tensors(model.cluster, model.name)

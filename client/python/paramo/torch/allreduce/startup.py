@@ -11,12 +11,13 @@ from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.saves import Save, Saves
 from paramo.torch.data.position import PLACEMENT, Position
 from paramo.torch.data.stored import RECORD, StoredKeeper
-from paramo.torch.messages import invalid, warn, warn_resumed
+from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import REPLICA, Phase
+from paramo.torch.run import notice
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
-from paramo.torch.table import combined
+from paramo.torch.table import binding, combined
 
 
 class Startup:
@@ -32,11 +33,16 @@ class Startup:
     ) -> None:
         self._model, self._replica, self._saves = model, replica, saves
         self._pipeline, self._progress = state.pipeline, state.progress
-        self._job = job
+        self._job, self._notice = job, state.notice
         # From a checkpoint that the program has loaded into its optimizer.
         self._loaded = state.optimizer.param_groups[0].pop(PLACEMENT, None)
         self._saved: Save | None = None  # from `survey` to `load`
         self._reset_run = f"paramo.torch.reset_run({model.name!r})"
+
+    @property
+    def has_save(self) -> bool:
+        """Whether `survey` has found one."""
+        return self._saved is not None
 
     def survey(self) -> Survey:
         model, phase = self._model, self._model.store.phase()
@@ -99,6 +105,8 @@ class Startup:
         if saved and is_loaded:
             has_moments = run.get("moments", True)
             self._load_save(saved, has_moments, plan.adapts)
+            if not has_moments:
+                self._notice.moments = notice.NEW
         elif plan.keeps and not (saved or own) and run.get("adapted"):
             self._load_adapted(run, plan.renews)
         elif plan.keeps and plan.renews and not (saved or own):
@@ -108,6 +116,8 @@ class Startup:
                     lack, 'load your checkpoint, with existing="reset"'
                 )
             warn(f"{lack}, so the dense layers start from the module's values")
+        if plan.keeps and not (is_loaded or run.get("adapted")):
+            self._note_own_state(own)
         if self._loaded and not is_loaded:
             self._replica.load_own(self._loaded, takes_residuals=True)
         if self._job:
@@ -126,6 +136,14 @@ class Startup:
             model.record(
                 run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
             )
+
+    def _note_own_state(self, steps: int) -> None:
+        """The dense layers keep the values and moments of this worker."""
+        source = notice.MIXED if self._job else "{}"
+        own = notice.CHECKPOINT if steps else notice.NEW
+        self._notice.weights = source.format(notice.SCRIPT)
+        self._notice.moments = source.format(own)
+        self._notice.position = own if steps else self._notice.position
 
     def _is_spare(self) -> bool:
         return bool(self._model.store.run().get("spare"))
@@ -177,11 +195,12 @@ class Startup:
     ) -> None:
         """Warns if the tables may be of another step than the dense layers.
 
-        They stay either way, because this worker's checkpoint may lack them.
+        They stay, unless this worker's checkpoint is newer than the save and
+        has them.
         """
         if saved is None:
             for rows in self._pipeline.tables.own_rows() if own else ():
-                if rows.local.staged is None and not rows.is_restored:
+                if rows.local.staged is None and not rows.local.pending:
                     warn(
                         "the dense layers start from this worker's checkpoint "
                         f"of step {own}, but {rows.name} does not, and may be "
@@ -191,21 +210,22 @@ class Startup:
         name, now, steps = self._model.name, job.first_clock, saved.steps
         is_continued = plan.survey.phase is Phase.CONTINUED
         tables: int | None = None  # their step, if it is known
-        if own and any(
-            rows.is_restored for rows in self._pipeline.tables.own_rows()
-        ):
-            tables = own
+        if self._model.store.run().get("unsaved_load"):
+            tables = None
         elif is_continued or (self._model.is_copy and not now):
             tables = steps
         elif not now and self._model.store.run().get("left_at") == steps:
             tables = steps
         elif now >= max(saved.clock, 1):
             tables = steps + now - saved.clock
-        if plan.winner is None:
-            warn_resumed(name)
+        self._pipeline.tables.keep_rows()
+        if tables != own > steps and self._take_loaded_rows():
+            tables = own
         if tables != max(own, steps):
             source = "their save" if own <= steps else "this worker's file"
             cause = "a new run" if plan.renews else "a deleted job"
+            if self._model.store.run().get("unsaved_load"):
+                cause = "a load without a save"
             doubt = (
                 f"may have other steps, of which {cause} leaves no record"
                 if tables is None
@@ -217,4 +237,20 @@ class Startup:
                 f"agree, restore a snapshot, or call {self._reset_run} and "
                 "load a checkpoint that includes the tables"
             )
-        self._pipeline.tables.keep_rows()
+
+    def _take_loaded_rows(self) -> bool:
+        """Returns whether this worker's checkpoint replaces all tables."""
+        tables = self._pipeline.tables
+        own = [rows for rows in tables.own_rows() if rows in tables.names]
+        if not all(
+            rows.is_preloaded
+            and (rows.local.staged is not None or rows.local.pending)
+            and binding.can_upload(rows, tables.loaded_moments(rows))
+            for rows in own
+        ):
+            return False
+        for rows in own:
+            rows.role.admit(rows.loaded_origin)
+            rows.prefer_loaded()
+        self._notice.moments = notice.CHECKPOINT
+        return bool(own)

@@ -103,7 +103,7 @@ class Tally:
         claims = {lane.claim for lane in ledger.lanes}
         progress = self._replica.progress
         progress.marks = {
-            k: x for k, x in progress.marks.items() if k in claims
+            k: x for k, x in progress.marks.items() if k in claims or k < 0
         }
 
     def identities(self, have_finished: bool) -> list[int]:

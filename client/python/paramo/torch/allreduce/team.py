@@ -30,9 +30,12 @@ class GroupTeam(Team):
     """One member leads the start, and the others get a copy of its state.
 
     Attributes:
-        takes_loads: False from joining training peers until its first step.
+        takes_loads: False from joining a trained model until its first step,
+            unless `allow_loads` has been called.
         read: has "rank" and "size" once the program has asked for them.
     """
+
+    pauses_for_snapshots = True
 
     def __init__(
         self,
@@ -45,6 +48,7 @@ class GroupTeam(Team):
         self.member, self.backward, self.local = member, backward, local
         self.is_open = self.takes_loads = True
         self.read: set[str] = set()
+        self._have_all_met = True
 
     @property
     def rank(self) -> int:
@@ -85,6 +89,9 @@ class GroupTeam(Team):
         parts = self.member.share(struct.pack("<d", value), weight)
         return [(struct.unpack("<d", x.tobytes())[0], w) for x, w in parts]
 
+    def allow_loads(self) -> None:
+        self.takes_loads |= not self.member.is_late
+
     def prepare_assign(self) -> bool:
         if Link(self._cluster).member is None:  # while the tables are opened
             return True
@@ -95,7 +102,24 @@ class GroupTeam(Team):
                 "tables before its first step is ignored; load checkpoints "
                 "before distribute instead"
             )
-        return self.takes_loads and bool(self.perform(Request(Kind.MEET)))
+            return False
+        if outcome := self.perform(Request(Kind.MEET)):
+            kinds = {header.kind for header in outcome.agenda.headers}
+            self._have_all_met = kinds <= {Kind.MEET, Kind.JOIN}
+        return bool(outcome)
+
+    def write_once(self, table: str, task: Task) -> None:
+        if Link(self._cluster).member is None or not self._have_all_met:
+            task()
+        elif outcome := self.perform(Request(Kind.MEET)):
+            try:
+                if outcome.agenda.rank == outcome.agenda.root:
+                    task()
+            finally:
+                self.perform(Request(Kind.MEET))
+
+    def load_together(self) -> bool:
+        return self._have_all_met
 
     def perform(self, request: Request) -> Outcome | None:
         """As `Member.perform`, between two backward passes."""

@@ -30,6 +30,12 @@ class CountedLoader:
     def __init__(self, progress: Position, size: int, rank: int | None) -> None:
         self._progress, self._size, self._rank = progress, size, rank
         self.unstepped, self._has_looped, self.may_be_share = 0, False, False
+        self._length = 0
+
+    def marks(self) -> dict[int, int]:
+        """Returns what tells the group the length of this worker's loader."""
+        is_read = self.unstepped and self._length
+        return {-self._length: self._progress.epoch + 1} if is_read else {}
 
     def begin(self, loop: Loop, keeper: Keeper, is_counted: bool) -> None:
         """Called for every loop. The count and the ledger ignore each other."""
@@ -54,6 +60,7 @@ class CountedLoader:
         """`is_late`: the peers train on while this worker seeks."""
         progress, each = self._progress, loop.accumulate
         self._check_size(loaders.batch_size_of(loop.loader))
+        self._check_length(loaders.length_of(loop.loader), is_late)
         start = progress.batch
         sampler = loaders.index_sampler_of(loop.loader)
         is_share = self.may_be_share or getattr(sampler, "num_replicas", 1) > 1
@@ -84,6 +91,16 @@ class CountedLoader:
             self._progress.batch += self.unstepped
             self._progress.workers = self._size
         self.unstepped = 0
+
+    def _check_length(self, length: int, is_late: bool) -> None:
+        """A late worker may have a share that no peer has had."""
+        progress, before = self._progress, self._progress.lengths()
+        self._length = length
+        if length and before and length not in before and not is_late:
+            if progress.batch:
+                loaders.warn_of_length(progress.epoch, before, length)
+            progress.batch, before = 0, set()
+        progress.keep_lengths(before)
 
     def _check_size(self, batch_size: int) -> None:
         progress, before = self._progress, self._progress.batch_size

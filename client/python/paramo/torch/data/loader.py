@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -53,6 +54,23 @@ def batch_size_of(loader: Any) -> int:
     return size if isinstance(size, int) else 0
 
 
+def length_of(loader: Any) -> int:
+    """Returns the examples of a loader, or else its batches, or else 0."""
+    for sized in index_sampler_of(loader), getattr(loader, "dataset", loader):
+        with contextlib.suppress(TypeError, NotImplementedError):
+            return len(sized)
+    return 0
+
+
+def warn_of_length(epoch: int, before: Iterable[int], now: int) -> None:
+    lengths = " or ".join(f"{x:,}" for x in sorted(before))
+    warn(
+        f"epoch {epoch} began with a loader of length {lengths}, and this one "
+        f"has length {now:,}. It has other data, so it is read from its start. "
+        "Pass a new run= for new data"
+    )
+
+
 def warn_of_batch_size(epoch: int, before: int, now: int) -> None:
     warn(
         f"epoch {epoch} began with batches of {before} and continues at the "
@@ -99,7 +117,7 @@ class LoaderSource:
         self._seek: Seek | None = None
         self._batches: Iterator[Any] | None = None
         self._place: tuple[int, int] | None = None  # of those: claim, offset
-        self._is_alone = False
+        self._is_alone, self._length = False, length_of(loader)
         self.data = {"kind": "loader"}
 
     def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
@@ -124,6 +142,8 @@ class LoaderSource:
                 lane.epoch, lane.offset = begins, 0
                 lane.covers, lane.state = [], None
                 lane.give(lane.owner)
+        if own.epoch == epoch:
+            self._check_length(own, epoch)
         epochs = {lane.owner: lane.epoch for lane in ledger.lanes}
         reached = min(epochs.get(member, 0) for member in roster.members)
         if reached > ledger.epoch:
@@ -215,12 +235,25 @@ class LoaderSource:
         if (found := by_index.get(index)) is None:
             found = ledger.add([index, roster.size], None)
             found.epoch, found.offset = turn.epoch, self._first
+        if found.epoch > turn.epoch:  # it has ended this epoch
+            self._check_length(found, turn.epoch)
         before, now = found.key[2:] or [0], batch_size_of(self._loader)
         if found.offset and before[0] not in (0, now):
             warn_of_batch_size(found.epoch, before[0], now)
-        found.key[2:] = [now]
+        found.key[2:3] = [now]
         found.give(roster.me)
         return found
+
+    def _check_length(self, lane: Lane, epoch: int) -> None:
+        """Restarts a lane whose progress is in data of another length."""
+        before, now = lane.key[3:], self._length
+        has_begun = lane.offset or lane.covers or lane.epoch > epoch
+        if now and before and before != [now] and has_begun:
+            warn_of_length(epoch, before, now)
+            lane.epoch, lane.offset = epoch, 0
+            lane.covers, lane.state = [], None
+            lane.give(lane.owner)
+        lane.key[3:] = [now] if now else []
 
     @staticmethod
     def _check_size(ledger: Ledger, size: int) -> None:

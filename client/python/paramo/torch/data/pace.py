@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import sys
-import threading
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, NamedTuple
 
@@ -15,6 +13,7 @@ from paramo.torch.data.loop import Loop
 from paramo.torch.data.position import Position
 from paramo.torch.data.pushes import Notes, Pushes
 from paramo.torch.data.stored import StoredKeeper
+from paramo.torch.messages import notice_after
 from paramo.torch.registry import registry
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.team import has_process_group
@@ -115,13 +114,7 @@ class Pace:
 @contextlib.contextmanager
 def explaining_deadlock() -> Iterator[None]:
     """Surrounds the wait of a worker without a batch for its peers."""
-    notice = threading.Timer(
-        DEADLOCK_SECONDS, print, [_DEADLOCK], {"file": sys.stderr}
-    )
-    notice.daemon = True
-    if has_process_group():
-        notice.start()
-    try:
+    with contextlib.ExitStack() as stack:
+        if has_process_group():
+            stack.enter_context(notice_after(DEADLOCK_SECONDS, _DEADLOCK))
         yield
-    finally:
-        notice.cancel()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -19,6 +20,7 @@ class Position:
     batch_size: of that loader, or 0.
     data: the ledger, if the workers keep it.
     marks: how far the dense layers on the workers have each lane, by claim.
+        Minus the length of a worker's plain loader maps to 1 + its last epoch.
     """
 
     steps: int = 0
@@ -37,6 +39,16 @@ class Position:
     def assign(self, other: Position) -> None:
         """A run and its placement share one object, so it changes in place."""
         vars(self).update(vars(other))
+
+    def lengths(self) -> set[int]:
+        """Returns those of the workers' loaders in which `batch` counts."""
+        marks = self.marks.items()
+        return {-key for key, x in marks if key < 0 and x == self.epoch + 1}
+
+    def keep_lengths(self, lengths: Iterable[int]) -> None:
+        """Replaces the result of `lengths`, and forgets earlier epochs."""
+        self.marks = {key: x for key, x in self.marks.items() if key >= 0}
+        self.marks |= {-length: self.epoch + 1 for length in lengths}
 
     def ledger(self) -> Ledger:
         """Returns `data` with all progress, and without owners."""
@@ -59,6 +71,8 @@ class Position:
         known: tuple[Any, ...] = (self.epoch, self.batch)
         if ledger.data:
             known += (ledger.encode(),)
+        elif self.batch and (lengths := self.lengths()):
+            known += (None, *sorted(lengths))
         state_dict["param_groups"][0][POSITION] = (
             self.steps,
             *(known if self.knows_epoch else ()),
@@ -74,7 +88,9 @@ class Position:
         steps, *known = map(int, fields[:3])
         epoch, batch = known or (0, 0)
         data = fields[3] if len(fields) > 3 else None
-        return Position(steps, epoch, batch, bool(known), data=data)
+        found = Position(steps, epoch, batch, bool(known), data=data)
+        found.keep_lengths(map(int, fields[4:]))
+        return found
 
 
 def without_position(state_dict: dict[str, Any]) -> dict[str, Any]:

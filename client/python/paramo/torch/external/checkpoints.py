@@ -12,18 +12,21 @@ from paramo.torch import callers
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.position import PLACEMENT, without_position
 from paramo.torch.external.placement import External
+from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.messages import invalid, warn
-from paramo.torch.model import extras, sharded_state
+from paramo.torch.model import extras, runs, sharded_state
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
-from paramo.torch.table import checkpoint, planners
+from paramo.torch.table import moments, planners, templates
 from paramo.torch.table.rows import Rows, by_handle
+from paramo.torch.table.saved_table import SavedTable
 
-# The only key in a table's state. `torch.distributed.checkpoint` loads only the
+# The key of a table's state. `torch.distributed.checkpoint` loads only the
 # keys that it finds, so the moments are serialized into one `Resizable` tensor.
 MOMENTS = "moments"
-_ELSEWHERE = "in_snapshot"  # the only key of moments that a snapshot holds
+# Release 0.5.0 has only this key if the model's state has the moments.
+_ELSEWHERE = "in_snapshot"
 
 
 class Checkpoints:
@@ -44,8 +47,7 @@ class Checkpoints:
         run.cleanup.callback(self._remove_key)
 
     def save(self) -> dict[str, Any]:
-        state, tenure = self._state, self._run.tenure
-        assert tenure is not None
+        state = self._state
         state.pipeline.tables.bind()
         self._place.settle()
         planners.wrap()
@@ -55,19 +57,16 @@ class Checkpoints:
             for key in group["params"]:  # PyTorch wants all states or none
                 saved["state"].setdefault(key, {})
         for index, rows in self._tables().items():
-            is_inline = rows not in self._place.snapshots.stores
-            packed = checkpoint.pack(
-                checkpoint.save_moments(rows) if is_inline else {_ELSEWHERE: 1}
-            )
-            saved["state"][index] = {MOMENTS: packed}
+            saved["state"][index] = {MOMENTS: (packed := self._pack(rows))}
             if is_template:
                 self._templates[rows] = packed
                 rows.checks.saved_rows.note_moments()
+            else:  # a plain optimizer loads it, and `distribute` then objects
+                saved["state"][index] |= (step := moments.with_step())
+                templates.mark_optional(step.values())
         objects = {k: x.state_dict() for k, x in state.extras.items()}
         own = {
-            "run": state.label,
-            "steps": state.progress.steps,
-            "run_steps": tenure.steps,
+            **(state.pipeline.tables.role.origin() or {}),
             "epoch": state.progress.epoch,
             "ledger": self._run.batches.feed.current().encode(),
             "extras": sharded_state.gather(objects) if is_template else objects,
@@ -87,20 +86,40 @@ class Checkpoints:
         saved = {**saved, "state": states_by_key(saved)}
         text = saved["param_groups"][0].get(PLACEMENT)
         own = decode(base64.b64decode(text)) if isinstance(text, str) else None
-        is_same_run = own is None or state.label in (None, own["run"])
+        assert self._run.role is not None
+        is_same_run = own is None or self._run.role.judge(own)
         if own and team.keeps_rows:
             self._report_lead(own["steps"])
         state.pipeline.tables.bind()
+        present = self._place.snapshots.before_load()
         self._load_dense(without_position(saved), is_same_run)
         keys = [x for group in saved["param_groups"] for x in group["params"]]
         for index, rows in self._tables().items():
             if not team.keeps_rows:
-                self._load_moments(rows, saved["state"].get(keys[index], {}))
-        self._place.note_checkpoint()
+                entry = saved["state"].get(keys[index], {})
+                self._load_moments(rows, entry, present)
         if own:
             self._load_extras(own["extras"], is_same_run)
             if not team.keeps_rows:
                 self._load_position(own, is_same_run)
+        schedule = None
+        if own and not is_same_run:
+            schedule = self._own_schedule(own["run"], saved["param_groups"])
+        self._place.note_checkpoint(own, is_same_run, schedule)
+
+    def _pack(self, rows: Rows) -> Tensor:
+        snapshots = self._place.snapshots
+        if rows in snapshots.stores and rows.source().slots:
+            return moments.pack(moments.reference_to(snapshots.moments(rows)))
+        return moments.pack(moments.save(rows))
+
+    def _own_schedule(self, label: str | None, groups: Any) -> OwnSchedule:
+        state = self._state
+        assert state.model is not None
+        listed = runs.read(state.model.store)
+        is_open = any(x["name"] == label and not x["finished"] for x in listed)
+        passed = list(state.extras.values())
+        return OwnSchedule(state.optimizer, groups, passed, is_open)
 
     def _report_lead(self, steps: int) -> None:
         now = self._state.progress.steps
@@ -138,26 +157,23 @@ class Checkpoints:
             group.update(loaded)
         optimizer.param_groups = groups
 
-    def _load_moments(self, rows: Rows, saved: dict[str, Any]) -> None:
+    def _load_moments(
+        self, rows: Rows, saved: dict[str, Any], present: set[str]
+    ) -> None:
+        """`present` has the snapshots that the tables are known to equal."""
         rows.checks.moments_loaded()
-        if saved.keys() - {MOMENTS}:  # those of a plain optimizer
-            saved = {key: x for key, x in saved.items() if key != MOMENTS}
-        elif saved and saved[MOMENTS] is self._templates.get(rows):
-            warn(
-                f"no checkpoint has replaced the moments of {rows.name}. Load "
-                "a checkpoint of the plain model before distribute"
-            )
-
-        def load() -> None:
-            packed = saved.get(MOMENTS)
-            moments = saved if packed is None else checkpoint.unpack(packed)
-            has_store = rows in self._place.snapshots.stores
-            is_empty = packed is not None and not moments
-            if _ELSEWHERE not in moments and not (has_store and is_empty):
-                checkpoint.load_moments(rows, moments)
-
-        self._place.team.once_for(rows.spec.declared, load)
-        rows.pusher.step_count.forget()
+        if MOMENTS not in saved or saved.keys() - {MOMENTS, "step"}:
+            found = {key: x for key, x in saved.items() if key != MOMENTS}
+        else:
+            if saved[MOMENTS] is self._templates.get(rows):
+                warn(
+                    f"no checkpoint has replaced the moments of {rows.name}. "
+                    "Load a checkpoint of the plain model before distribute"
+                )
+            found = moments.unpack(saved[MOMENTS])
+        reference = SavedTable.decode(found.get("snapshot", ()))
+        if not (_ELSEWHERE in found or (reference and reference[0] in present)):
+            moments.load(rows, found)
 
     def _load_extras(self, saved: dict[str, Any], is_same_run: bool) -> None:
         for name, extra in self._state.extras.items():
@@ -176,8 +192,10 @@ class Checkpoints:
         epoch = max(own["epoch"], ledger.epoch)
         if not is_same_run:
             ledger, epoch = ledger.renewed(), 0
-        self._place.move_to(own["steps"], epoch, ledger)
         taken = own["run_steps"] if is_same_run and self._state.label else 0
+        if taken:
+            tenure.note_restart(self._place.team.is_leader)
+        self._place.move_to(own["steps"], epoch, ledger)
         tenure.move_start(own["steps"] - taken, self._place.team.is_leader)
         self._place.team.ranks.barrier()
 

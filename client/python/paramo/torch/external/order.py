@@ -10,6 +10,7 @@ from torch.optim import Optimizer
 
 from paramo.errors import InvalidArgument
 from paramo.torch import ddp, private
+from paramo.torch.data.position import PLACEMENT
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.messages import invalid
 from paramo.torch.step.module import TableModule
@@ -44,6 +45,16 @@ def own_choices(
     foreign = set().union(*ranks.gather(own)) - own
     kept = items and [x for x in items if x not in foreign]
     return kept, {key: x for key, x in options.items() if key not in foreign}
+
+
+def check_not_loaded(optimizer: Optimizer) -> None:
+    """The plain optimizer cannot use the tables' moments or the position."""
+    if isinstance(optimizer.param_groups[0].get(PLACEMENT), str):
+        raise invalid(
+            'the optimizer has loaded a checkpoint of dense="external" before '
+            "distribute",
+            ORDER,
+        )
 
 
 def check_before(

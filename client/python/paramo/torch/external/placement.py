@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -24,6 +23,7 @@ from paramo.torch.external.gradients import Norms
 from paramo.torch.external.layout import Layout, Role
 from paramo.torch.external.pace import LockstepPace
 from paramo.torch.external.ranks import Ranks
+from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.external.snapshots import Snapshots
 from paramo.torch.external.stopped_state import StoppedState
 from paramo.torch.external.team import RankTeam
@@ -33,6 +33,7 @@ from paramo.torch.model import runs
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
+from paramo.torch.run import notice
 from paramo.torch.run.placement import (
     Placement,
     Purpose,
@@ -42,9 +43,11 @@ from paramo.torch.run.placement import (
 )
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
+from paramo.torch.run.table_role import RunRole
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined
+from paramo.torch.table.role import Origin
 
 # `close` stores dense layers of at most this size without being asked to.
 CLOSE_BYTES_MAX = 1 << 30
@@ -99,10 +102,17 @@ class External(Placement):
         self._has_dense = False  # of the tables' step, from the cluster
         self._counts = False  # all ranks take part in the current step
         self._needs_checkpoint = True  # until the first step
+        self._schedule: OwnSchedule | None = None  # until the next step
 
     @property
     def team(self) -> RankTeam:
         return self._team
+
+    @property
+    def _role(self) -> RunRole:
+        role = self._state.pipeline.tables.role
+        assert isinstance(role, RunRole)
+        return role
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
         team, shared = self._team, registry(self._state.cluster)
@@ -138,6 +148,10 @@ class External(Placement):
         return Survey(
             is_stored, lambda: bool(self._stored_steps()), resets_untrained=True
         )
+
+    def has_dense_layers(self) -> bool:
+        is_saved = self._model.store.run().get("step") == self._stored_steps()
+        return is_saved and super().has_dense_layers()
 
     def reset(self, plan: StartPlan) -> None:
         if self._team.is_leader:
@@ -183,11 +197,16 @@ class External(Placement):
         state.progress.steps, state.progress.epoch, self._has_dense, token = (
             found
         )
+        self._role.history.join(token)
         if self._has_dense:
             self._dense.load()
             stopped = self._stopped
             is_whole = stopped.load() and stopped.has_all_moments()
             self._needs_checkpoint = not is_whole
+        if state.progress.steps and self._needs_checkpoint:
+            state.notice.moments = notice.MIXED.format(notice.NEW)
+            if not (self._has_dense or state.notice.has_weights):
+                state.notice.weights = notice.MIXED.format(notice.SCRIPT)
         team.settle = self.settle
         team.keeps_rows = options.keep_tables and state.progress.steps > 0
         team.snapshots = self.snapshots = Snapshots(
@@ -211,6 +230,15 @@ class External(Placement):
         if ranks.size > 1:
             module = self._model.module
             cleanup.enter_context(timing_fsdp(module, timing.waiting))
+
+    def before_step(self) -> None:
+        self.snapshots.keep_promises()
+        schedule, self._schedule = self._schedule, None
+        if schedule and schedule.settle():
+            self._state.notice.rate = (
+                f"{notice.CHECKPOINT}, because the script has loaded its "
+                "scheduler too"
+            )
 
     def reduce(self, step: Step) -> Push | None:
         self._backward_wait.end()
@@ -242,8 +270,12 @@ class External(Placement):
             return False
         self.settle()
         if purpose is Purpose.CLOSE:
-            has_trained = self._state.pipeline.steps.count > 0
-            return has_trained and self._dense.size() <= CLOSE_BYTES_MAX
+            self.snapshots.keep_promises()
+            has_changed = self._state.pipeline.steps.count > 0
+            if not has_changed:  # a stage without tables cannot know of a load
+                has_loaded = self._state.notice.has_weights
+                has_changed = bool(self._team.ranks.reduce([has_loaded])[0])
+            return has_changed and self._dense.size() <= CLOSE_BYTES_MAX
         return True
 
     @contextlib.contextmanager
@@ -281,8 +313,22 @@ class External(Placement):
         Link(self._state.cluster).settle()
         self._pace.keeper.settle()
 
-    def note_checkpoint(self) -> None:
-        self._needs_checkpoint = False
+    def note_checkpoint(
+        self,
+        origin: Origin | None,
+        is_same_run: bool,
+        schedule: OwnSchedule | None,
+    ) -> None:
+        """The program has loaded an optimizer's state."""
+        self._needs_checkpoint, self._schedule = False, schedule
+        said, keeps_rows = self._state.notice, self._team.keeps_rows
+        if said.has_weights or not self._model.parts.tables:
+            said.note_weights(origin)  # a model's state may lack its origin
+        said.note_moments(bool(origin) and not keeps_rows, is_same_run)
+        if keeps_rows:
+            said.weights = said.moments = notice.MIXED.format(notice.CHECKPOINT)
+        elif not is_same_run:
+            said.note_new_run()
 
     def move_to(self, steps: int, epoch: int, ledger: Ledger) -> None:
         """Gives the model the position of a checkpoint. All ranks call it."""
@@ -319,7 +365,8 @@ class External(Placement):
         """A pull in the new job follows the last round of the old one."""
         steps, epoch = self._stored_steps(), self._pace.keeper.read().epoch
         has_dense = self._model.store.run().get("step") == steps
-        return steps, epoch, has_dense, secrets.token_hex(8)
+        self._role.history.list_start()
+        return steps, epoch, has_dense, self._role.history.start
 
     def _warn_of_missing_checkpoint(self) -> None:
         state, steps = self._state, self._state.progress.steps
@@ -328,7 +375,8 @@ class External(Placement):
         load = (
             "Load a checkpoint of the model and the optimizer after distribute"
         )
-        if not self._has_dense:
+        is_own = state.pipeline.tables.left_at == steps
+        if not (self._has_dense or is_own or state.notice.has_weights):
             warn(
                 f"the tables of {state.name!r} resume at step {steps}, but the "
                 f"dense layers start from the program's values. {load}"

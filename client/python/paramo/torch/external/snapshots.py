@@ -16,9 +16,9 @@ from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.state import RunState
-from paramo.torch.step.module import TableModule
-from paramo.torch.table import checkpoint
+from paramo.torch.table import snapshots
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.saved_table import SavedTable
 
 _POLL_SECONDS = 0.05
 _LOADER = "torch.distributed.checkpoint.state_dict_loader"
@@ -70,21 +70,20 @@ class Snapshots:
         token: str,
         timeout: float,
     ) -> None:
-        self._state, self._team, self._records = (
-            state,
-            team,
-            model.store.records,
-        )
+        self._state, self._team = state, team
+        self._records, self._model = model.store.records, model.name
         self._token, self._timeout = token, timeout
         self.stores: dict[Rows, str] = {
-            rows: str(module._snapshots)
-            for module in model.module.modules()
-            if isinstance(module, TableModule) and module._snapshots is not None
-            for rows in module._rows.values()
+            rows: rows.store
+            for rows in model.parts.tables.values()
+            if rows.store is not None
         }
+        # The moment of each store's snapshot that a state has named.
+        self._promised: dict[str, tuple[int, int]] = {}
 
     def reference(self, rows: Rows) -> Tensor | LateReference:
-        """Returns the entry of a table in a state dict of the present step."""
+        """Returns the entry of a table in a model's state of the present
+        step."""
         moment, url = self._moment(), self.stores[rows]
 
         def make() -> Tensor:
@@ -94,11 +93,42 @@ class Snapshots:
                     "have changed since",
                     "save it before the next step",
                 )
-            with self._state.timing.saving():
-                return checkpoint.reference_to(self._take(url), url, rows)
+            return SavedTable(self._take(url), url, rows.name).encode()
 
         is_late = callers.in_distributed_checkpoint()
         return LateReference.of(make) if is_late else make()
+
+    def moments(self, rows: Rows) -> SavedTable:
+        """Returns where an optimizer's state of the present step has moments.
+
+        `torch.distributed.checkpoint` may need that state only to load into it.
+        The model's state then takes the snapshot, or else `keep_promises` does.
+        """
+        url = self.stores[rows]
+        if callers.in_distributed_checkpoint():
+            self._promised[url] = self._moment()
+            return SavedTable(self._name(url), url, rows.name)
+        return SavedTable(self._take(url), url, rows.name)
+
+    def keep_promises(self) -> None:
+        """Called before the tables change in a step, and at the run's end."""
+        while self._promised:
+            url, moment = self._promised.popitem()
+            if moment == self._moment():
+                self._take(url)
+
+    def before_load(self) -> set[str]:
+        """Returns the names under which a state of the present tables would
+        refer to them. Those snapshots need not exist."""
+        self._promised.clear()
+        return set(map(self._name, self.stores.values()))
+
+    def _name(self, url: str) -> str:
+        token = _digest(self._token, self._place(url), self._moment())
+        return snapshots.make_name(self._model, self._moment()[0], token)
+
+    def _place(self, url: str) -> tuple[int, str]:
+        return self._team.layout.stage[0], url
 
     def _moment(self) -> tuple[int, int]:
         return self._state.progress.steps, self._team.writes
@@ -108,10 +138,11 @@ class Snapshots:
 
         No round closes meanwhile, because that rank has not pushed.
         """
-        place = self._team.layout.stage[0], url
-        own = _digest(self._token, place, self._moment())
-        name = f"torch-{self._state.progress.steps}-{own}"
-        key, deadline = f"snapshot/{_digest(place)}", self._timeout
+        with self._state.timing.saving():
+            return self._claim(self._name(url), url)
+
+    def _claim(self, name: str, url: str) -> str:
+        key, deadline = f"snapshot/{_digest(self._place(url))}", self._timeout
         claimed, taken = f"{name} claimed".encode(), name.encode()
         deadline += time.monotonic()
         while time.monotonic() < deadline:
@@ -137,11 +168,12 @@ class Snapshots:
     def _write(self, name: str, url: str) -> None:
         assert self._team.settle is not None
         self._team.settle()
+        self._state.pipeline.tables.role.note_snapshot(url)
         tables = [
             table
             for rows, store in self.stores.items()
             if store == url
-            for table in checkpoint.stored_tables(rows)
+            for table in snapshots.stored_tables(rows)
         ]
         self._state.cluster.snapshot(name, url, tables=sorted(set(tables)))
 

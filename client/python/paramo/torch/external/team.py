@@ -8,8 +8,16 @@ from typing import Any
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.torch.external.layout import Layout
-from paramo.torch.external.ranks import Ranks
-from paramo.torch.team import Task, Team
+from paramo.torch.external.ranks import Group, Ranks
+from paramo.torch.messages import notice_after
+from paramo.torch.team import T, Task, Team
+
+_PATIENCE_SECONDS = 10.0
+_ALONE = (
+    "paramo: rank {} has waited 10 s for the other ranks to load or write a "
+    "table too. All ranks must call load_state_dict together, also for the "
+    "best state; use torch.distributed.broadcast_object_list to share it"
+)
 
 
 class RankTeam(Team):
@@ -67,25 +75,40 @@ class RankTeam(Team):
         if self.settle:
             self.settle()
             self.writes += 1
-            self.ranks.barrier(self.layout.stage)
+            self._meet(self.layout.stage)
         return True
 
     def assign(self, task: Task) -> None:
         """As under DDP, the values of the lowest rank count."""
-        self.once_for("", task)
+        self.write_once("", task)
 
-    def once_for(self, table: str, task: Task) -> None:
+    def write_alike(self, table: str, task: Task) -> None:
+        self.write_once(table, task)
+
+    def write_once(self, table: str, task: Task) -> None:
         def run() -> None:
             with Link(self._cluster).outside_job():
                 task()
 
         if self.settle is None:
             return run()
-        group = self.layout.holders.get(table, self.layout.stage)
+        group = self._holders(table)
         self.settle()
         self.writes += 1
-        self.ranks.barrier(group)
+        self._meet(group)
         self.ranks.run_on(group[0], run, group)
 
-    def write_alike(self, table: str, task: Task) -> None:
-        self.once_for(table, task)
+    def agree_on(self, table: str, question: Callable[[], T]) -> T:
+        if self.settle is None:
+            return question()
+        group = self._holders(table)
+        self._meet(group)
+        return self.ranks.run_on(group[0], question, group)
+
+    def _holders(self, table: str) -> Group:
+        return self.layout.holders.get(table, self.layout.stage)
+
+    def _meet(self, group: Group) -> None:
+        """The usual cause of a long wait is a load on only one rank."""
+        with notice_after(_PATIENCE_SECONDS, _ALONE.format(self.ranks.rank)):
+            self.ranks.barrier(group)

@@ -113,7 +113,7 @@ class EmbeddingBags(TableModule):
                  in_flight: int = 8, padding_idx: int | None = None,
                  include_last_offset: bool = False,
                  snapshots: str | None = None, **options: Any) -> None:
-        super().__init__(cluster, snapshots)
+        super().__init__(cluster)
         if mode not in ("sum", "mean"):
             raise invalid(f"mode is {mode!r}", 'use "sum" or "mean"')
         self._check_zeros = init is None
@@ -142,6 +142,7 @@ class EmbeddingBags(TableModule):
             rows = self._rows[f"{name}."] = Rows(cluster, spec, rule or SGD(), {
                 **options, "init": init,
                 "seed": seed if keep else digest(f"{seed} {name}")})
+            rows.store = None if snapshots is None else str(snapshots)
             rows.open()
         registry(cluster).bags.add(self)
         self._attach()

@@ -19,7 +19,7 @@ from paramo.internal import Link
 from paramo.torch.messages import invalid, warn
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step import table_push
-from paramo.torch.table import binding, checkpoint, gradient, translate
+from paramo.torch.table import binding, gradient, moments, translate
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.translate import Group
 from paramo.torch.team import team_of, uses_ddp
@@ -130,7 +130,7 @@ def _take_over(rows: Rows, optimizer: Optimizer, group: Group) -> None:
     warn(f"{rows.name} keeps its moments on the servers, so this new optimizer "
          "resets them for all workers. To keep them, change the param_groups "
          "of the earlier optimizer instead")
-    team_of(rows.cluster).assign(lambda: checkpoint.load_moments(rows, {}))
+    team_of(rows.cluster).assign(lambda: moments.clear(rows))
     rows.pusher.step_count.forget()
     rows.checks.moments_loaded()
 

@@ -128,10 +128,8 @@ class Adaptation:
         entry = self._entries.get(name)
         is_table = entry is not None and entry.placement == "table"
         is_own = rows.name.startswith(f"{self._model.name}.rows.")
-        if (
-            rows.spec.is_bounded and is_own and not is_table
-        ):  # left by a rollback
-            Link(self._cluster).drop_tables([rows.name])
+        if rows.spec.is_bounded and is_own and not is_table:
+            self._model.sharing.drop([rows.name])  # a rollback has left it
         old = find_table(self._cluster, rows.name)
         weight = None if is_table else self._read(name)
         if old is None and weight is None:
@@ -156,7 +154,7 @@ class Adaptation:
             rows.create()
             self._note("converted", name, "to a table, new moments")
         elif old is not None and weight is None and old.dim == rows.dim:
-            self._note("converted", name, _copy_rows(old, rows))
+            self._note("converted", name, copy_rows(old, rows))
         else:
             self._note("initialized", name, f"now {rows.dim} wide")
         rows.redirect(rows.name)  # the optimizer opens it
@@ -175,7 +173,8 @@ class Adaptation:
         ):
             stem = f"{self._model.name}.{stem}"
         names = (table_name(f"{stem}--{i}") for i in itertools.count(2))
-        name = next(x for x in names if x not in taken)
+        sharing = self._model.sharing
+        name = next(x for x in names if not (x in taken or sharing.user_of(x)))
         Link(self._cluster).drop_tables([name, step_count_name(name)])
         return name
 
@@ -215,7 +214,7 @@ def _opens(rows: Rows) -> bool:
     return True
 
 
-def _copy_rows(old: Table, rows: Rows) -> str:
+def copy_rows(old: Table, rows: Rows) -> str:
     """Fills the new table of `rows`, and describes the change."""
     new = rows.open()
     keeps_moments = old.rule == new.rule

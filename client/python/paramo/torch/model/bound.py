@@ -26,6 +26,7 @@ from paramo.torch.model.writer import Writer
 from paramo.torch.names import step_count_name, table_name
 from paramo.torch.registry import registry
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.sharing import Sharing
 
 
 class BoundModel:
@@ -57,6 +58,9 @@ class BoundModel:
         self.publisher, self.writer = Publisher(self.store), Writer()
         self.trained: set[Tensor] = set()
         self.foreign: frozenset[str] = frozenset()
+        self.sharing = Sharing(cluster, self.name)
+        self._own_tables: dict[str, str] = {}  # by the weight's name
+        self._left: set[str] = set()  # the tables that these have replaced
 
     @property
     def is_in_use(self) -> bool:
@@ -116,6 +120,24 @@ class BoundModel:
             target = self._table_of(name, rows)
             if target != rows.name or (rows.is_closed and rows.is_replaced()):
                 rows.redirect(target)
+
+    def leave_table(self, name: str, table: str) -> None:
+        """Points a weight at `table`, and leaves its present table to the other
+        models that use it. The next `record` writes that."""
+        rows = self.parts.tables[name]
+        self._left = (self._left | {rows.name}) - {table}
+        self._own_tables[name] = table
+        rows.redirect(table)
+
+    def note_load(self) -> None:
+        """Called before a load replaces rows. Until the dense layers are saved
+        again, the cluster refuses to publish them with those rows."""
+        self.writer.wait()
+        run = self.store.run() if self.dense != "servers" else {}
+        if self.dense == "external" and "step" in run:
+            self.store.write(run={"step": None})
+        elif self.dense == "allreduce" and not run.get("unsaved_load"):
+            self.store.write(run={"unsaved_load": True})
 
     def resume_tables(self) -> None:
         """Takes the seeds of existing tables, which a copy has from its source,
@@ -212,7 +234,8 @@ class BoundModel:
             self.store.discard_state()
 
     def drop_unused(self, keep_names: bool = False) -> None:
-        """Drops the tables of unused entries, unless the program named them.
+        """Drops the tables of unused entries, unless the program named them or
+        another model uses them.
 
         Args:
             keep_names: no later table gets one of their names. A rollback
@@ -222,7 +245,7 @@ class BoundModel:
         def remaining(old: Manifest | None) -> dict[str, Entry]:
             entries = dict(old.entries if old else {})
             for name in entries.keys() & unused.keys():
-                if keep_names:
+                if keep_names and entries[name].table not in shared:
                     retire(entries, name)
                 else:
                     del entries[name]
@@ -231,7 +254,7 @@ class BoundModel:
         unused = {k: x for k, x in self.entries.items() if x.unused}
         used = {x.table for x in self.entries.values() if not x.unused}
         used |= {rows.name for rows in self.parts.tables.values()}
-        dropped = []
+        dropped, named = [], []
         for entry in unused.values():
             if (table := entry.table) is None or table in used:
                 continue
@@ -240,7 +263,10 @@ class BoundModel:
                 is_inside and table != entry.declared
             ):
                 dropped += [step_count_name(table), table]
-        Link(self.cluster).drop_tables(dropped)
+            else:
+                named.append(table)
+        shared = self.sharing.drop(dropped)
+        shared |= set(filter(self.sharing.user_of, named if keep_names else ()))
         if unused:
             self.store.write(
                 dict.fromkeys(VALUE + name for name in unused),
@@ -261,6 +287,8 @@ class BoundModel:
                 error.hint = ADAPT
 
     def _table_of(self, name: str, rows: Rows) -> str:
+        if name in self._own_tables:
+            return self._own_tables[name]
         entry, declared = self.entries.get(name), rows.spec.declared
         if entry and entry.table and entry.placement == "table":
             if rows.spec.is_bounded or entry.declared == declared:
@@ -309,7 +337,7 @@ class BoundModel:
                 None if rows.spec.is_bounded else rows.spec.declared,
                 name in self.parts.features,
             )
-        taken = {entry.table for entry in new.values()}
+        taken = {entry.table for entry in new.values()} | self._left
         for name, entry in old.items():
             if name[0] == "@" or name in self.foreign:  # outside the module
                 new.setdefault(name, entry)

@@ -27,6 +27,7 @@ from paramo.torch.model.manifest import Entry, Manifest
 from paramo.torch.names import find_table, table_name
 
 ALIVE = "alive"
+CHECKPOINTS = "checkpoints"
 PUBLISHER = "publisher"
 RUNS = "runs"
 VALUE = "value/"
@@ -181,7 +182,7 @@ class ModelStore:
         """Replaces all saved values with the result of `Replica.save`."""
         values = dict.fromkeys(VALUE + name for name in self.versions())
         saved = dict(zip(REPLICA, parts, strict=True))
-        run |= {"moments": None, "progress": None}
+        run |= dict.fromkeys(["moments", "progress", "unsaved_load"])
         self.write({**values, **saved, **others}, run=run, check=check)
 
     def write(
@@ -244,9 +245,9 @@ class ModelStore:
         self._commit(held)
 
     def discard_state(self) -> None:
-        """Keeps the manifest, the versions, the runs and a pending reset."""
+        """Keeps the manifest, the model's history and a pending reset."""
         self._adopt()
-        kept = {"manifest", "versions", RUNS, ALIVE}
+        kept = {"manifest", "versions", RUNS, ALIVE, CHECKPOINTS}
         changes = dict.fromkeys(self.records.list().keys() - kept)
         if self.phase() is Phase.RESET:
             changes["run"] = json.dumps({"phase": Phase.RESET.value}).encode()

@@ -110,6 +110,11 @@ class Placement:
     def survey(self) -> Survey:
         raise NotImplementedError
 
+    def has_dense_layers(self) -> bool:
+        """Whether a resume takes the dense layers from the surveyed model."""
+        model = self._state.model
+        return bool(model and any(True for _ in model.parts.dense()))
+
     def reset(self, plan: StartPlan) -> None:
         """Discards the stored dense layers, on one worker."""
         raise NotImplementedError
@@ -140,6 +145,9 @@ class Placement:
         """Ends the start, on every worker."""
 
     # A step.
+
+    def before_step(self) -> None:
+        """Precedes the notice of the start, and all other parts of a step."""
 
     def reduce(self, step: Step) -> Push | None:
         """Completes the gradients. Returns what to push, if anything."""

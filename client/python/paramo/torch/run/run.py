@@ -38,16 +38,20 @@ from paramo.torch.run.backup import Backup
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.commit import Commit
 from paramo.torch.run.interrupts import DeferredInterrupt, protected
+from paramo.torch.run.load_check import check_loads
+from paramo.torch.run.notice import StartNotice
 from paramo.torch.run.placement import Placement, Purpose, Step
 from paramo.torch.run.roll import Roll
 from paramo.torch.run.saver import Saver
 from paramo.torch.run.state import Interval, Policy, RunState
 from paramo.torch.run.stopping import RunStopped, Stopping
+from paramo.torch.run.table_role import RunRole
 from paramo.torch.run.tenure import Tenure
 from paramo.torch.run.timing import Timing
 from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.table import planners
+from paramo.torch.table.role import Role
 
 P = TypeVar("P", bound=Placement)
 
@@ -64,7 +68,7 @@ class Run(Generic[P]):
 
     Attributes:
         cleanup: runs when the worker leaves.
-        tenure: None without a model.
+        tenure, role: None without a model.
     """
 
     def __init__(
@@ -99,8 +103,13 @@ class Run(Generic[P]):
             Timing(cluster, model.module if model else None),
             progress, interval, SaveGuard(model, optimizer, extras), label,
             roll, Stopping(self, roll),
+            StartNotice(name, label, optimizer, progress),
         )  # fmt: skip
         self.tenure = Tenure(self.state, model) if model else None
+        self.role: RunRole | None = None
+        if model and self.tenure:
+            self.role = RunRole(self.state, model, self.tenure)
+        self.pipeline.tables.take_role(self.role or Role(cluster, name))
         self.cleanup, self.is_open = contextlib.ExitStack(), True
         self._batches: Batches | None = None
         self._stop_hooks = contextlib.ExitStack()
@@ -152,6 +161,7 @@ class Run(Generic[P]):
             _evaluate(step, step.closure)
         self.state.timing.use(self.job)
         pipeline.steps.catch_up()
+        placement.before_step()
         if self.tenure:
             self.tenure.before_step(lambda: placement.team)
         with self._naming_errors(), DeferredInterrupt(), self._undoing(step):
@@ -220,8 +230,11 @@ class Run(Generic[P]):
             self.pipeline.load_moments(saved)
         if own:
             self.placement.load_state_dict(own)
+        takes_position = False
         if found and self._batches and self.placement.takes_position(found):
             self._batches.load(found.data)
+            takes_position = True
+        self.state.notice.note_moments(takes_position, has_rate=True)
 
     def close(self, error: BaseException | None = None) -> None:
         """Ends the run, or after an error only this worker's part in it."""
@@ -419,6 +432,12 @@ class Run(Generic[P]):
         state.timing.note_start()  # the placement may have joined only now
         if tenure:
             tenure.after_start(placement.team)
+        if self.role:
+            self.role.begin(not placement.team.own_rank)
+            cleanup.callback(self.role.end)
+        if self.role and state.model and self.pipeline.tables.names:
+            check_loads(state.model, self.role, cleanup)
+        state.notice.note_start()
         shared.runs.add(self)
         cleanup.callback(shared.runs.remove, self)
         process.add(self, bool(state.label) or state.policy.saves_together)

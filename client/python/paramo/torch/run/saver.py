@@ -85,6 +85,8 @@ class Saver:
         self, model: BoundModel, request: PublishRequest, timeout: float
     ) -> Publishing:
         Link(model.cluster).settle()
+        if self._state.pipeline.tables.names:
+            self._state.pipeline.tables.role.list_start()
         others = registry(model.cluster).savers
         savers = [x for x in others if x._state.model is model] or [self]
         if not all(x._prepare(Purpose.PUBLISH) for x in savers):

@@ -7,14 +7,17 @@ import functools
 from paramo.errors import FailedPrecondition, ParamoError
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import warn
-from paramo.torch.model import checks
+from paramo.torch.model import checks, separation
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.tenure import Tenure
+from paramo.torch.table.role import OWN_TABLE
+from paramo.torch.table.spec import Winner
 from paramo.torch.table.target import check_options
+from paramo.torch.team import Team
 
 
 def begin(
@@ -42,6 +45,9 @@ def begin(
     tables.winner = plan.winner
     if plan.keeps and occasion in (Occasion.RESTART, Occasion.RELAUNCH):
         tables.keep_rows()
+    if plan.keeps and model:
+        _resume_own_tables(state, placement, model)
+    _protect_other_models(state, plan, team)
     if plan.action is Action.RESET:
         if not (plan.is_requested or plan.survey.phase or state.label):
             warn_of_untrained(state.name)
@@ -90,8 +96,47 @@ def _interrupted(state: RunState) -> FailedPrecondition:
     )
 
 
+def _resume_own_tables(
+    state: RunState, placement: Placement, model: BoundModel
+) -> None:
+    """Rows that the script has loaded count only if its dense layers do."""
+    own = {entry.table for entry in model.entries.values()}
+    for rows in state.pipeline.tables.own_rows():
+        if rows.name not in own:
+            continue
+        if rows.winner is None or (
+            rows.is_preloaded and placement.has_dense_layers()
+        ):
+            rows.resume()
+        elif rows.is_preloaded and rows.winner is Winner.LOCAL:
+            rows.role.admit(rows.loaded_origin)
+
+
+def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
+    """Where the start would replace a shared table, the model gets its own.
+
+    Raises:
+        FailedPrecondition: such a table is not part of the model's module.
+    """
+    tables, model = state.pipeline.tables, state.model
+    replaced = [
+        rows
+        for rows in tables.own_rows()
+        if (rows.table is None or rows.is_closed)
+        and (rows.winner or plan.winner) is Winner.LOCAL
+    ]
+    present = {x["name"] for x in state.cluster.tables()} if replaced else ()
+    for rows in (x for x in replaced if x.name in present):
+        if model is None or rows not in tables.names:
+            tables.role.sharing.check(rows.name, "the start", OWN_TABLE)
+        elif user := model.sharing.user_of(rows.name):
+            says = team.is_leader or state.policy.saves_together
+            separation.start_own(model, tables.names[rows], user, says)
+
+
 def _reset(state: RunState, placement: Placement, plan: StartPlan) -> None:
     """Drops nothing if the new weights could not be created."""
+    state.pipeline.tables.check_moments()
     check_options(
         state.cluster, (x.target for x in state.pipeline.tables.groups())
     )

@@ -12,6 +12,7 @@ from paramo.torch.data.position import Position
 from paramo.torch.messages import check_count
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
+from paramo.torch.run.notice import StartNotice
 from paramo.torch.run.roll import Roll
 from paramo.torch.run.stopping import Stopping
 from paramo.torch.run.timing import Timing
@@ -97,3 +98,4 @@ class RunState:
     label: str | None
     roll: Roll
     stopping: Stopping
+    notice: StartNotice

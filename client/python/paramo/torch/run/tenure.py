@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Callable
 
@@ -12,6 +11,7 @@ from paramo.internal import Link
 from paramo.torch import foreign
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.checks import check_shareable
+from paramo.torch.registry import is_default_model_name
 from paramo.torch.run import launch
 from paramo.torch.run.label import FIRST, Label
 from paramo.torch.run.plan import Action, Occasion, StartPlan
@@ -39,7 +39,9 @@ class Tenure:
         if state.label:
             own = FIRST if self._is_first else state.name
             self.label = Label(state.label, model.store, own, self._presence)
-        self._has_default_name = bool(re.fullmatch(r"dense(-\d+)?", model.name))
+        self._has_default_name = is_default_model_name(
+            state.cluster, model.name
+        )
         self._first_step, self._is_recorded = 0, False
         self._is_announced = self._is_marked = self._has_stepped = False
         self._plan: StartPlan | None = None  # on the workers that have loaded
@@ -75,6 +77,10 @@ class Tenure:
 
     def before_load(self, plan: StartPlan, team: Team) -> None:
         """Unrelated experiments share the default name without knowing it."""
+        # In a group, any one member leads the start.
+        leads = self._state.policy.saves_together and not team.is_exclusive
+        speaks = self._is_first and (leads or team.is_leader)
+        self._state.notice.note_plan(plan, speaks)
         if isinstance(team, ProcessTeam) and not team.is_leader:
             return  # its leader may still have the previous run open
         if self._has_default_name and plan.occasion is Occasion.UNKNOWN:
@@ -112,9 +118,15 @@ class Tenure:
         if self.label and is_leader:
             self.label.begin(first_step)
 
+    def note_restart(self, is_leader: bool) -> None:
+        """A checkpoint shows that this run has taken steps."""
+        if self.label and is_leader:
+            self.label.note_step(is_leader)
+
     def before_step(self, team: Callable[[], Team]) -> None:
         """Without a label, a process that only predicts writes nothing."""
         if not self._has_stepped:
+            self._state.notice.show()
             if model := self._state.model:  # it may have been wrapped since
                 foreign.check_model(model.module, model.dense)
             if self._state.model and team().size > 1:
@@ -156,6 +168,7 @@ class Tenure:
         self._check_progress(has_looped)
 
     def leave(self, has_ended: bool) -> None:
+        self._state.notice.show()
         self._presence.stop(has_ended and not self._state.cluster.closed)
 
     def _check_last_version(self, label: Label) -> None:

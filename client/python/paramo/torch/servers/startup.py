@@ -17,6 +17,7 @@ from paramo.torch.run.plan import Action, StartPlan, Survey
 from paramo.torch.run.start import warn_of_untrained
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.table import checkpoint
 from paramo.torch.table.spec import Winner
 from paramo.torch.team import team_of
 
@@ -94,7 +95,8 @@ class Startup:
     def open(self) -> None:
         self._dense.open()
         self._resumed = self._dense.was_updated()
-        if self._resumed and self._tables.winner is None:
+        # A run with a model says so in its notice.
+        if self._resumed and self._tables.winner is None and not self._model:
             warn_resumed(self._state.name)
 
     def load_weights(self) -> None:
@@ -136,7 +138,7 @@ class Startup:
         wins = self._is_untrained()  # another process may have begun since
         for rows in self._tables.groups():
             if (staged := rows.local.take()) is not None and wins:
-                rows.replace(*staged)
+                checkpoint.replace_rows(rows, *staged)
         if not wins:
             self._dense.refresh()
             self._dense.load_values()

@@ -26,6 +26,7 @@ from paramo.snapshot import Location
 from paramo.torch.model.parts import Parts
 from paramo.torch.registry import registry
 from paramo.torch.serving import calls
+from paramo.torch.serving import checkpoint as checkpoints
 from paramo.torch.serving.binding import Binding
 from paramo.torch.serving.dense import DenseValues
 from paramo.torch.serving.export import DensePart
@@ -55,8 +56,9 @@ def attach(
     lazy: bool = False,
     refresh_every: float | None = None,
     snapshot: tuple[str, Location] | None = None,
+    checkpoint: Any = None,
 ) -> Attached:
-    """Makes `model` predict with a published version or with the live model.
+    """Makes `model` predict with a version, the live model or a checkpoint.
 
     It needs only the reader role. The model may be on the meta device, and is
     put in evaluation mode and frozen. Any thread may then call it, and each
@@ -92,6 +94,10 @@ def attach(
         snapshot: the name and the URL of a snapshot to read instead of a
             cluster. A private local server then holds the model's tables,
             under $TMPDIR, until the model is deleted.
+        checkpoint: the program's own checkpoint to read instead, in the same
+            way and whatever `name` is. It is a state dict, which may be nested
+            in others, or the path of a file or directory that `torch.save`,
+            safetensors or `torch.distributed.checkpoint` has written.
 
     Raises:
         NotFound: there is no such model or version, or it lacks a part.
@@ -115,6 +121,10 @@ def attach(
             "snapshot= needs a name and a URL, and no cluster or version",
             'pass snapshot=("NAME", "s3://bucket/path")',
         )
+    if checkpoint is not None and (is_published or snapshot is not None):
+        raise refusal(
+            "checkpoint= takes no version and no snapshot", "pass only one"
+        )
     parts = Parts(model)
     if any(
         x.owner() for k, x in parts.tables.items() if k not in parts.features
@@ -125,6 +135,11 @@ def attach(
         open_source = functools.partial(
             _open_versions, name, cluster, _reference(version), store, replicas
         )
+    elif checkpoint is not None:
+        open_source = functools.partial(
+            _open_checkpoint, model, checkpoint, prefix, strict
+        )
+        prefix = ""
     else:
         open_source = functools.partial(_open_live, name, cluster, snapshot)
     bind = functools.partial(Binding, model, strict=strict, prefix=prefix)
@@ -380,6 +395,11 @@ def _open_live(
     registry(cluster).save_training()
     name = _with_default(name, cluster)
     return LiveSource(cluster, name, is_fixed=snapshot is not None)
+
+
+def _open_checkpoint(*arguments: Any) -> Source:
+    cluster = checkpoints.load_locally(*arguments)
+    return LiveSource(cluster, checkpoints.MODEL, is_fixed=True)
 
 
 def _with_default(name: str, cluster: Cluster) -> str:

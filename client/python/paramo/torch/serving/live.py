@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -179,7 +178,10 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
             ],
         )
     cluster = connect(LocalCluster())
-    restore = functools.partial(Link(cluster).restore_fixed, snapshot, url)
+
+    def restore(tables: Iterable[str]) -> None:
+        Link(cluster).restore_fixed(snapshot, url, {x: x for x in tables})
+
     try:
         restore(own)
         others = {x for x in stored - own if x.endswith(".model")}

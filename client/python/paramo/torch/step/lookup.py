@@ -109,7 +109,8 @@ class Lookups:
             shares = self._core.refetched()
             self.refetched.update(zip(self._early, shares, strict=False))
         for lookup in () if self.arrived else dict.fromkeys(self.members):
-            if lookup.rows.local.staged or lookup.rows.local.padding:
+            local = lookup.rows.local
+            if local.staged or local.padding or local.pending:
                 lookup.rows.overlay(lookup.keys, lookup.values)
         self.arrived = True
 

@@ -17,6 +17,7 @@ from paramo.torch.registry import registry
 from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint, planners
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.templates import ORDER_HINT
 from paramo.torch.table.weight import TableWeight
 from paramo.torch.tensor.resizable import Resizable
 
@@ -29,10 +30,9 @@ class TableModule(nn.Module):
     # Takes the lookups of an attached module; see serving/tables.py.
     _served: Any = None
 
-    def __init__(self, cluster: Cluster, snapshots: str | None) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
         self.cluster = cluster
-        self._snapshots = snapshots
         self._rows: dict[str, Rows] = {}  # by prefix in the state_dict
 
     def flush(self) -> None:
@@ -112,7 +112,7 @@ class TableModule(nn.Module):
         for index, (name, rows) in enumerate(self._rows.items()):
             rows.checks.check_saved()
             metadata: dict[str, Any] = {}
-            entries = checkpoint.save_rows(rows, self._snapshots, metadata)
+            entries = checkpoint.save_rows(rows, metadata)
             if metadata and hasattr(destination, "_metadata"):
                 own = destination._metadata.setdefault(prefix[:-1], {})
                 own[_parameter_name(name, index)] = metadata
@@ -132,6 +132,9 @@ class TableModule(nn.Module):
                     else value.as_subclass(Resizable))
             rows.checks.saved_rows.note_copy(
                 destination[prefix + name + key] for key in entries)
+            if "snapshot" in entries and rows.spec.is_bounded:
+                destination[prefix + name + ORDER_HINT] = torch.ones(
+                    1, dtype=torch.bool, device="cpu")
 
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
                               *results: Any, **_: Any) -> None:
@@ -141,18 +144,14 @@ class TableModule(nn.Module):
                 if key.startswith(prefix)}
         for index, (name, rows) in enumerate(self._rows.items()):
             packed = _parameter_name(name, index)
-            entries = dict(left.pop(packed)) if isinstance(
-                left.get(packed), tuple) else {
-                    key: left.pop(name + key) for key in checkpoint.ENTRIES
-                    if name + key in left}
+            entries = checkpoint.take_entries(left, name, packed)
             if entries and (rows.was_resumed and not self.training
                             and not rows.is_closed
                             and rows.table is not None):
                 raise invalid(
                     f"loading would overwrite the trained rows of {rows.name}",
-                    "evaluate a checkpoint in a plain model, or the cluster's "
-                    "weights with paramo.torch.attach; to roll training back, "
-                    "call model.train() first")
+                    "evaluate with paramo.torch.attach(model, checkpoint=...); "
+                    "to roll training back, call model.train() first")
             if entries:
                 rows.checks.watch(None)
                 rows.checks.saved_rows.note_load()

@@ -12,7 +12,8 @@ from paramo.cluster import Cluster
 from paramo.torch import callers, private
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import checkpoint, templates, translate
+from paramo.torch.table import moments as table_moments
+from paramo.torch.table import templates, translate
 from paramo.torch.table.rows import by_handle
 from paramo.torch.team import team_of
 
@@ -90,9 +91,9 @@ def save(
             if rows := by_handle.get(id(parameter)):
                 table_numbers.append(index)
                 state = (
-                    checkpoint.save_moments_in_fixed_keys(rows)
+                    table_moments.save_in_fixed_keys(rows)
                     if plain
-                    else checkpoint.save_moments(rows)
+                    else table_moments.save(rows)
                 )
             elif parameter in moments:
                 state = moments[parameter]
@@ -113,7 +114,7 @@ def save(
         rows for rows in tables.adopted if rows.spec.unscaled or not plain
     ]:
         saved["tables"] = {
-            rows.name: checkpoint.save_moments(rows) for rows in others
+            rows.name: table_moments.save(rows) for rows in others
         }
     if compressed := dense.compressed() if dense else {}:
         saved["residuals"] = {
@@ -167,7 +168,7 @@ def load(
         for key, parameter in zip(options["params"], parameters, strict=True):
             state = states.get(key, {})
             if rows := by_handle.get(id(parameter)):
-                checkpoint.load_moments(rows, state)
+                table_moments.load(rows, state)
             elif dense and (remote := dense.remotes.get(parameter)):
                 remote.assign(state)
             else:
@@ -178,7 +179,7 @@ def load(
         names = list(others)  # the run was saved under another name
     for rows, name in zip(tables.adopted, names, strict=True):
         if name in others:
-            checkpoint.load_moments(rows, others[name])
+            table_moments.load(rows, others[name])
     if unused := others.keys() - names:
         warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
     # If all workers load one checkpoint, its residuals must count once.

@@ -14,8 +14,9 @@ from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
 from paramo.torch.step import table_push
-from paramo.torch.table import binding, checkpoint, combined, translate
+from paramo.torch.table import binding, combined, moments, translate
 from paramo.torch.table.gradient import RowGradient
+from paramo.torch.table.role import Role
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.translate import Group
@@ -27,6 +28,9 @@ class TableSet:
     adopted: tables with their own rule that the program gave to no
         optimizer.
     winner: the default for tables that have none.
+    role: the one that it gives to its tables.
+    left_at: the step up to which this process has trained the tables, if they
+        last belonged to a run of the same model.
     before_prediction: checks a lookup that computes no gradient.
     """
 
@@ -40,6 +44,8 @@ class TableSet:
         self._owner = weakref.ref(self)
         self.adopted: list[Rows] = []
         self.winner: Winner | None = None
+        self.role = Role(cluster)
+        self.left_at: int | None = None
         self.before_prediction: Callable[[Rows], None] | None = None
 
     def groups(self) -> dict[Rows, Group]:
@@ -51,6 +57,15 @@ class TableSet:
             for p in group["params"]
             if (rows := by_handle.get(id(p)))
         }
+
+    def take_role(self, role: Role) -> None:
+        """Called before the start, which may already create tables."""
+        self.role, held = role, self.groups()
+        for rows in held.keys() | self.names.keys():
+            if rows in held or rows.owner() is None:
+                if rows.role.model == role.model:
+                    self.left_at = rows.role.steps
+                rows.role = role
 
     def given(self, group: Group) -> list[Tensor]:
         """Returns the parameters that the program put into a group."""
@@ -73,6 +88,7 @@ class TableSet:
             if isinstance(earlier, TableSet) and earlier is not self:
                 earlier.release(rows)
             rows.drive(self._owner, self.winner)
+            rows.role = self.role
         self._bind(
             groups,
             (
@@ -107,11 +123,21 @@ class TableSet:
         for rows in self.own_rows():
             rows.resume()
 
+    def check_moments(self) -> None:
+        """Raises unless new tables can start from the optimizer's state."""
+        for rows in self.groups():
+            binding.check_moments(rows, self.loaded_moments(rows))
+
+    def loaded_moments(self, rows: Rows) -> Mapping[str, Any]:
+        """Returns what the wrapped optimizer has for a table."""
+        state = self._optimizer.state.get(rows.gradient.handle, {})
+        return state if rows.table is None else {}
+
     def reset_moments(self) -> None:
         """Tables that an earlier optimizer has left keep only their values."""
         for rows in self.groups():
             if rows.is_closed and rows.table is not None:
-                checkpoint.load_moments(rows, {})
+                moments.clear(rows)
 
     def adopt(self, rows: Rows) -> None:
         """Drives a table that has its own rule and no optimizer."""
@@ -160,6 +186,7 @@ class TableSet:
         free = {rows: first for rows in others if rows.owner() is None}
         for rows in free:
             rows.drive(self._owner, self.winner)
+            rows.role = self.role
         try:
             binding.bind(self._optimizer, groups | free)
         finally:  # the next call binds them if this one fails

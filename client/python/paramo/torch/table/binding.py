@@ -15,8 +15,9 @@ from paramo.internal import Link
 from paramo.rules import UncorrectedAdam
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
+from paramo.torch.messages import invalid
 from paramo.torch.table import decay
-from paramo.torch.table.rows import Rows
+from paramo.torch.table.rows import Rows, are_unused
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.target import check_options
 from paramo.torch.table.translate import Group
@@ -43,7 +44,8 @@ def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
         opened = _open(cluster, others, _list_tables(cluster))
         for rows in others:
             rows.open(opened[rows][0] if opened else None)
-            rows.local.staged = None
+            rows.local.clear()
+            rows.is_preloaded = False
 
 
 def _create(cluster: Cluster, moments: Mapping[Rows, Any]) -> None:
@@ -52,15 +54,18 @@ def _create(cluster: Cluster, moments: Mapping[Rows, Any]) -> None:
     # The first user of a shared table must upload before the others look.
     batch = [rows for rows in moments if users[rows.name] == 1]
     present = _list_tables(cluster)
+    for rows, state in moments.items():
+        if rows.winner is Winner.LOCAL or rows.name not in present:
+            check_moments(rows, state or {})
     if reset := [
-        x.target
-        for x in batch
-        if x.name in present and x.winner is Winner.LOCAL
+        x for x in batch if x.name in present and x.winner is Winner.LOCAL
     ]:
-        check_options(cluster, reset)
+        for rows in reset:
+            rows.check_replaceable()
+        check_options(cluster, (rows.target for rows in reset))
         Link(cluster).settle()
-        Link(cluster).drop_tables(target.name for target in reset)
-        present -= {target.name for target in reset}
+        Link(cluster).drop_tables(rows.name for rows in reset)
+        present -= {rows.name for rows in reset}
     opened = _open(cluster, batch, present)
     is_sole = team_of(cluster).awaits_setup()
     asked = [x for x, (_, is_new) in opened.items() if not (is_new and is_sole)]
@@ -74,6 +79,28 @@ def _create(cluster: Cluster, moments: Mapping[Rows, Any]) -> None:
     for rows in moments:
         if rows not in opened:
             rows.create(moments[rows])
+
+
+def can_upload(rows: Rows, state: Mapping[str, Any]) -> bool:
+    """Whether a new table can start from what the wrapped optimizer has loaded.
+
+    That optimizer converts the keys of moments to floats, which loses them.
+    """
+    if "snapshot" in state or not state:
+        return True
+    if pending := rows.local.pending:
+        return pending.saved.has_moments or are_unused(state)
+    return "keys" not in state
+
+
+def check_moments(rows: Rows, state: Mapping[str, Any]) -> None:
+    if not can_upload(rows, state):
+        raise invalid(
+            f"the moments of {rows.name} were loaded into the plain optimizer, "
+            "which cannot hold them",
+            "call distribute first, and then load the states of the model and "
+            "of the optimizer that it returns",
+        )
 
 
 def _open(
@@ -103,10 +130,11 @@ def _open(
         raise
     for count, (table, _) in zip(counts, tables[len(batch) :], strict=True):
         count.forget(table)
-    return {
-        rows: (table if is_new else rows.target.alter(table), is_new)
-        for rows, (table, is_new) in zip(batch, tables, strict=False)
-    }
+    opened = dict(zip(batch, tables, strict=False))
+    for rows, (table, is_new) in opened.items():
+        if not is_new:
+            opened[rows] = rows.target.alter(table, rows.role.sharing), False
+    return opened
 
 
 def _list_tables(cluster: Cluster) -> set[str]:

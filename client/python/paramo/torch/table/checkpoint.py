@@ -1,72 +1,70 @@
-"""Saves and loads a table's rows and moments as entries of a state_dict."""
+"""Saves and loads a table's rows as entries of a model's state dict."""
 
-import io
-import json
-import uuid
+from __future__ import annotations
+
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor
 
 from paramo.rules import Constant, Zeros
-from paramo.snapshot import SnapshotStore
+from paramo.table import Table
 from paramo.torch.messages import invalid, warn
-from paramo.torch.names import step_count_name
-from paramo.torch.table import loaded_rows, row_ages, templates, translate
+from paramo.torch.table import loaded_rows, row_ages, snapshots
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.saved_table import Part, SavedTable
+from paramo.torch.table.templates import ORDER_HINT
+from paramo.torch.table.translate import array, key_array
 from paramo.torch.team import team_of
-from paramo.torch.tensor.resizable import Resizable
 
-ENTRIES = ("weight", "keys", "values", "seed", "snapshot")
+ENTRIES = ("weight", "keys", "values", "seed", "snapshot", ORDER_HINT)
 _INLINE_BYTES_MAX = 1 << 30
 
 
-def _dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
+def fits_inline(size: int) -> bool:
+    """Whether a state dict can hold so many bytes of rows."""
+    return size <= _INLINE_BYTES_MAX
+
+
+def dense_keys(rows: Rows, keys: Tensor) -> Tensor | None:
     """Returns all of PyTorch's indices, if they cover `keys` and are few."""
-    if (rows.count and rows.count * rows.dim * 4 <= _INLINE_BYTES_MAX
-            and ((keys >= 0) & (keys < rows.count)).all()):
-        return torch.arange(rows.count, device="cpu")
+    if rows.count and fits_inline(rows.count * rows.dim * 4):
+        if ((keys >= 0) & (keys < rows.count)).all():
+            return torch.arange(rows.count, device="cpu")
     return None
 
 
-def stored_tables(rows: Rows) -> list[str]:
-    """Returns those that a snapshot of the rows needs."""
-    if rows.source().rule == "uncorrected_adam":
-        return [rows.name, rows.pusher.step_count.open().name]
-    return [rows.name]
+def uses_snapshots(rows: Rows) -> bool:
+    """Whether the table has a store, and the cluster has its rows."""
+    return rows.store is not None and rows.source().name == rows.name
 
 
-def reference_to(snapshot: str, url: str, rows: Rows) -> Tensor:
-    text = json.dumps([snapshot, url, rows.name]).encode()
-    return torch.tensor(list(text), dtype=torch.uint8, device="cpu")
-
-
-def save_rows(rows: Rows, snapshots: str | None,
-              metadata: dict[str, Any]) -> dict[str, Tensor]:
+def save_rows(rows: Rows, metadata: dict[str, Any]) -> dict[str, Any]:
     """Uses PyTorch's format where possible; is empty beyond 1 GiB of rows.
 
-    Under max_rows, the stored keys are added to `metadata`, newest first. A
-    plain module ignores it.
+    It adds the checkpoint's origin to `metadata` and, under max_rows, the
+    stored keys, newest first. A plain module ignores those.
     """
-    if snapshots is not None and rows.source().name == rows.name:
+    if origin := rows.role.origin():
+        metadata["origin"] = dict(origin)
+    pending = rows.local.pending
+    if pending and rows.store is not None and rows.local.staged is None:
+        return {"snapshot": pending.saved.encode()}
+    if uses_snapshots(rows):
         shared = team_of(rows.cluster).snapshots
         if shared and rows in shared.stores:
             return {"snapshot": shared.reference(rows)}
-        name = f"torch-{uuid.uuid4().hex}"
-        rows.source()._await_steps(None)
-        rows.cluster.snapshot(name, snapshots, tables=stored_tables(rows))
-        return {"snapshot": reference_to(name, str(snapshots), rows)}
+        return {"snapshot": snapshots.take(rows, Part.VALUES).encode()}
     stored = rows.stored(_INLINE_BYTES_MAX)
     if stored is None:
         return {}
     keys, values = stored
     if loaded_rows.limits_of(rows).max_rows:
         metadata["stored_keys"] = row_ages.newest_first(rows.source(), keys)
-    if (ids := _dense_keys(rows, keys)) is not None:
+    if (ids := dense_keys(rows, keys)) is not None:
         return {"weight": rows.pull(ids)}
-    return {"keys": keys, "values": values,
-            "seed": torch.tensor(rows.seed % 2**63, device="cpu")}
+    seed = torch.tensor(rows.seed % 2**63, device="cpu")
+    return {"keys": keys, "values": values, "seed": seed}
 
 
 def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
@@ -76,148 +74,187 @@ def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
     model already has, but it replaces a tuple as a whole.
     """
     if not entries:
-        raise invalid(f"{rows.name} exceeds 1 GiB", "pass snapshots=URL to the "
-                      'module, or table_options={"snapshots": URL}')
+        raise invalid(
+            f"{rows.name} exceeds 1 GiB",
+            'pass snapshots=URL to the module, or table_options={"snapshots": '
+            "URL}",
+        )
     return entries.get("weight", tuple(entries.items()))
 
 
-def _restore(rows: Rows, snapshot: str, url: str, table: str) -> None:
-    names = {table: rows.name}
-    if step_count_name(table) in SnapshotStore(url).describe(snapshot).tables:
-        names[step_count_name(table)] = rows.pusher.step_count.name
-    rows.cluster.restore(snapshot, url, tables=names, rename=names,
-                         overwrite=True, jobs=False)
+def take_entries(
+    state: dict[str, Any], prefix: str, parameter: str
+) -> dict[str, Any]:
+    """Removes a table's entries from `state`, in either form, and returns them.
+
+    Args:
+        prefix: of their keys in the result of `save_rows`.
+        parameter: the key of the result of `in_one_entry`.
+    """
+    if isinstance(state.get(parameter), tuple):
+        return dict(state.pop(parameter))
+    found = {x: state.pop(prefix + x) for x in ENTRIES if prefix + x in state}
+    found.pop(ORDER_HINT, None)
+    return found
 
 
-def load_rows(rows: Rows, entries: dict[str, Tensor],
-              metadata: dict[str, Any]) -> None:
+def load_rows(
+    rows: Rows, entries: dict[str, Any], metadata: dict[str, Any]
+) -> None:
+    """Makes the saved rows the only ones. Existing rows keep their moments."""
     rows.check_writable()
-    if (team := team_of(rows.cluster)).keeps_rows:
+    if team_of(rows.cluster).keeps_rows:
         return
-    if "snapshot" in entries:
-        if not (reference := bytes(map(int, entries["snapshot"]))):
-            warn(f"the checkpoint has no rows for {rows.name}; the table is "
-                 "unchanged")
-            return
-        name, url, table = json.loads(reference)
-        team.once_for(rows.spec.declared,
-                      lambda: _restore(rows, name, url, table))
-        rows.note_restore()
-        return
+    rows.loaded_origin = metadata.get("origin")
+    rows.role.admit(rows.loaded_origin)
+    if "snapshot" not in entries:
+        _load_inline(rows, entries, metadata.get("stored_keys"))
+    elif saved := SavedTable.decode(entries["snapshot"]):
+        _load_reference(rows, saved)
+    else:
+        warn(
+            f"the checkpoint has no rows for {rows.name}; the table is "
+            "unchanged"
+        )
+
+
+def load_from_snapshot(rows: Rows, saved: SavedTable, part: Part) -> None:
+    """All loading workers call it, after `Team.prepare_assign`."""
+    team = team_of(rows.cluster)
+
+    def load(dry_run: bool) -> bool:
+        probe = "" if team.pauses_for_snapshots else snapshots.new_name(rows)
+        return saved.load(rows.source(), part, probe, dry_run)
+
+    def write() -> None:
+        if part is not Part.MOMENTS:
+            rows.role.before_load()
+        load(dry_run=False)
+
+    if rows.role.claim(rows, lambda: load(dry_run=True)):
+        team.write_once(rows.spec.declared, write)
+        rows.note_change()
+
+
+def replace_rows(
+    rows: Rows, keys: Tensor, values: Tensor, newest_first: Tensor | None = None
+) -> None:
+    """Makes these the only stored rows; see `row_ages` for the order."""
+    keys, order = keys.cpu().sort()
+    values = values.detach().cpu().float()[order]
+    rows.local.note_write(keys, values)
+    if not rows.loads_in_place:
+        return rows.stage((keys, values))
+
+    def differs() -> bool:
+        return not _has_rows(rows.source(), keys, values)
+
+    def write() -> None:
+        if differs():
+            rows.role.before_load()
+            _assign_all(rows.source(), keys, values, newest_first)
+
+    team = team_of(rows.cluster)
+    if team.prepare_assign():
+        rows.note_load()
+        if rows.role.claim(rows, differs):
+            team.write_alike(rows.spec.declared, write)
+            rows.note_change()
+
+
+def _load_inline(
+    rows: Rows, entries: dict[str, Any], saved_keys: Tensor | None
+) -> None:
     values = entries.get("weight", entries.get("values", torch.empty(0)))
     keys = entries.get("keys", torch.arange(len(values), device="cpu"))
-    if values.shape != (len(keys), rows.dim):
-        raise invalid(f"the rows for {rows.name} have shape {values.shape}",
-                      f"load rows of shape [{len(keys)}, {rows.dim}]")
+    _check_shape(rows, values.shape, len(keys))
     if rows.spec.is_bounded and "weight" in entries and len(keys) != rows.count:
-        raise invalid(f"the checkpoint has {len(keys)} rows for {rows.name}, "
-                      f"which has {rows.count}",
-                      "build the model with the checkpoint's size")
-    init = rows.target.options["init"] or Zeros()
-    if ("seed" in entries and int(entries["seed"]) != rows.seed % 2**63
-            and not isinstance(init, (Zeros, Constant))):
-        warn(f"{rows.name} has another seed than the saved table, so untrained "
-             "keys differ; give both the same name, and the same nonzero seed= "
-             "if they are EmbeddingBags")
-    saved_keys = metadata.get("stored_keys")
+        raise invalid(
+            f"the checkpoint has {len(keys)} rows for {rows.name}, which has "
+            f"{rows.count}",
+            "build the model with the checkpoint's size",
+        )
+    if "seed" in entries:
+        _check_seed(rows, int(entries["seed"]))
     if "weight" in entries:
         chosen = loaded_rows.choose_values(rows, values, saved_keys)
         if rows.local.padding is not None:
             rows.local.note_write(keys, values.detach().cpu().float())
         keys, values = chosen
-    if loaded_rows.exceeds_limit(rows, len(keys)):
-        warn(f"the checkpoint has {len(keys)} rows for {rows.name}, so its "
-             "max_rows drops some of them")
+    _check_limit(rows, len(keys))
     rows.checks.watch_data(None)
-    rows.replace(keys, values, saved_keys)
+    replace_rows(rows, keys, values, saved_keys)
 
 
-def save_moments(rows: Rows) -> dict[str, Tensor]:
-    """Returns PyTorch's format where it is exact, or slots and steps by key."""
-    state, pusher = _stored_moments(rows), rows.pusher
-    return pusher.step_count.saved(state) if pusher.has_sparse_adam else state
+def _load_reference(rows: Rows, saved: SavedTable) -> None:
+    shape = saved.describe()
+    _check_shape(rows, torch.Size([shape.rows, shape.dim]), shape.rows)
+    if rows.spec.is_bounded and shape.rows > (rows.count or 0):
+        raise invalid(
+            f"the checkpoint has {shape.rows} rows for {rows.name}, which has "
+            f"{rows.count}",
+            "build the model with the checkpoint's size",
+        )
+    if shape.rows != rows.count:
+        _check_seed(rows, shape.seed % 2**63)
+    _check_limit(rows, shape.rows)
+    rows.checks.watch_data(None)
+    if not rows.loads_in_place:
+        rows.stage(saved)
+    elif team_of(rows.cluster).prepare_assign():
+        rows.note_load()
+        load_from_snapshot(rows, saved, saved.weights_part(rows.source()))
 
 
-def _stored_moments(rows: Rows) -> dict[str, Tensor]:
-    table = rows.source()
-    batches, size = [], 0
-    for batch in table.scan(state=True) if table.slots else ():
-        batches.append({"keys": batch.keys.view("int64"), **batch.state,
-                        "step": batch.state["step"].astype("int64")})
-        size += batch.values.nbytes
-        if size > _INLINE_BYTES_MAX:
-            warn(f"the optimizer's state_dict omits {rows.name}, which exceeds "
-                 "1 GiB; a module with snapshots=URL saves its moments")
-            return {"omitted": torch.tensor(True, device="cpu")}
-    state = {name: torch.from_numpy(np.concatenate([b[name] for b in batches]))
-             for name in ("keys", "step", *table.slots) if batches}
-    # Adam counts steps per row, which PyTorch's format cannot hold.
-    if (state and not rows.pusher.has_own_rule and not state["step"].any()
-            and (ids := _dense_keys(rows, state["keys"])) is not None):
-        return translate.to_torch(table.rule, table.rule_params,
-                                  table.read(ids).state,
-                                  torch.Size([len(ids), rows.dim]))
-    return state
+def _check_shape(rows: Rows, shape: torch.Size, count: int) -> None:
+    if shape != (count, rows.dim):
+        raise invalid(
+            f"the rows for {rows.name} have shape {shape}",
+            f"load rows of shape [{count}, {rows.dim}]",
+        )
 
 
-def save_moments_in_fixed_keys(rows: Rows) -> dict[str, Any]:
-    """Always has PyTorch's keys; see `in_one_entry`."""
-    table = rows.source()
-    names = list(translate.to_torch(table.rule, table.rule_params,
-                                    table.read([0]).state,
-                                    torch.Size([1, rows.dim])))
-    state: dict[str, Any] = save_moments(rows)
-    rows.checks.saved_rows.note_moments()
-    if not names or state.keys() == set(names):
-        templates.mark_moments(state.values())
-        return state
-    return {name: pack(state if name == names[0] else {}) for name in names}
+def _check_seed(rows: Rows, seed: int) -> None:
+    init = rows.target.options["init"] or Zeros()
+    if not isinstance(init, Zeros | Constant) and seed != rows.seed % 2**63:
+        warn(
+            f"{rows.name} has another seed than the saved table, so untrained "
+            "keys differ; give both the same name, and the same nonzero seed= "
+            "if they are EmbeddingBags"
+        )
 
 
-def pack(state: dict[str, Any]) -> Tensor:
-    """Serializes moments, for PyTorch's functions that accept only tensors."""
-    torch.save(state, stream := io.BytesIO())
-    data = torch.frombuffer(bytearray(stream.getbuffer()), dtype=torch.uint8)
-    return data.as_subclass(Resizable)
+def _check_limit(rows: Rows, count: int) -> None:
+    if loaded_rows.exceeds_limit(rows, count):
+        warn(
+            f"the checkpoint has {count} rows for {rows.name}, so its "
+            "max_rows drops some of them"
+        )
 
 
-def unpack(data: Tensor) -> dict[str, Any]:
-    stream = io.BytesIO(data.cpu().numpy().data)
-    return dict(torch.load(stream, map_location="cpu", weights_only=True))
+def _has_rows(table: Table, keys: Tensor, values: Tensor) -> bool:
+    """Whether the table stores exactly these rows, which are sorted by key."""
+    count = 0
+    for batch in table.scan():
+        found = torch.from_numpy(batch.keys.view("int64"))
+        count += len(found)
+        if count > len(keys):
+            return False
+        at = torch.searchsorted(keys, found).clamp(max=len(keys) - 1)
+        stored = torch.from_numpy(batch.values)
+        if not (keys[at].equal(found) and values[at].equal(stored)):
+            return False
+    return count == len(keys)
 
 
-def load_moments(rows: Rows, state: dict[str, Any]) -> None:
-    """Accepts the result of a `save_moments` or PyTorch's own state."""
-    if any(getattr(x, "dtype", None) is torch.uint8 for x in state.values()):
-        state = dict(pair for x in state.values() for pair in unpack(x).items())
-    elif any(isinstance(x, tuple) for x in state.values()):  # up to 0.4.0
-        state = dict(pair for pairs in state.values() for pair in pairs)
-    rows.checks.moments_loaded()
-    table = rows.source()
-    if rows.pusher.has_sparse_adam:
-        state = rows.pusher.step_count.load(state)
-    if not table.slots or "omitted" in state:
-        return
-    keeps_ages = table._limits().max_rows > 0
-    for keys, values, old in table.scan(state=True):
-        zeros = {x: np.zeros_like(old[x]) for x in ("step", *table.slots)}
-        if keeps_ages:  # an assign makes a row the newest of its second
-            chosen = loaded_rows.has_moments(table, old) | (old["step"] > 0)
-            zeros = row_ages.counters_of(table, old) | zeros
-            zeros = {name: x[chosen] for name, x in zeros.items()}
-            keys, values = keys[chosen], values[chosen]
-        table.assign(keys, values, zeros)
-    if "keys" in state:
-        ids = state["keys"]
-        slots = {name: translate.array(state[name].cpu())
-                 for name in ("step", *table.slots)}
-    elif state:
-        shape = next(v.shape for name, v in state.items() if name != "step")
-        ids = torch.arange(shape[0], device="cpu")
-        ids, slots = loaded_rows.choose_moments(
-            rows, ids, translate.from_torch(table.rule, state, shape))
-    else:
-        return
-    if keeps_ages:
-        slots = row_ages.kept_counters(table, ids) | slots
-    table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)
+def _assign_all(
+    table: Table, keys: Tensor, values: Tensor, newest_first: Tensor | None
+) -> None:
+    """Deleting first leaves room for the new rows under max_rows."""
+    for batch in table.scan():
+        found = torch.from_numpy(batch.keys.view("int64"))
+        table.delete(key_array(found[~torch.isin(found, keys)]))
+    state = None
+    if newest_first is not None:
+        state = row_ages.loaded_counters(table, keys, newest_first.cpu())
+    table.assign(key_array(keys), array(values), state)

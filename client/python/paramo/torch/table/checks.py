@@ -50,8 +50,8 @@ class RowChecks:
                  "rows that a step uses" + (
                      ", and the bias correction counts each row's own steps"
                      if rule.name in translate.COUNTING else "")
-                 + ". Pass rule= or tables= to accept this, or keep "
-                 "torch.nn's module as a dense parameter")
+                 + ". To accept this, pass rule=, or name torch.nn's module "
+                 "in tables=. Otherwise keep that module as a dense parameter")
 
     def accept_rule(self) -> None:
         """The program knows that only the rows in use advance."""

@@ -7,6 +7,8 @@ from torch import Tensor
 
 from paramo.table import Table
 from paramo.torch.table.gradient import Sparse
+from paramo.torch.table.saved_table import PendingRows
+from paramo.torch.table.translate import key_array
 
 
 class LocalRows:
@@ -17,16 +19,21 @@ class LocalRows:
 
     Attributes:
         staged: sorted by key.
+        pending: the rows of a snapshot, of which `staged` replaces some.
         padding: its key, and the value that this process last gave to it.
         is_whole: all rows of the table have come from a local weight.
     """
 
     def __init__(self) -> None:
         self.staged: Sparse | None = None
+        self.pending: PendingRows | None = None
         self.padding: tuple[int, Tensor] | None = None
         self.is_whole = False
         self._table: Table | None = None
         self._expires = False
+
+    def clear(self) -> None:
+        self.staged = self.pending = None
 
     def take(self) -> Sparse | None:
         staged, self.staged = self.staged, None
@@ -53,7 +60,10 @@ class LocalRows:
 
     def overlay(self, table: Table | None, keys: Tensor, rows: Tensor) -> None:
         """Corrects `rows`, [n, dim], which were read from `table`."""
-        if self.padding and table is not None:
+        if self.pending:
+            saved = self.pending.table().pull(key_array(keys), codec="f32")
+            rows.copy_(torch.from_numpy(saved))
+        elif self.padding and table is not None:
             self._restore_padding(table, keys, rows, *self.padding)
         if self.staged is not None and len(self.staged[0]):
             known, values = self.staged

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import torch
@@ -16,11 +16,13 @@ from paramo.rules import Initializer, Rule
 from paramo.table import Table
 from paramo.table_batch import Edits, have_rows
 from paramo.torch.messages import invalid, warn, warn_resumed
-from paramo.torch.table import row_ages, translate
+from paramo.torch.table import translate
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient, Sparse
 from paramo.torch.table.local_rows import LocalRows
 from paramo.torch.table.pusher import Pusher
+from paramo.torch.table.role import OWN_TABLE, Origin, Role
+from paramo.torch.table.saved_table import Part, PendingRows, SavedTable
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.spec import TableSpec, Winner
 from paramo.torch.table.target import Target, check_options
@@ -39,6 +41,12 @@ def all_rows() -> list[Rows]:
     found = [rows for ref in by_handle.valuerefs() if (rows := ref())]
     closed = {x for x in {rows.cluster for rows in found} if x.closed}
     return [rows for rows in found if rows.cluster not in closed]
+
+
+def are_unused(moments: Mapping[str, Any]) -> bool:
+    """Returns whether an optimizer has only created them for the weight."""
+    return any(isinstance(x, Virtual) or getattr(x, "shape", ()) == (1, 1)
+               for x in moments.values())
 
 
 class Staged(NamedTuple):
@@ -65,6 +73,10 @@ class Rows:
     Attributes:
         winner: None resumes the cluster's rows with a warning.
         owner: returns what pushes the gradient, if that is known.
+        role: its part in the model whose run last drove it.
+        store: the URL of the snapshots that its checkpoints refer to, if any.
+        last_snapshot: the name and the step of a snapshot of the present rows,
+            and the part of a checkpoint that has not yet used it.
     """
 
     def __init__(self, cluster: Cluster, spec: TableSpec, rule: Rule | None,
@@ -78,8 +90,12 @@ class Rows:
         self.checks = RowChecks(spec.declared)
         self._backing: Staged | Bound | Served = Staged()
         self.owner: Callable[[], Any] = lambda: None
+        self.role = Role(cluster)
+        self.store: str | None = None
+        self.loaded_origin: Origin | None = None  # of the last checkpoint
+        self.last_snapshot: tuple[str, int, Part] | None = None
         self.is_closed = False  # converted, and its optimizer is closed
-        self.is_restored = False  # from the snapshot of a state_dict
+        self.is_preloaded = False  # only a load makes it replace the table
         self.was_loaded = False  # since its last step
         self.was_resumed = False  # and has not been trained here since
         by_handle[id(self.gradient.handle)] = self
@@ -94,6 +110,7 @@ class Rows:
                      pusher.rule if pusher.has_own_rule else None,
                      {**self.target.options, "seed": self.seed})
         other.local.staged, other.local.padding = stored, self.local.padding
+        other.store = self.store
         memo[id(handle)] = other.gradient.handle.requires_grad_(
             handle.requires_grad)
         return other
@@ -110,6 +127,14 @@ class Rows:
     @property
     def seed(self) -> int:
         return int(self.source()._core.info["seed"])
+
+    @property
+    def loads_in_place(self) -> bool:
+        """Whether a load changes the cluster's table at once. The cluster's
+        dense layers would not follow the table of a run that has ended."""
+        is_detached = self.role.is_detached and not (
+            self.spec.pushes_in_backward or self.owner())
+        return self.table is not None and not (self.is_closed or is_detached)
 
     def take_over(self, weight: Tensor) -> None:
         """Makes a converted module's weight the weight of this table."""
@@ -130,20 +155,23 @@ class Rows:
         """Keeps the cluster's rows, whatever the program has asked for."""
         self.winner = Winner.CLUSTER
 
-    def note_restore(self) -> None:
-        """Follows a restore that has replaced the table."""
+    def prefer_loaded(self) -> None:
+        """Undoes `resume`, so that the rows of a load replace the table."""
+        self.winner = Winner.LOCAL
+
+    def note_load(self) -> None:
+        """The program loads rows into the cluster's table."""
+        self.local.clear()
+        self.was_loaded = True
+
+    def note_change(self) -> None:
+        """Follows a change of the table outside a step."""
+        self.last_snapshot = None
         self.pusher.step_count.forget()
-        restored = self.cluster.table(self.name)
-        self.target.options["seed"] = restored._core.info["seed"]
-        self.local.staged, self.winner = None, Winner.CLUSTER
-        self.is_restored = self.was_loaded = True
-        if self.table is None:
-            self._backing = Staged(restored)
-        else:
-            self.open()
 
     def note_push(self) -> None:
         self.was_resumed = self.was_loaded = False
+        self.last_snapshot = None
 
     def take_load(self) -> bool:
         """Returns whether rows were loaded since the last step or call."""
@@ -154,7 +182,8 @@ class Rows:
         """Uses another table from now on, such as that of a model's copy."""
         self.check_writable()
         if self.is_closed:
-            if name != self.name and not self.is_replaced():
+            is_pending = self.local.pending is not None
+            if name != self.name and not (is_pending or self.is_replaced()):
                 self.local.staged = self.stored()
             self.winner = None
         self.target.name = name
@@ -173,7 +202,8 @@ class Rows:
 
     def serve(self, table: Table, reader: Table) -> None:
         self._backing, self.target.name = Served(reader), table.name
-        self.local.staged, self.is_closed = None, False
+        self.local.clear()
+        self.is_closed = False
 
     def check_writable(self) -> None:
         if type(self._backing) is Served:
@@ -191,22 +221,31 @@ class Rows:
         if awaited or (table is None and self.winner is not Winner.LOCAL):
             found = self.target.find()
             if found and self._note_rows(have_rows([found])[0]):
-                table, self.local.staged = found, None
+                table = found
+                self.local.clear()
             elif resumes and not (awaited or self.spec.is_bounded):
                 self._warn_of_similar_tables()
         self._backing = Staged(table := table or self.target.blank())
         return table
 
     def open(self, opened: Table | None = None) -> Table:
-        self._backing = Bound(table := opened or self.target.open(self.pusher))
+        table = opened or self.target.open(self.pusher, self.role.sharing)
+        self._backing = Bound(table)
         return table
+
+    def check_replaceable(self) -> None:
+        """Raises FailedPrecondition if another model uses the table."""
+        cause = "the loaded rows" if self.is_preloaded else "the reset"
+        self.role.sharing.check(self.name, cause, OWN_TABLE)
 
     def create(self, moments: dict[str, Any] | None = None) -> Table:
         """Opens the table and, unless it resumes, uploads the staged rows."""
         if self.winner is Winner.LOCAL and self.target.find():
+            self.check_replaceable()
             check_options(self.cluster, [self.target])
             self.cluster.drop(self.name)
-        table, edits = self.target.open(self.pusher), Edits(self.cluster)
+        table = self.target.open(self.pusher, self.role.sharing)
+        edits = Edits(self.cluster)
         with self.uploading(table, have_rows([table])[0], moments, edits):
             edits.send()
         return table
@@ -220,7 +259,8 @@ class Rows:
         self._backing = Bound(table)
         try:
             self._note_rows(resumes)
-            if self.pusher.has_sparse_adam and not resumes:
+            has_moments = not resumes and self._load_snapshots(table, moments)
+            if self.pusher.has_sparse_adam and not (resumes or has_moments):
                 self.pusher.step_count.start(moments or {}, edits)
             if resumes:
                 self.local.staged = None
@@ -229,19 +269,20 @@ class Rows:
             elif staged is not None:
                 keys, values = staged
                 self.target.check_upload(table, len(keys))
-                if moments and len(keys) != self.count:  # with admission
+                if moments and not has_moments and len(keys) != self.count:
                     moments = {
                         name: x.to_dense()[keys] if getattr(x, "ndim", 0) else x
                         for name, x in moments.items()}
                 edits.assign(
                     table, key_array(keys), array(values),
-                    translate.from_torch(table.rule, moments or {},
-                                         values.shape))
+                    None if has_moments else translate.from_torch(
+                        table.rule, moments or {}, values.shape))
             yield
         except BaseException:
             self.local.staged, self._backing = staged, backing
             raise
-        self.local.staged = None
+        self.local.clear()
+        self.is_preloaded = False
 
     def take_rule(self, optimizer: torch.optim.Optimizer,
                   group: Group) -> dict[str, Any] | None:
@@ -253,11 +294,8 @@ class Rows:
             return None
         self.pusher.rule = translate.table_rule_of(optimizer, group)
         moments: dict[str, Any] = optimizer.state.get(self.gradient.handle, {})
-        # These were made for the table's weight, and never used.
-        is_unused = any(
-            isinstance(x, Virtual) or getattr(x, "shape", ()) == (1, 1)
-            for x in moments.values())
-        return None if is_unused or self.local.staged is None else moments
+        is_local = self.local.staged is not None or self.local.pending
+        return moments if is_local and not are_unused(moments) else None
 
     def pull(self, keys: Tensor, for_write: bool = False) -> Tensor:
         """Returns exact rows [n, dim] on the CPU.
@@ -277,7 +315,9 @@ class Rows:
     def stored(self, bytes_max: float = float("inf")) -> Sparse | None:
         """Returns all stored rows by key, or None if they exceed the limit."""
         table = self.source()
-        if self.local.staged is not None:
+        if self.local.pending:
+            table = self.local.pending.table()
+        elif self.local.staged is not None:
             return self.local.staged
         keys = [torch.empty(0, dtype=torch.int64, device="cpu")]
         values = [torch.empty(0, self.dim, dtype=torch.float32, device="cpu")]
@@ -290,22 +330,19 @@ class Rows:
         ordered, order = torch.cat(keys).sort()
         return ordered, self.overlay(ordered, torch.cat(values)[order])
 
-    def replace(self, keys: Tensor, values: Tensor,
-                newest_first: Tensor | None = None) -> None:
-        """Makes these the only stored rows; see `row_ages` for the order."""
-        keys, order = keys.cpu().sort()
-        values, table = values.detach().cpu().float()[order], self.table
-        self.local.note_write(keys, values)
-        if self.is_closed or table is None:
-            # The cluster's dense layers would not follow a closed table.
-            self._unbind(self.target.blank() if self.is_closed else None)
-            self.winner = None if self.is_closed else Winner.LOCAL
-            self.local.staged = keys, values
-        elif team_of(self.cluster).prepare_assign():
-            self.local.staged, self.was_loaded = None, True
-            team_of(self.cluster).write_alike(
-                self.spec.declared,
-                lambda: _replace_rows(table, keys, values, newest_first))
+    def stage(self, loaded: Sparse | SavedTable) -> None:
+        """Keeps loaded rows, sorted by key, until an optimizer creates the
+        table. They are its only rows."""
+        if not self.is_closed:
+            self.is_preloaded |= self.winner is not Winner.LOCAL or bool(
+                self.table)
+        self._unbind(self.target.blank() if self.is_closed else None)
+        self.winner = None if self.is_closed else Winner.LOCAL
+        self.local.clear()
+        if isinstance(loaded, SavedTable):
+            self.local.pending = PendingRows(loaded)
+        else:
+            self.local.staged = loaded
 
     def write(self, keys: Tensor, values: Tensor) -> None:
         """Sets some rows; before the first step, the rows to start from."""
@@ -314,6 +351,7 @@ class Rows:
         if (table := self.table) and self.local.staged is None:
             team_of(self.cluster).assign(
                 lambda: table.assign(key_array(keys), array(values)))
+            self.last_snapshot = None
         elif not self._ignores_initial_rows():
             self.local.add(keys, values)
 
@@ -325,12 +363,28 @@ class Rows:
     def set_init(self, init: Initializer) -> bool:
         """Replaces the initializer; returns False once the table exists."""
         if self.table is None and not self._ignores_initial_rows():
-            self.target.options["init"], self.local.staged = init, None
+            self.target.options["init"] = init
+            self.local.clear()
             self._unbind()
         return self.table is None
 
     def _unbind(self, source: Table | None = None) -> None:
-        self._backing, self.is_restored = Staged(source), False
+        self._backing, self.last_snapshot = Staged(source), None
+
+    def _load_snapshots(self, table: Table,
+                        moments: dict[str, Any] | None) -> bool:
+        """Fills a new table from the snapshots that the program has loaded.
+
+        Returns whether they have given it moments.
+        """
+        part, pending = Part.VALUES, self.local.pending
+        if self.pusher.has_sparse_adam:
+            self.pusher.step_count.open()
+        if pending:
+            pending.saved.load(table, part := pending.saved.weights_part(table))
+        if saved := SavedTable.decode((moments or {}).get("snapshot", ())):
+            saved.load(table, part := Part.MOMENTS)
+        return part is not Part.VALUES
 
     def _add_missing(self, table: Table, keys: Tensor, values: Tensor,
                      edits: Edits) -> None:
@@ -359,14 +413,3 @@ class Rows:
             warn(f"the cluster has no table {self.name!r} to resume, so all "
                  f"rows have initial values. It has {', '.join(names)}; to "
                  "read a model that distribute trains, call attach")
-
-
-def _replace_rows(table: Table, keys: Tensor, values: Tensor,
-                  newest_first: Tensor | None) -> None:
-    """Deleting first leaves room for the new rows under max_rows."""
-    for batch in table.scan():
-        found = torch.from_numpy(batch.keys.view("int64"))
-        table.delete(key_array(found[~torch.isin(found, keys)]))
-    state = None if newest_first is None else row_ages.loaded_counters(
-        table, keys, newest_first.cpu())
-    table.assign(key_array(keys), array(values), state)

@@ -35,7 +35,8 @@ def by_module(
         ):
             chosen[module] |= options[pattern]
     for module, name in tables.items():
-        has_no_store = getattr(module, "_snapshots", "") is None
+        built = getattr(module, "_rows", {}).values()
+        has_no_store = any(rows.store is None for rows in built)
         if has_no_store and chosen[module].get("snapshots"):
             warn(
                 f"table_options does not apply to {name or 'the model'}, which "

@@ -18,6 +18,7 @@ from paramo.torch.messages import warn
 from paramo.torch.names import derived_name, digest, find_table
 from paramo.torch.table import decay, translate
 from paramo.torch.table.pusher import Pusher
+from paramo.torch.table.sharing import Sharing
 from paramo.torch.table.spec import TableSpec
 
 Request = tuple[str, int, dict[str, Any]]  # as `Link.create_tables` takes it
@@ -93,28 +94,28 @@ class Target:
             rule = decay.with_group_decay(rule, decay.stored(found))
         return self.name, self._spec.dim, {"rule": rule, **options}
 
-    def open(self, pusher: Pusher) -> Table:
+    def open(self, pusher: Pusher, sharing: Sharing) -> Table:
         """Creates or opens the table that `request` describes."""
         name, dim, options = self.request(pusher, found := self.find())
         try:
             table = self._cluster.table(name, dim, **options)
         except SchemaMismatch:
             if not found and decay.is_of_group(pusher.rule) and self.find():
-                return self.open(pusher)  # a peer has just created it
+                return self.open(pusher, sharing)  # a peer has created it
             if found or not self._is_measured():  # or a peer has created it
                 if self.options.get("init") is self._given_init:
                     raise
                 # Release 0.2.0 ignored the call that `Rows.set_init` follows.
                 self.options["init"] = self._given_init
-            return self.open(pusher)
+            return self.open(pusher, sharing)
         except (FailedPrecondition, InvalidArgument) as error:
             if not _avoid_new_option(pusher, str(error)):
                 raise
-            return self.open(pusher)
-        return self.alter(table)
+            return self.open(pusher, sharing)
+        return self.alter(table, sharing)
 
-    def alter(self, table: Table) -> Table:
-        return _alter(self._cluster, table, self.options)
+    def alter(self, table: Table, sharing: Sharing) -> Table:
+        return _alter(self._cluster, table, self.options, sharing)
 
     def check_upload(self, table: Table, count: int) -> None:
         """Warns if the table cannot keep `count` rows of its module."""
@@ -157,7 +158,9 @@ def limits_of(table: Table) -> dict[str, Any]:
     return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
 
 
-def _alter(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
+def _alter(
+    cluster: Cluster, table: Table, options: Mapping[str, Any], sharing: Sharing
+) -> Table:
     """Alters the table if `options` name other limits, and returns it."""
     info = table._core.info
     named = {key: options[key] for key in RowLimits._fields if key in options}
@@ -175,6 +178,13 @@ def _alter(cluster: Cluster, table: Table, options: Mapping[str, Any]) -> Table:
         return table
     init, scale = options.get("init"), info["initializer"][1]
     drops = changes.keys() != {"memory_budget"}
+    if drops:
+        sharing.check(
+            table.name,
+            " and ".join(f"{key}={x}" for key, x in changes.items()),
+            "give the module another name=, or change the limits for all "
+            f"models with `paramo table alter {table.name}`",
+        )
     if drops and isinstance(init, Normal) and scale > 2 * init.std:
         warn(
             f"the rows that {table.name} drops will start again from its "

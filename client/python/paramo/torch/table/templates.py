@@ -21,6 +21,9 @@ from paramo.torch.tensor.resizable import Resizable
 
 # Those of data/position.py. A flattened state has them at the end of its keys.
 _POSITION, _PLACEMENT = "paramo_position", "paramo_placement"
+# A converted table's state has this entry beside a reference to a snapshot.
+# A plain module cannot load the reference, and names this key in its error.
+ORDER_HINT = "load_after_paramo_distribute_or_use_attach"
 
 _moments: Any = WeakIdKeyDictionary()
 _optional: Any = WeakIdKeyDictionary()
@@ -80,7 +83,8 @@ def _fit(template: Any, saved: Any) -> None:
         _fit_optimizer(template, saved)
     for key, value in list(template.items()):
         entry = saved.get(str(key))
-        if entry is None and isinstance(value, Tensor) and value in _optional:
+        is_optional = isinstance(value, Tensor) and value in _optional
+        if entry is None and (is_optional or str(key).endswith(ORDER_HINT)):
             del template[key]
         if entry is None or isinstance(entry, dict):
             _fit(value, entry)
@@ -92,7 +96,7 @@ def _fit(template: Any, saved: Any) -> None:
             or (isinstance(value, Tensor) and value in _moments)
             or (isinstance(value, tuple) and rows)
         ):
-            template[key] = _allocate(entry)
+            template[key] = allocate(entry)
 
 
 def _fit_group(template: dict[Any, Any], saved: dict[Any, Any]) -> None:
@@ -114,22 +118,22 @@ def _fit_optimizer(template: dict[Any, Any], saved: dict[Any, Any]) -> None:
                     _replace(states, saved.get("state", {}), tables)
                     for name in template.get("tables", ()):
                         entry = saved.get("tables", {}).get(name, {})
-                        template["tables"][name] = _allocate(entry)
+                        template["tables"][name] = allocate(entry)
 
 
 def _replace(template: Any, saved: Any, keys: Iterable[Any]) -> None:
     for key in keys:
         if str(key) in saved:
-            template[key] = _allocate(saved[str(key)])
+            template[key] = allocate(saved[str(key)])
         else:
             template.pop(key, None)
 
 
-def _allocate(saved: Any) -> Any:
+def allocate(saved: Any) -> Any:
     """Returns None for an entry that was saved as bytes."""
     if hasattr(saved, "size"):
         dtype = saved.properties.dtype
         return torch.empty(saved.size, dtype=dtype, device="cpu")
     if not isinstance(saved, dict):
         return None
-    return {key: _allocate(entry) for key, entry in saved.items()}
+    return {key: allocate(entry) for key, entry in saved.items()}

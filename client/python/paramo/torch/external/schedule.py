@@ -1,0 +1,75 @@
+"""Keeps the learning rate consistent with a scheduler that the program owns."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
+
+from paramo.instances import instances_of
+
+
+class OwnSchedule:
+    """A checkpoint of another run gives a new run the script's rates. But if
+    the program also loads its scheduler, as a job that is submitted again does,
+    the schedule continues, and needs the checkpoint's rates.
+
+    The scheduler may be loaded after the optimizer, so the first step decides.
+
+    Args:
+        saved: the checkpoint's parameter groups.
+        passed: the objects that Paramo saves and loads itself.
+        is_unfinished: the checkpoint's run has not finished.
+    """
+
+    def __init__(
+        self,
+        optimizer: Optimizer,
+        saved: list[dict[str, Any]],
+        passed: Collection[Any],
+        is_unfinished: bool,
+    ) -> None:
+        self._groups = optimizer.param_groups
+        self._own, self._saved = _rates(self._groups), _rates(saved)
+        if is_unfinished and self._own != self._saved:
+            if any(x not in passed for x in self._schedulers()):
+                self._set(self._saved)
+        self._guess = _rates(self._groups)
+
+    def settle(self) -> bool:
+        """Sets the rates, unless the program has changed them since the load.
+
+        Returns whether they are those of the checkpoint's schedule.
+        """
+        if self._own == self._saved or _rates(self._groups) != self._guess:
+            return False
+        continues = any(map(self._was_loaded, self._schedulers()))
+        self._set(self._saved if continues else self._own)
+        return continues
+
+    def _was_loaded(self, scheduler: Any) -> bool:
+        if getattr(scheduler, "last_epoch", 0) <= 0:
+            return False
+        return list(map(float, scheduler.get_last_lr())) == self._saved
+
+    def _schedulers(self) -> list[LRScheduler]:
+        """A framework may have wrapped the optimizer, but shares its groups."""
+        return [
+            scheduler
+            for scheduler in instances_of(LRScheduler)
+            if (optimizer := getattr(scheduler, "optimizer", None))
+            and any(x is self._groups[0] for x in optimizer.param_groups)
+        ]
+
+    def _set(self, rates: list[float]) -> None:
+        for group, rate in zip(self._groups, rates, strict=True):
+            if hasattr(group.get("lr"), "fill_"):
+                group["lr"].fill_(rate)
+            elif "lr" in group:
+                group["lr"] = rate
+
+
+def _rates(groups: list[dict[str, Any]]) -> list[float]:
+    return [float(group.get("lr") or 0) for group in groups]

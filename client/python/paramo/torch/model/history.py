@@ -1,0 +1,91 @@
+"""The record by which a model recognizes its own checkpoints.
+
+`paramo model resume` marks the checkpoints that it undoes there; see
+docs/formats/model_manifest.md.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import secrets
+from collections.abc import Callable
+from typing import Any
+
+from paramo.snapshot import SnapshotStore
+from paramo.torch.model.store import CHECKPOINTS, ModelStore
+from paramo.torch.table import snapshots
+
+STARTS_MAX = 1000
+STORES_MAX = 16
+
+
+class History:
+    """Attributes:
+    start: identifies this start of a run in its checkpoints.
+    """
+
+    def __init__(self, store: ModelStore) -> None:
+        self._store, self.start = store, secrets.token_hex(8)
+        self._identity: int | None = None
+        self._is_listed = False
+        self._stores: set[str] = set()
+
+    def begin(self) -> None:
+        """Called once the model exists. It sends no request."""
+        self._identity = self._store.identity()
+
+    def join(self, start: str) -> None:
+        """Takes the start that a peer has listed."""
+        self.start, self._is_listed = start, True
+
+    def list_start(self) -> bool:
+        """Returns False if the name is no longer this model's."""
+
+        def add(record: dict[str, Any]) -> None:
+            starts = [*record.get("starts", {}).items(), (self.start, None)]
+            record["starts"] = dict(starts[-STARTS_MAX:])
+
+        self._is_listed = self._is_listed or self._update(add)
+        return self._is_listed
+
+    def last_step(self, start: str | None) -> float | None:
+        """Returns the step after which a start's checkpoints are undone, which
+        may be infinite, or None if the model does not know that start."""
+        found = self._store.read([CHECKPOINTS]).get(CHECKPOINTS)
+        starts = json.loads(found).get("starts", {}) if found else {}
+        if start not in starts:
+            return None
+        return math.inf if starts[start] is None else float(starts[start])
+
+    def note_store(self, url: str) -> None:
+        """Lets `paramo model delete` say where snapshots remain."""
+        name, url = self._store.name, SnapshotStore(url).url
+        url = url if "://" in url else os.path.abspath(url)
+
+        def add(record: dict[str, Any]) -> None:
+            known = record.get("snapshots", {})
+            stores = known["stores"] if known.get("model") == name else []
+            record["snapshots"] = {
+                "model": name,
+                "prefix": snapshots.name_prefix(name),
+                "stores": list(dict.fromkeys([*stores, url]))[-STORES_MAX:],
+            }
+
+        if url not in self._stores and self._update(add):
+            self._stores.add(url)
+
+    def _update(self, change: Callable[[dict[str, Any]], None]) -> bool:
+        """A commit would create the records of a deleted model again."""
+
+        def edit(stored: bytes | None) -> bytes | None:
+            change(record := json.loads(stored) if stored else {})
+            data = json.dumps(record).encode()
+            return None if data == stored else data
+
+        identity = self._store.identity()
+        if identity is None or self._identity not in (None, identity):
+            return False
+        self._store.edit(CHECKPOINTS, edit)
+        return True

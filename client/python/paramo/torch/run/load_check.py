@@ -1,0 +1,66 @@
+"""Refuses a checkpoint before `load_state_dict` has changed any dense layer."""
+
+from __future__ import annotations
+
+import contextlib
+import weakref
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from torch import nn
+
+from paramo.torch import private
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.table_role import RunRole
+from paramo.torch.table.saved_table import SavedTable
+
+_ORIGIN = "paramo_origin"  # in the metadata of the model's own module
+
+
+class _Hook:
+    """Refers to the role weakly, and does nothing in a copy of the module."""
+
+    def __init__(
+        self, role: RunRole | None = None, keys: Collection[str] = ()
+    ) -> None:
+        self._keys = keys  # of the entries that may refer to snapshots
+        self._role = weakref.ref(role) if role else lambda: None
+
+    def __reduce__(self) -> Any:
+        return type(self), ()
+
+
+class _AfterSave(_Hook):
+    def __call__(
+        self, _: nn.Module, state: Any, prefix: str, metadata: dict[str, Any]
+    ) -> None:
+        if (role := self._role()) and (origin := role.origin()):
+            metadata[_ORIGIN] = dict(origin)
+
+
+class _BeforeLoad(_Hook):
+    def __call__(
+        self,
+        state: Mapping[str, Any],
+        prefix: str,
+        metadata: Mapping[str, Any],
+        *_: Any,
+    ) -> None:
+        if (role := self._role()) is None:
+            return
+        if origin := metadata.get(_ORIGIN):
+            role.judge(origin)
+        for key in self._keys:
+            if saved := SavedTable.decode(state.get(prefix + key, ())):
+                saved.describe()  # raises if it has been deleted
+
+
+def check_loads(
+    model: BoundModel, role: RunRole, cleanup: contextlib.ExitStack
+) -> None:
+    """Adds hooks to the model's module until the run ends. A table sees its
+    entries only after the layers before it have been loaded."""
+    keys = [x.removesuffix("weight") + "snapshot" for x in model.parts.tables]
+    hooks = _AfterSave(role), _BeforeLoad(role, keys)
+    for handle in private.add_state_hooks(model.module, *hooks):
+        cleanup.enter_context(handle)

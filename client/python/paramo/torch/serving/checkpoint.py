@@ -1,0 +1,183 @@
+"""Serves a program's checkpoint from a private local cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.cluster import Cluster, connect
+from paramo.local import LocalCluster
+from paramo.rules import Normal
+from paramo.torch.model import values
+from paramo.torch.model.bound import describe
+from paramo.torch.model.manifest import Entry
+from paramo.torch.model.parts import Parts
+from paramo.torch.model.store import VALUE, ModelStore
+from paramo.torch.serving.source import refusal
+from paramo.torch.table import checkpoint_files, selection
+from paramo.torch.table.checkpoint import ENTRIES
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.saved_table import SavedTable
+from paramo.torch.table.translate import array, key_array
+
+MODEL = "checkpoint"
+_WRAPPERS = {"_orig_mod", "_checkpoint_wrapped_module"}
+
+Saved = Mapping[str, checkpoint_files.Entry]
+
+
+def load_locally(
+    module: nn.Module, checkpoint: Any, prefix: str, strict: bool
+) -> Cluster:
+    """Returns a private cluster whose model MODEL has the checkpoint's weights.
+
+    Args:
+        prefix: the path of `module` within the trained module.
+
+    Raises:
+        InvalidArgument: the checkpoint has no weights of this module, or
+            several sets of them; with `strict`, also if it has further weights.
+    """
+    layout = _Layout(module)
+    saved = layout.select(checkpoint_files.open_checkpoint(checkpoint), prefix)
+    if strict and (extra := sorted(saved.keys() - layout.all_keys())):
+        raise refusal(
+            f"the model lacks {', '.join(extra[:5])} of the checkpoint",
+            "build the model as the trainer does, or pass strict=False",
+        )
+    cluster = connect(LocalCluster())
+    try:
+        _store_model(cluster, layout, saved)
+    except BaseException:
+        cluster.close()
+        raise
+    return cluster
+
+
+class _Layout:
+    """The keys under which a checkpoint may have each weight of a module.
+
+    Attributes:
+        shapes: of the embeddings and tables, by the name of their weight. The
+            first extent is None for hashed keys.
+    """
+
+    def __init__(self, module: nn.Module) -> None:
+        self.parts, plain = Parts(module), selection.plain_names(module)
+        self.shapes: dict[str, list[int | None]] = {
+            f"{plain[path]}.weight".lstrip("."): list(x.weight.shape)
+            for path, x in selection.embeddings(module)
+        }
+        for name, rows in self.parts.tables.items():
+            count = rows.count if rows.spec.is_bounded else None
+            self.shapes[name] = [count, rows.dim]
+        self.names = [*dict(self.parts.dense()), *self.parts.tables]
+
+    def keys_of(self, name: str) -> Iterator[str]:
+        yield name
+        if name in self.shapes:
+            stem = name.removesuffix("weight")
+            yield from (stem + key for key in ENTRIES)
+        if name in self.parts.features:  # see `checkpoint.in_one_entry`
+            owner = stem.rstrip(".").rpartition(".")[0]
+            same = [x for x in self.parts.tables if x.startswith(owner)]
+            yield f"{owner}.rows{same.index(name)}".lstrip(".")
+
+    def all_keys(self) -> set[str]:
+        own = {key for name in self.names for key in self.keys_of(name)}
+        return own | self.parts.tensors.keys()
+
+    def select(self, entries: Saved, prefix: str) -> Saved:
+        """Returns those of the module, by their keys within it."""
+        entries = {_unwrapped(key): x for key, x in entries.items()}
+        inner = prefix and prefix.removesuffix(".") + "."
+        roots = {
+            key.removesuffix(own)
+            for name in self.names[:1] + self.names[-1:]
+            for own in self.keys_of(name)
+            for key in entries
+            if f".{key}".endswith(f".{inner}{own}")
+        }
+        lacking = {root: self._lacking(entries, root) for root in sorted(roots)}
+        whole = [root for root, names in lacking.items() if not names]
+        if not whole:
+            names = min(lacking.values(), key=len, default=self.names)
+            raise refusal(
+                f"the checkpoint has no {', '.join(names[:5]) or 'weights'}",
+                "build the model as the trainer does, and pass a checkpoint "
+                "that has the model's state",
+            )
+        if len(whole) > 1:
+            raise refusal(
+                "the checkpoint has the model's weights under "
+                + " and ".join(repr(x[:-1]) for x in whole[:5]),
+                "choose one with prefix=, or pass that state dict",
+            )
+        return {
+            key.removeprefix(whole[0]): x
+            for key, x in entries.items()
+            if key.startswith(whole[0]) and not key.endswith("_extra_state")
+        }
+
+    def _lacking(self, keys: Collection[str], root: str) -> list[str]:
+        return [
+            name
+            for name in self.names
+            if not any(root + key in keys for key in self.keys_of(name))
+        ]
+
+
+def _unwrapped(key: str) -> str:
+    return ".".join(x for x in key.split(".") if x not in _WRAPPERS)
+
+
+def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
+    parts, entries, records = layout.parts, {}, {}
+    for index, name in enumerate(layout.names):
+        found: dict[str, Any] = {}
+        for key in filter(
+            saved.__contains__, dict.fromkeys(layout.keys_of(name))
+        ):
+            value = saved[key].read()
+            is_pairs = isinstance(value, tuple)
+            found |= dict(value) if is_pairs else {key.split(".")[-1]: value}
+        rows = parts.tables.get(name)
+        if rows or (name in layout.shapes and "weight" not in found):
+            table = f"{MODEL}.rows.{index}"
+            _store_table(cluster, table, found, rows)
+            entries[name] = Entry(
+                "parameter",
+                layout.shapes[name],
+                "float32",
+                "table",
+                table,
+                feature=name in parts.features,
+            )
+        else:
+            [tensor] = found.values()
+            is_parameter = parts.tensors[name] in parts.names
+            kind = "parameter" if is_parameter else "buffer"
+            entries[name] = describe(tensor, kind, "stored")
+            records[VALUE + name] = values.encode_tensor(tensor)
+    ModelStore(cluster, MODEL).write(records, entries=lambda _: entries)
+
+
+def _store_table(
+    cluster: Cluster, name: str, entries: Mapping[str, Any], rows: Rows | None
+) -> None:
+    if saved := SavedTable.decode(entries.get("snapshot", ())):
+        saved.restore(cluster, name)
+        return
+    weight: Tensor = entries.get("weight", entries.get("values"))
+    keys = entries.get("keys", torch.arange(len(weight), device="cpu"))
+    default: Mapping[str, Any] = {"init": Normal(1), "seed": 0}
+    options = rows.target.options if rows else default
+    seed = int(entries.get("seed", options["seed"]))
+    table = cluster.table(
+        name, weight.shape[1], init=options["init"], seed=seed
+    )
+    if len(keys):
+        table.assign(key_array(keys), array(weight.cpu().float()))

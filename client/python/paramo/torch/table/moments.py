@@ -1,0 +1,192 @@
+"""Saves and loads a table's moments as its entry in an optimizer's state."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from paramo.torch.messages import warn
+from paramo.torch.table import (
+    checkpoint,
+    loaded_rows,
+    row_ages,
+    snapshots,
+    templates,
+    translate,
+)
+from paramo.torch.table.role import OWN_TABLE
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.saved_table import Part, SavedTable
+from paramo.torch.team import team_of
+from paramo.torch.tensor.resizable import Resizable
+
+
+def save(rows: Rows) -> dict[str, Tensor]:
+    """Returns a reference to a snapshot if the table has a store."""
+    if checkpoint.uses_snapshots(rows) and rows.source().slots:
+        return reference_to(snapshots.take(rows, Part.MOMENTS))
+    if (state := _read(rows)) is None:
+        warn(
+            f"the optimizer's state_dict omits {rows.name}, which exceeds "
+            "1 GiB; a module with snapshots=URL saves its moments"
+        )
+        return {"omitted": torch.tensor(True, device="cpu"), **with_step()}
+    return state
+
+
+def reference_to(saved: SavedTable) -> dict[str, Tensor]:
+    return {"snapshot": saved.encode(), **with_step()}
+
+
+def with_step() -> dict[str, Tensor]:
+    """Returns the entry without which PyTorch's optimizers load no state."""
+    return {"step": torch.tensor(0.0, device="cpu")}
+
+
+def save_in_fixed_keys(rows: Rows) -> dict[str, Any]:
+    """Always has PyTorch's keys; see `checkpoint.in_one_entry`."""
+    table = rows.source()
+    shape, row = torch.Size([1, rows.dim]), table.read([0]).state
+    names = list(translate.to_torch(table.rule, table.rule_params, row, shape))
+    state: dict[str, Any] = save(rows)
+    rows.checks.saved_rows.note_moments()
+    if not names or state.keys() == set(names):
+        templates.mark_moments(state.values())
+        return state
+    return {name: pack(state if name == names[0] else {}) for name in names}
+
+
+def pack(state: dict[str, Any]) -> Tensor:
+    """Serializes moments, for PyTorch's functions that accept only tensors."""
+    torch.save(state, stream := io.BytesIO())
+    data = torch.frombuffer(bytearray(stream.getbuffer()), dtype=torch.uint8)
+    return data.as_subclass(Resizable)
+
+
+def unpack(data: Tensor) -> dict[str, Any]:
+    stream = io.BytesIO(data.cpu().numpy().data)
+    return dict(torch.load(stream, map_location="cpu", weights_only=True))
+
+
+def load(rows: Rows, state: dict[str, Any]) -> None:
+    """Accepts the result of `save` or PyTorch's own state.
+
+    All loading workers call it, after `Team.prepare_assign`.
+    """
+    state = _unpacked(state)
+    rows.checks.moments_loaded()
+    if not rows.source().slots or "omitted" in state:
+        return
+    if "snapshot" in state:
+        saved = SavedTable.decode(state["snapshot"])
+        assert saved is not None
+        return checkpoint.load_from_snapshot(rows, saved, Part.MOMENTS)
+
+    def differs() -> bool:
+        return not _is_same(_read(rows), state)
+
+    def write() -> None:
+        if differs():
+            _write(rows, state)
+
+    if rows.role.claim(rows, differs):
+        team_of(rows.cluster).write_alike(rows.spec.declared, write)
+        rows.note_change()
+
+
+def clear(rows: Rows) -> None:
+    """Gives the table the moments of a new optimizer, on this worker."""
+    rows.checks.moments_loaded()
+    if rows.source().slots:
+        rows.role.sharing.check(rows.name, "a new optimizer", OWN_TABLE)
+        _write(rows, {})
+        rows.note_change()
+
+
+def _unpacked(state: dict[str, Any]) -> dict[str, Any]:
+    if "snapshot" in state:
+        return state
+    if any(getattr(x, "dtype", None) is torch.uint8 for x in state.values()):
+        return dict(pair for x in state.values() for pair in unpack(x).items())
+    if any(isinstance(x, tuple) for x in state.values()):  # up to 0.4.0
+        return dict(pair for pairs in state.values() for pair in pairs)
+    return state
+
+
+def _is_same(own: Mapping[str, Any] | None, state: Mapping[str, Any]) -> bool:
+    if own is None or own.keys() != state.keys():
+        return False
+    pairs = ((own[key], state[key]) for key in own)
+    return all(_is_equal(*map(torch.as_tensor, pair)) for pair in pairs)
+
+
+def _is_equal(own: Tensor, given: Tensor) -> bool:
+    is_alike = (own.dtype, own.layout) == (given.dtype, given.layout)
+    return is_alike and own.cpu().equal(given.cpu())
+
+
+def _read(rows: Rows) -> dict[str, Tensor] | None:
+    """Returns PyTorch's format where it is exact, or else the slots and steps
+    by key. Returns None beyond 1 GiB of rows."""
+    table = rows.source()
+    batches, size = [], 0
+    for batch in table.scan(state=True) if table.slots else ():
+        keys, steps = batch.keys.view("int64"), batch.state["step"]
+        batches.append(
+            {"keys": keys, **batch.state, "step": steps.astype("int64")}
+        )
+        size += batch.values.nbytes
+        if not checkpoint.fits_inline(size):
+            return None
+    state = {
+        name: torch.from_numpy(np.concatenate([x[name] for x in batches]))
+        for name in ("keys", "step", *table.slots)
+        if batches
+    }
+    # Adam counts steps per row, which PyTorch's format cannot hold.
+    if state and not rows.pusher.has_own_rule and not state["step"].any():
+        if (ids := checkpoint.dense_keys(rows, state["keys"])) is not None:
+            slots = table.read(ids).state
+            shape = torch.Size([len(ids), rows.dim])
+            state = translate.to_torch(
+                table.rule, table.rule_params, slots, shape
+            )
+    pusher = rows.pusher
+    return pusher.step_count.saved(state) if pusher.has_sparse_adam else state
+
+
+def _write(rows: Rows, state: dict[str, Any]) -> None:
+    table = rows.source()
+    if rows.pusher.has_sparse_adam:
+        state = rows.pusher.step_count.load(state)
+    keeps_ages = table._limits().max_rows > 0
+    for keys, values, old in table.scan(state=True):
+        zeros = {x: np.zeros_like(old[x]) for x in ("step", *table.slots)}
+        if keeps_ages:  # an assign makes a row the newest of its second
+            chosen = loaded_rows.has_moments(table, old) | (old["step"] > 0)
+            zeros = row_ages.counters_of(table, old) | zeros
+            zeros = {name: x[chosen] for name, x in zeros.items()}
+            keys, values = keys[chosen], values[chosen]
+        table.assign(keys, values, zeros)
+    if "keys" in state:
+        ids = state["keys"]
+        slots = {
+            name: translate.array(state[name].cpu())
+            for name in ("step", *table.slots)
+        }
+    elif state:
+        shape = next(v.shape for name, v in state.items() if name != "step")
+        ids = torch.arange(shape[0], device="cpu")
+        ids, slots = loaded_rows.choose_moments(
+            rows, ids, translate.from_torch(table.rule, state, shape)
+        )
+    else:
+        return
+    if keeps_ages:
+        slots = row_ages.kept_counters(table, ids) | slots
+    table.assign(translate.key_array(ids), rows.pull(ids).numpy(), slots)

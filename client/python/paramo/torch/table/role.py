@@ -1,0 +1,63 @@
+"""What a table needs to know about the model that it belongs to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from paramo.cluster import Cluster
+from paramo.torch.table import sharing
+
+OWN_TABLE = (
+    "give the module another name=, or pass the module to distribute, which "
+    "gives its model a table of its own"
+)
+
+Origin = Mapping[str, Any]  # see `RunRole.origin`
+
+
+class Role:
+    """The role of a table without a model. A run supplies a subclass.
+
+    Attributes:
+        model: the model's name, or "".
+        is_detached: the model's run has ended, so the cluster's dense layers
+            would not follow a load.
+    """
+
+    is_detached = False
+
+    def __init__(self, cluster: Cluster, model: str = "") -> None:
+        self.model, self.sharing = model, sharing.Sharing(cluster, model)
+
+    @property
+    def steps(self) -> int:
+        """The model's step."""
+        return 0
+
+    def origin(self) -> Origin | None:
+        """Returns what a checkpoint records about the run that saves it."""
+        return None
+
+    def list_start(self) -> None:
+        """Makes this start known to the model, so that an undo can tell which
+        of its checkpoints came after a version."""
+
+    def note_snapshot(self, url: str) -> None:
+        """Records that a checkpoint has a snapshot in this store."""
+
+    def admit(self, origin: Origin | None) -> None:
+        """Raises unless the model may load weights of this origin."""
+
+    def claim(self, rows: Any, differs: Callable[[], bool]) -> bool:
+        """Makes sure that a load into `rows` changes no other model.
+
+        Returns False if the load must be left out, because the table is shared
+        and already equals the checkpoint.
+        """
+        if (user := self.sharing.user_of(rows.name)) and differs():
+            raise sharing.refusal(rows.name, user, "the load", OWN_TABLE)
+        return user is None
+
+    def before_load(self) -> None:
+        """Records that the saved dense layers may no longer fit the rows."""

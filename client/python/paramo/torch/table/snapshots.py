@@ -1,0 +1,69 @@
+"""Takes the snapshots that checkpoints refer to, and names them."""
+
+from __future__ import annotations
+
+import re
+import secrets
+
+from torch.optim import Optimizer
+
+from paramo.torch.names import digest, table_name
+from paramo.torch.table.rows import Rows
+from paramo.torch.table.saved_table import Part, SavedTable
+
+_MODEL_CHARACTERS_MAX = 80  # leaves room for the step and the token
+
+
+def name_prefix(model: str) -> str:
+    """Returns how the names of a model's snapshots begin."""
+    stem = table_name(model)
+    if len(stem) > _MODEL_CHARACTERS_MAX:
+        stem = f"{stem[: _MODEL_CHARACTERS_MAX - 16]}-{digest(model):x}"
+    return f"torch-{stem}-"
+
+
+def name_pattern(model: str) -> str:
+    """Returns a regular expression for the names of a model's snapshots."""
+    return re.escape(name_prefix(model)) + r"\d+-[0-9a-f]{16}"
+
+
+def make_name(model: str, steps: int, token: str | None = None) -> str:
+    """`token` has 16 hexadecimal digits, and is random by default."""
+    return f"{name_prefix(model)}{steps}-{token or secrets.token_hex(8)}"
+
+
+def new_name(rows: Rows) -> str:
+    """A table without a model gives the snapshot its own name."""
+    return make_name(rows.role.model or rows.name, rows.role.steps)
+
+
+def stored_tables(rows: Rows) -> list[str]:
+    """Returns those that a snapshot of the rows needs."""
+    if rows.source().rule == "uncorrected_adam":
+        return [rows.name, rows.pusher.step_count.open().name]
+    return [rows.name]
+
+
+def take(rows: Rows, part: Part) -> SavedTable:
+    """Saves one table, for the model's state or for the optimizer's.
+
+    The two states of one checkpoint share a snapshot.
+    """
+    assert rows.store is not None
+    if (last := rows.last_snapshot) and last[1:] == (rows.role.steps, part):
+        name, rows.last_snapshot = last[0], None
+    else:
+        name = new_name(rows)
+        rows.role.note_snapshot(rows.store)
+        rows.source()._await_steps(None)
+        rows.cluster.snapshot(name, rows.store, tables=stored_tables(rows))
+        other = Part.MOMENTS if part is Part.VALUES else Part.VALUES
+        rows.last_snapshot = name, rows.role.steps, other
+    return SavedTable(name, rows.store, rows.name, _lacks_optimizer(rows))
+
+
+def _lacks_optimizer(rows: Rows) -> bool:
+    """Whether no state of one of Paramo's optimizers can hold the moments."""
+    if (owner := rows.owner()) is not None:
+        return isinstance(owner, Optimizer)
+    return rows.spec.pushes_in_backward or not rows.role.model

@@ -1,0 +1,27 @@
+"""The tests of torch_run_test.py, under a certificate's name prefix."""
+
+from pathlib import Path
+
+import pytest
+from pytorch.runs.torch_run_test import *  # noqa: F403
+from support.local_cluster import PatientCluster
+from support.tls import sign
+
+
+@pytest.fixture(scope="module")
+def secure(local_faults):
+    with PatientCluster(shards=2, tls=True, faults=local_faults) as local:
+        yield local
+
+
+@pytest.fixture
+def name(name):
+    return f"{name}.ads.model"
+
+
+@pytest.fixture
+def address(secure, name, tmp_path, monkeypatch):
+    ca, prefix = Path(secure.tls_dir).parent / "ca", name.removesuffix("model")
+    folder = sign(tmp_path / "tls", ca, f"trainer:x:{prefix}")
+    monkeypatch.setenv("PARAMO_TLS_DIR", str(folder))
+    return secure.address
