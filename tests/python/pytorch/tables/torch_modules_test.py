@@ -222,7 +222,7 @@ def test_the_padding_row_outlives_its_expiry(cluster, name):
         assert model(IDS)[0, 1].eq(7).all()
 
 
-def test_existing_weights_are_resumed_or_reset(cluster, name):
+def test_existing_weights_are_resumed_or_reset(cluster, name, capsys):
     def run(lr, **options):
         model = nn.Sequential(nn.Embedding(1, 1), nn.Linear(1, 1, bias=False))
         for parameter in model.parameters():
@@ -234,8 +234,8 @@ def test_existing_weights_are_resumed_or_reset(cluster, name):
         return [value.item() for value in model.state_dict().values()]
 
     assert run(1) == [-1, -1]
-    with warns("resumes"):
-        assert run(2) == [-3, -3]
+    assert run(2) == [-3, -3]
+    assert 'To start anew, pass existing="reset"' in capsys.readouterr().err
     assert run(1, existing="resume") == [-4, -4]
     assert run(1, existing="reset") == [-1, -1]
 

@@ -124,8 +124,7 @@ def test_hashed_tables_save_their_count(cluster, name, tmp_path, in_snapshot):
     other, optimizer = start(f"{name}-other")
     with optimizer:
         other.load_state_dict(saved[0])
-        if not in_snapshot:
-            optimizer.load_state_dict(saved[1])
+        optimizer.load_state_dict(saved[1])
         train(other, optimizer, STEPS[4:])
     torch.testing.assert_close(weights(other), weights(model), rtol=0, atol=0)
 

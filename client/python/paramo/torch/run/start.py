@@ -121,9 +121,8 @@ def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
     tables, model = state.pipeline.tables, state.model
     replaced = [
         rows
-        for rows in tables.own_rows()
-        if (rows.table is None or rows.is_closed)
-        and (rows.winner or plan.winner) is Winner.LOCAL
+        for rows in tables.unbound_rows()
+        if (rows.winner or plan.winner) is Winner.LOCAL
     ]
     present = {x["name"] for x in state.cluster.tables()} if replaced else ()
     for rows in (x for x in replaced if x.name in present):

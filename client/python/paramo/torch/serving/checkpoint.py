@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster, connect
 from paramo.local import LocalCluster
 from paramo.rules import Normal
+from paramo.torch import private
 from paramo.torch.model import values
 from paramo.torch.model.bound import describe
 from paramo.torch.model.manifest import Entry
@@ -24,7 +25,7 @@ from paramo.torch.table.saved_table import SavedTable
 from paramo.torch.table.translate import array, key_array
 
 MODEL = "checkpoint"
-_WRAPPERS = {"_orig_mod", "_checkpoint_wrapped_module"}
+_WRAPPERS = {private.COMPILED, private.RECOMPUTED}
 
 Saved = Mapping[str, checkpoint_files.Entry]
 

@@ -89,18 +89,7 @@ class TableSet:
                 earlier.release(rows)
             rows.drive(self._owner, self.winner)
             rows.role = self.role
-        self._bind(
-            groups,
-            (
-                rows
-                for rows in all_rows()
-                if rows.cluster is self._cluster
-                and rows.pusher.has_own_rule
-                and not rows.spec.pushes_in_backward
-                and not rows.spec.is_copy
-                and (not rows.spec.is_bounded or rows in self.names)
-            ),
-        )
+        self._bind(groups, self._adoptable())
         for rows in groups:
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
 
@@ -127,6 +116,11 @@ class TableSet:
         """Raises unless new tables can start from the optimizer's state."""
         for rows in self.groups():
             binding.check_moments(rows, self.loaded_moments(rows))
+
+    def unbound_rows(self) -> list[Rows]:
+        """Returns the tables that `bind` will create or open."""
+        own = dict.fromkeys([*self.groups(), *self._adoptable()])
+        return [x for x in own if x.table is None or x.is_closed]
 
     def loaded_moments(self, rows: Rows) -> Mapping[str, Any]:
         """Returns what the wrapped optimizer has for a table."""
@@ -179,6 +173,17 @@ class TableSet:
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
             self.release(rows, closes=rows.owner() is self)
+
+    def _adoptable(self) -> list[Rows]:
+        return [
+            rows
+            for rows in all_rows()
+            if rows.cluster is self._cluster
+            and rows.pusher.has_own_rule
+            and not rows.spec.pushes_in_backward
+            and not rows.spec.is_copy
+            and (not rows.spec.is_bounded or rows in self.names)
+        ]
 
     def _bind(self, groups: dict[Rows, Group], others: Iterable[Rows]) -> None:
         """Also adopts those of `others` that have no owner."""
