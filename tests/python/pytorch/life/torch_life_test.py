@@ -48,6 +48,7 @@ EXPECTED_WARNINGS = pytest.mark.filterwarnings(
     "ignore:running statistics differ between workers",
     "ignore:run .* took no step, so it stays unfinished",
     "ignore:.* holds a NaN",
+    "ignore:.* now has its own table",
 )
 
 
