@@ -23,10 +23,11 @@ from paramo.torch.model.parts import Parts, fits, shape_of
 from paramo.torch.model.publisher import Publisher
 from paramo.torch.model.store import VALUE, Check, ModelStore
 from paramo.torch.model.writer import Writer
-from paramo.torch.names import step_count_name, table_name
+from paramo.torch.names import digest, step_count_name, table_name
 from paramo.torch.registry import registry
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sharing import Sharing
+from paramo.torch.table.spec import Winner
 
 
 class BoundModel:
@@ -151,6 +152,21 @@ class BoundModel:
                 for weight in values.read(self.store, {}, [name]).values():
                     if weight.shape[1:] == (rows.dim,):
                         rows.stage_first(weight)
+
+    def take_shared_seeds(self) -> None:
+        """Gives a module without `seed=` the seed of the existing table that it
+        names. A table that was copied has the seed of another name."""
+        tables = [
+            rows
+            for rows in self.parts.tables.values()
+            if not rows.spec.is_bounded
+            and rows.winner is not Winner.LOCAL
+            and rows.target.options["seed"] == digest(f"0 {rows.name}")
+        ]
+        listed = self.cluster.tables() if tables else ()
+        seeds = {x["name"]: x["seed"] for x in listed}
+        for rows in (x for x in tables if x.name in seeds):
+            rows.target.options["seed"] = seeds[rows.name]
 
     def record(
         self,

@@ -15,6 +15,7 @@ from typing import Any
 
 from paramo.snapshot import SnapshotStore
 from paramo.torch.model.store import CHECKPOINTS, ModelStore
+from paramo.torch.names import digest
 from paramo.torch.table import snapshots
 
 STARTS_MAX = 1000
@@ -26,8 +27,9 @@ class History:
     start: identifies this start of a run in its checkpoints.
     """
 
-    def __init__(self, store: ModelStore) -> None:
-        self._store, self.start = store, secrets.token_hex(8)
+    def __init__(self, store: ModelStore, label: str | None) -> None:
+        self._store, self._run = store, f"{digest(label or '') % 16**6:06x}"
+        self.start = self._run + secrets.token_hex(5)
         self._identity: int | None = None
         self._is_listed = False
         self._stores: set[str] = set()
@@ -40,11 +42,19 @@ class History:
         """Takes the start that a peer has listed."""
         self.start, self._is_listed = start, True
 
-    def list_start(self) -> bool:
-        """Returns False if the name is no longer this model's."""
+    def list_start(self, has_peers: bool = False) -> bool:
+        """Returns False if the name is no longer this model's.
+
+        Args:
+            has_peers: if the last start is of this run, it is taken as theirs.
+        """
 
         def add(record: dict[str, Any]) -> None:
-            starts = [*record.get("starts", {}).items(), (self.start, None)]
+            starts = list(record.get("starts", {}).items())
+            for last, undone_after in starts[-1:] if has_peers else ():
+                if last.startswith(self._run) and undone_after is None:
+                    self.start = last
+            starts.append((self.start, None))
             record["starts"] = dict(starts[-STARTS_MAX:])
 
         self._is_listed = self._is_listed or self._update(add)

@@ -433,7 +433,7 @@ class Run(Generic[P]):
         if tenure:
             tenure.after_start(placement.team)
         if self.role:
-            self.role.begin(not placement.team.own_rank)
+            self.role.begin(has_peers=placement.team.size > 1)
             cleanup.callback(self.role.end)
         if self.role and state.model and self.pipeline.tables.names:
             check_loads(state.model, self.role, cleanup)

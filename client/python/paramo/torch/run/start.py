@@ -65,6 +65,8 @@ def begin(
     elif model and plan.is_requested and team.is_leader:
         if not (plan.survey.is_stored or plan.survey.is_unrecorded()):
             model.note_start()
+    if model and plan.action is not Action.RESET:
+        model.take_shared_seeds()
     if plan.renews and team.has_lost_worker():
         raise _interrupted(state)
     placement.load(plan)

@@ -30,22 +30,23 @@ class RunRole(Role):
 
     def __init__(self, state: RunState, model: BoundModel, tenure: Tenure):
         super().__init__(state.cluster, model.name)
-        self.sharing, self.history = model.sharing, History(model.store)
+        self.sharing = model.sharing
+        self.history = History(model.store, state.label)
         self._cluster, self._label = state.cluster, state.label
         self._progress, self._notice = state.progress, weakref.ref(state.notice)
         self._model, self._tenure = weakref.ref(model), weakref.ref(tenure)
         self._has_dense = any(True for _ in model.parts.dense())
         self._steps_at_start = self._run_steps = 0
-        self._lists_start = self._is_open = self._has_ended = False
+        self._has_peers = self._is_open = self._has_ended = False
         self._judged: tuple[object, bool] | None = None
 
     @property
     def steps(self) -> int:
         return self._progress.steps
 
-    def begin(self, is_first_rank: bool) -> None:
+    def begin(self, has_peers: bool) -> None:
         """Called at the end of the start."""
-        self._steps_at_start, self._lists_start = self.steps, is_first_rank
+        self._steps_at_start, self._has_peers = self.steps, has_peers
         self._is_open = True
         self.history.begin()
         self.sharing.forget()
@@ -73,9 +74,9 @@ class RunRole(Role):
         }
 
     def list_start(self) -> None:
-        if self._lists_start and self.steps != self._steps_at_start:
+        if self.steps != self._steps_at_start:
             with contextlib.suppress(ParamoError):
-                self.history.list_start()
+                self.history.list_start(self._has_peers)
 
     def note_snapshot(self, url: str) -> None:
         self.history.note_store(url)
