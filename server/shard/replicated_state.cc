@@ -295,6 +295,7 @@ absl::Status ReplicatedState::ApplyRoundClose(const Record& record,
                                             proto.job(), " is not open here"));
   }
   PARAMO_ASSIGN_OR_RETURN(unfinished_, job->CloseRound(record.lsn()));
+  if (unfinished_) tables_.SetRoundFinisher([this] { FinishRound(); });
   changes.job = job;
   return absl::OkStatus();
 }
@@ -307,6 +308,7 @@ void ReplicatedState::DeferRound() {
 void ReplicatedState::FinishRound() {
   if (unfinished_ == nullptr) return;
   hints_.SetUnfinished(false);
+  tables_.SetRoundFinisher(nullptr);
   std::exchange(unfinished_, nullptr)->Finish();
 }
 
@@ -341,7 +343,6 @@ absl::Status ReplicatedState::Check(const v1::ShardState& saved) const {
 
 absl::Status ReplicatedState::Replace(const v1::ShardState& saved,
                                       Tables tables) {
-  FinishRound();
   tables_.Reset(std::move(tables));
   tables_.NoteStoredDeletion(saved.newest_deletion());
   applied_ = {saved.lsn(), saved.crc(), saved.record_epoch()};
@@ -351,7 +352,6 @@ absl::Status ReplicatedState::Replace(const v1::ShardState& saved,
 }
 
 std::optional<uint64_t> ReplicatedState::Checksum() {
-  FinishRound();
   if (rows_are_ahead()) return std::nullopt;
   const std::optional<uint64_t> rows = tables_.Checksum();
   if (!rows) return std::nullopt;

@@ -24,8 +24,9 @@ namespace paramo {
 // Invariants
 //   1. Only Apply and Replace change what is replicated, and the result does
 //      not depend on the time or on the role of this server.
-//   2. The round of the last record may be unfinished (closed_round.h). Code
-//      that uses rows outside that round's selection calls FinishRound first.
+//   2. The round of the last record may be unfinished (closed_round.h). The
+//      next record finishes it, and so does ShardTables before it gives out
+//      rows.
 //
 // Threads: the shard's strand, except for Check and hints.
 class ReplicatedState {
@@ -46,7 +47,7 @@ class ReplicatedState {
   explicit ReplicatedState(Options options);
   ~ReplicatedState();
 
-  // What a record changed, so that the caller can resume waiting requests.
+  // Describes what a record changed, so that waiting requests can be resumed.
   struct Changes {
     std::optional<wire::SectionHeader> push;  // it used a sequence number
     ShardJob* job = nullptr;  // a step ended, members changed or a round closed
@@ -66,14 +67,17 @@ class ReplicatedState {
 
   // Serializes all but the rows (docs/formats/shard_state.md).
   std::string Save(Epoch epoch) const;
+  // Checks that Replace can use `saved`.
   // Errors: DATA_LOSS  `saved` is of another shard or format
   absl::Status Check(const v1::ShardState& saved) const;
-  // `saved` has passed Check, or is empty. Errors: as JobTable::Restore
+  // Replaces all state. `saved` has passed Check, or is empty.
+  // Errors: as JobTable::Restore
   absl::Status Replace(const v1::ShardState& saved, Tables tables);
 
-  // Whether stored rows may contain records that are not yet applied.
+  // Returns whether stored rows may contain records that are not yet applied.
   bool rows_are_ahead() const { return applied_.lsn < tables_.newest_stored(); }
-  // Empty while rows are ahead, and until repeated calls have summed all rows.
+  // Returns empty while rows are ahead, and until repeated calls have summed
+  // all rows.
   std::optional<uint64_t> Checksum();
 
   // Refuses the session of a worker that has left its job.

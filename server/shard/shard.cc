@@ -174,9 +174,8 @@ void Shard::Finish(SectionTask* task) {
   if (const JobMember* member = jobs().MemberOf(task->header().session)) {
     reply.clock = member->job->policy().VisibleClock();
   }
-  TableShard* table = tables().Find(task->header().table);
-  if (table != nullptr) {
-    reply.table_version = table->config().version;
+  if (const TableConfig* table = tables().ConfigOf(task->header().table)) {
+    reply.table_version = table->version;
   }
   task->ReleaseRows();
   RunFollowers(std::exchange(task->followers, {}));

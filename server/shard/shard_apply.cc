@@ -38,7 +38,6 @@ bool Shard::Ready(const Record& record) {
 
 void Shard::Apply(const Record& record) {
   const Lsn lsn = record.header.lsn;
-  state_.FinishRound();
   flush_.RecordApplied(LoggedBytes(record.header));
   SectionTask* task = WaitingFor(lsn);
   // Reading the clock for every record would show in small pushes. A

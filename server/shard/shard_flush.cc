@@ -33,7 +33,7 @@ bool RepairIsDue(const RowStore* store, const ShardTables& tables) {
     return false;
   }
   const std::set<TableShardId> damaged = store->DamagedTables();
-  return std::any_of(tables.begin(), tables.end(), [&](const auto& entry) {
+  return std::ranges::any_of(tables.AllWithoutFinishing(), [&](auto& entry) {
     const TableShard& table = *entry.second;
     return !table.budgeted() &&
            damaged.contains({table.shard(), entry.first}) &&

@@ -186,7 +186,6 @@ void Shard::SetHold(std::shared_ptr<const CutLimits> limits) {
            !HoldsPush(hold_.get(), task, jobs());
   };
   for (SectionTask* task : behind_.TakeIf(is_admitted)) RunTask(task);
-  state_.FinishRound();  // the caller may read rows
   for (auto& [id, job] : jobs()) CloseCompleteRounds(*job);
   RunBehind();
   UpdateDirty();

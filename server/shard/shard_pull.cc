@@ -89,10 +89,10 @@ Refusal Shard::CheckPull(const SectionTask& task) const {
 }
 
 Refusal Shard::CheckPulledPart(const SectionTask& task, TablePart& part) const {
-  const TableShard* table = this->table(part.table());
+  const TableConfig* table = tables().ConfigOf(part.table());
   if (table == nullptr) return NoTable(view_.get(), part);
-  if (part.entry.table_version > table->config().version ||
-      part.out_dim != table->config().dim) {
+  if (part.entry.table_version > table->version ||
+      part.out_dim != table->dim) {
     return {absl::AbortedError("the table's version has not arrived here yet"),
             wire::Reason::kTableVersion};
   }
@@ -113,7 +113,7 @@ void Shard::Gather(SectionTask* task) {
       is_refresh ? RefreshedSince(task->header()) : std::nullopt;
   TableKeysList evictable;
   for (TablePart& part : task->parts) {
-    TableShard* table = tables().Find(part.table());
+    TableShard* table = tables().FindWithoutFinishing(part.table());
     if (table == nullptr) {  // dropped while the pull was parked
       return RefusePart(task, part,
                         {absl::NotFoundError("the table was dropped"),

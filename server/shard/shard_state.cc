@@ -127,7 +127,7 @@ absl::Status Shard::ReplaceState(
 
 bool Shard::HoldsDroppedTable() const {
   if (view_ == nullptr || view_->state == nullptr) return false;
-  return std::any_of(tables().begin(), tables().end(), [&](const auto& entry) {
+  return std::ranges::any_of(tables().AllWithoutFinishing(), [&](auto& entry) {
     return IsTableDropped(*view_->state, entry.first);
   });
 }

@@ -11,8 +11,8 @@
 namespace paramo {
 
 uint32_t ShardTables::DimOf(TableId id) const {
-  const TableShard* table = Find(id);
-  return table == nullptr ? 0 : table->config().dim;
+  const TableConfig* config = ConfigOf(id);
+  return config == nullptr ? 0 : config->dim;
 }
 
 void ShardTables::Put(const TableConfig& config, Lsn lsn) {
@@ -54,6 +54,7 @@ void ShardTables::Drop(TableId id, Lsn lsn) {
 }
 
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
+  FinishRound();
   tables_.clear();
   by_id_.clear();
   levels_.clear();
@@ -117,7 +118,7 @@ uint64_t ShardTables::live_bytes() const {
 std::optional<uint64_t> ShardTables::Checksum() {
   constexpr size_t kRowsAtOnce = 4096;  // 0.3 ms of the strand
   uint64_t sum = 0;
-  for (const auto& [id, table] : tables_) {
+  for (const auto& [id, table] : *this) {
     const std::optional<uint64_t> rows = table->RollingChecksum(kRowsAtOnce);
     if (!rows) return std::nullopt;
     sum += Mix64(id) + *rows;

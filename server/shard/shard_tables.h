@@ -3,9 +3,11 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
+#include <utility>
 #include <vector>
 
 #include "absl/container/btree_map.h"
@@ -15,7 +17,13 @@
 
 namespace paramo {
 
-// Replicated state: only applied records change tables and rows.
+// Holds replicated state: only applied records change tables and rows.
+//
+// A closed round may not have reached all its rows yet (closed_round.h). Every
+// method that gives access to rows therefore finishes that round first, unless
+// its name says otherwise. A table pointer that is kept while a later record is
+// applied has no such guarantee.
+//
 // Threads: the shard's strand.
 class ShardTables {
  public:
@@ -23,29 +31,52 @@ class ShardTables {
       : shard_(shard), counters_(counters) {}
 
   // Iterates over (id, table) in order of id, until a Put or Drop.
-  auto begin() const { return tables_.begin(); }
+  auto begin() const {
+    FinishRound();
+    return tables_.begin();
+  }
   auto end() const { return tables_.end(); }
   size_t size() const { return tables_.size(); }
 
-  // Null if the shard has no such table.
+  // Returns null if the shard has no such table.
   TableShard* Find(TableId id) const {
+    FinishRound();
+    return FindWithoutFinishing(id);
+  }
+
+  // These leave the round unfinished, so that a pull need not wait for it. The
+  // caller may read configs and sizes, and the rows that it has passed through
+  // ClosedRound::Select and ApplySelected.
+  TableShard* FindWithoutFinishing(TableId id) const {
     const auto table = by_id_.find(id);
     return table == by_id_.end() ? nullptr : table->second;
   }
-  void PrefetchTable(TableId id) const {
-    if (const TableShard* table = Find(id)) table->PrefetchFields();
+  const auto& AllWithoutFinishing() const { return tables_; }
+
+  // Returns null if the shard has no such table.
+  const TableConfig* ConfigOf(TableId id) const {
+    const TableShard* table = FindWithoutFinishing(id);
+    return table == nullptr ? nullptr : &table->config();
   }
   uint32_t DimOf(TableId id) const;  // 0: no such table
+  void PrefetchTable(TableId id) const {
+    if (const auto* table = FindWithoutFinishing(id)) table->PrefetchFields();
+  }
+
+  // Makes the next access to rows call `finish` first. Null cancels the call.
+  void SetRoundFinisher(std::function<void()> finish) {
+    finish_round_ = std::move(finish);
+  }
 
   // Creates the table, or alters it if `config` is a newer version.
   void Put(const TableConfig& config, Lsn lsn);
-  // The last record that altered a table since this process started.
+  // Returns the last record that altered a table since this process started.
   Lsn newest_alter() const { return newest_alter_; }
   // Replaces the table's config with an equal one that other shards use too,
   // so that their rule takes one place in the cache.
   void Share(const TableConfig& config);
   void Drop(TableId id, Lsn lsn);
-  // The last record that dropped a table since this process started.
+  // Returns the last record that dropped a table since this process started.
   Lsn newest_drop() const { return newest_drop_; }
   // Replaces all tables with ones whose rows are already in the store.
   void Reset(std::vector<std::unique_ptr<TableShard>> tables);
@@ -58,7 +89,7 @@ class ShardTables {
     Update(const Update&) = delete;
     Update& operator=(const Update&) = delete;
 
-    // TableShard::Apply, with `finder` unless that is null.
+    // Calls TableShard::Apply, with `finder` unless that is null.
     void Apply(TableShard& table, absl::Span<const Key> keys,
                const float* const* grads, PushStamp stamp, RowFinder* finder);
     uint32_t rows_skipped() const { return total_.rows_skipped; }
@@ -70,8 +101,8 @@ class ShardTables {
     ApplyResult total_;
   };
 
-  // Dirty rows of all tables. Code that changes a table's count directly
-  // reports the difference.
+  // Counts the dirty rows of all tables. Code that changes a table's count
+  // directly reports the difference.
   size_t dirty_rows() const { return dirty_rows_; }
   void AddDirtyRows(size_t rows) { dirty_rows_ += rows; }
   void RemoveDirtyRows(size_t rows) { dirty_rows_ -= rows; }
@@ -79,26 +110,30 @@ class ShardTables {
   // Rows read from the store may already contain the records up to this lsn.
   Lsn newest_stored() const { return newest_stored_; }
   void NoteStoredRow(Lsn lsn);
-  // The last record that deleted a row, here or where the rows came from.
+  // Returns the last record that deleted a row, here or at the rows' source.
   Lsn newest_deletion() const { return newest_deletion_; }
   void NoteStoredDeletion(Lsn lsn) {
     newest_deletion_ = lsn;
     NoteStoredRow(lsn);
   }
 
-  // Durability of records other than pushes: the strongest of any table.
+  // Returns the durability of records other than pushes, which is the strongest
+  // of any table.
   Durability control_level() const {
     return levels_.empty() ? Durability::kSynced : levels_.rbegin()->first;
   }
-  // Of the records of all tables, cold ones included.
+  // Returns the size of all tables' records, including evicted ones.
   uint64_t live_bytes() const;
 
-  // Empty until all rows are summed; each call sums a bounded number more.
+  // Sums a bounded number of further rows. Returns empty until all are summed.
   std::optional<uint64_t> Checksum();
-  // Whether Checksum is known to have a value. Visits no table.
+  // Returns whether Checksum is known to have a value. Visits no table.
   bool summed() const { return summed_; }
 
  private:
+  void FinishRound() const {
+    if (finish_round_) std::exchange(finish_round_, nullptr)();
+  }
   void RemoveLevel(Durability level);
 
   const ShardId shard_;
@@ -113,6 +148,8 @@ class ShardTables {
   Lsn newest_alter_ = 0;
   size_t dirty_rows_ = 0;
   bool summed_ = false;
+  // Mutable, because finishing does not change what any reader of rows sees.
+  mutable std::function<void()> finish_round_;
 };
 
 }  // namespace paramo

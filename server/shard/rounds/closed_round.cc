@@ -33,7 +33,7 @@ ClosedRound::ClosedRound(Round round, WorkerClock clock, Lsn lsn,
       lsn_(lsn),
       mean_(PrefetchTables(std::move(round), context.tables),
             [&](TableId id) -> RoundMean::TableInfo {
-              const TableShard* table = context.tables.Find(id);
+              const TableShard* table = context.tables.FindWithoutFinishing(id);
               if (table == nullptr) return {};
               most_rows_ = std::max(most_rows_, table->rows());
               return {.dim = table->config().dim,
@@ -54,14 +54,15 @@ void ClosedRound::ApplySelected() {
   std::vector<RowLookup> lookups;
   lookups.reserve(mean_.selected().size());
   for (const RoundMean::Selection& selection : mean_.selected()) {
-    lookups.push_back(tables.Find(selection.table)->ToUpdate(selection.keys));
+    lookups.push_back(
+        tables.FindWithoutFinishing(selection.table)->ToUpdate(selection.keys));
   }
   RowFinder finder(lookups);
   ShardTables::Update update(tables);
   mean_.Sum([&](const MeanGradient& mean) {
-    update.Apply(*tables.Find(mean.table), mean.keys, mean.rows.data(),
-                 {.lsn = lsn_, .clock = clock_, .lr_scale = mean.lr_scale},
-                 &finder);
+    update.Apply(
+        *tables.FindWithoutFinishing(mean.table), mean.keys, mean.rows.data(),
+        {.lsn = lsn_, .clock = clock_, .lr_scale = mean.lr_scale}, &finder);
   });
   context_.counters.replay_work_ns.fetch_add(
       absl::ToInt64Nanoseconds(context_.clock.Now() - began),

@@ -5,21 +5,22 @@
 namespace paramo {
 namespace {
 
-bool IsSyncedTable(const TableShard* table) {
-  return table != nullptr && table->config().durability == Durability::kSynced;
+bool IsSyncedTable(const TableConfig* config) {
+  return config != nullptr && config->durability == Durability::kSynced;
 }
 
 bool ArePartlySynced(const ShardTables& tables) {
   return tables.control_level() == Durability::kSynced &&
-         std::any_of(tables.begin(), tables.end(), [](const auto& entry) {
-           return !IsSyncedTable(entry.second.get());
-         });
+         std::ranges::any_of(tables.AllWithoutFinishing(),
+                             [](const auto& entry) {
+                               return !IsSyncedTable(&entry.second->config());
+                             });
 }
 
 bool HasSyncedRows(const WorkerStep& step, const ShardTables& tables) {
   for (const Contribution& contribution : step.contributions) {
     for (const ContributedRows& part : contribution.parts) {
-      if (IsSyncedTable(tables.Find(part.table))) return true;
+      if (IsSyncedTable(tables.ConfigOf(part.table))) return true;
     }
   }
   return false;

@@ -7,10 +7,10 @@
 
 namespace paramo {
 
-// Of the record that closes the open round.
+// Returns the durability of the record that closes the open round.
 Durability DurabilityOfClose(const ShardJob& job, const ShardTables& tables);
 
-// Of an empty push that ends the worker's step `clock`.
+// Returns the durability of an empty push that ends the worker's step `clock`.
 Durability DurabilityOfEnd(const ShardJob& job, WorkerId worker,
                            WorkerClock clock, const ShardTables& tables);
 

@@ -14,11 +14,11 @@ constexpr uint64_t kSpareRows = 32;
 // While its rows are being stored, a table may use twice its budget plus this.
 constexpr uint64_t kOverBudgetBytes = uint64_t{1} << 20;
 
-// Stubs that only say that a key is not stored, kept for the records that
-// follow.
+// The memory for stubs that record that a key is not stored. Later records
+// reuse them.
 constexpr uint64_t kLookupStubBytes = uint64_t{32} << 10;
 
-// What a table takes on a shard even without rows: the object, its
+// The memory of a table without rows on one shard: the object, its
 // configuration, its empty indexes and its snapshot tracker.
 constexpr uint64_t kEmptyTableBytes = sizeof(TableShard) + 1024;
 
@@ -29,14 +29,15 @@ uint64_t BytesOverBudget(const TableShard& table, Part part) {
   return std::max(table.pool(part).resident_bytes(), budget) - budget;
 }
 
-// The bytes over the budget that cannot be evicted until they are stored.
+// Returns the bytes over the budget that cannot be evicted until stored.
 uint64_t UnstoredExcess(const TableShard& table, Part part) {
   const RowPool& pool = table.pool(part);
   return std::min<uint64_t>(BytesOverBudget(table, part),
                             (pool.dirty() + pool.in_flush()) * pool.stride());
 }
 
-// Pushes are refused above 1.
+// Returns the unstored excess relative to its limit. Above 1, pushes are
+// refused.
 double Overdraft(const TableShard& table, Part part) {
   const uint64_t over = UnstoredExcess(table, part);
   if (over == 0) return 0;
@@ -59,7 +60,7 @@ void RowEvictor::Track(const ShardTables& tables) {
   budgeted_.clear();
   settled_ = false;
   if (memory_ != nullptr) generation_ = memory_->generation();
-  for (const auto& [id, table] : tables) Add(*table);
+  for (const auto& [id, table] : tables.AllWithoutFinishing()) Add(*table);
   ChargeTables(tables.size());
 }
 
@@ -215,7 +216,7 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
   }
   result.needs_flush |= DirtyAbove(table, part, /*quarters=*/3) > 0;
   result.storing |= UnstoredExcess(table, part) > 0;
-  // Only what flushing can relieve, and not yet the first quarter.
+  // Counts only what flushing can relieve, beyond the first quarter.
   if (pool.dirty() + pool.in_flush() == pool.size() || result.needs_flush) {
     const double overdraft = Overdraft(table, part);
     result.pressure = std::max(

@@ -74,7 +74,7 @@ void RowExpirer::FindDueTables(const ShardTables& tables, uint32_t now) {
     return now / period != checked_ / period ||
            IsFaultPointHeld("server.trim.scan");
   };
-  for (const auto& [id, table] : tables) {
+  for (const auto& [id, table] : tables.AllWithoutFinishing()) {
     if (table->config().expire_after_seconds == 0) continue;
     const uint32_t period =
         std::max(table->config().expire_after_seconds / 16, 1U);

@@ -1,6 +1,5 @@
 #include "server/shard/rows/row_residency.h"
 
-#include <algorithm>
 #include <utility>
 #include <vector>
 
@@ -11,7 +10,7 @@ namespace paramo {
 namespace {
 
 bool HasDirtyStubs(const ShardTables& tables) {
-  for (const auto& [id, table] : tables) {
+  for (const auto& [id, table] : tables.AllWithoutFinishing()) {
     if (table->pool(TableShard::Part::kStubs).dirty() > 0) return true;
   }
   return false;
@@ -50,7 +49,6 @@ Refusal RowResidency::HoldPushedRows(SectionTask& task) {
 
 Refusal RowResidency::HoldPulledRows(SectionTask& task, bool waited,
                                      const TablePart*& lost) {
-  state_.FinishRound();
   for (TablePart& part : task.parts) {
     TableShard* table = FindBudgeted(part.table());
     if (table == nullptr) continue;
@@ -93,6 +91,7 @@ void RowResidency::Expire(absl::Duration now) {
 absl::StatusOr<bool> RowResidency::Ready(const Record& record,
                                          const SectionTask* task,
                                          bool replaying) {
+  // The rows that the round changes count towards the budgets below.
   state_.FinishRound();
   // During a wipe, the keys of deleted rows would be taken for new keys.
   if (options_.checkpoints.wiping() || loader_.RecordMustWait()) return false;
@@ -188,7 +187,6 @@ void RowResidency::Prefetch(const Record& record) {
 
 void RowResidency::Prefetch(const SectionTask& task) {
   if (evictor_.budgeted().empty()) return;
-  state_.FinishRound();
   TableKeysList parts;
   for (const TablePart& part : task.parts) {
     TableShard* table = FindBudgeted(part.table());
@@ -206,18 +204,26 @@ void RowResidency::Announce(const Announcement& announcement) {
                  evictor_.backlog_bytes_max());
 }
 
+// Runs `function` on the strand with no round unfinished, as Shard::Post does.
+template <typename F>
+void RowResidency::Post(F function) {
+  options_.strand.PostFunction(
+      [this, function = std::move(function)]() mutable {
+        state_.FinishRound();
+        function();
+      });
+}
+
 void RowResidency::StartFetch(uint64_t fetch, const ColdTables& rows) {
   options_.port.FetchRows(rows, [this, fetch](FetchedRows fetched) {
-    options_.strand.PostFunction(
-        [this, fetch, fetched = std::move(fetched)]() mutable {
-          OnFetched(fetch, std::move(fetched));
-        });
+    Post([this, fetch, fetched = std::move(fetched)]() mutable {
+      OnFetched(fetch, std::move(fetched));
+    });
   });
 }
 
 // Waiting work resumes before anything is evicted, so it finds all its rows.
 void RowResidency::OnFetched(uint64_t fetch, FetchedRows fetched) {
-  state_.FinishRound();
   evictor_.NoteGrowth();
   loader_.Receive(fetch, std::move(fetched), [&] {
     expirer_.HoldCandidates(tables_);
@@ -254,8 +260,7 @@ void RowResidency::KeepBudgets() {
   const bool stored = awaits_store_ && !installing && !MustWaitForStore();
   if (stored) awaits_store_ = false;
   if (loader_.TakeGrantSignal() || stored) {
-    options_.strand.PostFunction([this] {
-      state_.FinishRound();
+    Post([this] {
       Resume(ColdRowLoader::IsGranted);
       options_.on_change();
     });
@@ -266,8 +271,7 @@ void RowResidency::KeepBudgets() {
   wants_flush_.store(needs_flush && may_flush, std::memory_order_relaxed);
   pressure_.store(may_flush ? result.pressure : 0, std::memory_order_relaxed);
   if (!result.more || std::exchange(evicting_, true)) return;
-  options_.strand.PostFunction([this] {
-    state_.FinishRound();
+  Post([this] {
     evicting_ = false;
     KeepBudgets();
   });
@@ -281,17 +285,9 @@ void RowResidency::ChooseDeletions(
     uint32_t now, RowExpirer::InUse in_use,
     absl::FunctionRef<void(RowExpirer::Batch&)> remove) {
   if (limiter_.Continue(now)) {
-    state_.FinishRound();
+    state_.FinishRound();  // the limiter keeps pointers to its tables
     for (RowExpirer::Batch& batch : limiter_.Next(now, in_use)) remove(batch);
   }
-  const auto expires = [](const auto& entry) {
-    return entry.second->config().expire_after_seconds > 0;
-  };
-  if (state_.unfinished_round() &&
-      std::none_of(tables_.begin(), tables_.end(), expires)) {
-    return;
-  }
-  state_.FinishRound();
   RowExpirer::Batch batch = expirer_.Next(tables_, now, in_use);
   remove(batch);
 }
@@ -309,7 +305,6 @@ void RowResidency::TableChanged(TableId id, bool serving) {
 
 absl::Status RowResidency::ReplaceState(const v1::ShardState& saved,
                                         ReplicatedState::Tables tables) {
-  state_.FinishRound();
   loader_.Reset();
   StopDeleting();
   RefuseWaiting(

@@ -59,9 +59,10 @@ class RowResidency {
   // Ends the waits and announcements whose time is over.
   void Expire(absl::Duration now);
 
-  // Whether the next record can be applied; if not, resume_records follows.
-  // `task` is as for ReplicatedState::Apply. Errors: the store's, when it
-  // cannot return a row. The replica must then stop (rule 2.6).
+  // Returns whether the next record can be applied; if not, resume_records is
+  // called later. `task` is as for ReplicatedState::Apply.
+  // Errors: the store's, if it cannot return a row; the replica must then stop
+  //         (rule 2.6)
   absl::StatusOr<bool> Ready(const Record& record, const SectionTask* task,
                              bool replaying);
   void RecordApplied();
@@ -104,6 +105,8 @@ class RowResidency {
   TableKeysList RowsOfRound(const Record& record) const;
   absl::StatusOr<bool> LoadRecord(const TableKeysList& parts, bool replaying);
   TableShard* FindBudgeted(TableId id) const;
+  template <typename F>
+  void Post(F function);
   void StartFetch(uint64_t fetch, const ColdTables& rows);
   void OnFetched(uint64_t fetch, FetchedRows fetched);
   void Resume(absl::FunctionRef<bool(const SectionTask&)> may_resume);

@@ -84,6 +84,32 @@ TEST_F(ReplicatedStateTest, AClosedRoundReachesTheRowsWhenItIsFinished) {
   EXPECT_EQ(ValueOf(keys_[0]), -2);
 }
 
+TEST_F(ReplicatedStateTest, FindingATableFinishesTheRound) {
+  PushStep(2);
+  Follow();
+  state_.DeferRound();
+  EXPECT_NE(state_.tables().Find(kTable), nullptr);
+  EXPECT_EQ(ValueOf(keys_[0]), -2);
+  EXPECT_EQ(state_.unfinished_round(), nullptr);
+  EXPECT_FALSE(state_.hints().ClaimUnfinished());
+}
+
+TEST_F(ReplicatedStateTest, IteratingOverTheTablesFinishesTheRound) {
+  PushStep(2);
+  Follow();
+  EXPECT_EQ(state_.tables().begin()->first, kTable);
+  EXPECT_EQ(ValueOf(keys_[0]), -2);
+}
+
+TEST_F(ReplicatedStateTest, ReadingAConfigLeavesTheRoundUnfinished) {
+  PushStep(2);
+  Follow();
+  state_.tables().PrefetchTable(kTable);
+  EXPECT_EQ(state_.tables().ConfigOf(kTable)->dim, kDim);
+  EXPECT_EQ(state_.tables().DimOf(kTable), kDim);
+  EXPECT_NE(state_.unfinished_round(), nullptr);
+}
+
 TEST_F(ReplicatedStateTest, TheNextRecordFinishesTheRound) {
   PushStep(2);
   Follow();

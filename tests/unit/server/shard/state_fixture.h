@@ -41,11 +41,12 @@ class StateFixture : public testing::Test {
     return changes;
   }
 
-  // The first value of a resident row. It is minus the sum of the gradients.
+  // Returns the first value of a resident row, which is minus the sum of the
+  // gradients that have reached it.
   float ValueOf(Key key) {
     float row[kDim] = {};
-    state_.tables().Find(kTable)->Gather({key},
-                                         reinterpret_cast<uint8_t*>(row));
+    state_.tables().FindWithoutFinishing(kTable)->Gather(
+        {key}, reinterpret_cast<uint8_t*>(row));
     return row[0];
   }
 
