@@ -3,11 +3,11 @@
 #include <algorithm>
 #include <cmath>
 #include <cstdint>
-#include <future>
 #include <set>
 #include <utility>
 
 #include "absl/time/clock.h"
+#include "common/base/in_parallel.h"
 #include "common/clock/clock.h"
 #include "common/health/shard_service.h"
 #include "common/health/speed_checks.h"
@@ -36,15 +36,12 @@ health::Process AskProcess(client::Control& control, health::Process::Role role,
 // Runs `call` for all items at once.
 template <typename Item, typename Call>
 auto CallEach(const std::vector<Item>& items, Call call) {
-  using Reply = decltype(call(items[0]));
-  std::vector<std::future<Reply>> calls;
-  calls.reserve(items.size());
-  for (const Item& item : items) {
-    calls.push_back(std::async(std::launch::async, call, item));
-  }
-  std::vector<Reply> replies;
-  replies.reserve(calls.size());
-  for (std::future<Reply>& one : calls) replies.push_back(one.get());
+  std::vector<decltype(call(items[0]))> replies(items.size());
+  const auto call_one = [&](size_t i) {
+    replies[i] = call(items[i]);
+    return absl::OkStatus();
+  };
+  InParallel(items.size(), call_one, items.size());
   return replies;
 }
 
@@ -87,9 +84,9 @@ std::vector<health::Process> AskProcesses(
   return processes;
 }
 
-// The fastest of several, so that a pause of either process does not count. A
-// server that seems slow gets a whole second to show otherwise. NaN if a ping
-// fails or there is no time for all of them.
+// Returns the fastest of several round trips, so that a pause of either process
+// does not count. A server that seems slow is measured for a whole second.
+// Returns NaN if a ping fails or there is no time for all of them.
 double MeasureRoundTrip(client::Control& control, const std::string& address,
                         absl::Duration timeout) {
   constexpr int kPings = 5;
@@ -133,7 +130,7 @@ void AddExpiries(const tls::Material& material, health::Process& client) {
       static_cast<double>(absl::ToUnixSeconds(material.ca_expiry));
 }
 
-// Other roles than admin would be refused, which the coordinator logs.
+// Asks only as an admin, because the coordinator refuses and logs other roles.
 v1::ListSchedulesReply TryListSchedules(
     client::Control& control, const std::vector<health::Process>& processes,
     absl::Duration timeout) {

@@ -7,7 +7,6 @@
 #include <map>
 #include <numeric>
 #include <string>
-#include <thread>
 #include <utility>
 #include <vector>
 
@@ -15,6 +14,7 @@
 #include "client/core/calls/errors.h"
 #include "client/core/core.h"
 #include "client/core/primary_call.h"
+#include "common/base/in_parallel.h"
 #include "common/base/mutex.h"
 #include "common/ranking/best_rows.h"
 #include "common/ranking/queries.h"
@@ -28,8 +28,8 @@ namespace {
 
 constexpr size_t kSearchThreadsMax = 64;
 
-// The shards of each thread. A server gets one request at a time, so that a
-// search takes one of its cores.
+// Returns the shards of each thread. A server gets one request at a time, so
+// that a search takes one of its cores.
 std::vector<std::vector<ShardId>> GroupByServer(const ShardMap& map) {
   std::map<uint32_t, size_t> positions;
   std::vector<std::vector<ShardId>> groups;
@@ -44,7 +44,7 @@ std::vector<std::vector<ShardId>> GroupByServer(const ShardMap& map) {
   return groups;
 }
 
-// One call. Threads: SearchShards from several at once.
+// Holds the state of one call. Threads: SearchShards from several at once.
 class TopKSearch {
  public:
   TopKSearch(client::Core& core, const Table& table,
@@ -231,12 +231,11 @@ Result<TopKRows> Table::TopK(std::span<const float> queries, size_t k,
   TopKSearch search(core, *this, queries, k, options, *filter);
   if (queries.empty()) return search.Finish();
   const auto groups = GroupByServer(*core.view().map());
-  std::vector<std::thread> threads;
-  for (size_t i = 1; i < groups.size(); ++i) {
-    threads.emplace_back([&, i] { search.SearchShards(groups[i]); });
-  }
-  search.SearchShards(groups.front());
-  for (std::thread& thread : threads) thread.join();
+  const auto search_group = [&](size_t i) {
+    search.SearchShards(groups[i]);
+    return absl::OkStatus();
+  };
+  InParallel(groups.size(), search_group, groups.size());
   return search.Finish();
 }
 

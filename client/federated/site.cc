@@ -1,8 +1,6 @@
 // The site's side of paramo/federated.h.
 #include <algorithm>
 #include <cmath>
-#include <future>
-#include <thread>
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_split.h"
@@ -10,6 +8,7 @@
 #include "client/federated/secure_round.h"
 #include "client/federated/update.h"
 #include "common/base/log.h"
+#include "common/base/periodic_thread.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
@@ -41,28 +40,21 @@ absl::Status CompareLayouts(const std::string& ours,
 class Heartbeat {
  public:
   Heartbeat(Connection& connection, const v1::PollRoundRequest& request)
-      : connection_(connection),
-        request_(request),
-        thread_([this] { Run(); }) {}
+      : connection_(connection), request_(request) {
+    const auto beat = [this] {
+      Send(v1::PollRoundRequest::HEARTBEAT,
+           [this] { return thread_.stopping(); });
+      return kHeartbeatPeriod;
+    };
+    thread_.Start("site-heartbeat", beat, kHeartbeatPeriod);
+  }
 
   ~Heartbeat() {
-    stop_.set_value();
-    thread_.join();
+    thread_.Stop();
     Send(v1::PollRoundRequest::LEAVE, [] { return false; });
   }
 
  private:
-  void Run() {
-    while (!Stopped(kHeartbeatPeriod)) {
-      Send(v1::PollRoundRequest::HEARTBEAT, [this] { return Stopped({}); });
-    }
-  }
-
-  bool Stopped(absl::Duration wait) const {
-    return stopped_.wait_for(absl::ToChronoMilliseconds(wait)) ==
-           std::future_status::ready;
-  }
-
   void Send(v1::PollRoundRequest::Kind kind,
             const std::function<bool()>& interrupted) {
     request_.set_kind(kind);
@@ -76,9 +68,7 @@ class Heartbeat {
 
   Connection& connection_;
   v1::PollRoundRequest request_;
-  std::promise<void> stop_;
-  const std::future<void> stopped_ = stop_.get_future();
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 class JoinedSite final : public Site {

@@ -1,7 +1,5 @@
 #include "common/health/trouble_monitor.h"
 
-#include <pthread.h>
-
 #include <algorithm>
 #include <utility>
 
@@ -32,35 +30,17 @@ MetricsRegistry::Token ExportActivity(Activity activity, Troubles& troubles,
 }  // namespace
 
 TroubleMonitor::TroubleMonitor(Troubles& troubles, MetricsRegistry& metrics,
-                               std::function<void()> sample)
-    : troubles_(troubles), sample_(std::move(sample)) {
+                               std::function<void()> sample) {
   for (size_t i = 0; i < kActivityCount; ++i) {
     gauges_.push_back(
         ExportActivity(static_cast<Activity>(i), troubles, metrics));
   }
-  thread_ = std::thread([this] { Run(); });
-}
-
-TroubleMonitor::~TroubleMonitor() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  thread_.join();
-}
-
-void TroubleMonitor::Run() {
-  pthread_setname_np(pthread_self(), "health");
-  for (;;) {
-    {
-      MutexLock lock(mu_);
-      if (!stopping_) wake_.WaitFor(mu_, kSamplePeriod);
-      if (stopping_) return;
-    }
-    sample_();
-    troubles_.Update();
-  }
+  const auto step = [&troubles, sample = std::move(sample)] {
+    sample();
+    troubles.Update();
+    return kSamplePeriod;
+  };
+  thread_.Start("health", step, kSamplePeriod);
 }
 
 }  // namespace paramo::health

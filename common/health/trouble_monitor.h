@@ -2,10 +2,9 @@
 #pragma once
 
 #include <functional>
-#include <thread>
 #include <vector>
 
-#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/health/troubles.h"
 #include "common/metrics/metrics.h"
 
@@ -18,20 +17,10 @@ class TroubleMonitor {
   // references outlive the monitor.
   TroubleMonitor(Troubles& troubles, MetricsRegistry& metrics,
                  std::function<void()> sample);
-  ~TroubleMonitor();
 
  private:
-  void Run();
-
-  Troubles& troubles_;
-  const std::function<void()> sample_;
   std::vector<MetricsRegistry::Token> gauges_;
-
-  Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo::health

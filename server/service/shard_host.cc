@@ -8,6 +8,7 @@
 #include "absl/cleanup/cleanup.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
+#include "common/base/in_parallel.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
@@ -17,7 +18,6 @@
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
 #include "server/service/shard_turns.h"
-#include "server/service/startup/in_parallel.h"
 
 namespace paramo {
 namespace {

@@ -1,7 +1,5 @@
 #include "server/serving/follower.h"
 
-#include <pthread.h>
-
 #include <algorithm>
 #include <utility>
 
@@ -42,16 +40,9 @@ Follower::Follower(const versions::Registry& registry, VersionPool& pool,
 
 void Follower::Start(std::function<void()> on_switch) {
   on_switch_ = std::move(on_switch);
-  thread_ = std::thread([this] { Run(); });
-}
-
-void Follower::Stop() {
-  {
-    const MutexLock lock(mu_);
-    stopping_ = true;
-    stop_.NotifyAll();
-  }
-  if (thread_.joinable()) thread_.join();
+  next_poll_ = clock_.Now();
+  next_survey_ = next_poll_ + kSurveyPeriod;
+  thread_.Start("follower", [this] { return Step(); });
 }
 
 Follower::Wanted Follower::wanted() const {
@@ -64,33 +55,24 @@ absl::Status Follower::problem() const {
   return problem_;
 }
 
-void Follower::Run() {
-  pthread_setname_np(pthread_self(), "follower");
-  absl::Duration next_poll = clock_.Now();
-  absl::Duration next_survey = next_poll + kSurveyPeriod;
-  absl::Status polled;
-  for (;;) {
-    if (clock_.Now() >= next_poll) {
-      polled = Poll();
-      next_poll = clock_.Now() + options_.poll_interval;
-    }
-    absl::Status problem = polled;
-    if (wanted_.number != 0) problem.Update(Advance());
-    if (wanted_.number != 0 && clock_.Now() >= next_survey) {
-      WatchPeers();
-      next_survey = clock_.Now() + kSurveyPeriod;
-    }
-    problem.Update(group_problem_);
-    Report(problem);
-    absl::Duration pause = std::min(next_poll - clock_.Now(), kSurveyPeriod);
-    if (version_gauge_.Value() != wanted_gauge_.Value()) {
-      pause = std::min(pause, std::clamp((clock_.Now() - target_since_) / 8,
-                                         kSwitchPauseMin, kSwitchPauseMax));
-    }
-    const MutexLock lock(mu_);
-    if (!stopping_) stop_.WaitFor(mu_, pause);
-    if (stopping_) return;
+absl::Duration Follower::Step() {
+  if (clock_.Now() >= next_poll_) {
+    polled_ = Poll();
+    next_poll_ = clock_.Now() + options_.poll_interval;
   }
+  absl::Status problem = polled_;
+  if (wanted_.number != 0) problem.Update(Advance());
+  if (wanted_.number != 0 && clock_.Now() >= next_survey_) {
+    WatchPeers();
+    next_survey_ = clock_.Now() + kSurveyPeriod;
+  }
+  problem.Update(group_problem_);
+  Report(problem);
+  const absl::Duration pause =
+      std::min(next_poll_ - clock_.Now(), kSurveyPeriod);
+  if (version_gauge_.Value() == wanted_gauge_.Value()) return pause;
+  return std::min(pause, std::clamp((clock_.Now() - target_since_) / 8,
+                                    kSwitchPauseMin, kSwitchPauseMax));
 }
 
 absl::Status Follower::Poll() {

@@ -13,9 +13,10 @@
 #include <functional>
 #include <map>
 #include <string>
-#include <thread>
 #include <vector>
 
+#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/versions/registry.h"
 #include "server/serving/peer_watch.h"
 #include "server/serving/version_pool.h"
@@ -33,35 +34,35 @@ class Follower {
   Follower(const versions::Registry& registry, VersionPool& pool,
            PeerWatch& peers, FollowerOptions options, const Clock& clock,
            MetricsRegistry& metrics);
-  ~Follower() { Stop(); }
 
-  // `on_switch` runs on the follower's thread.
+  // Starts the thread, which calls `on_switch` after each switch.
   void Start(std::function<void()> on_switch);
-  void Stop();
+  void Stop() { thread_.Stop(); }
 
   struct Wanted {
     uint64_t number = 0;
     uint64_t snapshot_id = 0;
   };
-  // The version of the alias at the last poll.
+  // Returns the version of the alias at the last poll.
   Wanted wanted() const;
-  // Why the replica is not ready, cannot follow, or lacks a working group.
-  // Loading the next version is not a problem.
+  // Returns why the replica is not ready, cannot follow, or lacks a working
+  // group. Loading the next version is not a problem.
   absl::Status problem() const;
 
  private:
-  void Run();
+  // Returns the pause before the next step.
+  absl::Duration Step();
   absl::Status Poll();
   void ChooseTarget();
   void SetTarget(uint64_t number);
   // Lets shards that have loaded different versions meet at the newest one.
   bool TryJoinPeers();
-  // Whether the alias was rolled back from this version.
+  // Returns whether the alias was rolled back from this version.
   bool IsWithdrawn(uint64_t number) const;
   absl::Status Advance();
   // Finds a first version, which need not be the wanted one.
   absl::Status AdvanceStartup();
-  // As VersionPool::Prepare, but an error lasts until a load succeeds.
+  // Calls VersionPool::Prepare, and repeats its error until a load succeeds.
   absl::StatusOr<VersionPtr> Prepare(uint64_t number);
   void Switch(uint64_t number);
   void WatchPeers();
@@ -77,6 +78,9 @@ class Follower {
 
   // Used by thread_ only.
   std::function<void()> on_switch_;
+  absl::Duration next_poll_;
+  absl::Duration next_survey_;
+  absl::Status polled_;
   versions::VersionList list_;
   versions::Version wanted_;
   uint64_t target_ = 0;            // of the next switch: wanted_, or older
@@ -91,11 +95,9 @@ class Follower {
   absl::Duration flag_mismatch_since_;
 
   mutable Mutex mu_;
-  CondVar stop_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   absl::Status problem_ ABSL_GUARDED_BY(mu_);
   Wanted reported_ ABSL_GUARDED_BY(mu_);
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo::serving

@@ -8,13 +8,13 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
+#include "common/base/in_parallel.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/snapshot/manifest.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/service/run_on.h"
-#include "server/service/startup/in_parallel.h"
 
 namespace paramo {
 namespace {
@@ -33,7 +33,7 @@ class Pacer {
         share_(*options.cpu_share),
         store_(store) {}
 
-  // How long the calling thread should pause now.
+  // Returns how long the calling thread should pause now.
   absl::Duration NextPause() {
     cpu_time_ -= store_.TakeCpuTime();  // spent on behalf of the writers
     const absl::Duration used = ThreadCpuTime() - cpu_time_;

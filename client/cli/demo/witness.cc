@@ -6,12 +6,11 @@
 
 #include "client/cli/commands/table_rows.h"
 #include "common/base/status.h"
-#include "common/clock/deadline.h"
 
 namespace paramo::cli {
 namespace {
 
-// The job beside it is what the demo shows: this leaves it the machine.
+// The pause leaves the processors to the demo's job.
 constexpr absl::Duration kBetweenPushes = absl::Milliseconds(10);
 
 TableSpec CountingTable() {
@@ -41,46 +40,27 @@ absl::StatusOr<std::unique_ptr<Witness>> Witness::Start(
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   std::unique_ptr<Witness> witness(
       new Witness(*std::move(cluster), *std::move(table)));
-  witness->thread_ = std::thread([w = witness.get()] { w->Run(); });
+  witness->thread_.Start(
+      "witness", [self = witness.get()] { return self->Push(); },
+      kBetweenPushes);
   return witness;
 }
 
 Witness::Witness(std::unique_ptr<Cluster> cluster, Table table)
     : cluster_(std::move(cluster)), table_(std::move(table)), keys_(Keys()) {}
 
-Witness::~Witness() { Stop(); }
-
-void Witness::Run() {
-  const std::vector<float> ones(keys_.size(), -1);
-  while (Pause()) {
-    const Result<PushAck> ack = table_.Push(keys_, ones);
-    if (ack.ok()) {
-      ++seen_.acked;
-    } else if (ack.status().applied() != Applied::kNo) {
-      ++seen_.unknown;
-    }
+absl::Duration Witness::Push() {
+  const Result<PushAck> ack = table_.Push(keys_, std::vector<float>(kRows, -1));
+  if (ack.ok()) {
+    ++seen_.acked;
+  } else if (ack.status().applied() != Applied::kNo) {
+    ++seen_.unknown;
   }
-}
-
-bool Witness::Pause() {
-  const SteadyClock clock;
-  const Deadline until(clock, kBetweenPushes);
-  MutexLock lock(mu_);
-  while (!stopping_ && until.Wait(changed_, mu_)) continue;
-  return !stopping_;
-}
-
-void Witness::Stop() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    changed_.NotifyAll();
-  }
-  if (thread_.joinable()) thread_.join();
+  return kBetweenPushes;
 }
 
 absl::StatusOr<Testimony> Witness::Finish() {
-  Stop();
+  thread_.Stop();
   std::vector<float> rows(keys_.size());
   PARAMO_RETURN_IF_ERROR(FromClient(table_.Pull(keys_, rows)));
   const auto [low, high] = std::minmax_element(rows.begin(), rows.end());

@@ -2,13 +2,13 @@
 #include <algorithm>
 #include <atomic>
 #include <set>
-#include <thread>
 #include <tuple>
 #include <utility>
 
 #include "absl/functional/function_ref.h"
 #include "client/core/control/control_internal.h"
 #include "common/base/check.h"
+#include "common/base/in_parallel.h"
 #include "common/base/status.h"
 #include "common/routing/features.h"
 #include "common/routing/table_error.h"
@@ -16,25 +16,21 @@
 namespace paramo::client {
 namespace {
 
-// For coordinators without batches. Each request waits for the servers' next
-// heartbeats, so several run at once. Stops at the first error.
+// Makes one call per table, for coordinators without batches. Each request
+// waits for the servers' next heartbeats, so several run at once. Stops at the
+// first error.
 absl::Status CallForEach(int count, absl::FunctionRef<absl::Status(int)> call) {
-  constexpr int kConcurrentCallsMax = 32;
-  std::atomic<int> next = 0;  // hands out indices, and orders nothing else
-  std::vector<absl::Status> results(
-      static_cast<size_t>(std::min(count, kConcurrentCallsMax)));
-  std::vector<std::jthread> threads;
-  threads.reserve(results.size());
-  for (absl::Status& result : results) {
-    threads.emplace_back([&] {
-      for (int index = next++; index < count; index = next++) {
-        result = call(index);
-        if (!result.ok()) next = count;
-      }
-    });
+  constexpr size_t kConcurrentCallsMax = 32;
+  std::atomic<bool> failed = false;  // orders nothing else
+  const auto call_one = [&](size_t index) {
+    absl::Status status =
+        failed ? absl::OkStatus() : call(static_cast<int>(index));
+    if (!status.ok()) failed = true;
+    return status;
+  };
+  for (const auto& result : InParallel(count, call_one, kConcurrentCallsMax)) {
+    PARAMO_RETURN_IF_ERROR(result);
   }
-  threads.clear();
-  for (const absl::Status& result : results) PARAMO_RETURN_IF_ERROR(result);
   return absl::OkStatus();
 }
 

@@ -18,7 +18,8 @@
 namespace paramo::client {
 namespace {
 
-// Several heartbeats fit into a lease, and progress is fresh for people.
+// Returns a period that fits several times into a lease, and that keeps the
+// displayed progress current.
 absl::Duration HeartbeatEvery(const JobSpec& spec) {
   // A large job sends 1,000 heartbeats a second, if its lease allows so few.
   return std::min(absl::FromChrono(spec.lease) / 6,
@@ -51,7 +52,7 @@ std::string HostName() {
   return gethostname(name, sizeof(name) - 1) == 0 ? name : "unknown";
 }
 
-// Whether a rank is free, or its holder has been silent for all of `waited`.
+// Returns whether a rank is free, or its holder was silent for all of `waited`.
 bool RankMayBecomeFree(const v1::JobReport& job, absl::Duration waited) {
   const absl::Duration limit =
       2 * absl::Milliseconds(job.spec().lease_ms()) + absl::Seconds(1);
@@ -111,11 +112,11 @@ Result<std::unique_ptr<JobCore>> JobCore::Join(Core& core,
     MutexLock lock(self->mu_);
     self->barriers_[barrier.name()] = {barrier.count(), /*inherited=*/true};
   }
-  job->heartbeats_ = std::thread([self] { self->RunHeartbeats(); });
+  job->StartHeartbeats();
   return job;
 }
 
-// Its session is no session of the cluster, so servers refuse its calls.
+// The cluster does not know its session, so servers refuse its calls.
 std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
   std::unique_ptr<JobCore> job(new JobCore(core));
   job->listing_id_ = MakeRandomId() | 1;
@@ -126,7 +127,7 @@ std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
       std::make_shared<Session>(0, 0, core.view().map()->shard_count());
   job->ledger_ = std::make_shared<StepLedger>(0);
   job->pulls_ = std::make_shared<GatedPulls>(core, job->session_, name);
-  job->heartbeats_ = std::thread([self = job.get()] { self->RunHeartbeats(); });
+  job->StartHeartbeats();
   return job;
 }
 
@@ -384,8 +385,8 @@ Status JobCore::Leave(const std::string& error) {
   const Status settled = SettleSteps(/*failed=*/!error.empty());
   pulls_->Close();
   if (BatchFeed* feed = StartedFeed()) feed->Close();
-  if (listing_id_ != 0) StopHeartbeats();
-  // The last word on progress, so that the job's sums are whole.
+  if (listing_id_ != 0) heartbeats_.Stop();
+  // Report the final progress, so that the job's totals are complete.
   Beat(error);
   if (listing_id_ != 0) return Status();
   auto request = MemberRequest<v1::LeaveJobRequest>();
@@ -403,8 +404,9 @@ Status JobCore::Leave(const std::string& error) {
                     : kLeaveTimeout;
   const Status left = FromAbsl(core_.control().LeaveJob(request, timeout),
                                absl::StrCat("leave job ", spec_.name));
-  // Only now, because the request may have had to wait out an outage.
-  StopHeartbeats();
+  // The heartbeats continue until here, because an outage may delay the
+  // request.
+  heartbeats_.Stop();
   // A caller that has failed, or the destructor, may ignore the result.
   if (!error.empty() && left.code() == Code::kFailedPrecondition) {
     core_.Log(left.message());
@@ -412,24 +414,11 @@ Status JobCore::Leave(const std::string& error) {
   return settled.ok() ? left : settled;
 }
 
-void JobCore::RunHeartbeats() {
-  const absl::Duration every = HeartbeatEvery(spec_);
-  while (true) {
+void JobCore::StartHeartbeats() {
+  heartbeats_.Start("job-heartbeat", [this, every = HeartbeatEvery(spec_)] {
     Beat();
-    MutexLock lock(mu_);
-    const Deadline next_beat(core_.clock(), every);
-    while (!stopping_ && next_beat.Wait(wake_, mu_)) continue;
-    if (stopping_) return;
-  }
-}
-
-void JobCore::StopHeartbeats() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  heartbeats_.join();
+    return every;
+  });
 }
 
 void JobCore::Beat(const std::optional<std::string>& error) {

@@ -6,7 +6,6 @@
 #include <memory>
 #include <optional>
 #include <string>
-#include <thread>
 
 #include "client/core/core.h"
 #include "client/core/delivery/session.h"
@@ -14,6 +13,7 @@
 #include "client/core/job/peer_wait.h"
 #include "client/core/job/step_ledger.h"
 #include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "paramo/batch_feed.h"
 #include "paramo/job.h"
 
@@ -72,9 +72,8 @@ class JobCore {
   Future<Result<PushAck>> Track(Future<Result<PushAck>> push,
                                 const StepOptions& step);
   Status SettleSteps(bool failed);
-  void RunHeartbeats();
-  void StopHeartbeats();
-  // `error` takes a listed worker off the list.
+  void StartHeartbeats();
+  // Sends a heartbeat. With `error`, it takes a listed worker off the list.
   void Beat(const std::optional<std::string>& error = std::nullopt);
   void LogWait(const std::string& line);
 
@@ -89,7 +88,7 @@ class JobCore {
   uint64_t first_clock_ = 0;
   std::atomic<std::chrono::milliseconds> timeout_{kJobTimeoutDefault};
 
-  // Written by the heartbeat thread, read by any; relaxed: news, no order.
+  // Written by the heartbeat thread, read by any. Relaxed: they order nothing.
   std::atomic<JobPhase> phase_{JobPhase::kWaiting};
   std::atomic<bool> member_{true};
   std::atomic<bool> has_failed_{false};  // it leaves with an error; relaxed
@@ -100,10 +99,8 @@ class JobCore {
   Mutex beat_mu_;
   HoldupLog holdup_log_ ABSL_GUARDED_BY(beat_mu_);
 
-  std::thread heartbeats_;
+  PeriodicThread heartbeats_;  // stopped by Leave
   Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   bool left_ ABSL_GUARDED_BY(mu_) = false;
   bool has_said_goodbye_ ABSL_GUARDED_BY(mu_) = false;
   bool keeps_progress_ ABSL_GUARDED_BY(mu_) = false;

@@ -3,7 +3,6 @@
 #include <fcntl.h>
 #include <grpcpp/security/server_credentials.h>
 #include <grpcpp/server_context.h>
-#include <pthread.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 
@@ -16,6 +15,7 @@
 #include "common/base/check.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "common/tls/credentials.h"
 #include "common/tls/denial_log.h"
@@ -151,17 +151,10 @@ absl::StatusOr<std::unique_ptr<AccessControl>> AccessControl::Start(
   std::unique_ptr<AccessControl> access(
       new AccessControl(std::move(credentials), metrics));
   PARAMO_RETURN_IF_ERROR(access->Publish());
-  access->thread_ = std::thread(&AccessControl::Run, access.get());
+  access->thread_.Start(
+      "tls-reload", [self = access.get()] { return self->Reload(); },
+      tls::kReloadPeriod);
   return access;
-}
-
-AccessControl::~AccessControl() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  if (thread_.joinable()) thread_.join();
 }
 
 std::shared_ptr<grpc::ServerCredentials> AccessControl::MakeServerCredentials()
@@ -207,19 +200,12 @@ absl::Status AccessControl::Publish() {
   return absl::OkStatus();
 }
 
-void AccessControl::Run() {
-  pthread_setname_np(pthread_self(), "tls-reload");
-  while (true) {
-    {
-      MutexLock lock(mu_);
-      if (!stopping_) wake_.WaitFor(mu_, tls::kReloadPeriod);
-      if (stopping_) return;
-    }
-    credentials_->Reload();
-    const absl::Status published = Publish();
-    if (!published.ok()) LogError("%s", published.message());
-    failing_.Set(credentials_->reload_failing() || !published.ok());
-  }
+absl::Duration AccessControl::Reload() {
+  credentials_->Reload();
+  const absl::Status published = Publish();
+  if (!published.ok()) LogError("%s", published.message());
+  failing_.Set(credentials_->reload_failing() || !published.ok());
+  return tls::kReloadPeriod;
 }
 
 }  // namespace paramo

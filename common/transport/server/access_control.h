@@ -3,11 +3,10 @@
 
 #include <memory>
 #include <string>
-#include <thread>
 
 #include "absl/status/statusor.h"
 #include "common/base/descriptor.h"
-#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/metrics/metrics.h"
 #include "common/tls/credentials_ptr.h"
 #include "common/tls/identity.h"
@@ -19,7 +18,7 @@ class ServerCredentials;
 
 namespace paramo {
 
-// Anonymous if the server does not use TLS.
+// Returns an anonymous identity if the server does not use TLS.
 tls::Identity CallerOf(const grpc::ServerContextBase& context);
 
 // Owns the thread that reloads the certificates. gRPC's own file watcher aborts
@@ -32,15 +31,15 @@ class AccessControl {
   // Errors: INVALID_ARGUMENT  the certificate does not have the role node
   static absl::StatusOr<std::unique_ptr<AccessControl>> Start(
       tls::CredentialsPtr credentials, MetricsRegistry& metrics);
-  ~AccessControl();
 
   std::shared_ptr<grpc::ServerCredentials> MakeServerCredentials() const;
 
-  // False once the caller's certificate is revoked or its CA is removed.
+  // Returns false once the caller's certificate is revoked or its CA is
+  // removed.
   bool IsStillTrusted(const grpc::ServerContextBase& context) const;
 
-  // For a server that does its own handshakes. `chain` has the caller's
-  // certificates as PEM, and `path` is "/package.Service/Method".
+  // Authorizes a call for a server that does its own handshakes. `chain` has
+  // the caller's certificates as PEM, and `path` is "/package.Service/Method".
   // Errors: UNAUTHENTICATED, PERMISSION_DENIED
   absl::Status Authorize(const std::string& chain, const tls::Identity& caller,
                          absl::string_view path) const;
@@ -51,7 +50,7 @@ class AccessControl {
 
   AccessControl(tls::CredentialsPtr credentials, MetricsRegistry& metrics);
   absl::Status Publish();
-  void Run();
+  absl::Duration Reload();
 
   const tls::CredentialsPtr credentials_;
   const std::shared_ptr<Gate> gate_;  // shared with gRPC
@@ -65,10 +64,7 @@ class AccessControl {
   Descriptor roots_file_;
   Descriptor pair_file_;
 
-  Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo

@@ -26,28 +26,16 @@ absl::Status CheckListen(const std::string& listen, bool insecure_listen) {
 }
 
 InsecureWarning::InsecureWarning(const std::vector<std::string>& listen) {
+  std::string exposed;
   for (const std::string& address : listen) {
     if (!IsExposed(address)) continue;
-    absl::StrAppend(&exposed_, exposed_.empty() ? "" : ", ", address);
+    absl::StrAppend(&exposed, exposed.empty() ? "" : ", ", address);
   }
-  if (!exposed_.empty()) thread_ = std::thread([this] { Warn(); });
-}
-
-InsecureWarning::~InsecureWarning() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  if (thread_.joinable()) thread_.join();
-}
-
-void InsecureWarning::Warn() {
-  MutexLock lock(mu_);
-  while (!stopping_) {
-    LogWarning("INSECURE: %s is open to other machines without TLS", exposed_);
-    wake_.WaitFor(mu_, absl::Minutes(1));
-  }
+  if (exposed.empty()) return;
+  thread_.Start("insecure", [exposed] {
+    LogWarning("INSECURE: %s is open to other machines without TLS", exposed);
+    return absl::Minutes(1);
+  });
 }
 
 }  // namespace paramo

@@ -1,17 +1,16 @@
-// Without TLS, listening beyond this machine takes a word of consent,
-// and is complained about for as long as it lasts.
+// Without TLS, a process listens beyond this machine only if a flag allows it,
+// and then logs a warning every minute.
 #pragma once
 
 #include <string>
-#include <thread>
 #include <vector>
 
 #include "absl/status/status.h"
-#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 
 namespace paramo {
 
-// FAILED_PRECONDITION when `listen` (host:port) can be reached from other
+// Returns FAILED_PRECONDITION if `listen` (host:port) can be reached from other
 // machines and `insecure_listen` is not set.
 absl::Status CheckListen(const std::string& listen, bool insecure_listen);
 
@@ -20,18 +19,9 @@ absl::Status CheckListen(const std::string& listen, bool insecure_listen);
 class InsecureWarning {
  public:
   explicit InsecureWarning(const std::vector<std::string>& listen);
-  ~InsecureWarning();
-  InsecureWarning(const InsecureWarning&) = delete;
-  InsecureWarning& operator=(const InsecureWarning&) = delete;
 
  private:
-  void Warn();
-
-  std::string exposed_;  // the addresses; empty when there are none
-  Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo

@@ -6,12 +6,12 @@
 #include <functional>
 #include <future>
 #include <set>
-#include <thread>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/build.h"
+#include "common/base/periodic_thread.h"
 #include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
 #include "common/health/zone_check.h"
@@ -32,7 +32,6 @@ bool IsHeldUp(const v1::JobReport& job) {
 class SamplingMonitor final : public Monitor {
  public:
   explicit SamplingMonitor(const Options& options);
-  ~SamplingMonitor() override;
 
   void OnState(const v1::ClusterState& state) override;
   v1::Overview ComputeOverview(const std::string& job) const override;
@@ -48,7 +47,6 @@ class SamplingMonitor final : public Monitor {
   size_t CountUnheard(const v1::ClusterState& state) const;
   void AddSampledGauges();
   void AddSnapshotGauges();
-  void Run();
   v1::Overview FetchSample();
   void TrackJobs() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
@@ -60,14 +58,12 @@ class SamplingMonitor final : public Monitor {
   std::atomic<size_t> held_up_jobs_{0};
 
   mutable Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   v1::Overview sample_ ABSL_GUARDED_BY(mu_);  // jobs, snapshots and schedules
   ClusterEvents events_ ABSL_GUARDED_BY(mu_);
   std::map<uint32_t, TrackedJob> jobs_ ABSL_GUARDED_BY(mu_);
 
   std::vector<MetricsRegistry::Token> gauges_;
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
@@ -75,16 +71,13 @@ SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
   AddServerGauges();
   AddSampledGauges();
   AddSnapshotGauges();
-  thread_ = std::thread([this] { Run(); });
-}
-
-SamplingMonitor::~SamplingMonitor() {
-  {
+  thread_.Start("monitor", [this] {
+    v1::Overview sample = FetchSample();
     MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  thread_.join();
+    sample_ = std::move(sample);
+    if (sample_.now() > 0) TrackJobs();
+    return kSamplePeriod;
+  });
 }
 
 void SamplingMonitor::AddShardGauges() {
@@ -186,19 +179,7 @@ void SamplingMonitor::OnState(const v1::ClusterState& state) {
   events_.Observe(state, UnixSecondsNow());
 }
 
-void SamplingMonitor::Run() {
-  pthread_setname_np(pthread_self(), "monitor");
-  while (true) {
-    v1::Overview sample = FetchSample();
-    MutexLock lock(mu_);
-    sample_ = std::move(sample);
-    if (sample_.now() > 0) TrackJobs();
-    if (!stopping_) wake_.WaitFor(mu_, kSamplePeriod);
-    if (stopping_) return;
-  }
-}
-
-// Empty while this coordinator does not lead.
+// Returns an empty sample while this coordinator does not lead.
 v1::Overview SamplingMonitor::FetchSample() {
   const auto term = options_.leadership.Current();
   if (!term.ok()) return {};

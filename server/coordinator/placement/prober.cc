@@ -13,8 +13,8 @@
 namespace paramo {
 namespace {
 
-// A connection that was cut off comes back when TCP sends again, which it does
-// ever more rarely: a silent server is connected to anew this often.
+// TCP retransmits ever more rarely on a broken connection, so the prober
+// reconnects to a silent server this often.
 constexpr absl::Duration kReconnect = absl::Milliseconds(500);
 
 absl::Status CheckHello(const Rope& rope, uint32_t server,
@@ -35,27 +35,12 @@ Prober::Prober(Liveness& liveness, AwakeTime& time, ReadState state,
       time_(time),
       state_(std::move(state)),
       tls_(std::move(tls)),
-      on_round_trip_(std::move(on_round_trip)),
-      thread_([this] { Run(); }) {}
-
-Prober::~Prober() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  thread_.join();
-}
-
-void Prober::Run() {
-  for (;;) {
-    {
-      MutexLock lock(mu_);
-      if (!stopping_) wake_.WaitFor(mu_, liveness_.times().heartbeat);
-      if (stopping_) return;
-    }
+      on_round_trip_(std::move(on_round_trip)) {
+  const auto step = [this] {
     AskAll();
-  }
+    return liveness_.times().heartbeat;
+  };
+  thread_.Start("prober", step, liveness_.times().heartbeat);
 }
 
 void Prober::AskAll() {
@@ -72,7 +57,8 @@ void Prober::AskAll() {
                 [&](const auto& target) { return !up.contains(target.first); });
 }
 
-// Not one at a time: what is behind a lost packet makes TCP send it again.
+// Sends a probe even if earlier ones are pending, because later packets make
+// TCP retransmit a lost one.
 void Prober::Ask(uint64_t cluster_id, const v1::Server& server) {
   const absl::Duration now = time_.Now();
   const absl::Duration silence =

@@ -1,15 +1,14 @@
-// Asks every server that is up, all the time, where its clients ask it, and
-// tells Liveness. A server that cannot be reached there may well be able to
-// reach others: its heartbeats go on, and it is of no use.
+// Probes every server that is up at the address that clients use, and reports
+// the results to Liveness. Heartbeats are not enough: a server that nobody can
+// reach may still be able to send them.
 #pragma once
 
 #include <cstdint>
 #include <functional>
 #include <map>
 #include <memory>
-#include <thread>
 
-#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/transport/client/data_client.h"
 #include "server/coordinator/awake_time.h"
 #include "server/coordinator/placement/liveness.h"
@@ -21,29 +20,27 @@ class ClusterState;
 class Server;
 }  // namespace v1
 
-// Has a thread that asks, another that hears the answers, and a connection to
-// each server. Life: of a term; the destructor ends all of it.
+// Owns a thread that sends probes, another that receives the responses, and a
+// connection to each server. It lives for one term of the leader.
 class Prober {
  public:
-  // The newest state; null: none, nobody is asked.
+  // Returns the newest state. While it returns null, no server is probed.
   using ReadState = std::function<std::shared_ptr<const v1::ClusterState>()>;
   // Takes the time until `server` answered a probe. Must not block.
   using OnRoundTrip = std::function<void(uint32_t server, absl::Duration time)>;
 
-  // `liveness` and `time` outlive it.
+  // `liveness` and `time` outlive the prober.
   Prober(Liveness& liveness, AwakeTime& time, ReadState state,
          tls::CredentialsPtr tls = nullptr,
          OnRoundTrip on_round_trip = nullptr);
-  ~Prober();
 
  private:
   struct Target {
     uint64_t incarnation = 0;
-    absl::Duration connected_at;  // or tried to
+    absl::Duration connected_at;  // also set by a failed attempt
     std::unique_ptr<DataChannel> channel;
   };
 
-  void Run();
   void AskAll();
   void Ask(uint64_t cluster_id, const v1::Server& server);
   std::unique_ptr<DataChannel> Connect(uint64_t cluster_id,
@@ -56,13 +53,9 @@ class Prober {
   const tls::CredentialsPtr tls_;
   const OnRoundTrip on_round_trip_;  // may be null
   ClientExecutor executor_{/*threads=*/1};
-  std::map<uint32_t, Target> targets_;  // of the thread alone, by server
+  std::map<uint32_t, Target> targets_;  // by server; used by thread_ only
 
-  Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-
-  std::thread thread_;  // last: uses all of the above
+  PeriodicThread thread_;  // last: uses all of the above
 };
 
 }  // namespace paramo

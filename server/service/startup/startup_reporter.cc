@@ -1,7 +1,5 @@
 #include "server/service/startup/startup_reporter.h"
 
-#include <pthread.h>
-
 #include <string>
 #include <utility>
 
@@ -18,35 +16,23 @@ constexpr absl::Duration kLogPeriod = absl::Seconds(3);
 
 StartupReporter::StartupReporter(const StartupProgress& progress,
                                  DataServer::Options listening)
-    : progress_(progress),
-      listening_(std::move(listening)),
-      thread_([this] { Run(); }) {}
-
-StartupReporter::~StartupReporter() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  thread_.join();
+    : progress_(progress), listening_(std::move(listening)) {
+  const auto step = [this, is_first = true]() mutable {
+    if (std::exchange(is_first, false)) {
+      MutexLock lock(mu_);
+      if (!listening_.listen.empty()) Listen();
+    } else if (const std::string text = progress_.Text(); !text.empty()) {
+      LogInfo("starting: %s", text);
+    }
+    return kLogPeriod;
+  };
+  thread_.Start("startup", step, kListenAfter);
 }
 
 void StartupReporter::StopListening() {
   MutexLock lock(mu_);
   listening_.listen.clear();
   listener_.reset();
-}
-
-void StartupReporter::Run() {
-  pthread_setname_np(pthread_self(), "startup");
-  MutexLock lock(mu_);
-  if (!stopping_) wake_.WaitFor(mu_, kListenAfter);
-  if (!stopping_ && !listening_.listen.empty()) Listen();
-  while (!stopping_) {
-    wake_.WaitFor(mu_, kLogPeriod);
-    const std::string text = progress_.Text();
-    if (!stopping_ && !text.empty()) LogInfo("starting: %s", text);
-  }
 }
 
 void StartupReporter::Listen() {

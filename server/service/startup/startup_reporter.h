@@ -2,9 +2,9 @@
 #pragma once
 
 #include <memory>
-#include <thread>
 
 #include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/transport/server/data_server.h"
 #include "server/service/startup/startup_progress.h"
 
@@ -23,24 +23,20 @@ class StartupReporter {
   // address. `progress` outlives the reporter.
   StartupReporter(const StartupProgress& progress,
                   DataServer::Options listening);
-  ~StartupReporter();
 
   // Returns when the data port is free. Logging continues.
   void StopListening();
 
  private:
-  void Run();
   void Listen() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const StartupProgress& progress_;
 
   Mutex mu_;
-  CondVar wake_;
   DataServer::Options listening_ ABSL_GUARDED_BY(mu_);
   std::unique_ptr<DataServer> listener_ ABSL_GUARDED_BY(mu_);
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
 
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo

@@ -9,6 +9,7 @@
 #include "absl/container/flat_hash_set.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "common/base/in_parallel.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"
@@ -16,7 +17,6 @@
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/peers/replica_io.h"
-#include "server/service/startup/in_parallel.h"
 #include "server/service/startup/mark_copies.h"
 #include "server/service/startup/startup_damage.h"
 #include "server/store/disk/replace_database.h"
@@ -25,7 +25,7 @@
 namespace paramo {
 namespace {
 
-// What was read, and of each shard whether all of it could be.
+// Holds the shards that were read, and the status of reading each one.
 struct Reading {
   std::vector<StoredShard> shards;
   std::vector<absl::Status> outcomes;
@@ -182,6 +182,7 @@ absl::Status CopyShards(const RowStore& from, Reading& reading, RowStore& to,
   return to.Ingest(batch, RowStore::Pace::kHurried);
 }
 
+// Returns the shards that are damaged.
 // Errors: the first outcome that is not damage
 absl::StatusOr<std::vector<ShardId>> LostShards(const Reading& reading) {
   std::vector<ShardId> lost;
@@ -238,12 +239,12 @@ absl::Status Rebuild(const std::string& data_dir,
   old.reset();
   PARAMO_RETURN_IF_ERROR(MarkCopies::ForgetRows(meta));
   if (migrating && lost.empty()) return ReplaceMigratedRows(data_dir);
-  // Noted before the damage is out of sight.
+  // The loss is recorded before the damaged store is replaced.
   if (!lost.empty()) {
-    PARAMO_RETURN_IF_ERROR(
-        StartupDamage::Note(meta, StartupDamage::Kind::kRows,
-                            {{lost.begin(), lost.end()},
-                             std::string(reading.outcomes[lost[0]].message())}));
+    PARAMO_RETURN_IF_ERROR(StartupDamage::Note(
+        meta, StartupDamage::Kind::kRows,
+        {{lost.begin(), lost.end()},
+         std::string(reading.outcomes[lost[0]].message())}));
   }
   PARAMO_RETURN_IF_ERROR(ReplicaIo::NoteRowsLost(meta, lost));
   PARAMO_ASSIGN_OR_RETURN(const std::string aside,
@@ -277,7 +278,7 @@ absl::StatusOr<bool> KeepOlderRows(const std::string& data_dir,
   return true;
 }
 
-// A shard that was lost and has a state again has had its files put back.
+// Notes the lost shards that have a state again, because their files are back.
 absl::Status NoteReturnedRows(const std::vector<StoredShard>& shards,
                               MetaStore& meta) {
   PARAMO_ASSIGN_OR_RETURN(const auto ended, ReplicaIo::EndedShards(meta));
@@ -302,7 +303,7 @@ absl::StatusOr<std::unique_ptr<RowStore>> OpenRows(
   return RowStore::Open(data_dir, options);
 }
 
-// For a server whose metadata, and so the cluster's shard count, is lost.
+// Guesses the cluster's shard count for a server that has lost its metadata.
 absl::StatusOr<uint32_t> GuessShardCount(const RowStore* rows) {
   const absl::StatusOr<uint32_t> stored =
       rows == nullptr ? absl::DataLossError("") : rows->CountStoredShards();

@@ -1,7 +1,5 @@
 #include "server/service/storage/commit_hints.h"
 
-#include <pthread.h>
-
 #include <string>
 #include <utility>
 
@@ -79,37 +77,28 @@ CommitHintWriter::CommitHintWriter(MetaStore& meta, Log& log,
       log_(log),
       shards_(std::move(shards)),
       noted_(std::move(noted)),
-      saved_position_(log.Stats().position),
-      thread_([this] { Run(); }) {}
+      saved_position_(log.Stats().position) {
+  const auto step = [this] {
+    absl::Status status = DeleteOldNotes();
+    status.Update(SaveIfDue());
+    Report(status);
+    return kPeriod;
+  };
+  thread_.Start("commit-hints", step, kPeriod);
+}
 
 CommitHintWriter::~CommitHintWriter() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  thread_.join();
+  thread_.Stop();
+  Report(DeleteOldNotes());
 }
 
-void CommitHintWriter::Run() {
-  pthread_setname_np(pthread_self(), "commit-hints");
-  bool failing = false;
-  for (bool more = true; more;) {
-    more = WaitForNextRound();
-    absl::Status status = DeleteOldNotes();
-    if (more) status.Update(SaveIfDue());
-    if (!std::exchange(failing, !status.ok()) && failing) {
-      LogWarning(
-          "cannot save commit hints, so a restart may need more memory: %s",
-          ToString(status));
-    }
+// Logs the first of consecutive failures.
+void CommitHintWriter::Report(const absl::Status& status) {
+  if (!std::exchange(failing_, !status.ok()) && failing_) {
+    LogWarning(
+        "cannot save commit hints, so a restart may need more memory: %s",
+        ToString(status));
   }
-}
-
-bool CommitHintWriter::WaitForNextRound() {
-  MutexLock lock(mu_);
-  if (!stopping_) wake_.WaitFor(mu_, kPeriod);
-  return !stopping_;
 }
 
 absl::Status CommitHintWriter::SaveIfDue() {

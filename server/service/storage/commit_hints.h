@@ -5,13 +5,12 @@
 #include <cstdint>
 #include <map>
 #include <set>
-#include <thread>
 #include <vector>
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "common/base/ids.h"
-#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "server/log/log.h"
 #include "server/store/meta_store.h"
 
@@ -29,13 +28,13 @@ struct CommitHint {
 };
 using CommitHints = std::map<ShardId, CommitHint>;
 
-// Errors: of the store. An entry that cannot be parsed is ignored.
+// Loads the hints, ignoring any that cannot be parsed. Errors: the store's
 absl::StatusOr<CommitHints> LoadCommitHints(const MetaStore& meta);
 absl::Status SaveCommitHints(MetaStore& meta, const CommitHints& hints);
 
-// Shards whose replay up to the given record applies records without their
-// payloads. Once their state is stored, the log no longer shows that they are
-// incomplete (rule 3.11), so the meta store does.
+// Loads the shards whose replay up to the given record applies records without
+// their payloads. Once their state is stored, the log no longer shows that they
+// are incomplete (rule 3.11), so the meta store does.
 absl::StatusOr<CommitHints> LoadIncompleteNotes(const MetaStore& meta);
 absl::Status SaveIncompleteNotes(MetaStore& meta, const CommitHints& notes);
 
@@ -53,8 +52,7 @@ class CommitHintWriter {
   ~CommitHintWriter();
 
  private:
-  void Run();
-  bool WaitForNextRound();
+  void Report(const absl::Status& status);
   absl::Status SaveIfDue();
   absl::Status DeleteOldNotes();
 
@@ -62,17 +60,14 @@ class CommitHintWriter {
   Log& log_;
   const std::vector<Shard*> shards_;
 
-  // Used by the thread only.
+  // Used by the thread, and by the destructor after it.
   std::set<ShardId> noted_;
   CommitHints saved_;
   uint64_t saved_position_ = 0;  // of the log at the last save
   uint64_t saved_records_ = 0;
+  bool failing_ = false;
 
-  Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo

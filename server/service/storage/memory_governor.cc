@@ -1,7 +1,5 @@
 #include "server/service/storage/memory_governor.h"
 
-#include <pthread.h>
-
 #include <algorithm>
 #include <utility>
 
@@ -28,27 +26,11 @@ constexpr double kCriticalSlowdown = 8;
 MemoryGovernor::MemoryGovernor(Context context)
     : context_(std::move(context)) {}
 
-MemoryGovernor::~MemoryGovernor() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyOne();
-  }
-  if (thread_.joinable()) thread_.join();
-}
-
 void MemoryGovernor::Start() {
-  thread_ = std::thread([this] { Run(); });
-}
-
-void MemoryGovernor::Run() {
-  pthread_setname_np(pthread_self(), "memory-governor");
-  for (;;) {
+  thread_.Start("memory-governor", [this] {
     Rebalance();
-    MutexLock lock(mu_);
-    if (!stopping_) wake_.WaitFor(mu_, kPeriod);
-    if (stopping_) return;
-  }
+    return kPeriod;
+  });
 }
 
 void MemoryGovernor::Rebalance() {

@@ -5,9 +5,9 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
-#include <thread>
 
 #include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
 #include "server/table/memory/row_memory.h"
@@ -40,14 +40,11 @@ class MemoryGovernor {
   };
 
   explicit MemoryGovernor(Context context);
-  ~MemoryGovernor();
-  MemoryGovernor(const MemoryGovernor&) = delete;
-  MemoryGovernor& operator=(const MemoryGovernor&) = delete;
 
   // Calls Rebalance periodically, until the governor is destroyed.
   void Start();
 
-  // Whether a request may begin that takes `bytes`, with its reply.
+  // Returns whether a request may begin that takes `bytes` with its reply.
   // Cost: one atomic operation while memory is plentiful.
   bool Admit(uint64_t bytes) {
     const auto cost = static_cast<int64_t>(bytes);
@@ -59,7 +56,6 @@ class MemoryGovernor {
   void Rebalance();
 
  private:
-  void Run();
   bool AdmitMeasured(uint64_t bytes);
   uint64_t Measure();
   uint64_t RowCapacityMin() const;
@@ -73,12 +69,10 @@ class MemoryGovernor {
   std::atomic<int64_t> credit_{0};
 
   Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   absl::Duration next_admission_ ABSL_GUARDED_BY(mu_) =
       -absl::InfiniteDuration();
 
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo

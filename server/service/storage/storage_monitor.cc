@@ -1,7 +1,5 @@
 #include "server/service/storage/storage_monitor.h"
 
-#include <pthread.h>
-
 #include <algorithm>
 #include <cmath>
 #include <utility>
@@ -24,33 +22,16 @@ constexpr double kMergePressureMax = 0.75;
 
 StorageMonitor::StorageMonitor(Context context,
                                const LogBudget::Options& budget)
-    : context_(std::move(context)),
-      budget_(budget),
-      indexes_(context_.memory),
-      thread_([this] { Run(); }) {}
-
-void StorageMonitor::Stop() {
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    wake_.NotifyAll();
-  }
-  if (thread_.joinable()) thread_.join();
+    : context_(std::move(context)), budget_(budget), indexes_(context_.memory) {
+  thread_.Start("storage-monitor",
+                [this, sampled = context_.clock.Now()]() mutable {
+                  const absl::Duration now = context_.clock.Now();
+                  const bool busy = Sample(now - std::exchange(sampled, now));
+                  return busy ? kBusyPeriod : kIdlePeriod;
+                });
 }
 
-void StorageMonitor::Run() {
-  pthread_setname_np(pthread_self(), "storage-monitor");
-  absl::Duration sampled = context_.clock.Now();
-  for (;;) {
-    const absl::Duration now = context_.clock.Now();
-    const bool busy = Sample(now - std::exchange(sampled, now));
-    MutexLock lock(mu_);
-    if (!stopping_) wake_.WaitFor(mu_, busy ? kBusyPeriod : kIdlePeriod);
-    if (stopping_) return;
-  }
-}
-
-// Returns whether anything is happening.
+// Returns whether the server is logging, flushing or pacing pushes.
 bool StorageMonitor::Sample(absl::Duration elapsed) {
   const WriteBehindStats flush = context_.write_behind.Stats();
   const LogStats log = context_.log.Stats();

@@ -4,9 +4,8 @@
 
 #include <atomic>
 #include <functional>
-#include <thread>
 
-#include "common/base/mutex.h"
+#include "common/base/periodic_thread.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
 #include "server/log/log.h"
@@ -43,16 +42,14 @@ class StorageMonitor {
   };
 
   StorageMonitor(Context context, const LogBudget::Options& budget);
-  ~StorageMonitor() { Stop(); }
-  void Stop();
+  void Stop() { thread_.Stop(); }
 
-  // Pacing was not enough, so pushes must be refused.
+  // Returns whether pushes must be refused, because pacing was not enough.
   bool log_is_full() const { return full_.load(std::memory_order_relaxed); }
   // See LogBudget::is_short.
   bool log_is_short() const { return short_.load(std::memory_order_relaxed); }
 
  private:
-  void Run();
   bool Sample(absl::Duration elapsed);
 
   const Context context_;
@@ -66,11 +63,7 @@ class StorageMonitor {
   std::atomic<bool> full_{false};  // both relaxed: hints
   std::atomic<bool> short_{false};
 
-  Mutex mu_;
-  CondVar wake_;
-  bool stopping_ ABSL_GUARDED_BY(mu_) = false;
-
-  std::thread thread_;
+  PeriodicThread thread_;
 };
 
 }  // namespace paramo
