@@ -26,7 +26,7 @@ namespace {
 constexpr absl::Duration kDefaultWait = absl::Minutes(1);
 constexpr double kWaitShare = 0.95;  // of a deadline
 constexpr absl::Duration kCancelCheckPeriod = absl::Milliseconds(50);
-constexpr size_t kLaneThreadsMax = 4096;
+constexpr size_t kRequestThreadsMax = 4096;
 // A larger lookup skips the Backlog, and waits only in a WorkQueue.
 constexpr size_t kBacklogRequestBytesMax = size_t{64} << 10;
 // A short lookup has at most 8 KiB of keys. If a WorkQueue is full, a request
@@ -111,11 +111,11 @@ absl::Status AnswerRead(RequestScope& scope,
 }
 
 // The memory and the threads of requests that may wait for each other.
-struct Lane {
-  explicit Lane(size_t bytes)
+struct RequestCapacity {
+  explicit RequestCapacity(size_t bytes)
       : budget(bytes),
         threads("request", std::clamp<size_t>(bytes / kRequestBytesMin, 1,
-                                              kLaneThreadsMax)) {}
+                                              kRequestThreadsMax)) {}
 
   Budget budget;
   WorkerPool threads;
@@ -128,8 +128,8 @@ struct RequestClass {
       : queue(work), direct(bytes), forwarded(bytes) {}
 
   WorkQueue& queue;
-  Lane direct;
-  Lane forwarded;
+  RequestCapacity direct;
+  RequestCapacity forwarded;
 };
 
 // A request from its arrival until its reply.
@@ -419,10 +419,11 @@ class ServingService {
     Request request;
     if (!ParseOrRefuse(*call, bytes, request)) return std::nullopt;
     const bool is_forwarded = request.target().shard_count() != 0;
-    Lane& lane = is_forwarded ? resources.forwarded : resources.direct;
+    RequestCapacity& capacity =
+        is_forwarded ? resources.forwarded : resources.direct;
     RequestScope scope = {
         .peers = options_.peers,
-        .budget = lane.budget,
+        .budget = capacity.budget,
         .queue = resources.queue,
         .caller = call->identity(),
         .is_forwarded = is_forwarded,
@@ -431,7 +432,7 @@ class ServingService {
                        .cancelled = [life] { return life.IsCancelled(); }}};
     Exchange<Request> exchange = {std::move(call),    life,
                                   std::move(request), metrics,
-                                  lane.threads,       std::move(scope)};
+                                  capacity.threads,   std::move(scope)};
     const absl::Status reserved = exchange.scope.Reserve(bytes.size());
     if (reserved.ok()) return exchange;
     Conclude(exchange, reserved);

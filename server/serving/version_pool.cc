@@ -32,8 +32,8 @@ VersionPool::VersionPool(VersionLoader& loader, absl::Duration grace,
                                       "Time to load a version.", 1e-6)),
       load_failures_(metrics.AddCounter("paramo_serve_load_failures_total",
                                         "Failed attempts to load a version.")),
-      prepared_thread_([this] { Run(Lane::kPrepared); }),
-      other_thread_([this] { Run(Lane::kOther); }) {}
+      prepared_thread_([this] { Run(LoadKind::kPrepared); }),
+      other_thread_([this] { Run(LoadKind::kOther); }) {}
 
 VersionPool::~VersionPool() {
   {
@@ -135,7 +135,7 @@ bool VersionPool::IsUnused(uint64_t number, absl::Duration time) const {
          clock_.Now() - slots_.at(number).used_at >= time;
 }
 
-void VersionPool::Run(Lane lane) {
+void VersionPool::Run(LoadKind kind) {
   pthread_setname_np(pthread_self(), "loader");
   VersionPtr unfinished;
   for (;;) {
@@ -146,27 +146,27 @@ void VersionPool::Run(Lane lane) {
     {
       const MutexLock lock(mu_);
       if (stopping_) return;
-      next = ChooseNext(lane);
+      next = ChooseNext(kind);
       caught_up = prepared_ == current_;
       if (next == 0) changed_.WaitFor(mu_, kUpkeepPeriod);
       if (next != 0) slots_.at(next).is_loading = true;
     }
     // Until the replica has caught up, a later version may need these layers.
     if (caught_up) unfinished.reset();
-    if (next != 0) Load(lane, next, unfinished);
+    if (next != 0) Load(kind, next, unfinished);
   }
 }
 
-uint64_t VersionPool::ChooseNext(Lane lane) const {
+uint64_t VersionPool::ChooseNext(LoadKind kind) const {
   uint64_t improvable = 0;
   for (const auto& [number, slot] : slots_) {
     if (slot.is_loading) continue;
     if (slot.version == nullptr) {
       if (slot.error.ok() && !IsUnused(number, kAbandonTime) &&
-          (number == prepared_) == (lane == Lane::kPrepared)) {
+          (number == prepared_) == (kind == LoadKind::kPrepared)) {
         return number;
       }
-    } else if (lane == Lane::kOther && clock_.Now() >= slot.retry_at &&
+    } else if (kind == LoadKind::kOther && clock_.Now() >= slot.retry_at &&
                (number == current_ ? loader_.CanImprove(*slot.version)
                                    : slot.version->HasDamagedLayer())) {
       improvable = number;
@@ -175,25 +175,25 @@ uint64_t VersionPool::ChooseNext(Lane lane) const {
   return improvable;
 }
 
-bool VersionPool::IsAbandoned(Lane lane, uint64_t number) const {
+bool VersionPool::IsAbandoned(LoadKind kind, uint64_t number) const {
   const MutexLock lock(mu_);
   if (stopping_) return true;
-  return lane == Lane::kPrepared ? number != prepared_
-                                 : IsUnused(number, kAbandonTime);
+  return kind == LoadKind::kPrepared ? number != prepared_
+                                     : IsUnused(number, kAbandonTime);
 }
 
-void VersionPool::Load(Lane lane, uint64_t number, VersionPtr& unfinished) {
+void VersionPool::Load(LoadKind kind, uint64_t number, VersionPtr& unfinished) {
   const absl::Duration start = clock_.Now();
   std::atomic<bool> abandoned = false;
   const auto proceed = [&] {
-    if (lane == Lane::kPrepared) FaultPoint("serve.load.next");
-    if (lane == Lane::kOther) FaultPoint("serve.load.other");
-    if (!IsAbandoned(lane, number)) return absl::OkStatus();
+    if (kind == LoadKind::kPrepared) FaultPoint("serve.load.next");
+    if (kind == LoadKind::kOther) FaultPoint("serve.load.other");
+    if (!IsAbandoned(kind, number)) return absl::OkStatus();
     abandoned = true;
     return absl::CancelledError("the load was abandoned");
   };
   absl::StatusOr<VersionPtr> loaded = loader_.Load(
-      number, {.proceed = proceed, .moves_to_memory = lane == Lane::kOther},
+      number, {.proceed = proceed, .moves_to_memory = kind == LoadKind::kOther},
       unfinished);
   const absl::Duration now = clock_.Now();
   if (loaded.ok()) {

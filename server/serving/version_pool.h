@@ -15,7 +15,7 @@ namespace paramo::serving {
 
 // Beyond this count, the least recently used version loses its grace period.
 inline constexpr size_t kLoadedVersionsMax = 16;
-// Of the versions that requests wait for.
+// Limits the versions that requests wait for.
 inline constexpr size_t kPendingVersionsMax = 16;
 
 // Owns two threads that load and free versions. One loads only the version that
@@ -39,8 +39,8 @@ class VersionPool {
   // Errors: those of a recent VersionLoader::Load
   //         RESOURCE_EXHAUSTED  kPendingVersionsMax
   absl::StatusOr<VersionPtr> Get(uint64_t number, absl::Duration wait);
-  // Like Get without waiting, for the version that is to become current. It is
-  // kept, or its load continues, until a call names another version.
+  // Starts loading the version that is to become current, and does not wait. It
+  // is kept, or its load continues, until a call names another version.
   absl::StatusOr<VersionPtr> Prepare(uint64_t number);
   // Makes the version that Prepare has just returned current.
   void SwitchToPrepared();
@@ -55,7 +55,7 @@ class VersionPool {
   std::vector<uint64_t> ListLoaded() const;
 
  private:
-  enum class Lane { kPrepared, kOther };
+  enum class LoadKind { kPrepared, kOther };
 
   struct Slot {
     VersionPtr version;
@@ -68,11 +68,11 @@ class VersionPool {
   Slot& Use(uint64_t number) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   bool IsUnused(uint64_t number, absl::Duration time) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Run(Lane lane);
+  void Run(LoadKind kind);
   // Returns 0 if there is nothing to load.
-  uint64_t ChooseNext(Lane lane) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Load(Lane lane, uint64_t number, VersionPtr& unfinished);
-  bool IsAbandoned(Lane lane, uint64_t number) const;
+  uint64_t ChooseNext(LoadKind kind) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Load(LoadKind kind, uint64_t number, VersionPtr& unfinished);
+  bool IsAbandoned(LoadKind kind, uint64_t number) const;
   void DropUnused();
 
   VersionLoader& loader_;

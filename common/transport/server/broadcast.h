@@ -1,4 +1,4 @@
-// One message, of which everybody who follows gets the newest version.
+// Sends the newest version of one message to every follower.
 #pragma once
 
 #include <cstdint>
@@ -13,38 +13,38 @@
 
 namespace paramo {
 
-// Followers are calls: they hold no thread. Who takes them slowly skips
-// versions. At most kStateWatchersMax at once. Outlives the server whose calls
-// they are. Threads: any.
+// A follower is a call and holds no thread. A slow follower skips versions.
+// There are at most kStateWatchersMax at once. The broadcast outlives the
+// server that receives the calls. Threads: any.
 class Broadcast {
  public:
   // Returns a shorter message for a follower that was sent `from`, or null.
   using Delta = std::function<SideCall::Bytes(uint64_t from, uint64_t to)>;
 
-  // Sent to everybody who has an older one.
+  // Sends `message` to every follower that has an older version.
   void Publish(uint64_t version, std::string message) ABSL_LOCKS_EXCLUDED(mu_);
   // Ends every call with `why`, and those to come, until the next Publish.
   void Close(const absl::Status& why) ABSL_LOCKS_EXCLUDED(mu_);
 
-  // Answers with what is newer than `after`: once, or as long as the client
-  // wants.
-  // Errors: RESOURCE_EXHAUSTED  too many follow
+  // Sends the versions that are newer than `after`: one if `once`, and
+  // otherwise until the client ends the call.
+  // Errors: RESOURCE_EXHAUSTED  there are too many followers
   void Follow(std::shared_ptr<SideCall> call, uint64_t after, bool once,
               Delta delta = nullptr) ABSL_LOCKS_EXCLUDED(mu_);
 
  private:
-  // Either waits in idle_, or has a message under way, or is over.
+  // A follower waits in idle_, has a message in flight, or has ended.
   struct Follower {
     std::shared_ptr<SideCall> call;
     uint64_t version;  // the newest sent
     bool once;
     Delta delta;
     bool has_base = false;  // `version` was sent on this call; guarded by mu_
-    bool over = false;  // guarded by mu_
+    bool over = false;      // guarded by mu_
   };
   using Followers = std::set<std::shared_ptr<Follower>>;
 
-  // Sends what is newer, or has the follower wait for it.
+  // Sends a newer version, or makes the follower wait for one.
   void Next(const std::shared_ptr<Follower>& follower) ABSL_LOCKS_EXCLUDED(mu_);
 
   Mutex mu_;

@@ -79,7 +79,8 @@ absl::Status MergeTables(const States& seen, v1::ClusterState& state) {
   return absl::OkStatus();
 }
 
-// A newer state that has a higher id but lacks a server has forgotten it.
+// Merges the servers of all states, but skips those that a newer state has
+// removed: that state lacks the server and has one with a higher id.
 void MergeServers(const States& seen, v1::ClusterState& state) {
   state.clear_servers();
   uint32_t highest = 0;

@@ -57,7 +57,7 @@ absl::Status SnapshotCancelled() {
   return absl::CancelledError("the snapshot was cancelled");
 }
 
-std::string LaneKey(const std::string& url) {
+std::string StoreKey(const std::string& url) {
   return NormalizeStoreUrl(url).value_or(url);
 }
 
@@ -107,8 +107,8 @@ struct SnapshotDriver::Task {
   }
 };
 
-// One store. Guarded by mu_, and kept while it has tasks.
-struct SnapshotDriver::Lane {
+// The tasks of one store. Guarded by mu_, and kept while it has tasks.
+struct SnapshotDriver::StoreQueue {
   std::string url;  // constant
   Scrubber scrubber;
   std::list<Task> tasks;  // oldest first
@@ -135,8 +135,8 @@ SnapshotDriver::~SnapshotDriver() {
   interrupter_.Interrupt(kShutdownGrace);
   watcher_.join();
   MutexLock lock(mu_);
-  for (const auto& [url, lane] : lanes_) {
-    while (!lane->tasks.empty()) changed_.Wait(mu_);
+  for (const auto& [url, queue] : queues_) {
+    while (!queue->tasks.empty()) changed_.Wait(mu_);
   }
   ended_.clear();
 }
@@ -153,7 +153,7 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
                                     v1::SnapshotProgress* progress) {
   PARAMO_RETURN_IF_ERROR(ValidateRequest(request));
   PARAMO_RETURN_IF_ERROR(CheckStoreLocation(locations_, request.url()));
-  const std::string url = LaneKey(request.url());
+  const std::string url = StoreKey(request.url());
   MutexLock lock(mu_);
   if (Task* task = FindRequest(request.request_id())) {
     if (task->request.name() != request.name()) {
@@ -167,9 +167,9 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
   }
   size_t queued = 0;
   size_t other_stores = 0;
-  for (const auto& [key, lane] : lanes_) {
+  for (const auto& [key, queue] : queues_) {
     const size_t requests = absl::c_count_if(
-        lane->tasks, [](const Task& task) { return task.schedule.empty(); });
+        queue->tasks, [](const Task& task) { return task.schedule.empty(); });
     if (key == url) queued = requests;
     if (key != url && requests > 0) ++other_stores;
   }
@@ -191,7 +191,7 @@ absl::Status SnapshotDriver::Submit(const tls::Identity& caller,
 
 SnapshotDriver::Task* SnapshotDriver::FindRequest(uint64_t request_id) {
   std::vector<std::list<Task>*> lists = {&finished_};
-  for (const auto& [url, lane] : lanes_) lists.push_back(&lane->tasks);
+  for (const auto& [url, queue] : queues_) lists.push_back(&queue->tasks);
   for (std::list<Task>* tasks : lists) {
     for (Task& task : *tasks) {
       if (task.schedule.empty() && task.request.request_id() == request_id) {
@@ -203,15 +203,15 @@ SnapshotDriver::Task* SnapshotDriver::FindRequest(uint64_t request_id) {
 }
 
 void SnapshotDriver::Enqueue(const std::string& url, Task task) {
-  std::unique_ptr<Lane>& entry = lanes_[url];
+  std::unique_ptr<StoreQueue>& entry = queues_[url];
   if (entry == nullptr) {
-    entry = std::make_unique<Lane>();
+    entry = std::make_unique<StoreQueue>();
     entry->url = url;
   }
-  Lane& lane = *entry;
+  StoreQueue& queue = *entry;
   task.queued_at = task.advanced_at = clock_.Now();
-  const auto added = lane.tasks.insert(lane.tasks.end(), std::move(task));
-  added->thread = std::jthread([this, &lane, added] { Run(lane, added); });
+  const auto added = queue.tasks.insert(queue.tasks.end(), std::move(task));
+  added->thread = std::jthread([this, &queue, added] { Run(queue, added); });
 }
 
 void SnapshotDriver::Watch() {
@@ -237,19 +237,19 @@ void SnapshotDriver::Watch() {
   }
 }
 
-// Also drops the idle lanes that no schedule uses.
+// Also drops the idle queues that no schedule uses.
 void SnapshotDriver::QueueDueSchedules(
     const v1::ListSchedulesReply& schedules) {
   std::set<std::string> scheduled;
   for (const v1::ScheduleStatus& status : schedules.schedules()) {
     const std::string& name = status.schedule().name();
-    const std::string url = LaneKey(status.schedule().url());
+    const std::string url = StoreKey(status.schedule().url());
     scheduled.insert(url);
-    const auto lane = lanes_.find(url);
+    const auto queue = queues_.find(url);
     const auto is_its_run = [&](const Task& t) { return t.schedule == name; };
     if (status.next_unix_ms() <= absl::ToUnixMillis(absl::Now()) &&
-        (lane == lanes_.end() ||
-         absl::c_none_of(lane->second->tasks, is_its_run))) {
+        (queue == queues_.end() ||
+         absl::c_none_of(queue->second->tasks, is_its_run))) {
       const auto& tables = status.schedule().tables();
       Enqueue(url, {.description = "schedule " + name,
                     .schedule = name,
@@ -257,7 +257,7 @@ void SnapshotDriver::QueueDueSchedules(
                     .tables = {tables.begin(), tables.end()}});
     }
   }
-  std::erase_if(lanes_, [&](const auto& entry) {
+  std::erase_if(queues_, [&](const auto& entry) {
     return entry.second->tasks.empty() && !scheduled.contains(entry.first);
   });
 }
@@ -267,13 +267,14 @@ Schedules::Delays SnapshotDriver::FindDelays(
   Schedules::Delays delays;
   const absl::Duration now = clock_.Now();
   for (const v1::ScheduleStatus& status : schedules.schedules()) {
-    const auto found = lanes_.find(LaneKey(status.schedule().url()));
-    if (found == lanes_.end()) continue;
-    const Lane& lane = *found->second;
-    for (const Task& task : lane.tasks) {
+    const auto found = queues_.find(StoreKey(status.schedule().url()));
+    if (found == queues_.end()) continue;
+    const StoreQueue& queue = *found->second;
+    for (const Task& task : queue.tasks) {
       if (task.schedule != status.schedule().name()) continue;
       const Task* active = &task;
-      while (const Task* earlier = FindBlocker(lane, *active)) active = earlier;
+      while (const Task* earlier = FindBlocker(queue, *active))
+        active = earlier;
       std::string delay = DescribeDelay(
           status,
           {.age = now - task.queued_at, .idle = now - active->advanced_at});
@@ -288,8 +289,8 @@ Schedules::Delays SnapshotDriver::FindDelays(
 }
 
 const SnapshotDriver::Task* SnapshotDriver::FindBlocker(
-    const Lane& lane, const Task& task) const {
-  for (const Task& earlier : lane.tasks) {
+    const StoreQueue& queue, const Task& task) const {
+  for (const Task& earlier : queue.tasks) {
     if (task.started || &earlier == &task) break;
     if (one_per_store_ || earlier.Overlaps(task) ||
         earlier.description == task.description) {
@@ -299,12 +300,12 @@ const SnapshotDriver::Task* SnapshotDriver::FindBlocker(
   return nullptr;
 }
 
-void SnapshotDriver::Run(Lane& lane, std::list<Task>::iterator task) {
-  absl::Status status = AwaitEarlierTasks(lane, *task);
+void SnapshotDriver::Run(StoreQueue& queue, std::list<Task>::iterator task) {
+  absl::Status status = AwaitEarlierTasks(queue, *task);
   if (status.ok() && task->schedule.empty()) {
-    status = Take(lane, *task, absl::InfiniteDuration()).status();
+    status = Take(queue, *task, absl::InfiniteDuration()).status();
   } else if (status.ok()) {
-    RunSchedule(lane, *task);
+    RunSchedule(queue, *task);
   }
   MutexLock lock(mu_);
   task->progress.set_phase(status.ok() ? v1::SnapshotProgress::DONE
@@ -315,17 +316,18 @@ void SnapshotDriver::Run(Lane& lane, std::list<Task>::iterator task) {
   ended_.push_back(std::move(task->thread));
   // If deposed, the client's next poll restarts the request at the leader.
   if (task->schedule.empty() && !task->deposed) {
-    finished_.splice(finished_.end(), lane.tasks, task);
+    finished_.splice(finished_.end(), queue.tasks, task);
     if (finished_.size() > kFinishedMax) finished_.pop_front();
   } else {
-    lane.tasks.erase(task);
+    queue.tasks.erase(task);
   }
   changed_.NotifyAll();
 }
 
-absl::Status SnapshotDriver::AwaitEarlierTasks(const Lane& lane, Task& task) {
+absl::Status SnapshotDriver::AwaitEarlierTasks(const StoreQueue& queue,
+                                               Task& task) {
   MutexLock lock(mu_);
-  while (const Task* earlier = FindBlocker(lane, task)) {
+  while (const Task* earlier = FindBlocker(queue, task)) {
     if (task.cancelled || stopping_) break;
     task.progress.set_waiting_for(
         earlier->description +
@@ -342,7 +344,7 @@ absl::Status SnapshotDriver::AwaitEarlierTasks(const Lane& lane, Task& task) {
   return absl::OkStatus();
 }
 
-void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
+void SnapshotDriver::RunSchedule(StoreQueue& queue, Task& task) {
   // It may have run, changed or been deleted since it was queued.
   v1::ScheduleStatus due;
   TryWithCore(leadership_, [&](Core& core) {
@@ -350,7 +352,7 @@ void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
     if (found != nullptr) due = *found;
   });
   const auto& tables = due.schedule().tables();
-  if (!due.has_schedule() || LaneKey(due.schedule().url()) != lane.url ||
+  if (!due.has_schedule() || StoreKey(due.schedule().url()) != queue.url ||
       due.schedule().prefix() != task.caller.prefix ||
       std::set<std::string>(tables.begin(), tables.end()) != task.tables) {
     return;
@@ -358,7 +360,7 @@ void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
 
   task.request = RequestOf(due.schedule());
   const absl::Duration started = clock_.Now();
-  const auto taken = Take(lane, task, RewriteAfter(due.schedule()));
+  const auto taken = Take(queue, task, RewriteAfter(due.schedule()));
   Schedules::Run run = {"", clock_.Now() - started, taken.status()};
   if (taken.ok()) {
     run.snapshot = task.request.name();
@@ -367,7 +369,7 @@ void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
     if (!taken->dropped_tables.empty()) {
       run.AddError(absl::NotFoundError(taken->dropped_tables));
     }
-    KeepUp(lane, task, due, taken->lineage, run);
+    KeepUp(queue, task, due, taken->lineage, run);
     for (const std::string& event : run.events) {
       LogWarning("snapshot schedule %s: %s", task.schedule, event);
     }
@@ -382,33 +384,33 @@ void SnapshotDriver::RunSchedule(Lane& lane, Task& task) {
 }
 
 // Works on a copy of the scrubber, because other schedules may use the store.
-void SnapshotDriver::KeepUp(Lane& lane, Task& task,
+void SnapshotDriver::KeepUp(StoreQueue& queue, Task& task,
                             const v1::ScheduleStatus& due,
                             const Lineage& lineage, Schedules::Run& run) {
-  const auto store = Open(lane, task);
+  const auto store = Open(queue, task);
   run.AddError(store.status());
   if (!store.ok()) return;
   const auto is_awaited = [&] {
     MutexLock lock(mu_);
-    for (const Task& other : lane.tasks) {
-      if (FindBlocker(lane, other) == &task) return true;
+    for (const Task& other : queue.tasks) {
+      if (FindBlocker(queue, other) == &task) return true;
     }
     return stopping_;
   };
   Scrubber before;
   {
     MutexLock lock(mu_);
-    before = lane.scrubber;
+    before = queue.scrubber;
   }
   Scrubber scrubber = before;
   RunUpkeep({due, lineage, **store, scrubber, clock_, is_awaited}, run);
   MutexLock lock(mu_);
-  lane.scrubber.Merge(before, scrubber);
+  queue.scrubber.Merge(before, scrubber);
 }
 
 absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(
-    const Lane& lane, Task& task) {
-  const auto open = [allowed = locations_, url = lane.url] {
+    const StoreQueue& queue, Task& task) {
+  const auto open = [allowed = locations_, url = queue.url] {
     return OpenAllowedStore(allowed, url);
   };
   auto store = interrupter_.Open(open, [this, &task] {
@@ -420,7 +422,7 @@ absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(
 }
 
 absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
-    Lane& lane, Task& task, absl::Duration rewrite_after) {
+    StoreQueue& queue, Task& task, absl::Duration rewrite_after) {
   const absl::Time started = absl::Now();
   const absl::Duration steady_start = clock_.Now();
   std::string description;
@@ -428,7 +430,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
   {
     MutexLock lock(mu_);
     description = description_;
-    damage = lane.scrubber.damage();
+    damage = queue.scrubber.damage();
     task.progress.set_waiting_for("the store to respond");
   }
   const CutContext cut = {
@@ -441,7 +443,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
       .with_core = std::bind_front(WithCore, std::cref(leadership_),
                                    std::ref(task.deposed)),
       .report = std::bind_front(&SnapshotDriver::Report, this, std::ref(task))};
-  const auto store = Open(lane, task);
+  const auto store = Open(queue, task);
   absl::StatusOr<TakenSnapshot> taken =
       !store.ok() ? store.status()
                   : TakeSnapshot({.request = task.request,
@@ -463,7 +465,7 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
   (status.ok() ? committed_ : failed_).Add();
   if (status.ok()) {
     LogInfo("committed snapshot %s to %s", task.request.name(),
-            LaneKey(task.request.url()));
+            StoreKey(task.request.url()));
   } else {
     LogError("snapshot %s failed: %s", task.request.name(), ToString(status));
   }

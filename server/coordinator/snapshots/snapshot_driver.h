@@ -34,10 +34,10 @@ class SnapshotDriver {
   // Waits at most 2 s for the stores.
   ~SnapshotDriver();
 
-  // The coordinator's address, for the manifests.
+  // Sets the coordinator's address, which the manifests record.
   void SetAddress(const std::string& address);
 
-  // Snapshots.CreateSnapshot of snapshot.proto. Does not block.
+  // Implements Snapshots.CreateSnapshot of snapshot.proto. Does not block.
   absl::Status Submit(const tls::Identity& caller,
                       const v1::CreateSnapshotRequest& request,
                       v1::SnapshotProgress* progress);
@@ -47,7 +47,7 @@ class SnapshotDriver {
 
  private:
   struct Task;
-  struct Lane;
+  struct StoreQueue;
 
   Task* FindRequest(uint64_t request_id) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Enqueue(const std::string& url, Task task)
@@ -57,16 +57,17 @@ class SnapshotDriver {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   Schedules::Delays FindDelays(const v1::ListSchedulesReply& schedules) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  // The first of the lane's earlier tasks that `task` must wait for, or null.
-  const Task* FindBlocker(const Lane& lane, const Task& task) const
+  // Returns the first earlier task that `task` must wait for, or null.
+  const Task* FindBlocker(const StoreQueue& queue, const Task& task) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Run(Lane& lane, std::list<Task>::iterator task);
-  absl::Status AwaitEarlierTasks(const Lane& lane, Task& task);
-  void RunSchedule(Lane& lane, Task& task);
-  void KeepUp(Lane& lane, Task& task, const v1::ScheduleStatus& due,
+  void Run(StoreQueue& queue, std::list<Task>::iterator task);
+  absl::Status AwaitEarlierTasks(const StoreQueue& queue, Task& task);
+  void RunSchedule(StoreQueue& queue, Task& task);
+  void KeepUp(StoreQueue& queue, Task& task, const v1::ScheduleStatus& due,
               const Lineage& lineage, Schedules::Run& run);
-  absl::StatusOr<std::unique_ptr<BlobStore>> Open(const Lane& lane, Task& task);
-  absl::StatusOr<TakenSnapshot> Take(Lane& lane, Task& task,
+  absl::StatusOr<std::unique_ptr<BlobStore>> Open(const StoreQueue& queue,
+                                                  Task& task);
+  absl::StatusOr<TakenSnapshot> Take(StoreQueue& queue, Task& task,
                                      absl::Duration rewrite_after);
   void Record(const Task& task, absl::Time started, absl::Duration took,
               const absl::Status& status);
@@ -91,12 +92,13 @@ class SnapshotDriver {
   // A server of 0.4.0 stops one writer of a store when it starts another.
   bool one_per_store_ ABSL_GUARDED_BY(mu_) = true;
   // By normalized URL.
-  std::map<std::string, std::unique_ptr<Lane>> lanes_ ABSL_GUARDED_BY(mu_);
+  std::map<std::string, std::unique_ptr<StoreQueue>> queues_
+      ABSL_GUARDED_BY(mu_);
   std::list<Task> finished_ ABSL_GUARDED_BY(mu_);  // oldest first
-  // Of finished tasks. They no longer take the mutex.
+  // The threads of finished tasks. They no longer take the mutex.
   std::vector<std::jthread> ended_ ABSL_GUARDED_BY(mu_);
 
-  std::thread watcher_;  // of the schedules
+  std::thread watcher_;  // queues the schedules that are due
 };
 
 }  // namespace paramo

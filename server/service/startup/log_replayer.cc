@@ -13,7 +13,7 @@
 namespace paramo {
 namespace {
 
-// Of records that are read and not yet applied, over all shards.
+// Limits the records that are read and not yet applied, over all shards.
 constexpr size_t kReadAheadBytesMax = size_t{16} << 20;
 // The reader hands over this much at a time, and a strand task applies at most
 // this much: about 4000 rows of 32 floats, or a millisecond or two.
@@ -39,18 +39,18 @@ LogReplayer::LogReplayer(StartupProgress& progress,
     : progress_(progress), on_failed_(std::move(on_failed)) {}
 
 ShardReplay LogReplayer::Add(Shard& shard, ShardReplayPlan plan) {
-  Lane& lane = lanes_[shard.id()];
-  lane.shard = &shard;
-  lane.plan = std::move(plan);
-  return {.end = lane.plan.end,
+  ShardFeed& feed = feeds_[shard.id()];
+  feed.shard = &shard;
+  feed.plan = std::move(plan);
+  return {.end = feed.plan.end,
           .describe = [this] { return progress_.Refusal(); },
-          .on_idle = [this, &lane] { OnIdle(lane); }};
+          .on_idle = [this, &feed] { OnIdle(feed); }};
 }
 
 void LogReplayer::Open(const LogRecovery& recovery) {
   LogRecoveryReader::Ranges ranges;
-  for (const auto& [shard, lane] : lanes_) {
-    ranges[shard] = {lane.plan.stored_lsn + 1, lane.plan.committed.lsn};
+  for (const auto& [shard, feed] : feeds_) {
+    ranges[shard] = {feed.plan.stored_lsn + 1, feed.plan.committed.lsn};
   }
   reader_ = std::make_unique<LogRecoveryReader>(recovery, ranges);
   total_bytes_ = reader_->bytes_total();
@@ -61,10 +61,10 @@ void LogReplayer::Start(size_t shard_count, int threads) {
   started_ = SteadyClock().Now();
   {
     MutexLock lock(mu_);
-    unfinished_ = lanes_.size();
+    unfinished_ = feeds_.size();
     Report();
   }
-  if (lanes_.empty()) return;
+  if (feeds_.empty()) return;
   threads_.emplace_back([this] { RunReader(); });
   for (int i = 0; i < threads; ++i) {
     threads_.emplace_back([this] { RunWorker(); });
@@ -111,11 +111,11 @@ absl::Status LogReplayer::ReadAll() {
 bool LogReplayer::Enqueue(std::vector<Record> records) {
   MutexLock lock(mu_);
   for (Record& record : records) {
-    Lane& lane = lanes_.at(record.header.shard);
-    UseStoredCopy(lane.plan, record);
+    ShardFeed& feed = feeds_.at(record.header.shard);
+    UseStoredCopy(feed.plan, record);
     unapplied_bytes_ += MemoryOf(record);
-    lane.queued.push_back(std::move(record));
-    Schedule(lane);
+    feed.queued.push_back(std::move(record));
+    Schedule(feed);
   }
   read_bytes_ = reader_->bytes_done();
   Report();
@@ -126,7 +126,7 @@ bool LogReplayer::Enqueue(std::vector<Record> records) {
 void LogReplayer::RunWorker() {
   pthread_setname_np(pthread_self(), "replay");
   for (;;) {
-    Lane* lane = nullptr;
+    ShardFeed* feed = nullptr;
     std::vector<Record> chunk;
     {
       MutexLock lock(mu_);
@@ -134,47 +134,47 @@ void LogReplayer::RunWorker() {
         work_.Wait(mu_);
       }
       if (unfinished_ == 0 || stopping_) return;
-      lane = runnable_.front();
+      feed = runnable_.front();
       runnable_.pop_front();
-      chunk = TakeChunk(*lane);
+      chunk = TakeChunk(*feed);
     }
     if (chunk.empty()) {
-      Finish(*lane);
+      Finish(*feed);
     } else {
-      Apply(*lane, std::move(chunk));
+      Apply(*feed, std::move(chunk));
     }
   }
 }
 
-std::vector<Record> LogReplayer::TakeChunk(Lane& lane) {
+std::vector<Record> LogReplayer::TakeChunk(ShardFeed& feed) {
   std::vector<Record> chunk;
-  while (!lane.queued.empty() && lane.taken_bytes < kChunkBytes) {
-    lane.taken_bytes += MemoryOf(lane.queued.front());
-    lane.given = lane.queued.front().lsn();
-    chunk.push_back(std::move(lane.queued.front()));
-    lane.queued.pop_front();
+  while (!feed.queued.empty() && feed.taken_bytes < kChunkBytes) {
+    feed.taken_bytes += MemoryOf(feed.queued.front());
+    feed.given = feed.queued.front().lsn();
+    chunk.push_back(std::move(feed.queued.front()));
+    feed.queued.pop_front();
   }
   return chunk;
 }
 
-void LogReplayer::Apply(Lane& lane, std::vector<Record> chunk) {
-  Shard& shard = *lane.shard;
+void LogReplayer::Apply(ShardFeed& feed, std::vector<Record> chunk) {
+  Shard& shard = *feed.shard;
   absl::Status status;
   RunOn(shard, [&] {
-    lane.applying = true;
+    feed.applying = true;
     status = shard.Replay(std::move(chunk));
     // A stopped replica ignores the rest of its records.
-    if (!shard.replaying()) OnIdle(lane);
+    if (!shard.replaying()) OnIdle(feed);
   });
   if (!status.ok()) Fail(Annotate(status, absl::StrCat("shard ", shard.id())));
 }
 
-// The lane stays marked as scheduled, so it never runs again.
-void LogReplayer::Finish(Lane& lane) {
-  RunOn(*lane.shard,
-        [&] { lane.shard->FinishReplay(std::move(lane.plan.tail)); });
+// The feed stays marked as scheduled, so it never runs again.
+void LogReplayer::Finish(ShardFeed& feed) {
+  RunOn(*feed.shard,
+        [&] { feed.shard->FinishReplay(std::move(feed.plan.tail)); });
   MutexLock lock(mu_);
-  lane.plan = {};
+  feed.plan = {};
   --unfinished_;
   Report();
   if (unfinished_ > 0) return;
@@ -183,21 +183,21 @@ void LogReplayer::Finish(Lane& lane) {
           absl::FormatDuration(SteadyClock().Now() - started_));
 }
 
-// On the shard's strand.
-void LogReplayer::OnIdle(Lane& lane) {
-  if (!std::exchange(lane.applying, false)) return;
+// Runs on the shard's strand.
+void LogReplayer::OnIdle(ShardFeed& feed) {
+  if (!std::exchange(feed.applying, false)) return;
   MutexLock lock(mu_);
-  unapplied_bytes_ -= std::exchange(lane.taken_bytes, 0);
+  unapplied_bytes_ -= std::exchange(feed.taken_bytes, 0);
   if (unapplied_bytes_ <= kReadAheadBytesMax / 2) room_.NotifyOne();
-  lane.scheduled = false;
-  if (!lane.queued.empty() || lane.given == lane.plan.committed.lsn) {
-    Schedule(lane);
+  feed.scheduled = false;
+  if (!feed.queued.empty() || feed.given == feed.plan.committed.lsn) {
+    Schedule(feed);
   }
 }
 
-void LogReplayer::Schedule(Lane& lane) {
-  if (std::exchange(lane.scheduled, true)) return;
-  runnable_.push_back(&lane);
+void LogReplayer::Schedule(ShardFeed& feed) {
+  if (std::exchange(feed.scheduled, true)) return;
+  runnable_.push_back(&feed);
   work_.NotifyOne();
 }
 

@@ -39,15 +39,17 @@ class LogReplayer {
   ~LogReplayer() { Stop(); }
 
   ShardReplay Add(Shard& shard, ShardReplayPlan plan);
-  // Opens the log's segments. After the last Add, before the log starts.
+  // Opens the log's segments. Call it after the last Add, before the log
+  // starts.
   void Open(const LogRecovery& recovery);
-  // `shard_count` includes the shards that have nothing to replay.
+  // Starts the threads. `shard_count` includes shards with nothing to replay.
   void Start(size_t shard_count, int threads);
   // Abandons the replay. The remaining records stay in the log.
   void Stop();
 
  private:
-  struct Lane {
+  // The records on their way to one shard.
+  struct ShardFeed {
     Shard* shard = nullptr;
     ShardReplayPlan plan;
     bool applying = false;  // the shard has a chunk; used on its strand only
@@ -62,11 +64,12 @@ class LogReplayer {
   absl::Status ReadAll();
   bool Enqueue(std::vector<Record> records);
   void RunWorker();
-  std::vector<Record> TakeChunk(Lane& lane) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Apply(Lane& lane, std::vector<Record> chunk);
-  void Finish(Lane& lane);
-  void OnIdle(Lane& lane);
-  void Schedule(Lane& lane) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  std::vector<Record> TakeChunk(ShardFeed& feed)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Apply(ShardFeed& feed, std::vector<Record> chunk);
+  void Finish(ShardFeed& feed);
+  void OnIdle(ShardFeed& feed);
+  void Schedule(ShardFeed& feed) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Report() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Fail(const absl::Status& status);
 
@@ -74,7 +77,7 @@ class LogReplayer {
   const std::function<void(absl::Status)> on_failed_;
 
   // Fixed by Start.
-  std::map<ShardId, Lane> lanes_;
+  std::map<ShardId, ShardFeed> feeds_;
   size_t shard_count_ = 0;
   uint64_t total_bytes_ = 0;
   absl::Duration started_;
@@ -84,10 +87,10 @@ class LogReplayer {
   Mutex mu_;
   CondVar room_;  // for the reader
   CondVar work_;  // for the workers
-  std::deque<Lane*> runnable_ ABSL_GUARDED_BY(mu_);
+  std::deque<ShardFeed*> runnable_ ABSL_GUARDED_BY(mu_);
   size_t unapplied_bytes_ ABSL_GUARDED_BY(mu_) = 0;
   uint64_t read_bytes_ ABSL_GUARDED_BY(mu_) = 0;
-  size_t unfinished_ ABSL_GUARDED_BY(mu_) = 0;  // lanes
+  size_t unfinished_ ABSL_GUARDED_BY(mu_) = 0;  // feeds
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
 };
 
