@@ -31,6 +31,7 @@ from torch.optim.lr_scheduler import ExponentialLR, StepLR  # noqa: E402
 
 import paramo  # noqa: E402
 from paramo.torch import attach, distribute, replicate  # noqa: E402
+from paramo.torch.open_runs import Reason  # noqa: E402
 
 torch.set_num_threads(1)
 placements = pytest.mark.parametrize("dense", ["servers", "allreduce", None])
@@ -62,7 +63,7 @@ def seeded(model):
 
 def kill(optimizer):
     """Leaves a run with dense layers on the servers without a save."""
-    optimizer._paramo_run.leave(RuntimeError("killed"))
+    optimizer._paramo_run.end(Reason.LEAVE, RuntimeError("killed"))
 
 
 def normalized():

@@ -31,7 +31,7 @@ from torch.utils.checkpoint import checkpoint  # noqa: E402
 
 import paramo  # noqa: E402
 from paramo.torch import DifferenceWarning, attach, replicate  # noqa: E402
-from paramo.torch.step.steps import Flight  # noqa: E402
+from paramo.torch.step.steps import PendingStep  # noqa: E402
 
 torch.set_num_threads(1)
 both = pytest.mark.parametrize("hybrid", [False, True])
@@ -220,13 +220,13 @@ def test_uneven_loaders_end_each_epoch_with_one_state(pair, hybrid):
 
 @pytest.mark.parametrize("staleness", [0, 1])
 def test_hybrid_prefetches(pair, staleness, monkeypatch):
-    def hold_response(flight, acknowledge=Flight.acknowledge):
+    def hold_response(pending, acknowledge=PendingStep.acknowledge):
         # The worker without a batch must end its step before the response.
-        wait_until(lambda: all(job.step > flight.clock for job in jobs))
-        return acknowledge(flight)
+        wait_until(lambda: all(job.step > pending.clock for job in jobs))
+        return acknowledge(pending)
 
     jobs = []
-    monkeypatch.setattr(Flight, "acknowledge", hold_response)
+    monkeypatch.setattr(PendingStep, "acknowledge", hold_response)
 
     def loop(model, optimizer, scheduler, member):
         jobs.append(member_of(optimizer).job.job)

@@ -18,7 +18,7 @@ from paramo.torch.optimizers.distributed import DistributedOptimizer
 from paramo.torch.optimizers.external import ExternalOptimizer
 from paramo.torch.retention import prune_snapshots
 from paramo.torch.run.label import RunFinished
-from paramo.torch.run.stopping import RunStopped
+from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.serving import Attached, DensePart, attach
 from paramo.torch.embedding import Embedding, EmbeddingBag
 

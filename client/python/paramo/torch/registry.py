@@ -1,4 +1,4 @@
-"""The modules and runs that share a connection."""
+"""Lists the modules and runs that share a connection."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.job import Job
+from paramo.torch import open_runs
 
 
 class WeakList:
@@ -31,11 +32,10 @@ class WeakList:
 
 
 class Registry:
-    """Each layer keeps its own objects here.
+    """Holds each layer's objects of one connection.
 
     Attributes:
-        pipelines, savers, models: those of the open runs that have tables.
-        runs: all that are open.
+        pipelines, models: those of the open runs that have tables.
         pushes: adds the data position to every step, once a run takes batches.
         team: that of a hybrid run, whose workers meet through their group.
         converted: the model that `distribute` is building an optimizer for.
@@ -43,16 +43,26 @@ class Registry:
 
     def __init__(self) -> None:
         self.names: set[str] = set()
-        self.pipelines, self.savers = WeakList(), WeakList()
-        self.models, self.runs = WeakList(), WeakList()
+        self.pipelines, self.models = WeakList(), WeakList()
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users = weakref.WeakKeyDictionary[Job, int]()
         self.pushes: Any = None
         self.team: Any = None
         self.converted: Any = None
 
+    @property
+    def runs(self) -> list[Any]:
+        """Returns the connection's open runs, oldest first."""
+        return open_runs.on_connection(self)
+
+    @property
+    def savers(self) -> list[Any]:
+        """Returns those of the open runs that have tables."""
+        return [x.saver for x in self.runs if x.state.policy.has_tables]
+
     def unused_name(self, stem: str) -> str:
-        """Default names follow the order of construction, so workers agree."""
+        """Reserves a default name. Workers that construct their objects in
+        the same order get the same names."""
         name, number = stem, 1
         while name in self.names:
             number += 1
@@ -66,9 +76,9 @@ class Registry:
             saver.save_alone()
 
     def before_close(self) -> None:
-        """The connection closes, at the latest when the process exits."""
+        """Saves the open runs, at the latest when the process exits."""
         for run in self.runs:
-            run.abandon()
+            run.end(open_runs.Reason.DISCONNECT)
 
     @contextlib.contextmanager
     def around_snapshot(self) -> Iterator[None]:
@@ -82,7 +92,7 @@ _registries = weakref.WeakKeyDictionary[Cluster, Registry]()
 
 
 def default_model_name(cluster: Cluster) -> str:
-    """The name is reserved, and later released, with the prefix."""
+    """Reserves the name together with the certificate's prefix."""
     return registry(cluster).unused_name(Link(cluster).within_prefix("dense"))
 
 

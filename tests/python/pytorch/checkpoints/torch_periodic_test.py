@@ -26,6 +26,7 @@ from paramo.torch import DifferenceWarning  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.model.values import decode  # noqa: E402
 from paramo.torch.model.writer import Writer  # noqa: E402
+from paramo.torch.open_runs import Reason  # noqa: E402
 
 pytest_plugins = ["pytorch.fixtures.placed_fixtures"]
 pytestmark = pytest.mark.filterwarnings("ignore:.*buffers of the save")
@@ -156,7 +157,7 @@ def kill(monkeypatch, tmp_path):
         shutil.copytree(files, left := tmp_path / "left")
         own = run.optimizer._paramo_run
         own.placement.save_last = lambda: None
-        own.leave(ZeroDivisionError())
+        own.end(Reason.LEAVE, ZeroDivisionError())
         shutil.rmtree(files)
         left.rename(files) if keeps_host else files.mkdir()
         return files

@@ -25,6 +25,7 @@ from support.replicas import WAIT, die, step_and_save
 
 import paramo
 import paramo.torch
+from paramo.torch.open_runs import Reason
 
 PLACEMENTS = ("servers", "hybrid", "replicate")
 MODELS_MAX = 3
@@ -350,7 +351,9 @@ class Machine:
         if self.every > 1 or not self.oracle.steps:
             self.on_workers(lambda worker: worker.optimizer.checkpoint())
         if self.oracle.placement == "servers":
-            self.stop(lambda x: x._paramo_run.leave(OSError("killed")))
+            self.stop(
+                lambda x: x._paramo_run.end(Reason.LEAVE, OSError("killed"))
+            )
         else:
             self.stop(die)
 

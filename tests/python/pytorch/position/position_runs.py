@@ -9,6 +9,7 @@ from support.replicas import die, step_and_save
 
 import paramo
 import paramo.torch
+from paramo.torch.open_runs import Reason
 
 MARKS = [
     pytest.mark.leases_expire,
@@ -51,7 +52,7 @@ def step(model, optimizer, ids):
 
 def kill(optimizer):
     if isinstance(optimizer, paramo.torch.DistributedOptimizer):
-        optimizer._paramo_run.leave(OSError("killed"))
+        optimizer._paramo_run.end(Reason.LEAVE, OSError("killed"))
     else:
         die(optimizer)
 

@@ -13,7 +13,7 @@ from support.waiting import wait_until
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
-from paramo.torch.run import presence, tenure  # noqa: E402
+from paramo.torch.run import heartbeat, recorder  # noqa: E402
 from pytorch.fixtures.placed_model import (  # noqa: E402
     BATCHES,
     PLACEMENTS,
@@ -106,7 +106,7 @@ def test_a_start_recovers_from_a_job_that_a_failed_start_has_advanced(
             BATCHES[:1],
         )
 
-    presence.Presence(ModelStore(client, name), "a").claim(lambda: None)
+    heartbeat.RunHeartbeat(ModelStore(client, name), "a").claim(lambda: None)
     run_workers(address, 2, advance)
     with pytest.raises(paramo.FailedPrecondition, match="died during the"):
         work(client, 0)
@@ -119,8 +119,8 @@ def test_a_new_run_is_refused_while_another_is_alive(
     placement, label, start, address, name, monkeypatch
 ):
     if placement in ("job", "hybrid"):
-        monkeypatch.setattr(presence, "SILENCE_SECONDS", 0.0)
-    monkeypatch.setattr(presence, "BEAT_SECONDS", 0.05)
+        monkeypatch.setattr(heartbeat, "SILENCE_SECONDS", 0.0)
+    monkeypatch.setattr(heartbeat, "BEAT_SECONDS", 0.05)
 
     def intrude(cluster, _):
         other = "run 'monday'" if label else "another run"
@@ -145,7 +145,7 @@ def test_heartbeats_are_not_among_the_programs_requests(
             .version
         )
 
-    monkeypatch.setattr(presence, "BEAT_SECONDS", 0.01)
+    monkeypatch.setattr(heartbeat, "BEAT_SECONDS", 0.01)
     with (run := start(None)).optimizer:
         await_save(run.train(BATCHES[:1]).optimizer)
         before, first = client.stats, version()
@@ -160,9 +160,9 @@ def test_a_reset_under_the_default_name_spares_another_process(
         with pytest.raises(paramo.FailedPrecondition, match="own name="):
             Trainer(functools.partial(wrap, cluster=cluster))
 
-    monkeypatch.setattr(presence, "BEAT_SECONDS", 0.05)
+    monkeypatch.setattr(heartbeat, "BEAT_SECONDS", 0.05)
     monkeypatch.setattr(
-        presence, "_process", lambda: str(threading.get_ident())
+        heartbeat, "_process", lambda: str(threading.get_ident())
     )
     wrap = functools.partial(remote.distribute, existing="reset")
     with (run := Trainer(functools.partial(wrap, cluster=client))).optimizer:
@@ -321,7 +321,7 @@ def test_a_restart_by_the_launcher_does_not_reset(start, monkeypatch):
                 run.train(BATCHES[:2]).assert_has(BATCHES[:2])
                 raise ZeroDivisionError
     monkeypatch.setenv("TORCHELASTIC_RESTART_COUNT", "1")
-    monkeypatch.setattr(tenure, "_relaunched", {})  # as in a new process
+    monkeypatch.setattr(recorder, "_relaunched", {})  # as in a new process
     with pytest.warns(remote.DifferenceWarning, match="launcher"):
         run = start(None, "reset", seed=1)
     with run.optimizer:

@@ -61,10 +61,10 @@ def test_an_interrupted_run_keeps_exactly_its_whole_steps(start):
 
         def interrupt(step):
             signal.raise_signal(signal.SIGINT)
-            return apply(step)
+            return reduce(step)
 
         placed = run.optimizer._paramo_run.placement
-        apply, placed.apply = placed.apply, interrupt
+        reduce, placed.reduce = placed.reduce, interrupt
         run.train([ids])
 
     def step_with_closure(run, ids):

@@ -208,7 +208,7 @@ def test_the_others_save_once_the_first_rank_is_gone(
     local, left = threading.local(), threading.Event()
     own = lambda workers: local.rank if launched else None  # noqa: E731
     monkeypatch.setattr("paramo.torch.team.launcher_rank", own)
-    monkeypatch.setattr("paramo.torch.servers.saves.launcher_rank", own)
+    monkeypatch.setattr("paramo.torch.servers.save_leader.launcher_rank", own)
     monkeypatch.setattr(
         "paramo.internal.Membership.join",
         noting_rank(paramo.internal.Membership.join, local, launched),

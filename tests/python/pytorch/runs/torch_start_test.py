@@ -21,9 +21,9 @@ from torch import nn  # noqa: E402
 from paramo.torch.allreduce import status  # noqa: E402
 from paramo.torch.model import runs  # noqa: E402
 from paramo.torch.model.store import ModelStore  # noqa: E402
-from paramo.torch.run import presence  # noqa: E402
+from paramo.torch.run import heartbeat  # noqa: E402
 from paramo.torch.run.label import FIRST, Label  # noqa: E402
-from paramo.torch.run.tenure import Tenure  # noqa: E402
+from paramo.torch.run.recorder import RunRecorder  # noqa: E402
 from paramo.torch.team import team_of  # noqa: E402
 
 ROUND_TRIPS_MAX = 150
@@ -162,8 +162,8 @@ def client(address):
 
 @pytest.fixture(autouse=True)
 def no_timers(monkeypatch):
-    monkeypatch.setattr(presence, "BEAT_SECONDS", 3600)
-    monkeypatch.setattr(presence, "SILENCE_SECONDS", 3600)
+    monkeypatch.setattr(heartbeat, "BEAT_SECONDS", 3600)
+    monkeypatch.setattr(heartbeat, "SILENCE_SECONDS", 3600)
     monkeypatch.setattr(status, "_POLL_SECONDS", 3600)
 
 
@@ -203,13 +203,13 @@ def test_a_start_does_not_grow_with_the_tables(
 
 @pytest.mark.parametrize("placement", ["job", "hybrid"])
 def test_two_workers_start_labelled_runs(address, name, placement, monkeypatch):
-    admit, before_step = Tenure.admit, Tenure.before_step
+    admit, before_step = RunRecorder.admit, RunRecorder.before_step
 
-    def admit_in_turn(tenure):
-        crew.in_turn(crew.own.number == 0, lambda: admit(tenure))
+    def admit_in_turn(recorder):
+        crew.in_turn(crew.own.number == 0, lambda: admit(recorder))
 
-    def step_in_turn(tenure, team):
-        crew.in_turn(team().rank == 0, lambda: before_step(tenure, team))
+    def step_in_turn(recorder, team):
+        crew.in_turn(team().rank == 0, lambda: before_step(recorder, team))
 
     def work(client, number):
         crew.own.number = number
@@ -217,8 +217,8 @@ def test_two_workers_start_labelled_runs(address, name, placement, monkeypatch):
         given = PLACEMENTS[placement], 8, "weights", index > 0, crew.counter
         return count_start(client, *given, **options)
 
-    monkeypatch.setattr(Tenure, "admit", admit_in_turn)
-    monkeypatch.setattr(Tenure, "before_step", step_in_turn)
+    monkeypatch.setattr(RunRecorder, "admit", admit_in_turn)
+    monkeypatch.setattr(RunRecorder, "before_step", step_in_turn)
     totals = []
     for index, label in enumerate("aab"):  # noqa: B007
         crew = Crew(2)
@@ -228,7 +228,7 @@ def test_two_workers_start_labelled_runs(address, name, placement, monkeypatch):
 
 def test_a_worker_marks_the_run_if_its_leader_does_not(client, name):
     store = ModelStore(client, name)
-    label = Label("a", store, FIRST, presence.Presence(store, "a"))
+    label = Label("a", store, FIRST, heartbeat.RunHeartbeat(store, "a"))
     label.begin(0)
     label.note_step(is_leader=False)
     assert runs.read(store)[0]["optimizers"] == [FIRST]

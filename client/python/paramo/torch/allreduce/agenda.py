@@ -12,9 +12,9 @@ from numpy.typing import NDArray
 
 
 class Kind(enum.IntEnum):
-    """What a member waits for. A round serves the highest of these."""
+    """Names what a member waits for. A round serves the highest of these."""
 
-    JOIN = 0  # the state, at the beginning of a step; nothing unless `is_first`
+    JOIN = 0  # the state. It is ignored in the middle of a step
     FINISH = 1  # the end of the run
     IDLE = 2  # any one round, because it has no batch
     EPOCH = 3  # the end of the epoch
@@ -37,7 +37,7 @@ MARKS_BYTES = 64  # four pairs of a claim and an offset
 
 
 class Header(NamedTuple):
-    """One member's request."""
+    """Holds one member's request."""
 
     kind: int
     is_current: bool
@@ -72,7 +72,7 @@ _FIXED = struct.Struct(f"<B??qqqdIIqqB?{MARKS_BYTES}s")
 
 
 class Agenda:
-    """What a round does. All members reach the same decision.
+    """Decides what a round does. All members reach the same decision.
 
     Attributes:
         rank: this member's, in the round's generation.
@@ -87,7 +87,7 @@ class Agenda:
     def __init__(
         self, headers: Sequence[Header], rank: int, in_lockstep: bool
     ) -> None:
-        """`in_lockstep`: the members exchange gradients in every step."""
+        """Takes `in_lockstep` if the members exchange gradients every step."""
         self.headers, self.rank = headers, rank
         self.kind = Kind(max(header.kind for header in headers))
         self.ranks = self._waiting_for(self.kind)
@@ -136,9 +136,13 @@ class Agenda:
         for member in self.ranks if total > 0 else ():
             self.shares[member] = headers[member].weight / total
 
+    def serves(self, kind: Kind) -> bool:
+        """Returns whether it serves this member's request of that kind."""
+        return self.kind == kind and self.rank in self.ranks
+
     @property
     def is_agreed_step(self) -> bool:
-        """Whether it ends a step in which all have the same dense gradients."""
+        """Returns whether it ends a step with equal dense gradients."""
         sums = {self.headers[rank].checksum for rank in self.ranks}
         return self.kind == Kind.STEP and len(sums) == 1
 
@@ -148,7 +152,7 @@ class Agenda:
 
     @property
     def scale(self) -> float:
-        """This member's factor in a mean over all members."""
+        """Returns this member's factor in a mean over all members."""
         scale = self.share * len(self.headers)
         return 1.0 if abs(scale - 1) < 1e-12 else scale
 

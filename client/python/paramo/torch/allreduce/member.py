@@ -26,7 +26,7 @@ from paramo.torch.run import preemption
 
 
 class Request(NamedTuple):
-    """What a worker asks of the group; the fields are as in `Header`."""
+    """Holds what a worker asks of the group; the fields are as in `Header`."""
 
     kind: Kind
     is_first: bool = False
@@ -34,9 +34,8 @@ class Request(NamedTuple):
     checksum: int = 0
     data: bytes = b""
     is_outdated: bool = False  # its gradients belong to an earlier state
-    is_unsent: Callable[[], bool] = lambda: False  # of a STEP's push
-    # Runs after each header, and tells whether this member takes the step.
-    push: Callable[[Agenda], bool] = lambda _: False
+    is_unsent: bool = False  # a STEP's push follows the round's header
+    is_taken: bool = False  # this member takes the STEP
 
 
 class Outcome(NamedTuple):
@@ -131,29 +130,46 @@ class Member:
             request = request._replace(is_first=False)
         while self.is_current or request.is_first or request.kind <= Kind.EPOCH:
             self.seat.reclaim(self._kind(request))
-            trailer: Bytes | None
-            try:
-                if agenda is None:
-                    with self.seat.waiting(self._kind(request)):
-                        agenda = self.announce(self.header(request))
-                has_push = request.push(agenda)
-                parts = self._exchange(agenda, request.data)
-                trailer = self._rounds.commit(self._trailer(agenda, has_push))
-            except Aborted:
-                with self.seat.waiting(self._kind(request)):
-                    trailer = self.recover()
-            finally:
-                self.buckets.reset()
-            if agenda and trailer is not None:
-                self._apply(agenda, parts, trailer)
-                if request.kind == Kind.IDLE or (
-                    agenda.kind == request.kind and agenda.rank in agenda.ranks
-                ):
-                    return Outcome(agenda, parts, bool(trailer[-1]))
+            agenda = agenda or self._try_announce(request)
+            if agenda and (outcome := self.end_round(request, agenda)):
+                if request.kind == Kind.IDLE or agenda.serves(request.kind):
+                    return outcome
                 if agenda.rank in agenda.behind:
                     request = request._replace(weight=0.0, is_outdated=True)
             agenda = None
         return None
+
+    def begin_round(self, request: Request) -> Agenda | None:
+        """Takes part in rounds until the header of one that serves the request.
+
+        The caller passes the result to `end_round` or `perform`. It is None if
+        the others went on without this member.
+        """
+        while self.is_current:
+            self.seat.reclaim(self._kind(request))
+            if agenda := self._try_announce(request):
+                if agenda.serves(request.kind):
+                    return agenda
+                self.end_round(request, agenda)
+        return None
+
+    def end_round(self, request: Request, agenda: Agenda) -> Outcome | None:
+        """Completes a round whose header is known; None if it has failed."""
+        trailer: Bytes | None
+        parts: list[Bytes] = []
+        try:
+            parts = self._exchange(agenda, request.data)
+            own = self._trailer(agenda, request.is_taken)
+            trailer = self._rounds.commit(own)
+        except Aborted:
+            with self.seat.waiting(self._kind(request)):
+                trailer = self.recover()
+        finally:
+            self.buckets.reset()
+        if trailer is None:
+            return None
+        self._apply(agenda, parts, trailer)
+        return Outcome(agenda, parts, bool(trailer[-1]))
 
     def attend(self, sits_out: bool) -> Kind:
         """Takes part in one round for a thread that waits in another run.
@@ -209,7 +225,7 @@ class Member:
             checksum = zlib.crc32(repr(rates).encode())
             weights = self.replica.checksum() if self._checks_weights else 0
         elif kind == Kind.STEP:
-            size = request.is_unsent()
+            size = request.is_unsent
         has_expired = self.job and self.job.has_expired()
         return Header(
             kind,
@@ -285,12 +301,26 @@ class Member:
             warn(f"the workers that were ahead are gone; back to step {steps}")
         return trailer
 
+    def _try_announce(self, request: Request) -> Agenda | None:
+        """Returns None if the group had to re-form."""
+        agenda = None
+        try:
+            with self.seat.waiting(self._kind(request)):
+                agenda = self.announce(self.header(request))
+        except Aborted:
+            with self.seat.waiting(self._kind(request)):
+                self.recover()
+        finally:
+            if agenda is None:
+                self.buckets.reset()
+        return agenda
+
     def _kind(self, request: Request) -> Kind:
         is_behind = not self.is_current and request.kind > Kind.EPOCH
         return Kind.JOIN if is_behind else request.kind
 
     def _exchange(self, agenda: Agenda, data: bytes) -> list[Bytes]:
-        """The body of a round. It changes nothing in the replica."""
+        """Runs the body of a round, which changes nothing in the replica."""
         kind, is_root = agenda.kind, agenda.rank == agenda.root
         if (
             kind == Kind.RENEW

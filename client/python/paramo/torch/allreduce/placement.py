@@ -1,4 +1,4 @@
-"""Dense layers on the workers: a group averages their gradients."""
+"""Keeps the dense layers on the workers, which average their gradients."""
 
 from __future__ import annotations
 
@@ -32,10 +32,12 @@ from paramo.torch.model.store import Phase
 from paramo.torch.names import positional_tensors, table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
-from paramo.torch.run.placement import Placement, Purpose, Send, Step
+from paramo.torch.run.ending import Purpose
+from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
-from paramo.torch.step.flight import Flight
+from paramo.torch.run.step import Order, Step, Verdict
+from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
 
 _JOB_LEASE = 3.0
@@ -43,7 +45,7 @@ _JOB_LEASE = 3.0
 
 @dataclass(frozen=True)
 class Options:
-    """Of `ReplicatedOptimizer`; `group` has those for `Cluster.group`."""
+    """Holds those of `ReplicatedOptimizer`; `group` is for `Cluster.group`."""
 
     group: dict[str, Any]
     compress: str | None
@@ -54,7 +56,7 @@ class Options:
 
 
 class OnWorkers(Placement):
-    """With tables, this is the hybrid, whose workers also share a job."""
+    """Serves `replicate`, and the hybrid, whose workers also share a job."""
 
     _team: GroupTeam
 
@@ -147,24 +149,31 @@ class OnWorkers(Placement):
         if self._local:  # its first update may come after it has left
             member.is_leader = member.group.rank == 0
         self.update.watch_optimizers(cleanup)
-        cleanup.callback(self._leave)
+        cleanup.callback(setattr, self._team, "is_open", False)
 
-    def reduce(self, step: Step) -> Push | None:
+    def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         return self.update.reduce(step)
 
-    def agree(self, step: Step, flight: Flight, send: Send) -> None:
-        self.update.agree(step, flight, send)
+    def review(self, pending: PendingStep) -> Verdict:
+        return self.update.review(pending)
 
-    def apply(self, step: Step) -> bool:
-        if step.updates:
-            self.update.apply(step)
-        return True
+    def can_update_first(self) -> bool:
+        return not self._member.has_released_peer
 
-    def count(self, step: Step) -> None:
+    def agree(self, step: Step, order: Order) -> Verdict:
+        return self.update.agree(step, order)
+
+    def confirm(self, is_taken: bool) -> Verdict:
+        return self.update.confirm(is_taken)
+
+    def apply(self, step: Step) -> Any:
+        return self.update.apply(step)
+
+    def count(self) -> None:
         member, backward = self._member, self._team.backward
         weight = backward.weight if self.update.has_batch else 0.0
         if member.is_current:
-            super().count(step)
+            super().count()
             member.tally.note_step()
         self._pace.after_step()
         backward.after_step()
@@ -177,7 +186,7 @@ class OnWorkers(Placement):
     def after_undo(self) -> None:
         self._saves.iteration.undo_update()
 
-    def skip(self, step: Step) -> None:
+    def skip(self) -> None:
         self._team.backward.after_step()
 
     def save_periodically(self) -> None:
@@ -187,7 +196,7 @@ class OnWorkers(Placement):
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
             return True
-        # These have no round in which to agree.
+        # Idle and local-step workers stop on a timer.
         has_no_round = is_idle or self._local is not None
         return has_no_round and preemption.level() == preemption.DUE
 
@@ -199,7 +208,7 @@ class OnWorkers(Placement):
 
     @contextlib.contextmanager
     def saving(self, purpose: Purpose) -> Iterator[bool]:
-        """The lowest rank that calls saves, while all wait."""
+        """Chooses the lowest rank that calls, while the others wait."""
         if purpose is Purpose.CLOSE:  # one member saves within this round
             self._team.perform(Request(Kind.FINISH))
             self._member.is_leader = False
@@ -253,7 +262,7 @@ class OnWorkers(Placement):
         self._team.backward.cancel()
 
     def takes_position(self, loaded: Position) -> bool:
-        """The position never moves back."""
+        """Moves the position forward, but never back."""
         progress = self._state.progress
         if loaded.steps > progress.steps and self._team.takes_loads:
             progress.assign(loaded)
@@ -289,15 +298,16 @@ class OnWorkers(Placement):
         group = join_group(
             state.cluster,
             saves.status,
-            state.roll,
+            state.listing,
             signature=self._signature(),
-            _takes_over=bool(state.interval.every),
+            _takes_over=bool(state.periodic.every),
             _resumes=has_begun or state.progress.steps > 0,
             **given,
         )
         cleanup.enter_context(group)
         group._meter = state.timing.meter
         saves.owner = f"{group._core.incarnation():016x}"
+        state.periodic.host_key = saves.owner
         reduced = (
             self._local.anchors if self._local else self.replica.parameters
         )
@@ -322,7 +332,7 @@ class OnWorkers(Placement):
             job = GroupJob(entered, group, state.pipeline.tables, is_scaled)
             cleanup.push(job.leave)
             job.join(is_renewable=True)
-            state.roll.unlist()
+            state.listing.unlist()
             saves.clock = lambda: entered.step
         parts = self.replica, buckets, saves, job
         return Member(group, *parts, not self._local, timeout)
@@ -343,7 +353,3 @@ class OnWorkers(Placement):
             rule = (rows.pusher.rule or rules[rows]).name
             text += f"{rows.spec.declared}: {rows.count}x{rows.dim} {rule}\n"
         return text
-
-    def _leave(self) -> None:
-        self._team.is_open = False
-        self.save_last()

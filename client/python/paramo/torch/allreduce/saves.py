@@ -8,12 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from paramo._core import fault_point
-from paramo.errors import (
-    DeadlineExceeded,
-    FailedPrecondition,
-    ParamoError,
-    Unavailable,
-)
+from paramo.errors import FailedPrecondition, ParamoError
 from paramo.torch.allreduce.iteration import Iteration
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.allreduce.residuals import Residuals
@@ -22,20 +17,18 @@ from paramo.torch.data.position import Position
 from paramo.torch.data.stored import RECORD
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.spill import Spill, is_small
 from paramo.torch.model.store import Check, Phase
 from paramo.torch.model.values import copy_state, decode, encode, is_same_state
 from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts, preemption
+from paramo.torch.run.ending import OUTAGES
 from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
-_OUTAGES = DeadlineExceeded, Unavailable
-_KIND = "replica"  # of the writer's tasks
 
 
 class Save(NamedTuple):
-    """The decoded parts of `Replica.save`, and the clock."""
+    """Holds the decoded parts of `Replica.save`, and the clock."""
 
     tensors: Any
     training: Any
@@ -47,7 +40,7 @@ class Save(NamedTuple):
 
 
 class Saves:
-    """The model's writer stores periodic saves. All others wait for it.
+    """Supplies the replica for `PeriodicSaves`, and writes the other saves.
 
     Attributes:
         clock: returns the job's clock; without a job, the steps.
@@ -59,21 +52,17 @@ class Saves:
     ) -> None:
         store, self._writer = model.store, model.writer
         self._store, self._replica, self._guard = store, replica, state.guard
-        self._interval, self._has_tables = (
-            state.interval,
-            state.policy.has_tables,
-        )
-        self._label, self._spill = state.label, Spill(store)
+        self._periodic, self._label = state.periodic, state.label
+        self._has_tables = state.policy.has_tables
         self.timing = state.timing
         self._progress, self.status = replica.progress, RunStatus(store)
-        self.iteration = Iteration(replica, bool(state.interval.every))
+        self.iteration = Iteration(replica, bool(state.periodic.every))
         self.residuals = Residuals(store, model.writer, replica)
         self.clock: Callable[[], int] = lambda: replica.progress.steps
         self.owner = ""
         self._step_clock = 0  # before this step's pushes
         # The clock and the parts of a save since the last step.
         self._early: list[Any] | None = None
-        self._is_owed = False  # a save was due while the last one was written
 
     def read(self) -> Save | None:
         self._recover()
@@ -83,28 +72,27 @@ class Saves:
         )
 
     def load_newer(self) -> None:
-        """For a member that sat out steps of peers that are now gone."""
-        with contextlib.suppress(DeadlineExceeded, Unavailable):
+        """Loads the save of peers that took further steps, and are gone."""
+        with contextlib.suppress(*OUTAGES):
             if (saved := self.read()) and saved.steps > self._progress.steps:
                 self._replica.load(saved.tensors, saved.training)
 
     def at_boundary(self, is_leader: bool) -> None:
-        """Called when the replica has the state with which a step begins."""
+        """Begins a save that is due, at the beginning of a step."""
         self.iteration.begin()
-        early, self._early = self._early, None
-        if self._interval.is_due():
+        periodic, early, self._early = self._periodic, self._early, None
+        if periodic.has_elapsed():
             with self.timing.saving():
                 self.residuals.start_save()
                 is_saved = early and is_same_state(early, self._state())
                 if is_leader and not is_saved:
-                    self._is_owed = True
-                    self._keep_on_host()
-        if self._is_owed and is_leader and not self._writer.is_busy(_KIND):
-            self._is_owed = False
+                    periodic.postpone()
+                    periodic.keep_on_host(self._state())
+        periodic.restart()
+        if is_leader and periodic.take_turn():
             self._start_save()
-        self._interval.restart()
         self._step_clock = self.clock()
-        self._writer.report(_OUTAGES)
+        self._writer.report(OUTAGES)
 
     def end_step(self) -> None:
         fault_point("run.step.updated")
@@ -115,7 +103,7 @@ class Saves:
         )
 
     def note_empty_step(self) -> None:
-        """The job's clock has advanced, and no table has changed."""
+        """Follows the job's clock after a step that has changed no table."""
         self._step_clock = self.clock()
 
     def save_early(self, is_leader: bool) -> None:
@@ -124,12 +112,12 @@ class Saves:
         `at_boundary` repeats it if the loop still changes something. That
         repetition may have to wait, and no further early save overtakes it.
         """
-        if not self._interval.is_due():
+        if not self._periodic.has_elapsed():
             return
         self.residuals.start_save()
         if is_leader and not self._early and self.iteration.is_complete():
-            self._keep_on_host()
-            if not (self._is_owed or self._writer.is_busy(_KIND)):
+            self._periodic.keep_on_host(self._state())
+            if self._periodic.is_idle():
                 self._early = self._start_save()
 
     @interrupts.protected()
@@ -145,10 +133,10 @@ class Saves:
         try:
             parts = self._replica.parts(in_step=True)
             self._write(parts, self.clock(), left_at=steps)
-        except _OUTAGES as error:
+        except OUTAGES as error:
             warn(f"skipping the checkpoint of step {steps}: {error}")
             return False
-        self._is_owed = False
+        self._periodic.note_saved()
         return True
 
     def begin_snapshot(self) -> None:
@@ -158,17 +146,17 @@ class Saves:
 
     def end_snapshot(self) -> None:
         """Follows the cut, before the tables leave that step."""
-        with contextlib.suppress(*_OUTAGES):
+        with contextlib.suppress(*OUTAGES):
             self._store.write(run={"left_at": None})
 
     @interrupts.protected()
     def save(self, **run: Any) -> None:
         self._writer.wait()
         self._write(self._replica.parts(in_step=False), self.clock(), **run)
-        self._is_owed = False
+        self._periodic.note_saved()
 
     def save_last_residuals(self) -> None:
-        """Called on each worker that leaves between two steps."""
+        """Saves the residuals of a worker that leaves between two steps."""
         try:
             self.residuals.save()
         except ParamoError as error:
@@ -176,7 +164,7 @@ class Saves:
 
     @interrupts.protected()
     def save_last_step(self, is_leader: bool, shares_buffers: bool) -> None:
-        """Called before leaving, while the peers cannot begin another save.
+        """Saves before leaving, while the peers cannot begin another save.
 
         Args:
             shares_buffers: the workers have agreed on them in the last step.
@@ -196,13 +184,14 @@ class Saves:
                 is_spare = not (preemption.is_exiting() or self._is_expected())
                 parts = replica.parts(shares_buffers)
                 self._write(parts, self._step_clock, is_spare)
+                self._periodic.note_saved()
             if self._has_tables and self._label:  # the next run deletes the job
                 self._store.write(run={"left_at": self._progress.steps})
         except Exception as error:  # also a state that cannot be pickled
             warn(f"step {self._progress.steps} was not saved: {error}")
 
     def finish(self) -> None:
-        """Called on one member when all have finished."""
+        """Saves and marks the run, on one member when all have finished."""
         store, steps = self._store, self._progress.steps
         try:
             if self._guard.allows():
@@ -214,7 +203,7 @@ class Saves:
         store.write(run={"phase": Phase.FINISHED.value, "step": steps})
 
     def check_owner(self, run: Mapping[str, Any]) -> None:
-        """A worker that was stopped may write before it learns of others."""
+        """Refuses the save of a worker that others have replaced meanwhile."""
         phase = Phase(run.get("phase", Phase.UNFINISHED))
         name, steps = self._store.name, run.get("step", 0)
         if run.get("owner", self.owner) != self.owner or phase is Phase.RESET:
@@ -228,17 +217,13 @@ class Saves:
             raise self.status.refusal()
 
     def _is_expected(self) -> bool:
-        """Whether the program has asked for saves, and so expects to resume."""
-        return bool(self._interval.every) or (
+        """Returns whether the program has asked for saves."""
+        return bool(self._periodic.every) or (
             self._store.has_replica() and not self._store.run().get("spare")
         )
 
     def _state(self) -> list[Any]:
         return [self.clock(), self._replica.parts(in_step=True)]
-
-    def _keep_on_host(self) -> None:
-        if is_small(state := self._state()) and not self._guard.error():
-            self._spill.put(self.owner, state)
 
     def _recover(self) -> None:
         """Commits a save of the last group that a kill has interrupted."""
@@ -253,8 +238,7 @@ class Saves:
 
             self._write(state[1], state[0], check=check)
 
-        if owner:
-            self._spill.recover(owner, commit)
+        self._periodic.recover(owner, commit)
 
     @interrupts.protected()
     def _start_save(self) -> list[Any] | None:
@@ -263,18 +247,13 @@ class Saves:
             return None
         with self.timing.saving():
             clock, parts = copied = list(copy_state(self._state()))
-        serial = self._spill.serial
 
         def check(run: Mapping[str, Any]) -> None:
             self.check_owner(run)
             if run.get("clock", 0) > clock:  # another member has saved since
                 raise Superseded
 
-        self._writer.start(
-            _KIND,
-            f"the checkpoint of step {self._progress.steps}",
-            lambda: self._write(parts, clock, check=check, serial=serial),
-        )
+        self._periodic.start(lambda: self._write(parts, clock, check=check))
         return copied
 
     def _write(
@@ -283,14 +262,9 @@ class Saves:
         clock: int,
         is_spare: bool = False,
         check: Check | None = None,
-        serial: int | None = None,
         **run: Any,
     ) -> None:
-        """A start loads a spare save only if the program asks it to resume.
-
-        Args:
-            serial: that of the spill when a task's `parts` were copied.
-        """
+        """Commits a save. A start loads a spare one only if it must resume."""
         progress, records = Position(**parts[1]["progress"]), {}
         fault_point("run.save.writing")
         if progress.data:  # for a successor with another placement
@@ -304,7 +278,6 @@ class Saves:
             spare=is_spare or None,
             **run,
         )
-        self._spill.drop(self._spill.serial if serial is None else serial)
         fault_point("run.save.written")
         self.residuals.drop_outdated(progress.steps)
 
@@ -315,7 +288,7 @@ def patiently(task: Callable[[], None], timeout: float) -> None:
     while True:
         try:
             return task()
-        except (DeadlineExceeded, Unavailable):
+        except OUTAGES:
             if time.monotonic() >= deadline:
                 raise
             time.sleep(_RETRY_SECONDS)

@@ -1,4 +1,4 @@
-"""The workers of a group, which meet in its rounds."""
+"""Joins the workers of a group, which meet in its rounds."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from paramo.torch.allreduce.status import RunStatus
 from paramo.torch.messages import warn
 from paramo.torch.model.values import decode, encode
 from paramo.torch.names import table_name
-from paramo.torch.run.roll import Roll
-from paramo.torch.run.stopping import RunStopped
+from paramo.torch.run.job_listing import JobListing
+from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.team import Task, Team
 
 
 class GroupTeam(Team):
-    """One member leads the start, and the others get a copy of its state.
+    """Lets one member lead the start, and copies its state to the others.
 
     Attributes:
         takes_loads: False from joining a trained model until its first step,
@@ -122,7 +122,7 @@ class GroupTeam(Team):
         return self._have_all_met
 
     def perform(self, request: Request) -> Outcome | None:
-        """As `Member.perform`, between two backward passes."""
+        """Calls `Member.perform`, between two backward passes."""
         self.check_open()
         self.backward.cancel()
         return self.member.perform(request)
@@ -147,7 +147,7 @@ def own_rank(options: dict[str, Any]) -> int | None:
 
 
 def join_group(
-    cluster: Cluster, status: RunStatus, roll: Roll, **options: Any
+    cluster: Cluster, status: RunStatus, listing: JobListing, **options: Any
 ) -> Group:
     """Takes the options of `Cluster.group`.
 
@@ -158,7 +158,7 @@ def join_group(
         FailedPrecondition: the run is finished.
         RunStopped: its job was stopped meanwhile.
     """
-    job = roll.job
+    job = listing.job
 
     def is_stopped() -> bool:
         return bool(job and not cluster.closed and Membership(job).is_stopped)

@@ -1,4 +1,4 @@
-"""The part of a step that updates the dense layers on the workers."""
+"""Supplies the phases of a step for dense layers on the workers."""
 
 from __future__ import annotations
 
@@ -20,18 +20,21 @@ from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import finite
 from paramo.torch.run import interrupts
-from paramo.torch.run.placement import Send, Step, average, weighted_mean
+from paramo.torch.run.placement import average, weighted_mean
 from paramo.torch.run.state import RunState
+from paramo.torch.run.step import PROCEED, SKIP, Order, Step, Verdict, rejection
 from paramo.torch.step import optimizer_state, table_set
-from paramo.torch.step.flight import Flight
+from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined
 from paramo.torch.tensor import samples
 
 
 class Update:
-    """Attributes:
-    has_batch: this worker's batch is a part of the current step.
+    """Averages the dense gradients, and steps the wrapped optimizer.
+
+    Attributes:
+        has_batch: this worker's batch is a part of the current step.
     """
 
     def __init__(self, state: RunState, team: GroupTeam) -> None:
@@ -39,11 +42,10 @@ class Update:
         self._member, self._backward = team.member, team.backward
         self._replica = team.member.replica
         self._iteration = team.member.saves.iteration
-        self.checks, self.has_batch, self._is_applying = (
-            LoopChecks(),
-            True,
-            False,
-        )
+        self.checks = LoopChecks()
+        self.has_batch, self._is_applying = True, False
+        self._updates = False  # the phases so far allow the step's update
+        self._round: tuple[Request, Agenda | None] | None = None  # of `agree`
 
     def watch_optimizers(self, cleanup: contextlib.ExitStack) -> None:
         """Follows the steps of the wrapped optimizer and those in `state=`."""
@@ -58,7 +60,7 @@ class Update:
         for hook in hooks:
             cleanup.enter_context(hook)
 
-    def reduce(self, step: Step) -> Push | None:
+    def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         member, backward, job = self._member, self._backward, self._member.job
         self._team.check_open()
         if job and job.leases_data:
@@ -74,10 +76,10 @@ class Update:
         else:
             backward.before_step()
             self.has_batch = member.is_current
-        step.updates = self.has_batch and self._unscale(step)
+        self._updates = self.has_batch and self._unscale(step)
         if not (job and self.has_batch):
-            return None
-        self._check_gradients(step)
+            return None, PROCEED if self._updates else SKIP
+        verdict = self._check_gradients()
         self._state.pipeline.tables.bind()
         if (weight := backward.counted_weight) != round(weight):
             raise invalid(
@@ -85,77 +87,79 @@ class Update:
                 "pass the number of examples",
             )
         counts = not member.tally.offered.is_void
-        return Push(round(weight), bool(step.updates and weight), counts)
+        push = Push(round(weight), bool(self._updates and weight), counts)
+        return push, verdict
 
-    def agree(self, step: Step, flight: Flight, send: Send) -> None:
-        """Waits until all have pushed, and repairs gradients that differ.
-
-        The dense update and the push follow the round's header, which shows
-        that the gradients are equal. Beside release 0.4.0 the push is first,
-        and the trailer waits for its response. The header never does, because
-        peers without a batch end their step only when they have read it.
-        """
-        step.updates_first &= not self._member.has_released_peer
+    def review(self, pending: PendingStep) -> Verdict:
+        """Skips the update for a rejected push only if there are no peers."""
+        if pending.rejection is None:
+            return PROCEED
         if self._team.size == 1:
-            step.reject(flight.rejection)
-        elif rejection := flight.rejection:  # the peers go on with the step
-            step.warning = (
-                f"{rejection.message}, so the tables lack this worker's batch"
-            )
-        acknowledge = functools.cache(flight.acknowledge)
+            self._updates = False
+            return rejection(pending.rejection)
+        message = pending.rejection.message
+        return Verdict(
+            warning=f"{message}, so the tables lack this worker's batch"
+        )
 
-        def push(agenda: Agenda | None) -> bool:
-            if not step.updates_first:
-                step.is_refused = not acknowledge()
-            elif agenda is None or agenda.is_agreed_step:
-                send()
-                fault_point("run.step.acknowledged")
-            return flight.is_sent and not step.is_refused
-
-        if not step.updates_first:
-            send()
-        grads = [p.grad for p in self._replica.parameters if step.updates]
+    def agree(self, step: Step, order: Order) -> Verdict:
+        """Exchanges the header of the step's round, which shows whether the
+        dense gradients are equal. Before an update, it repairs them first."""
+        member, verdict = self._member, PROCEED
+        grads = [p.grad for p in self._replica.parameters if self._updates]
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = step.examples / weight if step.examples and weight else 0.0
-        request = Request(Kind.STEP, False, ratio, checksum)._replace(
-            is_unsent=lambda: not flight.is_sent, push=push
+        is_unsent = order is Order.UPDATE_FIRST
+        request = Request(
+            Kind.STEP, False, ratio, checksum, is_unsent=is_unsent
         )
-        outcome = self._team.perform(request)
-        if outcome and not step.is_refused:
-            self._compare(step, outcome.agenda)
-            if not flight.is_sent:  # they are equal now
-                outcome = self._team.perform(request._replace(checksum=0))
-        if not self._member.is_current:
-            step.updates = False
-        if not flight.is_sent or not step.updates_first:
-            push(None)
-        if step.is_refused and outcome:
-            if outcome.has_push:  # some peers take the step
-                self._member.fall_behind()
-            elif step.updates_first:
-                self._member.saves.note_empty_step()
+        self._team.check_open()
+        self._backward.cancel()
+        while agenda := member.begin_round(request):
+            if agenda.is_agreed_step or not is_unsent:
+                break
+            if member.end_round(request, agenda):
+                verdict = self._average_again()
+                request = request._replace(checksum=0)
+        self._round = request, agenda
+        if agenda is None:  # the peers have gone on without this worker
+            return verdict._replace(updates=False)
+        return _check_weights(agenda) if verdict is PROCEED else verdict
 
-    def apply(self, step: Step) -> None:
+    def confirm(self, is_taken: bool) -> Verdict:
+        """Ends the step's round, and so waits until all workers have pushed."""
+        assert self._round is not None
+        (request, agenda), member = self._round, self._member
+        if was_unsent := request.is_unsent:
+            fault_point("run.step.acknowledged")
+        request = request._replace(is_unsent=False, is_taken=is_taken)
+        outcome, verdict = agenda and member.perform(request, agenda), PROCEED
+        if outcome and is_taken:
+            if not (was_unsent or outcome.agenda.is_agreed_step):
+                verdict = self._average_again()
+        elif outcome and outcome.has_push:  # some peers take the step
+            member.fall_behind()
+        elif outcome and was_unsent:
+            member.saves.note_empty_step()
+        return verdict if member.is_current else verdict._replace(updates=False)
+
+    def apply(self, step: Step) -> Any:
         fault_point("run.step.updating")
         self._replica.follow_moves()
         closure = step.closure if self._state.policy.repeats_closure else None
         if closure:
             closure = functools.partial(self._evaluate, closure)
         self._is_applying = True
-        result: Any
         self._iteration.begin_update(has_closure=bool(closure))
         try:
             with table_set.hiding_tables(self._state.optimizer) as optimizer:
                 if closure:
-                    result = optimizer.step(closure)
-                else:
-                    with interrupts.protected():
-                        result = optimizer.step()
+                    return optimizer.step(closure)
+                with interrupts.protected():
+                    return optimizer.step()
         finally:
             self._is_applying = False
-        if self._state.policy.repeats_closure:
-            step.result = result
 
     def create_moments(self) -> None:
         """Takes the step at rate 0 with which PyTorch prepares a checkpoint.
@@ -186,28 +190,24 @@ class Update:
         if ranks := self._team.gather(own):
             pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])
 
-    def _compare(self, step: Step, agenda: Agenda) -> None:
-        if not agenda.is_agreed_step:
-            self._backward.reduce()
-            self._check_gradients(step)
-            step.warning = (
-                "the workers changed the dense gradients differently, so they "
-                "were averaged again. To clip by a norm that includes tables, "
-                "call optimizer.average_gradients() after backward()"
-            )
-        elif len({agenda.headers[x].weight for x in agenda.ranks} - {0}) > 1:
-            step.warning = (
-                "step(examples=) comes too late to weight the gradients; "
-                "call optimizer.weigh(examples) before backward()"
-            )
+    def _average_again(self) -> Verdict:
+        self._backward.reduce()
+        return self._check_gradients()._replace(
+            warning="the workers changed the dense gradients differently, so "
+            "they were averaged again. To clip by a norm that includes tables, "
+            "call optimizer.average_gradients() after backward()"
+        )
 
-    def _check_gradients(self, step: Step) -> None:
-        """All workers have the same mean, and so decide alike."""
-        if step.updates and self._state.model:
-            step.reject(finite.check_gradients(self._state.model))
+    def _check_gradients(self) -> Verdict:
+        """Decides alike on all workers, because they have the same mean."""
+        if not (self._updates and self._state.model):
+            return PROCEED if self._updates else SKIP
+        verdict = rejection(finite.check_gradients(self._state.model))
+        self._updates = verdict.updates
+        return verdict
 
     def _evaluate(self, closure: Callable[[], Any]) -> Any:
-        """A line search must see the same loss on all workers."""
+        """Averages the loss, which a line search must see on all workers."""
         with self._iteration.evaluating():
             loss = closure()
         if self._team.local:
@@ -232,3 +232,13 @@ class Update:
                 "this optimizer was wrapped, and its own step() is not counted",
                 "call step() on the optimizer that Paramo returned",
             )
+
+
+def _check_weights(agenda: Agenda) -> Verdict:
+    weights = {agenda.headers[x].weight for x in agenda.ranks} - {0}
+    if len(weights) <= 1 or not agenda.is_agreed_step:
+        return PROCEED
+    return Verdict(
+        warning="step(examples=) comes too late to weight the gradients; "
+        "call optimizer.weigh(examples) before backward()"
+    )

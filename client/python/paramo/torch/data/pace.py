@@ -30,9 +30,11 @@ _DEADLOCK = (
 
 
 class Waited(NamedTuple):
-    """Attributes:
-    goes_on: the workers have not yet agreed that the epoch is over.
-    was_paced: a peer has stepped, so the next wait needs no pause.
+    """Holds the result of a wait.
+
+    Attributes:
+        goes_on: the workers have not yet agreed that the epoch is over.
+        was_paced: a peer has stepped, so the next wait needs no pause.
     """
 
     goes_on: bool
@@ -40,7 +42,7 @@ class Waited(NamedTuple):
 
 
 class Pace:
-    """That of a worker for which no peer waits, and the interface of others.
+    """Keeps a loop in step with its peers. The defaults suit a worker alone.
 
     Attributes:
         between_steps: may stop the run. It is told whether the worker is idle.
@@ -64,12 +66,12 @@ class Pace:
 
     @property
     def workers(self) -> int:
-        """The run's `workers=`."""
+        """Returns the run's `workers=`."""
         member = Link(self._pipeline.cluster).member
         return member.workers if member else 1
 
     def check(self) -> None:
-        """Called by `batches` itself, before the loop asks for a batch."""
+        """Checks the run, before the loop asks for its first batch."""
 
     def begin(self, loop: Loop, epoch: int) -> Epoch | None:
         """Returns the epoch's batches, unless the ledger decides them."""
@@ -82,7 +84,7 @@ class Pace:
         return batches
 
     def after_batch(self) -> None:
-        """The loop has asked for its next batch."""
+        """Notes that the loop has asked for its next batch."""
 
     def end_epoch(self, epoch: int, is_complete: bool) -> None:
         self._progress.epoch = epoch + 1
@@ -95,7 +97,8 @@ class Pace:
         """Catches up with the steps that the peers took meanwhile."""
 
     def has_lost_batches(self) -> bool:
-        """Whether gradients may have been discarded since the last call."""
+        """Returns whether gradients may have been discarded since the last
+        call."""
         return False
 
     def discard_gradients(self) -> None:

@@ -1,4 +1,4 @@
-"""The optimizer's part of the program's own checkpoints."""
+"""Saves and loads the optimizer's part of the program's own checkpoints."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _ELSEWHERE = "in_snapshot"
 
 
 class Checkpoints:
-    """Saving needs no peer, unless a distributed checkpoint has sharded tensors
+    """Saves without a peer, unless a distributed checkpoint has sharded tensors
     in `state=`. All ranks load, between two loops over batches.
 
     Attributes:
@@ -160,7 +160,7 @@ class Checkpoints:
     def _load_moments(
         self, rows: Rows, saved: dict[str, Any], present: set[str]
     ) -> None:
-        """`present` has the snapshots that the tables are known to equal."""
+        """Skips the snapshots in `present`, which the tables already equal."""
         rows.checks.moments_loaded()
         if MOMENTS not in saved or saved.keys() - {MOMENTS, "step"}:
             found = {key: x for key, x in saved.items() if key != MOMENTS}
@@ -186,17 +186,17 @@ class Checkpoints:
                 sharded_state.load(extra, state)
 
     def _load_position(self, own: dict[str, Any], is_same_run: bool) -> None:
-        """Another run's checkpoint is the start of this run."""
-        ledger, tenure = Ledger.decode(own["ledger"]), self._run.tenure
-        assert tenure is not None
+        """Continues the position, or starts this run at another run's step."""
+        ledger, recorder = Ledger.decode(own["ledger"]), self._run.recorder
+        assert recorder is not None
         epoch = max(own["epoch"], ledger.epoch)
         if not is_same_run:
             ledger, epoch = ledger.renewed(), 0
         taken = own["run_steps"] if is_same_run and self._state.label else 0
         if taken:
-            tenure.note_restart(self._place.team.is_leader)
+            recorder.note_restart(self._place.team.is_leader)
         self._place.move_to(own["steps"], epoch, ledger)
-        tenure.move_start(own["steps"] - taken, self._place.team.is_leader)
+        recorder.move_start(own["steps"] - taken, self._place.team.is_leader)
         self._place.team.ranks.barrier()
 
     def _tables(self) -> dict[int, Rows]:

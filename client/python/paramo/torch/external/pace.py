@@ -20,7 +20,9 @@ from paramo.torch.external.relay import Relay
 from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.run import stopping
 from paramo.torch.run.state import RunState
+from paramo.torch.run.stop_request import Cause
 
 _PAUSE_SECONDS = 0.01
 _END = object()
@@ -31,12 +33,12 @@ _REPEATS = (
 
 
 class ReaderKeeper(StoredKeeper):
-    """The readers own the lanes. They start together, and end together."""
+    """Keeps the lanes of the readers, which start and end together."""
 
     _roster: Roster
 
     def meet(self, team: RankTeam) -> None:
-        """Called on all ranks, once they have joined the job."""
+        """Learns the readers' sessions, once all ranks have joined the job."""
         names = team.gather(super().roster().me)
         readers = tuple(names[rank] for rank in team.layout.readers)
         own = readers[team.rank]
@@ -50,7 +52,7 @@ class ReaderKeeper(StoredKeeper):
 
 
 class LockstepPace(Pace):
-    """A reader without a batch borrows one, until no reader has any.
+    """Lends batches to the readers that have none, until no reader has any.
 
     The lender's step records that batch in the position.
     """
@@ -63,7 +65,7 @@ class LockstepPace(Pace):
     ) -> None:
         keeper = ReaderKeeper(state.pipeline, model)
         super().__init__(state.pipeline, state.progress, keeper)
-        self._team, self._stopping = team, state.stopping
+        self._team, self._stop = team, state.stop
         self.relay: Relay | None = None  # during a loop
 
     @property
@@ -81,9 +83,9 @@ class LockstepPace(Pace):
             batches.close()
 
     def _next(self, loop: Loop, batches: Epoch, relay: Relay) -> Any:
-        team, stopping = self._team, self._stopping
-        if stopping.has_agreed:
-            stopping.stop()
+        team = self._team
+        if self._stop.cause:
+            stopping.stop(self._stop.cause)
         batch: Any = IDLE
         while True:
             if team.is_reader and batch is IDLE:
@@ -94,7 +96,7 @@ class LockstepPace(Pace):
                 length=has_batch and (len(batch) if loop.accumulate else 1),
                 lacks_batch=team.is_reader and not has_batch,
                 ends_epoch=batch is _END,
-                stops=stopping.is_requested(),
+                stops=stopping.is_job_stopped(),
             )
             if (result := team.ranks.vote(own)).steps:
                 continue  # the peers skip the step that this rank has left out
@@ -103,7 +105,7 @@ class LockstepPace(Pace):
             if result.ends_epoch:
                 return _END
             if result.stops:  # no step may come for a long time
-                stopping.stop()
+                stopping.stop(Cause.JOB_STOP)
             time.sleep(_PAUSE_SECONDS)
         borrowed = []
         if result.lacks_batch:

@@ -1,4 +1,4 @@
-"""Dense layers that PyTorch trains: the ranks share only a job for tables."""
+"""Leaves the dense layers to PyTorch: the ranks share only a job for tables."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 from torch import Tensor
 from torch.optim import SGD
 
+from paramo._core import resumed_step
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.rules import BSP
@@ -34,17 +35,13 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import notice
-from paramo.torch.run.placement import (
-    Placement,
-    Purpose,
-    Send,
-    Step,
-    weighted_mean,
-)
+from paramo.torch.run.ending import Purpose
+from paramo.torch.run.placement import Placement, weighted_mean
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
+from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.table_role import RunRole
-from paramo.torch.step.flight import Flight
+from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined
 from paramo.torch.table.role import Origin
@@ -56,7 +53,7 @@ _EXPIRY_SECONDS = 12.0  # beyond the lease, for the ranks of the last attempt
 
 @dataclass(frozen=True)
 class Options:
-    """Of `ExternalOptimizer`."""
+    """Holds those of `ExternalOptimizer`."""
 
     mesh: Any
     workers: int | None
@@ -66,7 +63,7 @@ class Options:
 
 
 class External(Placement):
-    """Each start has a new job, which all ranks join."""
+    """Creates a new job for each start, which all ranks join."""
 
     def __init__(self, state: RunState, options: Options) -> None:
         super().__init__(state)
@@ -96,11 +93,10 @@ class External(Placement):
         self._stopped = StoppedState(state, state.model, self._team)
         self._is_stopping = False
         # The program may catch `RunStopped` to save a checkpoint of its own.
-        state.stopping.is_voted = state.stopping.stays_open = True
+        state.stop.is_voted = state.stop.stays_open = True
         self.update = Update(state, state.model, self._team)
         self._job = table_name(f"{state.name}-job")
         self._has_dense = False  # of the tables' step, from the cluster
-        self._counts = False  # all ranks take part in the current step
         self._needs_checkpoint = True  # until the first step
         self._schedule: OwnSchedule | None = None  # until the next step
 
@@ -240,32 +236,30 @@ class External(Placement):
                 "scheduler too"
             )
 
-    def reduce(self, step: Step) -> Push | None:
+    def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         self._backward_wait.end()
         self._norms.forget()
         self._stopped.before_step()
         if self._needs_checkpoint:
             self._needs_checkpoint = False
             self._warn_of_missing_checkpoint()
-        push = self.update.reduce(step)
-        self._counts = push is not None
+        push, verdict = self.update.reduce(step)
         if push and self._pace.relay and not self._team.is_reader:
             self._pace.relay.share()  # the batches that the step reads ahead
-        return push
+        return push, verdict
 
-    def agree(self, step: Step, flight: Flight, send: Send) -> None:
+    def review(self, pending: PendingStep) -> Verdict:
+        """Leaves a rejection to `apply`, where all ranks learn of it."""
         if self._pace.relay and self._team.is_reader:
             self._pace.relay.share()
-        self.update.rejection = flight.rejection
-        send()
+        self.update.rejection = pending.rejection
+        return PROCEED
 
-    def apply(self, step: Step) -> bool:
-        if step.updates:
-            self.update.apply()
-        return self._counts
+    def apply(self, step: Step) -> None:
+        self.update.apply()
 
     def can_save(self, purpose: Purpose) -> bool:
-        """Only `publish`, `checkpoint` and `close` are calls of all ranks."""
+        """Refuses a snapshot, because that is not a call of all ranks."""
         if purpose is Purpose.SNAPSHOT or not self._team.ranks.are_connected:
             return False
         self.settle()
@@ -281,7 +275,7 @@ class External(Placement):
     @contextlib.contextmanager
     def saving(self, purpose: Purpose) -> Iterator[bool]:
         is_stopping, self._is_stopping = self._is_stopping, False
-        if not (is_stopping or self._state.stopping.has_saved):
+        if not (is_stopping or self._state.stop.has_saved):
             self._stopped.discard()
         self._dense.save(self._state.progress.steps)
         if is_stopping:
@@ -295,7 +289,8 @@ class External(Placement):
         self._is_stopping = is_stopping
 
     def stops_at_forward(self) -> bool:
-        """A later stage's forward pass would wait for the stopped stage."""
+        """Returns False in a pipeline, where a later stage would wait for the
+        stopped one."""
         has_more = self._stopped.has_other_optimizer() or bool(
             self._state.extras.keys() - {"scheduler", "scaler"}
         )
@@ -305,7 +300,7 @@ class External(Placement):
         return self._team.ranks.size == 1 or cluster is self._state.cluster
 
     def mean(self, values: Tensor, weight: float) -> Tensor:
-        """Under pipelining, the stages without a value pass a weight of 0."""
+        """Averages over the ranks. A stage without a value passes weight 0."""
         return weighted_mean(self._team.gather((values, weight)), values)
 
     def settle(self) -> None:
@@ -319,7 +314,7 @@ class External(Placement):
         is_same_run: bool,
         schedule: OwnSchedule | None,
     ) -> None:
-        """The program has loaded an optimizer's state."""
+        """Notes that the program has loaded an optimizer's state."""
         self._needs_checkpoint, self._schedule = False, schedule
         said, keeps_rows = self._state.notice, self._team.keeps_rows
         if said.has_weights or not self._model.parts.tables:
@@ -351,18 +346,19 @@ class External(Placement):
         return any(stage[0] in holders for stage in earlier)
 
     def _delete_job(self) -> None:
-        """The ranks restart together, so a live member is a dead predecessor,
-        unless it outlives its lease."""
+        """Deletes the last attempt's job, once the leases of its dead ranks
+        have expired."""
         seconds = self._options.lease + _EXPIRY_SECONDS
         Link(self._state.cluster).await_leases(self._job, seconds)
         runs.delete_job(self._model.store)
 
     def _stored_steps(self) -> int:
         recorded = recorded_steps(self._state.cluster, self._model.name)[0]
-        return max(recorded, int(self._model.store.run().get("step", 0)))
+        return resumed_step(self._model.store.run().get("step", 0), 0, recorded)
 
     def _read_progress(self) -> tuple[int, int, bool, str]:
-        """A pull in the new job follows the last round of the old one."""
+        """Reads the progress in the new job, which follows all earlier
+        rounds."""
         steps, epoch = self._stored_steps(), self._pace.keeper.read().epoch
         has_dense = self._model.store.run().get("step") == steps
         self._role.history.list_start()

@@ -18,8 +18,10 @@ from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid, rejected_gradient, warn
 from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.run.placement import Step
+from paramo.torch.run import stopping
 from paramo.torch.run.state import RunState
+from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
+from paramo.torch.run.stop_request import Cause
 from paramo.torch.step import clipping, optimizer_state, table_set
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined, gradient
@@ -29,7 +31,7 @@ _NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much
 
 
 class Update:
-    """The ranks vote before the dense update, and again before the push.
+    """Takes a vote before the dense update, and another before the push.
 
     Attributes:
         rejection: why this rank's push has no gradients, if it has none.
@@ -43,8 +45,8 @@ class Update:
         self._is_checked = self._is_applying = False
         self.rejection: ParamoError | None = None
 
-    def reduce(self, step: Step) -> Push | None:
-        """Returns None if a peer has gone on to its next batch."""
+    def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
+        """Returns no push if a peer has gone on to its next batch."""
         state, ranks, layout = self._state, self._team.ranks, self._team.layout
         if not self._is_checked:
             module = self._model.module
@@ -53,26 +55,25 @@ class Update:
         overflows = not step.unscale(state.optimizer)
         error = None if overflows else self._check_gradients()
         failed = (ranks.rank + 1) * bool(error)
-        stops = state.stopping.is_requested()
+        stops = stopping.is_job_stopped()
         result = ranks.vote(Ballot(0, 1, overflows, failed, stops=stops))
         if result.overflows and (found := callers.scaler_in_step()):
             private.mark_overflow(*found)  # all ranks keep the same scale
-        step.updates = not any(
-            (result.fetches, result.overflows, result.failed_rank)
-        )
         if result.fetches:
             warn("a rank has left out step(), so all ranks skip that step")
-            return None
-        state.stopping.has_agreed = bool(result.stops)
+            return None, Verdict(updates=False, counts=False)
+        state.stop.cause = Cause.JOB_STOP if result.stops else None
+        verdict = SKIP if result.overflows else PROCEED
         if result.failed_rank and not result.overflows:
             subject = f"a gradient of rank {result.failed_rank - 1}"
-            step.reject(error or rejected_gradient(subject))
-        if step.updates and not self._is_checked:
+            verdict = rejection(error or rejected_gradient(subject))
+        if verdict.updates and not self._is_checked:
             self._compare_ranks()
             self._is_checked = True
-        if step.updates and layout.pushes and layout.pushing_stages > 1:
+        has_rows = verdict.updates and layout.pushes
+        if has_rows and layout.pushing_stages > 1:
             self._scale_rows(layout.pushing_stages)
-        return Push(int(layout.pushes), step.updates and layout.pushes)
+        return Push(int(layout.pushes), has_rows), verdict
 
     def apply(self) -> None:
         """Steps the wrapped optimizer, and raises if that fails on any rank."""
@@ -127,7 +128,8 @@ class Update:
         return finite.check_gradients(self._model, held)
 
     def _scale_rows(self, factor: int) -> None:
-        """A round averages over all ranks that push, but stages must add up."""
+        """Scales the gradients so that stages add up, although a round averages
+        over all ranks that push."""
         for rows in self._state.pipeline.tables.groups():
             if held := rows.gradient.get():
                 rows.gradient.set((held[0], held[1] * factor))

@@ -1,4 +1,4 @@
-"""The methods that all of Paramo's optimizers have."""
+"""Defines the methods that all of Paramo's optimizers have."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from paramo.torch.messages import invalid
 from paramo.torch.model import extras
 from paramo.torch.model.publisher import Publishing
 from paramo.torch.private import HAS_STEPPED
-from paramo.torch.run.placement import Step, average
+from paramo.torch.run.ending import reason_of
+from paramo.torch.run.placement import average
 from paramo.torch.run.run import Run
+from paramo.torch.run.step import Step
 from paramo.torch.step.prefetcher import KeysOf, PrefetchedLoader, prefetched
 from paramo.versions import Metrics, PublishRequest
 
@@ -23,7 +25,7 @@ Self = TypeVar("Self")
 
 
 class _Default:
-    """A property that a released subclass may replace with an attribute."""
+    """Defines a property that a released subclass may set as an attribute."""
 
     def __init__(self, read: Callable[[Any], int]) -> None:
         self._read, self.__doc__ = read, read.__doc__
@@ -42,8 +44,8 @@ class RunOptimizer(torch.optim.Optimizer):
     @property
     def steps(self) -> int:
         """The model's steps so far, over all its runs and workers."""
-        if tenure := self._paramo_run.tenure:
-            tenure.script.reads_steps = True
+        if recorder := self._paramo_run.recorder:
+            recorder.script.reads_steps = True
         return self._paramo_run.state.progress.steps
 
     @_Default
@@ -52,14 +54,14 @@ class RunOptimizer(torch.optim.Optimizer):
 
         Without a label, it counts the steps since this worker's start.
         """
-        tenure = self._paramo_run.tenure
-        return tenure.steps if tenure else self.steps
+        recorder = self._paramo_run.recorder
+        return recorder.steps if recorder else self.steps
 
     @property
     def epoch(self) -> int:
         """The completed loops over `batches`. A new `run=` starts at 0."""
-        if tenure := self._paramo_run.tenure:
-            tenure.script.reads_epoch = True
+        if recorder := self._paramo_run.recorder:
+            recorder.script.reads_epoch = True
         return self._paramo_run.batches.epoch
 
     @_Default
@@ -271,7 +273,7 @@ class RunOptimizer(torch.optim.Optimizer):
 
     def __exit__(self, *error: Any) -> None:
         """Calls `close`. An exception saves, but leaves the run unfinished."""
-        self._paramo_run.close(error[1])
+        self._paramo_run.end(reason_of(error[1]), error[1])
 
     def _paramo_adopt(self, run: Run[Any]) -> None:
         self._paramo_run = run

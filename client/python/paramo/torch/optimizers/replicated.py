@@ -25,6 +25,7 @@ from paramo.torch.data.position import Position
 from paramo.torch.messages import check_count, check_existing, invalid
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.open_runs import Reason
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
@@ -253,7 +254,8 @@ class ReplicatedOptimizer(RunOptimizer):
 
         The lowest rank saves its last step first.
         """
-        self._paramo_run.leave(Cancelled("left the unfinished run"))
+        error = Cancelled("left the unfinished run")
+        self._paramo_run.end(Reason.LEAVE, error)
 
     def __repr__(self) -> str:
         return (

@@ -1,4 +1,4 @@
-"""The loop over a run's batches, and the epochs that it counts."""
+"""Runs the loop over a run's batches, and counts its epochs."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any
 
 from paramo.internal import Link
 from paramo.job import Shard, Shards
+from paramo.torch import open_runs
 from paramo.torch.data.feed import Feed
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.loop import Loop
@@ -15,21 +16,21 @@ from paramo.torch.data.pace import Pace
 from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import NEW_RUN, warn
-from paramo.torch.run import preemption
+from paramo.torch.run import preemption, stopping
 from paramo.torch.run.state import RunState
-from paramo.torch.run.stopping import RunStopped
+from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.step.prefetcher import PrefetchedLoader
 
 
 class Batches:
-    """`watched` is what SIGTERM saves and stops."""
+    """Yields the batches of the run `watched`, which SIGTERM saves."""
 
     def __init__(
         self,
         state: RunState,
         pace: Pace,
         adapts: bool,
-        watched: preemption.Stoppable,
+        watched: stopping.Stoppable,
     ) -> None:
         self._state, self._progress = state, state.progress
         self.pace, self._watched = pace, watched
@@ -61,14 +62,15 @@ class Batches:
 
     def one_epoch(self, loop: Loop) -> Iterator[Any]:
         pace, progress, epoch = self.pace, self._progress, self.epoch
+        open_runs.note_training(self._watched)
         if self._state.policy.handles_sigterm:
-            preemption.watch(self._watched)
+            preemption.install()
         batches = pace.begin(loop, epoch) or self.feed.run(loop, epoch)
         batches = pace.around(loop, batches)
         pace.is_in_loop, steps = True, None
         try:
             with (
-                preemption.stopping_on_error(self._watched),
+                stopping.stopping_on_error(self._watched),
                 contextlib.closing(batches),
             ):
                 for batch in batches:
@@ -91,7 +93,7 @@ class Batches:
             pace.end_epoch(epoch, is_complete=True)
 
     def _check_data(self, loop: Loop) -> None:
-        """Called before the first loop."""
+        """Checks the loader before the first loop."""
         state, source = self._state, loop.source
         if isinstance(source, DatasetSource):
             is_scheduled = "initial_lr" in state.optimizer.param_groups[0]
@@ -133,14 +135,14 @@ class Batches:
             loader: Any = _ShardLoader(shards, self.epoch)
             if isinstance(wrapped, PrefetchedLoader):
                 loader = wrapped.around(loader)
-            stopping = self._state.stopping
-            stayed_open, stopping.stays_open = stopping.stays_open, True
+            request = self._state.stop
+            stayed_open, request.stays_open = request.stays_open, True
             try:
                 yield from self.run(loader, None)
             except RunStopped:  # as for leased data, only the loop ends
                 return
             finally:
-                stopping.stays_open = stayed_open
+                request.stays_open = stayed_open
 
 
 class _ShardLoader:

@@ -13,7 +13,7 @@ from paramo.internal import Link
 from paramo.torch.messages import invalid
 from paramo.torch.model import runs
 from paramo.torch.model.store import ModelStore, Phase
-from paramo.torch.run.presence import Presence
+from paramo.torch.run.heartbeat import RunHeartbeat
 
 LABEL_CHARACTERS_MAX = 200
 FIRST = "first"  # stands for the name of a model's first optimizer
@@ -43,7 +43,7 @@ def label_of(run: Any) -> str | None:
 
 
 class Label:
-    """One optimizer's side of a run's entry in the model's list of runs.
+    """Keeps one optimizer's part of an entry in the model's list of runs.
 
     Attributes:
         first_step: the model's step when the run began.
@@ -51,22 +51,26 @@ class Label:
     """
 
     def __init__(
-        self, text: str, store: ModelStore, optimizer: str, presence: Presence
+        self,
+        text: str,
+        store: ModelStore,
+        optimizer: str,
+        heartbeat: RunHeartbeat,
     ) -> None:
-        self.text, self._store, self._presence = text, store, presence
+        self.text, self._store, self._heartbeat = text, store, heartbeat
         self._optimizer, self.first_step = optimizer, 0
         self.published_step: int | None = None
         self._started_at = time.monotonic()
 
     def admit(self) -> None:
-        """Called before the worker joins its peers.
+        """Checks and claims the label, before the worker joins its peers.
 
         Raises:
             RunFinished: the run has finished.
             FailedPrecondition: another run is alive, or has replaced this one.
         """
         self.check_open()
-        self._presence.claim(self._prepare)
+        self._heartbeat.claim(self._prepare)
         self._continue_model()
         fault_point("run.start.admitted")
 
@@ -76,7 +80,7 @@ class Label:
 
     def release(self) -> None:
         """Makes the next start with this label delete the job again."""
-        self._presence.release()
+        self._heartbeat.release()
 
     def check_open(self) -> None:
         listed, name = runs.read(self._store), self._store.name
@@ -107,8 +111,8 @@ class Label:
             )
 
     def is_new(self) -> bool:
-        """Whether this optimizer has yet to take a step in the run."""
-        self._presence.check_claim()
+        """Returns whether this optimizer has yet to take a step in the run."""
+        self._heartbeat.check_claim()
         return not self._is_marked()
 
     def begin(self, steps: int) -> None:
@@ -142,7 +146,7 @@ class Label:
     def note_step(self, is_leader: bool) -> None:
         """Makes every later start a restart. Called before the first push.
 
-        As in `Presence.claim`, the others give the leader time to do so.
+        As in `RunHeartbeat.claim`, the others give the leader time to do so.
         """
         for _ in range(0 if is_leader else _MARK_READS_MAX):
             if self._is_marked():
@@ -169,7 +173,8 @@ class Label:
         runs.update(self._store, mark)
 
     def finish(self, steps: int, waits_for_peers: bool) -> None:
-        """With `waits_for_peers`, only the job's last worker ends the run."""
+        """Marks the run as finished. With `waits_for_peers`, only the job's
+        last worker does so."""
         member = Link(self._store.cluster).shared if waits_for_peers else None
 
         def end(listed: list[runs.Entry]) -> None:
@@ -194,7 +199,7 @@ class Label:
             # expires, but will never end the run.
             member.await_heartbeats(self._started_at)
         runs.update(self._store, end)
-        self._presence.note_finish()
+        self._heartbeat.note_finish()
 
     def _prepare(self) -> None:
         """Runs on one worker, while the others wait for its claim."""
@@ -220,11 +225,13 @@ class Label:
 
 
 def _is_complete(entry: runs.Entry, steps: int) -> bool:
-    """Whether the run has trained, and lacks no version of its last step."""
+    """Returns whether the run has trained, and lacks no version of its last
+    step."""
     return bool(steps > max(entry["first_step"], entry.get("publishing", 0)))
 
 
 def _is_interrupted(entry: runs.Entry) -> bool:
-    """A resumed version has its own run as it was at the publish."""
+    """Returns whether the entry is that of a resumed version, which has its run
+    as it was at the publish."""
     has_ended = entry["finished"] or "publishing" in entry
     return bool(entry["optimizers"]) and not has_ended

@@ -1,19 +1,18 @@
-"""What a run needs from the place where its dense layers live."""
+"""Defines what a run needs from the place where its dense layers live.
+
+The defaults suit one worker whose dense layers stay in its process.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import enum
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 import torch
 from torch import Tensor
-from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.rules import Rule
 from paramo.torch.data.pace import Pace
@@ -22,75 +21,16 @@ from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import invalid
 from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.ending import Purpose
 from paramo.torch.run.plan import StartPlan, Survey
 from paramo.torch.run.state import RunState
-from paramo.torch.step.flight import Flight
+from paramo.torch.run.step import PROCEED, Order, Step, Verdict, rejection
+from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
 from paramo.torch.team import Team, has_process_group, team_of
 
-# Sends a step's push, unless it is sent. It may first call `apply`.
-Send = Callable[[], None]
 
-
-@dataclass
-class Step:
-    """One call of `step`.
-
-    Attributes:
-        found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
-        result: of the closure.
-        updates: the dense layers take this step.
-        updates_first: they do so before the push, which cannot be undone.
-        is_refused: the tables or the dense layers have not taken it, so the
-            others do not take it either, and it is not counted.
-        warning, error: is given or raised once the step is counted.
-    """
-
-    closure: Callable[[], Any] | None = None
-    examples: int | None = None
-    loss: Any = None
-    found_inf: Any = None
-    grad_scale: Any = None
-    result: Any = None
-    updates: bool = True
-    updates_first: bool = False
-    is_refused: bool = False
-    warning: str | None = None
-    error: BaseException | None = None
-
-    def reject(self, error: ParamoError | None) -> None:
-        """Skips the update, if there is an error."""
-        if error:
-            self.error, self.updates = error, False
-
-    def unscale(self, optimizer: Optimizer) -> bool:
-        """Does GradScaler's part of a step; returns False to skip the step."""
-        if self.found_inf is not None and bool(self.found_inf):
-            return False
-        if self.grad_scale is not None:
-            inverse = 1 / float(self.grad_scale)
-            for group in optimizer.param_groups:
-                for parameter in group["params"]:
-                    if (grad := parameter.grad) is not None:
-                        grad.mul_(inverse)
-        return True
-
-
-class Purpose(enum.Enum):
-    """Of a save that the program has asked for."""
-
-    CHECKPOINT = enum.auto()
-    PUBLISH = enum.auto()
-    CLOSE = enum.auto()
-    SNAPSHOT = enum.auto()  # which only this worker may be taking
-
-
-class Placement:
-    """`Run` calls the methods of each group in the order given here.
-
-    The defaults suit one worker whose dense layers stay in its process.
-    """
-
+class _Part:
     def __init__(self, state: RunState) -> None:
         self._state = state
 
@@ -98,7 +38,16 @@ class Placement:
     def team(self) -> Team:
         return team_of(self._state.cluster)
 
-    # The start. `Team.start` chooses the workers that go from survey to load.
+
+class StartPlacement(_Part):
+    """Takes part in the start, which calls the methods in the order given here.
+
+    `Team.start` chooses the workers that go from `survey` to `renew`.
+    """
+
+    def blocks(self, cluster: Cluster) -> bool:
+        """Returns whether it keeps a run of its name out of that connection."""
+        return False
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
         """Joins the peers. `cleanup` gets the error with which the run ends."""
@@ -111,7 +60,7 @@ class Placement:
         raise NotImplementedError
 
     def has_dense_layers(self) -> bool:
-        """Whether a resume takes the dense layers from the surveyed model."""
+        """Returns whether a resume takes the dense layers from the cluster."""
         model = self._state.model
         return bool(model and any(True for _ in model.parts.dense()))
 
@@ -124,10 +73,10 @@ class Placement:
         return {}
 
     def before_new_rules(self, plan: StartPlan) -> None:
-        """A new run may replace the servers' tensors, for its options."""
+        """Prepares for new tensors on the servers, with a new run's options."""
 
     def can_load(self, plan: StartPlan, training: Any) -> bool:
-        """Whether it can take the training state that workers have saved."""
+        """Returns whether it can take the state that workers have saved."""
         return False
 
     def reload(self) -> None:
@@ -139,58 +88,108 @@ class Placement:
 
     def renew(self) -> None:
         """Saves the state with which a new run begins, on one worker."""
-        self.save()
+        raise NotImplementedError
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         """Ends the start, on every worker."""
 
-    # A step.
+
+class StepPlacement(_Part):
+    """Supplies the phases of a step, which `Stepper` orders."""
 
     def before_step(self) -> None:
-        """Precedes the notice of the start, and all other parts of a step."""
+        """Runs before the notice of the start, and before all other phases."""
 
-    def reduce(self, step: Step) -> Push | None:
-        """Completes the gradients. Returns what to push, if anything."""
+    def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
+        """Completes the gradients, and returns what to push, if anything."""
         self._state.pipeline.tables.bind()
-        if self._state.model:
-            step.reject(finite.check_gradients(self._state.model))
-        return Push(1 if step.examples is None else step.examples, step.updates)
+        model = self._state.model
+        verdict = rejection(finite.check_gradients(model) if model else None)
+        examples = 1 if step.examples is None else step.examples
+        return Push(examples, verdict.updates), verdict
 
-    def agree(self, step: Step, flight: Flight, send: Send) -> None:
-        """Calls `send`, and waits for the pushes as the update requires."""
-        step.reject(flight.rejection)
-        send()
-        if not step.updates_first:
-            step.is_refused = not flight.acknowledge()
+    def review(self, pending: PendingStep) -> Verdict:
+        """Judges the prepared push, whose gradients may have been rejected."""
+        return rejection(pending.rejection)
 
-    def apply(self, step: Step) -> bool:
-        """Returns whether the step now counts, even if its push fails.
+    def can_update_first(self) -> bool:
+        """Returns False if a peer expects the push before the update."""
+        return True
 
-        It changes nothing unless the step `updates`.
-        """
+    def agree(self, step: Step, order: Order) -> Verdict:
+        """Waits until the peers have reached the same point of the step."""
+        return PROCEED
+
+    def confirm(self, is_taken: bool) -> Verdict:
+        """Tells the peers whether this worker takes the step, once its push is
+        sent. It follows each call of `agree`."""
+        return PROCEED
+
+    def apply(self, step: Step) -> Any:
+        """Updates the dense layers, and returns the optimizer's result."""
         raise NotImplementedError
 
-    def count(self, step: Step) -> None:
+    def after_undo(self) -> None:
+        """Notes that the dense layers are as they were before `apply`."""
+
+    def count(self) -> None:
         self._state.progress.steps += 1
 
-    def after_undo(self) -> None:
-        """The dense layers are again as they were before `apply`."""
+    def skip(self) -> None:
+        """Takes the place of `count` for a step that does not count."""
 
-    def skip(self, step: Step) -> None:
-        """Takes the place of `count` for a step whose push has failed."""
+    def cancel_backward(self) -> None:
+        """Abandons the work of a backward pass that has raised an error."""
+
+    def mean(self, values: Tensor, weight: float) -> Tensor:
+        """Averages float64 values over the workers that call at this point."""
+        return weighted_mean(self.team.gather((values, weight)), values)
+
+
+class SavePlacement(_Part):
+    """Saves and loads the state that the workers hold, and times a stop."""
+
+    def save(self) -> None:
+        """Writes the state, and returns once it is stored."""
+        raise NotImplementedError
 
     def save_periodically(self) -> None:
-        """Called after each step until it restarts the interval."""
-        self._state.interval.restart()
-        self.save()
+        """Begins a save after a step, while `PeriodicSaves.is_due`."""
+        if self._state.periodic.take_turn():
+            self.save()
+
+    def can_save(self, purpose: Purpose) -> bool:
+        """Returns whether this worker's state fits the cluster's values."""
+        self._state.pipeline.steps.drain()
+        return True
+
+    @contextlib.contextmanager
+    def saving(self, purpose: Purpose) -> Iterator[bool]:
+        """Yields whether this worker is the one that saves."""
+        yield self.team.is_leader
+
+    def paused(self) -> contextlib.AbstractContextManager[None]:
+        """Lets snapshots proceed while this worker waits between two steps."""
+        return contextlib.nullcontext()
+
+    def flush(self, is_stopping: bool) -> None:
+        """Completes the work that the last save must include."""
+
+    @contextlib.contextmanager
+    def after_error(self, error: BaseException) -> Iterator[None]:
+        """Shows the state of the last step to the block, which saves it."""
+        yield
+
+    def save_last(self) -> None:
+        """Saves the last whole step without the peers, if saves need them."""
 
     def agrees_to_stop(self, is_idle: bool) -> bool:
-        """Whether a pending SIGTERM can take effect between these steps."""
+        """Returns whether SIGTERM can take effect between these steps."""
         return True
 
     def stops_at_forward(self) -> bool:
-        """Whether a stop outside `batches` waits for the next forward pass,
-        which shows that the loop has stepped all its other objects."""
+        """Returns whether a stop outside `batches` waits for the next forward
+        pass, which shows that the loop has stepped all its other objects."""
         return self._state.policy.stops_at_forward and bool(self._state.extras)
 
     def stop_clock(self) -> int | None:
@@ -201,62 +200,26 @@ class Placement:
             return member.job.step
         return self._state.progress.steps if has_process_group() else None
 
-    # A save that the program has asked for.
-
-    def can_save(self, purpose: Purpose) -> bool:
-        """Whether this worker's state belongs to the cluster's values."""
-        self._state.pipeline.steps.drain()
-        return True
-
-    @contextlib.contextmanager
-    def saving(self, purpose: Purpose) -> Iterator[bool]:
-        """Yields whether this worker is the one that saves."""
-        yield self.team.is_leader
-
-    def save(self) -> None:
-        raise NotImplementedError
-
-    def save_last(self) -> None:
-        """Saves the last whole step without the peers, if saves need them."""
-
-    def paused(self) -> contextlib.AbstractContextManager[None]:
-        """Lets snapshots proceed while this worker waits between two steps."""
-        return contextlib.nullcontext()
-
-    # Other calls of the program.
-
-    def blocks(self, cluster: Cluster) -> bool:
-        """Whether it keeps another run of its name out of that connection."""
-        return False
-
-    def mean(self, values: Tensor, weight: float) -> Tensor:
-        """Averages float64 values over the workers that call at this point."""
-        return weighted_mean(self.team.gather((values, weight)), values)
-
     def state_dict(self) -> dict[str, Any]:
-        """Returns its state that neither model nor optimizer has."""
+        """Returns the state that neither the model nor the optimizer has."""
         return {}
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Called on every worker."""
-
-    def cancel_backward(self) -> None:
-        """Abandons the work of a backward pass that has raised an error."""
+        """Loads the result of `state_dict`, on every worker."""
 
     def before_load(self) -> None:
-        """The program loads moments into the tables."""
+        """Prepares for the moments that the program loads into the tables."""
 
     def takes_position(self, loaded: Position) -> bool:
-        """Whether the run continues at the position of a loaded state."""
+        """Returns whether the run continues at a loaded state's position."""
         return True
 
-    def flush(self, is_stopping: bool) -> None:
-        """Completes the work that the last save must include."""
 
-    @contextlib.contextmanager
-    def after_error(self, error: BaseException) -> Iterator[None]:
-        """An exception has ended the loop. The block saves the last step."""
-        yield
+class Placement(StartPlacement, StepPlacement, SavePlacement):
+    """Combines the three parts. A new placement subclasses it."""
+
+    def renew(self) -> None:
+        self.save()
 
 
 def weighted_mean(parts: list[tuple[Tensor, float]], own: Tensor) -> Tensor:

@@ -1,4 +1,4 @@
-"""Saves the main thread's runs when the process gets SIGTERM."""
+"""Delays SIGTERM until the main thread's runs are between two steps."""
 
 from __future__ import annotations
 
@@ -7,11 +7,12 @@ import contextlib
 import os
 import re
 import signal
+import threading
 import time
-import weakref
 from collections.abc import Iterator
-from typing import Any, Protocol
+from typing import Any
 
+from paramo.torch import open_runs
 from paramo.torch.messages import invalid
 from paramo.torch.run import interrupts
 
@@ -29,21 +30,10 @@ _NOTICE = (
 )
 
 
-class Stoppable(Protocol):
-    def save_for_exit(self) -> None:
-        """Saves between two steps, and stays open."""
-
-    def close(self, error: BaseException | None) -> None:
-        """Leaves the run unfinished, and saves what is complete."""
-
-
 class _Handler:
     """Defers the signal until the training loop is between two steps."""
 
     def __init__(self) -> None:
-        self.runs: list[
-            weakref.ref[Stoppable]
-        ] = []  # in the order of first steps
         self.pid = os.getpid()
         self.requested_at: float | None = None
         self.is_exiting = self.has_saved = False
@@ -52,7 +42,7 @@ class _Handler:
         self._previous: Any = signal.signal(signal.SIGTERM, self)
 
     def __call__(self, number: int, frame: Any) -> None:
-        if os.getpid() != self.pid or not self.open_runs():
+        if os.getpid() != self.pid or not watched():
             self.forward(frame)
         elif self._timer and self._timer.has_rung:
             if interrupts.is_protected():
@@ -67,9 +57,6 @@ class _Handler:
             with contextlib.suppress(OSError):
                 os.write(2, _NOTICE)
 
-    def open_runs(self) -> list[Stoppable]:
-        return [run for ref in self.runs if (run := ref()) is not None]
-
     def finish(self, frame: Any) -> None:
         """Calls the program's handler, or else exits."""
         self.clear()
@@ -83,8 +70,8 @@ class _Handler:
             raise
 
     def leave(self) -> None:
-        for run in reversed(self.open_runs()):
-            run.close(SystemExit("SIGTERM"))
+        for run in reversed(watched()):
+            run.end(open_runs.Reason.ERROR, SystemExit("SIGTERM"))
 
     @property
     def exits(self) -> bool:
@@ -116,30 +103,30 @@ class _Handler:
 _handler: _Handler | None = None
 
 
-def watch(run: Stoppable) -> None:
-    """Called when a run begins to train. It does nothing on other threads."""
-    global _handler
-    if not interrupts.is_main_thread():
-        return
-    if _handler is None or _handler.pid != os.getpid():
-        if signal.getsignal(signal.SIGTERM) in (signal.SIG_IGN, None):
-            return
-        _handler = _Handler()
-    if not _is_watched(run):
-        _handler.runs.append(weakref.ref(run))
+def watched() -> list[Any]:
+    """Returns the runs that SIGTERM saves, in the order of their steps."""
+    runs = open_runs.trained_by(threading.main_thread())
+    return [run for run in runs if run.state.policy.handles_sigterm]
 
 
-def forget(run: Stoppable) -> None:
-    """Called when a run has closed. A pending signal then takes effect."""
+def install() -> None:
+    """Installs the handler, once. It does nothing on other threads."""
     global _handler
-    if (handler := _handler) is None or not _is_watched(run):
-        return
-    handler.runs = [x for x in handler.runs if x() not in (None, run)]
-    if not handler.runs and interrupts.is_main_thread():
+    is_missing = _handler is None or _handler.pid != os.getpid()
+    if is_missing and interrupts.is_main_thread():
+        if signal.getsignal(signal.SIGTERM) not in (signal.SIG_IGN, None):
+            _handler = _Handler()
+
+
+def uninstall_if_unused() -> None:
+    """Lets a pending signal take effect once the last run has ended."""
+    global _handler
+    handler = _handler
+    if handler and interrupts.is_main_thread() and not watched():
         _handler, is_pending = None, handler.requested_at is not None
         handler.clear()
         handler.remove()
-        if is_pending and not handler.is_exiting:
+        if is_pending and not handler.is_exiting and handler.pid == os.getpid():
             handler.forward(None)
 
 
@@ -155,38 +142,24 @@ def is_exiting() -> bool:
 
 
 def has_saved() -> bool:
-    """Whether the process exits between two steps, after a save."""
+    """Returns whether the process exits between two steps, after a save."""
     return _handler is not None and _handler.has_saved
 
 
-def steps_last(run: Stoppable) -> bool:
-    """Whether a step of this run ends an iteration of the training loop."""
-    return _handler is not None and _handler.open_runs()[-1:] == [run]
-
-
-def stop(run: Stoppable) -> None:
-    """Saves all runs. It returns only if the program's handler does."""
-    if (handler := _handler) is None or not _is_watched(run):
+@contextlib.contextmanager
+def exiting() -> Iterator[list[Any]]:
+    """Yields the runs to save. It then ends them and raises SystemExit, or
+    else calls the program's own handler."""
+    if (handler := _handler) is None:
+        yield []
         return
     if not handler.exits:
         handler.clear()  # a slow save must not call that handler early
-    for each in handler.open_runs():
-        each.save_for_exit()
+    yield watched()
     if handler.exits:
         handler.is_exiting = handler.has_saved = True
         handler.leave()
     handler.finish(None)
-
-
-@contextlib.contextmanager
-def stopping_on_error(run: Stoppable) -> Iterator[None]:
-    """A signal to the process group also kills a DataLoader's workers."""
-    try:
-        yield
-    except Exception:
-        if level():
-            stop(run)
-        raise
 
 
 def _grace_seconds() -> float:
@@ -197,12 +170,8 @@ def _grace_seconds() -> float:
     return float(text)
 
 
-def _is_watched(run: Stoppable) -> bool:
-    return _handler is not None and any(x() is run for x in _handler.runs)
-
-
 def _ignore_loader_deaths() -> None:
-    """PyTorch would raise an error for them in the middle of a step."""
+    """Keeps PyTorch from raising an error for them in the middle of a step."""
     module = getattr(signal.getsignal(signal.SIGCHLD), "__module__", "")
     if module.startswith("torch."):
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)

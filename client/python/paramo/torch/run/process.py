@@ -1,12 +1,10 @@
-"""The open runs of this process, of which a notebook may start one again."""
+"""Ends a thread's earlier run when a notebook starts that run again."""
 
 from __future__ import annotations
 
 import os
 import sys
 import threading
-import weakref
-from typing import Protocol
 
 from torch import Tensor
 from torch.optim import Optimizer
@@ -14,42 +12,14 @@ from torch.optim import Optimizer
 from paramo.cluster import Cluster
 from paramo.errors import Cancelled
 from paramo.internal import Link
+from paramo.torch import open_runs
 from paramo.torch.messages import invalid
-from paramo.torch.run.state import RunState
 from paramo.torch.table import placeholder
 
 
-class OpenRun(Protocol):
-    state: RunState
-
-    def blocks(self, cluster: Cluster) -> bool:
-        """Whether a run of its name cannot start on this connection."""
-
-    def close(self, error: BaseException | None) -> None: ...
-
-
-_lock = threading.Lock()
-_places = weakref.WeakKeyDictionary[OpenRun, tuple[int, int, int]]()
-_held: set[OpenRun] = set()
-
-
-def add(run: OpenRun, holds: bool) -> None:
-    """With `holds`, the run lives until it closes or its connection does."""
-    with _lock:
-        _places[run] = _place(run.state.cluster)
-        _held.update([run] * holds)
-
-
-def release(run: OpenRun) -> None:
-    """Its connection has closed, but it may still be a member of a group."""
-    with _lock:
-        _held.discard(run)
-
-
-def remove(run: OpenRun) -> None:
-    with _lock:
-        _places.pop(run, None)
-        _held.discard(run)
+def place_of(cluster: Cluster) -> object:
+    """Returns the key of the runs that this thread starts in that cluster."""
+    return os.getpid(), threading.get_ident(), Link(cluster).native.id
 
 
 def fatal_error() -> BaseException | None:
@@ -65,7 +35,7 @@ def prepare(
     optimizer: Optimizer,
     timeout: float,
 ) -> None:
-    """Precedes the first request of a run."""
+    """Makes room for a run, and sets how long it waits for the cluster."""
     make_room(cluster, name, label, optimizer)
     Link(cluster).await_coordinator(timeout)
 
@@ -80,15 +50,17 @@ def make_room(
     Raises:
         InvalidArgument: `optimizer` trains another part of that run's module.
     """
-    with _lock:
-        own = _place(cluster)
-        runs = [run for run, place in _places.items() if place == own]
-    for run in reversed(runs):
+    for run in reversed(open_runs.started_at(place_of(cluster))):
         state, has_lost = run.state, run.state.cluster.closed
         if (
             state.name == name
             and (state.policy.saves_together or not has_lost)
-            and (label or state.label or has_lost or run.blocks(cluster))
+            and (
+                label
+                or state.label
+                or has_lost
+                or run.placement.blocks(cluster)
+            )
         ):
             given, held = _parameters(optimizer), _parameters(state.optimizer)
             module = set(state.model.module.parameters() if state.model else ())
@@ -98,11 +70,8 @@ def make_room(
                     "give the module's next optimizer another name=. With "
                     "dense layers on the workers, pass it in state= instead",
                 )
-            run.close(Cancelled("the process has started the run again"))
-
-
-def _place(cluster: Cluster) -> tuple[int, int, int]:
-    return os.getpid(), threading.get_ident(), Link(cluster).native.id
+            error = Cancelled("the process has started the run again")
+            run.end(open_runs.Reason.ERROR, error)
 
 
 def _parameters(optimizer: Optimizer) -> set[Tensor]:

@@ -15,23 +15,24 @@ from paramo.torch.model.publisher import Publishing, left_to_peer
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
-from paramo.torch.run.placement import Placement, Purpose
+from paramo.torch.run.ending import Purpose
+from paramo.torch.run.placement import SavePlacement
+from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
-from paramo.torch.run.tenure import Tenure
 from paramo.versions import PublishRequest
 
 
 class Saver:
-    """The placement chooses the worker that saves, and writes the state."""
+    """Saves through the placement, which chooses the worker that writes."""
 
     def __init__(
         self,
         state: RunState,
-        placement: Placement,
+        placement: SavePlacement,
         feed: Feed | None,
-        tenure: Tenure | None,
+        recorder: RunRecorder | None,
     ) -> None:
-        self._tenure = tenure
+        self._recorder = recorder
         self._state, self.placement, self._feed = state, placement, feed
         self._thread = threading.get_ident()
 
@@ -44,20 +45,21 @@ class Saver:
                             self.placement.save()
 
     def save_trained(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
-        """A process that only predicts writes nothing."""
+        """Saves, unless this process has only predicted."""
         state = self._state
         has_trained = state.pipeline.steps.count and not state.cluster.closed
         if state.model and (has_trained or state.policy.saves_together):
             self.checkpoint(purpose)
 
     def save_alone(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
-        """For the moments at which the peers cannot be expected to save too."""
+        """Saves if that needs no peer, as with dense layers on the servers."""
         if not self._state.policy.saves_together and self._state.guard.allows():
             self.save_trained(purpose)
 
     @contextlib.contextmanager
     def around_snapshot(self) -> Iterator[None]:
-        """The training thread cannot pause for a snapshot that it waits for."""
+        """Saves and pauses ahead of a snapshot that the training thread takes,
+        because that thread cannot do so while it waits."""
         if threading.get_ident() != self._thread:
             yield
             return
@@ -101,8 +103,8 @@ class Saver:
                 return left_to_peer()
             for saver in savers:
                 saver.placement.save()
-                if saver._tenure:
-                    saver._tenure.before_publish()
+                if saver._recorder:
+                    saver._recorder.before_publish()
             with self.placement.paused():
                 return model.publisher.start(request, timeout)
 
@@ -110,7 +112,7 @@ class Saver:
         if model := self._state.model:
             with interrupts.protected():
                 model.writer.finish()
-        if self._state.interval.every or purpose is not Purpose.CLOSE:
+        if self._state.periodic.every or purpose is not Purpose.CLOSE:
             if error := self._state.guard.error():
                 raise error
         if (can_save := self.placement.can_save(purpose)) and self._feed:

@@ -10,10 +10,10 @@ from paramo.torch.messages import warn
 from paramo.torch.model import checks, separation
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.run.placement import Placement
+from paramo.torch.run.placement import StartPlacement
 from paramo.torch.run.plan import Action, Occasion, StartPlan
+from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
-from paramo.torch.run.tenure import Tenure
 from paramo.torch.table.role import OWN_TABLE
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.target import check_options
@@ -22,13 +22,14 @@ from paramo.torch.team import Team
 
 def begin(
     state: RunState,
-    placement: Placement,
+    placement: StartPlacement,
     existing: str | None,
-    tenure: Tenure | None,
+    recorder: RunRecorder | None,
 ) -> StartPlan:
-    """A reset or an adaptation runs on one worker while the others wait."""
-    occasion = tenure.occasion() if tenure else Occasion.UNKNOWN
-    label = tenure.label if tenure else None
+    """Prepares the stored model and loads it. One worker carries out a reset or
+    an adaptation, while the others wait."""
+    occasion = recorder.occasion() if recorder else Occasion.UNKNOWN
+    label = recorder.label if recorder else None
     is_listed = bool(label and label.load())
     if is_listed and label and label.is_first and occasion is Occasion.NEW:
         existing = existing or "resume"  # the program may have loaded weights
@@ -40,8 +41,8 @@ def begin(
         error = _interrupted(state)
         error.hint += "; if the program enters a job, call delete_job first"
         raise error
-    if tenure:
-        tenure.before_load(plan, team)
+    if recorder:
+        recorder.before_load(plan, team)
     tables.winner = plan.winner
     if plan.keeps and occasion in (Occasion.RESTART, Occasion.RELAUNCH):
         tables.keep_rows()
@@ -72,10 +73,10 @@ def begin(
     placement.load(plan)
     if plan.spares_run:
         warn(f'existing="reset" resumes, because {plan.survey.unfinished}')
-    if model and tenure:
-        tenure.after_load(plan)
+    if model and recorder:
+        recorder.after_load(plan)
         if label and plan.renews:
-            team.once(lambda: _renew(state, placement, tenure, is_first))
+            team.once(lambda: _renew(state, placement, recorder, is_first))
             if not label.load():
                 raise _interrupted(state)
     return plan
@@ -90,7 +91,7 @@ def warn_of_untrained(name: str) -> None:
 
 
 def _interrupted(state: RunState) -> FailedPrecondition:
-    """A barrier does not wait for a dead worker, whose work is incomplete."""
+    """Returns the error for a peer that has died within a barrier."""
     return FailedPrecondition(
         f"a worker died during the start of run {state.label!r}",
         action=f"start a run of {state.name}",
@@ -99,7 +100,7 @@ def _interrupted(state: RunState) -> FailedPrecondition:
 
 
 def _resume_own_tables(
-    state: RunState, placement: Placement, model: BoundModel
+    state: RunState, placement: StartPlacement, model: BoundModel
 ) -> None:
     """Rows that the script has loaded count only if its dense layers do."""
     own = {entry.table for entry in model.entries.values()}
@@ -115,7 +116,7 @@ def _resume_own_tables(
 
 
 def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
-    """Where the start would replace a shared table, the model gets its own.
+    """Gives the model its own table where the start would replace a shared one.
 
     Raises:
         FailedPrecondition: such a table is not part of the model's module.
@@ -135,7 +136,7 @@ def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
             separation.start_own(model, tables.names[rows], user, says)
 
 
-def _reset(state: RunState, placement: Placement, plan: StartPlan) -> None:
+def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:
     """Drops nothing if the new weights could not be created."""
     state.pipeline.tables.check_moments()
     check_options(
@@ -146,9 +147,13 @@ def _reset(state: RunState, placement: Placement, plan: StartPlan) -> None:
 
 
 def _adapt(
-    state: RunState, placement: Placement, model: BoundModel, plan: StartPlan
+    state: RunState,
+    placement: StartPlacement,
+    model: BoundModel,
+    plan: StartPlan,
 ) -> None:
-    """A table's rule is fixed, so other betas in a new run need new tables."""
+    """Adapts the model. A table's rule is fixed, so a new run with other betas
+    needs that too."""
     rules = placement.server_rules(), state.pipeline.tables.rules()
     if not (plan.adapts or changes_only_options(model, *rules)):
         return
@@ -159,20 +164,27 @@ def _adapt(
 
 
 def _renew(
-    state: RunState, placement: Placement, tenure: Tenure, is_first: bool
+    state: RunState,
+    placement: StartPlacement,
+    recorder: RunRecorder,
+    is_first: bool,
 ) -> None:
-    """A start that is killed before the last commit is repeated."""
-    assert state.model is not None and tenure.label is not None
+    """Lists the new run in its last commit, so that a killed start is
+    repeated."""
+    assert state.model is not None and recorder.label is not None
     if is_first:
         StoredKeeper(state.pipeline, state.model).renew()
     with state.model.store.combining():
         placement.renew()
-        tenure.label.begin(state.progress.steps)
-        tenure.record()
+        recorder.label.begin(state.progress.steps)
+        recorder.record()
 
 
 def _check(
-    state: RunState, placement: Placement, model: BoundModel, plan: StartPlan
+    state: RunState,
+    placement: StartPlacement,
+    model: BoundModel,
+    plan: StartPlan,
 ) -> None:
     assert model.stored is not None
     held = placement.server_rules().keys()

@@ -1,4 +1,4 @@
-"""The objects that a run and its placement both work on."""
+"""Holds the objects that a run and its placement both work on."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.torch.data.position import Position
-from paramo.torch.messages import check_count
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
+from paramo.torch.run.job_listing import JobListing
 from paramo.torch.run.notice import StartNotice
-from paramo.torch.run.roll import Roll
-from paramo.torch.run.stopping import Stopping
+from paramo.torch.run.periodic import PeriodicSaves
+from paramo.torch.run.stop_request import StopRequest
 from paramo.torch.run.timing import Timing
 from paramo.torch.step.pipeline import Pipeline
 
 
 @dataclass(frozen=True)
 class Policy:
-    """The differences between the optimizers that released programs rely on.
+    """Lists the differences between the optimizers that programs rely on.
 
     The defaults are those of `DistributedOptimizer`.
 
@@ -53,35 +53,15 @@ class Policy:
     handles_sigterm: bool = True
 
 
-class Interval:
-    """Tells when the steps have passed a multiple of `checkpoint_steps`."""
-
-    def __init__(self, every: int | None, progress: Position) -> None:
-        if every is not None:
-            check_count("checkpoint_steps", every)
-        self.every, self._progress = every, progress
-        self._last: int | None = None
-
-    def is_due(self) -> bool:
-        if not self.every or self._last is None:
-            return False
-        return self._progress.steps // self.every > self._last // self.every
-
-    def restart(self) -> None:
-        self._last = self._progress.steps
-
-    def expire(self) -> None:
-        """Makes a save due now."""
-        self._last = self._progress.steps - (self.every or 0)
-
-
 @dataclass(frozen=True)
 class RunState:
-    """Attributes:
-    optimizer: the one that the program has built.
-    model: None for a `DistributedOptimizer` without `model=`.
-    extras: `scheduler=`, `scaler=` and `state=`, by their arguments' names.
-    label: of the run, if it has one.
+    """Holds the objects of one run.
+
+    Attributes:
+        optimizer: the one that the program has built.
+        model: None for a `DistributedOptimizer` without `model=`.
+        extras: `scheduler=`, `scaler=` and `state=`, by their arguments' names.
+        label: of the run, if it has one.
     """
 
     policy: Policy
@@ -93,9 +73,9 @@ class RunState:
     pipeline: Pipeline
     timing: Timing
     progress: Position
-    interval: Interval
+    periodic: PeriodicSaves
     guard: SaveGuard
     label: str | None
-    roll: Roll
-    stopping: Stopping
+    listing: JobListing
+    stop: StopRequest
     notice: StartNotice

@@ -1,144 +1,207 @@
-"""Saves and ends the runs of a thread after `paramo job stop`."""
+"""Stops a thread's runs between two steps, for SIGTERM or `paramo job stop`.
+
+The runs of a thread stop together, because the exception ends their loop.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import math
 import sys
 import threading
 import time
-import weakref
-from typing import NoReturn, Protocol
+from collections.abc import Iterator
+from typing import Any, Protocol
 
-from paramo.internal import Membership
+import torch
+
+from paramo.internal import Link, Membership
+from paramo.job import Job
+from paramo.torch import open_runs
+from paramo.torch.open_runs import Reason
 from paramo.torch.run import preemption
-from paramo.torch.run.roll import Roll
+from paramo.torch.run.placement import SavePlacement
+from paramo.torch.run.state import RunState
+from paramo.torch.run.stop_request import Cause, RunStopped
 
 # A worker without batches waits this long for the step at which its peers stop.
 _IDLE_SECONDS = 1.0
-# After so many steps of an earlier run, a run no longer ends the iterations.
+# If a later run misses so many steps, an earlier one may stop the loop.
 _STEPS_ALONE_MAX = 100
 
-_thread = threading.local()
 
+class Stoppable(Protocol):
+    state: RunState
 
-class RunStopped(SystemExit):
-    """`paramo job stop` has stopped the run, so the program exits with 0.
+    @property
+    def placement(self) -> SavePlacement: ...
 
-    The run is saved and unfinished. The same program continues it.
-    """
-
-    def __init__(self, code: int = 0) -> None:
-        super().__init__(code)
-
-    def __str__(self) -> str:
-        return "the job was stopped"
-
-
-class Watched(preemption.Stoppable, Protocol):
-    is_open: bool
+    @property
+    def job(self) -> Job | None: ...
 
     @property
     def is_in_loop(self) -> bool:
-        """Whether a loop over `batches` tells where its iterations end."""
+        """Returns whether a loop over `batches` marks the iterations."""
 
-    def stop_clock(self) -> int | None:
-        """As in `Placement`."""
+    def end(self, reason: Reason, error: BaseException | None = None) -> None:
+        """Saves and releases what `ENDINGS` lists for the reason."""
 
 
-class Stopping:
-    """One run's side of a stop. The runs of a thread stop together, because
-    `RunStopped` ends their loop.
+def after_step(run: Stoppable) -> None:
+    """Stops if the step has ended an iteration of a loop without `batches`."""
+    runs, request = _thread_runs(), run.state.stop
+    if run not in runs:
+        return
+    if run.state.policy.handles_sigterm:
+        preemption.install()
+    for earlier in runs[: runs.index(run)]:
+        earlier.state.stop.steps_alone = 0
+    request.steps_alone += 1
+    is_last = runs[-1] is run or request.steps_alone > _STEPS_ALONE_MAX
+    if is_last and _is_plain_loop_stopped(runs):
+        request.cause = Cause.JOB_STOP
+    elif preemption.level() and _is_plain_loop_preempted(run):
+        request.cause = Cause.SIGTERM
+    else:
+        return
+    if request.hooks is None and run.placement.stops_at_forward():
+        _stop_at_next_forward(run)
+    else:
+        stop(request.cause)
 
-    Attributes:
-        has_agreed: the workers stop at the end of this iteration.
-        is_voted: the placement sets `has_agreed`, and calls `stop` in a loop.
-        stays_open: the program may still use the run after `stop`.
-        has_saved: `stop` has been called, so the run must stay unfinished.
+
+def between_steps(run: Stoppable, is_idle: bool) -> None:
+    """Stops between two iterations of a loop over `batches`."""
+    runs, request, now = _thread_runs(), run.state.stop, time.monotonic()
+    if is_idle and is_job_stopped():
+        request.idle_until = min(request.idle_until, now + _IDLE_SECONDS)
+    else:
+        request.idle_until = math.inf
+    is_voted = any(x.state.stop.is_voted for x in runs)
+    if not is_voted and (now > request.idle_until or _have_agreed(runs)):
+        stop(Cause.JOB_STOP)
+    elif preemption.level() and run in preemption.watched():
+        if run.placement.agrees_to_stop(is_idle):
+            stop(Cause.SIGTERM)
+
+
+@contextlib.contextmanager
+def stopping_on_error(run: Stoppable) -> Iterator[None]:
+    """Treats a loop's error as part of a pending SIGTERM, because a signal to
+    the process group also kills a DataLoader's workers."""
+    try:
+        yield
+    except Exception:
+        if preemption.level() and run in preemption.watched():
+            stop(Cause.SIGTERM)
+        raise
+
+
+def stop(cause: Cause) -> None:
+    """Saves the runs, and then raises SystemExit or `RunStopped`.
+
+    It returns only if the program's own handler for SIGTERM does.
     """
-
-    def __init__(self, run: Watched, roll: Roll) -> None:
-        self._run, self._roll = run, roll
-        self.has_agreed = self.is_voted = False
-        self.stays_open = self.has_saved = False
-        self._steps_alone = 0  # since a later run's last step
-        self._idle_until = math.inf
-
-    def is_requested(self) -> bool:
-        return any(x.is_stopped for x in _members(self._together()))
-
-    def is_due_after_step(self) -> bool:
-        """Whether the step has ended the last iteration of a plain loop."""
-        together = self._together()
-        for earlier in together[: together.index(self)]:
-            earlier._steps_alone = 0
-        self._steps_alone += 1
-        is_last = together[-1] is self or self._steps_alone > _STEPS_ALONE_MAX
-        if not is_last or any(x._run.is_in_loop for x in together):
-            return False
-        self.has_agreed = any(x.has_agreed for x in together) or self._agree(
-            together
-        )
-        return self.has_agreed
-
-    def is_due_between_steps(self, is_idle: bool) -> bool:
-        together = self._together()
-        if any(x.is_voted for x in together):
-            return False
-        if not (is_idle and self.is_requested()):
-            self._idle_until = math.inf
-        now = time.monotonic()
-        self._idle_until = min(self._idle_until, now + _IDLE_SECONDS)
-        self.has_agreed = now > self._idle_until or self._agree(together)
-        return self.has_agreed
-
-    def save(self) -> None:
-        """Saves all runs of the thread, and leaves them open."""
-        together = self._together()
-        for each in together:
-            each._run.save_for_exit()
-            each.has_agreed, each.has_saved = False, True
-        for member in _members(together):
-            member.keep_progress()
-            if member.is_stopped:
-                print(
-                    f"paramo: job {member.job.name!r} was stopped, and the run "
-                    "is saved. Start it again to continue",
-                    file=sys.stderr,
-                )
-
-    def stop(self) -> NoReturn:
-        self.save()
-        together, error = self._together(), RunStopped()
-        if not any(x.stays_open for x in together):
-            for each in reversed(together):
-                each._run.close(error)
-        raise error
-
-    def _agree(self, together: list[Stopping]) -> bool:
-        members = _members(together)
-        # A loop over leased data ends by itself, and `Run.close` then saves.
-        if any(x.is_voted for x in together) or any(
-            x.holds_batch for x in members
-        ):
-            return False
-        clocks = [x._run.stop_clock() for x in together]
-        if shared := [x for x in clocks if x is not None]:
-            return any(x.stops_at(sum(shared)) for x in members)
-        return any(x.is_stopped for x in members)
-
-    def _together(self) -> list[Stopping]:
-        """Returns the thread's open runs, in the order of their first steps."""
-        known = (ref() for ref in getattr(_thread, "runs", ()))
-        found = [x for x in known if x and (x is self or x._is_training())]
-        found += [self] * (self not in found)
-        _thread.runs = list(map(weakref.ref, found))
-        return found
-
-    def _is_training(self) -> bool:
-        return self._run.is_open and self._roll.job is not None
+    if cause is Cause.SIGTERM:
+        with preemption.exiting() as runs:
+            _save(runs)
+        return
+    runs, error = _thread_runs(), RunStopped()
+    _save_stopped_job(runs)
+    if not any(x.state.stop.stays_open for x in runs):
+        for run in reversed(runs):
+            run.end(Reason.ERROR, error)
+    raise error
 
 
-def _members(runs: list[Stopping]) -> list[Membership]:
-    """Lists the workers that have no job."""
-    jobs = dict.fromkeys(x._roll.job for x in runs)
+def is_job_stopped() -> bool:
+    """Returns whether `paramo job stop` has reached a run of this thread."""
+    return any(x.is_stopped for x in _members(_thread_runs()))
+
+
+def was_cut_short(run: Stoppable) -> bool:
+    """Returns whether `paramo job stop` has ended the run's loop, and saves
+    if a loop over the job's leased data has noticed that by itself."""
+    state = run.state
+    member = state.policy.has_tables and Link(state.cluster).member
+    if member and member.leases_data and not state.cluster.closed:
+        if member.is_stopped and not state.stop.has_saved:
+            open_runs.note_training(run)
+            _save_stopped_job(_thread_runs())
+    return state.stop.has_saved
+
+
+def _thread_runs() -> list[Stoppable]:
+    return open_runs.trained_by(threading.current_thread())
+
+
+def _is_plain_loop_stopped(runs: list[Stoppable]) -> bool:
+    if any(x.is_in_loop for x in runs):
+        return False
+    causes = [x.state.stop.cause for x in runs]
+    return Cause.JOB_STOP in causes or _have_agreed(runs)
+
+
+def _is_plain_loop_preempted(run: Stoppable) -> bool:
+    is_last = preemption.watched()[-1:] == [run] and not run.is_in_loop
+    return is_last and run.placement.agrees_to_stop(is_idle=False)
+
+
+def _have_agreed(runs: list[Stoppable]) -> bool:
+    """Returns whether all workers of a stopped job stop at this step."""
+    members = _members(runs)
+    # A loop over leased data ends by itself; see `was_cut_short`.
+    if any(x.holds_batch for x in members):
+        return False
+    if any(x.state.stop.is_voted for x in runs):
+        return False
+    clocks = [x.placement.stop_clock() for x in runs]
+    if shared := [x for x in clocks if x is not None]:
+        return any(x.stops_at(sum(shared)) for x in members)
+    return any(x.is_stopped for x in members)
+
+
+def _stop_at_next_forward(run: Stoppable) -> None:
+    """Waits until the loop has stepped its scheduler and its other objects."""
+    request, model = run.state.stop, run.state.model
+    assert model is not None
+
+    def stop_now(*_: Any) -> None:
+        # A rank may evaluate alone, while its peers wait at a barrier.
+        if request.cause and (torch.is_grad_enabled() or not request.is_voted):
+            open_runs.note_training(run)
+            stop(request.cause)
+
+    request.hooks = contextlib.ExitStack()
+    for module in model.module.modules():
+        # It comes first, because FSDP's hook replaces the parameters.
+        hook = module.register_forward_pre_hook(stop_now, prepend=True)
+        request.hooks.enter_context(hook)
+
+
+def _save(runs: list[Stoppable]) -> None:
+    for run in runs:
+        run.state.stop.remove_hooks()
+    for run in runs:
+        run.end(Reason.STOP)
+        run.state.stop.cause = None
+
+
+def _save_stopped_job(runs: list[Stoppable]) -> None:
+    _save(runs)
+    for run in runs:
+        run.state.stop.has_saved = True
+    for member in _members(runs):
+        member.keep_progress()
+        if member.is_stopped:
+            print(
+                f"paramo: job {member.job.name!r} was stopped, and the run is "
+                "saved. Start it again to continue",
+                file=sys.stderr,
+            )
+
+
+def _members(runs: list[Stoppable]) -> list[Membership]:
+    """Returns the runs' memberships, and lists the workers that have no job."""
+    jobs = dict.fromkeys(run.job for run in runs)
     return [Membership(job) for job in jobs if job]

@@ -11,8 +11,8 @@ from paramo.internal import Link
 from paramo.torch.model import separation
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.history import History
+from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
-from paramo.torch.run.tenure import Tenure
 from paramo.torch.table import sharing
 from paramo.torch.table.role import Origin, Role
 from paramo.torch.table.rows import Rows
@@ -25,16 +25,18 @@ _LOAD_TOGETHER = (
 
 
 class RunRole(Role):
-    """The tables keep it after the run has ended, so it refers to the module
-    and to the optimizer only weakly."""
+    """Checks a table's loads against its run. The tables keep it after the run
+    has ended, so it refers to the module only weakly."""
 
-    def __init__(self, state: RunState, model: BoundModel, tenure: Tenure):
+    def __init__(
+        self, state: RunState, model: BoundModel, recorder: RunRecorder
+    ):
         super().__init__(state.cluster, model.name)
         self.sharing = model.sharing
         self.history = History(model.store, state.label)
         self._cluster, self._label = state.cluster, state.label
         self._progress, self._notice = state.progress, weakref.ref(state.notice)
-        self._model, self._tenure = weakref.ref(model), weakref.ref(tenure)
+        self._model, self._recorder = weakref.ref(model), weakref.ref(recorder)
         self._has_dense = any(True for _ in model.parts.dense())
         self._steps_at_start = self._run_steps = 0
         self._has_peers = self._is_open = self._has_ended = False
@@ -45,24 +47,24 @@ class RunRole(Role):
         return self._progress.steps
 
     def begin(self, has_peers: bool) -> None:
-        """Called at the end of the start."""
+        """Opens the role, at the end of the start."""
         self._steps_at_start, self._has_peers = self.steps, has_peers
         self._is_open = True
         self.history.begin()
         self.sharing.forget()
-        if self._label and (tenure := self._tenure()) and not tenure.steps:
+        if self._label and (recorder := self._recorder()) and not recorder.steps:
             team_of(self._cluster).allow_loads()
 
     def end(self) -> None:
-        if tenure := self._tenure():
-            self._run_steps = tenure.steps
+        if recorder := self._recorder():
+            self._run_steps = recorder.steps
         self._is_open, self._has_ended = False, True
         self.is_detached = self._has_dense
 
     def origin(self) -> Origin | None:
-        """A process that has only predicted writes nothing to the model."""
-        if self._is_open and (tenure := self._tenure()):
-            self._run_steps = tenure.steps
+        """Returns the origin, and lists this start once it has taken steps."""
+        if self._is_open and (recorder := self._recorder()):
+            self._run_steps = recorder.steps
         self.list_start()
         return {
             "cluster": f"{Link(self._cluster).native.id:x}",
@@ -148,14 +150,14 @@ class RunRole(Role):
         if last_step is None and origin.get("model", self.model) != self.model:
             return False  # another model has a run with the same label
         own_cluster = f"{Link(self._cluster).native.id:x}"
-        tenure = self._tenure()
+        recorder = self._recorder()
         if (
             origin["run_steps"]
             and self._steps_at_start
             and origin.get("cluster", own_cluster) == own_cluster
-            and tenure
-            and tenure.label
-            and tenure.label.is_new()
+            and recorder
+            and recorder.label
+            and recorder.label.is_new()
         ):
             raise self._undone(
                 origin,

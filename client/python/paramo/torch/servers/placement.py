@@ -1,4 +1,4 @@
-"""Dense layers on the servers: each step pushes and pulls them."""
+"""Keeps the dense layers on the servers: each step pushes and pulls them."""
 
 from __future__ import annotations
 
@@ -18,16 +18,12 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
-from paramo.torch.run.placement import (
-    Placement,
-    Purpose,
-    Send,
-    Step,
-    weighted_mean,
-)
+from paramo.torch.run.ending import Purpose
+from paramo.torch.run.placement import Placement, weighted_mean
 from paramo.torch.run.plan import Action, StartPlan, Survey
 from paramo.torch.run.state import RunState
-from paramo.torch.run.stopping import RunStopped
+from paramo.torch.run.step import PROCEED, Step, Verdict
+from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.pace import JobPace
@@ -37,7 +33,6 @@ from paramo.torch.servers.saves import Saves
 from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step import clipping
-from paramo.torch.step.flight import Flight
 from paramo.torch.step.pipeline import Push
 from paramo.torch.team import await_process_group, labelled_jobs
 from paramo.torch.tensor import transfer
@@ -45,7 +40,7 @@ from paramo.torch.tensor.virtual import Virtual
 
 
 class OnServers(Placement):
-    """The arguments are those of `DistributedOptimizer`."""
+    """Takes the arguments of `DistributedOptimizer`."""
 
     def __init__(
         self,
@@ -69,7 +64,7 @@ class OnServers(Placement):
         self._meeting = Meeting(state.cluster, timeout)
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
-        """A connection is in one job at a time, so its optimizers share it."""
+        """Joins the job of `sync`, which the connection's optimizers share."""
         cluster, (sync, workers, timeout) = (
             self._state.cluster,
             self._job_options,
@@ -158,8 +153,8 @@ class OnServers(Placement):
             registry(state.cluster).models.add(state.model)
             cleanup.callback(registry(state.cluster).models.remove, state.model)
 
-    def reduce(self, step: Step) -> Push:
-        """The servers average the gradients, so this only prepares the push."""
+    def reduce(self, step: Step) -> tuple[Push, Verdict]:
+        """Only prepares the push, because the servers average the gradients."""
         pipeline, startup = self._state.pipeline, self._startup
         tables, is_first = pipeline.tables, not pipeline.steps.count
         startup.before_step()
@@ -170,18 +165,14 @@ class OnServers(Placement):
             self._residuals.take(discard=startup.has_loaded_moments)
         tables.before_prediction = None
         self._saves.before_step()
-        return Push(1 if step.examples is None else step.examples, is_valid)
+        examples = 1 if step.examples is None else step.examples
+        return Push(examples, is_valid), PROCEED
 
-    def agree(self, step: Step, flight: Flight, send: Send) -> None:
-        step.reject(flight.rejection)
-        send()
+    def skip(self) -> None:
         self._is_in_flight = True
 
-    def apply(self, step: Step) -> bool:
-        return False  # the servers do that, and the response has the result
-
-    def count(self, step: Step) -> None:
-        super().count(step)
+    def count(self) -> None:
+        super().count()
         self._is_in_flight = False
         self._saves.after_step()
         if self._pace:
@@ -244,8 +235,9 @@ class OnServers(Placement):
 
     @contextlib.contextmanager
     def after_error(self, error: BaseException) -> Iterator[None]:
-        """The buffers stay after the save for a stop, and if an interrupt has
-        ended the wait for a step that the servers still apply."""
+        """Goes back to the buffers of the last step, except after the save for
+        a stop, or if an interrupt has ended the wait for a step that the
+        servers still apply."""
         is_interrupted = self._is_in_flight and not isinstance(error, Exception)
         has_saved = preemption.has_saved() or isinstance(error, RunStopped)
         is_whole = is_interrupted or has_saved

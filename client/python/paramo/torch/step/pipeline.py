@@ -15,7 +15,7 @@ from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
 from paramo.torch.step import optimizer_state
 from paramo.torch.step.accelerated import RoundTrip
-from paramo.torch.step.flight import Flight
+from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import gradient
@@ -27,10 +27,12 @@ Share = tuple[Mapping[str, Sparse | None], Sequence[Any]]
 
 
 class Push(NamedTuple):
-    """Attributes:
-    examples: the weight of the gradients in their round.
-    has_gradients: otherwise the push only ends the step.
-    counts: the step has trained its batches, or has skipped them for good.
+    """Describes what a step pushes.
+
+    Attributes:
+        examples: the weight of the gradients in their round.
+        has_gradients: otherwise the push only ends the step.
+        counts: the step has trained its batches, or has skipped them for good.
     """
 
     examples: int
@@ -39,7 +41,8 @@ class Push(NamedTuple):
 
 
 class Pipeline:
-    """One that is never opened has no tables, and sends nothing.
+    """Prepares the pushes of one optimizer. It sends nothing until it is
+    opened.
 
     Args:
         optimizer: the one that the program has built.
@@ -87,7 +90,8 @@ class Pipeline:
         self._optimizer.zero_grad(set_to_none)
 
     def share(self) -> Share:
-        """Call it before any gradient is mixed with those of the peers."""
+        """Returns the row gradients, before they are mixed with those of
+        peers."""
         marks = self._shared.pushes.share(self) if self._shared.pushes else []
         return gradient.by_name(self.tables.gradients()), marks
 
@@ -97,7 +101,7 @@ class Pipeline:
         if pushes := self._shared.pushes:
             pushes.take(marks for _, marks in shares)
 
-    def prepare(self, push: Push, loss: Any) -> Flight:
+    def prepare(self, push: Push, loss: Any) -> PendingStep:
         dense, pushes = self.dense, self._shared.pushes
         self.steps.settle()  # a timeout must not leave the batch marked
         parts = pushes.before_push(self, push.counts) if pushes else []
@@ -112,15 +116,15 @@ class Pipeline:
         pull = dense.plan_pull() if dense else None
         self.is_sending = True
         try:
-            flight = self.steps.prepare(parts, pull, examples, loss)
+            pending = self.steps.prepare(parts, pull, examples, loss)
         finally:
             self.is_sending = False
-        flight.rejection = rejection
-        return flight
+        pending.rejection = rejection
+        return pending
 
-    def discard(self, flight: Flight) -> None:
+    def discard(self, pending: PendingStep) -> None:
         """Leaves a prepared push nothing but the end of the job's step."""
-        flight.parts, flight.examples = [], 0
+        pending.parts, pending.examples = [], 0
         self._forget_step_counts()
 
     def mark_sent(self) -> None:
@@ -137,7 +141,8 @@ class Pipeline:
         return state
 
     def is_just_saved(self, state: dict[str, Any]) -> bool:
-        """Whether Accelerate hands back the moments that it has read."""
+        """Returns whether Accelerate hands back the moments that it has
+        read."""
         return self._round_trip.is_completed_by(state, bool(self.steps.count))
 
     def load_moments(self, state: dict[str, Any]) -> None:
@@ -153,7 +158,7 @@ class Pipeline:
 
 
 def _check_finite(parts: list[Any]) -> InvalidArgument | None:
-    """A server would refuse only its own share of the step."""
+    """Checks all parts, because a server would refuse only its own."""
     for table, _, values, *_ in parts:
         if not np.isfinite(values).all():
             name = table.info["name"]

@@ -22,8 +22,8 @@ from paramo.internal import Link, Membership
 from paramo.job import _loss_value
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
-from paramo.torch.step.flight import Flight
 from paramo.torch.step.lookup import Lookups
+from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.reads import Source, reads
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
@@ -45,7 +45,7 @@ class Lookahead(Source, Protocol):
 
 
 class Steps:
-    """The steps of one optimizer that are sent and not yet received.
+    """Tracks the steps of one optimizer that are sent and not yet received.
 
     A step stays here until its result is taken, so one that Ctrl-C interrupts
     is completed by the next call.
@@ -57,7 +57,7 @@ class Steps:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._link = cluster, Link(cluster)
-        self._flights: deque[Flight] = deque()
+        self._pending: deque[PendingStep] = deque()
         self._ack = _NO_ACK
         self._unreported: Exception | None = None
         self.timeout: float | None = None
@@ -75,8 +75,9 @@ class Steps:
 
     @property
     def is_late(self) -> bool:
-        """Whether a wait for the oldest step in flight has timed out."""
-        return bool(self._flights) and self._flights[0].is_late
+        """Returns whether a wait for the oldest step in flight has timed
+        out."""
+        return bool(self._pending) and self._pending[0].is_late
 
     def settle(self) -> None:
         """Waits for the lookups and the steps that a new step must follow."""
@@ -88,7 +89,7 @@ class Steps:
             self._reads.settle()
 
     def prepare(self, parts: list[Any], dense: Any, examples: int,
-                loss: Any) -> Flight:
+                loss: Any) -> PendingStep:
         """Follows `settle`, and does the rest that may raise an error."""
         ahead, member = self.lookahead, self._link.member
         loss = _loss_value(loss) if member else None
@@ -102,37 +103,38 @@ class Steps:
         lookups = ahead.plan(self.count) if ahead else []
         if member:
             member.ensure_joined()
-        return Flight(self.count, member, member and member.token, parts,
+        return PendingStep(self.count, member, member and member.token, parts,
                       examples, loss, dense, lookups, staleness)
 
-    def send(self, flight: Flight) -> None:
+    def send(self, pending: PendingStep) -> None:
         """Pushes its parts, ends the job's step, and starts the pulls."""
-        parts, flight.parts, dense = flight.parts, [], flight.dense
-        if member := flight.member:
-            if member.token is not flight.token:  # peers train its batches
+        parts, pending.parts, dense = pending.parts, [], pending.dense
+        if member := pending.member:
+            if member.token is not pending.token:  # peers train its batches
                 self._warn_of_expiry(member)
-                parts, flight.examples = [], 0
-            member.weigh(flight.examples)
-            flight.clock, flight.token = member.job.step, member.token
+                parts, pending.examples = [], 0
+            member.weigh(pending.examples)
+            pending.clock, pending.token = member.job.step, member.token
         pulls = [*(dense.parts() if dense else ()),
-                 *(lookup.part() for lookup in flight.lookups)]
+                 *(lookup.part() for lookup in pending.lookups)]
         fault_point("run.step.pushing")
         with self._reads.lock:
-            self._flights.append(flight)
-            flight.is_sent = True
-            flight.call = self._link.start_step(
-                parts, pulls, self.timeout is not None, flight.staleness > 0)
+            self._pending.append(pending)
+            pending.is_sent = True
+            pending.call = self._link.start_step(
+                parts, pulls, self.timeout is not None, pending.staleness > 0)
         fault_point("run.step.pushed")
 
-    def finish(self, flight: Flight) -> Ack:
-        """With a staleness of k, it returns the `Ack` of the step k before."""
-        staleness = 0 if flight.error else flight.staleness
-        self.receive(flight.number - staleness, flight)
-        if flight.error and not staleness:  # another thread received it
-            raise flight.error
+    def finish(self, pending: PendingStep) -> Ack:
+        """Returns the `Ack` of this step, or with staleness k that of k
+        before."""
+        staleness = 0 if pending.error else pending.staleness
+        self.receive(pending.number - staleness, pending)
+        if pending.error and not staleness:  # another thread received it
+            raise pending.error
         fault_point("run.step.received")
-        if flight.member:
-            flight.member.report(flight.loss, flight.examples)
+        if pending.member:
+            pending.member.report(pending.loss, pending.examples)
         return self._ack
 
     def defer(self, error: Exception) -> Ack:
@@ -141,12 +143,12 @@ class Steps:
         That call drops a push's timeout if the response has arrived by then.
         """
         is_own = isinstance(error, ParamoError)
-        if not (is_own and self.is_late) or self._flights[0].is_acknowledged:
+        if not (is_own and self.is_late) or self._pending[0].is_acknowledged:
             self._unreported = self._unreported or error
         self._reads.deferred = self.catch_up
         return self._ack
 
-    def receive(self, number: int, sent: Flight | None = None) -> None:
+    def receive(self, number: int, sent: PendingStep | None = None) -> None:
         """Waits for the steps up to `number`, and takes their results.
 
         The program has not run since the step that `sent` belongs to.
@@ -155,30 +157,31 @@ class Steps:
             if error := self._unreported:
                 self._unreported = None
                 raise error
-            while self._flights and self._flights[0].number <= number:
-                flight = self._flights[0]
-                self._await(flight, is_in_step=sent is not None)
+            while self._pending and self._pending[0].number <= number:
+                pending = self._pending[0]
+                self._await(pending, is_in_step=sent is not None)
                 try:
-                    self._take(flight, flight is sent)
+                    self._take(pending, pending is sent)
                 except ParamoError as failed:
                     if self.timeout and isinstance(failed, DeadlineExceeded):
-                        if flight.is_acknowledged:  # the next call pulls again
-                            flight.is_late = True
+                        if pending.is_acknowledged:  # the next call pulls again
+                            pending.is_late = True
                             raise
-                    self._flights.popleft()
-                    if flight.member and flight.outlives(failed):
-                        if not flight.is_acknowledged:
-                            self._warn_of_expiry(flight.member)
-                        flight.error = None
+                    self._pending.popleft()
+                    if pending.member and pending.outlives(failed):
+                        if not pending.is_acknowledged:
+                            self._warn_of_expiry(pending.member)
+                        pending.error = None
                         continue
-                    flight.error = failed
-                    self._recover(flight, failed)
+                    pending.error = failed
+                    self._recover(pending, failed)
                     raise
-                self._flights.popleft()
+                self._pending.popleft()
 
     def receive_for_loop(self, number: int) -> None:
-        """With a timeout, it leaves errors to the loop's body. An error of the
-        iterator would end the loop, even if the program catches it."""
+        """Receives steps for a loop's iterator. With a timeout, it leaves
+        errors to the loop's body, because an error of the iterator would end
+        the loop."""
         if self.timeout is None:
             self.receive(number)
         elif not (self.is_late or self._unreported):
@@ -189,7 +192,7 @@ class Steps:
 
     def catch_up(self) -> None:
         """Receives the steps that are older than the staleness allows."""
-        if self._flights or self._unreported:
+        if self._pending or self._unreported:
             self.receive(self.count - self.staleness)
 
     def drain(self) -> None:
@@ -209,7 +212,7 @@ class Steps:
         They may still be applied until the worker leaves its job. Without a
         job, the connection's next run therefore cannot begin before them.
         """
-        late = list(self._flights) if self.is_late else []
+        late = list(self._pending) if self.is_late else []
 
         def check() -> None:
             for x in late:
@@ -219,7 +222,7 @@ class Steps:
 
         self._unreported, self._reads.deferred = None, check if late else None
         if late:
-            self._flights.clear()
+            self._pending.clear()
 
     def _keep_order(self, parts: list[Any]) -> None:
         """Lets the pulls of a small step see the steps before it.
@@ -229,21 +232,22 @@ class Steps:
         """
         rows = sum(len(part[2]) for part in parts if part[1] is not None)
         if rows < _ROWS_PER_SHARD * self._cluster.shards:
-            for flight in list(self._flights):
-                if flight.call and not flight.is_answered(self._limit(flight)):
+            for pending in list(self._pending):
+                limit = self._limit(pending)
+                if pending.call and not pending.is_answered(limit):
                     return  # `finish` reports the timeout
 
-    def _await(self, flight: Flight, is_in_step: bool) -> None:
+    def _await(self, pending: PendingStep, is_in_step: bool) -> None:
         """Raises DeadlineExceeded if a push without a deadline is late."""
-        if self.timeout is None or flight.call is None:
+        if self.timeout is None or pending.call is None:
             return
-        if not flight.is_answered(self._limit(flight)):
+        if not pending.is_answered(self._limit(pending)):
             if not is_in_step:  # otherwise the next call reports this timeout
-                flight.restart_timer()
+                pending.restart_timer()
             raise self._timeout_error()
 
-    def _limit(self, flight: Flight) -> float:
-        limit = _RETRY_SECONDS_MAX if flight.is_late else _WAIT_SECONDS_MAX
+    def _limit(self, pending: PendingStep) -> float:
+        limit = _RETRY_SECONDS_MAX if pending.is_late else _WAIT_SECONDS_MAX
         return min(self.timeout, limit) if self.timeout else math.inf
 
     def _timeout_error(self) -> DeadlineExceeded:
@@ -253,22 +257,22 @@ class Steps:
             + self._link.describe_wait(),
             action="complete a step", applied="unknown", hint=_KEPT + restart)
 
-    def _take(self, flight: Flight, fresh: bool) -> None:
-        if flight.call is None:
-            self._complete(flight)
+    def _take(self, pending: PendingStep, fresh: bool) -> None:
+        if pending.call is None:
+            self._complete(pending)
             return
-        if flight.error is not None:
-            raise flight.error
-        self._ack = flight.call.ack()
+        if pending.error is not None:
+            raise pending.error
+        self._ack = pending.call.ack()
         try:
-            flight.call.wait()
+            pending.call.wait()
         except DeadlineExceeded:
-            if not flight.is_late:
+            if not pending.is_late:
                 raise
-            self._pull_again(flight)
+            self._pull_again(pending)
             return
-        self._accept(flight.dense, fresh)
-        for lookup in flight.lookups:
+        self._accept(pending.dense, fresh)
+        for lookup in pending.lookups:
             lookup.receive()
 
     def _accept(self, dense: Any, fresh: bool) -> None:
@@ -284,30 +288,30 @@ class Steps:
             warn(f"this worker's lease in job {member.job.name} expired during "
                  "a push, so the tables may lack one of its batches")
 
-    def _recover(self, flight: Flight, error: ParamoError) -> None:
+    def _recover(self, pending: PendingStep, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
         pushes = registry(self._cluster).pushes
         if error.applied in ("partly", "unknown"):
             times_out = isinstance(error, DeadlineExceeded) and not self.timeout
             hints = error.hint, _RESTART * bool(pushes), _LABEL * times_out
             error.hint = "; ".join(filter(None, hints))
-        if self._flights:
+        if self._pending:
             return  # a later step ends this one too, and pulls
         if isinstance(error, (InvalidArgument, NotFound, ResourceExhausted)):
             with contextlib.suppress(ParamoError):  # keep the first error
-                self._complete(flight)
-        elif flight.member and flight.call and not flight.is_acknowledged:
-            flight.member.begin_step(flight.clock)
+                self._complete(pending)
+        elif pending.member and pending.call and not pending.is_acknowledged:
+            pending.member.begin_step(pending.clock)
 
-    def _complete(self, flight: Flight) -> None:
+    def _complete(self, pending: PendingStep) -> None:
         """Ends a step on the shards that its push did not, and pulls again."""
-        if flight.member is None:
+        if pending.member is None:
             self._cluster.flush()
-        elif flight.member.token is not None:
-            flight.member.end_step(flight.clock, flight.examples)
-        self._pull_again(flight)
+        elif pending.member.token is not None:
+            pending.member.end_step(pending.clock, pending.examples)
+        self._pull_again(pending)
 
-    def _pull_again(self, flight: Flight) -> None:
-        if flight.dense and (dense := flight.dense.again()).parts():
+    def _pull_again(self, pending: PendingStep) -> None:
+        if pending.dense and (dense := pending.dense.again()).parts():
             self._link.pull(dense.parts())
             self._accept(dense, fresh=False)

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 import torch
 from torch import Tensor
 
 from paramo.torch.tensor import transfer
-from paramo.torch.tensor.sparse_rows import check_rests
-
-if TYPE_CHECKING:
-    from paramo.torch.table.weight import TableWeight
+from paramo.torch.tensor.sparse_rows import SparseRows, check_rests
 
 Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
 
 
-def add(terms: Sequence[tuple[TableWeight, Tensor, Tensor]]) -> None:
+class Weight(Protocol):
+    """Holds a gradient, as `TableWeight` does."""
+
+    def unsent_gradient(self) -> SparseRows | None: ...
+
+    def replace_gradient(self, keys: Tensor, rows: Tensor) -> None: ...
+
+
+def add(terms: Sequence[tuple[Weight, Tensor, Tensor]]) -> None:
     """Adds each term's rows to its weight's gradient at its distinct keys."""
-    weights = [weight for weight, _, _ in terms]
+    weights: list[Any] = [weight for weight, _, _ in terms]
     placed = place([rows for _, _, rows in terms], weights)
-    parts: dict[TableWeight, list[Sparse]] = {}
+    parts: dict[Weight, list[Sparse]] = {}
     for (weight, keys, _), rows in zip(terms, placed, strict=True):
         parts.setdefault(weight, []).append((keys, rows))
     held = {x: own for x in parts if (own := x.unsent_gradient()) is not None}

@@ -7,18 +7,18 @@ from torch import Tensor
 
 from paramo.torch.table import accumulate
 from paramo.torch.table.accumulate import Sparse as Sparse
-from paramo.torch.table.weight import TableRows, TableWeight
+from paramo.torch.table.weight import TableSource, TableWeight
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.sparse_rows import check_rests
 
 
 class RowGradient:
-    """A table's gradient, stored as the `grad` of its weight.
+    """Keeps a table's gradient as the `grad` of its weight.
 
     Clipping, unscaling, freezing and `zero_grad` therefore work unchanged.
     """
 
-    def __init__(self, source: TableRows) -> None:
+    def __init__(self, source: TableSource) -> None:
         self.handle: TableWeight = TableWeight.of(
             source, torch.float32, torch.device("cpu")).requires_grad_()
 
@@ -43,7 +43,7 @@ class RowGradient:
                                          value[1].to(self.handle.device))
 
     def modified(self) -> bool:
-        """Whether the gradient was changed after the backward pass."""
+        """Returns whether the gradient was changed after the backward pass."""
         held = self.handle.gradient()
         return (held is not None and not held.is_sent and held.changed
                 and bool(held.values.any()))

@@ -1,4 +1,4 @@
-"""The rows of a table that only this process has."""
+"""Holds the rows of a table that only this process has."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import torch
 from torch import Tensor
 
 from paramo.table import Table
-from paramo.torch.table.gradient import Sparse
+from paramo.torch.table.accumulate import Sparse
 from paramo.torch.table.saved_table import PendingRows
 from paramo.torch.table.translate import key_array
 
@@ -54,7 +54,8 @@ class LocalRows:
             self.staged = torch.tensor([key], device="cpu"), row[None]
 
     def note_write(self, keys: Tensor, rows: Tensor) -> None:
-        """Call this with all rows that the program writes or loads."""
+        """Follows the padding row in all rows that the program writes or
+        loads."""
         if self.padding and len(found := rows[keys == self.padding[0]]):
             self.padding = self.padding[0], found[-1]
 

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from paramo import rules
 from paramo.torch import private
 from paramo.torch.messages import invalid
-from paramo.torch.table.weight import equivalent_initializer
+from paramo.torch.table.row_source import equivalent_initializer
 from paramo.torch.tensor.virtual import written
 
 

@@ -1,4 +1,4 @@
-"""The table behind an embedding module."""
+"""Manages the table behind an embedding module."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from paramo.torch.table.gradient import RowGradient, Sparse
 from paramo.torch.table.local_rows import LocalRows
 from paramo.torch.table.pusher import Pusher
 from paramo.torch.table.role import OWN_TABLE, Origin, Role
+from paramo.torch.table.row_source import TableRows
 from paramo.torch.table.saved_table import Part, PendingRows, SavedTable
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.spec import TableSpec, Winner
 from paramo.torch.table.target import Target, check_options
 from paramo.torch.table.translate import Group, array, key_array
-from paramo.torch.table.weight import TableRows
 from paramo.torch.team import team_of
 from paramo.torch.tensor.virtual import Virtual
 
@@ -50,9 +50,9 @@ def are_unused(moments: Mapping[str, Any]) -> bool:
 
 
 class Staged(NamedTuple):
-    """A table cannot be created before its rule is known, which may be at the
-    first step. Until then, lookups read the table that it will resume, or an
-    empty one with the same initializer. The first lookup chooses it."""
+    """Stands for a table that cannot be created before its rule is known, which
+    may be at the first step. Until then, lookups read the table that it will
+    resume, or an empty one with the same initializer."""
 
     table: Table | None = None
 
@@ -62,13 +62,13 @@ class Bound(NamedTuple):
 
 
 class Served(NamedTuple):
-    """Attached to a model, whose table is read-only."""
+    """Holds the read-only table of an attached model."""
 
     table: Table
 
 
 class Rows:
-    """One table with its gradient. It alone changes its backing and its flags.
+    """Holds one table with its gradient, and alone changes its backing.
 
     Attributes:
         winner: None resumes the cluster's rows with a warning.
@@ -121,7 +121,7 @@ class Rows:
 
     @property
     def table(self) -> Table | None:
-        """None until the table is created or opened."""
+        """Returns None until the table is created or opened."""
         return None if type(self._backing) is Staged else self._backing.table
 
     @property
@@ -130,8 +130,9 @@ class Rows:
 
     @property
     def loads_in_place(self) -> bool:
-        """Whether a load changes the cluster's table at once. The cluster's
-        dense layers would not follow the table of a run that has ended."""
+        """Returns whether a load changes the cluster's table at once. The
+        cluster's dense layers would not follow the table of a run that has
+        ended."""
         is_detached = self.role.is_detached and not (
             self.spec.pushes_in_backward or self.owner())
         return self.table is not None and not (self.is_closed or is_detached)
@@ -160,7 +161,7 @@ class Rows:
         self.winner = Winner.LOCAL
 
     def note_load(self) -> None:
-        """The program loads rows into the cluster's table."""
+        """Notes that the program loads rows into the cluster's table."""
         self.local.clear()
         self.was_loaded = True
 
@@ -194,7 +195,7 @@ class Rows:
             self.open()
 
     def is_replaced(self) -> bool:
-        """Whether its table has been dropped, renamed or restored."""
+        """Returns whether its table has been dropped, renamed or restored."""
         if self.table is None:
             return False
         found, own = self.target.find(), self.table._core.info["id"]

@@ -1,4 +1,4 @@
-"""One step, from the preparation of its push until its results are taken."""
+"""Tracks one step, from the preparation of its push until its results."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from paramo.torch.step.lookup import Lookups
 
 
 @dataclass
-class Flight:
-    """Attributes:
-    parts: of the push, until it is sent.
-    dense: the memory of the dense layers' pull, if there is one.
-    token: of the membership for which the parts were made.
-    call: None before it is sent, or if Ctrl-C came while it was being sent.
-    rejection: why it has no gradients.
-    is_late: a wait for its push or its pulls has timed out.
+class PendingStep:
+    """Holds a step's push and its pulls.
+
+    Attributes:
+        parts: of the push, until it is sent.
+        dense: the memory of the dense layers' pull, if there is one.
+        token: of the membership for which the parts were made.
+        call: None before it is sent, or if Ctrl-C came while it was being sent.
+        rejection: why it has no gradients.
+        is_late: a wait for its push or its pulls has timed out.
     """
 
     number: int
@@ -73,7 +75,8 @@ class Flight:
         self._due = None
 
     def outlives(self, error: ParamoError) -> bool:
-        """Whether the step failed only because a renewable lease expired."""
+        """Returns whether the step failed only because a renewable lease
+        expired."""
         member = self.member
         if not (member and member.token):
             return False

@@ -33,8 +33,9 @@ _CLAIM_READS_MAX = 7
 _attended: set[tuple[str, str | None]] = set()  # scopes and labels, if finished
 
 
-class Presence:
-    """`label` is None for a run without one."""
+class RunHeartbeat:
+    """Claims a model for a run, and shows that the run is alive. `label` is
+    None for a run without one."""
 
     def __init__(self, store: ModelStore, label: str | None) -> None:
         self._store, self._label, self._link = store, label, Link(store.cluster)
@@ -96,13 +97,14 @@ class Presence:
         self._thread = threading.Thread(
             target=_keep_beating,
             args=(weakref.ref(self), self._stopped),
-            name="paramo-presence",
+            name="paramo-heartbeat",
             daemon=True,
         )
         self._thread.start()
 
     def stop(self, has_ended: bool) -> None:
-        """`has_ended`: the next run need not wait for the silence."""
+        """Stops the heartbeats. With `has_ended`, the next run need not
+        wait."""
         self._stopped.set()
         if self._thread:  # closes its connection, unless the servers are silent
             self._thread.join(_JOIN_SECONDS)
@@ -172,8 +174,8 @@ class Presence:
         return is_named and "is_preparing" not in found
 
     def _was_restored(self) -> bool:
-        """Whether a restore has brought this run along with its job, whose
-        clock counts the steps since the run's last save."""
+        """Returns whether a restore has brought back this run and its job,
+        whose clock counts the steps since the run's last save."""
         found = self._records.get([ALIVE]).get(ALIVE)
         is_own = found is not None and self._is_own(json.loads(found.value))
         return is_own and self._store.run().get("job") == self._job
@@ -219,7 +221,8 @@ class Presence:
         return f"{self._link.native.id:x}/{table}"
 
     def _first_scope(self) -> str:
-        """That of the claim which creates the table, and cannot know its id."""
+        """Returns the scope of a claim that creates the table, and so cannot
+        know its id."""
         return f"{self._link.native.id:x}/{self._store.table}"
 
 
@@ -227,9 +230,11 @@ def _process() -> str:
     return f"process {os.getpid()} on {socket.gethostname()}"
 
 
-def _keep_beating(ref: weakref.ref[Presence], stopped: threading.Event) -> None:
+def _keep_beating(
+    ref: weakref.ref[RunHeartbeat], stopped: threading.Event
+) -> None:
     """Does not keep a run alive that the program has dropped."""
     with contextlib.ExitStack() as cleanup:
-        while not stopped.wait(BEAT_SECONDS) and (presence := ref()):
-            presence.beat_apart(cleanup)
-            del presence
+        while not stopped.wait(BEAT_SECONDS) and (heartbeat := ref()):
+            heartbeat.beat_apart(cleanup)
+            del heartbeat

@@ -9,8 +9,9 @@ from paramo.listing import Listing
 from paramo.torch.names import table_name
 
 
-class Roll:
-    """That is the connection's job if the run trains in it, or else a listing.
+class JobListing:
+    """Gives the run the connection's job if it trains in that, or else a
+    listing of its own.
 
     Args:
         has_tables: otherwise the run has no part in the connection's job.

@@ -13,9 +13,9 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.checks import check_shareable
 from paramo.torch.registry import is_default_model_name
 from paramo.torch.run import launch
+from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.label import FIRST, Label
 from paramo.torch.run.plan import Action, Occasion, StartPlan
-from paramo.torch.run.presence import Presence
 from paramo.torch.run.script import Script
 from paramo.torch.run.state import RunState
 from paramo.torch.team import ProcessTeam, Team
@@ -24,8 +24,8 @@ _WRITING = Action.START, Action.RESET
 _relaunched: dict[tuple[int, int, str], bool] = {}  # by process, cluster, model
 
 
-class Tenure:
-    """Of several optimizers of a model, the first one speaks for the run.
+class RunRecorder:
+    """Records a run in its model. Of several optimizers, the first does so.
 
     Attributes:
         label: None for a run without one.
@@ -34,11 +34,11 @@ class Tenure:
     def __init__(self, state: RunState, model: BoundModel) -> None:
         self._state, self._store = state, model.store
         self._is_first = not model.is_in_use
-        self._presence = Presence(model.store, state.label)
+        self._heartbeat = RunHeartbeat(model.store, state.label)
         self.script, self.label = Script(state), None
         if state.label:
             own = FIRST if self._is_first else state.name
-            self.label = Label(state.label, model.store, own, self._presence)
+            self.label = Label(state.label, model.store, own, self._heartbeat)
         self._has_default_name = is_default_model_name(
             state.cluster, model.name
         )
@@ -49,7 +49,7 @@ class Tenure:
 
     @property
     def steps(self) -> int:
-        """Of the run, or without a label since this worker's start."""
+        """Returns the run's steps, or without a label those since the start."""
         return self._state.progress.steps - self._first_step
 
     def admit(self) -> None:
@@ -57,8 +57,8 @@ class Tenure:
             self.label.admit()
 
     def after_join(self) -> None:
-        """If the peers have just finished the run, this worker has created a
-        new job, in which it would wait for them. A group checks that itself."""
+        """Checks the label again. If the peers have just finished the run, this
+        worker would wait for them in a new job. A group checks that itself."""
         if self.label and self._is_first:
             if not self._state.policy.saves_together:
                 self.label.check_open()
@@ -76,7 +76,7 @@ class Tenure:
         return Occasion.RELAUNCH if _relaunched.get(key) else Occasion.UNKNOWN
 
     def before_load(self, plan: StartPlan, team: Team) -> None:
-        """Unrelated experiments share the default name without knowing it."""
+        """Refuses a reset of the default name while another process uses it."""
         # In a group, any one member leads the start.
         leads = self._state.policy.saves_together and not team.is_exclusive
         speaks = self._is_first and (leads or team.is_leader)
@@ -85,7 +85,7 @@ class Tenure:
             return  # its leader may still have the previous run open
         if self._has_default_name and plan.occasion is Occasion.UNKNOWN:
             if plan.action is Action.RESET and self._is_first:
-                self._presence.check_unused(
+                self._heartbeat.check_unused(
                     "give each experiment its own name=, because a reset "
                     "would discard the other one's weights"
                 )
@@ -101,7 +101,7 @@ class Tenure:
             run = {"label": self._state.label, "launch": launch.mark()}
             self._is_recorded, self._is_marked = True, bool(run["launch"])
             run["script"] = self.script.effective()
-            self._store.write(self._presence.record(), run=run)
+            self._store.write(self._heartbeat.record(), run=run)
 
     def after_start(self, team: Team) -> None:
         self._first_step = self._state.progress.steps
@@ -113,18 +113,19 @@ class Tenure:
             self._announce(team)
 
     def move_start(self, first_step: int, is_leader: bool) -> None:
-        """A checkpoint has given the model another step."""
+        """Follows a checkpoint that has given the model another step."""
         self._first_step = first_step
         if self.label and is_leader:
             self.label.begin(first_step)
 
     def note_restart(self, is_leader: bool) -> None:
-        """A checkpoint shows that this run has taken steps."""
+        """Marks the run as begun, because its checkpoint has steps."""
         if self.label and is_leader:
             self.label.note_step(is_leader)
 
     def before_step(self, team: Callable[[], Team]) -> None:
-        """Without a label, a process that only predicts writes nothing."""
+        """Records the run before its first step, and not earlier, so that a
+        process that only predicts writes nothing."""
         if not self._has_stepped:
             self._state.notice.show()
             if model := self._state.model:  # it may have been wrapped since
@@ -149,12 +150,12 @@ class Tenure:
         self._check_progress(has_looped)
 
     def before_publish(self) -> None:
-        """Called on the worker that writes the version."""
+        """Records that this worker is about to write a version."""
         if self.label:
             self.label.await_version(self._state.progress.steps)
 
     def finish(self, has_looped: bool) -> None:
-        """Called after the last save of a worker that has closed normally.
+        """Finishes the run, after the last save of a worker that has closed.
 
         Raises:
             Aborted: the version of a labelled run's last step is missing.
@@ -169,7 +170,7 @@ class Tenure:
 
     def leave(self, has_ended: bool) -> None:
         self._state.notice.show()
-        self._presence.stop(has_ended and not self._state.cluster.closed)
+        self._heartbeat.stop(has_ended and not self._state.cluster.closed)
 
     def _check_last_version(self, label: Label) -> None:
         is_last = label.published_step == self._state.progress.steps
@@ -201,7 +202,7 @@ class Tenure:
             self.record()
         if not has_job:
             if self._state.policy.saves_together:  # its ranks change
-                self._presence.start(lambda: 0 if team.rank else team.size)
+                self._heartbeat.start(lambda: 0 if team.rank else team.size)
             elif is_root:
                 size = team.size
-                self._presence.start(lambda: size)
+                self._heartbeat.start(lambda: size)

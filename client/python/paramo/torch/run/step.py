@@ -1,0 +1,70 @@
+"""Defines the arguments of a step, and the results of its phases."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from torch.optim import Optimizer
+
+from paramo.errors import ParamoError
+
+
+class Step(NamedTuple):
+    """Holds the arguments of one call of `step`.
+
+    Attributes:
+        found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
+    """
+
+    closure: Callable[[], Any] | None = None
+    examples: int | None = None
+    loss: Any = None
+    found_inf: Any = None
+    grad_scale: Any = None
+
+    def unscale(self, optimizer: Optimizer) -> bool:
+        """Does GradScaler's part of a step; returns False to skip the step."""
+        if self.found_inf is not None and bool(self.found_inf):
+            return False
+        if self.grad_scale is not None:
+            inverse = 1 / float(self.grad_scale)
+            for group in optimizer.param_groups:
+                for parameter in group["params"]:
+                    if (grad := parameter.grad) is not None:
+                        grad.mul_(inverse)
+        return True
+
+
+class Order(enum.Enum):
+    """Orders the two effects of a step. Only the update can be undone."""
+
+    UPDATE_ONLY = enum.auto()  # there is nothing to push
+    PUSH_ONLY = enum.auto()  # the servers update the dense layers
+    UPDATE_FIRST = enum.auto()
+    PUSH_FIRST = enum.auto()
+
+
+class Verdict(NamedTuple):
+    """Holds what one phase has decided. No later phase can reverse that.
+
+    Attributes:
+        updates: the dense layers may take the step.
+        counts: the step may count, even if it updates nothing.
+        error, warning: `step` raises or gives it once the step has counted.
+    """
+
+    updates: bool = True
+    counts: bool = True
+    error: ParamoError | None = None
+    warning: str | None = None
+
+
+PROCEED = Verdict()
+SKIP = Verdict(updates=False)
+
+
+def rejection(error: ParamoError | None) -> Verdict:
+    """Returns a verdict that skips the update if there is an error."""
+    return Verdict(updates=False, error=error) if error else PROCEED
