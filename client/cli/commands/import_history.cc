@@ -14,7 +14,8 @@
 namespace paramo::cli {
 namespace {
 
-// The same delta may be applied again, also after an interruption.
+// Returns whether `delta` fits. The same delta may be applied again, also after
+// an interruption.
 bool Accepts(const v1::ImportedExport& held, const ExportOrigin& delta) {
   if (held.table() != delta.table) return false;
   if (held.snapshot_id() == delta.snapshot_id) {
@@ -81,11 +82,11 @@ absl::Status ImportHistory::CheckUnknownBase(const Table& table) const {
   return absl::OkStatus();
 }
 
-absl::Status ImportHistory::NoteOtherRows(const Table& table,
+absl::Status ImportHistory::NoteOtherRows(Cluster& cluster, const Table& table,
                                           const std::vector<uint64_t>& keys) {
   if (!origin_ || origin_->since_id != 0) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const std::vector<uint64_t> present,
-                          ListKeys(control_, table.info().id, timeout_));
+                          ListKeys(cluster, table, timeout_));
   const size_t others =
       present.size() - std::ranges::count_if(keys, [&](uint64_t key) {
         return std::ranges::binary_search(present, key);

@@ -11,6 +11,7 @@
 #include "client/cli/commands.h"
 #include "client/core/control/control.h"
 #include "common/tensor_file/metadata.h"
+#include "paramo/cluster.h"
 #include "paramo/table.h"
 
 namespace paramo::cli {
@@ -31,7 +32,7 @@ class ImportHistory {
 
   // Warns if the file is a full export and `table` has rows besides its `keys`.
   // The table then becomes the base of no delta.
-  absl::Status NoteOtherRows(const Table& table,
+  absl::Status NoteOtherRows(Cluster& cluster, const Table& table,
                              const std::vector<uint64_t>& keys);
 
   // Call these before the first row changes, and after the last.

@@ -11,15 +11,21 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/string_view.h"
+#include "absl/types/span.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/name_key.h"
+#include "common/ranking/queries.h"
+#include "common/ranking/search_filter.h"
 #include "paramo/feature_key.h"
 
 namespace paramo::cli {
 namespace {
 
-// Longer lines are cut: no name is that long.
+// The servers score in f32, so their cosines may be off by about this much.
+constexpr double kScoreError = 1e-4;
+
+// Longer lines are cut, because no name is that long.
 constexpr int kLineBytes = 4096;
 
 double Dot(const float* a, const float* b, size_t dim) {
@@ -28,33 +34,110 @@ double Dot(const float* a, const float* b, size_t dim) {
   return sum;
 }
 
+absl::Status NoSuchRow(uint64_t key) {
+  return absl::NotFoundError(absl::StrCat("no row of the table has key ", key));
+}
+
+// Merges `rows` into `nearest`, the `k` best neighbours so far of the row that
+// has `key` and the values `centre`.
+void MergeNearest(const TableRows& rows, uint64_t key, const float* centre,
+                  size_t k, std::vector<Neighbour>& nearest) {
+  const double length = std::sqrt(Dot(centre, centre, rows.dim));
+  for (size_t i = 0; i < rows.keys.size(); ++i) {
+    const float* row = &rows.values[i * rows.dim];
+    const double lengths = length * std::sqrt(Dot(row, row, rows.dim));
+    if (rows.keys[i] == key || !(lengths > 0)) continue;
+    nearest.push_back({rows.keys[i], Dot(centre, row, rows.dim) / lengths});
+  }
+  k = std::min(k, nearest.size());
+  std::partial_sort(nearest.begin(), nearest.begin() + static_cast<long>(k),
+                    nearest.end(), [](const Neighbour& a, const Neighbour& b) {
+                      return a.cosine != b.cosine ? a.cosine > b.cosine
+                                                  : a.key < b.key;
+                    });
+  nearest.resize(k);
+}
+
+// Pulls the rows of `keys` in batches, and returns the best of them.
+absl::StatusOr<std::vector<Neighbour>> PullAndRank(
+    const Table& table, const NeighbourQuery& query,
+    const std::vector<float>& centre, absl::Span<const uint64_t> keys) {
+  std::vector<Neighbour> nearest;
+  while (!keys.empty()) {
+    const auto batch =
+        keys.subspan(0, std::max<size_t>(1, kPullFloats / table.dim()));
+    PARAMO_ASSIGN_OR_RETURN(const TableRows rows,
+                            PullRows(table, {batch.begin(), batch.end()}));
+    MergeNearest(rows, query.key, centre.data(), query.k, nearest);
+    keys.remove_prefix(batch.size());
+  }
+  return nearest;
+}
+
+// Lets the servers choose candidates, and ranks those in double precision. It
+// asks for more than k, because the row itself and rows of zeros take places.
+// Errors: FAILED_PRECONDITION  a server is too old, or a limit is exceeded
+absl::StatusOr<std::vector<Neighbour>> SearchOnServers(
+    const Table& table, const NeighbourQuery& query) {
+  const absl::Status too_large = absl::FailedPreconditionError("too large");
+  if (query.k >= kTopKMax ||
+      (query.allow && query.allow->size() > kFilterKeysMax)) {
+    return too_large;
+  }
+  const Result<RowBatch> centre = table.Read({&query.key, 1});
+  PARAMO_RETURN_IF_ERROR(FromClient(centre.status()));
+  if (centre->counters[0].count <
+      std::max<uint32_t>(1, table.info().spec.admit_after)) {
+    return NoSuchRow(query.key);
+  }
+  if (Dot(centre->values.data(), centre->values.data(), table.dim()) == 0) {
+    return std::vector<Neighbour>();
+  }
+  TopKOptions options;
+  options.metric = TopKOptions::Metric::kCosine;
+  options.allow = query.allow;
+  for (size_t count = std::min(2 * query.k + 32, kTopKMax);; count = kTopKMax) {
+    const Result<TopKRows> best = table.TopK(centre->values, count, options);
+    PARAMO_RETURN_IF_ERROR(FromClient(best.status()));
+    PARAMO_ASSIGN_OR_RETURN(
+        auto nearest, PullAndRank(table, query, centre->values, best->keys));
+    if (best->columns < count) return nearest;  // there are no other rows
+    const bool is_full = nearest.size() == query.k;
+    // A tie among more than kTopKMax rows is not worth pulling the table.
+    if (count == kTopKMax) {
+      if (is_full) return nearest;
+      return too_large;
+    }
+    if (is_full && nearest.back().cosine > best->scores.back() + kScoreError)
+      return nearest;
+  }
+}
+
 }  // namespace
 
 absl::StatusOr<std::vector<Neighbour>> Nearest(const TableRows& rows,
                                                uint64_t key, size_t k) {
   const auto found = std::lower_bound(rows.keys.begin(), rows.keys.end(), key);
-  if (found == rows.keys.end() || *found != key) {
-    return absl::NotFoundError(
-        absl::StrCat("no row of the table has key ", key));
-  }
+  if (found == rows.keys.end() || *found != key) return NoSuchRow(key);
   const auto self = static_cast<size_t>(found - rows.keys.begin());
-  const float* centre = &rows.values[self * rows.dim];
-  const double length = std::sqrt(Dot(centre, centre, rows.dim));
-  std::vector<Neighbour> all;
-  for (size_t i = 0; i < rows.keys.size(); ++i) {
-    const float* row = &rows.values[i * rows.dim];
-    const double lengths = length * std::sqrt(Dot(row, row, rows.dim));
-    if (i == self || !(lengths > 0)) continue;
-    all.push_back({rows.keys[i], Dot(centre, row, rows.dim) / lengths});
+  std::vector<Neighbour> nearest;
+  MergeNearest(rows, key, &rows.values[self * rows.dim], k, nearest);
+  return nearest;
+}
+
+absl::StatusOr<std::vector<Neighbour>> FindNeighbours(
+    Cluster& cluster, const Table& table, const NeighbourQuery& query) {
+  auto found = SearchOnServers(table, query);
+  if (!absl::IsFailedPrecondition(found.status())) return found;
+  PARAMO_ASSIGN_OR_RETURN(auto keys, ListKeys(cluster, table, query.timeout));
+  if (!std::ranges::binary_search(keys, query.key)) return NoSuchRow(query.key);
+  if (query.allow) {
+    std::erase_if(keys, [&](uint64_t key) {
+      return !std::ranges::binary_search(*query.allow, key);
+    });
   }
-  k = std::min(k, all.size());
-  std::partial_sort(all.begin(), all.begin() + static_cast<long>(k), all.end(),
-                    [](const Neighbour& a, const Neighbour& b) {
-                      return a.cosine != b.cosine ? a.cosine > b.cosine
-                                                  : a.key < b.key;
-                    });
-  all.resize(k);
-  return all;
+  PARAMO_ASSIGN_OR_RETURN(const TableRows centre, PullRows(table, {query.key}));
+  return PullAndRank(table, query, centre.values, keys);
 }
 
 uint64_t KeyNames::KeyOf(absl::string_view name, const std::string& column) {
@@ -82,7 +165,7 @@ absl::StatusOr<KeyNames> KeyNames::Read(const std::string& file,
       const bool package = absl::StartsWith(text, kField);
       const absl::string_view name = absl::StripAsciiWhitespace(
           package ? text.substr(kField.size()) : text);
-      // Of a package list only its Package lines matter.
+      // In a package list, only the Package lines count.
       if (!name.empty() && (package || packages.names_.empty())) {
         (package ? packages : names)
             .names_.try_emplace(KeyOf(name, column), name.data(), name.size());
@@ -104,6 +187,14 @@ absl::StatusOr<KeyNames> KeyNames::Read(const std::string& file,
         "prints, or what `apt-cache dumpavail` prints"));
   }
   return names;
+}
+
+std::vector<uint64_t> KeyNames::Keys() const {
+  std::vector<uint64_t> keys;
+  keys.reserve(names_.size());
+  for (const auto& [key, name] : names_) keys.push_back(key);
+  std::ranges::sort(keys);
+  return keys;
 }
 
 std::string KeyNames::NameOf(uint64_t key) const {

@@ -5,10 +5,8 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/table_rows.h"
-#include "client/core/control/control.h"
 #include "client/core/control/convert.h"
 #include "common/base/status.h"
 #include "common/tensor_file/tensor_writer.h"
@@ -44,9 +42,7 @@ absl::Status Export(const ClusterFlags& flags, const std::string& name,
   std::vector<uint64_t> keys;
   uint64_t elements = client::Elements(layout.shape);
   if (layout.shape.empty()) {
-    ClusterControl control(flags);
-    PARAMO_ASSIGN_OR_RETURN(keys,
-                            ListKeys(control, table->info().id, flags.timeout));
+    PARAMO_ASSIGN_OR_RETURN(keys, ListKeys(*cluster, *table, flags.timeout));
     layout = {{{"keys", keys}}, "values", {keys.size(), dim}};
     layout.storage = table->info().spec.storage;
     elements = keys.size() * dim;

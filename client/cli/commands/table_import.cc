@@ -138,7 +138,8 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
   }
   PARAMO_RETURN_IF_ERROR(CheckFits(spec, source));
   if (!missing && source.keys) {
-    PARAMO_RETURN_IF_ERROR(history.NoteOtherRows(*table, *source.keys));
+    PARAMO_RETURN_IF_ERROR(
+        history.NoteOtherRows(*cluster, *table, *source.keys));
   }
   PARAMO_RETURN_IF_ERROR(history.RecordStart());
   absl::Status status = AssignRows(*table, file, source, imported);

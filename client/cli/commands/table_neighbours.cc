@@ -1,6 +1,4 @@
 // `paramo table neighbours TABLE KEY`: the rows nearest to one by direction.
-#include <algorithm>
-
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands.h"
@@ -38,18 +36,17 @@ absl::StatusOr<Records> Answer(const Question& question,
                                   absl::SimpleAtoi(question.key, &number)) {
     key = number;
   }
-  PARAMO_ASSIGN_OR_RETURN(
-      TableRows rows,
-      ReadTable(flags.address, question.table, flags.timeout, flags.tls));
+  NeighbourQuery query = {
+      .key = key, .k = question.k, .timeout = flags.timeout};
+  // The table also holds the values of other columns.
   if (!question.column.empty() && !question.names.empty()) {
-    // The table also holds other columns. A row of zeros is never a neighbour.
-    for (size_t i = 0; i < rows.keys.size(); ++i) {
-      if (names.Has(rows.keys[i])) continue;
-      std::fill_n(&rows.values[i * rows.dim], rows.dim, 0.0f);
-    }
+    query.allow = names.Keys();
   }
+  PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
+  PARAMO_ASSIGN_OR_RETURN(const Table table,
+                          OpenSparseTable(*cluster, question.table));
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Neighbour> nearest,
-                          Nearest(rows, key, question.k));
+                          FindNeighbours(*cluster, table, query));
   Records records({"key", "name", "cosine"});
   for (const Neighbour& neighbour : nearest) {
     records.Add({neighbour.key,
