@@ -226,7 +226,7 @@ install_test_tools() {
 # ---- Build -------------------------------------------------------------------
 
 # Compilers at once: as many as there are processors, but not more than memory
-# holds. The files that include gRPC take up to 1.5 GiB each.
+# holds. The largest unity groups take up to 1.5 GiB each.
 build_jobs() {
   local kib limit
   kib=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)

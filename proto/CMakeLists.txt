@@ -3,8 +3,6 @@
 set(protos data cluster control admin stored shard_state log_record manifest snapshot monitor rendezvous
   federated hints search serving load_plan)
 set(out ${PROJECT_BINARY_DIR}/gen)
-set(messages)
-set(services)
 foreach(name ${protos})
   set(stem ${out}/proto/paramo/v1/${name})
   add_custom_command(
@@ -17,27 +15,52 @@ foreach(name ${protos})
             ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/cluster.proto
             ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/control.proto
     COMMENT "protoc ${name}.proto")
-  list(APPEND messages ${stem}.pb.cc)
-  if(name MATCHES "^(data|cluster|shard_state|log_record|hints|search|serving)$")
-    # The data path uses these messages, so they are fully optimized.
-    set_source_files_properties(${stem}.pb.cc PROPERTIES
-      COMPILE_OPTIONS $<$<CONFIG:Release>:-O3> SKIP_PRECOMPILE_HEADERS ON)
-  endif()
-  if(NOT name MATCHES "^(cluster|stored|shard_state|log_record|monitor|manifest|load_plan)$")
-    list(APPEND services ${stem}.grpc.pb.cc)
-  endif()
 endforeach()
 
-add_library(paramo_proto STATIC ${messages})
-paramo_compile_quickly(paramo_proto)
-target_include_directories(paramo_proto SYSTEM PUBLIC ${out}/proto)
-target_link_libraries(paramo_proto PUBLIC protobuf::libprotobuf)
-add_library(paramo::proto ALIAS paramo_proto)
+# Creates paramo::<name> from the files <proto><suffix> of the given protos.
+function(_paramo_generated_library name suffix)
+  list(TRANSFORM ARGN REPLACE ".+" "${out}/proto/paramo/v1/\\0${suffix}" OUTPUT_VARIABLE sources)
+  add_library(paramo_${name} STATIC ${sources})
+  add_library(paramo::${name} ALIAS paramo_${name})
+  target_include_directories(paramo_${name} SYSTEM PUBLIC ${out}/proto)
+  target_link_libraries(paramo_${name} PUBLIC protobuf::libprotobuf)
+  # Up to version 3.21, protoc gives only two file-local arrays the same name in
+  # every file. These macros add a suffix to them, so that the files can be grouped.
+  if(PARAMO_UNITY AND Protobuf_VERSION VERSION_LESS 3.22)
+    set_target_properties(paramo_${name} PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0
+      UNITY_BUILD_UNIQUE_ID PARAMO_FILE UNITY_BUILD_CODE_BEFORE_INCLUDE [[
+#include <google/protobuf/generated_message_reflection.h>
+#define PARAMO_PASTE(a, b) a##b
+#define PARAMO_SUFFIXED(a, b) PARAMO_PASTE(a, b)
+#define schemas PARAMO_SUFFIXED(schemas_, PARAMO_FILE)
+#define file_default_instances PARAMO_SUFFIXED(instances_, PARAMO_FILE)]])
+  endif()
+endfunction()
 
-add_library(paramo_proto_grpc STATIC ${services})
+# The data path uses these messages, so they are fully optimized.
+_paramo_generated_library(proto_data .pb.cc data cluster shard_state log_record hints search)
+paramo_compile_fully(paramo_proto_data)
+
+_paramo_generated_library(proto .pb.cc
+  control admin stored manifest snapshot monitor rendezvous load_plan federated)
+paramo_compile_quickly(paramo_proto)
+set_target_properties(paramo_proto PROPERTIES UNITY_BUILD_BATCH_SIZE 5)  # for memory
+target_link_libraries(paramo_proto PUBLIC paramo_proto_data)
+
+_paramo_generated_library(proto_grpc .grpc.pb.cc
+  data control admin snapshot rendezvous federated hints search)
 paramo_compile_quickly(paramo_proto_grpc)
 target_link_libraries(paramo_proto_grpc PUBLIC paramo_proto gRPC::grpc++ absl::synchronization)
-add_library(paramo::proto_grpc ALIAS paramo_proto_grpc)
+
+# Serving has its own libraries, because the demo's programs do not need them.
+_paramo_generated_library(proto_serving .pb.cc serving)
+paramo_compile_fully(paramo_proto_serving)
+
+_paramo_generated_library(proto_serving_grpc .grpc.pb.cc serving)
+paramo_compile_quickly(paramo_proto_serving_grpc)
+target_link_libraries(paramo_proto_serving_grpc PUBLIC
+  paramo_proto_serving gRPC::grpc++ absl::synchronization)
+set_target_properties(paramo_proto_serving_grpc PROPERTIES EXCLUDE_FROM_ALL ON)
 
 # etcd's v3 API, the part that is used; a library of its own, for few need it.
 set(stem ${out}/proto/etcd/etcd)
@@ -52,6 +75,7 @@ add_custom_command(
 add_library(paramo_proto_etcd STATIC ${stem}.pb.cc ${stem}.grpc.pb.cc)
 target_include_directories(paramo_proto_etcd SYSTEM PUBLIC ${out}/proto)
 paramo_compile_quickly(paramo_proto_etcd)
+set_target_properties(paramo_proto_etcd PROPERTIES UNITY_BUILD ${PARAMO_UNITY})
 target_link_libraries(paramo_proto_etcd PUBLIC
   protobuf::libprotobuf gRPC::grpc++ absl::synchronization)
 add_library(paramo::proto_etcd ALIAS paramo_proto_etcd)

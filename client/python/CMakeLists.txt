@@ -7,18 +7,24 @@ if(NOT PARAMO_PYTHON)
 endif()
 
 pybind11_add_module(paramo_python MODULE NO_EXTRAS
-  buffer.cc callbacks.cc calls.cc cluster.cc errors.cc gpu.cc gpu_array.cc
-  handle.cc job.cc module.cc snapshot.cc torchrec.cc group.cc gossip.cc compression.cc
-  federated.cc pending_pull.cc pending_step.cc records.cc model.cc
-  takeover.cc lookups.cc pooling.cc serving.cc)
+  buffer.cc callbacks.cc calls.cc errors.cc gpu.cc gpu_array.cc
+  handle.cc job.cc module.cc torchrec.cc group.cc gossip.cc compression.cc
+  pending_pull.cc pending_step.cc lookups.cc pooling.cc serving.cc)
+# The bindings that a training step does not use. An archive is linked after the
+# objects, so the module keeps the fully optimized copies of pybind11's inline functions.
+add_library(paramo_python_cold STATIC
+  cluster.cc federated.cc model.cc records.cc snapshot.cc takeover.cc)
+target_compile_options(paramo_python_cold PRIVATE ${PARAMO_QUICK_OPTIONS})
+set_target_properties(paramo_python_cold PROPERTIES CXX_VISIBILITY_PRESET hidden)
+target_link_libraries(paramo_python_cold PRIVATE pybind11::module paramo::client_federated
+  paramo::client_model paramo::client_records paramo::client_snapshot)
+target_link_libraries(paramo_python PRIVATE paramo_python_cold)
+_paramo_unity(paramo_python)
+_paramo_unity(paramo_python_cold)
 target_include_directories(paramo_python PRIVATE ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_python PRIVATE paramo::client_collective paramo::client_nccl
   paramo::client_federated paramo::client_gossip paramo::client_model paramo::client_records
   paramo::client_serving paramo::client_snapshot ${CMAKE_DL_LIBS})
-# pybind11's headers take most of a file's time: half of the files as one.
-if(PARAMO_PCH)
-  set_target_properties(paramo_python PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 6)
-endif()
 find_package(CUDAToolkit QUIET)  # its headers, against which gpu.cc is compared
 if(CUDAToolkit_FOUND)
   target_include_directories(paramo_python SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})

@@ -1,4 +1,4 @@
-paramo_library(common/etcd
+paramo_library(common/etcd COLD
   SOURCES security.cc
   DEPS paramo::common_base absl::statusor absl::strings
   PRIVATE_DEPS paramo::common_config gRPC::grpc++)

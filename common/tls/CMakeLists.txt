@@ -1,4 +1,4 @@
-paramo_library(common/tls
+paramo_library(common/tls COLD
   SOURCES authority.cc authority_files.cc credentials.cc denial_log.cc flags.cc identity.cc
     issued.cc material.cc permissions.cc trust.cc x509.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_metrics

@@ -7,7 +7,7 @@ paramo_library(server/serving
   ALONE model_records.cc
   DEPS paramo::common_codec paramo::common_ranking paramo::common_serving paramo::common_versions
     paramo::common_mem paramo::server_rpc paramo::server_rule paramo::server_store
-  PRIVATE_DEPS paramo::client_model paramo::common_hash paramo::proto_grpc)
+  PRIVATE_DEPS paramo::client_model paramo::common_hash paramo::proto_grpc paramo::proto_serving)
 paramo_binary(paramo-serve
   SOURCES serve_main.cc
   DEPS paramo::server_serving paramo::common_config)

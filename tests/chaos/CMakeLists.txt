@@ -14,6 +14,7 @@ target_link_libraries(paramo_tests_chaos
     paramo::tests_kit absl::synchronization Threads::Threads
   PRIVATE paramo::common_wire paramo::proto nlohmann_json::nlohmann_json)
 paramo_compile_quickly(paramo_tests_chaos)
+_paramo_unity(paramo_tests_chaos)
 
 # The servers of a run with disk faults load it. A sanitizer must be loaded first.
 if(NOT PARAMO_SANITIZE)
@@ -30,13 +31,6 @@ endif()
 paramo_binary(paramo-chaos SOURCES chaos_main.cc DEPS paramo_tests_chaos)
 # It runs them.
 add_dependencies(paramo-chaos paramo paramo-coordinator paramo-server)
-# Small files that include much: most go through the compiler together. The
-# others have helpers of the same names.
-set_target_properties(paramo_tests_chaos PROPERTIES
-  UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 20)
-set_source_files_properties(
-  client_load.cc clients.cc cluster_shape.cc inspect.cc run.cc
-  PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 
 # The five default runs inject 60 faults together. Few of them kill etcd or a
 # coordinator, because those faults last three times as long as the others.

@@ -8,6 +8,7 @@ target_link_libraries(device_test PRIVATE
 target_compile_options(device_test PRIVATE ${PARAMO_QUICK_OPTIONS})
 _paramo_make_pch_owner(paramo_test_pch <gtest/gtest.h> <gmock/gmock.h>)
 _paramo_pch(device_test paramo_test_pch)
+_paramo_unity(device_test)
 
 function(paramo_device_test name filter)
   add_test(NAME ${name} COMMAND device_test --gtest_filter=${filter})

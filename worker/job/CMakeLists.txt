@@ -1,4 +1,4 @@
-paramo_library(worker/job
+paramo_library(worker/job COLD
   SOURCES job_columns.cc job_compress.cc job_data.cc job_federated.cc job_file.cc
           job_gossip.cc job_optimizer.cc job_parallel.cc job_strategy.cc pipeline_plan.cc
           schedule_factor.cc

@@ -15,9 +15,11 @@ add_dependencies(portable paramo_cpu)
 install(TARGETS paramo_cpu DESTINATION paramo COMPONENT portable EXCLUDE_FROM_ALL)
 
 get_target_property(sources paramo_python SOURCES)
+get_target_property(cold_sources paramo_python_cold SOURCES)
+list(APPEND sources ${cold_sources})
 list(TRANSFORM sources PREPEND client/python/)
 get_target_property(libraries paramo_python LINK_LIBRARIES)
-list(FILTER libraries EXCLUDE REGEX "^(pybind11|Python)::")
+list(FILTER libraries EXCLUDE REGEX "^(pybind11::|Python::|paramo_python_cold$)")
 file(CONFIGURE OUTPUT module.map CONTENT "{ global: PyInit__core; IO_*; local: *; };\n")
 
 foreach(python ${PARAMO_PORTABLE_PYTHONS})
@@ -27,8 +29,8 @@ foreach(python ${PARAMO_PORTABLE_PYTHONS})
   list(POP_FRONT settings abi headers)
   set(target _core.${abi})
   add_library(${target} MODULE ${sources})
-  set_target_properties(${target} PROPERTIES PREFIX "" CXX_VISIBILITY_PRESET hidden
-    UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 6)
+  set_target_properties(${target} PROPERTIES PREFIX "" CXX_VISIBILITY_PRESET hidden)
+  _paramo_unity(${target})
   target_include_directories(${target} SYSTEM PRIVATE ${headers} ${pybind11_INCLUDE_DIR})
   # The module has a private C++ runtime, so it must not share pybind11's state with PyTorch.
   target_compile_definitions(${target} PRIVATE PYBIND11_COMPILER_TYPE="_paramo")

@@ -13,7 +13,9 @@
 # A library or test also takes ALONE a.cc; see paramo_unity.cmake.
 include(paramo_unity)
 
-# Headers that nearly every file parses; compiled once for the whole tree.
+# Headers that nearly every file parses; compiled once for the whole tree. GCC
+# instantiates their templates again in every file, so headers that only some
+# files need, such as gRPC's, would cost more than they save.
 set(PARAMO_PCH_HEADERS
     <algorithm> <array> <atomic> <cstdint> <cstring> <functional> <memory>
     <mutex> <optional> <string> <string_view> <thread> <unordered_map>
@@ -67,6 +69,12 @@ function(_paramo_make_pch_owner name)
   endif()
 endfunction()
 
+# Compiles any other target as a library of the data path is compiled.
+function(paramo_compile_fully target)
+  _paramo_make_pch_owner(paramo_pch)
+  _paramo_pch(${target} paramo_pch)
+endfunction()
+
 # Compiles any other target as a COLD library is compiled.
 function(paramo_compile_quickly target)
   target_compile_options(${target} PRIVATE ${PARAMO_QUICK_OPTIONS})
@@ -105,8 +113,16 @@ function(paramo_binary name)
   cmake_parse_arguments(ARG "" "" "SOURCES;DEPS" ${ARGN})
   add_executable(${name} ${ARG_SOURCES})
   target_link_libraries(${name} PRIVATE ${ARG_DEPS} paramo_cpu_guard)
-  _paramo_make_pch_owner(paramo_pch)
-  _paramo_pch(${name} paramo_pch)
+  paramo_compile_fully(${name})
+endfunction()
+
+# Moves a program that no test runs from `all` to the target `benchmarks`.
+function(paramo_manual_benchmark name)
+  if(NOT TARGET benchmarks)
+    add_custom_target(benchmarks)
+  endif()
+  set_target_properties(${name} PROPERTIES EXCLUDE_FROM_ALL ON)
+  add_dependencies(benchmarks ${name})
 endfunction()
 
 # Seconds after which CTest takes a test for hung. The longest tests need four

@@ -39,9 +39,10 @@ if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   add_compile_options(-Wthread-safety -Werror=thread-safety)
 endif()
 
-# GCC collects its garbage only above 768 MiB, which saves a tenth of its time
-# and does not change its output.
-add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=786432>)
+# GCC collects its garbage only above 896 MiB plus 25%. That saves a tenth of its
+# time, does not change its output, and fits the memory that deploy/lib.sh allows.
+add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=917504>
+  $<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-expand=25>)
 
 if(PARAMO_SANITIZE)
   add_compile_options(-fsanitize=${PARAMO_SANITIZE} -fno-sanitize-recover=all)
@@ -59,7 +60,8 @@ endif()
 find_program(PARAMO_CCACHE ccache)
 if(PARAMO_CCACHE)
   # The sloppiness is what lets ccache work together with precompiled headers.
-  set(CMAKE_CXX_COMPILER_LAUNCHER ${CMAKE_COMMAND} -E env
+  # In depend mode, a cache miss does not run the preprocessor a second time.
+  set(CMAKE_CXX_COMPILER_LAUNCHER ${CMAKE_COMMAND} -E env CCACHE_DEPEND=1
       CCACHE_SLOPPINESS=pch_defines,time_macros,include_file_mtime,include_file_ctime
       ${PARAMO_CCACHE})
   if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU")

@@ -3,6 +3,7 @@ add_executable(micro_bench codec_micro.cc log_micro.cc table_micro.cc wire_micro
 target_link_libraries(micro_bench PRIVATE
   paramo::common_codec paramo::common_wire paramo::server_log paramo::server_rule paramo::server_table
   absl::time benchmark::benchmark_main)
+_paramo_unity(micro_bench)
 # That each runs, not how fast: on small tables, each for a moment.
 add_test(NAME bench.Micro COMMAND micro_bench --benchmark_min_time=0.001)
 set_tests_properties(bench.Micro PROPERTIES

@@ -1,5 +1,7 @@
 add_executable(pull_bench pull_bench.cc)
 target_link_libraries(pull_bench PRIVATE paramo::client_core)
+paramo_manual_benchmark(pull_bench)
 
-add_executable(serving_load EXCLUDE_FROM_ALL serving_load.cc)
-target_link_libraries(serving_load PRIVATE paramo::client_serving paramo::proto_grpc)
+add_executable(serving_load serving_load.cc)
+target_link_libraries(serving_load PRIVATE paramo::client_serving paramo::proto_serving_grpc)
+paramo_manual_benchmark(serving_load)

@@ -1,5 +1,6 @@
 """Whole training steps with default settings, beside PyTorch's own tools.
 
+    ninja -C build/release pull_bench
     deploy/python tests/bench/python/step_bench.py [CASE...] [--rounds N]
 
 Prints one JSON line per comparison. Its sides take turns in each round.

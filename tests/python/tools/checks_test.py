@@ -115,6 +115,26 @@ def test_grouped_sources_build_and_are_all_linted(repository):
     assert lint().stdout.count("[bugprone-integer-division]") == 3
 
 
+@pytest.mark.parametrize(("first", "second", "objects"), [
+    ("inline namespace sdk {}", "inline namespace sdk {}", 1),
+    ("class Job;", "class Job;", 1),
+    ("using Id = int;", "using Id = int;", 1),
+    ("using Id = int;", "using Id = long;", 2),
+    ("using Id = int;", "struct Id {};", 2),
+])
+def test_only_conflicting_declarations_split_a_group(
+        repository, first, second, objects):
+    write("a.cc", f"// a\n{first}\n")
+    write("b.cc", f"// b\n{second}\n")
+    write("CMakeLists.txt", "cmake_minimum_required(VERSION 3.22)\n"
+          "project(p CXX)\n"
+          f"include({SOURCE}/deploy/packaging/cmake/paramo_unity.cmake)\n"
+          "add_library(p a.cc b.cc)\n_paramo_unity(p)\n")
+    run("cmake", "-Bbuild", "-GNinja").check_returncode()
+    built = run("ninja", "-Cbuild")
+    assert (built.returncode, built.stdout.count("Building")) == (0, objects)
+
+
 @pytest.mark.parametrize("name, runs", [("Other", 1), ("Same", 3)])
 def test_targets_are_parsed_together_unless_they_clash(repository, name, runs):
     # The indentation hides the clash from the search for equal names.
