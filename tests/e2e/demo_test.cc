@@ -126,7 +126,7 @@ TEST(Demo, BspTrainsLikeOneProcessThoughAServerIsKilled) {
   EXPECT_EQ(result["applied_twice"], 0);
   EXPECT_THAT(demo.output(), HasSubstr("with signal 9"));
   EXPECT_THAT(demo.output(), HasSubstr("acknowledged, 0 lost"));
-  EXPECT_THAT(demo.output(), HasSubstr("PASS"));
+  EXPECT_THAT(demo.output(), HasSubstr("\nPASS\n\nNext steps:\n"));
 }
 
 TEST(Demo, TrainsOnTheInstalledDataByDefault) {

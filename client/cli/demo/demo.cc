@@ -129,6 +129,7 @@ int RunDemo(const Args& args) {
   if (status.ok()) {
     std::fputs(result.neighbours.c_str(), out);
     std::fputs(Verdict(options, result).c_str(), out);
+    std::fputs(NextSteps(result.pass).c_str(), out);
   }
   std::fflush(out);
   json.Write(ResultJson(options, result));

@@ -8,6 +8,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/demo/demo_options.h"
+#include "client/cli/demo/demo_report.h"
 #include "client/cli/demo/json_lines.h"
 #include "client/cli/local/local_cluster.h"
 #include "client/snapshot/results.h"
@@ -162,6 +163,8 @@ absl::Status FederatedDemo::Run() {
       options_.accuracy_min()));
   if (options_.attackers > 0 && options_.reducer == "mean") {
     Say("the mean does not resist attackers; try --reducer median\n");
+  } else {
+    Say(NextSteps(passed()));
   }
   return absl::OkStatus();
 }

@@ -150,4 +150,17 @@ std::string Verdict(const DemoOptions& options, const DemoResult& result) {
       result.pass ? "PASS" : "FAIL");
 }
 
+std::string NextSteps(bool pass) {
+  if (!pass) {
+    return "\nTo keep the logs of all processes, run this command again with "
+           "--dir DIR.\n";
+  }
+  return "\nNext steps:\n"
+         "  try other models and failures   run this command with --help\n"
+         "  start a cluster by hand         docs/start/by_hand.md\n"
+         "  train on your own data          docs/train/data.md\n"
+         "  train from PyTorch              docs/train/pytorch.md\n"
+         "  train from C++                  docs/train/cpp.md\n";
+}
+
 }  // namespace paramo::cli

@@ -14,4 +14,7 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result);
 // A summary whose last line is PASS or FAIL.
 std::string Verdict(const DemoOptions& options, const DemoResult& result);
 
+// What the user can do after a demo that passed or failed.
+std::string NextSteps(bool pass);
+
 }  // namespace paramo::cli

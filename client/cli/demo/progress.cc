@@ -21,6 +21,17 @@ constexpr absl::Duration kRateWindow = absl::Seconds(2);
 // Lines of the block; the block must fit a terminal.
 constexpr size_t kWorkersShown = 8;
 
+// Without a terminal, a job gets a line for each part and each long silence.
+constexpr int kLoggedParts = 5;
+constexpr double kSilenceSecondsMax = 30;
+
+// The end of the job does not count, because Finish() prints that line.
+int PartsDone(const ProgressView& view) {
+  if (view.epochs == 0) return 0;
+  return std::min(static_cast<int>(view.epoch * kLoggedParts / view.epochs),
+                  kLoggedParts - 1);
+}
+
 double Rate(uint64_t now, uint64_t before, absl::Duration time) {
   if (time <= absl::ZeroDuration() || now < before) return 0;
   return static_cast<double>(now - before) / absl::ToDoubleSeconds(time);
@@ -220,8 +231,10 @@ void ProgressPrinter::Show(const ProgressView& view) {
     Erase();
     block_ = ProgressBlock(view, Columns(file_) - 1);
     std::fputs(block_.c_str(), file_);
-  } else if (last_line_at_ < 0 || view.seconds - last_line_at_ >= 1) {
+  } else if (last_line_at_ < 0 || PartsDone(view) > last_line_part_ ||
+             view.seconds - last_line_at_ >= kSilenceSecondsMax) {
     last_line_at_ = view.seconds;
+    last_line_part_ = PartsDone(view);
     std::fputs(ProgressLine(view).c_str(), file_);
   }
   std::fflush(file_);

@@ -1,5 +1,5 @@
-// How a running job is shown: an updating block on a terminal, one plain line
-// a second otherwise, one JSON object for programs.
+// How a running job is shown: an updating block on a terminal, a few plain
+// lines otherwise, one JSON object for programs.
 #pragma once
 
 #include <cstdint>
@@ -75,10 +75,12 @@ std::string ProgressLine(const ProgressView& view);
 std::string ProgressBlock(const ProgressView& view, int columns);
 std::string ProgressJson(const ProgressView& view);
 
-// Prints views to a stream in the form that suits it. Threads: one.
+// Prints views to a stream in the form that suits it. A stream that is not a
+// terminal gets a line at the start, after each fifth of the job, and after
+// half a minute without one. Threads: one.
 class ProgressPrinter {
  public:
-  // `file` must be stdout or stderr.
+  // `file` must stay open.
   explicit ProgressPrinter(std::FILE* file);
 
   void Show(const ProgressView& view);
@@ -95,6 +97,7 @@ class ProgressPrinter {
   const bool terminal_;
   std::string block_;  // what is on the screen
   double last_line_at_ = -1;
+  int last_line_part_ = 0;  // fifths of the job done at the last line
 };
 
 }  // namespace paramo::cli

@@ -3,6 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <cstdio>
 #include <utility>
 #include <vector>
 
@@ -167,6 +168,39 @@ TEST(Progress, ShowsTheStalenessOfTheJobOverAllServers) {
   EXPECT_EQ(
       view.staleness.Json(),
       "{\"0\": 0.6100, \"1\": 0.3000, \"2-3\": 0.0890, \"8-15\": 0.0010}");
+}
+
+// The epochs of the lines that a file gets from a job of 5 epochs, which is
+// shown 500 times in `seconds`.
+std::vector<double> LoggedEpochs(double seconds) {
+  std::FILE* file = std::tmpfile();
+  ProgressPrinter printer(file);
+  ProgressView view;
+  view.epochs = 5;
+  for (int step = 1; step <= 500; ++step) {
+    view.seconds = seconds * step / 500;
+    view.epoch = step / 100.0;
+    printer.Show(view);
+  }
+  printer.Finish(view);
+  std::rewind(file);
+  std::vector<double> epochs;
+  for (double epoch = 0;
+       std::fscanf(file, "%*f s epoch %lf%*[^\n]", &epoch) == 1;) {
+    epochs.push_back(epoch);
+  }
+  std::fclose(file);
+  return epochs;
+}
+
+TEST(Progress, LogsEachFifthOfAJobWithoutATerminal) {
+  EXPECT_THAT(LoggedEpochs(60), ::testing::ElementsAre(0.01, 1, 2, 3, 4, 5));
+}
+
+TEST(Progress, LogsASlowJobEveryHalfMinute) {
+  EXPECT_THAT(LoggedEpochs(250),
+              ::testing::ElementsAre(0.01, 0.61, 1, 1.6, 2, 2.6, 3, 3.6, 4, 4.6,
+                                     5));
 }
 
 TEST(Progress, WritesOneJsonObject) {
