@@ -1,6 +1,7 @@
 """The round trips from `distribute` to the end of the first step."""
 
 import collections
+import gc
 import json
 import sys
 import threading
@@ -38,6 +39,15 @@ REQUESTS |= dict.fromkeys(
     1,
 )
 MEETINGS = "barrier", "run"  # of a job, and any collective of a group
+
+
+@pytest.fixture(autouse=True)
+def without_garbage_collection():
+    """In Python 3.11.2, a collection can crash while another thread runs under
+    `sys.setprofile` (CPython issue 101975)."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 class Counter:
