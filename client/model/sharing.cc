@@ -45,12 +45,11 @@ TableUsers OtherUsers(const std::vector<StoredModel>& all,
 }
 
 absl::Status ReviewRestore(Cluster& cluster, RestorePlan& plan) {
-  std::set<std::string> replaced;
-  bool restores_model = false;
+  std::set<std::string> replaced, manifests;
   for (const RestorePlan::Step& step : plan.steps) {
     if (step.kind != "table" || step.action == "stale") continue;
     if (step.action == "replace") replaced.insert(step.name);
-    restores_model |= HoldsManifest(step.name);
+    if (HoldsManifest(step.name)) manifests.insert(step.name);
   }
   if (replaced.empty() || !plan.refusal.ok()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
@@ -61,13 +60,17 @@ absl::Status ReviewRestore(Cluster& cluster, RestorePlan& plan) {
       if (table.role != ModelTable::Role::kManifest) continue;
       if (replaced.contains(table.name)) restored.insert(model.info.name);
     }
+    // The layout of an earlier release takes precedence once it is restored.
+    if (manifests.contains(TableName(model.info.name, kLayoutSuffix))) {
+      restored.insert(model.info.name);
+    }
   }
   for (const auto& [table, user] : OtherUsers(all, restored)) {
     if (!replaced.contains(table)) continue;
     const std::string harm =
         absl::StrCat("the restore replaces table ", table, ", which model ",
                      Printable(user), " uses, but not the rest of that model");
-    if (!restores_model && restored.empty()) {
+    if (manifests.empty() && restored.empty()) {
       plan.warnings.push_back(harm);
       continue;
     }

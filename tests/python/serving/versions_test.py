@@ -239,8 +239,10 @@ def test_resume_replaces_the_whole_model(cluster, name, tmp_path):
         with pytest.raises(paramo.FailedPrecondition, match="live workers"):
             models.resume(name, 1)
     describe(cluster, "sharer", table.name)
-    with pytest.raises(paramo.FailedPrecondition, match="sharer also uses"):
+    with pytest.warns(match=f"model sharer keeps table {table.name}"):
         models.resume(name, 1)
+    assert cluster.table(table.name).dim == 5
+    assert contents(cluster.table(f"{table.name}--2")) == before
     models.delete("sharer")
     assert models.resume(name, 1) == version
     assert table_names(cluster) == tables
