@@ -9,6 +9,7 @@ PyTorch has no hook for these cases:
 - With dense="external", the ranks must clip by one norm and keep one loss
   scale, and Accelerate must not read and load the tables' moments.
 - TorchRec's wrappers may be built after `distribute`.
+- An optimizer does not know its scheduler, which a program may load itself.
 - A compiled graph and its guards read the same attribute of a deferred output.
 """
 
@@ -20,6 +21,9 @@ from typing import Any
 
 import torch
 from torch import distributed, nn
+from torch.optim.lr_scheduler import LRScheduler
+
+from paramo.instances import instances_of
 
 _CHECKPOINT = "torch.distributed.checkpoint."
 _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
@@ -131,3 +135,14 @@ def _stack() -> Iterator[FrameType]:
 
 def _module(frame: FrameType) -> str:
     return f"{frame.f_globals.get('__name__')}."
+
+
+def schedulers_of(group: dict[str, Any]) -> list[LRScheduler]:
+    """Searches the heap for those of a parameter group. A framework may have
+    wrapped the optimizer, but it shares the groups."""
+    return [
+        scheduler
+        for scheduler in instances_of(LRScheduler)
+        if (optimizer := getattr(scheduler, "optimizer", None))
+        and any(x is group for x in optimizer.param_groups)
+    ]

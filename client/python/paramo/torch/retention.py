@@ -52,7 +52,8 @@ def prune_snapshots(name: str, url: Location, keep: Iterable[Any]) -> list[str]:
             raise invalid(
                 f"{checkpoint if is_path else 'a state'} refers to no snapshot "
                 f"of model {name!r}",
-                "pass the model's name, and only its complete checkpoints",
+                "pass the model's name, and only its own, complete checkpoints."
+                " Give each model a directory of its own",
             )
         needed |= found
     if not needed:

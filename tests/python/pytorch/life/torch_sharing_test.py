@@ -129,20 +129,24 @@ def test_a_module_without_a_model_cannot_replace_the_table(
         run.train(0)
 
 
-def test_other_limits_are_refused_before_they_delete_rows(
-    cluster, production, table
+@pytest.mark.parametrize("existing", ["resume", "adapt"])
+@pytest.mark.parametrize("module", [{"max_rows": 1000}, {"storage": "bf16"}])
+def test_other_settings_are_refused_before_anything_is_created(
+    cluster, production, table, module, existing
 ):
+    before, trial = cluster.tables(), f"{production}-trial"
     with pytest.raises(paramo.FailedPrecondition, match=repr(production)):
-        start(
-            cluster,
-            f"{production}-trial",
-            table,
-            module={"max_rows": 1000},
-            existing="resume",
-        )
-    assert not next(x for x in cluster.tables() if x["name"] == table).get(
-        "max_rows"
-    )
+        start(cluster, trial, table, module=module, existing=existing)
+    created = {x["name"] for x in cluster.tables() if x not in before}
+    assert created <= {f"{trial}.model"}
+
+
+def test_a_shared_table_keeps_its_memory_budget(cluster, production, table):
+    options = {"module": {"memory_budget": 1 << 20}, "existing": "resume"}
+    with pytest.warns(match="has other users, so it keeps its memory budget"):
+        start(cluster, f"{production}-b", table, **options).optimizer.close()
+    found = next(x for x in cluster.tables() if x["name"] == table)
+    assert not found["memory_budget"]
 
 
 def test_a_conversion_leaves_the_shared_table(cluster, production, table):

@@ -137,9 +137,10 @@ def test_constant_and_random_tensors_say_nothing_of_the_order(client, seed):
 
 
 def test_a_loader_that_ends_before_its_position_warns(client):
-    take(client, "shortened", [[1], [2], [3], [4]], 3)
+    """An iterator has no length that would show the change beforehand."""
+    take(client, "shortened", iter([[1], [2], [3], [4]]), 3)
     with pytest.warns(DifferenceWarning, match="ended after 2 batches, but 3"):
-        assert take(client, "shortened", [[1], [2]], None)[0] == []
+        assert take(client, "shortened", iter([[1], [2]]), None)[0] == []
 
 
 @pytest.mark.parametrize("steps", [11, 13])

@@ -6,6 +6,7 @@ from support import young_cluster
 
 torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
+import torch.distributed.checkpoint as dcp  # noqa: E402
 from pytorch.fixtures import hashed_model  # noqa: E402
 from pytorch.fixtures.hashed_model import (  # noqa: E402
     PLACEMENTS,
@@ -14,6 +15,7 @@ from pytorch.fixtures.hashed_model import (  # noqa: E402
     stored_outputs,
 )
 from support.replicas import die  # noqa: E402
+from torch.distributed.checkpoint import state_dict as states  # noqa: E402
 from torch.optim.lr_scheduler import ExponentialLR  # noqa: E402
 
 young_clusters, address, cluster = young_cluster.FIXTURES
@@ -169,3 +171,57 @@ def test_a_start_says_once_what_it_has_taken(start, placement, capsys):
         assert said["learning rate"] == "0.1, from the script"
     said, _ = lines_of("d", existing="reset")
     assert said["weights"] == "from the script; they replace the stored model"
+
+
+@pytest.mark.filterwarnings("ignore:torch.distributed is")
+def test_the_notice_names_the_origin_of_a_distributed_checkpoint(
+    start, cluster, name, tmp_path, capsys
+):
+    def state(run):
+        both = states.get_state_dict(run.model, run.optimizer)
+        keys = "model_state_dict", "optim_state_dict"
+        return dict(zip(keys, both, strict=True))
+
+    other = f"{name}-other"
+    with hashed_model.start(cluster, other, other, "external", run="a") as run:
+        dcp.save(state(run.train(0, 1)), checkpoint_id=tmp_path)
+    with start("external", "b") as run:
+        dcp.load(loaded := state(run), checkpoint_id=tmp_path)
+        states.set_state_dict(run.model, run.optimizer, **loaded)
+        run.train(2)
+    origin = f"of run 'a' of the other model {other!r} at step 2"
+    assert f"weights: from a checkpoint {origin}" in capsys.readouterr().err
+
+
+def test_a_load_that_discards_a_finished_run_warns(start):
+    with start("external", "monday") as run:
+        monday = run.train(0).save()
+    with start("external", "tuesday") as run:
+        run.load(monday).train(1)
+    with start("external", "wednesday") as run:
+        with pytest.warns(match=r"discards .* run\(s\) 'tuesday'"):
+            run.load(monday)
+        run.train(2).assert_equals(plain_after(0, 2))
+
+
+def test_a_load_before_a_reset_is_announced_as_the_script_s(
+    cluster, name, capsys
+):
+    def build():
+        rows = remote.Embedding(None, 2, cluster=cluster, name=name)
+        model = torch.nn.Sequential(rows, torch.nn.Linear(2, 1))
+        return model, torch.optim.Adagrad(model.parameters(), 0.1)
+
+    options = {"cluster": cluster, "name": f"{name}-m", "existing": "reset"}
+    model, plain = build()
+    with remote.distribute(model, plain, **options) as optimizer:
+        model(torch.tensor([3])).sum().backward()
+        optimizer.step()
+        saved = model.state_dict()
+    model, plain = build()
+    model.load_state_dict(saved)  # it must not warn that the table resumes
+    plain.state[model[1].bias]["step"] += 1
+    remote.distribute(model, plain, **options).close()
+    said = capsys.readouterr().err
+    assert "weights: from the script" in said
+    assert "moments: from the script" in said

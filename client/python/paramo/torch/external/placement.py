@@ -317,8 +317,10 @@ class External(Placement):
         """Notes that the program has loaded an optimizer's state."""
         self._needs_checkpoint, self._schedule = False, schedule
         said, keeps_rows = self._state.notice, self._team.keeps_rows
-        if said.has_weights or not self._model.parts.tables:
-            said.note_weights(origin)  # a model's state may lack its origin
+        if not self._model.parts.tables:
+            said.note_weights(origin)
+        elif origin:
+            said.note_origin(origin)
         said.note_moments(bool(origin) and not keeps_rows, is_same_run)
         if keeps_rows:
             said.weights = said.moments = notice.MIXED.format(notice.CHECKPOINT)

@@ -8,7 +8,7 @@ from typing import Any
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
-from paramo.instances import instances_of
+from paramo.torch import callers
 
 
 class OwnSchedule:
@@ -55,13 +55,7 @@ class OwnSchedule:
         return list(map(float, scheduler.get_last_lr())) == self._saved
 
     def _schedulers(self) -> list[LRScheduler]:
-        """A framework may have wrapped the optimizer, but shares its groups."""
-        return [
-            scheduler
-            for scheduler in instances_of(LRScheduler)
-            if (optimizer := getattr(scheduler, "optimizer", None))
-            and any(x is self._groups[0] for x in optimizer.param_groups)
-        ]
+        return callers.schedulers_of(self._groups[0])
 
     def _set(self, rates: list[float]) -> None:
         for group, rate in zip(self._groups, rates, strict=True):

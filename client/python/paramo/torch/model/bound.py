@@ -97,7 +97,10 @@ class BoundModel:
         """Says that there is nothing to resume, which may be a misspelling."""
         tables = {table["name"] for table in self.cluster.tables()}
         own = {rows.name for rows in self.parts.tables.values()}
-        shared = ", ".join(sorted(tables & own))
+        users = {x: self.sharing.user_of(x) for x in sorted(tables & own)}
+        shared = ", ".join(
+            f"{x} of model {user!r}" if user else x for x, user in users.items()
+        )
         names = [x[:-6] for x in tables if x.endswith(".model")]
         similar = difflib.get_close_matches(self.name, set(names) - {self.name})
         print(

@@ -40,7 +40,9 @@ class StartNotice:
         self._optimizer = optimizer
         self._script_rates = self._rates()
         self.weights = self.rate = SCRIPT
-        self.moments, self.position = NEW, _BEGINNING
+        self.moments = SCRIPT if _has_moments(optimizer) else NEW
+        self.position = _BEGINNING
+        self._origin = ""  # of the last checkpoint that has named one
         self.has_weights = self._speaks = self._is_due = False
         self._stored_steps: int | None = None  # if the start has resumed
         self._hint = ""
@@ -67,14 +69,27 @@ class StartNotice:
     def note_weights(self, origin: Origin | None) -> None:
         """The program has loaded the weights of a checkpoint."""
         self.has_weights = self._is_due = True
-        self.weights, self._hint = "from a checkpoint", ""
         if origin:
+            model = origin.get("model", self._name)
             run = f" of run {origin['run']!r}" if origin.get("run") else ""
-            self.weights += f"{run} at step {origin['steps']}"
+            other = f" of the other model {model!r}" * (model != self._name)
+            self._origin = f"{run}{other} at step {origin['steps']}"
+        self.weights, self._hint = f"from a checkpoint{self._origin}", ""
         if self._stored_steps:
             self.weights += (
                 f"; they replace the cluster's of step {self._stored_steps}"
             )
+
+    def note_origin(self, origin: Origin) -> None:
+        """Takes it from the optimizer's state, for a model's state without."""
+        has_weights, weights = self.has_weights, self.weights
+        self.note_weights(origin)
+        if not has_weights:
+            self.has_weights, self.weights = False, weights
+
+    def cancel(self) -> None:
+        """Prints nothing, because the run has failed before its first step."""
+        self._speaks = False
 
     def note_moments(self, has_position: bool, has_rate: bool) -> None:
         """The program has loaded the optimizer's state of a checkpoint."""
@@ -107,3 +122,11 @@ class StartNotice:
     def _rates(self) -> list[float]:
         rates = (group.get("lr") for group in self._optimizer.param_groups)
         return [float(rate) for rate in rates if rate is not None]
+
+
+def _has_moments(optimizer: Optimizer) -> bool:
+    return any(
+        x.get("momentum_buffer") is not None or float(x.get("step", 0)) > 0
+        for x in optimizer.state.values()
+        if isinstance(x, dict)
+    )

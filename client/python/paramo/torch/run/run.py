@@ -358,6 +358,8 @@ class Run(Generic[P]):
 
     def _release(self, error: BaseException | None) -> None:
         self.is_open = False
+        if isinstance(error, ParamoError):
+            self.state.notice.cancel()
         has_unsent = error is None and self.pipeline.tables.has_unsent()
         try:
             self._await_saves()

@@ -49,6 +49,8 @@ def begin(
     if plan.keeps and model:
         _resume_own_tables(state, placement, model)
     _protect_other_models(state, plan, team)
+    if model and plan.action is not Action.RESET:
+        _check_shared_tables(state, model)
     if plan.action is Action.RESET:
         if not (plan.is_requested or plan.survey.phase or state.label):
             warn_of_untrained(state.name)
@@ -134,6 +136,25 @@ def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
         elif user := model.sharing.user_of(rows.name):
             says = team.is_leader or state.policy.saves_together
             separation.start_own(model, tables.names[rows], user, says)
+
+
+def _check_shared_tables(state: RunState, model: BoundModel) -> None:
+    """Refuses to begin sharing a table with other settings than its own, before
+    the start has created anything."""
+    known = {entry.table for entry in model.entries.values()}
+    tables = state.pipeline.tables
+    rules = tables.rules()
+    for rows in tables.unbound_rows():
+        if rows.spec.is_bounded or rows.name in known:
+            continue
+        if rows.winner is not Winner.LOCAL:
+            if changes := rows.target.differences(rules.get(rows)):
+                model.sharing.check(
+                    rows.name,
+                    f"another {' and '.join(changes)}",
+                    "give the module the table's settings or another name=, or "
+                    'pass existing="reset" for a table of its own',
+                )
 
 
 def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:

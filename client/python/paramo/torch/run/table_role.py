@@ -8,7 +8,8 @@ from collections.abc import Callable
 
 from paramo.errors import FailedPrecondition, ParamoError
 from paramo.internal import Link
-from paramo.torch.model import separation
+from paramo.torch.messages import warn
+from paramo.torch.model import runs, separation
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.history import History
 from paramo.torch.run.recorder import RunRecorder
@@ -52,7 +53,11 @@ class RunRole(Role):
         self._is_open = True
         self.history.begin()
         self.sharing.forget()
-        if self._label and (recorder := self._recorder()) and not recorder.steps:
+        if (
+            self._label
+            and (recorder := self._recorder())
+            and not recorder.steps
+        ):
             team_of(self._cluster).allow_loads()
 
     def end(self) -> None:
@@ -89,7 +94,9 @@ class RunRole(Role):
                 self.judge(origin)
             if origin and origin.get("model") == self.model:
                 team_of(self._cluster).allow_loads()
-            notice.note_weights(origin)
+            # `dcp.load` fills a state of this start, and leaves its origin.
+            is_template = origin and origin.get("start") == self.history.start
+            notice.note_weights(None if is_template else origin)
 
     def judge(self, origin: Origin) -> bool:
         """Returns whether a checkpoint is of this run, or this run has no
@@ -145,6 +152,8 @@ class RunRole(Role):
                 "`paramo model resume` has undone that training",
                 "resume a version of that training",
             )
+        if self._label and origin.get("model") == self.model:
+            self._warn_of_skipped_runs(origin)
         if self._label is None or origin["run"] != self._label:
             return self._label is None
         if last_step is None and origin.get("model", self.model) != self.model:
@@ -165,6 +174,24 @@ class RunRole(Role):
                 "pass another run=, or none",
             )
         return True
+
+    def _warn_of_skipped_runs(self, origin: Origin) -> None:
+        """Warns if the load goes back behind a later run that has finished."""
+        model = self._model()
+        if model is None or origin["run"] == self._label:
+            return
+        listed = runs.read(model.store)
+        labels = [x["name"] for x in listed]
+        if origin["run"] in labels:
+            later = listed[labels.index(origin["run"]) + 1 :]
+            if skipped := [repr(x["name"]) for x in later if x["finished"]]:
+                warn(
+                    f"the checkpoint is of run {origin['run']!r}, so the load "
+                    "discards the training of the later run(s) "
+                    f"{', '.join(skipped[-5:])}, which stay listed as "
+                    "finished. To train those again, undo them with `paramo "
+                    "model resume`"
+                )
 
     def _undone(self, origin: Origin, cause: str, remedy: str) -> Exception:
         run = f" of run {origin['run']!r}" if origin["run"] else ""

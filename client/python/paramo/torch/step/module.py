@@ -155,7 +155,9 @@ class TableModule(nn.Module):
             if entries:
                 rows.checks.watch(None)
                 rows.checks.saved_rows.note_load()
-                checkpoint.load_rows(rows, entries, metadata.get(packed, {}))
+                with rows.loading():
+                    own = metadata.get(packed, {})
+                    checkpoint.load_rows(rows, entries, own)
             elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
                 warn(f"the state_dict has no rows for {rows.name}; the table "
                      "is unchanged")

@@ -96,6 +96,7 @@ class Rows:
         self.last_snapshot: tuple[str, int, Part] | None = None
         self.is_closed = False  # converted, and its optimizer is closed
         self.is_preloaded = False  # only a load makes it replace the table
+        self.is_loading = False  # the program is loading a checkpoint
         self.was_loaded = False  # since its last step
         self.was_resumed = False  # and has not been trained here since
         by_handle[id(self.gradient.handle)] = self
@@ -159,6 +160,15 @@ class Rows:
     def prefer_loaded(self) -> None:
         """Undoes `resume`, so that the rows of a load replace the table."""
         self.winner = Winner.LOCAL
+
+    @contextlib.contextmanager
+    def loading(self) -> Iterator[None]:
+        """Keeps a read of the table's settings from announcing a resume."""
+        self.is_loading = True
+        try:
+            yield
+        finally:
+            self.is_loading = False
 
     def note_load(self) -> None:
         """Notes that the program loads rows into the cluster's table."""
@@ -403,7 +413,7 @@ class Rows:
         return resumes
 
     def _note_rows(self, found: bool) -> bool:
-        if found and self.winner is None:
+        if found and self.winner is None and not self.is_loading:
             warn_resumed(self.name)
         self.was_resumed = found
         return found

@@ -11,7 +11,7 @@ from typing import Any
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
 from paramo.internal import Link
-from paramo.rules import Initializer, Normal, UncorrectedAdam
+from paramo.rules import Initializer, Normal, Rule, UncorrectedAdam
 from paramo.table import RowLimits, Table
 from paramo.calls.table_spec import checked_limits
 from paramo.torch.messages import warn
@@ -117,6 +117,19 @@ class Target:
     def alter(self, table: Table, sharing: Sharing) -> Table:
         return _alter(self._cluster, table, self.options, sharing)
 
+    def differences(self, rule: Rule | None) -> list[str]:
+        """Returns the settings in which the existing table differs."""
+        if (table := self.find()) is None:
+            return []
+        info, limits = table._core.info, _changed_limits(table, self.options)
+        found = [key for key in limits if key != "memory_budget"]
+        found += ["width"] * (table.dim != self._spec.dim)
+        storage = self.options.get("storage", info["storage"])
+        found += ["storage"] * (storage != info["storage"])
+        names = {table.rule, rule.name if rule else table.rule}
+        is_same = len(names) == 1 or names == {"adam", UncorrectedAdam.name}
+        return found + ["update rule"] * (not is_same)
+
     def check_upload(self, table: Table, count: int) -> None:
         """Warns if the table cannot keep `count` rows of its module."""
         is_measured = isinstance(self.options.get("init"), ModelScale)
@@ -158,20 +171,28 @@ def limits_of(table: Table) -> dict[str, Any]:
     return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
 
 
-def _alter(
-    cluster: Cluster, table: Table, options: Mapping[str, Any], sharing: Sharing
-) -> Table:
-    """Alters the table if `options` name other limits, and returns it."""
+def _changed_limits(table: Table, options: Mapping[str, Any]) -> dict[str, Any]:
     info = table._core.info
     named = {key: options[key] for key in RowLimits._fields if key in options}
     if budget := options.get("memory_budget"):
         named["memory_budget"] = budget
-    changes = {k: x for k, x in checked_limits(**named).items() if x != info[k]}
+    return {k: x for k, x in checked_limits(**named).items() if x != info[k]}
+
+
+def _alter(
+    cluster: Cluster, table: Table, options: Mapping[str, Any], sharing: Sharing
+) -> Table:
+    """Alters the table if `options` name other limits, and returns it."""
+    info, changes = table._core.info, _changed_limits(table, options)
+    budget = options.get("memory_budget")
     # A restarted worker must not undo an operator's change of the budget.
-    if info["version"] > 1 and changes.pop("memory_budget", None):
+    is_altered, has_budget = info["version"] > 1, "memory_budget" in changes
+    if has_budget and (is_altered or sharing.user_of(table.name)):
+        del changes["memory_budget"]
+        cause = "has been altered" if is_altered else "has other users"
         warn(
-            f"table {table.name} has been altered, so it keeps its memory "
-            f"budget. To change it, run `paramo table alter {table.name} "
+            f"table {table.name} {cause}, so it keeps its memory budget. To "
+            f"change it, run `paramo table alter {table.name} "
             f"--memory-budget {budget}`"
         )
     if not changes:
