@@ -166,7 +166,7 @@ int Main(int argc, char** argv) {
                 "trains a built-in model from a job file, or predicts with it");
   config.Text("job", job_file, "the job file (docs/reference/job_file.md)").Unit("FILE");
   config.Addresses("address", options.addresses,
-                   "the address of the cluster's coordinator");
+                   "the coordinator's address; default $PARAMO_ADDRESS");
   config.Text("site", options.site, "strategy federated: train as this site")
       .Unit("NAME");
   config.Addresses("seeds", options.seeds,
@@ -225,7 +225,7 @@ int Main(int argc, char** argv) {
     if (job_file.empty() && options.load_file.empty() &&
         options.model_prefix.empty()) {
       return absl::InvalidArgumentError(
-          "--predict with --address needs --model NAME or --job FILE");
+          "--predict needs --model NAME, --job FILE or --load-weights FILE");
     }
     absl::StatusOr<DeviceChoice> choice = DeviceChoice::Parse(device);
     if (!choice.ok()) return Annotate(choice.status(), "--device");

@@ -20,6 +20,7 @@
 #include "common/base/status.h"
 #include "common/transport/client/data_client.h"
 #include "common/wire/reply.h"
+#include "paramo/v1/cluster.pb.h"
 
 namespace paramo::client {
 namespace {
@@ -88,6 +89,19 @@ Future<T> Ready(T value) {
   Promise<T> promise;
   promise.Set(std::move(value));
   return promise.future();
+}
+
+// Returns the likely cause of a long wait, to append to its line, or "".
+std::string DescribeDownServers(View& view) {
+  std::string text;
+  view.ReadState([&](const v1::ClusterState& state) {
+    const auto down = std::ranges::count(
+        state.servers(), v1::SERVER_STATUS_DOWN, &v1::Server::status);
+    if (down == 0) return;
+    text = absl::StrCat("; ", down, " of ", state.servers_size(),
+                        " servers are down, which `paramo status` lists");
+  });
+  return text;
 }
 
 }  // namespace
@@ -379,7 +393,9 @@ void Core::Collect(Effects& effects) {
 
 // Lets go of calls under the lock alone, as CallPool wants it.
 void Core::Perform(Effects& effects) {
-  for (const std::string& line : effects.log) options_.log(line);
+  for (const std::string& line : effects.log) {
+    options_.log(line + DescribeDownServers(*view_));
+  }
   if (effects.refresh) view_->Refresh();
   if (effects.ask_servers) AskStartingServers();
   if (!effects.unreachable.empty()) reach_->NoteFailure(effects.unreachable);

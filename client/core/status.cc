@@ -40,7 +40,8 @@ std::string TriedLine(const ErrorDetails& details) {
   std::string line = details.action;
   if (line.empty() && !details.table.empty()) line = "a call";
   if (!details.table.empty() && line.find(details.table) == std::string::npos) {
-    absl::StrAppend(&line, " of table ", details.table);
+    absl::StrAppend(&line, line.ends_with(" table") ? " " : " of table ",
+                    details.table);
   }
   if (details.shard >= 0) absl::StrAppend(&line, ", shard ", details.shard);
   if (!details.endpoint.empty()) {

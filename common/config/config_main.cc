@@ -98,8 +98,8 @@ std::string Config::Help(bool rare_too) const {
     absl::StrAppend(&out,
                     "\nSettings may also be variables (--log-level is "
                     "PARAMO_LOG_LEVEL) or keys of a\nYAML file named by "
-                    "--config. Also: --version, --check-config, "
-                    "--show-config.\n");
+                    "--config. --check-config checks the settings and their "
+                    "files,\nand exits. Also: --version, --show-config.\n");
   }
   return out;
 }

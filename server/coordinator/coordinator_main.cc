@@ -119,8 +119,8 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       {1, static_cast<int64_t>(kServersMax)},
       "wait for this many servers before placing shards; more can join later");
   config.Int("replicas", options.replicas, {0, 7},
-             "replicas of each shard; 0 keeps the cluster's number, but raises "
-             "it to 2 if --servers is above 1");
+             "replicas of each shard; with 0, the cluster keeps its number, and "
+             "has at least 2 if --servers is above 1");
   config
       .Duration("balance-after", options.balance_after,
                 {absl::ZeroDuration(), absl::Hours(24)},

@@ -49,7 +49,7 @@ void DeclareResources(Config& config, ServerOptions& server) {
   };
   server.threads = WithDerivedSizes({}).threads;
   config.Int("threads", server.threads, {1, 256},
-             "threads that handle requests; one per CPU if unset");
+             "threads that handle requests; the default is the number of CPUs");
   size("memory-limit", server.memory_limit, {kMemoryLimitMin},
        "memory to use; rows that do not fit are evicted to disk")
       .Default("from cgroup, rlimits and RAM");
@@ -103,7 +103,7 @@ void DeclarePlacement(Config& config, Options& options) {
 void Declare(Config& config, Options& options) {
   ServerOptions& server = options.server;
   config.Addresses("coordinator", server.coordinators,
-                   "the coordinators' addresses (required)");
+                   "the coordinators' addresses; default $PARAMO_ADDRESS");
   config
       .Addresses("address", options.address,
                  "an alias of --coordinator, so that PARAMO_ADDRESS also works "

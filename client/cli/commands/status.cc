@@ -319,6 +319,9 @@ int RunJobDelete(const Args& args) {
   Config config("paramo job delete",
                 "deletes a job's progress, but keeps its model");
   config.Positional("job", name, "the job's name");
+  bool yes = false;
+  config.Switch("yes", yes, "accepted as in other deletions, and not needed")
+      .FlagOnly();
   flags.AddTo(config);
   config.Example("paramo job delete fashion");
   if (auto status = config.ParseMain(args)) return *status;

@@ -358,7 +358,7 @@ std::string HintFor(Code code, uint32_t reason) {
     case Code::kResourceExhausted:
       return "free or raise what the message names, or send less at a time";
     case Code::kFailedPrecondition:
-      return "mend what the message names, then try again";
+      return "correct the cause above, and try again";
     case Code::kDataLoss:
       return "data was damaged or lost: look at the server's log before going "
              "on";

@@ -13,6 +13,7 @@
 #include "common/base/kept_push.h"
 #include "common/base/random.h"
 #include "common/clock/deadline.h"
+#include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo::client {
@@ -81,6 +82,22 @@ Answer<v1::JoinJobReply> TakeRank(Core& core, const std::string& name) {
     if (!job.ok() || !RankMayBecomeFree(**job, waited)) return reply;
     absl::SleepFor(kJoinRetry);
   }
+}
+
+// The timeout of a barrier's request names no cause, so this counts the members.
+std::string ExplainBarrierWait(Core& core, const JobSpec& spec,
+                               const std::string& barrier,
+                               const absl::Status& status) {
+  if (!absl::IsDeadlineExceeded(status)) return std::string(status.message());
+  int64_t missing = spec.workers;
+  core.view().ReadState([&](const v1::ClusterState& state) {
+    for (const v1::JobState& job : state.jobs()) {
+      if (job.name() == spec.name) missing -= job.members_size();
+    }
+  });
+  if (missing <= 0) return "some have not reached barrier " + barrier;
+  return absl::StrCat(missing, " of them have not joined; start ", missing,
+                      " more, or create the job with fewer `workers`");
 }
 
 }  // namespace
@@ -291,11 +308,11 @@ Status JobCore::Barrier(const std::string& name,
   const absl::Duration until =
       core_.clock().Now() +
       absl::FromChrono(deadline.count() > 0 ? deadline : timeout_.load());
-  while (true) {
+  for (absl::Duration wait = kWaitLogEvery / 2;; wait = kWaitLogEvery) {
     const absl::Duration left = until - core_.clock().Now();
-    const bool last = left <= kWaitLogEvery + absl::Seconds(1);
+    const bool last = left <= wait + absl::Seconds(1);
     const absl::Status status =
-        core_.control().Barrier(request, last ? left : kWaitLogEvery);
+        core_.control().Barrier(request, last ? left : wait);
     if (status.ok()) break;
     if (last ||
         !(absl::IsDeadlineExceeded(status) || absl::IsUnavailable(status)) ||
@@ -304,7 +321,8 @@ Status JobCore::Barrier(const std::string& name,
                       absl::StrCat("barrier ", name, " of job ", spec_.name));
     }
     LogWait(absl::StrCat("job ", spec_.name, " is waiting for all its ",
-                         spec_.workers, " workers: ", status.message()));
+                         spec_.workers, " workers: ",
+                         ExplainBarrierWait(core_, spec_, name, status)));
     MutexLock lock(mu_);
     if (left_) return Status(Code::kCancelled, "this worker has left its job");
   }

@@ -76,7 +76,8 @@ class ParamoError(Exception):
     def _tried(self) -> str:
         text = self.action or "a call"
         if self.table and self.table not in text:
-            text += f" of table {self.table}"
+            noun = "" if text.endswith(" table") else " of table"
+            text += f"{noun} {self.table}"
         if self.shard is not None:
             text += f", shard {self.shard}"
         if self.endpoint:

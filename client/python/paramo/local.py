@@ -189,7 +189,7 @@ class LocalCluster:
                     "the cluster did not start: "
                     + complaints.read().decode(errors="replace").strip(),
                     action="start a local cluster",
-                    hint="mend what the message names")
+                    hint="correct the cause above")
             line += more
         up = json.loads(line)
         self.address = up["address"]

@@ -1,9 +1,12 @@
 """A program that waits says what it waits for, and which setting decides it."""
 
+import os
 import re
+import signal
 import socket
 from pathlib import Path
 
+import paramo
 import pytest
 from support.launch import command, run, write_job
 from support.waiting import wait_until
@@ -84,3 +87,31 @@ def test_a_worker_counts_the_missing_workers(start, address):
         assert "deadline" not in log(missing).string
         described = run(f"paramo job describe {name} --address={address}")
         assert re.search(missing, described)
+
+
+def test_a_barrier_counts_the_missing_workers(address, name, capfd):
+    with (
+        pytest.raises(paramo.DeadlineExceeded),
+        paramo.connect(address) as cluster,
+        cluster.job(name, sync=paramo.BSP(), workers=3) as job,
+    ):
+        job.barrier("start", deadline=6.5)
+    assert "2 of them have not joined; start 2 more" in capfd.readouterr().err
+
+
+def test_a_waiting_call_counts_the_servers_that_are_down(capfd):
+    said = []
+    with (
+        paramo.LocalCluster(2, replicas=1) as local,
+        paramo.connect(local) as c,
+    ):
+        table = c.table("rows", dim=1)
+        pids = [x["pid"] for x in local.processes if "server" in x["process"]]
+        os.kill(pids[0], signal.SIGKILL)
+        table.pull_async(range(64), deadline=300)
+        wait_until(
+            lambda: (
+                said.append(capfd.readouterr().err)
+                or "1 of 2 servers are down" in "".join(said)
+            )
+        )
