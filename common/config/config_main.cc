@@ -97,9 +97,9 @@ std::string Config::Help(bool rare_too) const {
   if (variables) {
     absl::StrAppend(&out,
                     "\nSettings may also be variables (--log-level is "
-                    "PARAMO_LOG_LEVEL) or keys of a\nYAML file named by "
-                    "--config. --check-config checks the settings and their "
-                    "files,\nand exits. Also: --version, --show-config.\n");
+                    "PARAMO_LOG_LEVEL) or keys of a\nYAML --config file. "
+                    "--check-config checks them. Also: --version, "
+                    "--show-config.\n");
   }
   return out;
 }
