@@ -132,6 +132,7 @@ absl::StatusOr<std::optional<uint64_t>> ReadSavedStep(
     if (row.size() >= kStepsOffset + sizeof step) {
       std::memcpy(&step, &row[kStepsOffset], sizeof step);
       counts.recorded = step;
+      counts.has_recorded = true;
     }
   }
   return DeriveStep(counts, StepUse::kVersion);

@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <cstdint>
-#include <optional>
 
 namespace paramo {
 inline namespace sdk {
@@ -14,7 +13,8 @@ struct StepCounts {
   // The rounds of the model's job since that save. They include empty rounds.
   uint64_t rounds_since_save = 0;
   // The step in the receipts, which only a loop over `batches` writes.
-  std::optional<uint64_t> recorded = std::nullopt;
+  uint64_t recorded = 0;
+  bool has_recorded = false;
 };
 
 enum class StepUse {
@@ -26,9 +26,9 @@ enum class StepUse {
 
 constexpr uint64_t DeriveStep(const StepCounts& counts, StepUse use) {
   const uint64_t clocked = counts.saved + counts.rounds_since_save;
-  if (!counts.recorded || *counts.recorded < counts.saved) return clocked;
-  return use == StepUse::kVersion ? *counts.recorded
-                                  : std::max(*counts.recorded, clocked);
+  if (!counts.has_recorded || counts.recorded < counts.saved) return clocked;
+  return use == StepUse::kVersion ? counts.recorded
+                                  : std::max(counts.recorded, clocked);
 }
 
 }  // namespace sdk
