@@ -197,11 +197,11 @@ void BindModel(pybind11::module_& module) {
   module.def("rename_model", RenameNamedModel);
   module.def("delete_model", DeleteNamedModel);
   module.def("find_other_models_tables", FindTablesOfOthers);
-  module.def("resumed_step", [](uint64_t saved, uint64_t rounds_since_save,
-                                uint64_t recorded) {
-    return DeriveStep({saved, rounds_since_save, recorded, true},
-                      StepUse::kResume);
-  });
+  module.def("resumed_step",
+             [](uint64_t saved, uint64_t rounds_since_save, uint64_t recorded) {
+               return DeriveStep({saved, rounds_since_save, recorded, true},
+                                 StepUse::kResume);
+             });
   BindVersions(module);
 }
 
