@@ -59,8 +59,13 @@ absl::StatusOr<AliasChange> MoveAlias(
     move.unix_ms = absl::ToUnixMillis(absl::Now());
     PARAMO_RETURN_IF_ERROR(change(list, move));
     if (std::exchange(checked, move.to) == move.to) return absl::OkStatus();
-    PARAMO_RETURN_IF_ERROR(
-        CheckVersionFiles(registry, list.versions.at(move.to)));
+    FaultPoint("client.alias.chosen");
+    const absl::Status files =
+        CheckVersionFiles(registry, list.versions.at(move.to));
+    if (!files.ok()) {  // retention may have deleted it since the list was read
+      PARAMO_RETURN_IF_ERROR(registry.Resolve(absl::StrCat(move.to)).status());
+      return files;
+    }
     FaultPoint("client.alias.checked");
     return absl::OkStatus();
   };

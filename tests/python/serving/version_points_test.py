@@ -1,6 +1,7 @@
 """A process is killed at each point of a publish, a promotion and a switch."""
 
 import os
+import subprocess
 
 import numpy as np
 import pytest
@@ -135,3 +136,23 @@ def test_no_lookup_fails_or_mixes_versions(
         local.restart(0)
         local.wait_for(2)
         assert read() == version_on_first_replica() == 2
+
+
+def test_a_promotion_that_loses_to_retention_says_so(
+    cluster, name, tmp_path, faults
+):
+    table = make_model(cluster, name)
+    cluster.models.publish(name, tmp_path, keep=1)
+    promote = command("model", "promote", name, 1, f"--store={tmp_path}")
+    options = {"env": os.environ | faults.environment, "text": True}
+    with (
+        faults.hold("client.alias.chosen") as hold,
+        subprocess.Popen(promote, stderr=subprocess.PIPE, **options) as process,
+    ):
+        try:
+            wait_until(lambda: hold.held or process.poll() is not None)
+            train(table, [1])
+            cluster.models.publish(name)
+        finally:
+            hold.release()
+        assert "retention has deleted version 1" in process.stderr.read()
