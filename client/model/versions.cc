@@ -60,8 +60,7 @@ absl::StatusOr<AliasChange> MoveAlias(
     PARAMO_RETURN_IF_ERROR(change(list, move));
     if (std::exchange(checked, move.to) == move.to) return absl::OkStatus();
     FaultPoint("client.alias.chosen");
-    const absl::Status files =
-        CheckVersionFiles(registry, list.versions.at(move.to));
+    absl::Status files = CheckVersionFiles(registry, list.versions.at(move.to));
     if (!files.ok()) {  // retention may have deleted it since the list was read
       PARAMO_RETURN_IF_ERROR(registry.Resolve(absl::StrCat(move.to)).status());
       return files;

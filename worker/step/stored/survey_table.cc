@@ -171,7 +171,7 @@ absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
   PeerWaitLog log(job.spec().name, clock);
   while (true) {
     PARAMO_RETURN_IF_ERROR(Check(job, stop));
-    const Result<JobReport> report = job.Describe();
+    Result<JobReport> report = job.Describe();
     PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
     if (report->phase != JobPhase::kWaiting) break;
     log.Note(/*cause=*/"", [&report] { return report; });
