@@ -3,6 +3,7 @@
 import copy
 import json
 import os
+import threading
 from pathlib import Path
 
 import numpy as np
@@ -138,6 +139,29 @@ def test_a_second_run_continues_the_default_name(team, name, dense):
     assert [(x["name"], x["step"]) for x in team.models.list()] == [
         (f"{name}.dense", 2)
     ]
+
+
+def test_a_reset_spares_another_process_of_the_default_name(team, monkeypatch):
+    def start(cluster):
+        model = nn.Linear(2, 1)
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        return model, distribute(model, plain, cluster, existing="reset")
+
+    def intrude(cluster, _):
+        with pytest.raises(paramo.FailedPrecondition, match="own name="):
+            start(cluster)
+
+    module = "paramo.torch.run.heartbeat"
+    monkeypatch.setattr(f"{module}.BEAT_SECONDS", 0.05)
+    monkeypatch.setattr(f"{module}.SILENCE_SECONDS", TIMEOUT)
+    monkeypatch.setattr(
+        f"{module}._process", lambda: str(threading.get_ident())
+    )
+    model, optimizer = start(team)
+    with optimizer:
+        step(model, optimizer, torch.ones(2))
+        run_workers(team.address, 1, intrude)
+        step(model, optimizer, torch.ones(2))
 
 
 def test_a_reset_leaves_the_table_of_another_model(team, name):

@@ -3,11 +3,14 @@
 import collections
 import contextlib
 import copy
+import io
 import os
 import signal
+from unittest import mock
 
 import paramo
 import pytest
+from support.waiting import wait_until
 
 torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
@@ -224,6 +227,36 @@ def test_other_styles_of_checkpoints_restore_the_moments(
 ):
     for found in ranks.run(2, load_in_style, address, name, tmp_path, style):
         torch.testing.assert_close(found, dict(one_process(STEPS)))
+
+
+def load_late_on_one_rank(address, name, path):
+    """Rank 1 loads only once rank 0 has said what it waits for."""
+
+    class Stream(io.StringIO):
+        def write(self, text):
+            if "All ranks must call load_state_dict" in text:
+                path.touch()
+            return len(text)
+
+    with Stack("ddp", address, name) as run:
+        saved = copy.deepcopy(run.model.state_dict())
+        run.step(run.own(STEPS[0]))
+        if is_late := distributed.get_rank():
+            wait_until(path.exists)
+        with (
+            mock.patch("paramo.torch.external.team._PATIENCE_SECONDS", 0.01),
+            contextlib.redirect_stderr(io.StringIO() if is_late else Stream()),
+        ):
+            run.model.load_state_dict(saved)
+        return run.weights()
+
+
+def test_a_rank_that_loads_alone_says_why_it_waits(
+    ranks, address, name, tmp_path
+):
+    arguments = address, name, tmp_path / "said"
+    for found in ranks.run(2, load_late_on_one_rank, *arguments):
+        torch.testing.assert_close(found, dict(one_process()))
 
 
 def load_plain_moments(address, name):
