@@ -238,10 +238,6 @@ class Control {
   // `limit` 0 = as many as one reply may have. A reply may have fewer keys, or
   // none. If it sets `more`, it also sets `next`, whatever the server's
   // release.
-  Answer<v1::ListKeysReply> ListKeys(const std::string& address, uint32_t table,
-                                     uint32_t shard, uint64_t from,
-                                     uint32_t limit, absl::Duration timeout,
-                                     const KeepWaiting& keep_waiting = nullptr);
   Answer<v1::ListKeysReply> ListKeys(const std::string& address,
                                      const v1::ListKeysRequest& request,
                                      absl::Duration timeout,

@@ -379,20 +379,6 @@ Answer<v1::ChecksumReply> Control::Checksum(const std::string& address,
 }
 
 Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
-                                            uint32_t table, uint32_t shard,
-                                            uint64_t from, uint32_t limit,
-                                            absl::Duration timeout,
-                                            const KeepWaiting& keep_waiting) {
-  v1::ListKeysRequest request;
-  request.set_table(table);
-  request.set_shard(shard);
-  request.set_from(from);
-  request.set_limit(limit);
-  request.set_accept_partial(true);
-  return ListKeys(address, request, timeout, keep_waiting);
-}
-
-Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
                                             const v1::ListKeysRequest& request,
                                             absl::Duration timeout,
                                             const KeepWaiting& keep_waiting) {
