@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from paramo.check_gpu import __main__ as command
-from paramo.check_gpu import collectives, outcome, training
+from paramo.check_gpu import collectives, outcome, pytorch, training
 
 PROGRAMS = Path(os.environ["PARAMO_BIN"])
 
@@ -31,7 +31,11 @@ def check_gpu(**environment):
 def test_every_check_passes_whatever_the_users_settings(cuda):
     status, report = check_gpu(PARAMO_LOG_LEVEL="error", PARAMO_TLS_DIR="none")
     skipped = 2 if cuda.gpus == 1 else 0
-    assert f"\n{10 - skipped} passed, 0 failed, {skipped} skipped." in report
+    try:
+        pytorch.count_gpus()
+    except outcome.Skipped:
+        skipped += len(pytorch.PLACEMENTS)
+    assert f"\n{14 - skipped} passed, 0 failed, {skipped} skipped." in report
     assert ("emulated" in report) == hasattr(cuda, "EmulatorFailCall")
     assert status == 0
 
@@ -42,7 +46,7 @@ def test_emulated_gpu_errors_fail_their_checks():
         assert re.search(
             f"{name} +FAILED .*\n(    .*\n)*?.*emulated error", report
         )
-    assert "\n0 passed, 10 failed, 0 skipped." in report
+    assert " passed, 10 failed, " in report
     assert status == 1
 
 
@@ -68,6 +72,32 @@ def test_hostonly_wrong_weights_fail(on_gpu, tmp_path, monkeypatch):
     monkeypatch.setattr(training, "train", lambda _, name, flag: weights[name])
     with pytest.raises(outcome.Failed):
         training.check_model(tmp_path, "mlp", "cuda")
+
+
+@pytest.mark.parametrize("second", [1e-3, np.nan, outcome.Failed("no memory")])
+def test_hostonly_one_wrong_rank_fails_a_placement(second, monkeypatch):
+    def result(command):
+        if command[-2] == "1" and isinstance(second, Exception):
+            raise second
+        return second if command[-2] == "1" else 0.0
+
+    monkeypatch.setattr(pytorch, "_result", result)
+    with pytest.raises(outcome.Failed, match="1.0e-03|nan|rank 1: no memory"):
+        pytorch.check_placement("external", "", 2)
+
+
+def test_hostonly_pytorch_is_checked_without_the_modules(monkeypatch, capsys):
+    def lacks_modules():
+        raise outcome.Skipped("this installation has no module")
+
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+    monkeypatch.setattr(sys, "argv", ["check_gpu"])
+    monkeypatch.setattr(command, "_find_gpus", lacks_modules)
+    monkeypatch.setattr(pytorch, "count_gpus", lambda: 8)
+    monkeypatch.setattr(pytorch, "_result", lambda _: 0.0)
+    assert command.main() == 0
+    report = capsys.readouterr().out
+    assert "2 ranks" in report and "4 passed, 0 failed, 1 skipped" in report
 
 
 def test_hostonly_crash_and_hang_are_reported(monkeypatch):

@@ -106,6 +106,14 @@ class StepMeter:
         self.publish()
         return previous
 
+    def count_as_wait(self, seconds: float) -> None:
+        """Moves time of this step from "compute" to "wait"."""
+        if self.thread == get_ident():
+            self.switch(self._phase)
+            moved = min(seconds, self._seconds["compute"])
+            self._seconds["compute"] -= moved
+            self._seconds["wait"] += moved
+
     def end_step(self, loss: float | None) -> dict[str, float]:
         """Returns a recent result of `summarize`."""
         self.thread, self._is_starting = get_ident(), False

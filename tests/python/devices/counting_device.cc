@@ -9,6 +9,7 @@
 #include <c10/core/impl/alloc_cpu.h>
 #include <torch/library.h>
 
+#include <algorithm>
 #include <atomic>
 #include <cstring>
 #include <mutex>
@@ -319,6 +320,15 @@ struct Hooks final : at::PrivateUse1HooksInterface {
   bool hasPrimaryContext(c10::DeviceIndex) const override { return true; }
   c10::Allocator* getPinnedMemoryAllocator() const override {
     return &pinned_allocator;
+  }
+  // FSDP2 frees and allocates the memory of its parameters in this way.
+  void resizePrivateUse1Bytes(const Storage& storage,
+                              size_t bytes) const override {
+    c10::DataPtr data = device_allocator.allocate(bytes);
+    const size_t kept = std::min(bytes, storage.nbytes());
+    if (kept > 0) std::memcpy(data.get(), storage.data(), kept);
+    storage.set_data_ptr_noswap(std::move(data));
+    storage.set_nbytes(bytes);
   }
 };
 

@@ -13,6 +13,7 @@ import fcntl
 import hashlib
 import os
 import subprocess
+import time
 import types
 from pathlib import Path
 
@@ -69,6 +70,46 @@ def _compile():
     return library
 
 
+class _Event(torch.Event):
+    """The device runs each kernel at once, so its clock is the host's."""
+
+    def record(self, stream=None):
+        self.time = time.perf_counter()
+
+    def elapsed_time(self, end):
+        return 1000 * (end.time - self.time)
+
+    def query(self):
+        return True
+
+    def synchronize(self):
+        torch.Stream("counting:0").synchronize()
+
+
+def _add_autocast():
+    """Casts the operands of matrix products, as CUDA's autocast does."""
+
+    def in_low_precision(operator):
+        def run(*args, **kwargs):
+            dtype = torch.get_autocast_dtype("counting")
+            with torch.autocast("counting", enabled=False):
+                args = [x.to(dtype) if is_cast(x) else x for x in args]
+                return operator(*args, **kwargs)
+
+        return run
+
+    def is_cast(value):
+        is_float = torch.is_tensor(value) and value.is_floating_point()
+        return is_float and value.device.type == "counting"
+
+    key = "AutocastPrivateUse1"
+    others, aten = (torch.library.Library(x, "IMPL") for x in ("_", "aten"))
+    others.fallback(torch.library.fallthrough_kernel, key)
+    for name in "linear", "matmul", "mm", "bmm", "addmm":
+        aten.impl(name, in_low_precision(getattr(torch.ops.aten, name)), key)
+    return others, aten
+
+
 def _register():
     """Adds `torch.counting`, with the part of `torch.cuda` that tests reach."""
     torch.utils.rename_privateuse1_backend("counting")
@@ -82,7 +123,12 @@ def _register():
         manual_seed_all=lambda _: None,  # it uses the CPU's generator
         _is_in_bad_fork=lambda: False,
         get_amp_supported_dtype=lambda: [torch.float16, torch.bfloat16],
-        Stream=torch.Stream,
+        set_device=lambda _: None,
+        get_rng_state=lambda _=None: torch.get_rng_state(),
+        set_rng_state=lambda state, _=None: torch.set_rng_state(state),
+        libraries=_add_autocast() if torch.__version__ >= "2.5" else (),
+        Event=_Event,
+        Stream=lambda *_, **__: torch.Stream("counting:0"),
         current_stream=lambda _=None: torch.Stream("counting:0"),
         synchronize=lambda _=None: torch.Stream("counting:0").synchronize(),
         stream=contextlib.nullcontext,

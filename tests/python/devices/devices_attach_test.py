@@ -39,19 +39,28 @@ def test_a_pass_copies_once_each_way(cluster, name, tables):
 
 
 @needs_counts
-def test_a_switch_waits_for_all_streams(cluster, name, monkeypatch):
-    model, served = nn.Linear(1, 1), nn.Linear(1, 1).to(DEVICE)
+@pytest.mark.parametrize("moves_later", [False, True])
+def test_a_switch_waits_for_its_requests_and_not_for_the_device(
+    cluster, name, moves_later, monkeypatch
+):
+    """A wait for the device would break the capture of a CUDA graph."""
+    model, served = nn.Linear(1, 1), nn.Linear(1, 1)
     with distribute(model, cluster, name) as optimizer:
+        served.to("cpu" if moves_later else DEVICE)
         attached, before = attach(served, name, cluster), model.bias.item()
+        served.to(DEVICE)(torch.ones(1, device=DEVICE))
         model(torch.ones(1)).backward()
         optimizer.step()
-    own, after, seen = served.bias, model.bias.item(), []
+    own, after, seen, whole = served.bias, model.bias.item(), [], []
+    monkeypatch.setattr(torch.counting, "synchronize", whole.append)
     monkeypatch.setattr(
-        torch.counting,
+        torch.counting.Event,
         "synchronize",
         lambda _: seen.append((served.bias.item(), own.item())),
     )
     attached.refresh()
+    assert before != after == own.item()
+    assert whole == [DEVICE] * moves_later
     # After staging, and before and after the module's own tensors change.
-    assert seen[:3] == [(before, before), (after, before), (after, after)]
-    assert before != after
+    expected = [(before, before), (after, before), (after, after)]
+    assert seen[:3] == ([] if moves_later else expected)

@@ -230,21 +230,40 @@ def test_a_call_keeps_its_offsets_and_weights(client, name):
 
 
 @needs_counts
-@pytest.mark.parametrize("has_graph", [False, True])
-def test_a_reused_buffer_keeps_its_address(
-    client, name, has_graph, monkeypatch
-):
-    """With a CUDA graph, it does so even before the output's use."""
-    monkeypatch.setattr(id_copies, "_has_graphs", False)
-    if has_graph:
-        monkeypatch.setattr(id_copies, "_capture_begin", lambda _: None)
-        torch.cuda.CUDAGraph.capture_begin(None)
+@pytest.mark.parametrize(
+    "cause", [None, "earlier graph", "later graph", "other graph", "copying"]
+)
+def test_a_reused_buffer_keeps_its_address(client, name, cause, monkeypatch):
+    """With a graph, or if PyTorch copies to end the sharing, it does so even
+    before the output's use. Graphs cannot be created without a GPU."""
+
+    class Graph:
+        def capture_begin(self):
+            pass
+
+    graphs, hooks = [Graph()] if cause == "earlier graph" else [], []
+    monkeypatch.setattr(id_copies, "_may_share", None)
+    monkeypatch.setattr(torch.accelerator, "Graph", Graph, raising=False)
+    hook = "register_graph_capture_start_hook"
+    monkeypatch.setattr(torch.cuda.graphs, hook, hooks.append, raising=False)
+    if cause == "copying":
+        lazy_clone = id_copies.private.lazy_clone
+        monkeypatch.setattr(
+            id_copies.private,
+            "lazy_clone",
+            lambda x: graphs.append(lazy_clone(x)) or graphs[-1],
+        )
+    id_copies.take(torch.ones(1).to(DEVICE))
+    if cause == "later graph":
+        hooks[0](None)
+    elif cause == "other graph":
+        Graph().capture_begin()
     model = nn.Embedding(3, 2, sparse=True).to(DEVICE)
     ids = torch.arange(3).to(DEVICE)
     address, expected = ids.data_ptr(), model(ids).cpu()
     with remote.distribute(model, sgd(model), client, name=name):
         output = model(ids)
-        if not has_graph:
+        if cause is None:
             output.sum()
         ids.zero_()
         torch.testing.assert_close(output.cpu(), expected)

@@ -11,9 +11,31 @@ def covering(**values):
     The default run takes as many combinations as the longest list has values,
     which covers every value of every list. The others get the mark `soak`.
     """
+    sizes = [len(each) for each in values.values()]
+    chosen = {tuple(turn % x for x in sizes) for turn in range(max(sizes))}
+    return _parametrize(values, chosen)
+
+
+def covering_pairs(**values):
+    """As `covering`, but the default run has every pair of values of two
+    lists. Each combination that it takes adds as many new pairs as possible."""
+
+    def pairs(indices):
+        return set(itertools.combinations(enumerate(indices), 2))
+
+    product = itertools.product(*(range(len(x)) for x in values.values()))
+    candidates, chosen = {x: pairs(x) for x in product}, set()
+    missing = set().union(*candidates.values())
+    while missing:
+        best = max(candidates, key=lambda x: len(candidates[x] & missing))
+        chosen.add(best)
+        missing -= candidates[best]
+    return _parametrize(values, chosen)
+
+
+def _parametrize(values, chosen):
     lists = list(values.values())
     sizes = [len(each) for each in lists]
-    chosen = {tuple(turn % x for x in sizes) for turn in range(max(sizes))}
     cases = [
         pytest.param(
             *(each[i] for each, i in zip(lists, indices, strict=True)),

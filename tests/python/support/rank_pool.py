@@ -1,4 +1,4 @@
-"""Runs functions on the ranks of a Gloo process group, in reused processes."""
+"""Runs functions on the ranks of a process group, in reused processes."""
 
 import contextlib
 import datetime
@@ -27,9 +27,11 @@ class Failed(NamedTuple):
 
 
 class RankPool:
-    """`modules` are imported once, for all ranks."""
+    """`modules` are imported once, for all ranks. They may register another
+    `backend`."""
 
-    def __init__(self, folder, *modules):
+    def __init__(self, folder, *modules, backend="gloo"):
+        self._backend = backend
         self._context = fork_context(*modules)
         # The fork server looks for them without this process's `sys.path`.
         with mock.patch.dict(os.environ, PYTHONPATH=os.pathsep.join(sys.path)):
@@ -65,7 +67,8 @@ class RankPool:
     def _pipe(self, rank):
         if rank not in self._ranks:
             own, other = self._context.Pipe()
-            process = self._context.Process(target=_serve, args=(rank, other))
+            arguments = rank, other, self._backend
+            process = self._context.Process(target=_serve, args=arguments)
             process.start()
             other.close()
             self._ranks[rank] = process, own
@@ -116,14 +119,16 @@ def die():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _serve(rank, pipe):
-    from torch import distributed
+def _serve(rank, pipe, backend):
+    from torch import cuda, distributed
 
+    if backend == "nccl":
+        cuda.set_device(rank)
     timeout = datetime.timedelta(seconds=TIMEOUT)
     while True:
         store, size, function, args, options = pipe.recv()
         distributed.init_process_group(
-            "gloo", f"file://{store}", timeout, size, rank
+            backend, f"file://{store}", timeout, size, rank
         )
         try:
             with warnings.catch_warnings():

@@ -1,6 +1,6 @@
-"""Compares Paramo's GPU kernels and NCCL calls with the CPU, and prints a
-report. It uses the first three visible GPUs, and a cluster that it starts
-itself. The exit status is 1 if a check fails or none can run.
+"""Compares Paramo's GPU kernels, its NCCL calls and paramo.torch with the CPU,
+and prints a report. It uses the first three visible GPUs, and a cluster that it
+starts itself. The exit status is 1 if a check fails or none can run.
 """
 
 import argparse
@@ -11,10 +11,11 @@ import tempfile
 import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import paramo
+from paramo.check_gpu import pytorch
 from paramo.check_gpu.collectives import check_collectives
 from paramo.check_gpu.jobs import MODELS, write_data
 from paramo.check_gpu.machine import describe_machine
@@ -35,12 +36,18 @@ def main() -> int:
     for name in list(os.environ):
         if name.startswith("PARAMO_") and name != "PARAMO_BIN":
             del os.environ[name]
+    count_torch_gpus = cache(pytorch.count_gpus)
     try:
-        gpus = _find_gpus()
+        gpus = _find_gpus_or_explain(count_torch_gpus)
         with tempfile.TemporaryDirectory() as folder:
             write_data(Path(folder))
             with paramo.LocalCluster() as local:
-                checks = _list_checks(Path(folder), local.address, gpus)
+                checks: list[Check] = []
+                if isinstance(gpus, int):
+                    checks += _list_checks(Path(folder), local.address, gpus)
+                else:
+                    checks += [("GPU modules", partial(_raise, gpus))]
+                checks += _list_torch_checks(local.address, count_torch_gpus)
                 counts = Counter(_run(*check) for check in checks)
     except (Failed, Skipped, paramo.ParamoError) as reason:
         print(f"Nothing was checked: {reason}")
@@ -51,6 +58,25 @@ def main() -> int:
         "maintainers."
     )
     return 1 if counts["FAILED"] else 0
+
+
+def _find_gpus_or_explain(
+    count_torch_gpus: Callable[[], int],
+) -> int | Failed | Skipped:
+    """Returns why the GPU modules are unusable, if PyTorch can still be
+    checked, which does not need them. Otherwise it raises that reason."""
+    try:
+        return _find_gpus()
+    except (Failed, Skipped) as reason:
+        try:
+            count_torch_gpus()
+        except Skipped:
+            raise reason from None
+        return reason
+
+
+def _raise(reason: Exception) -> str:
+    raise reason
 
 
 def _find_gpus() -> int:
@@ -88,6 +114,17 @@ def _list_checks(folder: Path, address: str, gpus: int) -> Iterator[Check]:
     for model in "mlp", "deepfm":
         yield f"NCCL sums of {model}", partial(on_several_gpus, model)
     yield f"NCCL on {gpus} GPU{'s' * (gpus > 1)}", collectives
+
+
+def _list_torch_checks(
+    address: str, count_torch_gpus: Callable[[], int]
+) -> Iterator[Check]:
+    def check(placement: str) -> str:
+        ranks = min(count_torch_gpus(), 2)
+        return pytorch.check_placement(placement, address, ranks)
+
+    for placement in pytorch.PLACEMENTS:
+        yield f"PyTorch, {placement}", partial(check, placement)
 
 
 def _run(name: str, check: Callable[[], str]) -> str:

@@ -19,7 +19,7 @@ def check_model(folder: Path, model: str, device: str) -> str:
     job = write_job(folder, model)
     actual = train(job, device, "--reference")
     difference = _subtract(actual, train(job, "cpu", "--reference")).max()
-    return _judge("largest difference", difference, DIFFERENCE_MAX)
+    return judge("largest difference", difference, DIFFERENCE_MAX)
 
 
 def check_codec(folder: Path, codec: str, address: str) -> str:
@@ -34,7 +34,7 @@ def check_codec(folder: Path, codec: str, address: str) -> str:
     if not 1e-6 < rounding < 1e-3:
         raise Failed(f"the codec changed the CPU's weights by {rounding:.1e}")
     difference = _subtract(weights("cuda", "--address", address), on_cpu).mean()
-    return _judge("mean difference", difference, rounding)
+    return judge("mean difference", difference, rounding)
 
 
 def train(job: Path, device: str, *flags: str) -> NDArray[np.float32]:
@@ -70,7 +70,8 @@ def _subtract(
     return difference
 
 
-def _judge(name: str, difference: float, limit: float) -> str:
+def judge(name: str, difference: float, limit: float) -> str:
+    """Returns the figures for the report, or raises Failed with them."""
     figures = f"{name} {difference:.1e}, limit {limit:.1e}"
     if not difference < limit:  # also for NaN
         raise Failed(figures)

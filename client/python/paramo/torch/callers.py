@@ -10,10 +10,13 @@ PyTorch has no hook for these cases:
   scale, and Accelerate must not read and load the tables' moments.
 - TorchRec's wrappers may be built after `distribute`.
 - An optimizer does not know its scheduler, which a program may load itself.
+- Lightning must not take the optimizers for ones that refuse `unscale_`.
+- DDP's constructor needs a parameter that nothing else may see.
 - A compiled graph and its guards read the same attribute of a deferred output.
 """
 
 import inspect
+import math
 import sys
 from collections.abc import Iterator
 from types import FrameType
@@ -30,7 +33,8 @@ _REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 _CLIPPING = "torch.nn.utils.clip_grad."
 _LIBRARIES = (*_REDUCERS, "paramo.torch.", "torch._", "torch.amp.", "torch.fx.",
               "torch.nn.modules.module.", "torch.nn.parameter.", "torch.optim.")
-_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
+STATE_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
+_LIGHTNING = ("lightning.", "lightning_fabric.", "pytorch_lightning.")
 _LISTINGS = ("parameters", "named_parameters")
 
 
@@ -74,11 +78,21 @@ def in_distributed_checkpoint() -> bool:
 
 def given_optimizer_state() -> dict[str, Any]:
     """Returns the argument of PyTorch's running `set_state_dict`, or {}."""
+    frame = _state_setter()
+    return (frame.f_locals["optim_state_dict"] if frame else None) or {}
+
+
+def sets_optimizer_state() -> bool:
+    """Whether `set_state_dict` is running. A rank may have passed it none."""
+    return _state_setter() is not None
+
+
+def _state_setter() -> FrameType | None:
     for frame in _stack() if _CHECKPOINT[:-1] in sys.modules else ():
         if (_module(frame) == f"{_CHECKPOINT}state_dict."
-                and frame.f_code.co_name in _SETTERS):
-            return frame.f_locals["optim_state_dict"] or {}
-    return {}
+                and frame.f_code.co_name in STATE_SETTERS):
+            return frame
+    return None
 
 
 def is_within(package: str) -> bool:
@@ -94,6 +108,28 @@ def objects_within(package: str) -> list[Any]:
 
 def clips_gradients() -> bool:
     return any(_module(frame) == _CLIPPING for frame in _stack())
+
+
+def only_measures_norm() -> bool:
+    """Whether clipping has no limit, as when Transformers logs the norm."""
+    return any(
+        _module(x) == _CLIPPING and x.f_locals.get("max_norm") == math.inf
+        for x in _stack())
+
+
+def is_lightning() -> bool:
+    """Whether the nearest caller outside this package is Lightning."""
+    names = (x for x in map(_module, _stack()) if not x.startswith("paramo."))
+    return next(names, "").startswith(_LIGHTNING)
+
+
+def ddp_wraps(module: nn.Module) -> bool:
+    """Whether the constructor of DDP is running for this module."""
+    return any(
+        (_module(x), x.f_code.co_name)
+        == ("torch.nn.parallel.distributed.", "__init__")
+        and x.f_locals.get("module") is module
+        for x in _stack())
 
 
 def accelerate_prepares() -> bool:

@@ -12,7 +12,7 @@ from paramo.default_cluster import default_cluster
 from paramo.rules import Sync
 from paramo.torch import ddp, foreign
 from paramo.torch.embedding import set_deferring, to_table
-from paramo.torch.external import order
+from paramo.torch.external import order, table_types
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.messages import invalid
 from paramo.torch.model.bound import BoundModel
@@ -176,7 +176,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         translate.rule_of(optimizer, group)
     if dense == "external":
         tables, table_options = order.own_choices(
-            model, Ranks(cluster), tables, table_options or {})
+            model, Ranks(cluster, timeout), tables, table_options or {})
         order.check_before(model, optimizer, tables)
     bound = BoundModel.of(cluster, name, model, dense)
     resets = existing == "reset"
@@ -197,6 +197,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
     for parameter in meta.materialize(model, kept):
         optimizer.state.pop(parameter, None)
     functions = meta.initializers(model)
+    unplaced = [weight for weight in weights if weight.is_meta]
     plain = selection.plain_names(model)
     held = {p for group in optimizer.param_groups for p in group["params"]}
     set_deferring(model, held, defer)
@@ -227,6 +228,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             rows.pusher.follow(own)
         if tables is not None:
             rows.checks.accept_rule()
+    table_types.follow_dense_layers(model, unplaced)
     why = {x.weight: reason for x, reason in reasons.items() if reason}
     options["name"] = name
     with bound.offered():

@@ -26,12 +26,13 @@ from paramo.torch.step.output import Gradients, Output, add_gradients
 from paramo.torch.step.reads import reads
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import TableSpec, Winner
-from paramo.torch.tensor import data_setter, jagged  # noqa: F401
+from paramo.torch.tensor import jagged
 
 
 class _SingleTable(TableModule):
     num_embeddings: Any  # unlike in torch.nn, it may be None
     max_norm: float | None
+    _output_dtype: torch.dtype | None = None  # by default, the weight's
     _defers = False  # the pull, until an output is used
     _yields_to_extensions = False  # stops deferring once one is loaded
 
@@ -178,7 +179,7 @@ class _SingleTable(TableModule):
                  "Pass defer=False to distribute to confirm this, or "
                  'defer="always" for one pull if the extension gets no output')
         shared = reads(self.cluster)
-        output = Output(bags, handle.dtype, _accumulate)
+        output = Output(bags, self._output_dtype or handle.dtype, _accumulate)
         values = shared.defer(output) if self._defers else shared.read(output)
         return shared.graph.attach(output, values, weights)
 

@@ -2,61 +2,128 @@
 
 Other modules only override private methods of the classes that they extend,
 and name the operators that they intercept. Each name here has a test in
-tests/python/pytorch/tables/torch_private_test.py.
+tests/python/pytorch/tables/torch_private_test.py. A name that PyTorch no longer
+has raises an error when it is used, and not at the import.
 """
 
 from __future__ import annotations
 
-from typing import Any
+import importlib
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import torch
 from torch import Tensor, nn
-from torch._subclasses import FakeTensor as FakeTensor
-from torch._subclasses.functional_tensor import FunctionalTensor
-from torch.nn.parallel import DistributedDataParallel
-from torch.utils._python_dispatch import TorchDispatchMode as TorchDispatchMode
-from torch.utils._pytree import tree_flatten as tree_flatten
-from torch.utils._pytree import tree_leaves as tree_leaves
-from torch.utils._pytree import tree_map_only as tree_map_only
 
+from paramo.errors import FailedPrecondition
+
+
+def unsupported(problem: str) -> FailedPrecondition:
+    """Returns the error for a release that breaks an assumption."""
+    return FailedPrecondition(
+        f"in PyTorch {torch.__version__}, {problem}",
+        action="use this release of PyTorch",
+        hint="upgrade Paramo, or install an earlier PyTorch",
+    )
+
+
+class _Missing(type):
+    """Stands for a function, an object or a base class that has gone."""
+
+    _path: str
+
+    def __call__(cls, *_: Any, **__: Any) -> NoReturn:
+        raise unsupported(f"{cls._path} is missing")
+
+    def __getattr__(cls, name: str) -> NoReturn:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        cls()
+
+
+def exists(found: Any) -> bool:
+    """Whether PyTorch has what a name of this module refers to."""
+    return not isinstance(found, _Missing)
+
+
+def _find(module: str, path: str) -> Any:
+    try:
+        found = importlib.import_module(module)
+        for name in path.split("."):
+            found = getattr(found, name)
+    except (ImportError, AttributeError):
+        return _Missing(path, (), {"_path": f"{module}.{path}"})
+    return found
+
+
+if TYPE_CHECKING:
+    from torch.utils._python_dispatch import (
+        TorchDispatchMode as TorchDispatchMode,
+    )
+    from torch.utils._pytree import tree_flatten as tree_flatten
+    from torch.utils._pytree import tree_leaves as tree_leaves
+    from torch.utils._pytree import tree_map_only as tree_map_only
+else:
+    TorchDispatchMode = _find(
+        "torch.utils._python_dispatch", "TorchDispatchMode"
+    )
+    tree_flatten = _find("torch.utils._pytree", "tree_flatten")
+    tree_leaves = _find("torch.utils._pytree", "tree_leaves")
+    tree_map_only = _find("torch.utils._pytree", "tree_map_only")
+
+FakeTensor = _find("torch._subclasses", "FakeTensor")
 # What `torch.export` passes to a module. PyTorch 2.4 passes the second class.
-EXPORT_INPUTS = FakeTensor, FunctionalTensor
+EXPORT_INPUTS = (
+    FakeTensor,
+    _find("torch._subclasses.functional_tensor", "FunctionalTensor"),
+)
 
-_C: Any = torch._C
-_aten: Any = torch.ops.aten
-
-TensorBase: Any = _C.TensorBase  # has the attributes that subclasses override
-no_torch_function: Any = _C._disabled_torch_function_impl
-without_functions: Any = _C.DisableTorchFunctionSubclass
-without_dispatch: Any = _C._DisableTorchDispatch
-make_subclass: Any = Tensor._make_subclass
-make_wrapper_subclass: Any = Tensor._make_wrapper_subclass
+# It has the attributes that subclasses override.
+TensorBase = _find("torch._C", "TensorBase")
+no_torch_function = _find("torch._C", "_disabled_torch_function_impl")
+without_functions = _find("torch._C", "DisableTorchFunctionSubclass")
+without_dispatch = _find("torch._C", "_DisableTorchDispatch")
+make_subclass = _find("torch", "Tensor._make_subclass")
+make_wrapper_subclass = _find("torch", "Tensor._make_wrapper_subclass")
 # Unlike swap_tensors, it allows the weak references of optimizers.
-swap_impl: Any = _C._swap_tensor_impl
+swap_impl = _find("torch._C", "_swap_tensor_impl")
 # The only operator that `tensor.data = value` calls.
-DATA_CHECK: Any = _aten._has_compatible_shallow_copy_type.default
-to_dlpack: Any = _C._to_dlpack
+DATA_CHECK = _find(
+    "torch", "ops.aten._has_compatible_shallow_copy_type.default"
+)
 # The result shares its source's memory until something writes to either.
-lazy_clone: Any = torch._lazy_clone
-data_address: Any = _C._data_address  # unlike `data_ptr`, it is not a write
-foreach_copy: Any = torch._foreach_copy_
-foreach_norm: Any = torch._foreach_norm
-foreach_sub: Any = torch._foreach_sub
-custom_backend: Any = _C._get_privateuse1_backend_name
-is_profiling: Any = _C._autograd._profiler_enabled
-tracing_state: Any = _C._get_tracing_state  # None outside `torch.jit.trace`
-FORBIDS_ACCESS = hasattr(_C, "_set_storage_data_ptr_access_error_msg")
+lazy_clone = _find("torch", "_lazy_clone")
+data_address = _find("torch._C", "_data_address")  # unlike `data_ptr`, no write
+foreach_copy = _find("torch", "_foreach_copy_")
+foreach_norm = _find("torch", "_foreach_norm")
+foreach_sub = _find("torch", "_foreach_sub")
+custom_backend = _find("torch._C", "_get_privateuse1_backend_name")
+is_profiling = _find("torch._C", "_autograd._profiler_enabled")
+# Returns None outside `torch.jit.trace`.
+tracing_state = _find("torch._C", "_get_tracing_state")
+_forbid = _find("torch._C", "_set_storage_data_ptr_access_error_msg")
+_allow = _find("torch._C", "_clear_storage_data_ptr_access_error_msg")
+FORBIDS_ACCESS = exists(_forbid) and exists(_allow)
 
-backward_pass_id: Any = _C._current_graph_task_id
-after_backward: Any = torch.autograd.Variable._execution_engine.queue_callback
-is_plain_backward: Any = torch.autograd._is_checkpoint_valid  # not `grad`
-backward_uses_threads: Any = _C._is_multithreading_enabled
+backward_pass_id = _find("torch._C", "_current_graph_task_id")
+after_backward = _find(
+    "torch.autograd", "Variable._execution_engine.queue_callback"
+)
+# Returns False within `torch.autograd.grad`.
+is_plain_backward = _find("torch.autograd", "_is_checkpoint_valid")
+backward_uses_threads = _find("torch._C", "_is_multithreading_enabled")
 # torch.compile runs the function in Python, and compiles those that it calls.
-# torch.export rejects the public equivalent, `disable(recursive=False)`.
-run_uncompiled: Any = torch._dynamo.decorators.skip
+# torch.export rejects the public equivalent.
+run_uncompiled = _find("torch._dynamo.decorators", "skip")
+if not exists(run_uncompiled):
+    run_uncompiled = torch.compiler.disable(recursive=False)
 
-NormBase: Any = nn.modules.batchnorm._NormBase
-active_ddp: Any = DistributedDataParallel._get_active_ddp_module
+NormBase = _find("torch.nn.modules.batchnorm", "_NormBase")
+active_ddp = _find(
+    "torch.nn.parallel", "DistributedDataParallel._get_active_ddp_module"
+)
+default_store = _find(
+    "torch.distributed.distributed_c10d", "_get_default_store"
+)
 CALL = "_call_impl"  # the method of a module that runs its hooks and `forward`
 TENSOR_DICTS = "_parameters", "_buffers"  # of a module
 COMPILED = "_orig_mod"  # the child of the result of `torch.compile`
@@ -67,7 +134,12 @@ FAKE_TENSORS = "torch._subclasses"  # describes the inputs of a traced graph
 DDP_IGNORED = "_ddp_params_and_buffers_to_ignore"
 DDP_REDUCED = "_module_parameters"
 # The methods of `fsdp_groups` that gather parameters and reduce gradients.
-FSDP_COLLECTIVES = "unshard", "wait_for_unshard", "post_backward"
+FSDP_COLLECTIVES = (
+    "unshard",
+    "wait_for_unshard",
+    "post_backward",
+    "finalize_backward",
+)
 IN_BACKWARD = "_in_backward_optimizers"  # of a parameter
 # GradScaler calls `step` of such an optimizer even for a step that it skips.
 HANDLES_SCALING = "_step_supports_amp_scaling"
@@ -128,9 +200,25 @@ def fsdp_groups(module: Any) -> list[Any]:
     return list(groups)
 
 
-def fsdp_meshes(module: Any) -> list[Any]:
-    """Returns those over which `fully_shard` averages a module's gradients."""
-    return [group.mesh_info.mesh for group in fsdp_groups(module)]
+def fsdp_mesh(group: Any) -> Any:
+    """Returns the one over which one of `fsdp_groups` averages gradients."""
+    return group.mesh_info.mesh
+
+
+def fsdp_dtype(module: Any) -> torch.dtype | None:
+    """Returns the type to which a module of `fully_shard` casts parameters."""
+    dtype: torch.dtype | None = module._get_fsdp_state()._mp_policy.param_dtype
+    return dtype
+
+
+def default_timeout() -> float:
+    """Returns the default process group's in seconds, or 0 if it is unknown."""
+    group: Any = torch.distributed.group.WORLD
+    try:
+        backend = group._get_backend(group._device_types[0])
+        return float(backend.options._timeout.total_seconds())
+    except (AttributeError, IndexError, RuntimeError):
+        return 0.0
 
 
 def collectives_of(group: Any) -> int | None:
@@ -155,11 +243,16 @@ def mark_overflow(scaler: Any, optimizer: Any) -> None:
 
 def add_state_hooks(module: nn.Module, saved: Any, loading: Any) -> list[Any]:
     """Registers hooks after `state_dict` and before `load_state_dict`, which
-    get the module's metadata. Returns their handles."""
+    get the module and its metadata. Returns their handles."""
     own: Any = module
+    if hasattr(own, "register_state_dict_post_hook"):  # since PyTorch 2.5
+        return [
+            own.register_state_dict_post_hook(saved),
+            own.register_load_state_dict_pre_hook(loading),
+        ]
     return [
         own._register_state_dict_hook(saved),
-        own._register_load_state_dict_pre_hook(loading),
+        own._register_load_state_dict_pre_hook(loading, with_module=True),
     ]
 
 
@@ -178,6 +271,6 @@ def forbid_access(tensor: Tensor, message: str | None) -> None:
     if FORBIDS_ACCESS:
         storage = tensor.untyped_storage()._cdata
         if message is None:
-            _C._clear_storage_data_ptr_access_error_msg(storage)
+            _allow(storage)
         else:
-            _C._set_storage_data_ptr_access_error_msg(storage, message)
+            _forbid(storage, message)

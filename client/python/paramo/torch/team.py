@@ -17,6 +17,7 @@ from paramo.errors import DeadlineExceeded
 from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.records import Mailbox
+from paramo.torch.cpu_group import CpuGroup, count_calls
 from paramo.torch.messages import warn
 from paramo.torch.private import collectives_of, tree_map_only
 from paramo.torch.registry import registry
@@ -126,6 +127,13 @@ class Team:
         """Returns the live workers' values (containers of tensors) by rank."""
         return [value]
 
+    def launch_marks(self, own: T) -> list[T]:
+        """Returns the mark of each rank that restarts together with this one.
+
+        All workers that begin a run call it. See run/launch.py.
+        """
+        return [own]
+
     def allow_loads(self) -> None:
         """Accepts a load before the first step, unless peers are training.
 
@@ -164,18 +172,20 @@ class ProcessTeam(Team):
         self._barrier()
 
     def gather(self, value: Any) -> list[Any]:
-        values = [None] * distributed.get_world_size()
         # A pickled GPU tensor would be loaded onto the sender's GPU.
         on_host = tree_map_only(Tensor, Tensor.cpu, value)
-        distributed.all_gather_object(values, on_host)
+        values = CpuGroup.of().gather(on_host)
         Link(self._cluster).note_barrier()
         return values
+
+    def launch_marks(self, own: T) -> list[T]:
+        return self.gather(own)
 
     def assign(self, task: Task) -> None:
         self.once(task)
 
     def _barrier(self) -> None:
-        distributed.barrier()
+        CpuGroup.of().barrier()
         Link(self._cluster).note_barrier()
 
 
@@ -327,9 +337,11 @@ def has_process_group() -> bool:
 
 
 def count_collectives() -> int | None:
-    """Counts the calls that this rank has begun in the default group."""
+    """Counts the calls that this rank has begun in the default group, and in
+    Paramo's own group of all ranks."""
     group = distributed.is_available() and distributed.group.WORLD
-    return collectives_of(group) if group and group.size() > 1 else None
+    count = collectives_of(group) if group and group.size() > 1 else None
+    return None if count is None else count + count_calls(group)
 
 
 def uses_ddp(cluster: Cluster) -> bool:
@@ -345,7 +357,7 @@ def await_process_group(cluster: Cluster, job: str, workers: int) -> None:
     """
     if has_process_group() and distributed.get_world_size() == workers:
         Link(cluster).await_leases(job, _LEASES_SECONDS)
-        distributed.barrier()
+        CpuGroup.of().barrier()
 
 
 def launcher_rank(workers: int) -> int | None:

@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import warnings
+from unittest import mock
 
 import paramo
 import pytest
@@ -21,6 +22,7 @@ from external_model import (  # noqa: E402
     plain_optimizer,
     require_pipelines,
 )
+from paramo.torch.cpu_group import CpuGroup  # noqa: E402
 from torch import distributed, nn  # noqa: E402
 from torch.distributed import pipelining  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
@@ -228,12 +230,16 @@ def count_traffic(address, name):
     with Stack("ddp", address, name) as run, pytest.warns(match="one number"):
         counts = []
         for ids in STEPS[0], STEPS[0][:1], torch.cat(STEPS):
-            with Traffic() as traffic:
+            reduce = mock.patch.object(
+                CpuGroup, "reduce", autospec=True, side_effect=CpuGroup.reduce
+            )
+            with Traffic() as traffic, reduce as own:
                 run.optimizer.zero_grad()
                 run.backward(ids)
                 clip(run.model)
                 run.optimizer.step()
-            counts.append(traffic.count)
+            sent = sum(len(x.args[1]) for x in own.call_args_list)
+            counts.append(traffic.count + sent)
         return counts[-1], sum(p.numel() for p in run.model.parameters())
 
 

@@ -59,11 +59,18 @@ def test_no_other_module_uses_a_private_name():
 def test_each_name_has_a_test():
     text = (PACKAGE / "private.py").read_text().split('"""', 2)[2]
     names = re.findall(
-        r"^(?:def |from .* as )?([A-Za-z]\w+)(?::| =|,|\(|$)", text, re.M
+        r"^(?:def |    from .* as )?([A-Za-z]\w+)(?::| =|,|\(|$)", text, re.M
     )
     own = Path(__file__).read_text()
     assert len(names) > 30
+    names.remove("else")
     assert [x for x in names if f"private.{x}" not in own] == []
+
+
+def test_this_release_has_all_names():
+    missing = {k for k, x in vars(private).items() if not private.exists(x)}
+    assert missing <= {"_forbid", "_allow"}  # see FORBIDS_ACCESS
+    assert torch.__version__ in private.unsupported("it differs").message
 
 
 def test_trees_include_nested_containers():
@@ -118,11 +125,6 @@ def test_export_passes_fake_tensors():
 
     exported = torch.export.export(Asking(), (torch.zeros(1),), strict=False)
     assert exported.module()(torch.zeros(1)) == 1
-
-
-def test_dlpack_shares_memory():
-    torch.from_dlpack(private.to_dlpack(tensor := torch.zeros(1))).add_(1)
-    assert tensor == 1
 
 
 def test_lists_of_tensors_take_one_call():
@@ -234,7 +236,7 @@ def test_ddp_tells_what_it_reduces(tmp_path):
 @pytest.mark.skipif(torch.__version__ < "2.7", reason="it lacks FSDP2")
 def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
     from torch.distributed.algorithms._checkpoint import checkpoint_wrapper
-    from torch.distributed.fsdp import fully_shard
+    from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
 
     layer, store = nn.Linear(1, 1), distributed.HashStore()
     wrapped = checkpoint_wrapper.checkpoint_wrapper(layer)
@@ -242,9 +244,15 @@ def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
     distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
     try:
         mesh = distributed.init_device_mesh("cpu", (1,))
-        assert private.fsdp_meshes(layer) == []
-        assert private.fsdp_meshes(fully_shard(layer, mesh=mesh)) == [mesh]
+        assert private.fsdp_groups(layer) == []
+        policy = MixedPrecisionPolicy(torch.half)
+        fully_shard(layer, mesh=mesh, mp_policy=policy)
         (group,) = private.fsdp_groups(layer)
+        assert private.fsdp_mesh(group) == mesh
+        assert private.fsdp_dtype(layer) is torch.half
+        assert private.default_timeout() == 1800
+        private.default_store().set("key", "value")
+        assert private.default_store().get("key") == b"value"
         for name in private.FSDP_COLLECTIVES:
             assert callable(getattr(group, name)) and name not in vars(group)
         ddp = nn.parallel.DistributedDataParallel(nn.Linear(1, 1))
@@ -410,7 +418,7 @@ def test_state_hooks_share_the_metadata_of_a_module():
     def saved(module, state, prefix, metadata):
         metadata["mark"] = prefix
 
-    def loading(state, prefix, metadata, *_):
+    def loading(module, state, prefix, metadata, *_):
         seen.append((sorted(state), metadata["mark"]))
 
     handles = private.add_state_hooks(model[0], saved, loading)

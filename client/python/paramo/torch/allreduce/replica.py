@@ -54,7 +54,6 @@ class Replica:
         self.parameters: list[Tensor] = [
             p for p in self._positions if p in shared
         ]
-        self._devices = [p.device for p in self.parameters]
         self.buffers: dict[str, Tensor] = {
             name: tensor.detach().clone()
             for name, tensor in tensors.items()
@@ -100,16 +99,6 @@ class Replica:
             return 0
         parameter = self.parameters[self.progress.steps % len(self.parameters)]
         return samples.checksum([parameter])
-
-    def follow_moves(self) -> None:
-        """Moves the moments after `model.to`; joining may have loaded some."""
-        devices = [p.device for p in self.parameters]
-        if devices == self._devices:
-            return
-        self._devices = devices
-        with hiding_tables(self.optimizer) as optimizer:
-            # Loading puts each tensor where the optimizer expects it.
-            optimizer.load_state_dict(optimizer.state_dict())
 
     def save(self, in_step: bool) -> list[bytes]:
         """Returns the encoded parts of `parts`."""

@@ -20,10 +20,11 @@ from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import finite
 from paramo.torch.run import interrupts
+from paramo.torch.run.moves import Moves
 from paramo.torch.run.placement import average, weighted_mean
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, SKIP, Order, Step, Verdict, rejection
-from paramo.torch.step import optimizer_state, table_set
+from paramo.torch.step import accelerated, optimizer_state, table_set
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined
@@ -41,6 +42,7 @@ class Update:
         self._state, self._team = state, team
         self._member, self._backward = team.member, team.backward
         self._replica = team.member.replica
+        self._moves = Moves(state.optimizer, self._replica.parameters)
         self._iteration = team.member.saves.iteration
         self.checks = LoopChecks()
         self.has_batch, self._is_applying = True, False
@@ -146,7 +148,7 @@ class Update:
 
     def apply(self, step: Step) -> Any:
         fault_point("run.step.updating")
-        self._replica.follow_moves()
+        self._moves.follow()
         closure = step.closure if self._state.policy.repeats_closure else None
         if closure:
             closure = functools.partial(self._evaluate, closure)
@@ -220,7 +222,13 @@ class Update:
         is_unknown = "scaler" not in self._state.extras and not self._team.local
         if step.found_inf is not None and is_unknown:
             warn("pass the GradScaler as scaler=, so that a joiner gets it")
-        return step.unscale(self._state.optimizer)
+        if step.unscale(self._state.optimizer):
+            return True
+        # The peers take a step in which only this worker's tables overflow.
+        model = self._state.model
+        if self._team.size == 1 or (model and finite.check_gradients(model)):
+            accelerated.note_overflow()
+        return False
 
     def _after_other_step(self, name: str, other: Optimizer, *_: Any) -> None:
         self._iteration.begin_other_update(other)  # after a closure

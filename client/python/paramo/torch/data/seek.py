@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
+import functools
 import itertools
 from collections.abc import Iterable, Iterator
 from concurrent import futures
 from typing import Any
 
+import torch
 from torch.utils.data import DataLoader, IterableDataset
 
 from paramo.torch.data.background import in_background
@@ -21,20 +24,34 @@ def _skipping(sampler: Iterable[Any], count: int) -> Iterator[Any]:
     yield from itertools.islice(sampler, count, None)
 
 
+def _without_first(loader: Any, count: int) -> Any:
+    loader = copy.copy(loader)
+    fields = vars(loader)
+    name = "sampler" if fields["batch_sampler"] is None else "batch_sampler"
+    fields[name] = _skipping(fields[name], count)
+    fields["persistent_workers"] = False
+    return loader
+
+
+@functools.cache
+def _can_skip_indices() -> bool:
+    """Whether this release's DataLoader follows the fields of its copy."""
+    data: Any = range(3)
+    with torch.device("cpu"), contextlib.suppress(KeyError):
+        for size in None, 1:
+            loader = DataLoader(data, size, generator=torch.Generator())
+            if list(map(int, _without_first(loader, 1))) != [1, 2]:
+                return False
+        return True
+    return False
+
+
 class Seek:
     """Skips the indices of a DataLoader. Other loaders load on a thread."""
 
     def __init__(self, loader: Iterable[Any], count: int) -> None:
         if count and has_indices(loader):
-            loader = copy.copy(loader)
-            fields = vars(loader)
-            name = (
-                "sampler"
-                if fields["batch_sampler"] is None
-                else "batch_sampler"
-            )
-            fields[name], count = _skipping(fields[name], count), 0
-            fields["persistent_workers"] = False
+            loader, count = _without_first(loader, count), 0
         self._iterator = iter(loader)
         self._call: futures.Future[Any] | None = None
         if count:
@@ -56,4 +73,5 @@ def has_indices(loader: Any) -> bool:
         isinstance(loader, DataLoader)
         and type(loader).__iter__ is DataLoader.__iter__
         and not isinstance(loader.dataset, IterableDataset)
+        and _can_skip_indices()
     )

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from torch import Tensor
 
-from paramo.step_meter import Phase
 from paramo.torch import private
+from paramo.torch.external.peer_waits import PeerWaits
 from paramo.torch.tensor import sharded
 
 
@@ -19,10 +19,8 @@ class BackwardWait:
     gradient therefore runs before it, and can queue another that runs after it.
     """
 
-    def __init__(
-        self, parameters: Iterable[Tensor], waiting: Callable[[], Phase]
-    ) -> None:
-        self._waiting, self._wait = waiting, contextlib.ExitStack()
+    def __init__(self, parameters: Iterable[Tensor], waits: PeerWaits) -> None:
+        self._waits, self._wait = waits, contextlib.ExitStack()
         trained = [
             x
             for x in parameters
@@ -42,9 +40,10 @@ class BackwardWait:
         for hook in self._hooks:
             hook.remove()
 
-    def _on_gradient(self, _: Tensor) -> None:
+    def _on_gradient(self, parameter: Tensor) -> None:
+        self._device = parameter.device
         private.after_backward(self._begin)
 
     def _begin(self) -> None:
-        self._wait.enter_context(self._waiting())
+        self._wait.enter_context(self._waits.on(self._device))
         private.after_backward(self.end)

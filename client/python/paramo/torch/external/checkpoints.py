@@ -16,6 +16,7 @@ from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import extras, runs, sharded_state
 from paramo.torch.model.values import decode, encode
+from paramo.torch.run import given_state
 from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
 from paramo.torch.table import moments, planners, templates
@@ -73,6 +74,7 @@ class Checkpoints:
         }
         text = base64.b64encode(encode(own)).decode()
         saved["param_groups"][0][PLACEMENT] = text
+        given_state.to_one_device(saved)
         return saved
 
     def load(self, saved: dict[str, Any]) -> None:
@@ -116,7 +118,7 @@ class Checkpoints:
     def _own_schedule(self, label: str | None, groups: Any) -> OwnSchedule:
         state = self._state
         assert state.model is not None
-        listed = runs.read(state.model.store)
+        listed = runs.read(state.model.store, since=label)
         is_open = any(x["name"] == label and not x["finished"] for x in listed)
         passed = list(state.extras.values())
         return OwnSchedule(state.optimizer, groups, passed, is_open)

@@ -6,21 +6,23 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import torch
 from torch import nn
 
-from paramo.step_meter import Phase
 from paramo.torch import private
+from paramo.torch.external.peer_waits import PeerWaits
 
 
 @contextlib.contextmanager
-def timing_fsdp(
-    model: nn.Module, waiting: Callable[[], Phase]
-) -> Iterator[None]:
-    """FSDP2 has no hooks around them, so this wraps its groups' methods."""
+def timing_fsdp(model: nn.Module, waits: PeerWaits) -> Iterator[None]:
+    """FSDP2 has no hooks around them, so this wraps its groups' methods. The
+    time in a method that PyTorch has renamed counts as compute."""
 
-    def timed(method: Callable[..., Any]) -> Callable[..., Any]:
+    def timed(
+        method: Callable[..., Any], device: torch.device
+    ) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
-            with waiting():
+            with waits.on(device):
                 return method(*arguments, **options)
 
         return call
@@ -29,7 +31,9 @@ def timing_fsdp(
     groups = {id(x): x for y in model.modules() for x in private.fsdp_groups(y)}
     with contextlib.ExitStack() as cleanup:
         for group in groups.values():
+            device = torch.device(private.fsdp_mesh(group).device_type)
             for name in set(private.FSDP_COLLECTIVES) - vars(group).keys():
-                setattr(group, name, timed(getattr(group, name)))
-                cleanup.callback(delattr, group, name)
+                if method := getattr(group, name, None):
+                    setattr(group, name, timed(method, device))
+                    cleanup.callback(delattr, group, name)
         yield

@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from paramo.torch import callers, private
+from paramo.torch import assumptions, callers, private
 from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import warn
 from paramo.torch.step import clipping
@@ -45,7 +45,7 @@ class SharedGradient(Virtual):
     ) -> Any:
         name, kwargs = getattr(func, "__name__", ""), kwargs or {}
         with private.without_functions():
-            if name in ("linalg_vector_norm", "_foreach_norm"):
+            if name in assumptions.NORMS:
                 if callers.clips_gradients():
                     return _norms(*args[:2], **kwargs)
             if "clamp" in name or "clip" in name:
@@ -64,6 +64,8 @@ class Norms:
     def __init__(self, team: RankTeam, tables: Iterable[Rows]) -> None:
         self._team = team
         self._tables = sorted(tables, key=lambda rows: rows.spec.declared)
+        if team.ranks.size > 1:
+            assumptions.check_clipping()
         self._unused: dict[tuple[Rows, float], float] = {}
         for rows in self._tables:
             rows.gradient.handle.on_read = functools.partial(self._show, rows)
@@ -100,7 +102,8 @@ class Norms:
             for x in self._tables
         }
         tables = [x for x in self._tables if holders[x] == holders[asked]]
-        if len(holders[asked]) > len(layout.sharers):
+        is_shared = len(holders[asked]) > len(layout.sharers)
+        if is_shared and not callers.only_measures_norm():
             warn(_DIFFERENCE)
         power = 1.0 if order == math.inf else order
         norms = (clipping.own_norm([x.gradient], [], order) for x in tables)

@@ -134,7 +134,7 @@ def _partners(model: nn.Module) -> set[int]:
     divide = {
         rank
         for module in model.modules()
-        for mesh in private.fsdp_meshes(module)
+        for mesh in map(private.fsdp_mesh, private.fsdp_groups(module))
         for rank in mesh.mesh.flatten().tolist()
     }
     parameters: list[Any] = list(model.parameters())

@@ -14,15 +14,18 @@ from paramo._core import resumed_step
 from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.rules import BSP
+from paramo.torch import ddp
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.receipts import recorded_steps
 from paramo.torch.data.stored import RECORD
+from paramo.torch.external import table_types
 from paramo.torch.external.backward_wait import BackwardWait
 from paramo.torch.external.dense_values import DenseValues
 from paramo.torch.external.fsdp_waits import timing_fsdp
 from paramo.torch.external.gradients import Norms
 from paramo.torch.external.layout import Layout, Role
 from paramo.torch.external.pace import LockstepPace
+from paramo.torch.external.peer_waits import PeerWaits
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.external.schedule import OwnSchedule
 from paramo.torch.external.snapshots import Snapshots
@@ -34,7 +37,7 @@ from paramo.torch.model import runs
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
-from paramo.torch.run import notice
+from paramo.torch.run import launch, notice
 from paramo.torch.run.ending import Purpose
 from paramo.torch.run.placement import Placement, weighted_mean
 from paramo.torch.run.plan import StartPlan, Survey
@@ -69,10 +72,10 @@ class External(Placement):
         super().__init__(state)
         assert state.model is not None
         self._model, self._options = state.model, options
-        ranks = Ranks(state.cluster)
+        ranks = Ranks(state.cluster, options.timeout)
         role = Role.of(state.model.module, options.mesh, ranks.rank)
-        found = ranks.gather((role, state.name, state.label))
-        roles, *others = zip(*found, strict=True)
+        found = ranks.gather((role, launch.mark(), state.name, state.label))
+        roles, marks, *others = zip(*found, strict=True)
         for argument, given in zip(("name", "run"), others, strict=True):
             if len(set(given)) > 1:
                 raise invalid(
@@ -81,7 +84,7 @@ class External(Placement):
                     "pass the same one on all ranks",
                 )
         layout = Layout(roles, ranks.rank)
-        self._team = RankTeam(state.cluster, ranks, layout)
+        self._team = RankTeam(state.cluster, ranks, layout, list(marks))
         if options.workers not in (None, self._team.size):
             raise invalid(
                 f"workers is {options.workers}, but the {ranks.size} rank(s) "
@@ -89,6 +92,7 @@ class External(Placement):
                 "leave out workers=",
             )
         state.model.foreign = layout.foreign_names()
+        table_types.follow_fsdp(state.model.module)
         self._dense = DenseValues(state.model, self._team)
         self._stopped = StoppedState(state, state.model, self._team)
         self._is_stopping = False
@@ -118,8 +122,6 @@ class External(Placement):
                 "close the other optimizer, or pass a cluster of its own",
             )
         team.ranks.open_groups(team.layout.groups())
-        # After an error, destroying a group could wait for a dead peer.
-        cleanup.push(lambda kind, *_: None if kind else team.ranks.close())
         shared.team = team
         cleanup.callback(setattr, shared, "team", None)
         team.ranks.run_on(team.layout.leader, self._delete_job)
@@ -188,6 +190,8 @@ class External(Placement):
         cleanup.enter_context(job)
         self._pace.keeper.meet(team)
         self._time_waits(cleanup)
+        if not any(x.requires_grad for x in self._model.parts.names):
+            cleanup.enter_context(ddp.with_stand_in(self._model.module))
         registry(state.cluster).pushes = self._pace.pushes
         found = ranks.run_on(team.layout.leader, self._read_progress)
         state.progress.steps, state.progress.epoch, self._has_dense, token = (
@@ -218,14 +222,14 @@ class External(Placement):
         timing, ranks = self._state.timing, self._team.ranks
         timing.rank = lambda: ranks.rank
         # The stages of a pipeline make different numbers of calls.
-        is_pipeline = len(self._team.layout.stages) > 1
-        timing.collectives = (lambda: 0) if is_pipeline else ranks.collectives
+        if len(self._team.layout.stages) > 1:
+            timing.collectives = lambda: 0
+        self._waits = PeerWaits(timing)
         dense = self._model.parts.names if ranks.size > 1 else ()
-        self._backward_wait = BackwardWait(dense, timing.waiting)
+        self._backward_wait = BackwardWait(dense, self._waits)
         cleanup.callback(self._backward_wait.close)
         if ranks.size > 1:
-            module = self._model.module
-            cleanup.enter_context(timing_fsdp(module, timing.waiting))
+            cleanup.enter_context(timing_fsdp(self._model.module, self._waits))
 
     def before_step(self) -> None:
         self.snapshots.keep_promises()
@@ -244,6 +248,7 @@ class External(Placement):
             self._needs_checkpoint = False
             self._warn_of_missing_checkpoint()
         push, verdict = self.update.reduce(step)
+        self._waits.collect()  # the step's checks have waited for the device
         if push and self._pace.relay and not self._team.is_reader:
             self._pace.relay.share()  # the batches that the step reads ahead
         return push, verdict

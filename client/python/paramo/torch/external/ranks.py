@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-import torch
 from torch import distributed
 
 from paramo.cluster import Cluster
 from paramo.errors import Aborted, ParamoError
 from paramo.internal import Link
 from paramo.step_meter import Phase
+from paramo.torch.cpu_group import CpuGroup
 from paramo.torch.messages import invalid
-from paramo.torch.team import count_collectives, has_process_group
+from paramo.torch.team import has_process_group
 
 T = TypeVar("T")
 Group = tuple[int, ...]  # global ranks, in ascending order
@@ -47,15 +46,19 @@ class Ranks:
     """All ranks of a group must make the same call. None stands for all ranks.
 
     Without a process group, this process is the only rank.
+
+    Args:
+        timeout: seconds to wait for a peer; see `CpuGroup.of`.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, timeout: float) -> None:
         self._link, self.rank, self.size = Link(cluster), 0, 1
-        self._groups: dict[Group, Any] = {}
-        self._transfers = 0  # between two ranks, which gloo also counts
+        self._timeout = timeout
+        self._groups: dict[Group | None, CpuGroup] = {}  # of several ranks
         if has_process_group():
             self.rank = distributed.get_rank()
             self.size = distributed.get_world_size()
+            self._groups[None] = CpuGroup.of(None, timeout)
         elif os.getenv("WORLD_SIZE", "1") != "1" and not (
             distributed.is_available() and distributed.is_initialized()
         ):
@@ -73,14 +76,8 @@ class Ranks:
     def open_groups(self, groups: Iterable[Group]) -> None:
         """All ranks pass the same groups, which later calls may name."""
         for group in sorted(set(groups)):
-            if 1 < len(group) < self.size:
-                made = distributed.new_group(list(group))
-                if self.rank in group:
-                    self._groups[group] = made
-
-    def close(self) -> None:
-        while self._groups and has_process_group():
-            distributed.destroy_process_group(self._groups.popitem()[1])
+            if len(group) > 1 and self.rank in group:
+                self._groups[group] = CpuGroup.of(group, self._timeout)
 
     def vote(self, own: Ballot) -> Ballot:
         return Ballot(*map(int, self.reduce(own, is_sum=False)))
@@ -98,41 +95,31 @@ class Ranks:
         """Returns the sum or the maximum of each value."""
         if self._count(group) == 1:
             return list(values)
-        backends = distributed.get_backend_config()
-        device = "cpu" if "cpu:" in backends else backends.partition(":")[0]
-        tensor = torch.tensor(values, dtype=torch.float64, device=device)
-        kind = distributed.ReduceOp.SUM if is_sum else distributed.ReduceOp.MAX
         with self._waiting():
-            distributed.all_reduce(tensor, kind, self._handle(group))
-            return list(tensor.tolist())
+            return self._groups[group].reduce(values, is_sum)
 
     def gather(self, value: T) -> list[T]:
         """Returns the values of all ranks, which must be on the CPU."""
-        values = [value] * self.size
-        if self.size > 1:
-            with self._waiting():
-                distributed.all_gather_object(values, value)
-            self._link.note_barrier()
+        if self.size == 1:
+            return [value]
+        with self._waiting():
+            values = self._groups[None].gather(value)
+        self._link.note_barrier()
         return values
 
     def broadcast(self, value: T, source: int, group: Group | None) -> T:
         if self._count(group) == 1:
             return value
-        values = [value]
-        handle = self._handle(group)
         with self._waiting():
-            distributed.broadcast_object_list(values, source, handle)
-        return value if self.rank == source else values[0]
+            return self._groups[group].broadcast(value, source)
 
     def send(self, value: Any, rank: int) -> None:
-        with self._transferring():
-            distributed.send_object_list([value], rank)
+        with self._waiting():
+            self._groups[None].send(value, rank)
 
     def receive(self, rank: int) -> Any:
-        values = [None]
-        with self._transferring():
-            distributed.recv_object_list(values, rank)
-        return values[0]
+        with self._waiting():
+            return self._groups[None].receive(rank)
 
     def run_on(
         self, rank: int, task: Callable[[], T], group: Group | None = None
@@ -151,28 +138,12 @@ class Ranks:
             raise failure
         return result  # type: ignore[no-any-return]
 
-    def collectives(self) -> int | None:
-        """Counts the calls of all ranks that this one has begun."""
-        count = count_collectives()
-        return count and max(count - self._transfers, 0)
-
     def _waiting(self) -> Phase:
         member = self._link.member
         return Phase(member.meter if member else None, "wait")
 
-    @contextlib.contextmanager
-    def _transferring(self) -> Iterator[None]:
-        before = count_collectives() or 0
-        with self._waiting():
-            yield
-        self._transfers += (count_collectives() or 0) - before
-
     def _count(self, group: Group | None) -> int:
         return self.size if group is None else len(group)
-
-    def _handle(self, group: Group | None) -> Any:
-        is_all = group is None or len(group) == self.size
-        return None if is_all else self._groups[group or ()]
 
 
 def _portable(error: Exception, rank: int) -> Exception:

@@ -30,8 +30,11 @@ class RankTeam(Team):
 
     is_exclusive = True
 
-    def __init__(self, cluster: Cluster, ranks: Ranks, layout: Layout) -> None:
+    def __init__(
+        self, cluster: Cluster, ranks: Ranks, layout: Layout, marks: list[Any]
+    ) -> None:
         super().__init__(cluster)
+        self._marks = marks
         self.ranks, self.layout, self.writes = ranks, layout, 0
         self.settle: Callable[[], None] | None = None  # once the run has begun
 
@@ -70,6 +73,10 @@ class RankTeam(Team):
 
     def gather(self, value: Any) -> list[Any]:
         return self.ranks.gather(value)
+
+    def launch_marks(self, own: T) -> list[T]:
+        """Needs no collective, because only one rank begins at a time."""
+        return self._marks
 
     def prepare_assign(self) -> bool:
         if self.settle:

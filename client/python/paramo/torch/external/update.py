@@ -10,7 +10,7 @@ from torch.optim import Optimizer
 
 from paramo._core import fault_point
 from paramo.errors import Aborted, ParamoError
-from paramo.torch import callers, private
+from paramo.torch import assumptions, callers, private
 from paramo.torch.external import order
 from paramo.torch.external.layout import MESH_HINT
 from paramo.torch.external.ranks import Ballot
@@ -19,10 +19,11 @@ from paramo.torch.messages import invalid, rejected_gradient, warn
 from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run import stopping
+from paramo.torch.run.moves import Moves
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
 from paramo.torch.run.stop_request import Cause
-from paramo.torch.step import clipping, optimizer_state, table_set
+from paramo.torch.step import accelerated, clipping, optimizer_state, table_set
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table import combined, gradient
 from paramo.torch.tensor import samples, sharded
@@ -42,6 +43,7 @@ class Update:
     ) -> None:
         self._state, self._model, self._team = state, model, team
         self._names = dict(model.parts.names)
+        self._moves = Moves(state.optimizer, self._names)
         self._is_checked = self._is_applying = False
         self.rejection: ParamoError | None = None
 
@@ -51,6 +53,9 @@ class Update:
         if not self._is_checked:
             module = self._model.module
             order.check_first_step(module, state.optimizer, self._names)
+            if ranks.size > 1:
+                assumptions.check_scaler()
+        self._moves.follow()
         state.pipeline.tables.bind()
         overflows = not step.unscale(state.optimizer)
         error = None if overflows else self._check_gradients()
@@ -59,6 +64,7 @@ class Update:
         result = ranks.vote(Ballot(0, 1, overflows, failed, stops=stops))
         if result.overflows and (found := callers.scaler_in_step()):
             private.mark_overflow(*found)  # all ranks keep the same scale
+            accelerated.note_overflow()
         if result.fetches:
             warn("a rank has left out step(), so all ranks skip that step")
             return None, Verdict(updates=False, counts=False)

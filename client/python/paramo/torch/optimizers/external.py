@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
 from paramo.rules import BSP, Sync
-from paramo.torch import callers, private
+from paramo.torch import callers
 from paramo.torch.data.position import Position
 from paramo.torch.data.sampler import sampler_of
 from paramo.torch.external.checkpoints import MOMENTS, Checkpoints
@@ -20,6 +20,7 @@ from paramo.torch.external.placement import External, Options
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.optimizers import scaling
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
@@ -56,7 +57,8 @@ class ExternalOptimizer(RunOptimizer):
             checkpoint of another `run=` leaves the scheduler as it is.
         lease: seconds for which a rank may be silent. A restart waits this
             long for the ranks that were killed.
-        timeout: seconds to wait for the servers, or for a peer's push.
+        timeout: seconds to wait for the servers, or for another rank. A longer
+            timeout of the default process group also applies to the latter.
         workers, sync: only checked; the ranks always step together.
 
     Raises:
@@ -220,4 +222,4 @@ class ExternalOptimizer(RunOptimizer):
         raise invalid("a worker cannot be pickled", "save the state_dict")
 
 
-setattr(ExternalOptimizer, private.HANDLES_SCALING, True)
+scaling.handle_overflows(ExternalOptimizer)

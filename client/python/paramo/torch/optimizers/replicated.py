@@ -18,7 +18,7 @@ from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.errors import Cancelled
 from paramo.internal import Link
-from paramo.torch import callers, ddp, foreign, private
+from paramo.torch import callers, ddp, foreign
 from paramo.torch.allreduce.local_steps import Outer
 from paramo.torch.allreduce.placement import OnWorkers, Options
 from paramo.torch.data.position import Position
@@ -26,6 +26,7 @@ from paramo.torch.messages import check_count, check_existing, invalid
 from paramo.torch.model import extras
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.open_runs import Reason
+from paramo.torch.optimizers import scaling
 from paramo.torch.optimizers.base import RunOptimizer
 from paramo.torch.run import process
 from paramo.torch.run.label import label_of
@@ -268,7 +269,7 @@ class ReplicatedOptimizer(RunOptimizer):
         raise invalid("a worker cannot be pickled", "save the state_dict")
 
 
-setattr(ReplicatedOptimizer, private.HANDLES_SCALING, True)
+scaling.handle_overflows(ReplicatedOptimizer)
 replicate = ReplicatedOptimizer
 """Another name of `ReplicatedOptimizer`."""
 

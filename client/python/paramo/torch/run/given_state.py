@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from paramo.torch import callers
+from torch import Tensor
+
+from paramo.torch import callers, private
 from paramo.torch.data.position import PLACEMENT, POSITION
 
 _RUN_KEYS = POSITION, PLACEMENT
@@ -22,6 +24,23 @@ def add_expected_keys(state_dict: dict[str, Any]) -> None:
         for key in _RUN_KEYS:
             own.pop(key, None)
             own.update((key, group[key]) for group in groups if key in group)
+
+
+def to_one_device(state_dict: dict[str, Any]) -> None:
+    """PyTorch loads a full state only into one whose tensors share a device,
+    so the tables' moments follow those of the dense layers."""
+    if not callers.sets_optimizer_state():
+        return
+    leaves = private.tree_leaves(state_dict)
+    devices = {x.device for x in leaves if isinstance(x, Tensor) and x.dim()}
+    if len(devices) < 2:
+        return
+    device = next(x for x in devices if x.type != "cpu")
+
+    def move(tensor: Tensor) -> Tensor:
+        return tensor.to(device) if tensor.is_cpu and tensor.dim() else tensor
+
+    state_dict.update(private.tree_map_only(Tensor, move, state_dict))
 
 
 def add_flattened_entries(state_dict: dict[str, Any]) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
+import socket
+from pathlib import Path
 from typing import Any
 
 from paramo.torch.messages import warn
@@ -29,24 +32,49 @@ def count_workers(workers: int | None, label: str | None) -> int:
 
 def mark() -> dict[str, Any] | None:
     """Describes this attempt, if a launcher may make another."""
+    process = f"{_TOKEN}/{os.getpid()}"
     if launch := os.getenv("PARAMO_LAUNCH"):
-        return {"id": launch, "process": f"{_TOKEN}/{os.getpid()}"}
+        return {"id": launch, "process": process}
     for name, count in (
         ("TORCHELASTIC_RUN_ID", "TORCHELASTIC_RESTART_COUNT"),
         ("SLURM_JOB_ID", "SLURM_RESTART_COUNT"),
     ):
         if launch := os.getenv(name):
             attempt = os.getenv(count, "")
-            return {
-                "id": launch,
-                "attempt": attempt.isdecimal() and int(attempt),
-            }
+            found: dict[str, Any] = {"id": launch}
+            found["attempt"] = attempt.isdecimal() and int(attempt)
+            if name.startswith("TORCHELASTIC") and (slot := _slot()):
+                found |= {"slot": slot, "occupant": process}
+            return found
     return None
 
 
-def restarts(earlier: dict[str, Any] | None) -> bool:
-    """Whether this process replaces the one that has left this mark."""
-    if not (earlier and (own := mark())) or own["id"] != earlier["id"]:
+def finished(own: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Returns the mark of a finished run. A script that `torchrun` runs may
+    start the next program in the same slot."""
+    return own and {key: x for key, x in own.items() if key != "slot"}
+
+
+def restarts(earlier: dict[str, Any] | None, own: Any) -> bool:
+    """Whether the process of the mark `own` replaces that of `earlier`.
+
+    An agent of `torchrun` counts only the failures of its own workers. After a
+    failure elsewhere, or when a host joins, it restarts them at the same count.
+    """
+    if not (earlier and own) or own["id"] != earlier["id"]:
         return False
+    if "slot" in own and own["slot"] == earlier.get("slot"):
+        if own["occupant"] != earlier["occupant"]:
+            return True
     is_later: bool = own.get("attempt", 0) > earlier.get("attempt", 0)
     return is_later or own.get("process") != earlier.get("process")
+
+
+def _slot() -> str | None:
+    """Identifies the parent process, and this worker's place under it."""
+    with contextlib.suppress(OSError):
+        parent, rank = os.getppid(), os.getenv("LOCAL_RANK")
+        status = Path(f"/proc/{parent}/stat").read_bytes()
+        started = int(status.rpartition(b")")[2].split()[19])
+        return f"{socket.gethostname()}/{parent}/{started}/{rank}"
+    return None

@@ -41,6 +41,7 @@ class _AfterSave(_Hook):
 class _BeforeLoad(_Hook):
     def __call__(
         self,
+        module: nn.Module,
         state: Mapping[str, Any],
         prefix: str,
         metadata: Mapping[str, Any],

@@ -63,15 +63,19 @@ class RunRecorder:
             if not self._state.policy.saves_together:
                 self.label.check_open()
 
-    def occasion(self) -> Occasion:
+    def occasion(self, team: Team, resets: bool) -> Occasion:
+        """If the program asks for a reset, one restarted rank decides for all,
+        because their launchers count restarts separately."""
         if self.label:
             return Occasion.NEW if self.label.is_new() else Occasion.RESTART
-        if launch.mark() is None:
+        if (own := launch.mark()) is None:
             return Occasion.UNKNOWN
         key = os.getpid(), Link(self._state.cluster).native.id, self._store.name
         if self._is_first:  # a later run of this process is no restart
-            _relaunched[key] = key not in _relaunched and launch.restarts(
-                self._store.run().get("launch")
+            earlier = self._store.run().get("launch")
+            marks = team.launch_marks(own) if resets else [own]
+            _relaunched[key] = key not in _relaunched and any(
+                launch.restarts(earlier, x) for x in marks
             )
         return Occasion.RELAUNCH if _relaunched.get(key) else Occasion.UNKNOWN
 
@@ -164,8 +168,10 @@ class RunRecorder:
             self._check_last_version(self.label)
             waits = not self._state.policy.saves_together
             self.label.finish(self._state.progress.steps, waits)
-        elif self._is_marked and not self._state.policy.saves_together:
-            self._store.write(run={"launch": None})
+        elif self._is_marked:
+            keeps_mark = self._state.policy.saves_together
+            mark = launch.finished(launch.mark()) if keeps_mark else None
+            self._store.write(run={"launch": mark})
         self._check_progress(has_looped)
 
     def leave(self, has_ended: bool) -> None:

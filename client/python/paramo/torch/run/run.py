@@ -236,6 +236,7 @@ class Run(Generic[P]):
         if own := self.placement.state_dict():
             saved["param_groups"][0][PLACEMENT] = own
         given_state.add_expected_keys(saved)
+        given_state.to_one_device(saved)
         planners.wrap()
         return saved
 

@@ -28,7 +28,9 @@ def begin(
 ) -> StartPlan:
     """Prepares the stored model and loads it. One worker carries out a reset or
     an adaptation, while the others wait."""
-    occasion = recorder.occasion() if recorder else Occasion.UNKNOWN
+    occasion = Occasion.UNKNOWN
+    if recorder:
+        occasion = recorder.occasion(placement.team, existing == "reset")
     label = recorder.label if recorder else None
     is_listed = bool(label and label.load())
     if is_listed and label and label.is_first and occasion is Occasion.NEW:

@@ -16,6 +16,7 @@ from paramo.torch.model.parts import Parts
 from paramo.torch.serving.binding import Weights
 from paramo.torch.serving.redirect import Attributes, Redirection
 from paramo.torch.tensor import transfer
+from paramo.torch.tensor.events import QueuedWork
 
 
 @dataclasses.dataclass(eq=False)
@@ -48,6 +49,9 @@ class DenseValues:
     It also protects a fixed version. Once a tensor is known to be written to,
     each request gets a private copy of its original.
 
+    Attributes:
+        queued: each request notes its kernels there before it leaves.
+
     Threads: `attributes_for` from any; the others one at a time.
     """
 
@@ -60,6 +64,7 @@ class DenseValues:
     ) -> None:
         parts = Parts(model)
         self._own, self._is_fixed = parts.tensors, is_fixed
+        self.queued = QueuedWork(self._own.values())
         self._buffers = frozenset(parts.buffers)
         self._written: frozenset[str] = frozenset()
         # The program's values of the buffers that stored ones have replaced.
@@ -109,7 +114,7 @@ class DenseValues:
 
     def synchronize(self) -> None:
         """Requests may use any stream, and leave before their kernels end."""
-        transfer.wait_for_streams(self._own.values())
+        self.queued.wait(self._own.values())
 
     def attributes_for(self, loaded: Loaded) -> Attributes:
         """Returns what a new request sees instead of the module's tensors."""

@@ -157,7 +157,9 @@ class Follower:
                 request.complete()
         finally:
             self.context.set(request.outer)
-            loaded = request.loaded
+            loaded, queued = request.loaded, self._connection.dense.queued
+            if queued.devices:
+                queued.note()
             with self._counting:
                 request.close()
                 loaded.readers -= 1

@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 import torch
 from torch import Tensor
 
+from paramo.torch import callers
 from paramo.torch.private import tree_flatten
 
 T = TypeVar("T")
@@ -47,6 +48,35 @@ def insert(prepared: Any, wrap: Callable[..., T], options: dict[str, Any]) -> T:
         kind = type(prepared)
         prepared.__class__ = type(kind.__name__, (_Forwarding, kind), {})
     return cast(T, prepared)
+
+
+def note_overflow() -> None:
+    """Tells a running `step` of that wrapper that the step is skipped, so that
+    its scheduler waits. The wrapper takes any call of `step` for an update."""
+    if "accelerate" in sys.modules:
+        for caller in callers.objects_within("accelerate.optimizer"):
+            if is_prepared(caller):
+                caller._accelerate_step_called = False
+
+
+def ending_loader() -> Any:
+    """Returns the prepared loader that has just read its last batch, if any.
+
+    While its `end_of_dataloader` is set, Accelerate steps after every batch.
+    """
+    kind = getattr(sys.modules.get("accelerate.state"), "GradientState", None)
+    if kind is None or not (state := kind()).end_of_dataloader:
+        return None
+    return state.active_dataloader
+
+
+def delay_end(outer: Any) -> Any:
+    """Clears that mark and returns the loader, unless that is `outer`. The
+    caller sets the mark again when the loop gets the batch."""
+    if (loader := ending_loader()) is None or loader is outer:
+        return None
+    loader.end_of_dataloader = False
+    return loader
 
 
 class RoundTrip:

@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
-from paramo.torch import private
+from paramo.instances import instances_of
+from paramo.torch import assumptions, private
 from paramo.torch.tensor import transfer
 
 # A write copies a tensor's whole storage, which may hold a data set.
@@ -56,7 +57,7 @@ class IdCopy(NamedTuple):
 
 _lock = threading.Lock()  # a lazy clone changes its source's storage
 _shared = weakref.WeakValueDictionary[Any, _Memory]()
-_has_graphs = False
+_may_share: bool | None = None  # None until the first call on a device
 
 
 def take(tensor: Tensor) -> IdCopy:
@@ -101,7 +102,11 @@ def _share(tensor: Tensor) -> _Memory | None:
     """Returns None where a lazy copy would not be safe."""
     stream = _stream_of(tensor)
     # PyTorch separates a lazy copy from its source on the default stream.
-    if stream is None or stream.stream_id or _has_graphs or not tensor.numel():
+    if stream is None or stream.stream_id or not tensor.numel():
+        return None
+    if _may_share is None:
+        _prepare(tensor.device)
+    if not _may_share:
         return None
     # PyTorch refuses memory that it has not allocated, and wrapped tensors.
     with _lock, contextlib.suppress(RuntimeError):
@@ -126,16 +131,36 @@ def _end(tensor: Tensor) -> int:
     return int(tensor.storage_offset()) + last + 1
 
 
-_capture_begin = torch.cuda.CUDAGraph.capture_begin
-
-
-@functools.wraps(_capture_begin)
-def _note_capture(*args: Any, **kwargs: Any) -> Any:
+def _prepare(device: torch.device) -> None:
     """A CUDA graph reads and writes fixed addresses without telling PyTorch, so
     a process that has one makes real copies."""
-    global _has_graphs
-    _has_graphs = True
-    return _capture_begin(*args, **kwargs)
+    global _may_share
+    _may_share = assumptions.ends_sharing_in_place(device)
+    kinds = [getattr(getattr(torch, "accelerator", None), "Graph", None)]
+    if add_hook := getattr(
+        torch.cuda.graphs, "register_graph_capture_start_hook", None
+    ):
+        add_hook(_stop_sharing)
+    else:
+        kinds.append(torch.cuda.CUDAGraph)
+    for kind in filter(None, kinds):
+        _watch_captures(kind)
+    if any(map(instances_of, filter(None, {torch.cuda.CUDAGraph, *kinds}))):
+        _stop_sharing()
 
 
-torch.cuda.CUDAGraph.capture_begin = _note_capture  # type: ignore[method-assign]
+def _watch_captures(kind: Any) -> None:
+    """For a class of graphs that has no hook."""
+    capture_begin = kind.capture_begin
+
+    @functools.wraps(capture_begin)
+    def note(*args: Any, **kwargs: Any) -> Any:
+        _stop_sharing()
+        return capture_begin(*args, **kwargs)
+
+    kind.capture_begin = note
+
+
+def _stop_sharing(*_: Any) -> None:
+    global _may_share
+    _may_share = False

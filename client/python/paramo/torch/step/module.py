@@ -19,6 +19,7 @@ from paramo.torch.table import checkpoint, planners
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.templates import ORDER_HINT
 from paramo.torch.table.weight import TableWeight
+from paramo.torch.tensor import data_setter, raw_access
 from paramo.torch.tensor.resizable import Resizable
 
 
@@ -32,6 +33,8 @@ class TableModule(nn.Module):
 
     def __init__(self, cluster: Cluster) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
+        data_setter.register()
+        raw_access.wrap_to_dlpack()
         self.cluster = cluster
         self._rows: dict[str, Rows] = {}  # by prefix in the state_dict
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from paramo.cluster import Cluster
 from paramo.internal import Link, fed_shards
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
+from paramo.torch.step import accelerated
 from paramo.torch.step.early_pulls import EarlyPulls
 from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
@@ -57,6 +59,7 @@ class _Batch:
     is_near: bool = False  # its rows have been requested
     step: int = 0  # that pulled its lookups; 0: none
     prediction: _Prediction | None = None
+    ends: Any = None  # the loader of Accelerate whose last batch this is
 
 
 class PrefetchedLoader(Generic[T]):
@@ -148,7 +151,8 @@ class Prefetcher:
         self._taken = 0  # batches since the last step
         self._step_batches = 0  # of the last step
         self._coming: deque[_Batch] = deque()
-        self._current = _Batch(None)
+        self._current = self._newest = _Batch(None)
+        self._has_accelerate = "accelerate" in sys.modules
 
     @property
     def state(self) -> Any:
@@ -247,6 +251,8 @@ class Prefetcher:
     def _begin(self, batch: _Batch) -> None:
         self.predictor.begin(batch.value, bool(self._current.step))
         self._current = batch
+        if batch.ends is not None:
+            batch.ends.end_of_dataloader = True
         self._taken += 1
 
     def _start_early(self) -> None:
@@ -301,12 +307,18 @@ class Prefetcher:
 
     def _read(self, is_ahead: bool = False) -> bool:
         """Appends the next batch. An error is raised in that batch's place."""
+        if is_ahead and self._newest.ends is not None:
+            return False  # Accelerate would end its epoch before the loop does
         if self._loader is not None:
             state = None
+            outer = self._has_accelerate and accelerated.ending_loader()
             try:
                 state = self._copy_state() if is_ahead else None
                 with self.order.reading():
-                    self._coming.append(_Batch(next(self._loader), state))
+                    batch = self._newest = _Batch(next(self._loader), state)
+                    self._coming.append(batch)
+                if self._has_accelerate:
+                    batch.ends = accelerated.delay_end(outer)
                 return True
             except StopIteration:
                 self._end = state

@@ -8,6 +8,7 @@ import functools
 import sys
 from typing import Any
 
+from paramo.torch import assumptions
 from paramo.torch.table import templates
 from paramo.torch.table.saved_rows import SavedRows
 
@@ -17,6 +18,9 @@ def wrap() -> None:
     module = sys.modules.get("torch.distributed.checkpoint")
     if module is not None and hasattr(module, "DefaultSavePlanner"):
         _wrap_once(module.DefaultSavePlanner, module.DefaultLoadPlanner)
+    functions = sys.modules.get("torch.distributed.checkpoint.state_dict")
+    if hasattr(functions, "set_state_dict"):
+        assumptions.check_state_functions(functions)
 
 
 @functools.cache

@@ -1,11 +1,12 @@
 """Makes `tensor.data = value` a use of a deferred or virtual value.
 
 That assignment shares the value's memory and reaches no `__torch_dispatch__`.
-Its only operator is a check of the two types, so this module registers a kernel
-for that check. The kernel's dispatch key belongs to tensor subclasses, so
+Its only operator is a check of the two types, so `register` adds a kernel for
+that check. The kernel's dispatch key belongs to tensor subclasses, so
 assignments between ordinary tensors do not run it.
 """
 
+import functools
 from typing import Any
 
 import torch
@@ -31,5 +32,9 @@ def _check(target: Tensor, value: Tensor) -> Any:
     return DATA_CHECK.decompose(target, value)
 
 
-_library = torch.library.Library("aten", "IMPL")
-_library.impl(DATA_CHECK, _check, "PythonTLSSnapshot")
+@functools.cache
+def register() -> Any:
+    """Returns the library of the kernel, which the cache keeps alive."""
+    library = torch.library.Library("aten", "IMPL")
+    library.impl(DATA_CHECK.name(), _check, "PythonTLSSnapshot")
+    return library

@@ -9,7 +9,7 @@ from typing import Any, cast
 import torch
 from torch import Tensor
 
-from paramo.torch import callers, private
+from paramo.torch import assumptions, callers, private
 
 _aten: Any = torch.ops.aten
 # These read no values, so their results can wait too.
@@ -196,6 +196,7 @@ class Deferred(Tensor):
 def _traced(memory: Tensor, size: Any, stride: Any,
             is_result: bool) -> Deferred:
     """Returns the stand-in for an output with which the compiler traces."""
+    assumptions.check_compiler()
     tensor: Deferred = private.make_wrapper_subclass(
         Deferred, size, stride, memory.storage_offset(), dtype=memory.dtype,
         device=memory.device)

@@ -8,6 +8,8 @@ request for the address raises an error until they have arrived.
 from __future__ import annotations
 
 import functools
+import sys
+from types import ModuleType
 from typing import Any
 
 import torch
@@ -59,10 +61,19 @@ def _empty(dtype: torch.dtype) -> Tensor:
     return torch.empty(0, dtype=dtype, device="cpu")
 
 
-def _to_dlpack(data: Tensor, *args: Any, **kwargs: Any) -> Any:
-    wait_for([data])
-    return private.to_dlpack(data, *args, **kwargs)
+@functools.cache
+def wrap_to_dlpack() -> None:
+    """Also replaces the function in the modules that have imported it."""
+    plain = vars(dlpack)["to_dlpack"]
 
+    def to_dlpack(data: Tensor, *args: Any, **kwargs: Any) -> Any:
+        wait_for([data])
+        return plain(data, *args, **kwargs)
 
-_to_dlpack.__doc__ = private.to_dlpack.__doc__
-vars(dlpack)["to_dlpack"] = vars(torch)["to_dlpack"] = _to_dlpack
+    to_dlpack.__doc__ = plain.__doc__
+    for module in list(sys.modules.values()):
+        if issubclass(type(module), ModuleType):
+            # `vars` would run a module that is imported lazily.
+            names = ModuleType.__getattribute__(module, "__dict__")
+            if names.get("to_dlpack") is plain:
+                names["to_dlpack"] = to_dlpack

@@ -31,10 +31,15 @@ def like(values: Tensor, tensor: Any) -> Tensor:
         tensor.device_mesh,
         tensor.placements,
     )
-    return made
+    return made.to(tensor.device)  # the mesh's, unless FSDP2 offloads it
 
 
 def whole(tensor: Any) -> Tensor:
     """Returns all values. All ranks of the tensor's mesh must call this."""
-    full: Tensor = tensor.full_tensor() if is_sharded(tensor) else tensor
+    if not is_sharded(tensor):
+        return tensor  # type: ignore[no-any-return]
+    device, mesh = tensor.device, tensor.device_mesh.device_type
+    if device.type != mesh:  # NCCL refuses the shards that FSDP2 has offloaded
+        tensor = tensor.detach().to(mesh)
+    full: Tensor = tensor.full_tensor().to(device)
     return full

@@ -138,13 +138,6 @@ def wait_for_devices() -> None:
             backend.current_stream(index).synchronize()
 
 
-def wait_for_streams(tensors: Iterable[Tensor | None]) -> None:
-    """Waits for all streams of the devices that hold these tensors."""
-    for device in {x.device for x in tensors if x is not None}:
-        if backend := _backend(device):
-            backend.synchronize(device)
-
-
 def _backend(device: torch.device) -> Any:
     """Returns a module such as `torch.cuda`, if the device has streams."""
     module = None if device == CPU else getattr(torch, device.type, None)

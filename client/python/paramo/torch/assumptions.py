@@ -1,0 +1,119 @@
+"""Checks what the package assumes of PyTorch, before it first relies on that.
+
+These assumptions would otherwise fail silently. Each check runs once. It raises
+`FailedPrecondition`, unless its caller has a slower path.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import inspect
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from paramo.torch import callers, private
+
+# The operators with which PyTorch's clipping computes a norm.
+NORMS = "linalg_vector_norm", "_foreach_norm"
+
+
+@functools.cache
+def check_clipping() -> None:
+    """Otherwise each rank would clip by its own gradient of a table."""
+    seen = []
+
+    class Probe(Tensor):
+        @classmethod
+        def __torch_function__(
+            cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
+        ) -> Any:
+            if getattr(func, "__name__", "") in NORMS:
+                seen.append(callers.clips_gradients())
+            with private.without_functions():
+                return func(*args, **(kwargs or {}))
+
+    with _probing():
+        weight = nn.Parameter(torch.ones(1))
+        weight.grad = torch.ones(1).as_subclass(Probe)
+        nn.utils.clip_grad_norm_([weight], 1.0)
+    if not (seen and all(seen)):
+        raise private.unsupported(
+            "Paramo cannot recognize clip_grad_norm_, so the ranks would clip "
+            "by different norms"
+        )
+
+
+@functools.cache
+def check_scaler() -> None:
+    """Otherwise an overflow on one rank would not reach the others."""
+
+    def step() -> None:
+        if getattr(optimizer, "found_inf", None) is not None:
+            if found := callers.scaler_in_step():
+                private.mark_overflow(*found)
+
+    with _probing(), contextlib.suppress(AttributeError, KeyError):
+        weight = nn.Parameter(torch.ones((), dtype=torch.float32))
+        weight.grad = torch.ones_like(weight)
+        # A real optimizer would run the program's global step hooks.
+        optimizer: Any = type("Probe", (), {private.HANDLES_SCALING: True})()
+        optimizer.param_groups, optimizer.step = [{"params": [weight]}], step
+        scaler = torch.amp.GradScaler("cpu", init_scale=4.0)
+        scaler.scale(weight)
+        scaler.step(optimizer)
+        scaler.update()
+        if scaler.get_scale() == 2:
+            return
+    raise private.unsupported(
+        "Paramo cannot tell GradScaler of another rank's overflow, so the "
+        "ranks would use different scales"
+    )
+
+
+@functools.cache
+def check_state_functions(module: Any) -> None:
+    """Takes `torch.distributed.checkpoint.state_dict`. If its functions were
+    not recognized, a checkpoint would have other keys, or count a step."""
+    for name in ("get_state_dict", *callers.STATE_SETTERS):
+        function = inspect.unwrap(getattr(module, name))
+        arguments = inspect.signature(function).parameters
+        if function.__globals__["__name__"] != module.__name__ or (
+            name.startswith("set_")
+            and not any(x.endswith("_state_dict") for x in arguments)
+        ):
+            raise private.unsupported(f"Paramo cannot recognize {name}")
+
+
+@functools.cache
+def check_compiler() -> None:
+    """Otherwise a compiled graph would not wait for a table's rows."""
+    for name in private.COMPILED_RUNTIME, private.COMPILER:
+        if name not in sys.modules and not importlib.util.find_spec(name):
+            raise private.unsupported(
+                f"{name} is missing, so a compiled graph can take a table's "
+                "output only with defer=False"
+            )
+
+
+def ends_sharing_in_place(device: torch.device) -> bool:
+    """Whether a tensor keeps its memory once its lazy clone has been freed."""
+    if not all(map(private.exists, (private.lazy_clone, private.data_address))):
+        return False
+    with torch.inference_mode(False), contextlib.suppress(RuntimeError):
+        source = torch.empty(1, device=device)
+        address = source.data_ptr()
+        private.lazy_clone(source)
+        return source.data_ptr() == address
+    return False
+
+
+@contextlib.contextmanager
+def _probing() -> Iterator[None]:
+    with torch.device("cpu"), torch.inference_mode(False):
+        yield

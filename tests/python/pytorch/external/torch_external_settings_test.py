@@ -1,0 +1,155 @@
+"""With dense="external", settings that are usual in a job on GPUs."""
+
+import contextlib
+import datetime
+import os
+import warnings
+from unittest import mock
+
+import paramo
+import pytest
+
+torch = pytest.importorskip("torch", minversion="2.7")
+import paramo.torch as remote  # noqa: E402
+import torch.distributed.checkpoint as dcp  # noqa: E402
+from external_model import ROWS, STEPS, Net, Stack, one_process  # noqa: E402
+from paramo.torch.cpu_group import CpuGroup  # noqa: E402
+from paramo.torch.run import launch, recorder  # noqa: E402
+from torch import distributed, nn  # noqa: E402
+from torch.nn.parallel import DistributedDataParallel  # noqa: E402
+
+pytest_plugins = ["external_fixtures"]
+
+
+class OwnGroup(Stack):
+    """DDP has another group than the default one, as NCCL is beside Gloo."""
+
+    def _wrap(self):
+        group = distributed.new_group()
+        self.module = DistributedDataParallel(self.model, process_group=group)
+
+
+def save_while_training(address, name, folder):
+    with OwnGroup("ddp", address, name) as run:
+        run.step(run.own(STEPS[0]))
+        saving = run.save(folder, dcp.async_save)
+        for ids in STEPS[1:] * 4:
+            run.step(run.own(ids))
+        saving.result()
+        run.load(folder)
+        return run.weights()
+
+
+def test_training_goes_on_during_async_save(ranks, address, name, tmp_path):
+    for found in ranks.run(2, save_while_training, address, name, tmp_path):
+        torch.testing.assert_close(found, dict(one_process(STEPS[:1])))
+
+
+def timeouts():
+    def of(seconds):
+        return CpuGroup.of(None, seconds)._gloo.options._timeout.total_seconds()
+
+    longer = datetime.timedelta(hours=2)
+    distributed.distributed_c10d._set_pg_timeout(longer)
+    return of(60.0), of(10_000.0), distributed.new_group().group_name
+
+
+def test_the_ranks_wait_for_the_longer_timeout(ranks):
+    """Paramo's groups also leave the numbers of the program's groups alone."""
+    assert ranks.run(2, timeouts) == [(7200, 10_000, "1")] * 2
+
+
+class Factors(nn.Module):
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.users, self.items = nn.Embedding(ROWS, 4), nn.Embedding(ROWS, 4)
+
+    def forward(self, ids):
+        return (self.users(ids[:, 0]) * self.items(ids[:, 1])).sum(1)
+
+
+def train_factors(address, name, options):
+    model = Factors()
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    with contextlib.ExitStack() as stack:
+        if name:
+            cluster = stack.enter_context(paramo.connect(address))
+            optimizer = remote.distribute(
+                model, optimizer, cluster, name=name, dense="external"
+            )
+            stack.push(optimizer)
+        wrapped = DistributedDataParallel(model, **options)
+        for ids in STEPS:
+            optimizer.zero_grad()
+            own = ids.chunk(2)[distributed.get_rank()]
+            (wrapped(own) - 1).square().mean().backward()
+            optimizer.step()
+        assert len(list(wrapped.parameters())) == 2
+        return dict(wrapped.state_dict())
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"find_unused_parameters": True}, {"static_graph": True}]
+)
+def test_ddp_takes_a_model_of_only_tables(ranks, address, name, options):
+    expected = ranks.run(2, train_factors, address, None, {})
+    found = ranks.run(2, train_factors, address, name, options)
+    torch.testing.assert_close(found, expected)
+
+
+def measure_norm(address, name):
+    with Stack("ddp", address, name) as run:
+        run.backward(run.own(STEPS[0]))
+        norm = nn.utils.clip_grad_norm_(run.model.parameters(), torch.inf)
+        run.optimizer.step()
+        return norm.item()
+
+
+def test_clipping_without_a_limit_does_not_warn(ranks, address, name):
+    first, second = ranks.run(2, measure_norm, address, name)
+    assert first == second > 0
+
+
+def attempt(dense, address, name, counts, agent, finishes=False):
+    """Returns the step at which the ranks begin, as new processes would."""
+    variables = {
+        "TORCHELASTIC_RUN_ID": "none",
+        "TORCHELASTIC_RESTART_COUNT": str(counts[distributed.get_rank()]),
+    }
+    slot = f"{agent}/{distributed.get_rank()}/{launch._slot()}"
+    warnings.filterwarnings("ignore", ".*the launcher has restarted it")
+    warnings.filterwarnings("ignore", ".*start from the program's values")
+    model = nn.Sequential(Net().items)
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    with (
+        mock.patch.dict(os.environ, variables),
+        mock.patch.object(recorder, "_relaunched", {}),
+        mock.patch.object(launch, "_TOKEN", os.urandom(8).hex()),
+        mock.patch.object(launch, "_slot", lambda: slot),
+        paramo.connect(address) as cluster,
+        contextlib.suppress(ZeroDivisionError),
+        remote.distribute(
+            model, plain, cluster, name=name, dense=dense, existing="reset"
+        ) as optimizer,
+    ):
+        first = optimizer.steps
+        model(STEPS[0]).sum().backward()
+        optimizer.step()
+        distributed.barrier()
+        if not finishes:
+            raise ZeroDivisionError
+    return first
+
+
+@pytest.mark.parametrize("dense", ["external", "servers"])
+def test_a_restart_on_any_host_keeps_the_model(ranks, address, name, dense):
+    def begins(*arguments, **options):
+        call = attempt, dense, address, name, *arguments
+        return min(ranks.run(2, *call, **options))
+
+    assert begins((0, 0), "first") == 0
+    assert begins((0, 1), "second") > 0  # only another host has counted it
+    assert begins((0, 0), "third") == 0  # the user has launched it again
+    assert begins((0, 0), "third", finishes=True) > 0  # a host has joined
+    assert begins((0, 0), "third") == 0  # the next program of a script

@@ -1,0 +1,112 @@
+"""What the package changes in PyTorch, and what it does if PyTorch changes."""
+
+import subprocess
+import sys
+import types
+
+import pytest
+from support.waiting import TIMEOUT
+
+import paramo
+
+torch = pytest.importorskip("torch")
+from torch.distributed.checkpoint import state_dict as states  # noqa: E402
+from torch.utils.data import DataLoader  # noqa: E402
+
+from paramo.torch import assumptions, callers, private  # noqa: E402
+from paramo.torch.data import seek  # noqa: E402
+
+# Any optimizer imports torch._dynamo, which changes PyTorch itself.
+IMPORT = r"""
+import copyreg, importlib, re, signal, sys, threading
+import torch, torch._dynamo, torch.distributed.checkpoint, torch.nn.parallel
+from torch.utils.dlpack import to_dlpack
+
+def describe():
+    modules = [x for name, x in sys.modules.items() if name.startswith("torch")]
+    found = {(x, k): y for x in modules for k, y in vars(x).items()}
+    classes = {x for x in found.values() if issubclass(type(x), type)}
+    found |= {(x, k): y for x in classes for k, y in vars(x).items()}
+    hooks = sys.modules["torch.optim.optimizer"]._global_optimizer_pre_hooks
+    return found, (
+        torch._C._dispatch_dump("aten::_has_compatible_shallow_copy_type"),
+        len(hooks), dict(copyreg.dispatch_table), threading.active_count(),
+        signal.getsignal(signal.SIGTERM),
+    )
+
+before, others = describe()
+import paramo.torch
+after, later = describe()
+assert not [key for key, x in before.items() if after.get(key) is not x]
+assert later == others
+
+plain = to_dlpack
+paramo.torch.Embedding(1, 1)
+assert describe()[1][0] != others[0]
+assert plain is not to_dlpack is torch.utils.dlpack.to_dlpack
+
+# A second import, without any of the names that can be deleted.
+source = open(paramo.torch.private.__file__).read()
+names = re.findall(r'_find\(\s*"(.*?)",\s*"(\w+)"', source)
+assert len(names) > 20
+for module, name in names:
+    vars(importlib.import_module(module)).pop(name, None)
+for name in [x for x in sys.modules if x.startswith("paramo.torch")]:
+    del sys.modules[name]
+private = importlib.import_module("paramo.torch.private")
+for use in private.swap_impl, lambda: private.TensorBase.grad:
+    try:
+        use()
+    except paramo.FailedPrecondition as error:
+        print(error.message)
+"""
+
+
+def test_the_import_changes_nothing_and_needs_no_private_name():
+    done = subprocess.run(
+        [sys.executable, "-c", IMPORT],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT,
+    )
+    assert done.stdout.splitlines() == [
+        f"in PyTorch {torch.__version__}, torch._C.{name} is missing"
+        for name in ("_swap_tensor_impl", "TensorBase")
+    ], done.stderr
+
+
+@pytest.mark.parametrize(
+    ("check", "owner", "name", "value"),
+    [
+        ("check_clipping", callers, "_CLIPPING", "torch.moved."),
+        ("check_clipping", assumptions, "NORMS", ("renamed",)),
+        ("check_scaler", callers, "scaler_in_step", lambda: None),
+        ("check_scaler", private, "HANDLES_SCALING", "renamed"),
+        ("check_scaler", private, "mark_overflow", lambda x, _: x.renamed),
+        ("check_compiler", private, "COMPILED_RUNTIME", "torch.moved"),
+    ],
+)
+def test_a_broken_assumption_names_the_release(
+    check, owner, name, value, monkeypatch
+):
+    run = getattr(assumptions, check).__wrapped__
+    run()
+    monkeypatch.setattr(owner, name, value)
+    with pytest.raises(paramo.FailedPrecondition) as error:
+        run()
+    assert torch.__version__ in error.value.message
+
+
+def test_state_functions_that_have_moved_are_refused():
+    assumptions.check_state_functions.__wrapped__(states)
+    moved = types.SimpleNamespace(**vars(states) | {"__name__": "torch.moved"})
+    with pytest.raises(paramo.FailedPrecondition, match="get_state_dict"):
+        assumptions.check_state_functions.__wrapped__(moved)
+
+
+def test_a_loader_with_other_fields_is_skipped_batch_by_batch(monkeypatch):
+    probe, loader = seek._can_skip_indices.__wrapped__, DataLoader(range(4), 1)
+    assert probe()
+    monkeypatch.setattr(seek, "_without_first", lambda loader, _: loader)
+    monkeypatch.setattr(seek, "_can_skip_indices", probe)
+    assert list(map(int, seek.Seek(loader, 3).result())) == [3]
