@@ -9,6 +9,9 @@ namespace paramo::python {
 
 void BindCluster(pybind11::module_& module);  // connect, catalogue
 void BindCalls(pybind11::module_& module);    // pull, push
+void BindCallGroup(pybind11::module_& module);
+void BindKeyPlans(pybind11::module_& module);
+void BindTableCall(pybind11::module_& module);
 void BindLookups(pybind11::module_& module);
 void BindPooling(pybind11::module_& module);
 void BindJob(pybind11::module_& module);

@@ -1,6 +1,7 @@
 #include "client/python/buffer.h"
 
 #include <cstring>
+#include <memory>
 #include <string>
 
 namespace py = pybind11;
@@ -13,7 +14,88 @@ std::span<T> SpanOf(const Py_buffer& view) {
   return {static_cast<T*>(view.buf), static_cast<size_t>(view.len) / sizeof(T)};
 }
 
+void CheckType(const Py_buffer& view, const char* formats, size_t item_bytes) {
+  const bool known = view.format != nullptr && std::strlen(view.format) == 1 &&
+                     std::strchr(formats, view.format[0]) != nullptr;
+  if (!known || static_cast<size_t>(view.itemsize) != item_bytes) {
+    throw py::type_error(std::string("an array of type ") +
+                         (view.format == nullptr ? "?" : view.format) +
+                         "; expected " + formats);
+  }
+}
+
+bool HasContiguousRows(const Py_buffer& view) {
+  constexpr auto kItem = static_cast<Py_ssize_t>(sizeof(float));
+  return view.ndim == 2 && (view.shape[1] < 2 || view.strides[1] == kItem) &&
+         (view.shape[0] < 2 || (view.strides[0] >= kItem * view.shape[1] &&
+                                view.strides[0] % kItem == 0));
+}
+
+std::span<float> MatrixOf(const Py_buffer& view, size_t& stride) {
+  const auto rows = static_cast<size_t>(view.shape[0]);
+  const auto columns = static_cast<size_t>(view.shape[1]);
+  stride = rows > 1 ? view.strides[0] / sizeof(float) : columns;
+  if (rows == 0) return {};
+  return {static_cast<float*>(view.buf), (rows - 1) * stride + columns};
+}
+
+// Copies the part of `view` at `from` with the dimensions from `axis` on.
+template <typename T>
+T* CopyStrided(const Py_buffer& view, int axis, const char* from, T* to) {
+  const Py_ssize_t count = view.shape[axis];
+  const Py_ssize_t step = view.strides[axis];
+  if (axis + 1 < view.ndim) {
+    for (Py_ssize_t i = 0; i < count; ++i) {
+      to = CopyStrided(view, axis + 1, from + i * step, to);
+    }
+    return to;
+  }
+  for (Py_ssize_t i = 0; i < count; ++i) {
+    std::memcpy(to + i, from + i * step, sizeof(T));
+  }
+  return to + count;
+}
+
+template <typename T>
+void AppendElements(const Py_buffer& view, std::vector<T>& items) {
+  if (view.len == 0) return;
+  const size_t before = items.size();
+  items.resize(before + view.len / sizeof(T));
+  if (PyBuffer_IsContiguous(&view, 'C') != 0) {
+    std::memcpy(&items[before], view.buf, view.len);
+  } else {
+    CopyStrided(view, 0, static_cast<const char*>(view.buf), &items[before]);
+  }
+}
+
+template <typename T>
+void AppendArray(py::handle array, const char* formats, std::vector<T>& items) {
+  Py_buffer view;
+  if (PyObject_GetBuffer(array.ptr(), &view, PyBUF_RECORDS_RO) != 0) {
+    throw py::error_already_set();
+  }
+  const std::unique_ptr<Py_buffer, void (*)(Py_buffer*)> held(&view,
+                                                              PyBuffer_Release);
+  Py_buffer aligned = view;
+  // NumPy puts "=" before the type of an unaligned array.
+  if (view.format != nullptr && view.format[0] == '=') ++aligned.format;
+  CheckType(aligned, formats, sizeof(T));
+  AppendElements(view, items);
+}
+
 }  // namespace
+
+void AppendIntegers(py::handle array, std::vector<uint64_t>& items) {
+  AppendArray(array, "lq", items);
+}
+
+void AppendIntegers(py::handle array, std::vector<int64_t>& items) {
+  AppendArray(array, "lq", items);
+}
+
+void AppendFloats(py::handle array, std::vector<float>& items) {
+  AppendArray(array, "f", items);
+}
 
 Borrowed::~Borrowed() {
   for (Py_buffer& view : views_) PyBuffer_Release(&view);
@@ -29,13 +111,7 @@ const Py_buffer& Borrowed::Take(py::handle array, int flags,
     throw py::error_already_set();
   }
   views_.push_back(view);
-  const bool known = view.format != nullptr && std::strlen(view.format) == 1 &&
-                     std::strchr(formats, view.format[0]) != nullptr;
-  if (!known || static_cast<size_t>(view.itemsize) != item_bytes) {
-    throw py::type_error(std::string("an array of type ") +
-                         (view.format == nullptr ? "?" : view.format) +
-                         "; expected " + formats);
-  }
+  if (formats != nullptr) CheckType(view, formats, item_bytes);
   return views_.back();
 }
 
@@ -51,30 +127,30 @@ std::span<float> Borrowed::WritableFloats(py::handle array) {
   return SpanOf<float>(Take(array, PyBUF_WRITABLE, "f", sizeof(float)));
 }
 
-std::span<const int64_t> Borrowed::Integers(py::handle array) {
-  return SpanOf<const int64_t>(Take(array, 0, "lq", sizeof(int64_t)));
-}
-
-std::span<const float> Borrowed::Matrix(py::handle array, size_t& stride) {
-  constexpr auto kItem = static_cast<Py_ssize_t>(sizeof(float));
-  const Py_buffer& view = Take(array, PyBUF_STRIDES, "f", sizeof(float));
-  if (view.ndim != 2) throw py::type_error("expected a matrix");
-  const auto rows = static_cast<size_t>(view.shape[0]);
-  const auto columns = static_cast<size_t>(view.shape[1]);
-  stride = columns;
-  if (rows == 0) return {};
-  if ((columns > 1 && view.strides[1] != kItem) ||
-      (rows > 1 && (view.strides[0] < kItem || view.strides[0] % kItem != 0))) {
+std::span<float> Borrowed::WritableMatrix(py::handle array, size_t& stride) {
+  const Py_buffer& view =
+      Take(array, PyBUF_STRIDES | PyBUF_WRITABLE, "f", sizeof(float));
+  if (!HasContiguousRows(view)) {
     throw py::type_error("expected a matrix with contiguous rows");
   }
-  if (rows > 1) stride = static_cast<size_t>(view.strides[0] / kItem);
-  return {static_cast<const float*>(view.buf), (rows - 1) * stride + columns};
+  return MatrixOf(view, stride);
 }
 
-std::span<float> Borrowed::WritableMatrix(py::handle array, size_t& stride) {
-  const size_t floats = Matrix(array, stride).size();
-  if (views_.back().readonly != 0) throw py::type_error("a read-only matrix");
-  return {static_cast<float*>(views_.back().buf), floats};
+std::span<const float> Borrowed::Rows(py::handle array, size_t count,
+                                      size_t dim, size_t& stride) {
+  const Py_buffer& view = Take(array, PyBUF_STRIDES, /*formats=*/nullptr, 0);
+  if (static_cast<size_t>(view.len) != count * dim * sizeof(float)) {
+    throw py::value_error("an array has the wrong size");
+  }
+  stride = dim;
+  if (view.format != nullptr && std::strcmp(view.format, "f") == 0) {
+    if (HasContiguousRows(view) && static_cast<size_t>(view.shape[1]) == dim) {
+      return MatrixOf(view, stride);
+    }
+    if (PyBuffer_IsContiguous(&view, 'C') != 0) return SpanOf<float>(view);
+  }
+  AppendFloats(array, copies_.emplace_back());
+  return copies_.back();
 }
 
 std::span<RowCounters> Borrowed::Counters(py::handle array) {

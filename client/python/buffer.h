@@ -28,11 +28,13 @@ class Borrowed {
   std::span<const uint64_t> Keys(pybind11::handle array);
   std::span<const float> Floats(pybind11::handle array);
   std::span<float> WritableFloats(pybind11::handle array);
-  std::span<const int64_t> Integers(pybind11::handle array);
   // A float32 matrix whose rows are contiguous, from its first element to its
   // last. `stride` gets the floats from one row to the next.
-  std::span<const float> Matrix(pybind11::handle array, size_t& stride);
   std::span<float> WritableMatrix(pybind11::handle array, size_t& stride);
+  // The same for `count` rows of `dim` floats in an array of any shape. It is
+  // copied if its strides need that. Throws ValueError for another size.
+  std::span<const float> Rows(pybind11::handle array, size_t count, size_t dim,
+                              size_t& stride);
   std::span<RowCounters> Counters(pybind11::handle array);  // [n, 3] uint32
 
  private:
@@ -40,6 +42,18 @@ class Borrowed {
                         size_t item_bytes);
 
   std::vector<Py_buffer> views_;
+  std::vector<std::vector<float>> copies_;
 };
+
+// Append the elements of an int64 or float32 array with any shape and strides.
+// They throw TypeError for another type.
+void AppendIntegers(pybind11::handle array, std::vector<uint64_t>& items);
+void AppendIntegers(pybind11::handle array, std::vector<int64_t>& items);
+void AppendFloats(pybind11::handle array, std::vector<float>& items);
+
+template <typename T>
+pybind11::bytearray BytesOf(std::span<const T> items) {
+  return {reinterpret_cast<const char*>(items.data()), items.size_bytes()};
+}
 
 }  // namespace paramo::python

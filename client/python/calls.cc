@@ -12,6 +12,7 @@
 #include "client/python/callbacks.h"
 #include "client/python/errors.h"
 #include "client/python/handle.h"
+#include "client/python/key_plans.h"
 #include "client/python/lookups.h"
 #include "client/python/pending_pull.h"
 #include "client/python/pending_step.h"
@@ -20,7 +21,6 @@
 #include "paramo/cluster.h"
 #include "paramo/compression.h"
 #include "paramo/job.h"
-#include "paramo/key_plan.h"
 
 namespace py = pybind11;
 
@@ -38,8 +38,7 @@ struct Call {
   std::vector<std::shared_ptr<void>> buffers;  // shared with Lookups
 };
 
-// Parts are tuples: (table, keys or a KeyPlan, rows), or (tensor, None,
-// values). A fourth item is a dict of options (_Part in paramo/_core.pyi).
+// Parts are tuples, which _Part in paramo/_core.pyi describes.
 std::shared_ptr<Call<PullPart>> PullCall(const py::list& parts) {
   auto call = std::make_shared<Call<PullPart>>();
   for (const py::handle item : parts) {
@@ -66,11 +65,14 @@ std::shared_ptr<Call<PushPart>> PushCall(const py::list& parts, bool initial) {
   auto call = std::make_shared<Call<PushPart>>();
   for (const py::handle item : parts) {
     const auto part = py::reinterpret_borrow<py::tuple>(item);
+    if (py::isinstance<KeyPlans>(part[1])) {
+      // The parts share the plans' keys.
+      part[1].cast<const KeyPlans&>().AddParts(call->memory.Floats(part[2]),
+                                               part[3], call->parts);
+      continue;
+    }
     if (part[1].is_none()) {
       call->parts.emplace_back(part[0].cast<const Tensor&>(),
-                               call->memory.Floats(part[2]));
-    } else if (py::isinstance<KeyPlan>(part[1])) {
-      call->parts.emplace_back(part[1].cast<const KeyPlan&>(),
                                call->memory.Floats(part[2]));
     } else {
       call->parts.emplace_back(part[0].cast<const Table&>(),

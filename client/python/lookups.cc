@@ -42,22 +42,6 @@ std::vector<size_t> SampleRows(const PullPart& part) {
   return hashes;
 }
 
-// Returns the concatenation of a span of each plan.
-template <typename T>
-py::bytearray Concatenated(const std::vector<KeyPlan>& plans,
-                           std::span<const T> (KeyPlan::*member)() const) {
-  size_t bytes = 0;
-  for (const KeyPlan& plan : plans) bytes += (plan.*member)().size_bytes();
-  py::bytearray result(nullptr, bytes);
-  char* out = PyByteArray_AS_STRING(result.ptr());
-  for (const KeyPlan& plan : plans) {
-    const std::span<const T> items = (plan.*member)();
-    if (!items.empty()) std::memcpy(out, items.data(), items.size_bytes());
-    out += items.size_bytes();
-  }
-  return result;
-}
-
 void Announce(ClusterHandle& cluster, const py::list& tables,
               const py::list& keys, uint32_t keep) {
   const auto use = cluster.Open();
@@ -89,7 +73,6 @@ struct Lookups::State {
       floats += plans.emplace_back(tables[i], ids[i]).keys().size() *
                 tables[i].info().spec.dim;
     }
-    ids.clear();
   }
 
   std::vector<PullPart> Parts() const {
@@ -128,7 +111,7 @@ struct Lookups::State {
   }
 
   std::vector<Table> tables;
-  std::vector<std::vector<uint64_t>> ids;  // until they are planned
+  std::vector<std::vector<uint64_t>> ids;  // by table
   std::vector<KeyPlan> plans;
   size_t floats = 0;
   std::shared_ptr<RowBuffer> rows;  // of the latest pull
@@ -139,15 +122,39 @@ struct Lookups::State {
   std::vector<std::vector<size_t>> samples;
 };
 
-Lookups::Lookups(ClusterHandle& cluster, const py::list& tables,
-                 const py::list& ids, bool on_thread, uint32_t keep)
+Lookups::Lookups(ClusterHandle& cluster, const py::list& wanted, bool on_thread,
+                 uint32_t keep)
     : state_(std::make_shared<State>()) {
-  Borrowed memory;
-  for (size_t i = 0; i < tables.size(); ++i) {
-    const std::span<const int64_t> keys = memory.Integers(ids[i]);
-    if (keys.size() >> 32 != 0) throw py::value_error("more than 2^32 keys");
-    state_->tables.push_back(tables[i].cast<const Table&>());
-    state_->ids.emplace_back(keys.begin(), keys.end());
+  numbers_.reserve(wanted.size());
+  members_.reserve(wanted.size());
+  const auto add = [&](TableKey key, const Table& table, size_t number,
+                       const auto& append) {
+    const auto [found, is_new] = numbers_.try_emplace(key, members_.size());
+    if (is_new) {
+      members_.emplace_back();
+      state_->tables.push_back(table);
+      state_->ids.emplace_back();
+    }
+    std::vector<uint64_t>& ids = state_->ids[found->second];
+    const size_t first = ids.size();
+    append(ids);
+    if (ids.size() >> 32 != 0) throw py::value_error("more than 2^32 keys");
+    members_[found->second].offers.push_back(
+        {number, first, ids.size() - first});
+  };
+  for (size_t i = 0; i < wanted.size(); ++i) {
+    const py::object item = wanted[i];
+    if (py::isinstance<py::tuple>(item)) {
+      const auto parts = py::reinterpret_borrow<py::tuple>(item);
+      add(KeyOfTable(parts[1].cast<uint64_t>(), parts[0]),
+          parts[0].cast<const Table&>(), i,
+          [&](std::vector<uint64_t>& ids) { AppendIntegers(parts[2], ids); });
+    } else {
+      const auto& call = item.cast<const TableCall&>();
+      add(call.key, call.table, i, [&](std::vector<uint64_t>& ids) {
+        ids.insert(ids.end(), call.ids.begin(), call.ids.end());
+      });
+    }
   }
   Start(cluster, on_thread, [keep](State& state, Cluster& open) {
     state.Plan();
@@ -230,22 +237,77 @@ py::list Lookups::Refetched() {
   return shares;
 }
 
-py::tuple Lookups::Layout() {
+const std::vector<Lookups::Member>& Lookups::Pulled() {
+  if (members_.empty() || members_[0].planned != nullptr) return members_;
   const State& state = Planned();
-  py::list plans;
-  for (const KeyPlan& plan : state.plans) {
-    plans.append(py::make_tuple(plan, plan.keys().size()));
+  if (state.rows == nullptr) throw py::value_error("no pull has started");
+  const std::vector<PullPart> parts = state.Parts();
+  for (size_t i = 0; i < members_.size(); ++i) {
+    members_[i].planned = std::make_shared<PlannedRows>(PlannedRows{
+        state.tables[i], state.plans[i], parts[i].rows, state.rows});
   }
-  return py::make_tuple(plans, Concatenated(state.plans, &KeyPlan::keys),
-                        state.rows);
+  return members_;
 }
 
-py::bytearray Lookups::Inverse() {
-  return Concatenated(Planned().plans, &KeyPlan::inverse);
+py::list Lookups::Serve(const py::list& calls) {
+  Pulled();
+  py::list numbers;
+  for (const py::handle item : calls) {
+    auto& call = item.cast<TableCall&>();
+    const Offer* taken = nullptr;
+    if (const auto found = numbers_.find(call.key); found != numbers_.end()) {
+      Member& member = members_[found->second];
+      const uint64_t* ids = state_->ids[found->second].data();
+      // In turn, so that each of several equal calls takes its own offer.
+      for (size_t i = 0; i < member.offers.size() && taken == nullptr; ++i) {
+        const size_t index = (member.next + i) % member.offers.size();
+        const Offer& offer = member.offers[index];
+        const uint64_t* own = ids + offer.first;
+        if (!std::equal(own, own + offer.count, call.ids.begin(),
+                        call.ids.end())) {
+          continue;
+        }
+        taken = &offer;
+        member.next = index + 1;
+        call.pulled = member.planned;
+        call.first = offer.first;
+      }
+    }
+    numbers.append(taken == nullptr ? -1 : static_cast<int64_t>(taken->number));
+  }
+  return numbers;
+}
+
+py::list Lookups::FindOtherRows(const py::list& rows) {
+  py::list tables;
+  std::vector<float> expected;
+  for (const py::handle handle : rows) {
+    const auto item = handle.cast<py::tuple>();
+    const PlannedRows& own = *Pulled().at(item[0].cast<size_t>()).planned;
+    const std::span<const uint64_t> keys = own.plan.keys();
+    const auto found = std::ranges::find(keys, KeyOfInteger(item[1]));
+    if (found == keys.end()) continue;
+    expected.clear();
+    AppendFloats(item[2], expected);
+    const size_t dim = own.table.dim();
+    const auto row = own.rows.subspan((found - keys.begin()) * dim, dim);
+    if (!std::ranges::equal(row, expected)) tables.append(item[0]);
+  }
+  return tables;
+}
+
+py::bytearray Lookups::Keys(size_t table) {
+  return BytesOf(Planned().plans.at(table).keys());
+}
+
+py::tuple Lookups::Rows(size_t table) {
+  const PlannedRows& own = *Pulled().at(table).planned;
+  auto buffer = std::static_pointer_cast<RowBuffer>(own.memory);
+  const auto first = own.rows.data() - buffer->floats.data();
+  return py::make_tuple(buffer, first, own.rows.size());
 }
 
 void BindLookups(py::module_& module) {
-  const py::class_<KeyPlan> opaque(module, "KeyPlan");
   py::class_<Lookups::RowBuffer, std::shared_ptr<Lookups::RowBuffer>>(
       module, "RowBuffer", py::buffer_protocol())
       .def_buffer([](Lookups::RowBuffer& rows) {
@@ -253,12 +315,13 @@ void BindLookups(py::module_& module) {
                                static_cast<py::ssize_t>(rows.floats.size()));
       });
   py::class_<Lookups>(module, "Lookups")
-      .def(py::init<ClusterHandle&, const py::list&, const py::list&, bool,
-                    uint32_t>())
+      .def(py::init<ClusterHandle&, const py::list&, bool, uint32_t>())
       .def("pull_early", &Lookups::PullEarly)
       .def("refetched", &Lookups::Refetched)
-      .def("layout", &Lookups::Layout)
-      .def("inverse", &Lookups::Inverse);
+      .def("serve", &Lookups::Serve)
+      .def("find_other_rows", &Lookups::FindOtherRows)
+      .def("keys", &Lookups::Keys)
+      .def("rows", &Lookups::Rows);
   module.def("announce", &Announce);
   module.def("announcing_helps", [](ClusterHandle& cluster) {
     return (**cluster.Open()).AnnouncingHelps();

@@ -56,7 +56,10 @@ PYBIND11_MODULE(_core, module) {
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
   paramo::python::BindCluster(module);
   paramo::python::BindJob(module);
+  paramo::python::BindTableCall(module);
+  paramo::python::BindKeyPlans(module);
   paramo::python::BindLookups(module);
+  paramo::python::BindCallGroup(module);
   paramo::python::BindPooling(module);
   paramo::python::BindCalls(module);
   paramo::python::BindCompression(module);

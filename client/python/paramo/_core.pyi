@@ -2,10 +2,10 @@
 
 from typing import Any, Callable, Sequence
 
-# (table, keys [n] uint64 or a KeyPlan, rows [n, dim] float32), or (tensor, None, values).
+# (table, keys [n] uint64, rows [n, dim] float32), or (tensor, None, values).
 # A fourth item is one of {"lr_scale": float}, {"delete": True} and
 # {"slots": float32, "counters": uint32}; the last makes a push an assign.
-# The first may also have a "compressor".
+# The first may also have a "compressor". KeyPlans and Lookups are parts too.
 _Part = tuple[Any, ...]
 # lsn, clock, applied, accumulated, dropped, rows_skipped, replicas
 _Ack = tuple[int, int, int, int, int, int, int]
@@ -59,38 +59,90 @@ class PendingStep:
     def wait_for_pull(self) -> None: ...
     def is_answered(self, seconds: float) -> bool: ...
 
-class KeyPlan:
-    """The distinct keys of one lookup, with their routing."""
+class TableCall:
+    """A copy of the arguments of one call of a module's table.
+
+    Args:
+        owner: a number that identifies the module's table.
+        mode: 0 gives each id's row; 1 to 3 are sum, mean and maximum.
+        ids: int64 of any shape.
+        offsets: int64, with or without the end. Without them, all bags have
+            the same number of ids.
+        weights: float32 or None.
+        key_count: if it is not 0, all ids must be below it.
+
+    Raises:
+        ValueError: the offsets or the weights do not fit the ids.
+        IndexError: with the highest id as its message.
+    """
+    def __init__(self, table: Table, owner: int, mode: int, padding: int | None,
+                 outputs: int, ids: Any, offsets: Any, weights: Any,
+                 key_count: int) -> None: ...
+    @property
+    def used(self) -> int:
+        """The number of ids before the end of the last bag."""
+    def ids(self) -> bytearray: ...
+
+class KeyPlans:
+    """The distinct keys of several tables of one width, with their routing.
+    (None, plans, rows [n, dim], factors of each table's rate) is a part of a
+    push."""
+    def bounds(self) -> list[int]:
+        """The first row of each member, and then n."""
+    def keys(self, index: int) -> bytearray: ...
+    def name(self, index: int) -> str: ...
+    def select(self, indices: list[int]) -> KeyPlans: ...
+    def unite(self, partners: list[int],
+              later: KeyPlans) -> tuple[KeyPlans, bytearray]:
+        """Adds each member's keys to its partner in `later`. Also returns the
+        new int64 index of each of its own rows, and then of the later ones."""
+
+class CallGroup:
+    """Calls of one width whose rows have arrived, in the order of the calls.
+    Each member has the distinct keys of some calls of one table. For gradients,
+    it has only the keys that those calls use."""
+    def __init__(self, calls: list[TableCall], for_gradients: bool) -> None: ...
+    def layout(self) -> tuple[KeyPlans, list[int], int]:
+        """The members, the first call of each, and the n rows of all."""
+    def sum_gradients(self, grads: list[Any], result: Any) -> None:
+        """Takes a float32 array for each call, and writes [n, dim]."""
+    def arguments(self, pads: bool) -> tuple[bytearray, bytearray, bytearray]:
+        """The int64 row indices, the int64 offsets and the float32 weights of
+        one call that equals them all. With `pads`, a padding key is row n."""
+    def copy_rows(self, result: Any) -> None:
+        """Writes [n + 1, dim], whose last row is zero."""
 
 class Lookups:
-    """Plans a copy of each table's int64 ids. (None, lookups, None) is a part
-    of a pull, which after `pull_early` transfers only the changed rows.
+    """Plans calls, or (table, owner, ids) as for `TableCall`. Its tables are
+    numbered in the order of their first lookups. (None, lookups, None) is a
+    part of a pull, which after `pull_early` transfers only the changed rows.
     Announces the keys unless `keep` is 0."""
-    def __init__(self, cluster: Cluster, tables: list[Table], ids: list[Any],
-                 on_thread: bool, keep: int) -> None: ...
+    def __init__(self, cluster: Cluster, wanted: list[Any], on_thread: bool,
+                 keep: int) -> None: ...
     def pull_early(self, cluster: Cluster, indices: list[int]) -> None: ...
     def refetched(self) -> list[float]:
         """For each of those tables, the share of sampled rows that the last
         pull has changed. Empty if it could not use the early pull."""
-    def layout(self) -> tuple[list[tuple[KeyPlan, int]], bytearray, Any]:
-        """Each plan with its number of keys, all keys as uint64, and the last
-        pull's buffer of float32 rows."""
-    def inverse(self) -> bytearray:
-        """For each id, the uint32 index of its key within its lookup."""
+    def serve(self, calls: list[TableCall]) -> list[int]:
+        """Gives each call the rows of a wanted lookup with equal ids, and
+        returns that lookup's index, or -1."""
+    def find_other_rows(self, rows: list[tuple[int, int, Any]]) -> list[int]:
+        """Takes (table, key, float32 row). Returns the tables that have pulled
+        another row for that key."""
+    def keys(self, table: int) -> bytearray: ...
+    def rows(self, table: int) -> tuple[Any, int, int]:
+        """The pull's buffer, and the start and the number of its floats."""
 
 def announce(cluster: Cluster, tables: list[Table], keys: list[Any],
              keep: int) -> None: ...
 def announcing_helps(cluster: Cluster) -> bool: ...
 
-# Mode, number of bags, int64 offsets with or without the end, float32 weights
-# and padding key. Without offsets, all bags have the same number of keys.
-_Bags = tuple[int, int, Any, Any, int | None]
+def pool(calls: list[TableCall], outputs: list[Any]) -> None:
+    """Writes each call's output to a contiguous float32 array."""
 
-def pool(items: list[tuple[KeyPlan, Any, _Bags, Any]]) -> None:
-    """Each item has a plan, rows [u, dim], bags, and outputs to write."""
-
-def sum_gradients(items: list[tuple[KeyPlan, Any, _Bags, Any, Any]]) -> None:
-    """As `pool`, with the outputs' gradients and then [u, dim] to write."""
+def pool_columns(calls: list[TableCall], matrix: Any,
+                 starts: list[int]) -> None:
+    """Writes each call's output to the columns from its start."""
 
 class _Caller:
     def push_pull(self, pushes: list[_Part], pulls: list[_Part],

@@ -21,6 +21,7 @@ from torch import nn  # noqa: E402
 import paramo.torch as remote  # noqa: E402
 from paramo.torch import private  # noqa: E402
 from paramo.torch.step import id_copies  # noqa: E402
+from paramo.torch.tensor import transfer  # noqa: E402
 
 LOOPS = ["plain", "prefetch", "prefetch on the device", "accumulate", "clip"]
 
@@ -253,7 +254,8 @@ def test_a_reused_buffer_keeps_its_address(client, name, cause, monkeypatch):
             "lazy_clone",
             lambda x: graphs.append(lazy_clone(x)) or graphs[-1],
         )
-    id_copies.take(torch.ones(1).to(DEVICE))
+    ids = torch.ones(1).to(DEVICE)
+    id_copies.take(ids, transfer.current_stream(ids.device))
     if cause == "later graph":
         hooks[0](None)
     elif cause == "other graph":

@@ -10,7 +10,7 @@ from torch import nn, optim
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
 from paramo.rules import Sync
-from paramo.torch import ddp, foreign
+from paramo.torch import collection, ddp, foreign
 from paramo.torch.embedding import set_deferring, to_table
 from paramo.torch.external import order, table_types
 from paramo.torch.external.ranks import Ranks
@@ -229,6 +229,7 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         if tables is not None:
             rows.checks.accept_rule()
     table_types.follow_dense_layers(model, unplaced)
+    collection.join_calls(model)
     why = {x.weight: reason for x, reason in reasons.items() if reason}
     options["name"] = name
     with bound.offered():

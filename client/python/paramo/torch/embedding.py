@@ -20,9 +20,10 @@ from paramo.torch.messages import check_existing, invalid, warn
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
 from paramo.torch.step import averaging
-from paramo.torch.step.inputs import Bags, check_keys
+from paramo.torch.step.calls import Pooling, Summed
+from paramo.torch.step.inputs import check_keys, make_call
 from paramo.torch.step.module import TableModule
-from paramo.torch.step.output import Gradients, Output, add_gradients
+from paramo.torch.step.output import add_gradients
 from paramo.torch.step.reads import reads
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import TableSpec, Winner
@@ -159,19 +160,25 @@ class _SingleTable(TableModule):
         return (f"{self.num_embeddings}, {self.embedding_dim}, "
                 f"name={self._rows[''].name!r}")
 
-    def _check_keys(self, ids: Tensor) -> None:
+    def _begin_call(self, ids: Tensor) -> Rows:
+        """Returns its table, or raises if `ids` cannot be looked up now."""
         if not isinstance(ids, Tensor):
             foreign.check_loop()  # a pipeline traces the model with proxies
-        check_keys(self._rows[""], ids)
-
-    def _look_up(self, bags: Bags, weights: Tensor | None = None) -> Tensor:
-        rows = bags.rows
-        handle = rows.gradient.handle
-        if self._parameters.get("weight") is not handle:
+        check_keys(rows := self._rows[""], ids)
+        if self._parameters.get("weight") is not rows.gradient.handle:
             raise _replaced()  # by functional_call, for example
         if not (self.training and torch.is_grad_enabled()) and (
                 check := getattr(rows.owner(), "before_prediction", None)):
             check(rows)
+        return rows
+
+    def _look_up(self, pooling: Pooling, ids: Tensor,
+                 offsets: Tensor | None = None,
+                 weights: Tensor | None = None) -> Tensor:
+        rows = self._rows[""]
+        dtype = self._output_dtype or rows.gradient.handle.dtype
+        call = make_call(rows, pooling, dtype, receive_gradients, ids, offsets,
+                         weights)
         if self._yields_to_extensions and (path := extensions.find()):
             self._defers = self._yields_to_extensions = False
             warn(f"the C++ extension {path} may read a table's output directly"
@@ -179,9 +186,7 @@ class _SingleTable(TableModule):
                  "Pass defer=False to distribute to confirm this, or "
                  'defer="always" for one pull if the extension gets no output')
         shared = reads(self.cluster)
-        output = Output(bags, self._output_dtype or handle.dtype, _accumulate)
-        values = shared.defer(output) if self._defers else shared.read(output)
-        return shared.graph.attach(output, values, weights)
+        return (shared.defer if self._defers else shared.read)(call, weights)
 
 
 def _unsigned(ids: Any) -> Any:
@@ -211,9 +216,9 @@ def _replaced() -> Exception:
                    "use load_state_dict, or keep torch.nn's module")
 
 
-def _accumulate(grads: Gradients) -> None:
-    add_gradients(grads)
-    averaging.after_backward([lookup.rows for lookup, _ in grads])
+def receive_gradients(groups: list[Summed]) -> None:
+    add_gradients(groups)
+    averaging.after_backward([x for tables, _ in groups for x in tables])
 
 
 class Embedding(_SingleTable, nn.Embedding):
@@ -265,14 +270,13 @@ class Embedding(_SingleTable, nn.Embedding):
         """Returns [..., dim] for integer keys of any shape, or nested ones."""
         if self._served:
             return cast(Tensor, self._served.embed(input))
-        self._check_keys(input)
+        self._begin_call(input)
         if input.is_nested:
             return jagged.embed(input, self._embed)
         return self._embed(input)
 
     def _embed(self, ids: Tensor) -> Tensor:
-        return self._look_up(
-            Bags(self._rows[""], ids, padding_idx=self.padding_idx))
+        return self._look_up((None, self.padding_idx, False), ids)
 
 
 class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
@@ -302,14 +306,12 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
         if self._served:
             return cast(Tensor, self._served.pool("", input, offsets,
                                                   per_sample_weights))
-        self._check_keys(input)
+        self._begin_call(input)
         if input.is_nested:
             input, offsets, per_sample_weights = jagged.bags(
                 input, per_sample_weights, self.include_last_offset)
-        return self._look_up(Bags(
-            self._rows[""], input, offsets, per_sample_weights, mode=self.mode,
-            padding_idx=self.padding_idx,
-            include_last_offset=self.include_last_offset), per_sample_weights)
+        pooling = self.mode, self.padding_idx, self.include_last_offset
+        return self._look_up(pooling, input, offsets, per_sample_weights)
 
 
 def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:

@@ -9,6 +9,7 @@ has raises an error when it is used, and not at the import.
 from __future__ import annotations
 
 import importlib
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import torch
@@ -110,6 +111,7 @@ after_backward = _find(
 )
 # Returns False within `torch.autograd.grad`.
 is_plain_backward = _find("torch.autograd", "_is_checkpoint_valid")
+_will_execute = _find("torch._C", "_will_engine_execute_node")
 backward_uses_threads = _find("torch._C", "_is_multithreading_enabled")
 # torch.compile runs the function in Python, and compiles those that it calls.
 # torch.export rejects the public equivalent.
@@ -177,6 +179,23 @@ def has_hooks(value: Tensor | nn.Module) -> bool:
         return bool(value._backward_hooks or value._post_accumulate_grad_hooks)
     forward = value._forward_hooks or value._forward_pre_hooks
     return bool(forward or value._backward_hooks)
+
+
+def hooked(tensors: Sequence[Tensor]) -> list[int]:
+    """Returns the indices of those for which `has_hooks` is true."""
+    return [
+        index
+        for index, x in enumerate(tensors)
+        if x._backward_hooks or x._post_accumulate_grad_hooks
+    ]
+
+
+def is_wanted(node: Any) -> bool:
+    """Whether the running backward pass needs the gradient of a leaf's node."""
+    try:
+        return bool(_will_execute(node))
+    except RuntimeError:  # `autograd.grad` returns this gradient
+        return True
 
 
 def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
@@ -263,12 +282,12 @@ def compile_as_object(module: nn.Module) -> None:
         vars(module)["torchdynamo_force_dynamic"] = True
 
 
-def forbid_access(tensor: Tensor, message: str | None) -> None:
-    """Makes each request for the memory's address raise. None undoes that.
+def forbid_access(tensors: Sequence[Tensor], message: str | None) -> None:
+    """Makes each request for their memory's address raise. None undoes that.
 
     It does nothing in PyTorch 2.4, or in a build without CUDA.
     """
-    if FORBIDS_ACCESS:
+    for tensor in tensors if FORBIDS_ACCESS else ():
         storage = tensor.untyped_storage()._cdata
         if message is None:
             _allow(storage)

@@ -261,3 +261,56 @@ def test_sync_batch_norm_warns_of_two_communicators(client, name):
     given = optim.SGD(model.parameters(), 0.1)
     with pytest.raises(DifferenceWarning, match='deadlock.*dense="external"'):
         start("replicate", model, given, client, name, max_workers=2)
+
+
+def with_features(is_weighted):
+    """One table has two features, and two tables share one."""
+    pooling = torchrec.PoolingType
+    other = pooling.SUM if is_weighted else pooling.MEAN
+    configs = [
+        torchrec.EmbeddingBagConfig(9, 4, "a", feature_names=["x", "y"]),
+        torchrec.EmbeddingBagConfig(9, 8, "b", feature_names=["z"]),
+        torchrec.EmbeddingBagConfig(
+            9, 4, "c", feature_names=["y"], pooling=other
+        ),
+    ]
+    return torchrec.EmbeddingBagCollection(configs, is_weighted)
+
+
+@pytest.mark.parametrize("prefetches", [False, True])
+@pytest.mark.parametrize("case", ["plain", "weights", "learned", "hook"])
+def test_a_collection_matches_torchrec(client, name, case, prefetches):
+    def run(bags, optimizer, batches):
+        if case == "hook":
+            bags.embedding_bags["b"].register_forward_hook(lambda *x: x[2] * 2)
+        results = []
+        for batch in batches:
+            optimizer.zero_grad()
+            pooled = bags(batch)
+            pooled.values().sin().sum().backward()
+            optimizer.step()
+            results.append(pooled.to_dict())
+        return results, dict(bags.state_dict())
+
+    batches = []
+    for size in (3, 3, 0, 2, 3):
+        lengths = torch.randint(3, (4 * size,), dtype=torch.int32)
+        lengths[-1:] = 1
+        ids = torch.randint(9, (lengths.sum(),), dtype=torch.int32)
+        weights = torch.rand(len(ids), requires_grad=case == "learned")
+        names = ["unused", "z", "x", "y"]
+        batches.append(torchrec.KeyedJaggedTensor(names, ids, weights, lengths))
+    plain = with_features(case in ("weights", "learned"))
+    bags = copy.deepcopy(plain)
+    expected = run(plain, optim.SGD(plain.parameters(), 0.1), batches)
+    given = optim.SGD(bags.parameters(), 0.1)
+    with distribute(bags, given, client, name=name, tables=["*"]) as optimizer:
+        data = optimizer.prefetch(batches) if prefetches else batches
+        torch.testing.assert_close(run(bags, optimizer, data), expected)
+        node = bags(batches[0]).values().grad_fn
+        assert ("Cat" in node.name()) == (case in ("learned", "hook"))
+        outside = torchrec.KeyedJaggedTensor(
+            names, ids * 0 + 9, weights, lengths
+        )
+        with pytest.raises(IndexError, match="index 9 is out of range"):
+            bags(outside)

@@ -29,7 +29,8 @@ from support.lookup_models import (  # noqa: E402
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
-from paramo.torch.step.lookup import Lookup  # noqa: E402
+from paramo.torch.step.calls import Call  # noqa: E402
+from paramo.torch.step.lookup import Lookups  # noqa: E402
 
 ADMISSION = {"admit_after": 2, "init": paramo.Normal(1)}
 
@@ -72,6 +73,7 @@ def native_calls(monkeypatch):
         return call
 
     classes = [x for x in vars(_core).values() if isinstance(x, type)]
+    classes.remove(_core.TableCall)  # a module's own call makes one
     for owner in (_core, *classes):
         for name, value in list(vars(owner).items()):
             if isinstance(value, property):
@@ -117,7 +119,7 @@ def test_hashed_tables_and_bags_share_the_calls(client, name, native_calls):
         ):
             native_calls.clear()
             sum(forward()).sum().backward()
-            for call in ("layout", "pool", "sum_gradients"):
+            for call in ("serve", "pool", "sum_gradients"):
                 assert native_calls[call] == 1
         bags.zero_grad()
 
@@ -366,7 +368,7 @@ def test_a_failed_backward_pass_adds_nothing_to_the_next(client, name):
 
 def test_rows_are_freed_without_the_garbage_collector(client, name):
     def count():
-        return sum(type(x) is Lookup for x in gc.get_objects())
+        return sum(type(x) in (Call, Lookups) for x in gc.get_objects())
 
     model = Tables()
     with distributed(model, client, name) as optimizer:

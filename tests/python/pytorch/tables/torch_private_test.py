@@ -359,16 +359,35 @@ def test_hooks_are_found(register):
     assert not private.has_hooks(owner)
     getattr(owner, register)(lambda *_: None)
     assert private.has_hooks(owner)
+    hooked = private.hooked([module.bias, module.weight])
+    assert hooked == ([] if owner is module else [1])
+
+
+def test_a_backward_pass_tells_which_leaves_it_needs():
+    class Both(torch.autograd.Function):
+        @staticmethod
+        def forward(ctx, first, second):
+            return first + second
+
+        @staticmethod
+        def backward(ctx, grad):
+            seen.append([private.is_wanted(x) for x, _ in ctx.next_functions])
+            return grad, grad
+
+    seen, leaves = [], [torch.ones((), requires_grad=True) for _ in range(2)]
+    torch.autograd.grad(Both.apply(*leaves), leaves[1])
+    Both.apply(*leaves).backward(inputs=leaves[0])
+    assert seen == [[False, True], [True, False]]
 
 
 def test_access_to_memory_can_be_forbidden():
-    private.forbid_access(tensor := torch.zeros(1), "not yet")
+    private.forbid_access([tensor := torch.zeros(1)], "not yet")
     if torch.__version__ >= "2.14" and torch.version.cuda:
         assert private.FORBIDS_ACCESS
     if private.FORBIDS_ACCESS:
         with pytest.raises(RuntimeError, match="not yet"):
             tensor.data_ptr()
-    private.forbid_access(tensor, None)
+    private.forbid_access([tensor], None)
     assert tensor.data_ptr()
 
 

@@ -128,7 +128,11 @@ class Update:
 
     def _check_gradients(self) -> ParamoError | None:
         tables = self._state.pipeline.tables
-        grads = [rows.gradient for rows in tables.groups()]
+        grads = tables.all_gradients()
+        flat = {str(i): x for i, x in enumerate(gradient.flat(grads))}
+        if finite.check_gradients(self._model, flat) is None:
+            return None
+        # The error must name the table.
         found = zip(tables.groups(), gradient.get_all(grads), strict=True)
         held = {tables.names.get(k, k.name): x[1] for k, x in found if x}
         return finite.check_gradients(self._model, held)
@@ -136,9 +140,7 @@ class Update:
     def _scale_rows(self, factor: int) -> None:
         """Scales the gradients so that stages add up, although a round averages
         over all ranks that push."""
-        for rows in self._state.pipeline.tables.groups():
-            if held := rows.gradient.get():
-                rows.gradient.set((held[0], held[1] * factor))
+        gradient.scale(self._state.pipeline.tables.all_gradients(), factor)
 
     def _compare_ranks(self) -> None:
         """Notices a missing wrapper and a wrong mesh, in the first update."""

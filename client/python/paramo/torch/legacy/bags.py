@@ -23,9 +23,10 @@ from paramo.torch.messages import invalid, warn
 from paramo.torch.names import derived_name, digest, find_table, table_name
 from paramo.torch.registry import registry
 from paramo.torch.step import inputs, pooling
-from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo.torch.step.calls import Summed
+from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.module import TableModule
-from paramo.torch.step.output import Gradients, Output, add_gradients
+from paramo.torch.step.output import add_gradients
 from paramo.torch.step.reads import reads
 from paramo.torch.table import gradient
 from paramo.torch.table.pusher import push_part
@@ -45,15 +46,11 @@ class Pulled:
     planned: Lookups
     arrival: Future[bool]
 
-    @property
-    def lookups(self) -> dict[str, Lookup]:
-        return dict(zip(self.bags, self.planned.members, strict=True))
-
     @cached_property
     def keys(self) -> dict[str, Tensor]:
         """The distinct keys of each feature, ascending."""
-        return {name: lookup.keys.sort()[0].to(self.bags[name][0].device)
-                for name, lookup in self.lookups.items()}
+        return {name: self.planned.keys(i).sort()[0].to(bag[0].device)
+                for i, (name, bag) in enumerate(self.bags.items())}
 
     @property
     def inverse(self) -> dict[str, Tensor]:
@@ -65,9 +62,11 @@ class Pulled:
     def rows(self) -> Future[dict[str, Tensor]]:
         """The rows of `keys`, [u, dim] by feature."""
         rows: Future[dict[str, Tensor]] = Future()
+        own = self.planned
         self.arrival.add_done_callback(lambda done: rows._settle({
-            name: x.values[x.keys.argsort()].to(self.bags[name][0].device)
-            for name, x in self.lookups.items()}, done.exception()))
+            name: own.values(i)[own.keys(i).argsort()].to(bag[0].device)
+            for i, (name, bag) in enumerate(self.bags.items())},
+            done.exception()))
         return rows
 
 
@@ -164,12 +163,14 @@ class EmbeddingBags(TableModule):
         bags = {name: jagged.bags(bag[0], bag[2] if len(bag) > 2 else None,
                                   self.include_last_offset)
                 if bag[0].is_nested else bag for name, bag in bags.items()}
+        # The program may overwrite its ids before it calls `forward`.
+        bags = {name: (bag[0].clone(), *bag[1:]) for name, bag in bags.items()}
         tables = {self._feature(name): bag[0] for name, bag in bags.items()}
         for rows, ids in tables.items():
             inputs.check_keys(rows, ids)
         arrays = inputs.host_integers(list(tables.values()))
         lookups = Lookups(self.cluster, [
-            Wanted(rows, rows.source(), own)
+            (rows, rows.source(), own)
             for rows, own in zip(tables, arrays, strict=True)])
         return Pulled(bags, lookups,
                       Link(self.cluster).start_pull([lookups.part()]))
@@ -192,24 +193,26 @@ class EmbeddingBags(TableModule):
         if not isinstance(bags, Pulled):
             self._await_pushes()
             bags = self.fetch(bags)
-        receive = partial(self._receive)  # each call has a push of its own
-        outputs = {name: Output(inputs.Bags(
-            self._feature(name), _values(bag), *bag[1:], mode=self.mode,
-            padding_idx=self.padding_idx,
-            include_last_offset=self.include_last_offset),
-            torch.float32, receive) for name, bag in bags.bags.items()}
-        if errors := inputs.read_all([x.bags for x in outputs.values()]):
-            raise next(iter(errors.values()))
+        # Each call has a push of its own.
+        receive = partial(self._receive, bags.planned)
+        how = self.mode, self.padding_idx, self.include_last_offset
+        calls = [inputs.make_call(self._feature(name), how, torch.float32,
+                                  receive, _values(bag), *bag[1:])
+                 for name, bag in bags.bags.items()]
+        inputs.read_all(calls)
+        if errors := [call.error for call in calls if call.error]:
+            raise errors[0]
         bags.arrival.result()
         bags.planned.receive()
-        for name, lookup in bags.lookups.items():
-            outputs[name].use(lookup)
-        values = {name: output.buffer() for name, output in outputs.items()}
-        pooling.fill([(outputs[x].pooling(), values[x]) for x in outputs])
+        if -1 in bags.planned.serve(calls):  # a table has been redirected
+            return self.forward(bags.bags)  # type: ignore[no-any-return]
+        values = [torch.empty((*x.shape, x.rows.dim), dtype=x.dtype,
+                              device=x.device) for x in calls]
+        pooling.fill(calls, values)
         graph = reads(self.cluster).graph
-        return {name: graph.attach(outputs[name], values[name],
+        return {name: graph.attach(calls[i], values[i],
                                    bag[2] if len(bag) > 2 else None)
-                for name, bag in bags.bags.items()}
+                for i, (name, bag) in enumerate(bags.bags.items())}
 
     def flush(self) -> None:
         """Waits for all pushes and raises the first error."""
@@ -277,26 +280,30 @@ class EmbeddingBags(TableModule):
                           f"use one of {self.extra_repr()}")
         return self._rows[f"{name}."]
 
-    def _receive(self, grads: Gradients) -> None:
+    def _receive(self, pulled: Lookups, groups: list[Summed]) -> None:
         self._warn_of_omission()
         check, self._check_zeros = self._check_zeros, False
-        if check and any(len(grad) and not grad.any() and not x.values.any()
-                         for x, grad in grads):
+        if check and _stay_zero(pulled, groups):
             warn("rows start at zero and get no gradient there; pass "
                  "init=paramo.Normal(1) for PyTorch's default")
         if self.scaler is not None:
             scale = self.scaler.get_scale()
-            grads = [(x, grad / scale) for x, grad in grads]
-            if not gradient.all_finite([grad for _, grad in grads]):
+            for _, group in groups:
+                group.values = group.values / scale
+            if not gradient.all_finite([group.values for _, group in groups]):
                 self.skipped += 1
                 return
-        add_gradients([x for x in grads if x[0].rows.owner() is not None])
-        grads = [x for x in grads if x[0].rows.owner() is None]
-        parts, hosts = [], transfer.download_all([grad for _, grad in grads])
-        for (lookup, _), grad in zip(grads, hosts, strict=True):
-            rows, planned = lookup.rows, lookup.planned()
-            parts.append(push_part(rows.table or rows.create(), planned.keys,
-                                   grad, planned))
+        parts = []
+        for tables, group in groups:
+            owned = [i for i, x in enumerate(tables) if x.owner() is not None]
+            if owned:
+                add_gradients([Summed([tables[i] for i in owned],
+                                      group.select(owned))])
+            for i, rows in enumerate(tables):
+                if i not in owned:
+                    planned, grad = group.member(i, transfer.CPU)
+                    parts.append(push_part(rows.table or rows.create(),
+                                           planned.keys, grad, planned))
         if parts:
             self._held.append(parts)
         if not self._awaits_scaler:
@@ -329,6 +336,18 @@ class EmbeddingBags(TableModule):
         other: Any = super().__deepcopy__(memo)
         other._awaits_scaler = False  # no loop updates the copy of the scaler
         return other
+
+
+def _stay_zero(pulled: Lookups, groups: list[Summed]) -> bool:
+    """Whether a table has read only zeros, and has a gradient of zeros."""
+    read = {rows: i for i, (rows, _) in enumerate(pulled.tables)}
+    for tables, group in groups:
+        for index, rows in enumerate(tables):
+            _, grad = group.member(index, group.values.device)
+            if len(grad) and not (pulled.values(read[rows]).any()
+                                  or grad.any()):
+                return True
+    return False
 
 
 def prefetch(loader: Iterable[Any], embeddings: EmbeddingBags, depth: int = 2,

@@ -18,7 +18,7 @@ from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.torch.messages import invalid, warn
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
-from paramo.torch.step import table_push
+from paramo.torch.step.push_plan import PushPlan
 from paramo.torch.table import binding, gradient, moments, translate
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.translate import Group
@@ -147,7 +147,7 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
                 shares.setdefault(rows.cluster, {})[rows] = group
                 if factor is not None:
                     held[1].div_(factor)
-    parts = {cluster: table_push.parts(optimizer, share)
+    parts = {cluster: PushPlan(optimizer, share).parts()
              for cluster, share in shares.items()}
     hidden = _hidden[optimizer] = {}
     for rows in tables:

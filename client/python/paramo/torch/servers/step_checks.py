@@ -12,7 +12,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.servers.buffer_checks import BufferChecks
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import translate
+from paramo.torch.table import gradient, translate
 from paramo.torch.table.rows import Rows
 from paramo.torch.team import uses_ddp
 
@@ -65,7 +65,7 @@ class StepChecks:
         self._buffers.before_step(member, self.buffers_checked)
         if not (averaged or clipped) and (
             self._dense.gradients.has_changes()
-            or any(x.gradient.modified() for x in tables.groups())
+            or gradient.any_modified(tables.all_gradients())
         ):
             warn(
                 "each worker clips or scales its own gradient, not the mean; "

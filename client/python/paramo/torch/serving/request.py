@@ -48,17 +48,16 @@ class _Output(Joinable):
             if self.buffer is not None:
                 self.fill(torch.from_numpy(rows))
 
-    def can_write(self, width: int) -> bool:
-        return self.buffer is not None
-
-    def write_all(self, targets: Sequence[tuple[Any, Any]]) -> None:
-        for output, array in targets:
+    def write_all(
+        self, waits: Sequence[Any], matrix: Any, bounds: list[tuple[int, int]]
+    ) -> None:
+        for output, (start, end) in zip(waits, bounds, strict=True):
             with output._lock:
                 rows = output._wait()
-            array[...] = rows.reshape(array.shape)
+            matrix[:, start:end] = rows.reshape(-1, end - start)
 
     def fill(self, rows: Tensor) -> None:
-        raw_access.allow(self.buffer)
+        raw_access.allow([self.buffer])
         with torch.inference_mode():  # allows either kind of buffer
             self.buffer.data.copy_(rows)
         self.buffer = self._request = None
@@ -124,7 +123,7 @@ class Request:
             output = pooled.to(ids.device, how.dtype)
         else:
             lookup = Lookup(how, ids, offsets, weights)
-            buffer = raw_access.unfilled(lookup.shape, how.dtype, ids)
+            buffer = raw_access.unfilled(lookup.shape, how.dtype, ids.device)
             waiting = _Output(self, lookup, buffer)
             output = Deferred.over(buffer, waiting)
             with self.lock:

@@ -18,7 +18,7 @@ def after_backward(tables: Sequence[Rows]) -> None:
     cluster = tables[0].cluster
     if uses_ddp(cluster):
         driven = [x.tables for x in registry(cluster).pipelines]
-        if any(rows.owner() not in driven for rows in tables):
+        if [rows for rows in tables if rows.owner() not in driven]:
             _unaveraged.add(cluster)
             private.after_backward(lambda: _average(cluster))
 

@@ -24,6 +24,7 @@ FEATURES = object()  # in a path, precedes the name of a jagged feature
 
 _OBJECT_DEPTH_MAX = 5  # an arbitrary object may refer to the whole program
 _DEPTH_MAX = 8
+_KEYS = torch.int64, torch.strided, False  # such a tensor is listed as it is
 
 
 def named_tensors(batch: Any) -> Named:
@@ -58,7 +59,13 @@ def _walk(
             yield path, torch.from_numpy(array)
     elif not isinstance(value, (str, bytes, nn.Module)):
         for name, item in items(value, len(path)):
-            if not isinstance(item, (int, float, str)):
+            if type(item) is Tensor and _KEYS == (
+                item.dtype,
+                item.layout,
+                item.is_nested,
+            ):
+                yield (*path, name), item
+            elif not isinstance(item, (int, float, str)):
                 yield from _walk(item, (*path, name), items)
 
 

@@ -1,110 +1,159 @@
-"""Calls of tables whose rows have arrived, and how several of them combine."""
+"""One call of a table, from its arguments until its gradient."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+import itertools
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any, NamedTuple, NoReturn
 
 import numpy as np
+import numpy.typing as npt
 import torch
-from torch import Tensor
 
-from paramo.torch.step.inputs import Bags, Integers
-from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo import _core
+from paramo.torch.messages import invalid
+from paramo.torch.table.group_gradient import GroupGradient
+from paramo.torch.table.rows import Rows
+from paramo.torch.tensor import transfer
+
+Integers = npt.NDArray[np.int64]
+# The mode (None for an `Embedding`), `padding_idx` and `include_last_offset`.
+Pooling = tuple[str | None, int | None, bool]
+
+_MODES = {None: 0, "sum": 1, "mean": 2, "max": 3}
+_numbers = itertools.count()
 
 
-class Pooling(NamedTuple):
-    """One call.
+class Summed(NamedTuple):
+    """The row gradients of some calls, with the table of each member."""
 
-    Attributes:
-        first: where its ids start among those of `lookup`.
-        dtype: that of its module.
+    tables: list[Rows]
+    gradient: GroupGradient
+
+
+Receiver = Callable[[list[Summed]], None]
+
+
+class Call:
+    """Attributes:
+    number: ascends in the order of the calls.
+    table: the one that `rows` read at the time of the call.
+    shape: of the output, without the width of a row.
+    kind: calls of one kind form a group.
+    is_native: the native module pools it, and not PyTorch's operators.
+    stream: the current one of the call, on a device that has streams.
+    receive: gets the gradients of a backward pass, together with those of all
+        other calls that have the same receiver.
+    unread: the arguments that are still on a device.
+    arguments: their copy on the host, which also gets the rows.
+    pull: sets `is_pulled`, or `error` if the rows will never arrive.
     """
 
-    lookup: Lookup
-    first: int
-    bags: Bags
-    dtype: torch.dtype
+    arguments: _core.TableCall
+    ids_shape: tuple[int, ...]
+    unread: Mapping[str, Any] | None = None
+    pull: Callable[[], None] | None = None
+    is_pulled = False
+    error: Exception | None = None
 
-    def kind(self) -> tuple[Any, ...]:
-        """Calls of one kind can be pooled by one operator."""
-        bags = self.bags
-        is_weighted = bags.weights is not None
-        return bags.device, bags.rows.dim, self.dtype, bags.mode, is_weighted
+    def __init__(
+        self,
+        rows: Rows,
+        pooling: Pooling,
+        shape: tuple[int, ...],
+        device: torch.device,
+        dtype: torch.dtype,
+        is_weighted: bool,
+        receive: Receiver,
+    ) -> None:
+        self.number, self.rows = next(_numbers), rows
+        self.table = rows.table or rows.source()
+        self.pooling, self.shape = pooling, shape
+        self.device, self.dtype, self.receive = device, dtype, receive
+        self.is_weighted, self.has_graph = is_weighted, torch.is_grad_enabled()
+        is_cpu = device == transfer.CPU
+        self.is_native = is_cpu and dtype is torch.float32
+        self.stream = None if is_cpu else transfer.current_stream(device)
+        self.kind: Hashable = (
+            rows.dim
+            if self.is_native
+            else (device, rows.dim, dtype, pooling[0], is_weighted)
+        )
 
-    def inverse(self) -> Any:
-        """Returns the index in the lookup's rows of each id in its bags."""
-        return self.lookup.inverse[self.first : self.first + self.bags.used]
+    def read(
+        self, ids: Integers, offsets: Any = None, weights: Any = None
+    ) -> None:
+        """Copies and checks int64 ids and offsets, and float32 weights.
+
+        Raises:
+            ValueError, RuntimeError, IndexError: as PyTorch does.
+        """
+        rows, (mode, padding, _) = self.rows, self.pooling
+        self.ids_shape, self.unread = ids.shape, None
+        try:
+            self.arguments = _core.TableCall(
+                self.table._core,
+                rows.number,
+                _MODES[mode],
+                padding,
+                self.shape[0] if mode else 0,
+                ids,
+                offsets,
+                weights,
+                0 if rows.checks.has_outside_keys else rows.count or 0,
+            )
+            return
+        except IndexError as error:
+            if rows.spec.is_bounded:
+                raise IndexError(
+                    f"index {error} is out of range for {rows.name}, which has "
+                    f"{rows.count} rows; paramo.torch.Embedding takes any key"
+                ) from None
+            rows.checks.has_outside_keys = True
+            return self.read(ids, offsets, weights)
+        except ValueError:
+            pass
+        refuse(self.pooling, ids.shape, offsets, weights)
+
+    def ids(self) -> Integers:
+        return np.frombuffer(self.arguments.ids(), np.int64)
 
 
-class TableGradients(NamedTuple):
-    """Calls of one kind whose ids, in this order, are all those of their
-    lookup, with the gradients of their outputs."""
-
-    calls: list[Pooling]
-    grads: list[Tensor]
-
-
-def bounds(calls: Sequence[Pooling], first: int = 0) -> Integers:
-    """Returns the offsets of all outputs with their end, if the calls' ids
-    follow each other from `first`."""
-    parts = []
+def wait_for_rows(calls: Sequence[Call]) -> None:
+    """Raises the error of a call whose rows will never arrive."""
     for call in calls:
-        parts.append(call.bags.starts() + first)
-        first += call.bags.used
-    return np.concatenate([*parts, [first]], dtype=np.int64)
+        if not call.is_pulled:
+            if call.error is None and call.pull is not None:
+                call.pull()
+            if call.error is not None:
+                raise call.error
 
 
-def joined_weights(calls: Sequence[Pooling]) -> Tensor | None:
-    parts = [
-        x.bags.weights.reshape(-1)[: x.bags.used]
-        for x in calls
-        if x.bags.weights is not None
-    ]
-    return torch.cat(parts) if parts else None
+def partition(keys: Sequence[Hashable]) -> list[list[int]]:
+    """Returns the indices of each distinct key."""
+    parts: dict[Hashable, list[int]] = {key: [] for key in keys}
+    for index, key in enumerate(keys):
+        parts[key] += (index,)
+    return list(parts.values())
 
 
-def by_table(grads: Sequence[tuple[Pooling, Tensor]]) -> list[TableGradients]:
-    """Groups the gradients that are summed together.
-
-    Neither the groups nor their keys depend on which calls have shared a pull,
-    so the sums have the same bits with and without prefetch.
-    """
-    groups: dict[Any, TableGradients] = {}
-    for index, (call, grad) in enumerate(grads):
-        lookup, bags = call.lookup, call.bags
-        # The gradient of a maximum depends on the rows that its call has read.
-        own = index if bags.mode == "max" else None
-        key = lookup.rows, lookup.table, call.kind(), bags.padding_idx, own
-        group = groups.setdefault(key, TableGradients([], []))
-        group.calls.append(call)
-        group.grads.append(grad)
-    return [
-        x if _is_whole(x.calls) else TableGradients(_replan(x.calls), x.grads)
-        for x in groups.values()
-    ]
-
-
-def _is_whole(calls: Sequence[Pooling]) -> bool:
-    lookup, end = calls[0].lookup, 0
-    for call in calls:
-        if call.lookup is not lookup or call.first != end:
-            return False
-        end += call.bags.used
-    return end == lookup.id_count
-
-
-def _replan(calls: Sequence[Pooling]) -> list[Pooling]:
-    """Gives the calls a lookup of their own, without a pull."""
-    old = calls[0].lookup
-    lookups = Lookups(
-        old.rows.cluster,
-        [Wanted(old.rows, old.table, x.bags.ids[: x.bags.used]) for x in calls],
+def refuse(
+    pooling: Pooling, ids_shape: Sequence[int], offsets: Any, weights: Any
+) -> NoReturn:
+    """Lets PyTorch raise the error that a program may expect."""
+    torch.nn.functional.embedding_bag(
+        torch.zeros(ids_shape, dtype=torch.int64, device="cpu"),
+        torch.zeros(1, 1, device="cpu"),
+        None if offsets is None else _on_host(offsets).long(),
+        mode=pooling[0] or "sum",
+        include_last_offset=pooling[2],
+        per_sample_weights=None if weights is None else _on_host(weights),
     )
-    lookup = lookups.members[0]
-    if calls[0].bags.mode == "max":
-        lookup.array[lookup.inverse] = old.array[calls[0].inverse()]
-    return [
-        Pooling(lookup, first, x.bags, x.dtype)
-        for x, first in zip(calls, lookups.starts, strict=True)
-    ]
+    raise invalid(
+        "the offsets of the bags do not ascend",
+        "pass the start of each bag in the input",
+    )
+
+
+def _on_host(values: Any) -> torch.Tensor:
+    return torch.as_tensor(values, device="cpu")

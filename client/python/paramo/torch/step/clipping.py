@@ -41,7 +41,7 @@ def own_norm(
     """
     if not order > 0:
         raise invalid(f"norm_type is {order}", "pass a positive number or inf")
-    values = [x[1] for x in gradient.get_all(list(tables)) if x]
+    values = gradient.flat(list(tables))
     values += [x.coalesce().values() if x.is_sparse else x for x in dense]
     norms = [
         torch.linalg.vector_norm(x.detach().float(), order)
@@ -76,9 +76,6 @@ def scale(
     """
     if (factor := max_norm / (norm + _EPSILON)) >= 1:
         return
-    listed = list(tables)
-    for table, held in zip(listed, gradient.get_all(listed), strict=True):
-        if held:
-            table.set((held[0], held[1] * factor))
+    gradient.scale(list(tables), factor)
     for grad in dense:
         grad.mul_(factor)

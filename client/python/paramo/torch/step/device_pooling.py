@@ -2,174 +2,139 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Sequence
-from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 from torch.nn import functional
 
-from paramo.torch.step.calls import (
-    Pooling,
-    TableGradients,
-    bounds,
-    joined_weights,
-)
+from paramo import _core
+from paramo.torch.step.calls import Call
 from paramo.torch.tensor import transfer
 
 
-def fill(outputs: Sequence[tuple[Pooling, Tensor]]) -> None:
-    """Writes each output into its contiguous tensor."""
-    kinds: dict[Any, list[tuple[Pooling, Tensor]]] = {}
-    for call, out in outputs:
-        if out.numel():
-            kinds.setdefault(call.kind(), []).append((call, out))
-    for own in kinds.values():
-        joined = _Joined([call for call, _ in own])
-        pooled = joined.pool(joined.rows())
-        with torch.inference_mode(any(out.is_inference() for _, out in own)):
-            outs = [out.data.view(-1, joined.dim) for _, out in own]
-            torch.split_with_sizes_copy(
-                pooled.to(joined.dtype), [len(x) for x in outs], out=outs
-            )
-
-
-def sum_gradients(tables: Sequence[TableGradients]) -> list[Tensor]:
-    """Pools again, because the first time was below autograd. PyTorch's own
-    backward pass is deterministic, which `index_add_` is not."""
-    kinds: dict[Any, list[TableGradients]] = {}
-    for table in tables:
-        kinds.setdefault(table.calls[0].kind(), []).append(table)
-    sums = {kind: iter(_sum_kind(own)) for kind, own in kinds.items()}
-    return [next(sums[table.calls[0].kind()]) for table in tables]
-
-
-def weight_gradients(
-    grads: Sequence[tuple[Pooling, Tensor]], like: Tensor
-) -> list[Tensor]:
-    """Takes calls of one kind on any device, with their outputs' gradients.
-    Returns those of their per-sample weights, with the type of `like`."""
-    joined = _Joined([call for call, _ in grads])
-    all_bags = [call.bags for call, _ in grads]
-    sums = joined.weight_gradient(_matrix([x for _, x in grads], joined.dim))
-    sizes = [len(x.ids) for x in all_bags]
-    if len(sums) < sum(sizes):  # some ids follow the end of their last bag
-        zeros, used = sums.new_zeros(max(sizes)), [x.used for x in all_bags]
-        pairs = zip(sums.split(used), sizes, strict=True)
-        sums = torch.cat([y for x, n in pairs for y in (x, zeros[len(x) : n])])
-    parts = zip(sums.to(like).split(sizes), all_bags, strict=True)
-    return [part.view(bags.ids_shape) for part, bags in parts]
-
-
-def _matrix(grads: Sequence[Tensor], dim: int) -> Tensor:
-    """Returns float32 [outputs of all calls, dim]."""
-    parts = [x.detach() for x in grads]
-    if len({x.shape[1:] for x in parts}) > 1 or parts[0].dim() < 2:
-        parts = [x.reshape(-1, dim) for x in parts]  # this may copy each part
-    return torch.cat(parts).reshape(-1, dim).float()
-
-
-def _sum_kind(tables: Sequence[TableGradients]) -> Sequence[Tensor]:
-    joined = _Joined([call for table in tables for call in table.calls])
-    grad = _matrix([x for table in tables for x in table.grads], joined.dim)
-    rows = (
-        joined.rows()
-        if joined.mode == "max"
-        else joined.zeros(joined.padding + 1)
-    )
-    with torch.enable_grad():
-        pooled = joined.pool(rows.requires_grad_())
-        [sums] = torch.autograd.grad(pooled, rows, grad)
-    lookups = [table.calls[0].lookup for table in tables]
-    return [sums.narrow(0, joined.firsts[x], len(x.key_array)) for x in lookups]
-
-
-class _Joined:
+class DeviceGroup:
     """Calls of one kind as one call of a matrix that has all their rows.
 
+    The matrix ends with a row of zeros, which stands for each `padding_idx`.
+
     Attributes:
-        firsts: the index in the matrix of each lookup's first row.
-        padding: that of the last row, which stands for each `padding_idx`.
+        plans, firsts: as `_core.CallGroup.layout` returns them.
     """
 
-    def __init__(self, calls: Sequence[Pooling]) -> None:
-        self._calls = calls
-        self._device, self.dim, self.dtype, self.mode, _ = calls[0].kind()
-        lookups = dict.fromkeys(x.lookup for x in calls)
-        counts = (len(x.key_array) for x in lookups)
-        *firsts, self.padding = itertools.accumulate(counts, initial=0)
-        self.firsts = dict(zip(lookups, firsts, strict=True))
+    def __init__(
+        self, calls: Sequence[Call], for_gradients: bool = False
+    ) -> None:
+        self._calls, first = calls, calls[0]
+        self._device, self._dtype = first.device, first.dtype
+        self._dim, self._mode = first.rows.dim, first.pooling[0]
+        self._core = _core.CallGroup(
+            [x.arguments for x in calls], for_gradients
+        )
+        self.plans, self.firsts, self._count = self._core.layout()
+        self._has_padding = {x.pooling[1] for x in calls} != {None}
 
-    def zeros(self, count: int) -> Tensor:
-        shape = count, self.dim
-        return torch.zeros(shape, dtype=torch.float32, device=self._device)
-
-    def rows(self) -> Tensor:
-        parts = [lookup.on(self._device) for lookup in self.firsts]
-        return torch.cat([*parts, self.zeros(1)]).to(self.dtype).float()
-
-    def pool(self, rows: Tensor) -> Tensor:
-        """Returns [outputs of all calls, dim]."""
-        if not any(x.bags.used for x in self._calls):
-            count = sum(math.prod(x.bags.shape) for x in self._calls)
-            return rows[:0].sum(0).expand(count, -1)
+    def pool(self) -> Tensor:
+        """Returns float32 [outputs of all calls, dim]."""
         # An `Embedding` returns its padding row, which only gets no gradient.
-        padding = self._padding(self.mode is not None or rows.requires_grad)
-        return self._pool(rows, padding, *self._upload(padding))
+        pads = self._has_padding and self._mode is not None
+        return self._pool(pads, *self._upload(pads, with_rows=True))
 
-    def weight_gradient(self, grad: Tensor) -> Tensor:
-        """Returns [used ids of all calls], for the gradient of `pool`."""
-        if not any(x.bags.used for x in self._calls):
-            return grad.new_empty(0)
-        padding = self._padding(True)
-        ids, offsets, weights = self._upload(padding)
+    def fill(self, outputs: Sequence[Tensor]) -> None:
+        """Writes each call's output into its contiguous tensor."""
+        pooled, dim = self.pool(), self._dim
+        if not len(pooled):
+            return
+        is_inference = any(map(Tensor.is_inference, outputs))
+        with torch.inference_mode(is_inference):
+            outs = [
+                x.data if x.ndim == 2 else x.data.view(-1, dim) for x in outputs
+            ]
+            sizes = [x.shape[0] for x in outs]
+            torch.split_with_sizes_copy(pooled.to(self._dtype), sizes, out=outs)
+
+    def sum_gradients(self, grads: Sequence[Tensor]) -> Tensor:
+        """Returns float32 [rows of all members, dim].
+
+        It pools again, because the first time was below autograd. PyTorch's own
+        backward pass is deterministic, which `index_add_` is not.
+        """
+        pads = self._has_padding
+        rows, *arguments = self._upload(pads, with_rows=self._mode == "max")
         with torch.enable_grad():
-            weights = weights.detach().requires_grad_()
-            # PyTorch 2.4 fails if only the weights require a gradient.
-            rows = self.rows().detach().requires_grad_()
-            pooled = self._pool(rows, padding, ids, offsets, weights)
-            return torch.autograd.grad(pooled, weights, grad)[0]
+            pooled = self._pool(pads, rows.requires_grad_(), *arguments)
+            [sums] = torch.autograd.grad(pooled, rows, self._join(grads))
+        return sums[: self._count]
 
-    def _padding(self, matters: bool) -> int | None:
-        has_key = any(x.bags.padding_idx is not None for x in self._calls)
-        return self.padding if matters and has_key else None
+    def weight_gradients(
+        self, grads: Sequence[Tensor], like: Tensor
+    ) -> list[Tensor]:
+        """Returns those of each call's weights, with the type of `like`."""
+        pads, calls = self._has_padding, self._calls
+        rows, ids, offsets, weights = self._upload(pads, with_rows=True)
+        sums = weights
+        if len(ids):
+            with torch.enable_grad():
+                # PyTorch 2.4 fails if only the weights require a gradient.
+                rows, weights = rows.requires_grad_(), weights.requires_grad_()
+                pooled = self._pool(pads, rows, ids, offsets, weights)
+                [sums] = torch.autograd.grad(pooled, weights, self._join(grads))
+        sizes = [math.prod(x.ids_shape) for x in calls]
+        if len(sums) < sum(sizes):  # some ids follow the end of their last bag
+            zeros = sums.new_zeros(max(sizes))
+            used = sums.split([x.arguments.used for x in calls])
+            pairs = zip(used, sizes, strict=True)
+            sums = torch.cat(
+                [y for x, n in pairs for y in (x, zeros[len(x) : n])]
+            )
+        parts = zip(sums.to(like).split(sizes), calls, strict=True)
+        return [part.view(call.ids_shape) for part, call in parts]
 
-    def _upload(self, padding: int | None) -> list[Tensor]:
-        """Returns the indices, and any offsets and weights, after one copy."""
-        calls, pads = self._calls, padding is not None
-        arrays = [np.concatenate([self._indices(x, pads) for x in calls])]
-        if self.mode is not None:
-            arrays.append(bounds(calls)[:-1])
+    def _join(self, grads: Sequence[Tensor]) -> Tensor:
+        """Returns float32 [outputs of all calls, dim]."""
+        with torch.no_grad():
+            if len({x.shape[1:] for x in grads}) > 1 or grads[0].ndim < 2:
+                # This may copy each part.
+                grads = [x.reshape(-1, self._dim) for x in grads]
+            return torch.cat(list(grads)).reshape(-1, self._dim).float()
+
+    def _upload(self, pads: bool, with_rows: bool) -> list[Tensor]:
+        """Returns the rows, indices, offsets and weights, after one copy."""
+        types = np.int64, np.int64, np.float32
+        pairs = zip(self._core.arguments(pads), types, strict=True)
+        arrays = [np.frombuffer(data, dtype) for data, dtype in pairs]
+        shape = self._count + 1, self._dim
+        if with_rows:
+            arrays.append(np.empty(shape, np.float32))
+            self._core.copy_rows(arrays[-1])
         hosts = [torch.from_numpy(x) for x in arrays]
-        if (weights := joined_weights(calls)) is not None:
-            hosts.append(weights)
-        return transfer.upload_all(hosts, self._device)
+        ids, offsets, weights, *read = transfer.upload_all(hosts, self._device)
+        if read:
+            rows = read[0].to(self._dtype).float()
+        else:
+            rows = torch.zeros(shape, dtype=torch.float32, device=self._device)
+        return [rows.detach(), ids, offsets, weights.detach()]
 
     def _pool(
         self,
+        pads: bool,
         rows: Tensor,
-        padding: int | None,
         ids: Tensor,
-        offsets: Tensor | None = None,
-        weights: Tensor | None = None,
+        offsets: Tensor,
+        weights: Tensor,
     ) -> Tensor:
-        if self.mode is None:
+        if not len(ids):
+            return rows[:0].sum(0).expand(len(offsets), -1)
+        padding = self._count if pads else None
+        if self._mode is None:
             return functional.embedding(ids, rows, padding)
         return functional.embedding_bag(
             ids,
             rows,
             offsets,
-            mode=self.mode,
-            per_sample_weights=weights,
+            mode=self._mode,
+            per_sample_weights=weights if self._calls[0].is_weighted else None,
             padding_idx=padding,
         )
-
-    def _indices(self, call: Pooling, pads: bool) -> Any:
-        indices = call.inverse().astype(np.int64) + self.firsts[call.lookup]
-        if pads and (key := call.bags.padding_idx) is not None:
-            ids = call.bags.ids[: len(indices)].view(np.uint64)
-            indices[ids == np.uint64(key % 2**64)] = self.padding
-        return indices

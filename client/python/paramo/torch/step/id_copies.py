@@ -7,13 +7,14 @@ tensor new memory before anything writes to it, also through `data` or a view.
 
 from __future__ import annotations
 
-import contextlib
 import functools
+import operator
 import threading
 import weakref
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -41,18 +42,12 @@ class _Memory:
 
 
 class IdCopy(NamedTuple):
-    """A tensor's layout in a `_Memory`."""
+    """A tensor's layout in the storage of `memory.tensor`."""
 
     memory: _Memory
-    shape: Sequence[int]
-    strides: Sequence[int]
+    shape: torch.Size
+    strides: tuple[int, ...]
     offset: int
-
-    def view(self) -> Tensor:
-        tensor = self.memory.tensor
-        if type(tensor) is not Tensor:  # a subclass is never shared
-            return tensor
-        return tensor.as_strided(self.shape, self.strides, self.offset)
 
 
 _lock = threading.Lock()  # a lazy clone changes its source's storage
@@ -60,75 +55,116 @@ _shared = weakref.WeakValueDictionary[Any, _Memory]()
 _may_share: bool | None = None  # None until the first call on a device
 
 
-def take(tensor: Tensor) -> IdCopy:
-    """Returns the present values of a tensor."""
-    tensor = tensor.detach()
-    if (memory := _share(tensor)) is None:
+def take(tensor: Tensor, stream: Any) -> IdCopy:
+    """Returns the present values of a tensor. `stream` is the current one."""
+    if tensor.requires_grad:
+        tensor = tensor.detach()
+    if (memory := _share(tensor, stream)) is None:
         tensor = tensor.clone(memory_format=torch.contiguous_format)
         memory = _Memory(tensor)
-    offset = int(tensor.storage_offset())
+    offset: Any = tensor.storage_offset()
     return IdCopy(memory, tensor.shape, tensor.stride(), offset)
 
 
-def download(tensors: Sequence[Tensor]) -> list[Tensor]:
-    """As `transfer.download_all`, but strided views of one storage, such as the
-    columns of a matrix, are downloaded as one range and need no operator."""
-    strided: dict[Any, list[int]] = {}
-    for index, x in enumerate(tensors):
-        if _stream_of(x) is not None and not x.is_contiguous():
-            key = x.untyped_storage(), x.dtype
-            strided.setdefault(key, []).append(index)
-    parts, starts = dict(enumerate(tensors)), {}
-    for indices in strided.values():
-        own = [tensors[index] for index in indices]
-        start = min(int(x.storage_offset()) for x in own)
-        size = max(map(_end, own)) - start
-        if size <= _SPREAD_MAX * sum(x.numel() for x in own):
-            for index in indices:
-                del parts[index]
-                starts[index] = indices[0], start
-            parts[indices[0]] = own[0].as_strided((size,), (1,), start)
-    downloaded = transfer.download_all(list(parts.values()))
-    hosts = dict(zip(parts, downloaded, strict=True))
-    results = dict(hosts)
-    for index, (first, start) in starts.items():
-        x = tensors[index]
-        values = hosts[first][int(x.storage_offset()) - start :]
-        results[index] = values.as_strided(x.shape, x.stride())
-    return [results[index] for index in range(len(tensors))]
+def read(tensors: Sequence[Tensor]) -> list[Any]:
+    """As `download`. The arrays may share the memory of host tensors."""
+    if {x.is_cpu for x in tensors} <= {True}:
+        return [_array(x) for x in tensors]
+    memories: dict[Any, _Memory] = {}
+    copies = []
+    for x in tensors:
+        key = (x.untyped_storage(), x.dtype) if type(x) is Tensor else id(x)
+        memory = memories.setdefault(key, _Memory(x))
+        offset: Any = x.storage_offset()
+        copies.append(IdCopy(memory, x.shape, x.stride(), offset))
+    return download(copies)
 
 
-def _share(tensor: Tensor) -> _Memory | None:
+def download(copies: Sequence[IdCopy]) -> list[Any]:
+    """Returns int64 or float32 arrays, after one copy and one wait.
+
+    Views of one storage, such as the columns of a matrix, are downloaded as one
+    range and need no operator.
+    """
+    views: dict[_Memory, list[int]] = {x.memory: [] for x in copies}
+    for index, own in enumerate(copies):
+        views[own.memory] += (index,)
+    pieces: list[Tensor] = []
+    places: dict[int, tuple[int, int | None]] = {}  # the piece, and its start
+    for memory, indices in views.items():
+        tensor, is_plain = memory.tensor, type(memory.tensor) is Tensor
+        if is_plain and (span := _common_range([copies[i] for i in indices])):
+            places |= dict.fromkeys(indices, (len(pieces), span.start))
+            pieces.append(tensor.as_strided((len(span),), (1,), span.start))
+            continue
+        for index in indices:
+            places[index] = len(pieces), None
+            layout = copies[index][1:]
+            # A subclass is never shared.
+            pieces.append(tensor.as_strided(*layout) if is_plain else tensor)
+    arrays = [_array(x) for x in transfer.download_all(pieces)]
+    results = []
+    for index, (_, shape, strides, offset) in enumerate(copies):
+        piece, start = places[index]
+        array = arrays[piece]
+        if start is not None:
+            item = array.itemsize
+            first, steps = item * (offset - start), [item * x for x in strides]
+            array = np.ndarray(shape, array.dtype, array, first, steps)
+        results.append(array)
+    return results
+
+
+def _common_range(copies: Sequence[IdCopy]) -> range | None:
+    """Returns the elements that cover them, unless most would be gaps."""
+    starts: list[int] = []
+    ends: list[int] = []
+    used, has_gaps = 0, False
+    for _, shape, strides, offset in copies:
+        if not (count := shape.numel()):
+            return None
+        size = sum(map(operator.mul, shape, strides)) - sum(strides) + 1
+        starts += (offset,)
+        ends += (offset + size,)
+        used, has_gaps = used + count, has_gaps or size != count
+    span = range(min(starts), max(ends))
+    # Separate pieces with gaps would each need an operator.
+    limit = _SPREAD_MAX if has_gaps else min(_SPREAD_MAX, 2)
+    return span if len(span) <= limit * used else None
+
+
+def _array(tensor: Tensor) -> Any:
+    if tensor.dtype is torch.int64:
+        return tensor.numpy()
+    wide = tensor.float() if tensor.is_floating_point() else tensor.long()
+    return wide.numpy(force=True)
+
+
+def _share(tensor: Tensor, stream: Any) -> _Memory | None:
     """Returns None where a lazy copy would not be safe."""
-    stream = _stream_of(tensor)
+    if stream is None or type(tensor) is not Tensor or tensor.is_cpu:
+        return None
     # PyTorch separates a lazy copy from its source on the default stream.
-    if stream is None or stream.stream_id or not tensor.numel():
+    if stream.stream_id or not tensor.numel():
         return None
     if _may_share is None:
         _prepare(tensor.device)
     if not _may_share:
         return None
     # PyTorch refuses memory that it has not allocated, and wrapped tensors.
-    with _lock, contextlib.suppress(RuntimeError):
-        storage = tensor.untyped_storage()
-        if storage.nbytes() > _SHARED_BYTES_MAX:
-            return None
-        key = id(storage), private.data_address(tensor), tensor.dtype
-        if (memory := _shared.get(key)) is None:  # a write changes the address
-            memory = _shared[key] = _Memory(private.lazy_clone(tensor), storage)
-        return memory
-    return None
-
-
-def _stream_of(tensor: Tensor) -> Any:
-    is_plain = type(tensor) is Tensor and not tensor.is_cpu
-    return transfer.current_stream(tensor.device) if is_plain else None
-
-
-def _end(tensor: Tensor) -> int:
-    pairs = zip(tensor.shape, tensor.stride(), strict=True)
-    last = sum((size - 1) * stride for size, stride in pairs)
-    return int(tensor.storage_offset()) + last + 1
+    try:
+        with _lock:
+            storage = tensor.untyped_storage()
+            if storage.nbytes() > _SHARED_BYTES_MAX:
+                return None
+            # A write changes the address.
+            key = id(storage), private.data_address(tensor), tensor.dtype
+            if (memory := _shared.get(key)) is None:
+                copy = private.lazy_clone(tensor)
+                memory = _shared[key] = _Memory(copy, storage)
+            return memory
+    except RuntimeError:
+        return None
 
 
 def _prepare(device: torch.device) -> None:

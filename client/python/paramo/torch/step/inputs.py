@@ -1,30 +1,28 @@
-"""The arguments of one call of an embedding module."""
+"""Checks the tensors that an embedding module gets, and brings them to the
+host."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import NoReturn
+from collections.abc import Sequence
 
-import numpy as np
-import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from paramo.torch import private
 from paramo.torch.messages import invalid
 from paramo.torch.step import id_copies
+from paramo.torch.step.calls import Call, Integers, Pooling, Receiver, refuse
 from paramo.torch.table.rows import Rows
-
-Integers = npt.NDArray[np.int64]
 
 
 def check_keys(rows: Rows, ids: Tensor) -> None:
     """Raises InvalidArgument unless `ids` can be looked up now."""
-    if ids.dtype.is_floating_point or ids.dtype == torch.bool:
+    if ids.dtype.is_floating_point or ids.dtype is torch.bool:
         raise invalid(
             f"the keys for {rows.name} have type {ids.dtype}",
             "convert them with .long()",
         )
-    if torch.jit.is_tracing():  # type: ignore
+    if private.tracing_state():
         raise invalid(
             f"the lookup in {rows.name} cannot be traced",
             "load the state_dict into a plain model first",
@@ -33,148 +31,83 @@ def check_keys(rows: Rows, ids: Tensor) -> None:
     rows.checks.check_saved()
 
 
-def host_integers(tensors: Sequence[Tensor]) -> list[Integers]:
-    """Returns flat copies, after at most one download."""
-    return [_integers(x) for x in id_copies.download(tensors)]
-
-
-def _integers(tensor: Tensor) -> Integers:
-    if tensor.dtype is not torch.int64:
-        tensor = tensor.long()
-    return tensor.numpy().flatten()
-
-
-class Bags:
-    """A copy of the arguments of `embedding_bag`, or without a `mode`, of
-    `embedding`. The program may change its tensors after the call.
-
-    Attributes:
-        shape: of the output, without the width of a row.
-        unread: the arguments of `read`, until it gets their host copies.
-        ids, offsets: flat, on the host, once they are read.
-        used: how many of those ids precede the end of the last bag.
-        weights: float32, on the host, once they are read.
+def make_call(
+    rows: Rows,
+    pooling: Pooling,
+    dtype: torch.dtype,
+    receive: Receiver,
+    ids: Tensor,
+    offsets: Tensor | None = None,
+    weights: Tensor | None = None,
+) -> Call:
+    """Copies the arguments, which the program may change after the call.
 
     Raises:
         ValueError, RuntimeError, IndexError: as PyTorch does for these
-            arguments. Values on a device are only checked by `read`.
+            arguments. Values on a device are only checked by `read_all`.
     """
-
-    ids: Integers
-    offsets: Integers | None = None
-    used: int
-    weights: Tensor | None = None
-    unread: Mapping[str, id_copies.IdCopy] = {}
-
-    def __init__(
-        self,
-        rows: Rows,
-        ids: Tensor,
-        offsets: Tensor | None = None,
-        weights: Tensor | None = None,
-        *,
-        mode: str | None = None,
-        padding_idx: int | None = None,
-        include_last_offset: bool = False,
-    ) -> None:
-        self.rows, self.mode, self.padding_idx = rows, mode, padding_idx
-        self.device, self.is_cpu = ids.device, ids.is_cpu
-        self.has_last = include_last_offset
-        self.ids_shape: tuple[int, ...] = ids.shape
-        self.shape: tuple[int, ...] = self.ids_shape
-        if mode is not None:
-            self.shape = (self._count(offsets, weights),)
-        if self.is_cpu:
-            self.read(ids, None if offsets is None else offsets.cpu(), weights)
-        else:
-            given = {"ids": ids, "offsets": offsets, "weights": weights}
-            self.unread = {
-                k: id_copies.take(x) for k, x in given.items() if x is not None
-            }
-
-    def read(
-        self,
-        ids: Tensor,
-        offsets: Tensor | None = None,
-        weights: Tensor | None = None,
-    ) -> None:
-        """Copies and checks these host tensors."""
-        self.ids, self.unread = _integers(ids), {}
-        if weights is not None:
-            self.weights = weights.detach().to("cpu", torch.float32, copy=True)
-        self.used = len(self.ids)
-        if offsets is not None:
-            starts = self.offsets = _integers(offsets)
-            if len(starts) and (
-                starts[0]
-                or starts[-1] > len(self.ids)
-                or np.count_nonzero(starts[1:] < starts[:-1])
-            ):
-                self._refuse(offsets, self.weights)
-            if self.has_last or not len(starts):
-                self.used = int(starts[-1]) if len(starts) else 0
-        if count := self.rows.count:
-            self._check_range(count)
-
-    def starts(self) -> Integers:
-        """Returns where each output's ids start."""
-        if self.mode is None:
-            return np.arange(len(self.ids), dtype=np.int64)
-        if self.offsets is None:
-            return np.arange(self.shape[0], dtype=np.int64) * self.ids_shape[1]
-        return self.offsets[: self.shape[0]]
-
-    def _count(self, offsets: Tensor | None, weights: Tensor | None) -> int:
-        shape = self.ids_shape
-        if weights is None or (self.mode == "sum" and weights.shape == shape):
-            if offsets is None:
-                if len(shape) == 2:
-                    return shape[0]
-            elif len(shape) == offsets.dim() == 1:
-                if (count := offsets.numel() - self.has_last) >= 0:
-                    return count
-        self._refuse(offsets, weights)
-
-    def _check_range(self, count: int) -> None:
-        rows, ids = self.rows, self.ids
-        key = int(ids[ids.view(np.uint64).argmax()]) if len(ids) else 0
-        if 0 <= key < count:
-            return
-        rows.checks.has_outside_keys = not rows.spec.is_bounded
-        if rows.spec.is_bounded:
-            raise IndexError(
-                f"index {key} is out of range for {rows.name}, which has "
-                f"{count} rows; paramo.torch.Embedding takes any key"
-            )
-
-    def _refuse(
-        self, offsets: Tensor | None, weights: Tensor | None
-    ) -> NoReturn:
-        """Lets PyTorch raise the error that a program may expect."""
-        torch.nn.functional.embedding_bag(
-            torch.zeros(self.ids_shape, dtype=torch.int64, device="cpu"),
-            torch.zeros(1, 1, device="cpu"),
-            None if offsets is None else offsets.cpu().long(),
-            mode=self.mode or "sum",
-            include_last_offset=self.has_last,
-            per_sample_weights=None if weights is None else weights.cpu(),
+    shape: tuple[int, ...] = ids.shape
+    if pooling[0] is not None:
+        shape = (_count_bags(pooling, ids, offsets, weights),)
+    is_weighted = weights is not None
+    call = Call(rows, pooling, shape, ids.device, dtype, is_weighted, receive)
+    if weights is not None and not weights.dtype.is_floating_point:
+        weights = weights.float()
+    if offsets is not None and offsets.dtype.is_floating_point:
+        offsets = offsets.long()
+    if ids.is_cpu:
+        if offsets is not None and not (
+            offsets.is_cpu and offsets.dtype is torch.int64
+        ):
+            offsets = offsets.to("cpu", torch.int64)
+        call.read(
+            (ids if ids.dtype is torch.int64 else ids.long()).numpy(),
+            None if offsets is None else offsets.numpy(),
+            None if weights is None else weights.float().numpy(force=True),
         )
-        raise invalid(
-            "the offsets of the bags do not ascend",
-            "pass the start of each bag in the input",
-        )
+    else:
+        given = {"ids": ids, "offsets": offsets, "weights": weights}
+        call.unread = {
+            name: id_copies.take(x, call.stream)
+            for name, x in given.items()
+            if x is not None
+        }
+    return call
 
 
-def read_all(calls: Sequence[Bags]) -> dict[Bags, Exception]:
-    """Downloads what is unread, in one copy. Returns the calls' errors."""
-    calls = [bags for bags in calls if bags.unread]
-    hosts = iter(
-        id_copies.download([x.view() for y in calls for x in y.unread.values()])
-    )
-    errors = {}
-    for bags in calls:
+def read_all(calls: Sequence[Call]) -> None:
+    """Downloads what is unread, in one copy, and notes each call's error."""
+    if not (unread := {call: call.unread for call in calls if call.unread}):
+        return
+    copies = [x for own in unread.values() for x in own.values()]
+    arrays = iter(id_copies.download(copies))
+    for call, own in unread.items():
         try:
-            bags.read(**{name: next(hosts) for name in bags.unread})
+            call.read(**dict(zip(own, arrays, strict=False)))
         except Exception as error:
-            errors[bags] = error
-    return errors
+            call.error = error
+
+
+def host_integers(tensors: Sequence[Tensor]) -> list[Integers]:
+    """Returns arrays that may share the tensors' memory, after at most one
+    download."""
+    return id_copies.read(
+        [x.long() if x.dtype.is_floating_point else x for x in tensors]
+    )
+
+
+def _count_bags(
+    pooling: Pooling,
+    ids: Tensor,
+    offsets: Tensor | None,
+    weights: Tensor | None,
+) -> int:
+    mode, _, has_last = pooling
+    if weights is None or (mode == "sum" and weights.shape == ids.shape):
+        if offsets is None:
+            if ids.ndim == 2:
+                return ids.shape[0]
+        elif ids.ndim == offsets.ndim == 1:
+            if (count := offsets.shape[0] - has_last) >= 0:
+                return count
+    refuse(pooling, ids.shape, offsets, weights)

@@ -11,9 +11,9 @@ from torch import Tensor, nn
 from paramo.torch.messages import invalid
 from paramo.torch.step import batch_tensors, key_sources
 from paramo.torch.step.batch_tensors import Named
+from paramo.torch.step.calls import Integers
 from paramo.torch.step.inputs import check_keys, host_integers
 from paramo.torch.step.key_sources import Constant, KeySource
-from paramo.torch.step.lookup import Wanted
 from paramo.torch.step.misses import Misses
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import jagged
@@ -22,6 +22,8 @@ from paramo.torch.tensor import jagged
 KeysOf = Callable[[Any], Mapping[nn.Module, Tensor | list[Tensor]]]
 # By table and identity of the source.
 Sources = dict[tuple[Rows, int], KeySource]
+# The ids of one expected lookup; they may share the batch's memory.
+Predicted = tuple[Rows, KeySource | None, Integers]
 
 KEYS_HINT = "pass keys=lambda batch: {embedding module: tensor of its ids}"
 
@@ -54,20 +56,31 @@ class KeyPredictor:
         self._batch, self._tensors = batch, None
         self._earlier, self._sources = self.sources, {}
 
-    def predict(self, batch: Any) -> list[tuple[KeySource | None, Wanted]]:
-        found = list(self._inputs(batch))
-        arrays = host_integers([ids for _, _, ids in found])
+    def predict(self, batch: Any) -> list[Predicted]:
+        if self._keys is not None:
+            named = [
+                x
+                for each in (batch if self.takes_lists else [batch])
+                for x in _named_inputs(self._keys(each))
+            ]
+            arrays = host_integers([ids for _, ids in named])
+            return [(x[0], None, arrays[i]) for i, x in enumerate(named)]
+        tensors = batch_tensors.named_tensors(batch)
+        paths = key_sources.paths_of(self.sources.values(), tensors)
+        arrays = host_integers([tensors[path] for path in paths])
+        hosts = {**tensors, **dict(zip(paths, arrays, strict=True))}
         return [
-            (source, Wanted(rows, rows.source(), ids))
-            for (rows, source, _), ids in zip(found, arrays, strict=True)
+            (rows, source, ids)
+            for (rows, _), source in self.sources.items()
+            if (ids := source.keys(hosts)) is not None
         ]
 
     def note(self, rows: Rows, source: KeySource) -> None:
         self._sources[rows, id(source)] = source
 
-    def learn(self, wanted: Wanted) -> None:
+    def learn(self, rows: Rows, keys: Integers) -> None:
         """Takes a lookup of the current batch that was not predicted."""
-        rows, ids = wanted.rows, torch.from_numpy(wanted.ids)
+        ids = torch.from_numpy(keys)
         if self._keys is not None:
             return
         if self.misses.is_hopeless(rows):  # it is pulled on demand
@@ -82,20 +95,7 @@ class KeyPredictor:
             if of is rows and key_sources.predicts(source, tensors, ids)
         )
         source = next(known, None) or key_sources.find(tensors, ids)
-        self.note(rows, source or Constant(ids))
-
-    def _inputs(
-        self, batch: Any
-    ) -> Iterator[tuple[Rows, KeySource | None, Tensor]]:
-        if self._keys is not None:
-            for each in batch if self.takes_lists else [batch]:
-                for rows, ids in _named_inputs(self._keys(each)):
-                    yield rows, None, ids
-            return
-        tensors = batch_tensors.named_tensors(batch)
-        for (rows, _), source in self.sources.items():
-            if (keys := source.keys(tensors)) is not None:
-                yield rows, source, keys
+        self.note(rows, source or Constant(keys))
 
 
 def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:

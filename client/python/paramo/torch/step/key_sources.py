@@ -6,15 +6,17 @@ passes, so a wrong prediction costs a round trip and never changes a result.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 
 from paramo.torch.step.batch_tensors import FEATURES, Named, Path
+from paramo.torch.step.calls import Integers
 
 _CANDIDATES_MAX = 256  # of one dimension of one tensor
+_ALL = slice(None)
 
 
 class Slice(NamedTuple):
@@ -30,35 +32,51 @@ class Slice(NamedTuple):
     start: int = 0
     width: int = 0
 
-    def keys(self, tensors: Named) -> Tensor | None:
-        tensor = tensors.get(self.path)
-        if tensor is None and len(tensors) == self.place[1]:
-            tensor = list(tensors.values())[self.place[0]]
-        if tensor is None or self.dim is None:
-            return tensor
-        if (self.dim >= tensor.dim()
-                or self.start + self.width > tensor.shape[self.dim]):
+    def path_in(self, tensors: Mapping[Path, Any]) -> Path | None:
+        if self.path in tensors:
+            return self.path
+        is_alike = len(tensors) == self.place[1]
+        return list(tensors)[self.place[0]] if is_alike else None
+
+    def keys(self, tensors: Mapping[Path, Any]) -> Any:
+        """Takes tensors or arrays, and returns a view of one, or None."""
+        path = self.path if self.path in tensors else self.path_in(tensors)
+        if path is None:
             return None
-        return tensor.narrow(self.dim, self.start, self.width)
+        whole, dim, end = tensors[path], self.dim, self.start + self.width
+        if dim is None:
+            return whole
+        if dim >= whole.ndim or end > whole.shape[dim]:
+            return None
+        return whole[(_ALL,) * dim + (slice(self.start, end),)]
 
 
 class Constant(NamedTuple):
     """The same keys in every batch, such as the positions of a sequence."""
 
-    ids: Tensor
+    ids: Integers
 
-    def keys(self, tensors: Named) -> Tensor | None:
+    def keys(self, tensors: Mapping[Path, Any]) -> Any:
         return self.ids
 
 
 KeySource = Slice | Constant
 
 
+def paths_of(sources: Iterable[KeySource], tensors: Named) -> list[Path]:
+    """Returns those of the tensors that the sources read."""
+    slices = {(x.path, x.place): x for x in sources if type(x) is Slice}
+    paths = [x.path_in(tensors) for x in slices.values()]
+    return [x for x in dict.fromkeys(paths) if x is not None]
+
+
 def predicts(source: KeySource, tensors: Named, ids: Tensor) -> bool:
-    keys = source.keys(tensors)
-    return (keys is not None and keys.numel() == ids.numel()
-            and keys.reshape(-1).long().equal(
-                ids.reshape(-1).to(keys.device, torch.long)))
+    """Takes tensors on the host."""
+    if (keys := source.keys(tensors)) is None:
+        return False
+    keys = torch.as_tensor(keys, device="cpu")
+    return keys.numel() == ids.numel() and bool(
+        keys.reshape(-1).long().equal(ids.reshape(-1)))
 
 
 def find(tensors: Named, ids: Tensor) -> Slice | None:

@@ -30,8 +30,8 @@ class Misses:
     def is_hopeless(self, rows: Rows) -> bool:
         return self._wrong.get(rows, 0) >= _MISSES_MAX
 
-    def note_hit(self, rows: Rows) -> None:
-        self._served.setdefault(rows, True)
+    def note_hits(self, tables: list[Rows]) -> None:
+        self._served = dict.fromkeys(tables, True) | self._served
 
     def note_miss(self, rows: Rows, was_predicted: bool) -> None:
         self._served[rows] = False

@@ -1,13 +1,13 @@
 """Connects the outputs of lookups to autograd.
 
-A model calls its tables one by one, and each output needs its place in the
-graph at once. So each has a node that only hands over its gradient. One more
-node runs after all of them, and sums the gradients of all tables.
+The outputs of a group share a node, which only hands over their gradients. One
+more node runs after all groups, and sums the gradients of all tables. The sums
+therefore do not depend on how the calls were grouped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 from typing import Any, cast
 
 import torch
@@ -15,67 +15,18 @@ from torch import Tensor
 
 from paramo.torch import private
 from paramo.torch.step import averaging, pooling
-from paramo.torch.step.calls import Pooling
-from paramo.torch.step.inputs import Bags
-from paramo.torch.step.lookup import Lookup
+from paramo.torch.step.calls import Call, Summed, partition
 from paramo.torch.step.sample_weights import SampleWeights, stand_in
 from paramo.torch.table import accumulate
+from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import transfer
 
-Gradients = list[tuple[Lookup, Tensor]]  # of the rows, [u, dim]
-Receiver = Callable[[Gradients], None]
 
-
-def add_gradients(grads: Gradients) -> None:
+def add_gradients(groups: Sequence[Summed]) -> None:
     """Accumulates them for the tables' next step."""
-    terms = []
-    for lookup, grad in grads:
-        planned = lookup.planned()
-        lookup.rows.pusher.planned = planned
-        terms.append((lookup.rows.gradient.handle, planned.keys, grad))
-    accumulate.add(terms)
-
-
-class Output:
-    """One call of a table.
-
-    Attributes:
-        result: its rows once they have arrived, or why they never will.
-        pull: sets `result`.
-        receive: gets the gradients of a backward pass, together with those of
-            all other outputs that have the same receiver.
-        stream: the current one of the call, on a device that has streams.
-    """
-
-    result: Pooling | Exception | None = None
-    pull: Callable[[], None] | None = None
-
-    def __init__(
-        self, bags: Bags, dtype: torch.dtype, receive: Receiver
-    ) -> None:
-        self.bags, self.dtype, self.receive = bags, dtype, receive
-        self.table = bags.rows.source()
-        self.has_graph = torch.is_grad_enabled()
-        self.stream = (
-            None if bags.is_cpu else transfer.current_stream(bags.device)
-        )
-
-    def use(self, lookup: Lookup, first: int = 0) -> None:
-        self.result = Pooling(lookup, first, self.bags, self.dtype)
-
-    def pooling(self) -> Pooling:
-        if self.result is None and self.pull is not None:
-            self.pull()
-        if isinstance(self.result, Exception):
-            raise self.result
-        assert self.result is not None
-        return self.result
-
-    def buffer(self) -> Tensor:
-        bags = self.bags
-        return torch.empty(
-            (*bags.shape, bags.rows.dim), dtype=self.dtype, device=bags.device
-        )
+    accumulate.add_groups(
+        [([x.gradient.handle for x in tables], own) for tables, own in groups]
+    )
 
 
 class Graph:
@@ -86,59 +37,89 @@ class Graph:
         self._weights = SampleWeights()
 
     def attach(
-        self, output: Output, values: Tensor, weights: Tensor | None
+        self, call: Call, values: Tensor, weights: Tensor | None
     ) -> Tensor:
         """Returns `values` as a function of the table and of `weights`."""
-        if not output.has_graph:
+        if not call.has_graph:
             return values
         if weights is None or not weights.requires_grad:
-            return self._of_table(output, values)
+            return self.attach_columns([call], values)
         # Separate nodes, so that autograd.grad can leave out either one.
-        rows = self._of_table(output, stand_in(values))
+        rows = self.attach_columns([call], stand_in(values))
         if self._weights.has_run:  # this releases what a pass has left
             self._weights = SampleWeights()
-        return self._weights.attach(output, values, rows, weights)
+        return self._weights.attach(call, values, rows, weights)
 
-    def _of_table(self, output: Output, values: Tensor) -> Tensor:
-        weight = output.bags.rows.gradient.handle
-        if not weight.requires_grad:
+    def attach_columns(self, calls: list[Call], values: Tensor) -> Tensor:
+        """Takes the outputs of the calls, side by side in one tensor."""
+        tables = [x.rows for x in calls]
+        if True not in [x.gradient.handle.requires_grad for x in tables]:
             return values
+        return self.attach_group(tables, calls, [values])[0]
+
+    def attach_group(
+        self, tables: list[Rows], calls: list[Any], values: Sequence[Tensor]
+    ) -> Sequence[Tensor]:
+        """Takes one output for each table. The caller may fill `calls` later,
+        and may leave None for an output that it does not use."""
         summed = self._summed
         # A new node also releases what a failed backward pass has handed over.
         if summed is None or summed.grad_fn.has_run:
             leaf = torch.empty(0, device="cpu", requires_grad=True)
             summed = self._summed = _Sum.apply(leaf)
-        result: Tensor = _HandOver.apply(weight, summed, (output, values))
-        return result
+        weights = [x.gradient.handle for x in tables]
+        results: Sequence[Tensor] = _HandOver.apply(
+            (calls, values), summed, *weights
+        )
+        return results
 
 
 class _HandOver(torch.autograd.Function):
     @staticmethod
-    def forward(
-        ctx: Any, _weight: Tensor, summed: Tensor, given: tuple[Output, Tensor]
-    ) -> Tensor:
-        ctx.output, values = given
+    def forward(ctx: Any, given: Any, summed: Tensor, *_: Tensor) -> Any:
+        ctx.calls, values = given
         ctx.handed = cast(Any, summed.grad_fn).handed
-        return values
+        ctx.set_materialize_grads(False)
+        return tuple(values)
 
     @staticmethod
-    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, None, None]:
-        output: Output = ctx.output
-        weight = output.bags.rows.gradient.handle
-        if not weight.requires_grad:
-            return None, None, None
-        if not weight.needs_autograd():
-            task = private.backward_pass_id()
-            ctx.handed.setdefault(task, []).append((output, grad))
-            return None, None, None
-        [(lookup, sums)] = grads = pooling.sum_gradients(
-            [(output.pooling(), grad)]
-        )
-        if (result := weight.for_autograd(lookup.keys, sums)) is None:
-            output.receive(grads)
-        else:
-            averaging.after_backward([lookup.rows])
-        return result, None, None
+    def backward(ctx: Any, *grads: Any) -> tuple[Tensor | None, ...]:
+        calls: list[Call] = ctx.calls
+        if len(grads) < len(calls) and grads[0] is not None:
+            grads = grads[0].split_with_sizes([x.rows.dim for x in calls], 1)
+        used = [
+            i
+            for i, grad in enumerate(grads)
+            if grad is not None and calls[i].rows.gradient.handle.requires_grad
+        ]
+        results: list[Tensor | None] = [None] * len(calls)
+        if private.is_plain_backward():
+            weights = [calls[i].rows.gradient.handle for i in used]
+            returned = {used[i] for i in private.hooked(weights)}
+            handed = ctx.handed.setdefault(private.backward_pass_id(), [])
+            handed += [
+                (calls[i].number, calls[i], grads[i])
+                for i in used
+                if i not in returned
+            ]
+        else:  # the caller wants the gradients of some weights
+            nodes = ctx.next_functions[1:]
+            returned = {i for i in used if private.is_wanted(nodes[i][0])}
+        for i in sorted(returned, reverse=True):
+            results[i] = _for_autograd(calls[i], grads[i])
+        return None, None, *results
+
+
+def _for_autograd(call: Call, grad: Tensor) -> Tensor | None:
+    """Returns the gradient of the call's weight, unless its keys are hashed."""
+    weight = call.rows.gradient.handle
+    [summed] = pooling.sum_gradients([call], [grad])
+    planned, sums = summed.gradient.member(0, weight.device)
+    if (result := weight.for_autograd(planned.keys, sums)) is None:
+        call.receive([summed])
+    else:
+        averaging.after_backward([call.rows])
+    return result
 
 
 class _Sum(torch.autograd.Function):
@@ -153,11 +134,10 @@ class _Sum(torch.autograd.Function):
     @staticmethod
     def backward(ctx: Any, _: Any) -> None:
         ctx.has_run = True
-        grads = ctx.handed.pop(private.backward_pass_id(), [])
-        shares: dict[Receiver, list[tuple[Pooling, Tensor]]] = {}
-        for output, grad in reversed(grads):  # in the order of the calls
-            share = shares.setdefault(output.receive, [])
-            share.append((output.pooling(), grad))
-        with torch.no_grad(), transfer.between(x.stream for x, _ in grads):
-            for receive, share in shares.items():
-                receive(pooling.sum_gradients(share))
+        handed = sorted(ctx.handed.pop(private.backward_pass_id(), []))
+        calls = [call for _, call, _ in handed]
+        with torch.no_grad(), transfer.between({x.stream for x in calls}):
+            for indices in partition([x.receive for x in calls]):
+                own = [calls[i] for i in indices]
+                grads = [handed[i][2] for i in indices]
+                own[0].receive(pooling.sum_gradients(own, grads))

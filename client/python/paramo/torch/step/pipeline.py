@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -17,7 +18,7 @@ from paramo.torch.step import optimizer_state
 from paramo.torch.step.accelerated import RoundTrip
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.steps import Steps
-from paramo.torch.step.table_set import TableSet
+from paramo.torch.step.table_set import TableSet, hiding_tables
 from paramo.torch.table import gradient
 from paramo.torch.table.gradient import Sparse
 from paramo.torch.table.rows import Rows
@@ -87,7 +88,11 @@ class Pipeline:
             foreign.check_loop()
         self.steps.catch_up()
         self.tables.zero_grad(set_to_none)
-        self._optimizer.zero_grad(set_to_none)
+        if set_to_none:
+            with hiding_tables(self._optimizer, with_state=False):
+                self._optimizer.zero_grad(set_to_none)
+        else:
+            self._optimizer.zero_grad(set_to_none)
 
     def share(self) -> Share:
         """Returns the row gradients, before they are mixed with those of
@@ -129,7 +134,7 @@ class Pipeline:
 
     def mark_sent(self) -> None:
         for rows in self.tables.adopted:  # the program may never zero them
-            rows.gradient.mark_sent()
+            rows.gradient.handle.mark_sent()
 
     def save_moments(self) -> dict[str, Any]:
         self.steps.drain()
@@ -159,8 +164,12 @@ class Pipeline:
 
 def _check_finite(parts: list[Any]) -> InvalidArgument | None:
     """Checks all parts, because a server would refuse only its own."""
-    for table, _, values, *_ in parts:
-        if not np.isfinite(values).all():
-            name = table.info["name"]
+    for table, keys, values, *_ in parts:
+        if not (is_finite := np.isfinite(values)).all():
+            if table is None:  # a group
+                row = is_finite.all(1).argmin()
+                name = keys.name(bisect.bisect(keys.bounds(), row) - 1)
+            else:
+                name = table.info["name"]
             return rejected_gradient(f"the gradient of table {name}", name)
     return None

@@ -6,7 +6,7 @@ import contextlib
 import copy
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Generic, TypeVar
@@ -17,11 +17,11 @@ from paramo.internal import Link, fed_shards
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.step import accelerated
+from paramo.torch.step.calls import Call
 from paramo.torch.step.early_pulls import EarlyPulls
 from paramo.torch.step.key_predictor import KEYS_HINT, KeyPredictor
 from paramo.torch.step.key_predictor import KeysOf as KeysOf
-from paramo.torch.step.key_sources import KeySource
-from paramo.torch.step.lookup import Lookup, Lookups, Wanted
+from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.read_order import FAR_BATCHES, ReadOrder
 from paramo.torch.step.reads import reads
 from paramo.torch.step.steps import Steps
@@ -39,17 +39,15 @@ class _Prediction:
     def __init__(self, cluster: Cluster, predictor: KeyPredictor, batch: Any,
                  **options: Any) -> None:
         found = predictor.predict(batch)
-        self._sources = dict(predictor.sources)
-        self.lookups = Lookups(cluster, [x for _, x in found],
-                               **(options if found else {}))
-        # Each lookup's source, and its index in `lookups`.
-        self.offers: dict[Rows, list[tuple[KeySource | None, int]]] = {}
-        for index, (source, wanted) in enumerate(found):
-            self.offers.setdefault(wanted.rows, []).append((source, index))
+        self._known = set(predictor.sources)
+        self.sources = [source for _, source, _ in found]  # of each lookup
+        wanted = [(x, x.table or x.source(), ids) for x, _, ids in found]
+        self.lookups = Lookups(cluster, wanted, **(options if found else {}))
 
     def is_current(self, predictor: KeyPredictor) -> bool:
-        return predictor.sources.keys() <= self._sources.keys() and all(
-            x.table is x.rows.source() for x in self.lookups.wanted)
+        return predictor.sources.keys() <= self._known and not [
+            rows for rows, table in self.lookups.tables
+            if table is not (rows.table or rows.source())]
 
 
 @dataclass
@@ -220,27 +218,29 @@ class Prefetcher:
             lookups.append(batch.prediction.lookups)
         return lookups
 
-    def take(self, wanted: Wanted, learns: bool) -> tuple[Lookup, int] | None:
-        """Returns the current batch's lookup of these ids, if it has one."""
+    def serve(self, calls: Sequence[Call]) -> None:
+        """Gives their rows to the calls whose ids it has predicted."""
         prediction = self._current.prediction if self._current.step else None
-        offers = prediction.offers.get(wanted.rows, []) if prediction else []
-        for at, (source, index) in enumerate(offers):
-            assert prediction is not None
-            lookups = prediction.lookups
-            _, table, ids = lookups.wanted[index]
-            if (lookups.arrived and table is wanted.table
-                    and ids.tobytes() == wanted.ids.tobytes()):
-                if source is not None:
-                    self.predictor.note(wanted.rows, source)
-                self.predictor.misses.note_hit(wanted.rows)
-                offers.append(offers.pop(at))  # an equal call takes its own
-                return lookups.members[index], lookups.starts[index]
-        if len(wanted.ids):  # an empty lookup equals any empty tensor
-            self.predictor.misses.note_miss(wanted.rows,
-                                            learns and bool(offers))
-            if learns:
-                self.predictor.learn(wanted)
-        return None
+        found, sources = [-1] * len(calls), []
+        predicted: set[Rows] = set()
+        if prediction:
+            lookups, sources = prediction.lookups, prediction.sources
+            found = lookups.serve(calls) if lookups.arrived else found
+            predicted = {rows for rows, _ in lookups.tables}
+        predictor = self.predictor
+        predictor.misses.note_hits([x.rows for x in calls if x.is_pulled])
+        for call, index in zip(calls, found, strict=True):
+            if index < 0:
+                self._note_miss(call, call.rows in predicted)
+            elif (source := sources[index]) is not None:
+                predictor.note(call.rows, source)
+
+    def _note_miss(self, call: Call, was_predicted: bool) -> None:
+        if len(ids := call.ids()):  # an empty lookup equals any empty tensor
+            self.predictor.misses.note_miss(call.rows,
+                                            call.has_graph and was_predicted)
+            if call.has_graph:
+                self.predictor.learn(call.rows, ids)
 
     def invalidate(self) -> None:
         """Drops the rows that no step is going to refresh."""

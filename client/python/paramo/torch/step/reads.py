@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import collections
-import math
 import threading
 import weakref
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Protocol
 
 import torch
@@ -15,12 +13,13 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
 from paramo.internal import Link
-from paramo.torch.step import blanks, inputs, pooling
-from paramo.torch.step.calls import Pooling
-from paramo.torch.step.lookup import Lookup, Lookups, Wanted
-from paramo.torch.step.output import Graph, Output
+from paramo.torch.step import inputs, pooling
+from paramo.torch.step.calls import Call, wait_for_rows
+from paramo.torch.step.lookup import Lookups
+from paramo.torch.step.output import Graph
+from paramo.torch.step.prepared import PreparedOutputs
 from paramo.torch.tensor import raw_access, transfer
-from paramo.torch.tensor.deferred import Deferred, Joinable
+from paramo.torch.tensor.deferred import Joinable
 
 # Bounds the memory of outputs that a program never uses.
 _WAITING_MAX = 1024
@@ -29,8 +28,8 @@ _WAITING_MAX = 1024
 class Source(Protocol):
     """Has lookups that were pulled ahead."""
 
-    def take(self, wanted: Wanted, learns: bool) -> tuple[Lookup, int] | None:
-        """Returns a lookup that has these ids, and where they start."""
+    def serve(self, calls: Sequence[Call]) -> None:
+        """Gives their rows to the calls whose ids it has pulled."""
 
     def invalidate(self) -> None: ...
 
@@ -39,49 +38,43 @@ class _Unfilled(Joinable):
     """The memory of a deferred output.
 
     Attributes:
-        buffer: None once it is filled.
         joined: the outputs that were pooled straight into a concatenation with
             this one. If one is used again, all are filled.
     """
 
     joined: Sequence[weakref.ref[_Unfilled]] = ()
 
-    def __init__(self, shared: Reads, output: Output, buffer: Tensor) -> None:
-        self._reads, self.output = shared, output
-        self.buffer: Tensor | None = buffer
+    def __init__(self, shared: Reads, call: Call, buffer: Tensor) -> None:
+        self._reads, self.call = shared, call
+        self.buffer, self.width = buffer, call.rows.dim
 
     def __call__(self) -> None:
+        if self.buffer is None:
+            return
         with self._reads.lock:
-            self.output.pooling()
+            wait_for_rows([self.call])
             if self.buffer is not None:
                 self._reads.pull()
-                _fill({self, *(x for ref in self.joined if (x := ref()))})
+                others = [x for ref in self.joined if (x := ref())]
+                _fill(list(dict.fromkeys([self, *others])))
 
-    def __del__(self) -> None:
-        if self.joined and self.buffer is not None:
-            self._reads.spare.append(self.buffer)
-
-    def can_write(self, width: int) -> bool:
-        return self.buffer is not None and width == self.output.bags.rows.dim
-
-    def write_all(self, targets: Sequence[tuple[Any, Any]]) -> None:
-        joined = [weakref.ref(x) for x, _ in targets]
-        self._reads.pull(skipped={x for x, _ in targets})
-        for unfilled, _ in targets:
+    def write_all(
+        self, waits: Sequence[Any], matrix: Any, bounds: list[tuple[int, int]]
+    ) -> None:
+        joined = list(map(weakref.ref, waits))
+        self._reads.pull(skipped=set(waits))
+        for unfilled in waits:
             unfilled.joined = joined
-        pooling.fill_arrays([(x.output.pooling(), out) for x, out in targets])
+        starts = [start for start, _ in bounds]
+        pooling.fill_columns([x.call for x in waits], matrix, starts)
 
 
-def _fill(candidates: Iterable[_Unfilled]) -> None:
-    outputs = {
-        x: (x.output.result, x.buffer)
-        for x in candidates
-        if x.buffer is not None and isinstance(x.output.result, Pooling)
-    }
-    for _, buffer in outputs.values():
-        raw_access.allow(buffer)
-    pooling.fill(list(outputs.values()))
-    for unfilled in outputs:
+def _fill(candidates: Sequence[_Unfilled]) -> None:
+    own = [x for x in candidates if x.buffer is not None and x.call.is_pulled]
+    if buffers := [x.buffer for x in own]:
+        raw_access.allow([x for x in buffers if x.is_cpu])
+        pooling.fill([x.call for x in own], buffers)
+    for unfilled in own:
         unfilled.buffer = None
 
 
@@ -95,11 +88,7 @@ class Reads:
         self.lock = threading.RLock()
         self.graph = Graph()
         self._waiting: list[_Unfilled] = []
-        # Float32 host buffers that still hold NaN and that no tensor uses.
-        self.spare: list[Tensor] = []
-        self._blanks = collections.defaultdict[Any, blanks.Blanks](
-            blanks.Blanks
-        )
+        self._outputs = PreparedOutputs()
         self.source: Source | None = None
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
@@ -112,38 +101,58 @@ class Reads:
             self.deferred()
             self.deferred = None
 
-    def read(self, output: Output) -> Tensor:
-        """Returns the output's values, after a pull if that is needed."""
-        self._resolve([output])
-        buffer = output.buffer()
-        pooling.fill([(output.pooling(), buffer)])
-        return buffer
+    def read(self, call: Call, weights: Tensor | None) -> Tensor:
+        """Returns the call's output, after a pull if that is needed.
 
-    def defer(self, output: Output) -> Tensor:
-        """Returns a tensor that is filled at the next `pull`, or when used."""
-        output.pull = self.pull
+        `weights` are its per-sample weights.
+        """
+        self._resolve([call])
+        shape = *call.shape, call.rows.dim
+        values = torch.empty(shape, dtype=call.dtype, device=call.device)
+        pooling.fill([call], [values])
+        return self.graph.attach(call, values, weights)
+
+    def read_joined(self, calls: Sequence[Call]) -> Tensor:
+        """Returns `pooling.joined`, after one pull with the waiting lookups."""
+        self.pull(others=calls)
+        return pooling.joined(calls)
+
+    def defer(self, call: Call, weights: Tensor | None) -> Tensor:
+        """As `read`, but the output is filled at the next `pull`, or when it is
+        used."""
+        call.pull = self.pull
+        learns_weights = weights is not None and weights.requires_grad
+        has_node = (
+            call.has_graph
+            and call.rows.gradient.handle.requires_grad
+            and not learns_weights
+        )
         with self.lock:
             if len(self._waiting) >= _WAITING_MAX:
                 self.pull()
-            buffer = self._blank(output)
-            raw_access.forbid(buffer)
-            self._waiting.append(unfilled := _Unfilled(self, output, buffer))
-        return Deferred.over(buffer, unfilled)
+            output, buffer = self._outputs.take(call, has_node, self.graph)
+            output._wait = unfilled = _Unfilled(self, call, buffer)
+            self._waiting.append(unfilled)
+        if learns_weights:
+            return self.graph.attach(call, output, weights)
+        return output
 
-    def pull(self, skipped: Collection[_Unfilled] = ()) -> None:
+    def pull(
+        self, skipped: Collection[_Unfilled] = (), others: Sequence[Call] = ()
+    ) -> None:
         """Pulls all waiting lookups, and fills all but the `skipped` ones.
 
         After an error of the pull, they keep waiting.
         """
         with self.lock:
-            if not (waiting := self._waiting):
+            if not ((waiting := self._waiting) or others):
                 return
-            with transfer.between(x.output.stream for x in waiting):
-                self._resolve([x.output for x in waiting])
-                _fill(x for x in waiting if x not in skipped)
+            calls = [x.call for x in waiting]
+            with transfer.between({x.stream for x in calls}):
+                self._resolve([*calls, *others])
+                _fill([x for x in waiting if x not in skipped])
             self._waiting = []
-            for own in self._blanks.values():
-                own.end_group()
+            self._outputs.end_pass()
 
     def settle(self) -> None:
         """Completes all reads and steps, because rows are about to change."""
@@ -155,55 +164,29 @@ class Reads:
         if self.source:
             self.source.invalidate()
 
-    def _blank(self, output: Output) -> Tensor:
-        """Code that reads the memory without telling PyTorch must not find
-        plausible values there."""
-        if not (bags := output.bags).is_cpu:
-            return self._blanks[blanks.kind(output)].take(output)
-        spare = self.spare.pop() if self.spare else None
-        if (
-            spare is not None
-            and spare.shape == (*bags.shape, bags.rows.dim)
-            and output.dtype is torch.float32
-            and spare.is_inference() == torch.is_inference_mode_enabled()
-        ):
-            return spare
-        return output.buffer().fill_(math.nan)
-
-    def _resolve(self, outputs: Sequence[Output]) -> None:
-        """Gives each output its rows, or an error that concerns it alone."""
+    def _resolve(self, calls: Sequence[Call]) -> None:
+        """Gives each call its rows, or an error that concerns it alone."""
         self.raise_deferred()
-        errors = inputs.read_all([x.bags for x in outputs])
-        source, missing = self.source, {}
-        for output in outputs:
-            bags = output.bags
-            if bags in errors:
-                output.result = errors[bags]
-            elif output.result is None:
-                wanted = Wanted(bags.rows, output.table, bags.ids)
-                if found := source and source.take(wanted, output.has_graph):
-                    output.use(*found)
-                else:
-                    missing[output] = wanted
-        while missing:
+        inputs.read_all(calls)
+        missing = [x for x in calls if not (x.is_pulled or x.error)]
+        if missing and self.source:
+            self.source.serve(missing)
+        while missing := [x for x in missing if not (x.is_pulled or x.error)]:
             try:
                 return _pull(missing)
             except NotFound:
-                gone = [x for x in missing if x.bags.rows.is_replaced()]
-                if not gone:
+                if not (gone := [x for x in missing if x.rows.is_replaced()]):
                     raise
-                for output in gone:
-                    output.result = _replaced(missing.pop(output).rows.name)
+                for call in gone:
+                    call.error = _replaced(call.rows.name)
 
 
-def _pull(outputs: dict[Output, Wanted]) -> None:
-    wanted = list(outputs.values())
-    cluster = wanted[0].rows.cluster
-    lookups = Lookups(cluster, wanted)
+def _pull(calls: Sequence[Call]) -> None:
+    cluster = calls[0].rows.cluster
+    lookups = Lookups(cluster, [(x.rows, x.table, x.arguments) for x in calls])
     Link(cluster).pull([lookups.part()])
     lookups.receive()
-    for index, output in enumerate(outputs):
-        output.use(lookups.members[index], lookups.starts[index])
+    lookups.serve(calls)
 
 
 def _replaced(name: str) -> NotFound:

@@ -8,24 +8,16 @@ of those serves all calls that have handed over by then, so any order is right.
 from __future__ import annotations
 
 import itertools
-from typing import Any, Protocol
+from typing import Any
 
 import torch
 from torch import Tensor
 from torch.autograd.function import once_differentiable
 
 from paramo.torch import private
-from paramo.torch.step import device_pooling
-from paramo.torch.step.calls import Pooling
+from paramo.torch.step.calls import Call, wait_for_rows
+from paramo.torch.step.device_pooling import DeviceGroup
 from paramo.torch.tensor import transfer
-
-
-class Call(Protocol):
-    """The part of `Output` that is needed here."""
-
-    stream: Any
-
-    def pooling(self) -> Pooling: ...
 
 
 def stand_in(values: Tensor) -> Tensor:
@@ -64,18 +56,17 @@ class SampleWeights:
         task = private.backward_pass_id()
         if (task, call) not in self._results:
             handed = self._handed.pop(_group(call, like))
-            with transfer.between(x.stream for x in handed):
-                found = device_pooling.weight_gradients(
-                    [(x.pooling(), grad) for x, grad in handed.items()], like
-                )
+            with transfer.between({x.stream for x in handed}):
+                wait_for_rows(calls := list(handed))
+                grads = list(handed.values())
+                found = DeviceGroup(calls).weight_gradients(grads, like)
             keys = [(task, x) for x in handed]
             self._results.update(zip(keys, found, strict=True))
         return self._results.pop((task, call))
 
 
 def _group(call: Call, like: Tensor) -> Any:
-    kind = call.pooling().kind()
-    return private.backward_pass_id(), kind, like.device, like.dtype
+    return private.backward_pass_id(), call.kind, like.device, like.dtype
 
 
 class _HandOver(torch.autograd.Function):

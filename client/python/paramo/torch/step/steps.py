@@ -98,7 +98,8 @@ class Steps:
             if member is None:
                 self._keep_order(parts)
             # The program may change its gradients while they are in flight.
-            parts = [(*part[:2], part[2].copy(), *part[3:]) for part in parts]
+            parts = [(*x[:2], x[2].copy(), *x[3:]) if x[2].flags.writeable
+                     else x for x in parts]
         self.count += 1
         lookups = ahead.plan(self.count) if ahead else []
         if member:

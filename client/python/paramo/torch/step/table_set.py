@@ -13,13 +13,14 @@ from torch import Tensor
 from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
-from paramo.torch.step import table_push
+from paramo.torch.step.listing import Binding, Listing
 from paramo.torch.table import binding, combined, moments, translate
 from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.role import Role
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.translate import Group
+from paramo.torch.table.weight import TableWeight
 
 
 class TableSet:
@@ -47,16 +48,12 @@ class TableSet:
         self.role = Role(cluster)
         self.left_at: int | None = None
         self.before_prediction: Callable[[Rows], None] | None = None
+        self._listing: Listing | None = None
+        self._binding: Binding | None = None
 
     def groups(self) -> dict[Rows, Group]:
-        """Returns each table with its parameter group."""
-        groups = self._optimizer.param_groups
-        return dict.fromkeys(self.adopted, groups[0]) | {
-            rows: group
-            for group in groups
-            for p in group["params"]
-            if (rows := by_handle.get(id(p)))
-        }
+        """Returns each table with its parameter group. Do not change it."""
+        return self._list().groups
 
     def take_role(self, role: Role) -> None:
         """Called before the start, which may already create tables."""
@@ -66,6 +63,7 @@ class TableSet:
                 if rows.role.model == role.model:
                     self.left_at = rows.role.steps
                 rows.role = role
+        self._binding = None
 
     def given(self, group: Group) -> list[Tensor]:
         """Returns the parameters that the program put into a group."""
@@ -77,6 +75,9 @@ class TableSet:
 
     def bind(self) -> None:
         """Creates the tables that do not exist yet. All workers call it."""
+        if self._is_bound():
+            return
+        self._binding = None
         if self.adopted:  # a failed load into the optimizer leaves them out
             self.list_adopted()
         groups = self.groups()
@@ -92,6 +93,7 @@ class TableSet:
         self._bind(groups, self._adoptable())
         for rows in groups:
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
+        self._binding = Binding(self._optimizer, self._list())
 
     def rules(self) -> dict[Rows, Rule]:
         return {
@@ -157,13 +159,18 @@ class TableSet:
 
     def zero_grad(self, set_to_none: bool) -> None:
         for rows in self.groups() if set_to_none else self.adopted:
-            rows.gradient.set(None)
+            rows.gradient.handle.clear_gradient()
 
     def gradients(self) -> dict[str, RowGradient]:
         return {rows.name: rows.gradient for rows in self.groups()}
 
+    def all_gradients(self) -> list[RowGradient]:
+        return [rows.gradient for rows in self.groups()]
+
     def push_parts(self) -> list[Any]:
-        return table_push.parts(self._optimizer, self.groups())
+        """Follows `bind` in the same step."""
+        assert self._binding is not None
+        return self._binding.push.parts()
 
     def has_unsent(self) -> bool:
         """Whether `close` would discard a gradient of an adopted table."""
@@ -173,6 +180,21 @@ class TableSet:
         self.zero_grad(set_to_none=False)
         for rows in self.groups():
             self.release(rows, closes=rows.owner() is self)
+        self._listing = self._binding = None
+
+    def _list(self) -> Listing:
+        listing = self._listing
+        if not (listing and listing.is_current(self._optimizer, self.adopted)):
+            listing = self._listing = Listing(self._optimizer, self.adopted)
+        return listing
+
+    def _is_bound(self) -> bool:
+        """Returns whether nothing has changed since the last `bind`."""
+        return (
+            self._binding is not None
+            and self._binding.is_current(self._list())
+            and not [x for x in self._adoptable() if x.owner() is None]
+        )
 
     def _adoptable(self) -> list[Rows]:
         return [
@@ -202,17 +224,17 @@ class TableSet:
 
 @contextlib.contextmanager
 def hiding_tables(
-    optimizer: torch.optim.Optimizer,
+    optimizer: torch.optim.Optimizer, with_state: bool = True
 ) -> Iterator[torch.optim.Optimizer]:
     """Leaves the optimizer only its dense parameters during the block."""
     lists = [group["params"] for group in optimizer.param_groups]
-    tables = {p for x in lists for p in x if id(p) in by_handle}
+    tables = [p for x in lists for p in x if type(p) is TableWeight]
     if not tables:
         yield optimizer
         return
-    state = {p: optimizer.state.pop(p, {}) for p in tables}
-    for group in optimizer.param_groups:
-        group["params"] = [p for p in group["params"] if p not in tables]
+    state = [(p, optimizer.state.pop(p, {})) for p in tables if with_state]
+    for group, full in zip(optimizer.param_groups, lists, strict=True):
+        group["params"] = [p for p in full if type(p) is not TableWeight]
     try:
         yield optimizer
     finally:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import collections
 from collections.abc import Sequence
 from typing import Any, Protocol
 
 import torch
 from torch import Tensor
 
+from paramo.torch.table.group_gradient import (
+    GroupGradient,
+    PlannedKeys,
+    Share,
+    by_group,
+)
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.sparse_rows import SparseRows, check_rests
 
@@ -17,9 +24,67 @@ Sparse = tuple[Tensor, Tensor]  # distinct keys [n] and rows [n, dim]
 class Weight(Protocol):
     """Holds a gradient, as `TableWeight` does."""
 
+    share: Share | None
+    sent_share: Share | None
+    held: SparseRows | None
+    shown: Tensor | None
+    planned: PlannedKeys | None
+
     def unsent_gradient(self) -> SparseRows | None: ...
 
     def replace_gradient(self, keys: Tensor, rows: Tensor) -> None: ...
+
+
+def add_groups(groups: Sequence[tuple[Sequence[Any], GroupGradient]]) -> None:
+    """Adds each member of each group to the gradient of its weight."""
+    terms: list[tuple[Weight, Tensor, Tensor]] = []
+    for weights, group in groups:
+        for own, layer in _layers(weights, group):
+            terms += _add_shares(own, layer)
+    if terms:
+        add(terms)
+
+
+def _layers(
+    weights: Sequence[Any], group: GroupGradient
+) -> list[tuple[Sequence[Any], GroupGradient]]:
+    """Splits a group in which a weight has several members."""
+    if len(set(map(id, weights))) == len(weights):
+        return [(weights, group)]
+    counts: collections.Counter[int] = collections.Counter()
+    layers: dict[int, list[int]] = {}
+    for index, weight in enumerate(weights):
+        counts[id(weight)] += 1
+        layers.setdefault(counts[id(weight)], []).append(index)
+    return [([weights[i] for i in x], group.select(x)) for x in layers.values()]
+
+
+def _add_shares(
+    weights: Sequence[Any], group: GroupGradient
+) -> list[tuple[Weight, Tensor, Tensor]]:
+    """Returns the terms for the weights whose gradients are in no group."""
+    terms, bounds = [], group.bounds
+    shares: dict[int, Share | None] = {}
+    for index, weight in enumerate(weights):
+        share, weight.sent_share = weight.share, None
+        if (
+            weight.held is not None
+            or weight.shown is not None
+            or (share and share[0].tables[share[1]] is not group.tables[index])
+        ):
+            weight.unsent_gradient()  # leaves its group
+            weight.planned, rows = group.member(index, weight.device)
+            terms.append((weight, weight.planned.keys, rows))
+        elif share or bounds[index] < bounds[index + 1]:
+            shares[index] = share
+    indices, found = list(shares), list(shares.values())
+    for earlier, positions in by_group(found).items():
+        members = [x[1] for i in positions if (x := found[i])]
+        partners = [indices[i] for i in positions]
+        group = group.plus(earlier.select(members), partners)
+    for index in shares:
+        weights[index].share = group, index
+    return terms
 
 
 def add(terms: Sequence[tuple[Weight, Tensor, Tensor]]) -> None:

@@ -20,6 +20,7 @@ class RowChecks:
         self._name = name
         self.saved_rows = SavedRows(name)
         self.has_outside_keys = False  # a lookup had one beyond the size
+        self.knows_state = False  # `check_step` has seen it since a load
         self._warned_of_rule = False
         self._state: tuple[dict[str, Any], int] | None = None
         self._saved: tuple[Tensor, int] | None = None
@@ -39,6 +40,7 @@ class RowChecks:
         writes = sum(private.version(x) for x in state.values()
                      if isinstance(x, Tensor))
         earlier, self._state = self._state, (state, writes)
+        self.knows_state = True
         if earlier and rule.name != "sgd" and (earlier[0] is not state
                                                or earlier[1] != writes):
             warn(f"{self._name} keeps its moments on the servers although the "
@@ -58,7 +60,7 @@ class RowChecks:
         self._warned_of_rule = True
 
     def moments_loaded(self) -> None:
-        self._state = None
+        self._state, self.knows_state = None, False
 
     def watch(self, saved: Tensor | None) -> None:
         """Holds the rows of a state_dict until the next `check_saved`."""

@@ -1,12 +1,15 @@
 """Accumulates row gradients where PyTorch's utilities can see them."""
 
 from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 
+from paramo.torch import private
 from paramo.torch.table import accumulate
 from paramo.torch.table.accumulate import Sparse as Sparse
+from paramo.torch.table.group_gradient import GroupGradient, by_group
 from paramo.torch.table.weight import TableSource, TableWeight
 from paramo.torch.tensor import transfer
 from paramo.torch.tensor.sparse_rows import check_rests
@@ -29,11 +32,6 @@ class RowGradient:
         keys, rows = held.nonzero()
         return (keys, rows) if len(keys) else None
 
-    def mark_sent(self) -> None:
-        """Keeps `grad` readable, but excludes it from later steps."""
-        if self.handle.held is not None:
-            self.handle.held.is_sent = True
-
     def set(self, value: Sparse | None) -> None:
         if value is None:
             self.handle.clear_gradient()
@@ -49,8 +47,64 @@ class RowGradient:
                 and bool(held.values.any()))
 
 
+class Collected(NamedTuple):
+    """The unsent gradients of some tables, by their positions in a list.
+
+    Attributes:
+        groups: each with the positions of its members, which are all listed.
+        singles: the tables that are in no group.
+    """
+
+    groups: list[tuple[GroupGradient, list[int]]]
+    singles: dict[int, Sparse]
+
+
+def collect(gradients: Sequence[RowGradient]) -> Collected:
+    """Waits at most once for a device."""
+    singles: dict[int, Sparse] = {}
+    if positions := _outside_groups(gradients):
+        found = get_all([gradients[i] for i in positions])
+        singles = {i: x for i, x in zip(positions, found, strict=True) if x}
+    shares: list[Any] = [x.handle.share for x in gradients]
+    groups = []
+    for whole, own in by_group(shares).items():
+        group = whole.select([shares[i][1] for i in own])
+        for index, i in enumerate(own if group is not whole else ()):
+            gradients[i].handle.share = group, index
+        groups.append((group, own))
+    return Collected(groups, singles)
+
+
+def flat(gradients: Sequence[RowGradient]) -> list[Tensor]:
+    """Returns matrices that together have each row of the gradients once."""
+    groups, singles = collect(gradients)
+    return [x.values for x, _ in groups] + [x[1] for x in singles.values()]
+
+
+def scale(gradients: Sequence[RowGradient], factor: float) -> None:
+    groups, singles = collect(gradients)
+    for group, _ in groups:
+        group.values = group.values * factor
+    for i, (keys, rows) in singles.items():
+        gradients[i].set((keys, rows * factor))
+
+
+def any_modified(gradients: Sequence[RowGradient]) -> bool:
+    return any(gradients[i].modified() for i in _outside_groups(gradients))
+
+
+def _outside_groups(gradients: Sequence[RowGradient]) -> list[int]:
+    """Returns the positions of those that the program has read or set, or that
+    autograd has given a gradient."""
+    weights = [x.handle for x in gradients]
+    dense = list(map(private.TensorBase.grad.__get__, weights))
+    return [i for i, x in enumerate(weights) if x.held is not None
+            or x.shown is not None or dense[i] is not None]
+
+
 def get_all(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
-    """Calls `get` on each, with at most one wait for a device."""
+    """Calls `get` on each, with at most one wait for a device. They leave their
+    groups, so `collect` is cheaper."""
     check_rests(x.handle.held for x in gradients if x.handle.held is not None)
     return [x.get() for x in gradients]
 

@@ -2,43 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
-from paramo import _core
-from paramo.row_state import with_lr_scale
 from paramo.rules import Rule, UncorrectedAdam
 from paramo.table import Table
 from paramo.torch.messages import warn
 from paramo.torch.table import decay, translate
+from paramo.torch.table.group_gradient import PlannedKeys
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.translate import Group, array, key_array
-
-
-class PlannedKeys(NamedTuple):
-    """The distinct keys of a lookup, with the plan that routes them."""
-
-    keys: Tensor
-    table: Table
-    plan: _core.KeyPlan
 
 
 class Pusher:
     """Attributes:
     rule: the table's; None until an optimizer supplies it.
     has_own_rule: it does not come from the optimizer that sends the steps.
-    planned: the routing of the last backward pass, which a push reuses.
+    first_lr: the optimizer's rate that corresponds to that of an own rule.
     """
 
     def __init__(self, rule: Rule | None, step_count: StepCount) -> None:
         self.rule, self.has_own_rule = rule, rule is not None
         self.step_count = step_count
-        self.planned: PlannedKeys | None = None
         self._followed: Optimizer | None = None
-        self._first_lr = 0.0
+        self.first_lr = 0.0
 
     @property
     def has_sparse_adam(self) -> bool:
@@ -54,12 +44,12 @@ class Pusher:
         self.rule = translate.table_rule_of(optimizer, group)
 
     def note_first_rate(self, optimizer: Optimizer, group: Group) -> None:
-        if not self._first_lr:
+        if not self.first_lr:
             # A warm-up by hand has changed the group's rate before any step.
             default = translate.member(optimizer, group).defaults.get("lr")
             is_rule = self.rule and self.rule.params().get("lr") == default
             rate = default if is_rule else group.get("lr")
-            self._first_lr = float(rate or 0)
+            self.first_lr = float(rate or 0)
 
     def ruled_by(
         self, optimizer: Optimizer, group: Group
@@ -77,7 +67,7 @@ class Pusher:
 
     def own_scale(self, name: str, group: Group) -> float:
         """Returns the factor by which a schedule changes the own rule."""
-        first = float(group.get("initial_lr", self._first_lr))
+        first = float(group.get("initial_lr", self.first_lr))
         scale = float(group["lr"]) / first if first else 1.0
         if scale > 1 and "initial_lr" not in group:
             warn(
@@ -86,16 +76,6 @@ class Pusher:
                 'group\'s "initial_lr" to the final rate'
             )
         return scale
-
-    def parts(
-        self, table: Table, keys: Tensor, grad: Tensor, scale: float
-    ) -> list[Any]:
-        """Takes keys [n] and their gradient [n, dim] on the host."""
-        counted: list[Any] = []
-        if self.has_sparse_adam:
-            correction, *counted = self.step_count.advance(table)
-            scale *= correction
-        return [push_part(table, keys, grad, self.planned, scale), *counted]
 
 
 def push_part(
@@ -108,6 +88,6 @@ def push_part(
     """Returns a push of `grad`, which reuses `planned` if that fits."""
     fits = grad.shape == (len(keys), table.dim) and grad.dtype is torch.float32
     if planned and planned.keys is keys and planned.table is table and fits:
-        part = table._core, planned.plan, array(grad.cpu())
-        return with_lr_scale(part, scale)
+        plans = planned.plans.select([planned.member])
+        return None, plans, array(grad.cpu()), [scale]
     return table._push_part(key_array(keys), array(grad), scale)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import itertools
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
@@ -34,6 +35,7 @@ from paramo.torch.tensor.virtual import Virtual
 # All live tables, by the id of their weight.
 by_handle: weakref.WeakValueDictionary[int, Rows] = (
     weakref.WeakValueDictionary())
+_numbers = itertools.count()
 
 
 def all_rows() -> list[Rows]:
@@ -71,6 +73,8 @@ class Rows:
     """Holds one table with its gradient, and alone changes its backing.
 
     Attributes:
+        number, ref: identify it without keeping it alive.
+        table: None until the table is created or opened.
         winner: None resumes the cluster's rows with a warning.
         owner: returns what pushes the gradient, if that is known.
         role: its part in the model whose run last drove it.
@@ -88,7 +92,8 @@ class Rows:
         self.pusher = Pusher(rule, StepCount(cluster, lambda: target.name))
         self.gradient = RowGradient(TableRows(self))
         self.checks = RowChecks(spec.declared)
-        self._backing: Staged | Bound | Served = Staged()
+        self.number, self.ref = next(_numbers), weakref.ref(self)
+        self._back(Staged())
         self.owner: Callable[[], Any] = lambda: None
         self.role = Role(cluster)
         self.store: str | None = None
@@ -119,11 +124,6 @@ class Rows:
     @property
     def name(self) -> str:
         return self.target.name
-
-    @property
-    def table(self) -> Table | None:
-        """Returns None until the table is created or opened."""
-        return None if type(self._backing) is Staged else self._backing.table
 
     @property
     def seed(self) -> int:
@@ -181,6 +181,7 @@ class Rows:
         self.pusher.step_count.forget()
 
     def note_push(self) -> None:
+        self.checks.saved_rows.check_step()
         self.was_resumed = self.was_loaded = False
         self.last_snapshot = None
 
@@ -212,20 +213,21 @@ class Rows:
         return found is None or found._core.info["id"] != own
 
     def serve(self, table: Table, reader: Table) -> None:
-        self._backing, self.target.name = Served(reader), table.name
+        self._back(Served(reader))
+        self.target.name = table.name
         self.local.clear()
         self.is_closed = False
 
     def check_writable(self) -> None:
-        if type(self._backing) is Served:
+        if self.is_served:
             raise invalid(f"{self.name} was opened read-only by attach",
                           "load or train a model that is not attached")
 
     def source(self) -> Table:
         """Returns the table that lookups read."""
+        if self.table is not None:
+            return self.table
         table = self._backing.table
-        if table is not None and type(self._backing) is not Staged:
-            return table
         # A reader may have started before the trainer created the table.
         resumes = self.winner is Winner.CLUSTER
         awaited = resumes and table is not None and table.name != self.name
@@ -236,12 +238,12 @@ class Rows:
                 self.local.clear()
             elif resumes and not (awaited or self.spec.is_bounded):
                 self._warn_of_similar_tables()
-        self._backing = Staged(table := table or self.target.blank())
+        self._back(Staged(table := table or self.target.blank()))
         return table
 
     def open(self, opened: Table | None = None) -> Table:
         table = opened or self.target.open(self.pusher, self.role.sharing)
-        self._backing = Bound(table)
+        self._back(Bound(table))
         return table
 
     def check_replaceable(self) -> None:
@@ -267,7 +269,7 @@ class Rows:
                   edits: Edits) -> Iterator[None]:
         """Binds the table, unless the block fails to send the `edits`."""
         staged, backing = self.local.staged, self._backing
-        self._backing = Bound(table)
+        self._back(Bound(table))
         try:
             self._note_rows(resumes)
             has_moments = not resumes and self._load_snapshots(table, moments)
@@ -290,7 +292,8 @@ class Rows:
                         table.rule, moments or {}, values.shape))
             yield
         except BaseException:
-            self.local.staged, self._backing = staged, backing
+            self.local.staged = staged
+            self._back(backing)
             raise
         self.local.clear()
         self.is_preloaded = False
@@ -380,7 +383,12 @@ class Rows:
         return self.table is None
 
     def _unbind(self, source: Table | None = None) -> None:
-        self._backing, self.last_snapshot = Staged(source), None
+        self._back(Staged(source))
+        self.last_snapshot = None
+
+    def _back(self, backing: Staged | Bound | Served) -> None:
+        self._backing, self.is_served = backing, type(backing) is Served
+        self.table = None if type(backing) is Staged else backing.table
 
     def _load_snapshots(self, table: Table,
                         moments: dict[str, Any] | None) -> bool:

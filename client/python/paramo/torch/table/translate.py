@@ -17,6 +17,10 @@ from paramo.torch.table.combined import Combined
 Group = dict[str, Any]
 
 _UNSUPPORTED = ("dampening", "lr_decay", "amsgrad", "centered")
+# The options of a group, besides its rate, that decide how a table is pushed.
+RULE_OPTIONS = ("momentum", "nesterov", "eps", "alpha", "betas", "beta1",
+                "beta2", "weight_decay", "decoupled_weight_decay", "maximize",
+                *_UNSUPPORTED)
 INITIAL_SUM = "initial_accumulator_value"
 # The slot that has one number per row, by rule.
 ROW_SLOTS = {"rowwise_adagrad": "square_sum",

@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import accumulate
+from paramo.torch.table.group_gradient import PlannedKeys, Share
 from paramo.torch.tensor.sparse_rows import SparseRows
 from paramo.torch.tensor.virtual import Source, Virtual
 
@@ -31,12 +32,19 @@ def warn_of_placeholder() -> None:
 
 
 class TableWeight(Virtual, nn.Parameter):
-    """Represents a table. Its `grad` stores only the rows that were used."""
+    """Represents a table. Its `grad` stores only the rows that were used.
+
+    A backward pass leaves only a `share` of its group's gradient. That becomes
+    `held` when the program reads or sets `grad`.
+    """
 
     source: TableSource
+    share: Share | None = None
+    sent_share: Share | None = None  # a step has applied it
     held: SparseRows | None = None
+    planned: PlannedKeys | None = None  # the routing that a push may reuse
     # The object that `grad` returns, once the program has read or assigned it.
-    _shown: Tensor | None = None
+    shown: Tensor | None = None
     when_optimized: Callable[[], None] | None = None
     on_read: Callable[[Tensor | None], Tensor | None] | None = None  # of `grad`
 
@@ -52,15 +60,18 @@ class TableWeight(Virtual, nn.Parameter):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def grad(self) -> Any:
         held = self.gradient()
-        if held is not None and self._shown is None:
+        if held is not None and self.shown is None:
             with torch.inference_mode(False):
-                self._shown = held.tensor()
-        return self.on_read(self._shown) if self.on_read else self._shown
+                self.shown = held.tensor()
+        return self.on_read(self.shown) if self.on_read else self.shown
 
     @grad.setter
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def grad(self, value: Tensor | None) -> None:
         private.TensorBase.grad.__set__(self, None)
+        if value is None:
+            self.share = self.sent_share = None
+        self._leave_group()
         source, is_same = getattr(value, "source", None), False
         if value is None or isinstance(source, SparseRows):
             self.held = source
@@ -79,7 +90,7 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = None
             if value.any():
                 warn_of_placeholder()
-        self._shown = value if is_same else None
+        self.shown = value if is_same else None
         if self.held is not None:
             self.held.changed = True
 
@@ -89,16 +100,24 @@ class TableWeight(Virtual, nn.Parameter):
 
     def clear_gradient(self) -> None:
         private.TensorBase.grad.__set__(self, None)
-        self.held = self._shown = None
+        self.held = self.shown = self.share = self.sent_share = None
+
+    def mark_sent(self) -> None:
+        """Keeps `grad` readable, but excludes it from later steps."""
+        if self.share:
+            self.share, self.sent_share = None, self.share
+        elif self.held is not None:
+            self.held.is_sent = True
 
     def take_gradient(self) -> Any:
         """Clears `grad`; `restore_gradient` brings back the same object."""
-        taken = self.gradient(), self._shown
+        taken = self.gradient(), self.shown
         self.clear_gradient()
         return taken
 
     def restore_gradient(self, taken: Any) -> None:
-        self.held, self._shown = taken
+        self.held, self.shown = taken
+        self.share = self.sent_share = None
 
     def gradient(self) -> SparseRows | None:
         """Includes the gradient that operators on the weight have left."""
@@ -113,18 +132,18 @@ class TableWeight(Virtual, nn.Parameter):
         """Returns the gradient to which a backward pass adds."""
         self._follow_shown()
         if self.held is not None and self.held.is_sent:
-            self.held = self._shown = None
+            self.held = self.shown = None
         return self.held
 
     def replace_gradient(self, keys: Tensor, rows: Tensor) -> None:
         """Sets the gradient, in the tensor that the program may have kept."""
         self._follow_shown()
-        held, shown, count = self.held, self._shown, self.source.count
+        held, shown, count = self.held, self.shown, self.source.count
         self.held = SparseRows(count, keys, rows) if len(keys) else None
         if held is None or shown is None:
             return
         if not count or ((keys < 0) | (keys >= count)).any():
-            self._shown = None  # its shape depends on the keys
+            self.shown = None  # its shape depends on the keys
         elif not isinstance(shown, Virtual):
             shown.data.zero_()[keys] = rows.to(shown)
             self.held = SparseRows(count, keys, rows)
@@ -133,24 +152,24 @@ class TableWeight(Virtual, nn.Parameter):
             held.changed = held.is_sent = False
             self.held = held
         else:
-            self._shown = None
+            self.shown = None
 
     def _follow_shown(self) -> None:
         """Takes what the program has done to the tensor in `grad`."""
-        held, shown = self.held, self._shown
+        self._leave_group()
+        held, shown = self.held, self.shown
         if isinstance(shown, Virtual):
             self.held = shown.source  # type: ignore[assignment]
         elif shown is not None and held is not None and not held.is_sent:
             self.held = self._from_dense(shown.detach())
             self.held.changed = held.changed
 
-    def needs_autograd(self) -> bool:
-        """Returns whether hooks or the caller of this backward pass want the
-        gradient.
-
-        Otherwise `accumulate.add` is faster.
-        """
-        return private.has_hooks(self) or not private.is_plain_backward()
+    def _leave_group(self) -> None:
+        if share := self.share or self.sent_share:
+            self.planned, rows = share[0].member(share[1], self.device)
+            self.held = SparseRows(self.source.count, self.planned.keys, rows)
+            self.held.is_sent = self.share is None
+            self.share = self.sent_share = None
 
     def for_autograd(self, keys: Tensor, rows: Tensor) -> Tensor | None:
         """Returns a lookup's gradient as a tensor, or None for hashed keys."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, cast
@@ -16,20 +17,26 @@ _aten: Any = torch.ops.aten
 _RESHAPES = {_aten.view.default, _aten.unsqueeze.default, _aten.squeeze.dim,
              _aten.squeeze.default}
 _JOINS = {_aten.cat.default, _aten.stack.default}
+_JOINED_KINDS = {(True, torch.float32, torch.strided)}
 
 
 class Joinable:
-    """A `wait` that can also write its values straight into a concatenation."""
+    """A `wait` that can also write its values straight into a concatenation.
+
+    Attributes:
+        buffer: the tensor's memory; None once it is filled.
+        width: the only number of columns that it can write, if there is one.
+    """
+
+    buffer: Any
+    width: int | None = None
 
     def __call__(self) -> None:
         raise NotImplementedError
 
-    def can_write(self, width: int) -> bool:
-        """Whether it is still unfilled, and has rows of this many elements."""
-        raise NotImplementedError
-
-    def write_all(self, targets: Sequence[tuple[Any, Any]]) -> None:
-        """Takes objects of its own class, each with an array [n, width]."""
+    def write_all(self, waits: Sequence[Any], matrix: Any,
+                  bounds: list[tuple[int, int]]) -> None:
+        """Takes objects of its own class, and the columns of each."""
         raise NotImplementedError
 
 
@@ -60,8 +67,7 @@ class Deferred(Tensor):
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def __torch_dispatch__(cls, func: Any, types: Any,
                            args: Any = (), kwargs: Any = None) -> Any:
-        if func in _JOINS and len(types) == 1 and not kwargs and any(
-                getattr(x, "_wait", None) for x in args[0]):
+        if func in _JOINS and len(types) == 1 and not kwargs:
             with private.without_dispatch():
                 joined = _join(func is _aten.stack.default, *args)
             if joined is not None:
@@ -127,6 +133,12 @@ class Deferred(Tensor):
         """Keeps the class, as `nn.Parameter` requires of a subclass."""
         plain = Tensor.detach(self)
         return plain if self._is_traced else Deferred.over(plain, None)
+
+    def register_hook(self, hook: Any) -> Any:
+        """The outputs of a group share a node, which would call the hooks of
+        those that the loss does not use with None."""
+        return Tensor.register_hook(  # type: ignore[no-untyped-call]
+            self, lambda grad: None if grad is None else hook(grad))
 
     def set_(self, *args: Any, **kwargs: Any) -> Tensor:
         """Before PyTorch 2.14, the compiler gives its stand-in a fake storage,
@@ -228,38 +240,38 @@ def _tracks_base(func: Any, args: Any) -> bool:
 def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
     """Runs `cat` or `stack` without filling the operands, which saves a copy
     of all outputs. Returns None if the operator must run as usual."""
-    first = tuple(tensors[0].shape)
+    waits: list[Any] = [
+        x._wait if type(x) is Deferred else None for x in tensors]
+    leader = next((x for x in waits if isinstance(x, Joinable)), None)
+    if leader is None or not tensors[0].is_cpu or {
+            (x.is_cpu, x.dtype, x.layout) for x in tensors} != _JOINED_KINDS:
+        return None
+    shapes = [x.shape for x in tensors]
+    first = shapes[0]
     dim += (len(first) + stacks) * (dim < 0)
     if not 0 < dim < len(first) + stacks <= 3 or 0 in first:
         return None
-    outer, inner = first[:dim], first[dim + 1 - stacks:]
-    unit, ends = math.prod(inner), [0]
-    for tensor in tensors:
-        shape = tuple(tensor.shape)
-        if not (tensor.is_cpu and tensor.dtype is torch.float32
-                and tensor.layout is torch.strided and (shape == first or (
-                    len(shape) == len(first) and shape[:dim] == outer
-                    and shape[dim + 1 - stacks:] == inner))):
-            return None
-        ends.append(ends[-1] + unit * (1 if stacks else shape[dim]))
+    rest = dim + 1 - stacks
+    outer, inner = first[:dim], first[rest:]
+    if {(len(x), x[:dim], x[rest:]) for x in set(shapes)} != {
+            (len(first), outer, inner)}:
+        return None
+    unit = math.prod(inner)
+    widths = [unit * (1 if stacks else x[dim]) for x in shapes]
+    ends = list(itertools.accumulate(widths, initial=0))
+    direct = [i for i, x in enumerate(waits) if type(x) is type(leader)
+              and x.buffer is not None and x.width in (None, widths[i])]
+    if not direct:
+        return None
     result = torch.empty((*outer, ends[-1] // unit, *inner),
                          dtype=torch.float32, device="cpu")
     matrix = result.view(-1, ends[-1])
-    targets: list[tuple[Joinable, Any]] = []
-    array, others = matrix.numpy(), []
-    for tensor, start, end in zip(tensors, ends, ends[1:], strict=False):
-        wait = getattr(tensor, "_wait", None)
-        if (isinstance(wait, Joinable) and wait.can_write(end - start)
-                and (not targets or type(wait) is type(targets[0][0]))):
-            targets.append((wait, array[:, start:end]))
-        else:
-            others.append((tensor, matrix[:, start:end]))
-    if not targets:
-        return None
-    targets[0][0].write_all(targets)
-    for tensor, out in others:
-        wait_for([tensor])
-        out.copy_(tensor.reshape(out.shape))
+    waits[direct[0]].write_all([waits[i] for i in direct], matrix.numpy(),
+                               [(ends[i], ends[i + 1]) for i in direct])
+    for i in sorted(set(range(len(tensors))).difference(direct)):
+        wait_for([tensors[i]])
+        out = matrix[:, ends[i]:ends[i + 1]]
+        out.copy_(tensors[i].reshape(out.shape))
     return result
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import sys
+from collections.abc import Sequence
 from types import ModuleType
 from typing import Any
 
@@ -26,33 +27,37 @@ _MESSAGE = (
 )
 
 
-def forbid(buffer: Tensor) -> None:
-    """Makes every access to the memory of `buffer` raise a RuntimeError.
+def can_forbid(device: torch.device) -> bool:
+    """Other devices are left alone, because their allocators and backends may
+    ask for the address without reading the values. So does the profiler."""
+    return (
+        device.type == "cpu"
+        and private.FORBIDS_ACCESS
+        and not private.is_profiling()
+    )
 
-    Other devices are left alone, because their allocators and backends may ask
-    for the address without reading the values. There, and if PyTorch cannot
-    forbid access, such code reads the NaN in the buffer.
-    """
-    if private.is_profiling():  # the profiler records addresses
-        allow(buffer)
-    elif buffer.is_cpu:
-        private.forbid_access(buffer, _MESSAGE)
+
+def forbidden(
+    shapes: Sequence[tuple[int, ...]], dtype: torch.dtype
+) -> list[Tensor]:
+    """Returns CPU buffers whose every access raises a RuntimeError."""
+    buffers = list(map(_empty(dtype).new_empty, shapes))
+    private.forbid_access(buffers, _MESSAGE)
+    return buffers
 
 
 def unfilled(
-    shape: tuple[int, ...], dtype: torch.dtype, like: Tensor
+    shape: tuple[int, ...], dtype: torch.dtype, device: torch.device
 ) -> Tensor:
-    """Returns a buffer on the device of `like`, which is forbidden or NaN."""
-    if like.is_cpu and private.FORBIDS_ACCESS and not private.is_profiling():
-        buffer = _empty(dtype).new_empty(shape)
-        private.forbid_access(buffer, _MESSAGE)
-        return buffer
-    return torch.full(shape, torch.nan, dtype=dtype, device=like.device)
+    """Returns a buffer that is forbidden or NaN."""
+    if can_forbid(device):
+        return forbidden([shape], dtype)[0]
+    return torch.full(shape, torch.nan, dtype=dtype, device=device)
 
 
-def allow(buffer: Tensor) -> None:
-    """Undoes `forbid`, so that the buffer can be filled."""
-    private.forbid_access(buffer, None)
+def allow(buffers: Sequence[Tensor]) -> None:
+    """Lets forbidden buffers be filled."""
+    private.forbid_access(buffers, None)
 
 
 @functools.cache

@@ -78,7 +78,13 @@ def download_all(tensors: Sequence[Tensor]) -> list[Tensor]:
     results = list(tensors)
     for indices in _by_device(tensors).values():
         own = [tensors[index] for index in indices]
-        parts = _split(download(torch.cat(_as_bytes(own))), own)
+        if {(x.dtype, x.ndim, x.requires_grad) for x in own} == {
+            (own[0].dtype, 1, False)
+        }:  # ids, which need no views
+            sizes = [x.shape[0] for x in own]
+            parts = list(download(torch.cat(own)).split_with_sizes(sizes))
+        else:
+            parts = _split(download(torch.cat(_as_bytes(own))), own)
         for index, part in zip(indices, parts, strict=True):
             results[index] = part
     return results
@@ -138,6 +144,7 @@ def wait_for_devices() -> None:
             backend.current_stream(index).synchronize()
 
 
+@functools.cache
 def _backend(device: torch.device) -> Any:
     """Returns a module such as `torch.cuda`, if the device has streams."""
     module = None if device == CPU else getattr(torch, device.type, None)
@@ -152,11 +159,12 @@ def _stream(device: torch.device, purpose: str) -> Any:
 
 
 def _by_device(tensors: Sequence[Tensor]) -> dict[torch.device, list[int]]:
-    found: dict[torch.device, list[int]] = {}
-    for index, tensor in enumerate(tensors):
-        if not tensor.is_cpu:
-            found.setdefault(tensor.device, []).append(index)
-    return found
+    devices = [x.device for x in tensors]
+    return {
+        device: [i for i, own in enumerate(devices) if own == device]
+        for device in dict.fromkeys(devices)
+        if device.type != "cpu"
+    }
 
 
 def _order(tensors: Sequence[Tensor]) -> list[int]:
