@@ -96,6 +96,7 @@ foreach(file ${files} ${position_files} ${external_files})
     paramo_soak_test(combinations.${name} COMMAND ${pytest} -m soak ${file})
   endif()
 endforeach()
+set_tests_properties(soak.combinations.devices_jobs PROPERTIES TIMEOUT 14400)
 paramo_soak_test(federated COMMAND ${soak} federated/federated_fault_test.py
   federated/federated_worker_test.py)
 paramo_soak_test(upgrade LABEL upgrade COMMAND ${PROJECT_SOURCE_DIR}/deploy/dev/upgrade)

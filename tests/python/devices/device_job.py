@@ -3,6 +3,8 @@
 import contextlib
 import dataclasses
 import functools
+import io
+import os
 import warnings
 from unittest import mock
 
@@ -242,6 +244,24 @@ def use_everything(dense, address, name):
     return distributed.group.WORLD.calls, mean
 
 
+def run_guide(code, address, folder):
+    """Returns a program's output and its model's devices, if the test device
+    takes the place of CUDA."""
+    variables = {"PARAMO_ADDRESS": address, "WORLD_SIZE": "2"}
+    variables |= {"RANK": str(distributed.get_rank()), "LOCAL_RANK": "0"}
+    names = {}
+    os.chdir(folder)
+    with (
+        mock.patch.dict(os.environ, variables),
+        mock.patch.object(distributed, "init_process_group") as start,
+        contextlib.redirect_stdout(io.StringIO()) as output,
+    ):
+        exec(code.replace("cuda", DEVICE.type), names)
+    assert all(call.args == ("nccl",) for call in start.call_args_list)
+    devices = {x.device.type for x in names["model"].parameters()}
+    return output.getvalue(), devices
+
+
 def time_waits(placement, address, name):
     """Returns the seconds that a step counts as a wait, if the device reports a
     minute for each collective."""
@@ -268,7 +288,8 @@ def _run(job, folder):
 def run_both(settings, address, name, folder):
     """Returns the weights and the scale with Paramo, and those without."""
     warnings.filterwarnings("ignore", "clipping computes a table's norm")
-    torch.compiler.reset()
+    # Later jobs in this process use the same graphs, and may add to them.
+    torch._dynamo.config.cache_size_limit = 256
     with Job(settings) as job:
         expected = _run(job, folder / "plain")
     with Job(settings, address, name) as job:

@@ -4,6 +4,7 @@ import sys
 
 import pytest
 from support.combinations import covering_pairs
+from support.manual_blocks import blocks, read
 from support.processes import write_torch_python
 from support.rank_pool import RankPool
 
@@ -77,6 +78,22 @@ def test_paramo_leaves_the_default_group_alone(ranks, address, name, dense):
 def test_events_time_the_collectives(ranks, address, name, placement, waits):
     found = ranks.run(2, device_job.time_waits, placement, address, name)
     assert min(found) >= 60 * waits
+
+
+@needs_counts
+@pytest.mark.parametrize(
+    ("page", "mark"),
+    [
+        ("start/from_ddp", 'dense="external"'),
+        ("start/from_ddp", 'dense="allreduce"'),
+        ("train/external", "fully_shard"),
+    ],
+)
+def test_the_guides_choose_the_device(ranks, address, tmp_path, page, mark):
+    text = read(f"docs/{page}.md")
+    (code,) = (x.code for x in blocks(text) if mark in x.code)
+    found = ranks.run(2, device_job.run_guide, code, address, tmp_path)
+    assert found == [("[0, 1, 2, 3]\n", {DEVICE.type})] * 2
 
 
 @pytest.mark.parametrize("placement", pytorch.PLACEMENTS)

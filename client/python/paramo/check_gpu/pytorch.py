@@ -32,9 +32,11 @@ def count_gpus() -> int:
     if not importlib.util.find_spec("torch"):
         raise Skipped("PyTorch is not installed")
     try:
-        ctypes.CDLL("libcuda.so.1")
+        driver = ctypes.CDLL("libcuda.so.1")
     except OSError:
         raise Skipped("PyTorch needs an NVIDIA driver") from None
+    if hasattr(driver, "EmulatorFailCall"):
+        raise Skipped("PyTorch does not run on the emulator")
     if not (count := int(_result([sys.executable, "-c", _COUNT]))):
         raise Skipped("PyTorch finds no GPU")
     return count
