@@ -1,7 +1,7 @@
 paramo_library(client/core
   SOURCES
     cluster.cc core.cc core_connect.cc feature_key.cc primary_call.cc rows.cc status.cc
-    table.cc topk.cc announcer.cc key_lister.cc
+    table.cc topk.cc announcer.cc key_lister.cc quota_check.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
     calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/split.cc
     calls/wire_request.cc
@@ -11,6 +11,7 @@ paramo_library(client/core
     control/control.cc control/control_calls.cc control/convert.cc control/outage_wait.cc
     control/startup_notes.cc control/table_batch.cc control/tried.cc control/view.cc
     control/reach_reporter.cc
+    control/session_keeper.cc
     job/batch_feed.cc job/job.cc job/job_core.cc job/peer_wait.cc job/sync.cc
     job/activity.cc job/takeover.cc
     compression/compression.cc compression/error_feedback.cc

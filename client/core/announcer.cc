@@ -4,6 +4,7 @@
 
 #include <utility>
 
+#include "common/base/limits.h"
 #include "common/base/random.h"
 #include "common/routing/routing.h"
 #include "common/transport/client/client_loop.h"
@@ -91,6 +92,7 @@ void Announcer::Announce(std::span<const AnnouncedKeys> parts, uint32_t keep) {
     const absl::Duration now = clock_.Now();
     const MutexLock lock(mu_);
     header.set_sequence(++sequence_);
+    if (tables_.size() > kTablesMax) tables_.clear();  // some were dropped
     for (const AnnouncedKeys& part : parts) {
       const TableState& table = tables_[part.table.info().id];
       if (now < table.evicted_until || now >= table.skipped_until) {

@@ -42,6 +42,7 @@ namespace client {
 
 class Announcer;
 class ReachReporter;
+class SessionKeeper;
 
 // What is said about a call besides its parts.
 struct CallOptions {
@@ -163,6 +164,7 @@ class Core final : private Arrivals {
   std::unique_ptr<View> view_;
   std::unique_ptr<Announcer> announcer_;
   std::unique_ptr<ReachReporter> reach_;
+  std::unique_ptr<SessionKeeper> session_keeper_;
   std::thread timer_;
   StartupNotes startup_notes_;
   RecentSplits recent_splits_;

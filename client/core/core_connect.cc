@@ -11,6 +11,7 @@
 #include "client/core/calls/errors.h"
 #include "client/core/control/outage_wait.h"
 #include "client/core/control/reach_reporter.h"
+#include "client/core/control/session_keeper.h"
 #include "client/core/core.h"
 #include "common/base/build.h"
 #include "common/base/random.h"
@@ -153,6 +154,7 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
               done(reply.ok());
             });
       });
+  core->session_keeper_ = std::make_unique<SessionKeeper>(*core->control_);
   core->view_->Start();
   core->timer_ = std::thread([self] { self->RunTimer(); });
   const absl::Status ready = core->WaitForShards();
@@ -164,6 +166,7 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
 // asking for sends, then every call is failed, then the channels call every
 // `done` that is left and go.
 Core::~Core() {
+  session_keeper_->Stop();
   reach_->Stop();
   view_->Stop();
   {
@@ -215,6 +218,8 @@ Result<std::shared_ptr<Session>> Core::DefaultSession(absl::Duration until) {
   session_ =
       std::make_shared<Session>((*reply)->session(), (*reply)->session_epoch(),
                                 view_->map()->shard_count());
+  session_keeper_->Start(session_->id(),
+                         absl::Milliseconds((*reply)->lease_ms()));
   return session_;
 }
 

@@ -151,6 +151,14 @@ Histogram& MetricsRegistry::AddHistogram(absl::string_view name,
   return *Find(name, help, MetricType::kHistogram, unit, labels).histogram;
 }
 
+std::shared_ptr<Histogram> MetricsRegistry::AddTemporaryHistogram(
+    absl::string_view name, absl::string_view help, double unit,
+    MetricLabels labels) {
+  Metric* metric = &Find(name, help, MetricType::kHistogram, unit, labels);
+  return {metric->histogram.get(),
+          [this, metric](Histogram*) { Remove(metric); }};
+}
+
 MetricsRegistry::Token MetricsRegistry::AddGaugeFunction(
     absl::string_view name, absl::string_view help, MetricLabels labels,
     std::function<double()> read) {

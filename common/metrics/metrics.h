@@ -121,6 +121,11 @@ class MetricsRegistry {
   // seconds have 1e-9.
   Histogram& AddHistogram(absl::string_view name, absl::string_view help,
                           double unit, MetricLabels labels = {});
+  // A histogram that is removed when the last copy of the pointer is dropped.
+  // The caller ensures that no other one has the same name and labels.
+  [[nodiscard]] std::shared_ptr<Histogram> AddTemporaryHistogram(
+      absl::string_view name, absl::string_view help, double unit,
+      MetricLabels labels);
 
   // A gauge computed when it is read, on the reading thread, without the
   // registry's lock; must be quick. Dropping the token removes the gauge, and

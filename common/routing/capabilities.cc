@@ -39,6 +39,8 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kRebuildLimit, "rebuild_limit", {0, 5, 0}},
     {Capability::kRuleOptions, "rule_options", {0, 5, 0}},
     {Capability::kScopedHolds, "scoped_holds", {0, 5, 0}},
+    {Capability::kSessionLeases, "session_leases", {0, 6, 0}},
+    {Capability::kQuotas, "quotas", {0, 6, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

@@ -29,6 +29,8 @@ enum class Capability {
   kRebuildLimit,   // ClusterState.rebuild_bytes_per_second
   kRuleOptions,    // optional_rule_params.h; rule partial_rowwise_adam
   kScopedHolds,    // HoldRequest.scope; several writers for one store
+  kSessionLeases,  // SessionRecord.released; HeartbeatRequest.active_sessions
+  kQuotas,         // ClusterState.quotas
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

@@ -61,9 +61,11 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/AlterTable", kNode | kWriters, kScoped | kAudited},
     {"paramo.v1.Coordinator/DropTable", kNode | kWriters, kScoped | kAudited},
     {"paramo.v1.Coordinator/OpenSession", kNode | kWriters, kScoped},
+    {"paramo.v1.Coordinator/RenewSession", kNode | kWriters, kScoped},
 
     {"paramo.v1.Coordinator/DescribeJob", kClients, kScoped},
     {"paramo.v1.Coordinator/ListJobs", kClients, kScoped},
+    {"paramo.v1.Coordinator/ListQuotas", kClients, kScoped},
     {"paramo.v1.Coordinator/CreateJob", kWriters, kScoped},
     {"paramo.v1.Coordinator/JoinJob", kWriters, kScoped},
     {"paramo.v1.Coordinator/LeaveJob", kWriters, kScoped},
@@ -87,6 +89,7 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/UnsafePromote", kAdmin, kAudited},
     {"paramo.v1.Coordinator/DrainServer", kAdmin, kAudited},
     {"paramo.v1.Coordinator/LimitRebuilds", kAdmin, kAudited},
+    {"paramo.v1.Coordinator/SetQuota", kAdmin, kAudited},
     {"paramo.v1.Coordinator/RecoverCluster", kAdmin, kAudited},
 
     {"paramo.v1.Snapshots/CreateSnapshot", kWriters, kScoped | kAudited},

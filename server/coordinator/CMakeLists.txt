@@ -6,7 +6,7 @@ paramo_library(server/coordinator COLD
     preflight.cc request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
     dashboard/access.cc dashboard/dashboard.cc dashboard/health_json.cc
     dashboard/server_poller.cc dashboard/version_poller.cc
-    federation_host.cc membership_messages.cc server_contact.cc
+    federation_host.cc membership_messages.cc server_contact.cc session_leases.cc
     groups/groups.cc groups/roster.cc
     jobs/federation_reports.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
@@ -15,7 +15,7 @@ paramo_library(server/coordinator COLD
     kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc
     leader/election.cc leader/leader_loop.cc leader/leadership.cc
     monitor/cluster_events.cc monitor/job_history.cc monitor/monitor.cc
-    monitor/placement_progress.cc
+    monitor/placement_progress.cc monitor/quota_gauges.cc
     placement/balance.cc placement/liveness.cc placement/placement.cc
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
     placement/replica_sets_promote.cc placement/replica_sets_progress.cc
@@ -23,10 +23,11 @@ paramo_library(server/coordinator COLD
     recovery/duplicates.cc recovery/rebuild.cc recovery/recovery.cc state_version.cc
     snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc
-    snapshots/attempts.cc snapshots/scrubber.cc snapshots/upkeep.cc
+    snapshots/attempts.cc snapshots/scrubber.cc snapshots/selection.cc snapshots/upkeep.cc
     snapshots/cluster_cut.cc snapshots/copy_driver.cc snapshots/coverage.cc
     snapshots/history.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/storage_support.cc tables/table_spec.cc
+    tables/quotas.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_health paramo::common_snapshot paramo::common_transport paramo::common_wire
   PRIVATE_DEPS paramo::common_rocks paramo::common_routing paramo::common_text paramo::common_versions

@@ -62,6 +62,11 @@ void DeclareFailureTimes(Config& config, CoordinatorOptions& options) {
                 "wait this long for a server stopped by SIGTERM before copying "
                 "its shards elsewhere")
       .Rare();
+  config
+      .Duration("session-lease", options.session_lease,
+                {absl::Seconds(1), absl::Hours(365 * 24)},
+                "servers forget a client this long after it has closed or died")
+      .Rare();
   config.Check([&times] {
     const FailureTimes defaults;
     if (times.heartbeat == absl::ZeroDuration()) {

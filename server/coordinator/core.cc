@@ -84,6 +84,7 @@ absl::Status Core::Load(absl::Duration now) {
   PARAMO_RETURN_IF_ERROR(CheckComplete(entries));
   if (!entries.contains(Catalogue::kDroppedKey)) catalogue_->InferDropped();
   jobs_.sessions().SkipPast(options_.session_floor);
+  session_leases_.Load(cluster_->session_leases());
   membership_->Reconcile(now);
   jobs_.Resume(now);
   // Two suspicion periods of grace: servers have to find this process first.
@@ -236,6 +237,11 @@ void Core::NoteShards() {
   changes_.Put(kClusterKey, cluster_->SerializeAsString());
 }
 
+void Core::PublishCluster() {
+  changes_.Put(kClusterKey, cluster_->SerializeAsString());
+  changes_.MarkStateChanged();
+}
+
 // ---- A lost or stale store --------------------------------------------------
 
 void Core::NoteAccepted() {
@@ -321,7 +327,9 @@ void Core::PublishState() {
   jobs_.FillState(state.get());
   state->set_newest_job(static_cast<uint32_t>(jobs_.ids().last()));
   state->set_newest_session(jobs_.sessions().last());
+  session_leases_.FillState(*state);
   state->set_rebuild_bytes_per_second(cluster_->rebuild_bytes_per_second());
+  *state->mutable_quotas() = cluster_->quotas();
   versions_.FillState(state.get());
   version_ = state->version();
   published_ = state;
@@ -426,6 +434,7 @@ void Core::Tick(absl::Duration now) {
   // A server with a hung disk cannot store a state, and counts as down here.
   liveness_.SetUnawaited(membership_->ListReplacedStalled());
   duplicates_.Tick(now);
+  quotas_.Review(*published_, now);
   if (const auto until = contact_.Check(*published_, liveness_, now)) {
     jobs_.ExcuseSilence(*until);
     groups_.ExcuseSilence(now, *until);
@@ -438,6 +447,20 @@ void Core::Tick(absl::Duration now) {
   jobs_.Decide([this](uint32_t job) { return liveness_.OpenRound(job); },
                [this](uint64_t version) { return AppliedEverywhere(version); });
   CheckApplied(now);
+  liveness_.ForgetJobs([this](uint32_t job) { return !jobs_.Find(job).ok(); });
+  TickSessionLeases(now);
+}
+
+// The leases are part of the cluster's entry, because an earlier release
+// refuses a store with unknown keys.
+void Core::TickSessionLeases(absl::Duration now) {
+  using Change = SessionLeases::Change;
+  const Change change =
+      session_leases_.Tick(now, jobs_.sessions().last(), *published_);
+  if (change == Change::kNone) return;
+  session_leases_.Save(*cluster_->mutable_session_leases());
+  changes_.Put(kClusterKey, cluster_->SerializeAsString());
+  if (change == Change::kStoreAndPublish) changes_.MarkStateChanged();
 }
 
 void Core::CheckReach(absl::Duration now) {
@@ -455,6 +478,9 @@ void Core::OnReports(const v1::HeartbeatRequest& beat, absl::Duration now) {
   // Of another life, or of a server that looks dead: it will say it again.
   const v1::Server* server = membership_->Find(beat.server_id());
   if (server == nullptr || server->incarnation() != beat.incarnation()) return;
+  for (const SessionId session : beat.active_sessions()) {
+    session_leases_.Renew(session);
+  }
   membership_->OnReports(beat, now);
 }
 

@@ -33,11 +33,13 @@
 #include "server/coordinator/recovery/duplicates.h"
 #include "server/coordinator/recovery/recovery.h"
 #include "server/coordinator/server_contact.h"
+#include "server/coordinator/session_leases.h"
 #include "server/coordinator/snapshots/history.h"
 #include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/state_store.h"
 #include "server/coordinator/state_version.h"
 #include "server/coordinator/tables/catalogue.h"
+#include "server/coordinator/tables/quotas.h"
 
 namespace paramo {
 namespace v1 {
@@ -65,6 +67,8 @@ class OpenSessionReply;
 class OpenSessionRequest;
 class PublishRestoreReply;
 class PublishRestoreRequest;
+class RenewSessionReply;
+class RenewSessionRequest;
 class ReportUnreachableReply;
 class StopJobReply;
 class StopJobRequest;
@@ -83,6 +87,7 @@ struct CoreOptions {
   // Session ids start above this. The time of day keeps them unique even when
   // the store was rolled back and no server has said so yet.
   SessionId session_floor = 0;
+  absl::Duration session_lease = absl::Hours(7 * 24);  // see SessionLeases
   // Called with the reason when the published state turns out to be stale.
   std::function<void(const std::string&)> withdraw = [](const std::string&) {};
   // Primaries are balanced when nothing has failed for so long; 0 = never.
@@ -137,6 +142,9 @@ class Core {
                   v1::ListTablesReply* reply, absl::Duration now, Done done);
   void OpenSession(const v1::OpenSessionRequest& request,
                    v1::OpenSessionReply* reply, absl::Duration now, Done done);
+  void RenewSession(const v1::RenewSessionRequest& request,
+                    v1::RenewSessionReply* reply, absl::Duration now,
+                    Done done);
   void CreateJob(const v1::CreateJobRequest& request, v1::CreateJobReply* reply,
                  absl::Duration now, Done done);
   void JoinJob(const v1::JoinJobRequest& request, v1::JoinJobReply* reply,
@@ -169,6 +177,8 @@ class Core {
   void LimitRebuilds(const v1::LimitRebuildsRequest& request,
                      v1::LimitRebuildsReply* reply, absl::Duration now,
                      Done done);
+  void SetQuota(const v1::SetQuotaRequest& request, v1::Quota* reply,
+                absl::Duration now, Done done);
   void RecoverCluster(const v1::RecoverClusterRequest& request,
                       v1::RecoverClusterReply* reply, absl::Duration now,
                       Done done);
@@ -198,6 +208,7 @@ class Core {
   FederationReports& federations() { return jobs_.federations(); }
   IdCounter& sessions() { return jobs_.sessions(); }
   Groups& groups() { return groups_; }
+  Quotas& quotas() { return quotas_; }
   Schedules& schedules() { return schedules_; }
   SnapshotHistory& snapshot_history() { return snapshot_history_; }
 
@@ -267,6 +278,8 @@ class Core {
   absl::Status CheckComplete(const std::map<std::string, std::string>& entries);
   // Notes in the store that every shard has its entry, once that is so.
   void NoteShards();
+  // Stores cluster_, of which a published part has changed.
+  void PublishCluster();
   void ChooseReplicas(const std::map<std::string, std::string>& entries);
   // Passes what the heartbeats have reported as applied to versions_.
   void NoteAccepted();
@@ -280,6 +293,7 @@ class Core {
   void MarkDown(uint32_t server, uint64_t incarnation, absl::string_view why,
                 absl::Duration now);
   void CheckReach(absl::Duration now);
+  void TickSessionLeases(absl::Duration now);
   bool Decided(AppliedWait& wait);
   bool AppliedEverywhere(uint64_t version) const;
   void PublishState();
@@ -293,7 +307,9 @@ class Core {
   std::unique_ptr<v1::StoredCluster> cluster_;
   std::unique_ptr<Membership> membership_;  // made once the cluster is known
   std::unique_ptr<Catalogue> catalogue_;
+  Quotas quotas_{*cluster_, [this] { PublishCluster(); }};
   Jobs jobs_;
+  SessionLeases session_leases_{options_.session_lease};
   Schedules schedules_{changes_};
   SnapshotHistory snapshot_history_{changes_};
   Groups groups_{MakeRandomId()};

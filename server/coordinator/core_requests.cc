@@ -139,7 +139,11 @@ absl::Status CreateAllTables(const Membership& membership, Catalogue& catalogue,
 }  // namespace
 
 void Core::CreateTable(const v1::CreateTableRequest& request,
-                       v1::CreateTableReply* reply, absl::Duration, Done done) {
+                       v1::CreateTableReply* reply, absl::Duration now,
+                       Done done) {
+  quotas_.Review(*published_, now);  // a drop may just have made room
+  const absl::Status room = quotas_.CheckNewTables(request, *published_);
+  if (!room.ok()) return Reply(std::move(done), room);
   Answer answer;
   answer.done = std::move(done);
   answer.status = CreateAllTables(*membership_, *catalogue_, request, *reply);
@@ -208,6 +212,15 @@ void Core::OpenSession(const v1::OpenSessionRequest&,
                        v1::OpenSessionReply* reply, absl::Duration, Done done) {
   reply->set_session(jobs_.sessions().Take());
   reply->set_session_epoch(1);
+  reply->set_lease_ms(session_leases_.lease_ms());
+  Reply(std::move(done), absl::OkStatus());
+}
+
+void Core::RenewSession(const v1::RenewSessionRequest& request,
+                        v1::RenewSessionReply* reply, absl::Duration,
+                        Done done) {
+  session_leases_.Renew(request.session());
+  reply->set_lease_ms(session_leases_.lease_ms());
   Reply(std::move(done), absl::OkStatus());
 }
 
@@ -345,12 +358,16 @@ void Core::ListSchedules(const v1::ListSchedulesRequest&,
                          v1::ListSchedulesReply* reply, absl::Duration,
                          Done done) {
   schedules_.FillList(reply);
+  snapshot_history_.FillVersionUsage(*reply);
   Reply(std::move(done), absl::OkStatus());
 }
 
 void Core::PublishRestore(const v1::PublishRestoreRequest& request,
-                          v1::PublishRestoreReply* reply, absl::Duration,
+                          v1::PublishRestoreReply* reply, absl::Duration now,
                           Done done) {
+  quotas_.Review(*published_, now);
+  const absl::Status room = quotas_.CheckPublication(request, *published_);
+  if (!room.ok()) return Reply(std::move(done), room);
   Answer answer;
   answer.done = std::move(done);
   answer.status = paramo::PublishRestore(request, *catalogue_, jobs_);
@@ -407,9 +424,16 @@ void Core::DrainServer(const v1::DrainServerRequest& request,
 void Core::LimitRebuilds(const v1::LimitRebuildsRequest& request,
                          v1::LimitRebuildsReply*, absl::Duration, Done done) {
   cluster_->set_rebuild_bytes_per_second(request.bytes_per_second());
-  changes_.Put(kClusterKey, cluster_->SerializeAsString());
-  changes_.MarkStateChanged();
+  PublishCluster();
   Reply(std::move(done), absl::OkStatus());
+}
+
+void Core::SetQuota(const v1::SetQuotaRequest& request, v1::Quota* reply,
+                    absl::Duration, Done done) {
+  Answer answer;
+  answer.done = std::move(done);
+  answer.status = quotas_.Set(request, *published_, *reply);
+  ReplyWhenApplied(std::move(answer));
 }
 
 }  // namespace paramo

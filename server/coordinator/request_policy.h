@@ -21,6 +21,7 @@ class ClusterState;
 class CreateSnapshotRequest;
 class CreateTableRequest;
 class DropTableRequest;
+class ListQuotasReply;
 class PublishRestoreRequest;
 class RegisterServerRequest;
 class SnapshotSchedule;
@@ -80,12 +81,17 @@ void KeepInScope(const tls::Identity& caller, List& list) {
   const auto outside = [&](const auto& entry) {
     if constexpr (requires { entry.schedule(); }) {
       return !caller.CheckName(entry.schedule().name()).ok();
+    } else if constexpr (requires { entry.model(); }) {
+      return !caller.CheckName(entry.model()).ok();
     } else {
       return !caller.CheckName(entry.spec().name()).ok();
     }
   };
   list.erase(std::remove_if(list.begin(), list.end(), outside), list.end());
 }
+
+// Removes the quotas that apply to none of the caller's names.
+void KeepQuotasInScope(const tls::Identity& caller, v1::ListQuotasReply& reply);
 
 // Advances `sessions` so that its next id belongs to `caller`.
 void BindNextSession(const tls::Identity& caller, IdCounter& sessions);

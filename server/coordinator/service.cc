@@ -11,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/health/old_jobs.h"
 #include "common/routing/lineage.h"
 #include "common/tls/denial_log.h"
 #include "common/tls/permissions.h"
@@ -159,11 +160,20 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
                            open_rounds, request->data_progress());
     if (advanced.ok() &&
         (request->stopping() || request->has_damage() ||
-         request->has_progress() || !request->replicas().empty())) {
+         request->has_progress() || !request->replicas().empty() ||
+         !request->active_sessions().empty())) {
       // Dropped when the inbox is full: replicas say it again.
       (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
         core.OnReports(beat, now);
       });
+    }
+    if (advanced.ok() && request->has_quotas()) {
+      // Likewise: the next report follows soon.
+      (void)term.loop->Post(
+          [server = request->server_id(), report = request->quotas()](
+              Core& core, absl::Duration) {
+            core.quotas().OnReport(server, report);
+          });
     }
     if (state != nullptr) reply->set_version(state->version());
     absl::Status status = advanced.status();
@@ -216,8 +226,21 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
                        KeepInScope(CallerOf(*context), *reply->mutable_jobs());
                        KeepInScope(CallerOf(*context),
                                    *reply->mutable_federations());
+                       if (request->has_finished_max()) {
+                         health::OmitOldJobs(request->finished_max(), *reply);
+                       }
                        done(status);
                      });
+               });
+  }
+
+  Reactor* ListQuotas(Context* context, const v1::ListQuotasRequest* request,
+                      v1::ListQuotasReply* reply) override {
+    return Run("ListQuotas", context, request,
+               [=](Core& core, absl::Duration, const Core::Done& done) {
+                 core.quotas().FillList(*reply);
+                 KeepQuotasInScope(CallerOf(*context), *reply);
+                 done(absl::OkStatus());
                });
   }
 
@@ -239,6 +262,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
   PARAMO_FORWARD(AlterTable, AlterTableRequest, Table)
   PARAMO_FORWARD(DropTable, DropTableRequest, DropTableReply)
   PARAMO_FORWARD(OpenSession, OpenSessionRequest, OpenSessionReply)
+  PARAMO_FORWARD(RenewSession, RenewSessionRequest, RenewSessionReply)
   PARAMO_FORWARD(CreateJob, CreateJobRequest, CreateJobReply)
   PARAMO_FORWARD(JoinJob, JoinJobRequest, JoinJobReply)
   PARAMO_FORWARD(LeaveJob, LeaveJobRequest, LeaveJobReply)
@@ -251,6 +275,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
   PARAMO_FORWARD(UnsafePromote, UnsafePromoteRequest, UnsafePromoteReply)
   PARAMO_FORWARD(DrainServer, DrainServerRequest, DrainServerReply)
   PARAMO_FORWARD(LimitRebuilds, LimitRebuildsRequest, LimitRebuildsReply)
+  PARAMO_FORWARD(SetQuota, SetQuotaRequest, Quota)
   PARAMO_FORWARD(RecoverCluster, RecoverClusterRequest, RecoverClusterReply)
 };
 
@@ -290,6 +315,7 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
         [=](Core& core, absl::Duration now, Core::Done done) {
           core.ListSchedules(*request, reply, now, [=](const absl::Status& end) {
             KeepInScope(CallerOf(*context), *reply->mutable_schedules());
+            KeepInScope(CallerOf(*context), *reply->mutable_version_usage());
             done(end);
           });
         });

@@ -31,6 +31,7 @@
 #include "server/service/control/restart.h"
 #include "server/service/peers/peer_links.h"
 #include "server/service/peers/peer_service.h"
+#include "server/service/quotas/quota_meter.h"
 #include "server/service/requests/data_service.h"
 #include "server/service/requests/helpers.h"
 #include "server/service/requests/hint_service.h"
@@ -128,6 +129,8 @@ struct Server::Parts {
                   options.tls};
   ProgressReporter progress_reporter{clock, request_health, links};
   PushPacer pacer{clock, metrics};
+  QuotaPacer quota_pacer{clock, options.held_bytes_max / 2};
+  QuotaMeter quota_meter{clock, quota_pacer};
   HintService hints{metrics,
                     {.view = [this] { return data_service->view(); },
                      .shards = [this] { return storage.shards().shards(); },
@@ -148,7 +151,10 @@ struct Server::Parts {
                          .rows = storage.row_memory(),
                          .replies = replies,
                          .measure = MeasureProcessMemory,
-                         .release_free = ReleaseFreeMemory}};
+                         .release_free = ReleaseFreeMemory,
+                         .sessions = [this] {
+                           return counters.session_bytes.Value();
+                         }}};
   std::unique_ptr<Helpers> helpers;
   std::unique_ptr<DataService> data_service;
   std::unique_ptr<PeerService> peer_service;
@@ -297,6 +303,7 @@ absl::Status Server::Parts::Listen() {
                                                counters, helpers.get());
   data_service->SetStartup(storage.progress());
   data_service->SetPacer(pacer);
+  data_service->SetQuotaPacer(quota_pacer);
   data_service->SetMemory(memory);
   data_service->SetHealth(request_health);
   peer_service = std::make_unique<PeerService>(
@@ -432,6 +439,11 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
     clock.set_job(open->first);
     clock.set_open_round(open->second);
   }
+  if (view != nullptr) {
+    const auto active = storage.shards().active_sessions().TakeIfDue(
+        clock.Now(), view->session_lease);
+    beat.mutable_active_sessions()->Add(active.begin(), active.end());
+  }
   const bool is_current =
       view != nullptr && link->LostFor() == absl::ZeroDuration();
   progress_reporter.Fill(
@@ -440,6 +452,7 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
        .starting = view == nullptr || !storage.progress().Text().empty(),
        .pressure = pacer.own_pressure()},
       beat);
+  quota_meter.Fill(beat);
   for (const ReplicaReport& report : reports.Take()) {
     v1::ReplicaReport& out = *beat.add_replicas();
     // A damaged replica asks to be dropped itself, which older coordinators
@@ -476,6 +489,8 @@ void Server::Parts::OnState(std::shared_ptr<const v1::ClusterState> state) {
   }
   std::vector<Shard*> all = storage.shards().shards();
   bool first = data_service->view() == nullptr;
+  quota_pacer.Configure(**view, Identity().server_id);
+  quota_meter.SetView(*view, all, Identity().server_id);
   data_service->SetView(*std::move(view), all);
   if (first) {
     storage.EndRestore();
@@ -567,9 +582,11 @@ absl::Status Server::Stop() {
     parts->stopping = true;
   }
   parts->startup_reporter.reset();
+  parts->quota_pacer.Stop();
   parts->pacer.Stop();
   if (parts->data_server != nullptr) parts->data_server->SetServing(false);
   if (parts->link != nullptr) parts->link->Stop(/*leaving=*/true);
+  parts->quota_meter.Stop();
   if (parts->storage.is_open()) parts->storage.shards().StopServing();
   parts->state_watch.Stop();
   if (parts->data_server != nullptr) parts->data_server->Shutdown(kDrainTime);

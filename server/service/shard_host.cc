@@ -13,7 +13,6 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/base/together.h"
-#include "common/mem/prefetch.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/run_on.h"
@@ -35,16 +34,6 @@ bool IsTakenOver(const ShardConfig& config, const ReplicaId& self) {
   return !config.in_sync.empty() &&
          std::ranges::count(config.in_sync, self.server, &ReplicaId::server) ==
              0;
-}
-
-// A tick reads a few fields from all over a shard and its replica, after rows
-// have taken their place in the cache. This lets those misses overlap.
-template <typename T>
-[[gnu::always_inline]] inline void PrefetchFields(const T& object) {
-  constexpr size_t kStep = 1024;  // the most that Prefetch takes
-  for (size_t at = 0; at < sizeof(T); at += kStep) {
-    Prefetch(reinterpret_cast<const char*>(&object) + at, sizeof(T) - at);
-  }
 }
 
 }  // namespace
@@ -428,9 +417,10 @@ absl::Status ShardHost::ForgetTables(const std::set<TableId>& ids) {
   MutexLock lock(last_state_mu_);
   PARAMO_ASSIGN_OR_RETURN(v1::ClusterState state, LastClusterState(meta_));
   auto& tables = *state.mutable_tables();
-  tables.erase(std::remove_if(
-                   tables.begin(), tables.end(),
-                   [&](const v1::Table& one) { return ids.contains(one.id()); }),
+  tables.erase(std::remove_if(tables.begin(), tables.end(),
+                              [&](const v1::Table& one) {
+                                return ids.contains(one.id());
+                              }),
                tables.end());
   std::erase_if(vanished_, [&](TableId id) { return ids.contains(id); });
   return meta_.Put(kLastStateKey, state.SerializeAsString());
@@ -481,7 +471,6 @@ void ShardHost::Tick() {
     if (FaultPointsAreOn() && turns.Advance(shards())) active_at = clock_.Now();
     const Together together;  // one message per peer for all heartbeats
     for (Shard* shard : shards()) {
-      PrefetchFields(*shard);
       // Its requests may be waiting for other shards.
       if (shard->ClaimUnfinishedRound()) shard->Post([] {});
       shard->PostToReplica([this, shard, waiting](Replica&, absl::Duration) {
@@ -507,7 +496,6 @@ bool ShardHost::NeedsCopy(const Shard& shard) const {
 }
 
 void ShardHost::TickShard(Shard& shard, bool waiting) {
-  PrefetchFields(shard.replica());
   const Lsn last = shard.replica().last();
   if (std::exchange(ticked_lsns_[shard.id()], last) != last ||
       !shard.replica().IsIdle()) {
@@ -523,6 +511,7 @@ void ShardHost::TickShard(Shard& shard, bool waiting) {
     stopped_.insert(shard.id());
   }
   if (waiting) shard.ExpireNow();
+  active_sessions_.Add(shard.AgeSessions(clock_.Now()));
   shard.ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
 }
 

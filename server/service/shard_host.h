@@ -16,6 +16,7 @@
 #include "absl/status/statusor.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
+#include "server/service/control/active_sessions.h"
 #include "server/service/control/shard_watch.h"
 #include "server/service/peers/replica_port.h"
 #include "server/service/startup/log_replayer.h"
@@ -92,6 +93,8 @@ class ShardHost {
     return round_board_.Snapshot();
   }
 
+  ActiveSessions& active_sessions() { return active_sessions_; }
+
   // The newest cluster state that is stored, and in force on every shard. Never
   // waits.
   uint64_t VersionInForce() const;
@@ -161,6 +164,7 @@ class ShardHost {
   ShardWatch watch_;
   std::atomic<size_t> parked_{0};  // shared by all shards
   RoundBoard round_board_;         // likewise
+  ActiveSessions active_sessions_;
 
   absl::Duration drop_again_at_ = -absl::InfiniteDuration();  // after a failure
   Mutex last_state_mu_;  // of what meta_ has under kLastStateKey

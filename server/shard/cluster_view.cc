@@ -15,6 +15,7 @@
 #include "google/protobuf/io/zero_copy_stream_impl_lite.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/rule/last_block.h"
+#include "server/shard/quota_view.h"
 
 namespace paramo {
 namespace {
@@ -279,6 +280,18 @@ void ToProto(const MemberView& member, v1::Member& proto) {
   proto.set_left_clock(member.left_clock);
 }
 
+EndedSessions EndedSessionsOf(const v1::EndedSessions& proto) {
+  EndedSessions ended = {proto.up_to(),
+                         {proto.except().begin(), proto.except().end()}};
+  std::ranges::sort(ended.except);
+  return ended;
+}
+
+void ToProto(const EndedSessions& ended, v1::EndedSessions& proto) {
+  proto.set_up_to(ended.up_to);
+  proto.mutable_except()->Assign(ended.except.begin(), ended.except.end());
+}
+
 absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
     std::shared_ptr<const v1::ClusterState> state,
     const ClusterView* previous) {
@@ -296,10 +309,17 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
       ServersWithout(*state, Capability::kRowLifecycle);
   const std::set<uint32_t> without_bundles =
       ServersWithout(*state, Capability::kBundles);
+  const std::set<uint32_t> without_leases =
+      ServersWithout(*state, Capability::kSessionLeases);
   for (const v1::Shard& shard : state->shards()) {
     view->shards.push_back({ConfigOf(shard), addresses[shard.primary()],
                             !HoldersAmong(without_lifecycle, shard).empty(),
-                            HoldersAmong(without_bundles, shard)});
+                            HoldersAmong(without_bundles, shard),
+                            HoldersAmong(without_leases, shard)});
+  }
+  view->ended_sessions = EndedSessionsOf(state->ended_sessions());
+  if (state->session_lease_ms() != 0) {
+    view->session_lease = absl::Milliseconds(state->session_lease_ms());
   }
   PARAMO_RETURN_IF_ERROR(AddTables(*state, previous, *view));
   for (const v1::JobState& job : state->jobs()) {
@@ -308,6 +328,9 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
       return Annotate(made.status(), absl::StrCat("job ", job.name()));
     }
     view->jobs.push_back(*std::move(made));
+  }
+  if (!state->quotas().empty()) {
+    view->quotas = std::make_shared<const QuotaView>(*state);
   }
   view->state = std::move(state);
   return std::shared_ptr<const ClusterView>(std::move(view));

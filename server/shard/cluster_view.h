@@ -10,9 +10,11 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "absl/time/time.h"
 #include "common/base/clocks.h"
 #include "common/base/ids.h"
 #include "server/replication/config.h"
+#include "server/shard/sessions/ended_sessions.h"
 #include "server/sync/policy.h"
 #include "server/table/table_config.h"
 
@@ -20,10 +22,13 @@ namespace paramo {
 
 namespace v1 {
 class ClusterState;
+class EndedSessions;
 class Member;
 class Sync;
 class Table;
 }  // namespace v1
+
+class QuotaView;
 
 struct ShardView {
   ShardConfig config;
@@ -32,6 +37,8 @@ struct ShardView {
   bool has_old_replica = false;
   // The servers with a replica that cannot read a bundle.
   std::vector<uint32_t> without_bundles = {};
+  // Those that would ignore SessionRecord.released.
+  std::vector<uint32_t> without_session_leases = {};
 };
 
 // One incarnation of a worker. A rank that changed hands has several, in order
@@ -80,6 +87,9 @@ struct ClusterView {
   std::vector<TableId> changed_tables;
   uint64_t previous_version = 0;
   std::vector<JobView> jobs;
+  EndedSessions ended_sessions;
+  absl::Duration session_lease = absl::InfiniteDuration();
+  std::shared_ptr<const QuotaView> quotas;  // null if the cluster has none
   // The state as the coordinator sent it, for handing it on.
   std::shared_ptr<const v1::ClusterState> state;
 
@@ -94,6 +104,8 @@ absl::StatusOr<SyncSpec> SyncSpecOf(const v1::Sync& proto);
 void ToProto(const SyncSpec& spec, v1::Sync& proto);
 MemberView MemberViewOf(const v1::Member& proto);
 void ToProto(const MemberView& member, v1::Member& proto);
+EndedSessions EndedSessionsOf(const v1::EndedSessions& proto);
+void ToProto(const EndedSessions& ended, v1::EndedSessions& proto);
 
 // Errors: INVALID_ARGUMENT  a table that this build cannot serve
 absl::StatusOr<std::shared_ptr<const TableConfig>> MakeTableConfig(

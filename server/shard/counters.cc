@@ -1,5 +1,7 @@
 #include "server/shard/counters.h"
 
+#include <algorithm>
+
 namespace paramo {
 
 ShardCounters::ShardCounters(MetricsRegistry& r)
@@ -34,9 +36,9 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
       announced_keys(r.AddCounter(
           "paramo_announced_keys_total",
           "Announced keys whose rows were protected from eviction")),
-      announced_keys_ignored(r.AddCounter(
-          "paramo_announced_keys_ignored_total",
-          "Announced keys that were ignored for lack of memory")),
+      announced_keys_ignored(
+          r.AddCounter("paramo_announced_keys_ignored_total",
+                       "Announced keys that were ignored for lack of memory")),
       fetch_ns(r.AddHistogram(
           "paramo_row_fetch_seconds",
           "From asking the store for evicted rows to having them; counted per "
@@ -60,6 +62,9 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
       waiting_for_commit(r.AddGauge(
           "paramo_waiting_for_commit",
           "Requests that wait until a record before them is applied")),
+      session_bytes(r.AddGauge(
+          "paramo_session_bytes",
+          "Memory for recognizing the repeated pushes of clients")),
       registry_(r) {
   for (size_t i = 0; i < refused.size(); ++i) {
     refused[i] = &r.AddCounter(
@@ -68,12 +73,26 @@ ShardCounters::ShardCounters(MetricsRegistry& r)
   }
 }
 
-Histogram& ShardCounters::StalenessOf(const std::string& job) {
-  return registry_.AddHistogram(
+std::shared_ptr<Histogram> ShardCounters::StalenessOf(const std::string& job) {
+  // `paramo job describe` shows the staleness of a job that has just ended.
+  constexpr size_t kEndedJobsKept = 8;
+  MutexLock lock(mu_);
+  const auto known = std::ranges::find_if(
+      staleness_, [&](const auto& entry) { return entry.first == job; });
+  if (known != staleness_.end()) {
+    staleness_.splice(staleness_.begin(), staleness_, known);
+    return known->second;
+  }
+  size_t ended = 0;
+  staleness_.remove_if([&](const auto& entry) {
+    return entry.second.use_count() == 1 && ++ended > kEndedJobsKept;
+  });
+  auto added = registry_.AddTemporaryHistogram(
       "paramo_push_staleness_clocks",
       "Clocks that pushes ending a step are behind the fastest worker, or in "
       "rounds behind the open one; counted per shard",
       /*unit=*/1, {{"job", job}});
+  return staleness_.emplace_front(job, std::move(added)).second;
 }
 
 }  // namespace paramo

@@ -4,8 +4,12 @@
 
 #include <array>
 #include <atomic>
+#include <list>
+#include <memory>
 #include <string>
+#include <utility>
 
+#include "common/base/mutex.h"
 #include "common/metrics/metrics.h"
 #include "common/wire/section.h"
 
@@ -15,7 +19,9 @@ struct ShardCounters {
   explicit ShardCounters(MetricsRegistry& registry);
 
   // How many clocks behind the pushes of a job are (SyncPolicy::StalenessOf).
-  Histogram& StalenessOf(const std::string& job);
+  // It is exported while a shard holds it. Of the others, only the last few
+  // are.
+  std::shared_ptr<Histogram> StalenessOf(const std::string& job);
 
   Counter& push_rows;
   Counter& pull_rows;
@@ -39,6 +45,7 @@ struct ShardCounters {
   Gauge& held_pushes;
   Gauge& round_deadlines;
   Gauge& waiting_for_commit;
+  Gauge& session_bytes;
   std::array<Counter*, wire::kReasonCount> refused;  // by reason
   // An estimate of the time that replaying the records so far would take,
   // without reading the log. Relaxed.
@@ -50,6 +57,10 @@ struct ShardCounters {
 
  private:
   MetricsRegistry& registry_;
+  Mutex mu_;
+  // By job, the most recently started first.
+  std::list<std::pair<std::string, std::shared_ptr<Histogram>>> staleness_
+      ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo

@@ -54,6 +54,8 @@ uint32_t ApplyParts(const wire::SectionHeader& header,
                     Lsn lsn, ShardTables& tables) {
   absl::InlinedVector<RowLookup, 64> lookups;
   lookups.reserve(parts.size());
+  // Other shards have used the cache while the record waited for its commit.
+  for (const PushedPart& pushed : parts) pushed.table->PrefetchFields();
   for (auto& [part, table, distinct] : parts) {
     distinct = !part->form().edits() &&
                std::ranges::adjacent_find(part->keys, std::greater_equal()) ==
@@ -187,7 +189,7 @@ wire::Outcome ReplicatedState::ApplyGradient(SectionTask& task,
   for (const TablePart& part : task.parts) {
     // A push that only ends a step has no rows.
     if (part.keys.empty() || part.rejected()) continue;
-    if (TableShard* table = tables_.Find(part.table())) {
+    if (TableShard* table = tables_.TableOf(task, part)) {
       taken.push_back({&part, table});
     } else if (header.is_bundle()) {
       NamePart(task, part, {});
@@ -234,7 +236,11 @@ absl::Status ReplicatedState::ApplyRefusal(const Record& record,
 absl::Status ReplicatedState::ApplySession(const Record& record) {
   v1::SessionRecord proto;
   PARAMO_RETURN_IF_ERROR(Parse(record, proto));
-  sessions_.EndUpTo(proto.ended());
+  if (proto.has_released()) {
+    sessions_.Release(EndedSessionsOf(proto.released()));
+  } else {
+    sessions_.EndUpTo(proto.ended());
+  }
   return absl::OkStatus();
 }
 

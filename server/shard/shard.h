@@ -124,6 +124,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   template <typename Event>
   void PostToReplica(Event event) {
     strand_.PostFunction([this, event = std::move(event)]() mutable {
+      PrefetchFields();
       deferral_ = Deferral::kIfPullsWait;
       WithReplica(std::move(event));
       deferral_ = Deferral::kNever;
@@ -191,6 +192,10 @@ class Shard final : public ReplicaListener, public FlushSource {
   // On a primary, logs the deletion of some rows that have expired or exceed
   // max_rows. Called every tick with the time in seconds since 1970.
   void ExpireRows(uint32_t now);
+
+  // Shrinks the sessions that have become idle. Called every tick; now and then
+  // it returns the active ones.
+  std::vector<SessionId> AgeSessions(absl::Duration now);
 
   // Refuses everything from now on; parked and held work is answered.
   void StopServing();
@@ -279,6 +284,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   // Whether the running task may leave a round unfinished.
   enum class Deferral { kNever, kIfPullsWait, kAlways };
 
+  void PrefetchFields() const;
   void Handle(SectionTask* task);
 
   // shard_push.cc
@@ -314,6 +320,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   void ProposeChanges();
   void StepDown();
   void ProposeEndOfSessions(const ShardConfig& config);
+  void ProposeRelease();
   void ProposeMembers(const JobView& view);
   void RetireJobs();
   void AppendDeletion(RowExpirer::Batch& batch);
@@ -380,6 +387,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   LsnWaiters behind_;
   std::shared_ptr<const CutLimits> hold_;  // null outside a snapshot's cut
   Lsn expiring_ = 0;  // the last record that ExpireRows appended
+  absl::Duration age_sessions_at_ = -absl::InfiniteDuration();
   FlushProgress flush_{state_.tables()};
   CheckpointTransfer checkpoints_;
   RowResidency residency_;

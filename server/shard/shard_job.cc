@@ -132,8 +132,9 @@ void ShardJob::Accumulate(WorkerId worker, const SectionTask& push) {
   Contribution contribution;
   contribution.parts.reserve(push.parts.size());
   for (const TablePart& part : push.parts) {
-    const uint32_t dim = context_.tables.DimOf(part.table());
-    if (part.keys.empty() || part.rejected() || dim == 0) continue;
+    const TableShard* table = context_.tables.TableOf(push, part);
+    if (part.keys.empty() || part.rejected() || table == nullptr) continue;
+    const uint32_t dim = table->config().dim;
     contribution.parts.push_back(
         {.table = part.table(),
          .keys = part.keys,
@@ -156,7 +157,7 @@ void ShardJob::EndStep(WorkerId worker, const wire::SectionHeader& header,
   if (outcome == wire::Outcome::kAccumulated) {
     rounds_.End(header.clock, worker, header.examples);
   }
-  staleness_.Record(policy_->StalenessOf(header.clock));
+  staleness_->Record(policy_->StalenessOf(header.clock));
   policy_->EndClock(worker, header.clock);
   // The end of a clock also ends all earlier ones.
   for (auto ends = expected_ends_.begin();

@@ -123,7 +123,8 @@ class ShardJob {
   const uint32_t id_;
   const std::string name_;
   const SyncSpec sync_;
-  Histogram& staleness_;  // of the pushes that end a step
+  // Of the pushes that end a step. Shared with the counters.
+  const std::shared_ptr<Histogram> staleness_;
 
   std::unique_ptr<SyncPolicy> policy_;
   RoundBuffer rounds_;

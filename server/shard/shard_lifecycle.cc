@@ -58,6 +58,7 @@ void Shard::ProposeChanges() {
   }
   for (const JobView& job : view_->jobs) ProposeMembers(job);
   RetireJobs();
+  ProposeRelease();
 }
 
 // A takeover is complete: everything in the log is applied.
@@ -130,6 +131,27 @@ void Shard::ProposeEndOfSessions(const ShardConfig& config) {
   v1::SessionRecord record;
   record.set_ended(config.ended_sessions);
   Propose(RecordKind::kSession, record.SerializeAsString());
+}
+
+void Shard::ProposeRelease() {
+  if (!view_->shards[options_.id].without_session_leases.empty() ||
+      !state_.sessions().WouldRelease(view_->ended_sessions)) {
+    return;
+  }
+  v1::SessionRecord record;
+  ToProto(view_->ended_sessions, *record.mutable_released());
+  Propose(RecordKind::kSession, record.SerializeAsString());
+}
+
+// Answers are kept for longer than the longest deadline of a push, unless the
+// operator has chosen a short lease.
+std::vector<SessionId> Shard::AgeSessions(absl::Duration now) {
+  constexpr absl::Duration kPatience =
+      absl::Milliseconds(kDeadlineMaxMs / 2 * 3);
+  if (view_ == nullptr || now < age_sessions_at_) return {};
+  const absl::Duration lease = view_->session_lease;
+  age_sessions_at_ = now + std::min(absl::Seconds(1), lease / 16);
+  return state_.sessions().Age(now, std::min(kPatience, lease / 2));
 }
 
 void Shard::ProposeMembers(const JobView& view) {

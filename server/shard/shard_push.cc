@@ -14,6 +14,7 @@
 #include "server/shard/holds.h"
 #include "server/shard/push_checker.h"
 #include "server/shard/push_record.h"
+#include "server/shard/quota_view.h"
 #include "server/shard/rounds/round_durability.h"
 #include "server/shard/rows/largest_table.h"
 #include "server/shard/shard.h"
@@ -42,7 +43,7 @@ std::string EncodeRefusal(const wire::SectionHeader& header,
 }  // namespace
 
 void Shard::Push(SectionTask* task) {
-  tables().PrefetchTable(task->header().table);
+  if (!task->header().is_bundle()) tables().PrefetchTable(task->header().table);
   Refusal refusal = Fence(*task);
   if (refusal.refused()) return Refuse(task, refusal);
   FaultPoint("server.push.received");
@@ -83,7 +84,8 @@ void Shard::Push(SectionTask* task) {
     case SeqVerdict::kForgotten:
       return Refuse(task, {absl::FailedPreconditionError(absl::StrCat(
                                "number ", header.seq,
-                               " was answered long ago; more than ",
+                               " is outside the deduplication window: the "
+                               "retry came too late, or more than ",
                                kSessionWindow, " pushes were in flight")),
                            wire::Reason::kSessionExpired});
   }
@@ -122,6 +124,7 @@ Refusal Shard::Validate(SectionTask& task) {
   } else {
     ListParts(task);
   }
+  tables().Resolve(task);
   const bool disk_full = !options_.port->CheckDisk().ok();
   const PushChecker checker{
       options_.id,          options_.shard_count, *view_,   tables(), jobs(),
@@ -133,6 +136,11 @@ Refusal Shard::Validate(SectionTask& task) {
         !RejectsAlone(task, part, refusal, *options_.counters)) {
       return refusal;
     }
+  }
+  // A quota refuses the whole bundle, so that the shard takes none of the step.
+  if (view_->quotas != nullptr) {
+    const Refusal full = view_->quotas->CheckNewKeys(task.parts, tables());
+    if (full.refused()) return full;
   }
   return CheckLogRoom(task);
 }
@@ -152,28 +160,34 @@ Refusal Shard::ListBundle(SectionTask& task) const {
   DecodeError error = ListParts(task);
   if (error.status.ok()) error = CheckPushedBundle(task);
   if (!error.status.ok()) return {error.status, error.reason};
-  for (const TablePart& part : task.parts) tables().PrefetchTable(part.table());
   return {};
 }
 
 bool Shard::IsReadableBy(const ReplicaId& peer, const Record& record) const {
-  return view_ == nullptr || record.kind() != RecordKind::kPush ||
-         !absl::c_linear_search(view_->shards[options_.id].without_bundles,
-                                peer.server) ||
+  if (view_ == nullptr) return true;
+  const ShardView& shard = view_->shards[options_.id];
+  if (record.kind() == RecordKind::kSession) {
+    v1::SessionRecord proto;
+    return !absl::c_linear_search(shard.without_session_leases, peer.server) ||
+           !proto.ParseFromString(record.payload.Flatten()) ||
+           !proto.has_released();
+  }
+  return record.kind() != RecordKind::kPush ||
+         !absl::c_linear_search(shard.without_bundles, peer.server) ||
          !wire::IsBundle(record.payload);
 }
 
 // The strongest durability of its tables.
 Durability Shard::DurabilityOf(const SectionTask& task) const {
   std::optional<Durability> strongest;
-  const auto add = [&](TableId id) {
-    if (const TableShard* table = this->table(id)) {
-      strongest =
-          std::max(strongest, std::optional(table->config().durability));
-    }
+  const auto add = [&](const TableShard* table) {
+    if (table == nullptr) return;
+    strongest = std::max(strongest, std::optional(table->config().durability));
   };
-  add(task.header().is_bundle() ? 0 : task.header().table);
-  for (const TablePart& part : task.parts) add(part.table());
+  if (task.parts.empty() && !task.header().is_bundle()) {
+    add(tables().FindWithoutFinishing(task.header().table));
+  }
+  for (const TablePart& part : task.parts) add(tables().TableOf(task, part));
   if (strongest.has_value()) return *strongest;
   const wire::SectionHeader& header = task.header();
   const JobMember* member = jobs().MemberOf(header.session);

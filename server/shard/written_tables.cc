@@ -13,7 +13,8 @@ void WrittenTables::Add(TableId id, const ShardTables& tables) {
   if (place != ids_.end() && *place == id) return;
   ids_.insert(place, id);
   if (ids_.size() <= 2 * tables.size()) return;
-  std::erase_if(ids_, [&](TableId old) { return tables.Find(old) == nullptr; });
+  const auto is_gone = [&](TableId old) { return tables.Find(old) == nullptr; };
+  ids_.erase(std::remove_if(ids_.begin(), ids_.end(), is_gone), ids_.end());
 }
 
 bool WrittenTables::MayContainAny(const std::vector<TableId>& ids) const {

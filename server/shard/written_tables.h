@@ -4,6 +4,7 @@
 
 #include <vector>
 
+#include "absl/container/inlined_vector.h"
 #include "common/base/ids.h"
 
 namespace paramo {
@@ -27,8 +28,14 @@ class WrittenTables {
   // `saved` is null if an earlier release stored the state.
   void Restore(const v1::WrittenTables* saved);
 
+  size_t heap_bytes() const {
+    return ids_.capacity() > kInlineIds ? ids_.capacity() * sizeof(TableId) : 0;
+  }
+
  private:
-  std::vector<TableId> ids_;  // sorted
+  static constexpr size_t kInlineIds = 4;
+
+  absl::InlinedVector<TableId, kInlineIds> ids_;  // sorted
   bool incomplete_ = false;
 };
 

@@ -1,4 +1,4 @@
-"""Searches the replication model whole, then without one rule at a time.
+"""Searches a model whole, then without one rule at a time.
 
 Usage: run.py MODEL WORK_DIRECTORY
 
@@ -14,16 +14,21 @@ import subprocess
 import sys
 import time
 
-# Rules that can be taken out.
-MUTANTS = ("3_1_JOIN", "3_1_LEAVE", "3_2", "3_3_EPOCH", "3_3_TAIL",
-           "3_4", "2_1")
+# By model, the rules that can be taken out and the size of its hash table.
+MUTANTS = {
+    "replication.pml": ("3_1_JOIN", "3_1_LEAVE", "3_2", "3_3_EPOCH", "3_3_TAIL",
+                        "3_4", "2_1"),
+    "sessions.pml": ("2_12_EXPIRED", "2_12_APPLY", "2_12_RESERVE", "2_12_ONCE",
+                     "2_13"),
+}
+HASH_BITS = {"replication.pml": 24, "sessions.pml": 20}
 # Smaller bounds for the mutants whose counterexample is found late otherwise.
 # They only remove histories, so it is one within the full bounds too.
 SMALLER = {"3_1_LEAVE": ["CRASHES=0"], "3_3_TAIL": ["CRASHES=0"]}
 # No history within the bounds is longer; one that is would be an error.
-DEPTH = 1000
+DEPTH = {"replication.pml": 1000, "sessions.pml": 1000000}
 # The states have few constant bytes, so compressing them only costs time.
-COMPILE = ("cc", "-DSAFETY", "-DNOREDUCE", "-DNOCOMP", "-DMEMLIM=4096")
+COMPILE = ("cc", "-w", "-DSAFETY", "-DNOREDUCE", "-DNOCOMP", "-DMEMLIM=4096")
 # The search reads its hash table at random, which huge pages make cheaper.
 HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
 
@@ -41,10 +46,10 @@ def build(model, work, rule):
     return os.path.join(work, "pan")
 
 
-def search(program, hash_bits):
+def search(program, hash_bits, depth):
     """Runs the search; returns what it found."""
     start = time.monotonic()
-    ran = subprocess.run([program, f"-m{DEPTH}", f"-w{hash_bits}"], check=True,
+    ran = subprocess.run([program, f"-m{depth}", f"-w{hash_bits}"], check=True,
                          cwd=os.path.dirname(program), text=True,
                          env=os.environ | HUGE_PAGES, stdout=subprocess.PIPE)
     failed = re.search(r"pan:1: (.*) \(at depth (\d+)\)", ran.stdout)
@@ -84,10 +89,12 @@ def judge_mutant(found):
 
 def main(model, work):
     problems = []
-    for rule in (None, *MUTANTS):
+    file = os.path.basename(model)
+    for rule in (None, *MUTANTS[file]):
         name = f"without rule {rule}" if rule else "all rules"
         directory = os.path.join(work, rule or "all")
-        found = search(build(model, directory, rule), 19 if rule else 24)
+        found = search(build(model, directory, rule),
+                       19 if rule else HASH_BITS[file], DEPTH[file])
         problem = judge_mutant(found) if rule else judge_whole(found)
         print(f"{name}: {found['states']} states, {found['transitions']} "
               f"transitions, depth {found['depth']}, "

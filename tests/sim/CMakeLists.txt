@@ -7,7 +7,7 @@ foreach(source balance placement replica_sets replica_sets_move
   list(APPEND protocol ${PROJECT_SOURCE_DIR}/server/coordinator/placement/${source}.cc)
 endforeach()
 set(world checker.cc client.cc coordinator.cc disk.cc faults.cc
-          gray_fault.cc gray_phase.cc hosted_shard.cc network.cc server.cc
+          gray_fault.cc gray_phase.cc hosted_shard.cc leases.cc network.cc server.cc
           silent_servers.cc world.cc)
 set(deps paramo::server_log paramo::common_hash paramo::common_wire)
 
@@ -22,8 +22,9 @@ set_target_properties(paramo-sim paramo-sim-bugs PROPERTIES
 
 add_test(NAME sim.seeds COMMAND paramo-sim --seeds 200)
 add_test(NAME sim.gray COMMAND paramo-sim --gray --seeds 6)
+add_test(NAME sim.leases COMMAND paramo-sim --leases --seeds 50)
 add_test(NAME sim.bugs COMMAND paramo-sim-bugs)
-set_tests_properties(sim.seeds sim.gray sim.bugs
+set_tests_properties(sim.seeds sim.gray sim.leases sim.bugs
   PROPERTIES LABELS "sim" TIMEOUT ${PARAMO_TEST_TIMEOUT})
 
 add_test(NAME soak.replication_gray_sim CONFIGURATIONS soak

@@ -19,6 +19,7 @@ bool Catch(const Control& control, uint64_t first, uint64_t seeds) {
     options.seed = first + i;
     options.trace = seeds == 1;
     options.gray = control.gray;
+    options.leases = control.leases;
     control.plant(options.bugs);
     const Result result = Run(options);
     if (result.violations.empty()) continue;

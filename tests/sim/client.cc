@@ -110,6 +110,7 @@ void Client::Try(ShardId shard, uint64_t seq, int life) {
   PushRequest request = {shard, session_, seq, push.id, push.give_up};
   // Every third try goes anywhere: what is known may be old.
   const bool anywhere = ++push.tries % 3 == 0;
+  if (push.tries == 1) world_.leases().NotePush(node_, request);
   const Node to = anywhere || stream.primary == 0
                       ? world_.loop().Between(1, world_.servers().size())
                       : stream.primary;

@@ -27,6 +27,7 @@ class Client {
   void WantMore(uint64_t pushes);
 
   Node node() const { return node_; }
+  uint64_t session() const { return session_; }
   // All that was wanted is answered.
   bool IsDone(ShardId shard) const;
   // The time for which its oldest push has been unanswered.

@@ -62,6 +62,12 @@ const std::vector<Control>& Controls() {
        [](Bugs& bugs) { bugs.waits_unreported = true; }, 6, /*gray=*/true},
       {"a recovered server has no probation",
        [](Bugs& bugs) { bugs.no_probation = true; }, 40, /*gray=*/true},
+      {"a released session looks new",
+       [](Bugs& bugs) { bugs.release_unmarked = true; }, 5, /*gray=*/false,
+       /*leases=*/true},
+      {"a release revives an expired session",
+       [](Bugs& bugs) { bugs.release_revives = true; }, 10, /*gray=*/false,
+       /*leases=*/true},
   };
   return controls;
 }

@@ -14,6 +14,7 @@ struct Control {
   void (*plant)(Bugs&);
   uint64_t seeds_max;
   bool gray = false;  // see Options
+  bool leases = false;
 };
 
 const std::vector<Control>& Controls();

@@ -21,6 +21,7 @@ struct ToyState {
   };
   std::map<uint64_t, Session> sessions;
   uint64_t ended = 0;  // sessions up to here are over
+  uint64_t expired = 0;  // and so are missing ones up to here
   uint64_t hash = 0;
 };
 

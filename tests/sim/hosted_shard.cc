@@ -75,7 +75,7 @@ void HostedShard::Push(const PushRequest& request, PushDone done) {
     done(Hint());  // the record that ends them is under way
     return;
   }
-  if (request.session <= state_.ended) {
+  if (request.session <= state_.ended || IsReleased(request.session)) {
     PushReply reply = Hint();
     reply.outcome = PushReply::Outcome::kExpired;
     done(reply);
@@ -98,6 +98,43 @@ void HostedShard::Push(const PushRequest& request, PushDone done) {
   replica_->Append(request.skip ? RecordKind::kSkip : RecordKind::kPush,
                    Rope::FromString(std::move(bytes)), world.level(),
                    world.loop().time(), unlogged);
+}
+
+bool HostedShard::IsReleased(uint64_t session) const {
+  return session <= state_.expired && !state_.sessions.contains(session);
+}
+
+// The payload is {0, up_to, 0} and the exceptions.
+void HostedShard::Release(const EndedSessions& ended) {
+  if (replica_->serving() != Serving::kAll || !replica_->HasRoom(200)) return;
+  std::vector<uint64_t> words = {0, ended.up_to, 0};
+  words.insert(words.end(), ended.except.begin(), ended.except.end());
+  replica_->Append(
+      RecordKind::kSession,
+      Rope::FromString(std::string(reinterpret_cast<const char*>(words.data()),
+                                   words.size() * sizeof(uint64_t))),
+      server_.world().level(), server_.world().loop().time());
+}
+
+void HostedShard::ApplyRelease(const Record& record) {
+  const size_t bytes = record.payload.size() - sizeof(Payload);
+  EndedSessions ended = {PayloadOf(record).seq,
+                         std::vector<SessionId>(bytes / sizeof(SessionId))};
+  record.payload.Copy(sizeof(Payload), bytes, ended.except.data());
+  const Bugs& bugs = server_.world().options().bugs;
+  SessionId expired = bugs.release_revives ? 0 : state_.expired;
+  RaiseExpired(ended, expired,
+               [&](SessionId id) { state_.sessions.try_emplace(id); });
+  if (!bugs.release_unmarked)
+    state_.expired = std::max(state_.expired, expired);
+  const auto has_ended = [&](const auto& one) {
+    return ended.Contains(one.first);
+  };
+  server_.world().result().progress["sessions released"] +=
+      std::erase_if(state_.sessions, has_ended);
+  std::erase_if(appended_, has_ended);
+  std::erase_if(waiting_,
+                [&](const auto& one) { return has_ended(one.first); });
 }
 
 // A number that is appended already: its answer, now or when it is applied.
@@ -161,7 +198,14 @@ void HostedShard::Apply(const Record& record) {
   }
   state_.hash = Mix(Mix(state_.hash, record.header.crc32c), payload.id);
   applied_history_ = record.header.history;
-  if (kind == RecordKind::kSession) {
+  if (numbered && IsReleased(payload.session)) {  // since it was appended
+    return server_.world().OnApply(
+        server_, shard_, record, /*push=*/0,
+        damaged_ || record.lsn() <= guessed_ ? 0 : state_.hash);
+  }
+  if (kind == RecordKind::kSession && payload.seq != 0) {
+    ApplyRelease(record);
+  } else if (kind == RecordKind::kSession) {
     state_.ended = std::max(state_.ended, payload.session);
     state_.sessions.erase(state_.sessions.begin(),
                           state_.sessions.upper_bound(state_.ended));

@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "server/replication/replica.h"
+#include "server/shard/sessions/ended_sessions.h"
 #include "tests/sim/disk.h"
 
 namespace paramo::sim {
@@ -24,7 +25,8 @@ struct PushRequest {
   bool skip = false;  // give the number up
 };
 struct PushReply {
-  // kExpired: of an earlier history; what became of its pushes is not known.
+  // kExpired: released, or of an earlier history; what became of its pushes is
+  // not known.
   enum class Outcome { kRefused, kApplied, kSkipped, kExpired };
   Outcome outcome = Outcome::kRefused;
   HistoryId history = 0;
@@ -48,6 +50,8 @@ class HostedShard final : public ReplicaListener, public ReplicaEffects {
   bool damaged() const { return damaged_; }
 
   void Push(const PushRequest& request, PushDone done);
+  // Appends the record that releases these sessions, if it is the primary.
+  void Release(const EndedSessions& ended);
   // Writes state and position to the store; the log may be cut behind it.
   bool is_void() const { return is_void_; }
   // At a stop, with what only memory has.
@@ -91,6 +95,8 @@ class HostedShard final : public ReplicaListener, public ReplicaEffects {
 
   bool MayForgetTail() const;
   void CheckHeld(Lsn lsn);
+  bool IsReleased(uint64_t session) const;
+  void ApplyRelease(const Record& record);
   bool AnswerOld(const PushRequest& request, const PushDone& done);
   uint64_t LastAppended(uint64_t session) const;
   void Answer(const Number& number, bool skipped);

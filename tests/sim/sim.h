@@ -31,6 +31,8 @@ struct Bugs {
   bool sync_retried = false;  // the second sync counts, after one failed
   bool waits_unreported = false;  // the coordinator has only its probes
   bool no_probation = false;      // a server is trusted as soon as it is quiet
+  bool release_unmarked = false;  // a released session looks like a new one
+  bool release_revives = false;   // an exception brings an expired session back
 };
 
 struct Options {
@@ -40,6 +42,8 @@ struct Options {
   // a run do servers and clients report their waits; in the others they behave
   // like those of release 0.4.0.
   bool gray = false;
+  // Sessions are released, and pushes of ended ones arrive late; see Leases.
+  bool leases = false;
   Micros faults_for = 5 * kSecond;
   Micros heal_for = 30 * kSecond;  // at most; progress ends it
   bool trace = false;

@@ -3,6 +3,7 @@
 //   paramo-sim --seeds 200            seeds 1 .. 200
 //   paramo-sim --first 17 --trace     one seed, and what happened in it
 //   paramo-sim --gray --seeds 100     300 gray failures, with progress checks
+//   paramo-sim --leases --seeds 50    with released sessions and late pushes
 #include <algorithm>
 #include <cstdio>
 #include <cstdlib>
@@ -19,6 +20,7 @@ struct Flags {
   uint64_t seeds = 1;
   bool trace = false;
   bool gray = false;
+  bool leases = false;
 };
 
 Flags Parse(int argc, char** argv) {
@@ -29,13 +31,16 @@ Flags Parse(int argc, char** argv) {
       flags.trace = true;
     } else if (std::strcmp(argv[i], "--gray") == 0) {
       flags.gray = true;
+    } else if (std::strcmp(argv[i], "--leases") == 0) {
+      flags.leases = true;
     } else if (std::strcmp(argv[i], "--seeds") == 0 && has_value) {
       flags.seeds = std::strtoull(argv[++i], nullptr, 10);
     } else if (std::strcmp(argv[i], "--first") == 0 && has_value) {
       flags.first = std::strtoull(argv[++i], nullptr, 10);
     } else {
       std::fprintf(stderr,
-                   "paramo-sim [--first N] [--seeds N] [--gray] [--trace]\n");
+                   "paramo-sim [--first N] [--seeds N] [--gray] [--leases] "
+                   "[--trace]\n");
       std::exit(2);
     }
   }
@@ -67,6 +72,7 @@ int Main(int argc, char** argv) {
     options.seed = flags.first + i;
     options.trace = flags.trace;
     options.gray = flags.gray;
+    options.leases = flags.leases;
     const Result result = Run(options);
     for (const auto& [name, n] : result.faults) all.faults[name] += n;
     for (const auto& [name, n] : result.progress) all.progress[name] += n;

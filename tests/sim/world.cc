@@ -48,6 +48,7 @@ void World::Run() {
   in_gray_phase_ = false;
   const Micros begin = loop_.now() + kSecond / 2;
   faults_->Start(begin);
+  if (options_.leases) leases_.Start();
   const Micros healed = begin + options_.faults_for;
   while (!checker_.failed() && loop_.Step(healed)) {
   }
@@ -55,6 +56,7 @@ void World::Run() {
   Trace("heal");
   healed_ = true;
   faults_->Heal();
+  leases_.Stop();
   for (auto& client : clients_) client->WantMore(5);
   const Micros end = healed + options_.heal_for +
                      (options_.gray ? 30 * kSecond : 0);  // for a hold-down

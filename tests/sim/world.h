@@ -15,6 +15,7 @@
 #include "tests/sim/client.h"
 #include "tests/sim/coordinator.h"
 #include "tests/sim/faults.h"
+#include "tests/sim/leases.h"
 #include "tests/sim/loop.h"
 #include "tests/sim/network.h"
 #include "tests/sim/server.h"
@@ -38,6 +39,8 @@ class World {
   void Trace(const std::string& what);
   uint64_t NewPush() { return ++last_push_; }
   uint64_t NewSession() { return ++last_session_; }
+  uint64_t last_session() const { return last_session_; }
+  Leases& leases() { return leases_; }
   Server* FindServer(const ReplicaId& id);  // alive, in that life
 
   // What this run is like.
@@ -102,6 +105,7 @@ class World {
   std::vector<std::unique_ptr<Server>> servers_;
   std::vector<std::unique_ptr<Client>> clients_;
   std::unique_ptr<Faults> faults_;
+  Leases leases_{*this};
 };
 
 }  // namespace paramo::sim

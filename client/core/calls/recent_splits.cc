@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "common/base/limits.h"
+
 namespace paramo::client {
 namespace {
 
@@ -24,6 +26,7 @@ void RecentSplits::NotePull(TableId table, std::span<const uint64_t> keys,
 std::shared_ptr<const Split> RecentSplits::TakeForPush(
     TableId table, std::span<const uint64_t> keys) {
   const MutexLock lock(mu_);
+  if (tables_.size() > kTablesMax) tables_.clear();  // some were dropped
   std::deque<Pulled>& lists = tables_[table];
   const auto found = std::ranges::find_if(lists, [keys](const Pulled& pulled) {
     return std::ranges::equal(pulled.keys, keys);

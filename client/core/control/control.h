@@ -41,17 +41,21 @@ class LeaveJobRequest;
 class ListJobsReply;
 class ListKeysReply;
 class ListKeysRequest;
+class ListQuotasReply;
 class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
+class RenewSessionReply;
 class PollGroupReply;
 class PollGroupRequest;
 class PublishRestoreReply;
 class PublishRestoreRequest;
 class PurgeReply;
 class PurgeRequest;
+class Quota;
 class RecoverClusterReply;
 class ReportUnreachableRequest;
+class SetQuotaRequest;
 class SnapshotProgress;
 class SnapshotSchedule;
 class StartCopyRequest;
@@ -154,6 +158,8 @@ class Control {
   Answer<v1::ListTablesReply> ListTables(absl::Duration timeout);
 
   Answer<v1::OpenSessionReply> OpenSession(absl::Duration timeout);
+  Answer<v1::RenewSessionReply> RenewSession(uint64_t session,
+                                             absl::Duration timeout);
 
   Answer<v1::CreateJobReply> CreateJob(const v1::JobSpec& spec,
                                        absl::Duration timeout);
@@ -176,6 +182,10 @@ class Control {
   Answer<v1::JobReport> DescribeStoredJob(const std::string& name,
                                           absl::Duration timeout);
   Answer<v1::ListJobsReply> ListJobs(absl::Duration timeout);
+  // The same with only the newest `finished_max` finished jobs, unless the
+  // coordinator is of release 0.5.0 or earlier.
+  Answer<v1::ListJobsReply> ListRecentJobs(uint32_t finished_max,
+                                           absl::Duration timeout);
   absl::Status StopJob(const std::string& name, absl::Duration timeout);
   absl::Status DeleteJob(const std::string& name, absl::Duration timeout);
   // Returns once `server` serves the shard.
@@ -193,6 +203,10 @@ class Control {
   // Sets the bandwidth of rebuilds and moves per server; 0 removes the limit.
   // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.5.0
   absl::Status LimitRebuilds(uint64_t bytes_per_second, absl::Duration timeout);
+  // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.6.0
+  Answer<v1::Quota> SetQuota(const v1::SetQuotaRequest& request,
+                             absl::Duration timeout);
+  Answer<v1::ListQuotasReply> ListQuotas(absl::Duration timeout);
   // Rebuilds the coordinator's store from the servers if it is lost or stale.
   Answer<v1::RecoverClusterReply> RecoverCluster(bool allow_missing_servers,
                                                  absl::Duration timeout);

@@ -126,6 +126,14 @@ Answer<v1::OpenSessionReply> Control::OpenSession(absl::Duration timeout) {
                                    v1::OpenSessionRequest(), timeout);
 }
 
+Answer<v1::RenewSessionReply> Control::RenewSession(uint64_t session,
+                                                    absl::Duration timeout) {
+  v1::RenewSessionRequest request;
+  request.set_session(session);
+  return Ask<v1::RenewSessionReply>(&Coordinator::RenewSession, request,
+                                    timeout, Repeat::kWithinTimeout);
+}
+
 Answer<v1::CreateJobReply> Control::CreateJob(const v1::JobSpec& spec,
                                               absl::Duration timeout) {
   v1::CreateJobRequest request;
@@ -188,6 +196,13 @@ Answer<v1::JobReport> Control::DescribeStoredJob(const std::string& name,
   request.set_name(name);
   request.set_omit_listing(true);
   return Ask<v1::JobReport>(&Coordinator::DescribeJob, request, timeout);
+}
+
+Answer<v1::ListJobsReply> Control::ListRecentJobs(uint32_t finished_max,
+                                                  absl::Duration timeout) {
+  v1::ListJobsRequest request;
+  request.set_finished_max(finished_max);
+  return Ask<v1::ListJobsReply>(&Coordinator::ListJobs, request, timeout);
 }
 
 Answer<v1::ListJobsReply> Control::ListJobs(absl::Duration timeout) {
@@ -261,6 +276,26 @@ absl::Status Control::LimitRebuilds(uint64_t bytes_per_second,
         "this coordinator cannot limit rebuilds; upgrade it to 0.5.0");
   }
   return status;
+}
+
+Answer<v1::Quota> Control::SetQuota(const v1::SetQuotaRequest& request,
+                                    absl::Duration timeout) {
+  // The coordinator's own refusals have the code that Ask gives to a process
+  // without the method, so ListQuotas tells the two apart.
+  auto reply = Ask<v1::Quota>(&Coordinator::SetQuota, request, timeout);
+  if (!absl::IsFailedPrecondition(reply.status())) return reply;
+  const absl::Status listed = ListQuotas(timeout).status();
+  return absl::IsUnimplemented(listed) ? listed : reply.status();
+}
+
+Answer<v1::ListQuotasReply> Control::ListQuotas(absl::Duration timeout) {
+  auto reply = Ask<v1::ListQuotasReply>(&Coordinator::ListQuotas,
+                                        v1::ListQuotasRequest(), timeout);
+  if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
+    return absl::UnimplementedError(
+        "this coordinator has no quotas; upgrade it to 0.6.0");
+  }
+  return reply;
 }
 
 Answer<v1::RecoverClusterReply> Control::RecoverCluster(

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 
 namespace paramo {
 namespace {
@@ -123,6 +124,13 @@ uint64_t Liveness::OpenRound(uint32_t job) const {
   MutexLock lock(mu_);
   auto it = open_rounds_.find(job);
   return it == open_rounds_.end() ? 0 : it->second;
+}
+
+void Liveness::ForgetJobs(absl::FunctionRef<bool(uint32_t job)> is_gone) {
+  MutexLock lock(mu_);
+  if (open_rounds_.size() <= 2 * kJobsMax) return;
+  std::erase_if(open_rounds_,
+                [&](const auto& entry) { return is_gone(entry.first); });
 }
 
 size_t Liveness::Count() const {

@@ -12,6 +12,7 @@
 #include <string>
 #include <vector>
 
+#include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "common/base/mutex.h"
@@ -44,6 +45,8 @@ class Liveness {
   // How far the rounds of a job have got: the highest open one that any server
   // has told of, the dead servers' words included; it only grows.
   uint64_t OpenRound(uint32_t job) const;
+  // Forgets the rounds of the jobs that are gone, once there are many.
+  void ForgetJobs(absl::FunctionRef<bool(uint32_t job)> is_gone);
 
   // Returns whether the applied version grew. `open_rounds`, by job, are noted
   // in the same breath: who sees the version sees the rounds.

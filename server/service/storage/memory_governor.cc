@@ -49,6 +49,9 @@ void MemoryGovernor::Rebalance() {
   } else if (used < Percent(kRowsGrowPercent)) {
     capacity += Percent(1) / 4;
   }
+  const uint64_t sessions = context_.sessions ? context_.sessions() : 0;
+  capacity = std::min(
+      capacity, rows.capacity_max() - std::min(rows.capacity_max(), sessions));
   rows.SetCapacity(
       std::min(std::max(capacity, RowCapacityMin()), rows.capacity_max()));
 }

@@ -37,6 +37,8 @@ class MemoryGovernor {
     // See process_memory.h.
     std::function<uint64_t()> measure;
     std::function<void()> release_free;
+    // The bytes of sessions, which rows must leave free. May be null.
+    std::function<uint64_t()> sessions = nullptr;
   };
 
   explicit MemoryGovernor(Context context);

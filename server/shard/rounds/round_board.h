@@ -22,6 +22,12 @@ class RoundBoard {
     highest = std::max(highest, open_round);
   }
 
+  // A shard has removed `job`, whose members' rounds are all decided.
+  void Forget(uint32_t job) {
+    MutexLock lock(mu_);
+    open_rounds_.erase(job);
+  }
+
   // Per job, the highest over all shards.
   std::map<uint32_t, WorkerClock> Snapshot() const {
     MutexLock lock(mu_);

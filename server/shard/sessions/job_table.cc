@@ -94,6 +94,7 @@ ShardJob& JobTable::ApplyMembers(const JobView& view) {
 void JobTable::Forget(ShardJob& job) {
   job.StepDown();
   for (const auto& [session, member] : job.members()) members_.erase(session);
+  context_.board.Forget(job.id());
   jobs_.erase(job.id());
 }
 

@@ -6,22 +6,72 @@
 
 namespace paramo {
 
+Session::Recent& Session::Wake() {
+  if (idle()) {
+    recent_ = std::make_unique<Recent>();
+    recent_->first = last_ + 1;
+  }
+  return *recent_;
+}
+
+const WrittenTables& Session::written() const {
+  PARAMO_CHECK(!idle());
+  return recent_->written;
+}
+
 void Session::Record(SeqNo seq, const Answer& answer) {
   PARAMO_CHECK(seq == last_ + 1);  // invariant 1
+  Recent& recent = Wake();
   last_ = seq;
-  answers_[last_ % kSessionWindow] = answer;
-  if (!parts_.empty()) parts_.erase(seq - kSessionWindow);
+  used_ = answer.lsn;
+  recent.restored = false;
+  recent.used_since_aging = true;
+  if (recent.answers.size() < kSessionWindow) {
+    recent.answers.push_back(answer);
+  } else {
+    recent.answers[(seq - recent.first) % kSessionWindow] = answer;
+  }
+  if (recent.parts != nullptr) recent.parts->erase(seq - kSessionWindow);
+}
+
+const Session::Answer& Session::AnswerOf(SeqNo seq) const {
+  PARAMO_CHECK(last_ - seq < answers());
+  return recent_->answers[(seq - recent_->first) % kSessionWindow];
 }
 
 void Session::RecordParts(SeqNo seq, absl::Span<const wire::PartReply> parts) {
   for (const wire::PartReply& part : parts) {
-    parts_[seq].push_back({part.index, part.code, part.reason});
+    std::unique_ptr<Parts>& all = Wake().parts;
+    if (all == nullptr) all = std::make_unique<Parts>();
+    (*all)[seq].push_back({part.index, part.code, part.reason});
   }
 }
 
 std::vector<wire::PartReply> Session::PartsOf(SeqNo seq) const {
-  const auto found = parts_.find(seq);
-  return found == parts_.end() ? std::vector<wire::PartReply>() : found->second;
+  if (idle() || recent_->parts == nullptr) return {};
+  const auto found = recent_->parts->find(seq);
+  if (found == recent_->parts->end()) return {};
+  return found->second;
+}
+
+void Session::MarkRestored() {
+  if (!idle()) recent_->restored = true;
+}
+
+void Session::Age(absl::Duration now, absl::Duration patience) {
+  if (idle()) return;
+  if (std::exchange(recent_->used_since_aging, false)) {
+    recent_->unused_since = now;
+  } else if (now - recent_->unused_since >= patience) {
+    recent_ = nullptr;
+  }
+}
+
+size_t Session::heap_bytes() const {
+  if (idle()) return 0;
+  const size_t capacity = recent_->answers.capacity();
+  return sizeof(Recent) + (capacity > 1 ? capacity * sizeof(Answer) : 0) +
+         recent_->written.heap_bytes();
 }
 
 SeqVerdict SessionGate::Check(SeqNo seq, const Session* session) const {
@@ -29,7 +79,7 @@ SeqVerdict SessionGate::Check(SeqNo seq, const Session* session) const {
   if (seq > appended_ + kSessionWindow) return SeqVerdict::kGap;
   if (seq > appended_) return SeqVerdict::kHold;
   if (seq + pending_.size() > appended_) return SeqVerdict::kPending;
-  if (session == nullptr || seq + kSessionWindow <= session->last()) {
+  if (session == nullptr || session->last() - seq >= session->answers()) {
     return SeqVerdict::kForgotten;
   }
   return SeqVerdict::kDuplicate;
@@ -79,6 +129,11 @@ std::vector<SectionTask*> SessionGate::TakeWaiting() {
     if (attached != nullptr) waiting.push_back(attached);
   }
   return waiting;
+}
+
+bool SessionGate::TakeUnused() {
+  return std::exchange(appended_before_, appended_) == appended_ &&
+         pending_.empty() && held_.empty();
 }
 
 }  // namespace paramo

@@ -5,15 +5,18 @@
 //              answered | pending  | fresh  held      | too far ahead
 //          last = 43      appended = 46     next      | beyond + kSessionWindow
 //
-// Session is replicated: it changes only by applied records, so every replica
-// has the same. SessionGate is the primary's own and goes with its term.
+// Session is replicated: its numbers change only by applied records, so every
+// replica has the same. SessionGate is the primary's own and goes with its
+// term.
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <map>
+#include <memory>
 #include <vector>
 
+#include "absl/container/inlined_vector.h"
+#include "absl/time/time.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
 #include "common/base/ring.h"
@@ -28,52 +31,73 @@ struct SectionTask;
 //   1. last() only grows, by one at a time.
 //   2. Answers of the last kSessionWindow numbers are remembered: a client has
 //      no more in flight, so every retry finds its answer.
+//   3. A session that has become idle() keeps only its numbers. Each replica
+//      decides that by its own clock, because it changes no record's effect.
 class Session {
  public:
   struct Answer {
     uint64_t hash_low = 0;
     uint64_t hash_high = 0;
-    uint32_t code = 0;
-    uint32_t outcome = 0;
-    uint32_t reason = 0;
+    uint32_t code : 8 = 0;
+    uint32_t outcome : 8 = 0;
+    uint32_t reason : 16 = 0;
     uint32_t rows_skipped = 0;
     Lsn lsn = 0;
   };
 
-  explicit Session(uint32_t epoch, SeqNo last = 0)
-      : epoch_(epoch), last_(last) {}
+  // It starts idle.
+  explicit Session(uint32_t epoch, SeqNo last = 0, Lsn used = 0)
+      : epoch_(epoch), last_(last), used_(used) {}
 
   uint32_t epoch() const { return epoch_; }
   SeqNo last() const { return last_; }
   // Section.colour of number last().
   uint32_t colour() const { return colour_; }
   void set_colour(uint32_t colour) { colour_ = colour; }
-  // Empty for the member of a job, whose pushes count for the job.
-  WrittenTables& written() { return written_; }
-  const WrittenTables& written() const { return written_; }
-  Lsn used() const { return AnswerOf(last_).lsn; }  // last; 0 = never
+  Lsn used() const { return used_; }  // the record of last(); 0 = never
+
+  // The tables pushed to since it was last idle. Empty for the member of a job,
+  // whose pushes count for the job.
+  WrittenTables& written() { return Wake().written; }
+  const WrittenTables& written() const;  // requires !idle()
 
   // The answer to number last() + 1.
   void Record(SeqNo seq, const Answer& answer);
-  const Answer& AnswerOf(SeqNo seq) const {
-    return answers_[seq % kSessionWindow];
-  }
+  // How many of the last numbers have their answers.
+  size_t answers() const { return idle() ? 0 : recent_->answers.size(); }
+  const Answer& AnswerOf(SeqNo seq) const;  // one of those
   // The parts of a bundle in the window whose results differ from its answer.
   // Their messages are not kept.
   void RecordParts(SeqNo seq, absl::Span<const wire::PartReply> parts);
   std::vector<wire::PartReply> PartsOf(SeqNo seq) const;
-  // For restoring: the answer of a number in the window.
-  void RestoreAnswer(SeqNo seq, const Answer& answer) {
-    answers_[seq % kSessionWindow] = answer;
-  }
+
+  bool idle() const { return recent_ == nullptr; }
+  // Whether it has pushed since it was idle or restored.
+  bool active() const { return !idle() && !recent_->restored; }
+  void MarkRestored();
+  // Makes it idle once calls have found no new answer for `patience`.
+  void Age(absl::Duration now, absl::Duration patience);
+  size_t heap_bytes() const;  // an estimate
 
  private:
+  using Parts = std::map<SeqNo, std::vector<wire::PartReply>>;
+  struct Recent {
+    SeqNo first = 0;  // the number whose answer was first stored at index 0
+    absl::InlinedVector<Answer, 1> answers;  // a ring of up to kSessionWindow
+    std::unique_ptr<Parts> parts;            // nearly always null
+    WrittenTables written;
+    bool restored = false;
+    bool used_since_aging = true;
+    absl::Duration unused_since;
+  };
+
+  Recent& Wake();
+
   uint32_t epoch_;
   uint32_t colour_ = 0;
   SeqNo last_;  // the newest number answered
-  std::array<Answer, kSessionWindow> answers_{};
-  std::map<SeqNo, std::vector<wire::PartReply>> parts_;  // nearly always empty
-  WrittenTables written_;
+  Lsn used_;
+  std::unique_ptr<Recent> recent_;
 };
 
 enum class SeqVerdict {
@@ -118,11 +142,16 @@ class SessionGate {
   // Everybody who waits here, held and attached; both are empty afterwards.
   std::vector<SectionTask*> TakeWaiting();
 
+  // Whether nothing is pending or held, and nothing was appended since the last
+  // call. A new gate would then behave like this one.
+  bool TakeUnused();
+
  private:
   size_t IndexOf(SeqNo seq) const;  // within pending_
 
   uint32_t epoch_;
   SeqNo appended_;
+  SeqNo appended_before_ = 0;  // at the last TakeUnused
   // Of the numbers up to appended_: who is attached, or null.
   Ring<SectionTask*> pending_;
   std::map<SeqNo, SectionTask*> held_;

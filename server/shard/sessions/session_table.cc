@@ -14,6 +14,8 @@ namespace {
 
 // Fences every real session epoch.
 constexpr uint32_t kRetiredEpoch = ~uint32_t{0};
+// Every real session epoch replaces a session that was only reserved.
+constexpr uint32_t kReservedEpoch = 0;
 
 v1::SessionState SaveSession(SessionId id, const Session& session) {
   v1::SessionState proto;
@@ -21,9 +23,15 @@ v1::SessionState SaveSession(SessionId id, const Session& session) {
   proto.set_session_epoch(session.epoch());
   proto.set_last_seq(session.last());
   proto.set_colour(session.colour());
-  session.written().MergeInto(*proto.mutable_written());
-  SeqNo first =
-      session.last() < kSessionWindow ? 1 : session.last() - kSessionWindow + 1;
+  v1::WrittenTables& written = *proto.mutable_written();
+  if (session.idle()) {
+    // Release 0.5.0 reads used() from the last answer.
+    if (session.last() > 0) proto.add_answers()->set_lsn(session.used());
+    proto.set_idle(true);
+    return proto;
+  }
+  session.written().MergeInto(written);
+  const SeqNo first = session.last() - session.answers() + 1;
   for (SeqNo seq = first; seq <= session.last(); ++seq) {
     const Session::Answer& answer = session.AnswerOf(seq);
     v1::SessionState::Answer& out = *proto.add_answers();
@@ -45,10 +53,16 @@ v1::SessionState SaveSession(SessionId id, const Session& session) {
 }
 
 Session RestoreSession(const v1::SessionState& proto) {
-  Session session(proto.session_epoch(), proto.last_seq());
+  if (proto.idle() || proto.answers().empty()) {
+    Session idle(proto.session_epoch(), proto.last_seq(),
+                 proto.answers().empty() ? 0 : proto.answers(0).lsn());
+    idle.set_colour(proto.colour());
+    return idle;
+  }
+  SeqNo seq = proto.last_seq() - proto.answers_size();
+  Session session(proto.session_epoch(), seq);
   session.set_colour(proto.colour());
   session.written().Restore(proto.has_written() ? &proto.written() : nullptr);
-  SeqNo seq = proto.last_seq() - proto.answers_size();
   for (const v1::SessionState::Answer& saved : proto.answers()) {
     Session::Answer answer;
     answer.hash_low = saved.payload_hash_low();
@@ -58,12 +72,13 @@ Session RestoreSession(const v1::SessionState& proto) {
     answer.reason = saved.reason();
     answer.lsn = saved.lsn();
     answer.rows_skipped = saved.rows_skipped();
-    session.RestoreAnswer(++seq, answer);
+    session.Record(++seq, answer);
     for (const v1::SessionState::Part& part : saved.parts()) {
       const wire::PartReply reply{part.index(), part.code(), part.reason()};
       session.RecordParts(seq, {&reply, 1});
     }
   }
+  session.MarkRestored();
   return session;
 }
 
@@ -78,8 +93,10 @@ Refusal SessionTable::ExpiredRefusal(SessionId session) const {
             wire::Reason::kSessionExpired};
   }
   return {absl::FailedPreconditionError(absl::StrCat(
-              "session ", session, " has expired: ", kSessionsPerShardMax,
-              " others were used since; open a new one")),
+              "session ", session,
+              " has expired: its client was silent for longer than the "
+              "coordinator's --session-lease, or ",
+              kSessionsPerShardMax, " others were used since; open a new one")),
           wire::Reason::kSessionExpired};
 }
 
@@ -245,6 +262,55 @@ void SessionTable::EndUpTo(SessionId last) {
     const SessionId id = (gate++)->first;
     if (id <= last) End(id, ExpiredRefusal(id));
   }
+}
+
+bool SessionTable::WouldRelease(const EndedSessions& ended) const {
+  return ended.up_to > expired_ ||
+         std::any_of(sessions_.begin(), sessions_.end(), [&](const auto& one) {
+           return HasEnded(one.first, ended);
+         });
+}
+
+void SessionTable::Release(const EndedSessions& ended) {
+  RaiseExpired(ended, expired_, [this](SessionId session) {
+    sessions_.try_emplace(session, kReservedEpoch);
+  });
+  absl::erase_if(sessions_, [&](const auto& session) {
+    return HasEnded(session.first, ended);
+  });
+  for (auto gate = gates_.begin(); gate != gates_.end();) {
+    const SessionId id = (gate++)->first;
+    if (HasEnded(id, ended)) End(id, ExpiredRefusal(id));
+  }
+  for (size_t before = 0; sessions_.size() > kSessionsPerShardMax &&
+                          std::exchange(before, size()) != size();) {
+    ExpireIdle();
+  }
+}
+
+bool SessionTable::HasEnded(SessionId session,
+                            const EndedSessions& ended) const {
+  return ended.Contains(session) && !options_.is_member(session);
+}
+
+std::vector<SessionId> SessionTable::Age(absl::Duration now,
+                                         absl::Duration patience) {
+  absl::erase_if(gates_, [](auto& gate) { return gate.second.TakeUnused(); });
+  if (gates_.capacity() > 4 * gates_.size()) gates_.rehash(0);
+  size_t bytes = gates_.capacity() * sizeof(*gates_.begin()) +
+                 sessions_.size() * sizeof(*sessions_.begin()) * 6 / 5;
+  std::vector<SessionId> active;
+  for (auto& [id, session] : sessions_) {
+    if (session.idle()) continue;
+    // A member may repeat a push after an outage of any length.
+    if (!options_.is_member(id)) session.Age(now, patience);
+    if (session.active()) active.push_back(id);
+    bytes += session.heap_bytes();
+  }
+  const auto now_counted = static_cast<int64_t>(bytes);
+  counters_.session_bytes.Add(now_counted -
+                              std::exchange(counted_bytes_, now_counted));
+  return active;
 }
 
 void SessionTable::Retire(SessionId session) {

@@ -5,13 +5,16 @@
 #include <cstdint>
 #include <functional>
 #include <utility>
+#include <vector>
 
+#include "absl/container/btree_map.h"
 #include "absl/container/flat_hash_map.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "server/shard/counters.h"
 #include "server/shard/refusal.h"
 #include "server/shard/section_task.h"
+#include "server/shard/sessions/ended_sessions.h"
 #include "server/shard/sessions/session.h"
 
 namespace paramo {
@@ -35,7 +38,7 @@ class SessionTable {
   SessionTable(Options options, ShardCounters& counters)
       : options_(std::move(options)), counters_(counters) {}
 
-  // Iterates over (id, session) in no particular order.
+  // Iterates over (id, session) in order of id.
   auto begin() const { return sessions_.begin(); }
   auto end() const { return sessions_.end(); }
   size_t size() const { return sessions_.size(); }
@@ -71,10 +74,19 @@ class SessionTable {
   // Removes the session and refuses its waiting pushes.
   void End(SessionId session, const Refusal& refusal);
   void EndUpTo(SessionId last);
+  // Removes the sessions whose leases have ended, except members of jobs.
+  bool WouldRelease(const EndedSessions& ended) const;
+  void Release(const EndedSessions& ended);
   // Fences the session of a forgotten job's worker, so that a late push is not
   // taken for the first one of a new session.
   void Retire(SessionId session);
   bool IsRetired(SessionId session) const;
+
+  // On every replica, about once a second.
+
+  // Makes the sessions idle that have not pushed for `patience`, drops unused
+  // gates, and counts the memory. Returns the active sessions.
+  std::vector<SessionId> Age(absl::Duration now, absl::Duration patience);
 
   uint64_t Checksum() const;
   void Save(v1::ShardState& state) const;
@@ -83,13 +95,16 @@ class SessionTable {
 
  private:
   void ExpireIdle();
+  bool HasEnded(SessionId session, const EndedSessions& ended) const;
   void RefuseWaiting(SessionGate& gate, const Refusal& refusal);
 
   const Options options_;
   ShardCounters& counters_;
-  absl::flat_hash_map<SessionId, Session> sessions_;
+  // Ids grow, so its nodes are full: half the size of a hash map.
+  absl::btree_map<SessionId, Session> sessions_;
   absl::flat_hash_map<SessionId, SessionGate> gates_;
   SessionId expired_ = kNoSession;
+  int64_t counted_bytes_ = 0;  // its part of ShardCounters::session_bytes
 };
 
 }  // namespace paramo

@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from support.recovery_cluster import RecoveryCluster
-from support.waiting import TIMEOUT
+from support.waiting import TIMEOUT, wait_until
 
 import paramo
 from paramo.local import binary
@@ -274,3 +274,43 @@ def test_a_mixed_cluster_survives_faults(flags):
         [binary("paramo-chaos"), f"--old-server={RELEASED}/bin/paramo-server",
          "--replicas=2", "--faults=16", "--seed=1", "--kinds=kill9,stop",
          *flags], check=True)
+
+
+def test_upgraded_servers_release_the_sessions_that_they_stored(tmp_path):
+    def visit():
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            table = client.table("visits", dim=1, rule=paramo.SGD(lr=1))
+            table.push(KEYS, np.ones((len(KEYS), 1), np.float32))
+            return table.pull(KEYS)
+
+    def session_bytes(name):
+        return nodes.metric(name, "paramo_session_bytes")
+
+    environment = os.environ | {"PYTHONPATH": str(RELEASED / "python")}
+    with MixedCluster(tmp_path) as nodes:
+        nodes.start_as("current", "coordinator", "--servers=2", "--shards=4",
+                       "--session-lease=4s")
+        for name in SERVERS[:2]:
+            nodes.start_as("released", name)
+        nodes.wait_for_replicas(2)
+        # The released client renews its lease only by pushing.
+        with subprocess.Popen([sys.executable, "-c", WORKER, nodes.address],
+                              stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                              env=environment, text=True) as worker:
+            for _ in range(50):
+                visit()
+            nodes.upgrade("server-1")
+            # Its sessions shrink, while its peer's keep their answers.
+            wait_until(lambda: session_bytes("server-1") > 50 * 4 * 128)
+            wait_until(lambda: session_bytes("server-1") < 50 * 4 * 128)
+            nodes.wait_for_replicas(2)
+            assert session_bytes("server-1") > 50 * 4 * 40
+            nodes.upgrade("server-2")
+            wait_until(lambda: max(map(session_bytes, SERVERS[:2])) < 7000)
+            assert int(worker.communicate("")[0]) > 0
+        assert worker.returncode == 0
+        # A released server gets a copy of the state, with its ended sessions.
+        nodes.start_as("released", "server-3")
+        nodes.cli("server", "drain", "1")
+        assert (visit() == -51).all()
+        nodes.wait_for_replicas(2)

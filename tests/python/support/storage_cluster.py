@@ -32,12 +32,13 @@ class StorageCluster:
     """
 
     def __init__(self, root, *, servers=1, shards=4, flags=(), wrapper=(),
-                 failure_timeout=PATIENT):
+                 failure_timeout=PATIENT, coordinator_flags=()):
         self.root = Path(root)
         self.root.mkdir(exist_ok=True)
         self.servers = [f"server-{i + 1}" for i in range(servers)]
         self.shards = shards
         self.flags = list(flags)
+        self.coordinator_flags = list(coordinator_flags)
         self.wrapper = list(wrapper)
         self.failure_timeout = failure_timeout
         self.faults = FaultPoints()
@@ -61,7 +62,7 @@ class StorageCluster:
         """Starts every process that is not running."""
         self._start("coordinator", [
             binary("paramo-coordinator"), f"--servers={len(self.servers)}",
-            f"--shards={self.shards}"])
+            f"--shards={self.shards}", *self.coordinator_flags])
         self._wait("coordinator")
         for name in self.servers:
             self.launch(name)

@@ -14,3 +14,11 @@ paramo_test(server_coordinator
           storage_support_test.cc table_batch_test.cc validate_test.cc
   DEPS paramo::server_coordinator paramo::common_routing paramo::proto
   LABELS unit)
+paramo_test(server_quotas
+  SOURCES quotas_test.cc
+  DEPS paramo::server_coordinator paramo::common_routing paramo::proto
+  LABELS unit)
+paramo_test(server_session_leases
+  SOURCES session_leases_test.cc
+  DEPS paramo::server_coordinator paramo::proto
+  LABELS unit)

@@ -34,12 +34,14 @@ class MemoryGovernorTest : public testing::Test {
   Budget replies_{kLimit};
   uint64_t other_ = 0;
   uint64_t free_ = 0;
+  uint64_t sessions_ = 0;
   MemoryGovernor governor_{{.limit_bytes = kLimit,
                             .clock = clock_,
                             .rows = rows_,
                             .replies = replies_,
                             .measure = [this] { return Resident(); },
-                            .release_free = [this] { free_ = 0; }}};
+                            .release_free = [this] { free_ = 0; },
+                            .sessions = [this] { return sessions_; }}};
 };
 
 TEST_F(MemoryGovernorTest, ReleasesFreeMemoryBeforeRows) {
@@ -49,6 +51,15 @@ TEST_F(MemoryGovernorTest, ReleasesFreeMemoryBeforeRows) {
   governor_.Rebalance();
   EXPECT_EQ(free_, 0U);
   EXPECT_EQ(rows_.share(), kUnlimited);
+}
+
+TEST_F(MemoryGovernorTest, RowsLeaveRoomForSessions) {
+  sessions_ = 5 * kPercent;
+  Settle(kLimit);
+  EXPECT_EQ(rows_.capacity(), rows_.capacity_max() - sessions_);
+  sessions_ = 0;
+  Settle(kLimit);
+  EXPECT_EQ(rows_.capacity(), rows_.capacity_max());
 }
 
 TEST_F(MemoryGovernorTest, RowsGetWhatTheRestLeaves) {

@@ -1,0 +1,33 @@
+#include "client/core/control/session_keeper.h"
+
+#include <algorithm>
+
+#include "client/core/control/control.h"
+#include "paramo/v1/control.pb.h"
+
+namespace paramo::client {
+namespace {
+
+// Closing the client waits for a renewal that is in progress.
+constexpr absl::Duration kRenewalTimeout = absl::Seconds(1);
+
+// A client learns of a shortened lease within an hour.
+absl::Duration RenewalPeriod(absl::Duration lease) {
+  if (lease == absl::ZeroDuration()) return absl::Hours(1);
+  return std::clamp(lease / 8, absl::Milliseconds(50), absl::Hours(1));
+}
+
+}  // namespace
+
+void SessionKeeper::Start(SessionId session, absl::Duration lease) {
+  lease_ = lease;
+  const auto renew = [this, session] {
+    // After a failure, there are several more turns within the lease.
+    const auto reply = control_.RenewSession(session, kRenewalTimeout);
+    if (reply.ok()) lease_ = absl::Milliseconds((*reply)->lease_ms());
+    return RenewalPeriod(lease_);
+  };
+  thread_.Start("session-lease", renew, RenewalPeriod(lease));
+}
+
+}  // namespace paramo::client
