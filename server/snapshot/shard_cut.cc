@@ -79,8 +79,14 @@ uint64_t ShardCut::SettledVersion(uint64_t attempt) {
 }
 
 void ShardCut::ReportSessions(const CutLimits& limits,
+                              const SessionFilter* wanted,
                               v1::HoldReply& reply) const {
   for (const auto& [id, session] : shard_.state().sessions()) {
+    if (session.last() == 0) continue;  // only reserved or fenced
+    if (session.idle() && wanted != nullptr && !wanted->contains(id)) {
+      reply.set_omitted_sessions(true);
+      continue;
+    }
     const JobMember* member = shard_.jobs().MemberOf(id);
     if (member != nullptr && member->job->has_rounds()) continue;
     v1::HoldReply::Session& out = (*reply.mutable_sessions())[id];
@@ -88,7 +94,8 @@ void ShardCut::ReportSessions(const CutLimits& limits,
     if (!absl::c_linear_search(out.colours(), session.colour())) {
       out.add_colours(session.colour());
     }
-    if (MayHaveWritten(session.written(), limits) ||
+    // The calls that reached an idle session are over, complete or not.
+    if ((!session.idle() && MayHaveWritten(session.written(), limits)) ||
         (member != nullptr && IsInScope(limits, *member->job))) {
       out.set_involved(true);
     }
@@ -99,9 +106,10 @@ void ShardCut::ReportSessions(const CutLimits& limits,
   }
 }
 
-void ShardCut::Report(const v1::CapturePlan& plan, v1::HoldReply& reply) const {
+void ShardCut::Report(const v1::CapturePlan& plan, v1::HoldReply& reply,
+                      const SessionFilter* wanted) const {
   const CutLimits& limits = *holds_.at(plan.attempt()).limits;
-  ReportSessions(limits, reply);
+  ReportSessions(limits, wanted, reply);
   for (const auto& [id, job] : shard_.jobs()) ReportJob(*job, limits, reply);
   const Lsn since = plan.shards().at(shard_.id());
   for (const auto& [table, incremental] : plan.tables()) {
@@ -132,6 +140,7 @@ absl::Status ShardCut::Cut(const v1::CutRequest& request,
   position.set_lsn(cut);
   for (const auto& [id, incremental] : request.plan().tables()) {
     TableShard* table = shard_.mutable_table(id);
+    if (table == nullptr && request.skips_dropped_tables()) continue;
     if (table == nullptr || (incremental && !Tracks(id, since))) {
       return absl::AbortedError("a table changed during the cut");
     }

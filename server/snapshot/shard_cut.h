@@ -5,6 +5,7 @@
 #include <memory>
 #include <vector>
 
+#include "absl/container/flat_hash_set.h"
 #include "server/shard/shard.h"
 #include "server/snapshot/capture_reader.h"
 #include "server/snapshot/table_tracker.h"
@@ -32,10 +33,14 @@ class ShardCut {
   // unapplied, because Report would miss them.
   uint64_t SettledVersion(uint64_t attempt);
   // Merges the shard's sessions, jobs and untracked tables into `reply`. The
-  // plan's attempt must hold the shard.
-  void Report(const v1::CapturePlan& plan, v1::HoldReply& reply) const;
+  // plan's attempt must hold the shard. With `wanted`, it leaves out the idle
+  // sessions that are not in that set.
+  using SessionFilter = absl::flat_hash_set<SessionId>;
+  void Report(const v1::CapturePlan& plan, v1::HoldReply& reply,
+              const SessionFilter* wanted = nullptr) const;
 
-  // Starts a capture of each planned table and appends it to `tables`.
+  // Starts a capture of each planned table and appends it to `tables`. It skips
+  // a dropped table if the request says so.
   // Errors: ABORTED  the shard's last report no longer holds
   absl::Status Cut(const v1::CutRequest& request,
                    const std::shared_ptr<Spool>& spool,
@@ -49,7 +54,8 @@ class ShardCut {
   };
 
   void ApplyHolds();
-  void ReportSessions(const CutLimits& limits, v1::HoldReply& reply) const;
+  void ReportSessions(const CutLimits& limits, const SessionFilter* wanted,
+                      v1::HoldReply& reply) const;
   bool Tracks(TableId table, Lsn since) const;
   CapturedTable Capture(TableShard& table, LsnRange range,
                         const std::shared_ptr<Spool>& spool);

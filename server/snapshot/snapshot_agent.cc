@@ -95,9 +95,11 @@ absl::Status SnapshotAgent::Hold(const v1::HoldRequest& request,
       plan, [&](Shard&, ShardCut& cut) { cut.Hold(attempt, limits); }));
   // A second pass gives the admitted records time to commit.
   std::set<uint64_t> versions;
+  const ShardCut::SessionFilter wanted(request.wanted_sessions().begin(),
+                                       request.wanted_sessions().end());
   absl::Status reported = ForEachShard(plan, [&](Shard&, ShardCut& cut) {
     versions.insert(cut.SettledVersion(attempt));
-    cut.Report(plan, reply);
+    cut.Report(plan, reply, request.omit_idle_sessions() ? &wanted : nullptr);
   });
   if (versions.size() == 1 || (limits->scope && !versions.empty())) {
     reply.set_state_version(*versions.begin());
@@ -129,6 +131,9 @@ absl::Status SnapshotAgent::Cut(const v1::CutRequest& request,
       ForEachShard(request.plan(), [&](Shard& shard, ShardCut& cut) {
         work.shards[shard.id()] = {&shard, shard.replica().config().term};
         status.Update(cut.Cut(request, work.spool, work.tables, reply));
+        for (const auto& [table, incremental] : request.plan().tables()) {
+          if (work.dropped && !shard.table(table)) work.dropped->insert(table);
+        }
       }));
   FaultPoint("server.snapshot.captured");
   EndHold(attempt);
@@ -198,6 +203,7 @@ absl::StatusOr<SnapshotWriter::Options> SnapshotAgent::PlanWriting(
       return OpenAllowedStore(allowed, url);
     };
     work.snapshot_id = request.snapshot_id();
+    if (request.skips_dropped_tables()) work.dropped.emplace();
     return work;
   }
   work.cluster = options_.cluster;

@@ -22,6 +22,10 @@ namespace {
 // How long a cancelled writer waits for the store to discard unfinished chunks.
 constexpr absl::Duration kCleanupGrace = absl::Seconds(1);
 
+absl::Status TableDropped() {
+  return absl::AbortedError("a table was dropped");
+}
+
 // Four threads copy several GB/s, more than most stores accept.
 int WriterThreads() { return std::clamp(AvailableCpus() / 2, 1, 4); }
 
@@ -89,6 +93,7 @@ absl::Status SnapshotWriter::Poll(absl::Duration timeout,
   reply.set_bytes_written(bytes_written_);
   if (!finished_) return absl::OkStatus();
   reply.set_done(true);
+  reply.mutable_dropped_tables()->Add(dropped_.begin(), dropped_.end());
   for (const auto& [table, layer] : layers_) {
     v1::ManifestLayer& out = (*reply.mutable_layers())[table];
     for (const Chunk& chunk : layer.rows) ToProto(chunk, out.add_rows());
@@ -145,9 +150,10 @@ absl::Status SnapshotWriter::WriteTables(BlobStore& store) {
       PARAMO_RETURN_IF_ERROR(append(
           deletions, {reinterpret_cast<const char*>(next->deleted.data()),
                       next->deleted.size() * sizeof(Key)}));
-      PARAMO_RETURN_IF_ERROR(ReadRows(*next, [&](absl::string_view records) {
+      const absl::Status read = ReadRows(*next, [&](absl::string_view records) {
         return append(rows, records);
-      }));
+      });
+      if (!read.ok() && !TrySkip(*next, read)) return read;
     }
     FaultPoint("server.snapshot.writing");
     Layer layer;
@@ -217,10 +223,23 @@ absl::Status SnapshotWriter::RunStep(const CapturedTable& table,
     } else if (const auto capture = table.capture.lock()) {
       step(*capture);
     } else {
-      status = absl::AbortedError("a table was dropped");
+      status = TableDropped();
     }
   });
   return status;
+}
+
+// A drop also deletes evicted rows, which makes reading them fail in any way.
+bool SnapshotWriter::TrySkip(const CapturedTable& table,
+                             const absl::Status& failure) {
+  if (!options_.dropped ||
+      (failure != TableDropped() &&
+       RunStep(table, [](TableCapture&) {}) != TableDropped())) {
+    return false;
+  }
+  MutexLock lock(mu_);
+  dropped_.insert(table.table);
+  return true;
 }
 
 absl::Status SnapshotWriter::Pause(absl::Duration time) {

@@ -5,6 +5,8 @@
 #include <atomic>
 #include <map>
 #include <memory>
+#include <optional>
+#include <set>
 #include <thread>
 #include <vector>
 
@@ -37,6 +39,8 @@ class SnapshotWriter {
     OwnCluster cluster;
     std::map<ShardId, Source> shards;
     std::vector<CapturedTable> tables;
+    // Set if a dropped table is skipped; holds those that the cut did not find.
+    std::optional<std::set<TableId>> dropped;
     std::shared_ptr<Spool> spool;  // shared with the captures
     const ShardCounters* counters = nullptr;
     CpuShare* cpu_share = nullptr;
@@ -50,7 +54,8 @@ class SnapshotWriter {
   void Cancel();
   bool finished() const;
   // Waits up to `timeout` for the end, then reports the progress.
-  // Errors: ABORTED  cancelled, a table was dropped or a shard moved
+  // Errors: ABORTED  cancelled, a shard moved, or a table was dropped and
+  //                  `dropped` is not set
   //         those of ReadCapture, BlobStore and TableSink
   absl::Status Poll(absl::Duration timeout, v1::PollReply& reply);
 
@@ -66,6 +71,7 @@ class SnapshotWriter {
   const CapturedTable* TakeNext();
   absl::Status ReadRows(const CapturedTable& table, EmitRecords emit);
   absl::Status RunStep(const CapturedTable& table, CaptureStep step);
+  bool TrySkip(const CapturedTable& table, const absl::Status& failure);
   absl::Status Pause(absl::Duration time);
   void Fail(const absl::Status& status);
 
@@ -82,6 +88,8 @@ class SnapshotWriter {
   absl::Status error_ ABSL_GUARDED_BY(mu_);
   bool finished_ ABSL_GUARDED_BY(mu_) = false;
   std::map<TableId, Layer> layers_ ABSL_GUARDED_BY(mu_);
+  std::set<TableId> dropped_ ABSL_GUARDED_BY(mu_) =
+      options_.dropped.value_or(std::set<TableId>());
 
   std::thread thread_;
 };

@@ -1,6 +1,7 @@
 #include "server/coordinator/snapshots/cluster_cut.h"
 
 #include <algorithm>
+#include <functional>
 #include <future>
 #include <optional>
 #include <set>
@@ -37,10 +38,6 @@ constexpr absl::Duration kGroupsTimeout = absl::Seconds(8);
 constexpr absl::Duration kGroupsPoll = absl::Milliseconds(5);
 constexpr absl::Duration kTurnPoll = absl::Milliseconds(10);
 
-absl::Status StateChanged() {
-  return absl::AbortedError("the cluster state changed during the cut");
-}
-
 std::string DescribeLag(const CutLevel& level, const v1::ClusterState& state) {
   for (const v1::JobState& job : state.jobs()) {
     if (!level.rounds.contains(job.id())) continue;
@@ -53,6 +50,10 @@ std::string DescribeLag(const CutLevel& level, const v1::ClusterState& state) {
 }
 
 }  // namespace
+
+absl::Status CutStateChanged() {
+  return absl::AbortedError("the cluster state changed during the cut");
+}
 
 absl::Status WithCore(const Leadership& leadership, bool& deposed,
                       CoreStep step) {
@@ -84,6 +85,7 @@ absl::StatusOr<std::vector<v1::PollReply>> ClusterCut::Run() {
   progress_.set_phase(v1::SnapshotProgress::CUTTING);
   absl::Status status = HoldConsistentState();
   if (status.ok()) status = Cut();
+  if (status == CutStateChanged()) subject_.OnStateChanged();
   if (!status.ok()) agents_ = nullptr;
   entry_.EndTurn();
   ResumeGroups();
@@ -109,7 +111,8 @@ absl::Status ClusterCut::HoldConsistentState() {
     const absl::Duration held = std::min(Now() - held_at_, hold_limit_);
     agents_ = nullptr;
     entry_.EndTurn();
-    if (status == StateChanged()) {
+    if (status == CutStateChanged()) {
+      subject_.OnStateChanged();
       timeout =
           std::min(absl::Floor(Now() - began, absl::Seconds(1)) + kCutTimeout,
                    kChangingCutTimeout);
@@ -138,12 +141,14 @@ absl::Status ClusterCut::TryHold() {
   return context_.with_core([&](Core& core) {
     const auto state = coverage_.tables() ? core.published() : state_;
     if (!core.IsAt(state->version()) ||
-        (coverage_.tables() && !coverage_.Matches(*state))) {
-      return StateChanged();
+        (coverage_.tables() && !Matches(*state))) {
+      return CutStateChanged();
     }
+    const Groups::Pauses pauses = RequestPause(core);
+    coverage_.IgnoreLaterJobs(core.jobs());
     return subject_.Accept(core, {.coverage = coverage_,
                                   .level = level,
-                                  .pauses = RequestPause(core),
+                                  .pauses = pauses,
                                   .waited = Now() - first_held_at_});
   });
 }
@@ -152,12 +157,13 @@ absl::Status ClusterCut::TryHold() {
 absl::Status ClusterCut::Survey() {
   PARAMO_RETURN_IF_ERROR(context_.with_core([this](Core& core) {
     state_ = core.published();
+    subject_.Observe(core);
     return absl::OkStatus();
   }));
   request_ = std::make_unique<v1::CutRequest>();
   request_->set_state_version(state_->version());
   PARAMO_RETURN_IF_ERROR(subject_.Plan(*state_, *request_));
-  const bool scoped = !context_.whole_cluster && TakesScopedHolds(*state_);
+  const bool scoped = TakesScopedHolds(*state_);
   WritesByJob writes;
   auto agents =
       Agents::Connect(*state_, context_.tls, scoped ? &writes : nullptr);
@@ -165,10 +171,18 @@ absl::Status ClusterCut::Survey() {
   PARAMO_ASSIGN_OR_RETURN(agents_, std::move(agents));
   std::set<TableId> tables;
   for (const auto& [id, changes] : request_->plan().tables()) tables.insert(id);
-  coverage_ = scoped ? Coverage(context_.caller, *state_, std::move(tables),
-                                std::move(writes))
-                     : Coverage(context_.caller);
+  coverage_ = scoped
+                  ? Coverage(context_.caller, *state_, std::move(tables),
+                             std::move(writes),
+                             std::bind_front(&CutSubject::WantsJob, &subject_))
+                  : Coverage(context_.caller);
   return absl::OkStatus();
+}
+
+bool ClusterCut::Matches(const v1::ClusterState& state) const {
+  return coverage_.Matches(state, request_->skips_dropped_tables()
+                                      ? Coverage::Drops::kIgnore
+                                      : Coverage::Drops::kCount);
 }
 
 // Waits for workers that hold parameters to write them to their tables. Returns
@@ -224,7 +238,7 @@ absl::StatusOr<bool> ClusterCut::CheckSettled(
   bool settled = true;
   for (const v1::HoldReply& report : reports) {
     if (!scoped && report.state_version() > state_->version()) {
-      return StateChanged();
+      return CutStateChanged();
     }
     settled &= report.state_version() >= state_->version();
     for (const auto& [id, job] : report.jobs()) {
@@ -253,12 +267,16 @@ absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
                                       level.colours.end());
     request.clear_rounds();
     request.mutable_rounds()->insert(level.rounds.begin(), level.rounds.end());
+    request.set_omit_idle_sessions(true);
+    request.mutable_wanted_sessions()->Assign(wanted_sessions_.begin(),
+                                              wanted_sessions_.end());
     auto reports = agents_->Hold(request);
     if (!reports.ok()) leveler_.ExcuseDelay();
     PARAMO_RETURN_IF_ERROR(reports.status());
     if (request.has_scope()) request.mutable_scope()->set_continues(true);
     PARAMO_ASSIGN_OR_RETURN(const bool settled, CheckSettled(*reports));
     subject_.Revise(*reports, *request_->mutable_plan());
+    if (WantMoreSessions(*reports)) continue;
     const uint64_t missing = level.missing_sections;
     level = leveler_.Assess(*reports, Now(), settled);
     if (settled && level.consistent()) return level;
@@ -279,6 +297,22 @@ absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
   return absl::AbortedError(DescribeLag(level, *state_));
 }
 
+// A session that is active on one shard may be idle on others, whose sequence
+// numbers count too. Returns whether the reports may lack such numbers.
+bool ClusterCut::WantMoreSessions(const std::vector<v1::HoldReply>& reports) {
+  if (std::ranges::none_of(reports, &v1::HoldReply::omitted_sessions)) {
+    return false;
+  }
+  const size_t before = wanted_sessions_.size();
+  for (const v1::HoldReply& report : reports) {
+    for (const auto& [id, session] : report.sessions()) {
+      if (session.involved() || !coverage_.tables())
+        wanted_sessions_.insert(id);
+    }
+  }
+  return wanted_sessions_.size() > before;
+}
+
 absl::Status ClusterCut::Cut() {
   FaultPoint("coordinator.snapshot.held");
   PARAMO_ASSIGN_OR_RETURN(const auto cuts, agents_->Cut(*request_));
@@ -287,8 +321,7 @@ absl::Status ClusterCut::Cut() {
   // With a scope, the servers also cut in a later state.
   if (coverage_.tables()) {
     PARAMO_RETURN_IF_ERROR(context_.with_core([this](Core& core) {
-      return coverage_.Matches(*core.published()) ? absl::OkStatus()
-                                                  : StateChanged();
+      return Matches(*core.published()) ? absl::OkStatus() : CutStateChanged();
     }));
   }
   FaultPoint("coordinator.snapshot.cut");

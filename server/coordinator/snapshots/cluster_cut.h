@@ -29,12 +29,14 @@ using CoreStep = absl::FunctionRef<absl::Status(Core&)>;
 absl::Status WithCore(const Leadership& leadership, bool& deposed,
                       CoreStep step);
 
+// The error of a hold or a cut that a change of the cluster state has ended.
+absl::Status CutStateChanged();
+
 struct CutContext {
   const Clock& clock;
   Attempts& attempts;
   std::string description;      // for those that wait, as in Attempts::Turn
   const tls::Identity& caller;  // only its jobs and groups are covered
-  bool whole_cluster = false;   // the plan has every table
   tls::CredentialsPtr tls;
   // Runs a step on the coordinator's loop and waits. Fails when not leading.
   std::function<absl::Status(CoreStep)> with_core;
@@ -55,6 +57,12 @@ struct HeldState {
 // returns ABORTED, another hold follows.
 class CutSubject {
  public:
+  // Runs on the coordinator's loop, and precedes Plan.
+  virtual void Observe(const Core& /*core*/) {}
+  // Whether the cut may cover the job. Called after Observe.
+  virtual bool WantsJob(const std::string& /*name*/) const { return true; }
+  // A hold or the cut has failed with CutStateChanged().
+  virtual void OnStateChanged() {}
   // Says what the servers capture and where they write it.
   virtual absl::Status Plan(const v1::ClusterState& state,
                             v1::CutRequest& request) = 0;
@@ -98,6 +106,8 @@ class ClusterCut {
   absl::StatusOr<bool> CheckSettled(
       const std::vector<v1::HoldReply>& reports) const;
   absl::StatusOr<CutLevel> LevelShards();
+  bool WantMoreSessions(const std::vector<v1::HoldReply>& reports);
+  bool Matches(const v1::ClusterState& state) const;
   absl::Status Cut();
   absl::StatusOr<std::vector<v1::PollReply>> AwaitWriters();
 
@@ -111,6 +121,7 @@ class ClusterCut {
   absl::Duration first_held_at_ = absl::InfiniteDuration();
   absl::Duration hold_limit_;
   CutLevel last_level_;  // of the last hold that timed out
+  std::set<SessionId> wanted_sessions_;  // as in HoldRequest
 
   // Replaced by each TryHold.
   std::shared_ptr<const v1::ClusterState> state_;  // shared with the Core

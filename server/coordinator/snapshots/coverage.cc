@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
 #include "server/coordinator/jobs/jobs.h"
 
 namespace paramo {
@@ -11,13 +12,18 @@ namespace paramo {
 Coverage::Coverage(tls::Identity caller) : caller_(std::move(caller)) {}
 
 Coverage::Coverage(tls::Identity caller, const v1::ClusterState& state,
-                   std::set<TableId> tables, WritesByJob writes)
-    : caller_(std::move(caller)), writes_(std::move(writes)) {
+                   std::set<TableId> tables, WritesByJob writes,
+                   JobFilter filter)
+    : caller_(std::move(caller)),
+      writes_(std::move(writes)),
+      filter_(std::move(filter)) {
   std::map<TableId, std::string> all;
   std::set<std::string> covered;
   for (const v1::Table& table : state.tables()) {
     all[table.id()] = table.spec().name();
-    if (tables.contains(table.id())) covered.insert(table.spec().name());
+    if (!tables.contains(table.id())) continue;
+    covered.insert(table.spec().name());
+    versions_and_names_[table.id()] = {table.version(), table.spec().name()};
   }
   tables_ = std::move(tables);
   const JobScope& scope = scope_.emplace(std::move(all), std::move(covered));
@@ -30,8 +36,16 @@ Coverage::Coverage(tls::Identity caller, const v1::ClusterState& state,
   digest_ = Digest(state);
 }
 
+void Coverage::IgnoreLaterJobs(const Jobs& jobs) {
+  existing_jobs_.emplace();
+  for (const auto& [id, job] : jobs) existing_jobs_->insert(job->spec().name());
+}
+
 bool Coverage::CoversJob(uint32_t id, const std::string& name) const {
-  if (!caller_.CheckName(name).ok()) return false;
+  if (!caller_.CheckName(name).ok() || (filter_ && !filter_(name)) ||
+      (existing_jobs_ && !existing_jobs_->contains(name))) {
+    return false;
+  }
   if (!scope_) return true;
   const auto found = writes_.find(id);
   if (found == writes_.end()) return !scope_->IsForeign(name, {});
@@ -50,8 +64,17 @@ bool Coverage::CoversGroup(const std::string& name, const Jobs& jobs) const {
   return CoversJob(/*id=*/0, name);
 }
 
-bool Coverage::Matches(const v1::ClusterState& state) const {
-  return Digest(state) == digest_;
+bool Coverage::Matches(const v1::ClusterState& state, Drops drops) const {
+  size_t present = 0;
+  for (const v1::Table& table : state.tables()) {
+    const auto covered = versions_and_names_.find(table.id());
+    if (covered == versions_and_names_.end()) continue;
+    const auto& [version, name] = covered->second;
+    if (version != table.version() || name != table.spec().name()) return false;
+    ++present;
+  }
+  return (drops == Drops::kIgnore || present == versions_and_names_.size()) &&
+         Digest(state) == digest_;
 }
 
 std::string Coverage::Digest(const v1::ClusterState& state) const {
@@ -61,13 +84,6 @@ std::string Coverage::Digest(const v1::ClusterState& state) const {
     lead.set_history(shard.history());
     lead.set_term(shard.term());
     lead.set_primary(shard.primary());
-  }
-  for (const v1::Table& table : state.tables()) {
-    if (!tables_ || !tables_->contains(table.id())) continue;
-    v1::Table& kept = *part.add_tables();
-    kept.set_id(table.id());
-    kept.set_version(table.version());
-    kept.mutable_spec()->set_name(table.spec().name());
   }
   for (const v1::JobState& job : state.jobs()) {
     if (held_jobs_.contains(job.id()) || CoversJob(job.id(), job.name())) {

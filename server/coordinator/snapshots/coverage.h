@@ -3,9 +3,12 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
+#include <map>
 #include <optional>
 #include <set>
 #include <string>
+#include <utility>
 
 #include "common/snapshot/job_scope.h"
 #include "common/tls/identity.h"
@@ -20,11 +23,18 @@ class Jobs;
 // A pure function of one cluster state and of what the servers have reported.
 class Coverage {
  public:
-  // A cut of the whole cluster, which holds all pushes.
+  using JobFilter = std::function<bool(const std::string& name)>;
+
+  // A cut that holds all pushes, as servers of release 0.4.0 need it.
   explicit Coverage(tls::Identity caller);
-  // A cut of `tables`, which are in `state`.
+  // A cut of `tables`, which are in `state`. It covers no job that `filter`
+  // rejects.
   Coverage(tls::Identity caller, const v1::ClusterState& state,
-           std::set<TableId> tables, WritesByJob writes);
+           std::set<TableId> tables, WritesByJob writes,
+           JobFilter filter = nullptr);
+
+  // From now on it covers no job that is not among `jobs`.
+  void IgnoreLaterJobs(const Jobs& jobs);
 
   // Absent for the whole cluster.
   const std::optional<std::set<TableId>>& tables() const { return tables_; }
@@ -37,7 +47,9 @@ class Coverage {
   bool CoversGroup(const std::string& name, const Jobs& jobs) const;
   // With tables(): whether `state` has the same primaries, and the same covered
   // tables and jobs, as that of the constructor.
-  bool Matches(const v1::ClusterState& state) const;
+  enum class Drops { kCount, kIgnore };  // of covered tables
+  bool Matches(const v1::ClusterState& state,
+               Drops drops = Drops::kCount) const;
 
  private:
   std::string Digest(const v1::ClusterState& state) const;
@@ -47,7 +59,10 @@ class Coverage {
   std::optional<JobScope> scope_;  // with tables_
   WritesByJob writes_;
   std::set<uint32_t> held_jobs_;
-  std::string digest_;
+  JobFilter filter_;  // may be null
+  std::optional<std::set<std::string>> existing_jobs_;
+  std::map<TableId, std::pair<uint32_t, std::string>> versions_and_names_;
+  std::string digest_;  // of the primaries and jobs
 };
 
 }  // namespace paramo

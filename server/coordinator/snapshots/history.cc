@@ -42,20 +42,37 @@ void SnapshotHistory::Add(const v1::StoredSnapshots::Entry& entry) {
   Store(history);
 }
 
-void SnapshotHistory::AddVersion(const std::string& model,
-                                 const std::string& url) {
+void SnapshotHistory::AddVersion(
+    const v1::StoredSnapshots::VersionStore& published) {
   constexpr int kStoresMax = 64;
   v1::StoredSnapshots history = Parse();
   auto& stores = *history.mutable_version_stores();
-  const auto known =
-      std::find_if(stores.begin(), stores.end(),
-                   [&](const auto& store) { return store.url() == url; });
+  const auto known = std::find_if(
+      stores.begin(), stores.end(),
+      [&](const auto& store) { return store.url() == published.url(); });
   if (known != stores.end()) stores.erase(known);
-  v1::StoredSnapshots::VersionStore& added = *stores.Add();
-  added.set_model(model);
-  added.set_url(url);
+  *stores.Add() = published;
   if (stores.size() > kStoresMax) stores.DeleteSubrange(0, 1);
   Store(history);
+}
+
+std::string SnapshotHistory::NewestVersion(const std::string& url) const {
+  const v1::StoredSnapshots history = Parse();
+  for (const auto& store : history.version_stores()) {
+    if (store.url() == url) return store.newest_snapshot();
+  }
+  return "";
+}
+
+void SnapshotHistory::FillVersionUsage(v1::ListSchedulesReply& reply) const {
+  const v1::StoredSnapshots history = Parse();
+  for (const auto& store : history.version_stores()) {
+    v1::VersionUsage& usage = *reply.add_version_usage();
+    usage.set_model(store.model());
+    usage.set_url(store.url());
+    usage.set_versions(store.versions());
+    usage.set_registry_bytes(store.registry_bytes());
+  }
 }
 
 v1::StoredSnapshots SnapshotHistory::Read() const {

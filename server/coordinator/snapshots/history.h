@@ -13,8 +13,10 @@
 namespace paramo {
 namespace v1 {
 class CreateSnapshotRequest;
+class ListSchedulesReply;
 class StoredSnapshots;
 class StoredSnapshots_Entry;
+class StoredSnapshots_VersionStore;
 }  // namespace v1
 
 // The model of which the request takes a version, or "". Clients do not say
@@ -30,7 +32,10 @@ class SnapshotHistory {
   absl::Status Load(const std::string& value);  // DATA_LOSS
   void Add(const v1::StoredSnapshots_Entry& entry);
   // Instead of Add for a version, which is no backup of the cluster.
-  void AddVersion(const std::string& model, const std::string& url);
+  void AddVersion(const v1::StoredSnapshots_VersionStore& published);
+  // The snapshot of the last version that was written to `url`, or "".
+  std::string NewestVersion(const std::string& url) const;
+  void FillVersionUsage(v1::ListSchedulesReply& reply) const;
   v1::StoredSnapshots Read() const;  // without the lineage
 
   // Records a new attempt. Returns the lineage that ends with it.

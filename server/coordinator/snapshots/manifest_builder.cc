@@ -72,6 +72,7 @@ std::string NameTables(const std::vector<std::string>& names) {
 
 absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
                                       const tls::Identity& caller,
+                                      const Selection& selection,
                                       const v1::ClusterState& state,
                                       v1::Manifest& manifest) {
   std::set<std::string> missing(request.tables().begin(),
@@ -79,7 +80,10 @@ absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
   std::vector<std::string> staging;
   for (const v1::Table& table : state.tables()) {
     const std::string& name = table.spec().name();
-    if (request.tables().empty() && !caller.CheckName(name).ok()) continue;
+    if (request.tables().empty() &&
+        !(caller.CheckName(name).ok() && selection.HasTable(name))) {
+      continue;
+    }
     if (request.tables().empty() && IsStagingTableName(name)) {
       staging.push_back(name);
     } else if (request.tables().empty() || missing.erase(name) > 0) {
@@ -106,6 +110,33 @@ absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
       absl::StrCat("left out ", NameTables({missing.begin(), missing.end()}),
                    ", which the schedule names but the cluster no longer has"));
   return *manifest.warnings().rbegin();
+}
+
+std::vector<std::string> FindLaterTables(const tls::Identity& caller,
+                                         const v1::ClusterState& state,
+                                         const v1::Manifest& manifest) {
+  std::set<uint32_t> planned;
+  for (const auto& table : manifest.tables()) planned.insert(table.id());
+  std::vector<std::string> later;
+  for (const v1::Table& table : state.tables()) {
+    const std::string& name = table.spec().name();
+    if (!planned.contains(table.id()) && caller.CheckName(name).ok() &&
+        !IsStagingTableName(name)) {
+      later.push_back(name);
+    }
+  }
+  return later;
+}
+
+void NoteLeftOut(const std::vector<std::string>& tables, const char* event,
+                 v1::Manifest& manifest) {
+  if (tables.empty()) return;
+  for (const std::string& name : tables) {
+    if (absl::c_linear_search(manifest.left_out_tables(), name)) continue;
+    manifest.add_left_out_tables(name);
+  }
+  manifest.add_warnings(absl::StrCat("left out ", NameTables(tables), ", ",
+                                     event, " while the snapshot was taken"));
 }
 
 v1::CapturePlan InheritLayers(const v1::Manifest& parent,
@@ -196,6 +227,36 @@ void AddCut(const std::vector<v1::CutReply>& cuts, v1::Manifest& manifest) {
     }
   }
   for (const auto& [id, position] : shards) *manifest.add_shards() = position;
+}
+
+std::vector<Chunk> RemoveDroppedTables(
+    const std::vector<v1::PollReply>& results, v1::Manifest& manifest) {
+  std::set<uint32_t> dropped;
+  for (const v1::PollReply& result : results) {
+    dropped.insert(result.dropped_tables().begin(),
+                   result.dropped_tables().end());
+  }
+  std::vector<std::string> names;
+  std::vector<Chunk> chunks;
+  auto& tables = *manifest.mutable_tables();
+  for (auto table = tables.begin(); table != tables.end();) {
+    if (!dropped.contains(table->id())) {
+      ++table;
+      continue;
+    }
+    table->clear_layers();  // the parent's
+    for (const v1::PollReply& result : results) {
+      const auto part = result.layers().find(table->id());
+      if (part == result.layers().end()) continue;
+      v1::ManifestLayer& layer = *table->add_layers() = part->second;
+      layer.set_snapshot_id(manifest.id());
+    }
+    for (const Chunk& chunk : AllChunks(*table)) chunks.push_back(chunk);
+    names.push_back(table->spec().name());
+    table = tables.erase(table);
+  }
+  NoteLeftOut(names, "dropped", manifest);
+  return chunks;
 }
 
 void AddLayers(const std::vector<v1::PollReply>& results,

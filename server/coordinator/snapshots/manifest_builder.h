@@ -11,6 +11,7 @@
 #include "common/snapshot/layer_merge.h"
 #include "common/tls/identity.h"
 #include "server/coordinator/snapshots/scrubber.h"
+#include "server/coordinator/snapshots/selection.h"
 
 namespace paramo {
 namespace v1 {
@@ -27,15 +28,27 @@ class PollReply;
 // For example "table a" or "tables a, b, c, d, e and 3 more".
 std::string NameTables(const std::vector<std::string>& names);
 
-// Adds the requested tables, or all of the caller's except those that a restore
-// is loading. A scheduled snapshot continues without tables that were dropped.
-// Whatever is left out gets a warning. Returns the warning about dropped
-// tables, or "".
-// Errors: NOT_FOUND; FAILED_PRECONDITION  the cluster has no tables
+// Adds the requested tables, or all selected ones of the caller except those
+// that a restore is loading. A scheduled snapshot continues without tables that
+// were dropped. Whatever is left out gets a warning. Returns the warning about
+// dropped tables, or "". Errors: NOT_FOUND; FAILED_PRECONDITION  the cluster
+// has no tables
 absl::StatusOr<std::string> AddTables(const v1::CreateSnapshotRequest& request,
                                       const tls::Identity& caller,
+                                      const Selection& selection,
                                       const v1::ClusterState& state,
                                       v1::Manifest& manifest);
+
+// Returns the names of the tables in `state` that a snapshot of all the
+// caller's tables would have, and that `manifest` lacks.
+std::vector<std::string> FindLaterTables(const tls::Identity& caller,
+                                         const v1::ClusterState& state,
+                                         const v1::Manifest& manifest);
+
+// Notes that the manifest lacks these tables, if any. `event` is what happened
+// to them, such as "dropped".
+void NoteLeftOut(const std::vector<std::string>& tables, const char* event,
+                 v1::Manifest& manifest);
 
 // Copies the layers of `parent`, which may be empty, for the tables whose chain
 // can be extended. Returns what the servers are to capture.
@@ -59,6 +72,11 @@ void DropUntrackedLayers(const std::vector<v1::HoldReply>& reports,
 
 // Adds the shards' positions and the tables' sizes.
 void AddCut(const std::vector<v1::CutReply>& cuts, v1::Manifest& manifest);
+
+// Removes the tables that were dropped before every server had written them.
+// Returns the chunks that were written of them.
+std::vector<Chunk> RemoveDroppedTables(
+    const std::vector<v1::PollReply>& results, v1::Manifest& manifest);
 
 // Adds the chunks that the servers wrote.
 void AddLayers(const std::vector<v1::PollReply>& results,

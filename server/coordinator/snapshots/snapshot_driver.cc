@@ -14,6 +14,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/versions/registry.h"
 #include "paramo/v1/monitor.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/snapshots/upkeep.h"
@@ -69,6 +70,26 @@ void TryWithCore(const Leadership& leadership,
     step(core);
     return absl::OkStatus();
   }).IgnoreError();
+}
+
+// Does nothing unless the committed request is that of a version.
+void RecordVersion(const Leadership& leadership,
+                   const v1::CreateSnapshotRequest& request,
+                   std::unique_ptr<BlobStore> store) {
+  v1::StoredSnapshots::VersionStore published;
+  published.set_model(FindPublishedModel(request));
+  if (published.model().empty()) return;
+  published.set_url(request.url());
+  published.set_newest_snapshot(request.name());
+  // The publisher reports a registry that cannot be read.
+  const auto usage = versions::Registry(std::move(store)).FetchUsage();
+  if (usage.ok()) {
+    published.set_versions(usage->versions);
+    published.set_registry_bytes(usage->bytes);
+  }
+  TryWithCore(leadership, [&](Core& core) {
+    core.snapshot_history().AddVersion(published);
+  });
 }
 
 Counter& SnapshotCounter(MetricsRegistry& metrics, const char* result) {
@@ -438,12 +459,11 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
       .attempts = attempts_,
       .description = task.description,
       .caller = task.caller,
-      .whole_cluster = task.tables.empty() && task.caller.prefix.empty(),
       .tls = tls_,
       .with_core = std::bind_front(WithCore, std::cref(leadership_),
                                    std::ref(task.deposed)),
       .report = std::bind_front(&SnapshotDriver::Report, this, std::ref(task))};
-  const auto store = Open(queue, task);
+  auto store = Open(queue, task);
   absl::StatusOr<TakenSnapshot> taken =
       !store.ok() ? store.status()
                   : TakeSnapshot({.request = task.request,
@@ -454,6 +474,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
                                   .rewrite_after = rewrite_after,
                                   .cut = cut});
   Record(task, started, clock_.Now() - steady_start, taken.status());
+  if (taken.ok()) RecordVersion(leadership_, task.request, *std::move(store));
   if (taken.ok() && !taken->rewrite.empty()) {
     LogInfo("snapshot %s %s", task.request.name(), taken->rewrite);
   }
@@ -480,11 +501,9 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
     entry.set_rows(task.progress.rows_total());
     entry.set_bytes_written(task.progress.bytes_written());
   }
-  const std::string model = status.ok() ? FindPublishedModel(task.request) : "";
-  TryWithCore(leadership_, [&](Core& core) {
-    if (model.empty()) return core.snapshot_history().Add(entry);
-    core.snapshot_history().AddVersion(model, task.request.url());
-  });
+  if (status.ok() && !FindPublishedModel(task.request).empty()) return;
+  TryWithCore(leadership_,
+              [&](Core& core) { core.snapshot_history().Add(entry); });
 }
 
 absl::Status SnapshotDriver::Report(Task& task,

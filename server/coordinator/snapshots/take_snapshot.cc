@@ -15,7 +15,9 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
+#include "server/coordinator/snapshots/history.h"
 #include "server/coordinator/snapshots/job_checkpoint.h"
 #include "server/coordinator/snapshots/manifest_builder.h"
 
@@ -23,6 +25,9 @@ namespace paramo {
 namespace {
 
 constexpr uint32_t kAttemptsMax = 8;
+// Besides those, for cuts that a change of the cluster state has invalidated.
+// Such an attempt ends within milliseconds of its cut.
+constexpr uint32_t kChangedCutsMax = 64;
 constexpr absl::Duration kRetryPause = absl::Milliseconds(50);  // doubles
 // A schedule has its own limit, which applies to all of its tables.
 constexpr absl::Duration kDeletedRowsKeptMax = absl::Hours(7 * 24);
@@ -39,8 +44,11 @@ class Attempt final : private CutSubject {
  public:
   // Clears `incremental` if later attempts must not use the parent's layers.
   Attempt(const SnapshotContext& context, bool& incremental,
-          v1::SnapshotProgress& progress)
-      : context_(context), incremental_(incremental), progress_(progress) {}
+          Selection& selection, v1::SnapshotProgress& progress)
+      : context_(context),
+        incremental_(incremental),
+        selection_(selection),
+        progress_(progress) {}
 
   absl::StatusOr<TakenSnapshot> Run() {
     PARAMO_RETURN_IF_ERROR(Begin());
@@ -71,8 +79,13 @@ class Attempt final : private CutSubject {
                                                             id_, absl::Now());
       return absl::OkStatus();
     }));
+    std::optional<std::string> newest_version;
     PARAMO_RETURN_IF_ERROR(context_.cut.with_core([&](Core& core) {
       state = core.published();
+      if (!FindPublishedModel(context_.request).empty()) {
+        newest_version =
+            core.snapshot_history().NewestVersion(context_.request.url());
+      }
       return absl::OkStatus();
     }));
     PARAMO_RETURN_IF_ERROR(StartManifest(*state));
@@ -86,7 +99,8 @@ class Attempt final : private CutSubject {
                            .incremental = incremental_,
                            .now = absl::Now(),
                            .running = context_.cut.attempts.running(),
-                           .tables = std::move(tables)}));
+                           .tables = std::move(tables),
+                           .newest_version = std::move(newest_version)}));
     if (parent) parent_ = *std::move(parent);
     return absl::OkStatus();
   }
@@ -103,11 +117,27 @@ class Attempt final : private CutSubject {
     manifest_.set_writer_id(taken_.lineage.writer_id);
     manifest_.set_sequence(taken_.lineage.sequence());
     manifest_.set_coordinator(context_.coordinator);
-    PARAMO_ASSIGN_OR_RETURN(
-        taken_.dropped_tables,
-        AddTables(context_.request, context_.cut.caller, state, manifest_));
+    PARAMO_ASSIGN_OR_RETURN(taken_.dropped_tables,
+                            AddTables(context_.request, context_.cut.caller,
+                                      selection_, state, manifest_));
     return absl::OkStatus();
   }
+
+  void Observe(const Core& core) override {
+    std::set<std::string> tables;
+    std::set<std::string> jobs;
+    const auto state = core.published();
+    for (const auto& table : state->tables())
+      tables.insert(table.spec().name());
+    for (const auto& [id, job] : core.jobs()) jobs.insert(job->spec().name());
+    selection_.Follow(std::move(tables), std::move(jobs));
+  }
+
+  bool WantsJob(const std::string& name) const override {
+    return selection_.HasJob(name);
+  }
+
+  void OnStateChanged() override { selection_.NoteChange(); }
 
   absl::Status Plan(const v1::ClusterState& state,
                     v1::CutRequest& request) override {
@@ -123,6 +153,9 @@ class Attempt final : private CutSubject {
     request.set_url(context_.request.url());
     request.set_snapshot_id(id_);
     request.set_writer_id(taken_.lineage.writer_id);
+    // Whoever names tables needs them all, but a schedule must go on.
+    request.set_skips_dropped_tables(context_.request.tables().empty() ||
+                                     !context_.schedule.empty());
     return absl::OkStatus();
   }
 
@@ -133,6 +166,12 @@ class Attempt final : private CutSubject {
 
   absl::Status Accept(const Core& core, const HeldState& held) override {
     const CutLevel& level = held.level;
+    if (context_.request.tables().empty()) {
+      const std::vector<std::string> later =
+          FindLaterTables(context_.cut.caller, *core.published(), manifest_);
+      if (!later.empty() && !selection_.is_fixed()) return CutStateChanged();
+      NoteLeftOut(later, "created", manifest_);
+    }
     manifest_.set_created_unix_ms(absl::ToUnixMillis(absl::Now()));
     if (!level.stalled.empty()) {
       manifest_.add_warnings(absl::StrCat(
@@ -173,6 +212,18 @@ class Attempt final : private CutSubject {
   }
 
   absl::Status Commit(const std::vector<v1::PollReply>& results) {
+    const std::vector<Chunk> unused = RemoveDroppedTables(results, manifest_);
+    if (manifest_.tables().empty()) {
+      return absl::AbortedError("all tables of the snapshot were dropped");
+    }
+    // What stays is collected as garbage later.
+    for (const Chunk& chunk : unused) {
+      context_.store.Delete(chunk.key()).IgnoreError();
+    }
+    if (!manifest_.left_out_tables().empty()) {
+      Summarize(manifest_, progress_);
+      progress_.set_rows_done(progress_.rows_total());
+    }
     AddLayers(results, manifest_);
     for (v1::ManifestTable& table : *manifest_.mutable_tables()) {
       PARAMO_RETURN_IF_ERROR(MergeExcessLayers(table));
@@ -211,6 +262,7 @@ class Attempt final : private CutSubject {
   const SnapshotContext& context_;
   const SnapshotRepository repository_{context_.store};
   bool& incremental_;
+  Selection& selection_;
   v1::SnapshotProgress& progress_;
   const uint64_t id_ = MakeRandomId();
   ClusterCut cut_{context_.cut, id_, *this, progress_};
@@ -239,12 +291,15 @@ bool WasCommitted(const SnapshotContext& context,
 absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context) {
   absl::Status status;
   bool incremental = !context.request.full();
-  for (uint32_t attempt = 1; attempt <= kAttemptsMax; ++attempt) {
+  Selection selection;
+  uint32_t changed_cuts = 0;
+  for (uint32_t attempt = 1; attempt - changed_cuts <= kAttemptsMax;
+       ++attempt) {
     v1::SnapshotProgress progress;
     progress.set_attempt(attempt);
     progress.set_error(Printable(status.message(), kErrorBytesMax));
     absl::StatusOr<TakenSnapshot> taken =
-        Attempt(context, incremental, progress).Run();
+        Attempt(context, incremental, selection, progress).Run();
     if (taken.ok()) return taken;
     status = taken.status();
     if (absl::IsAlreadyExists(status) && WasCommitted(context, progress)) {
@@ -253,11 +308,15 @@ absl::StatusOr<TakenSnapshot> TakeSnapshot(const SnapshotContext& context) {
     if (!absl::IsAborted(status)) return status;
     LogWarning("snapshot %s, attempt %d: %s", context.request.name(), attempt,
                status.message());
-    PARAMO_RETURN_IF_ERROR(
-        context.cut.report(progress, kRetryPause * (1 << attempt) / 2));
+    if (status == CutStateChanged() && changed_cuts < kChangedCutsMax) {
+      ++changed_cuts;
+    }
+    PARAMO_RETURN_IF_ERROR(context.cut.report(
+        progress, kRetryPause * (1 << (attempt - changed_cuts)) / 2));
   }
-  return absl::UnavailableError(absl::StrCat(
-      kAttemptsMax, " attempts failed, the last because ", status.message()));
+  return absl::UnavailableError(
+      absl::StrCat(kAttemptsMax + changed_cuts,
+                   " attempts failed, the last because ", status.message()));
 }
 
 }  // namespace paramo

@@ -289,6 +289,19 @@ TEST_F(HoldTest, AHoldWithAScopeCutsInALaterClusterState) {
   EXPECT_EQ(Cut(), absl::OkStatus());
 }
 
+TEST_F(HoldTest, ReportsAnIdleSessionOnlyIfItIsWanted) {
+  Push(kClient, 1, 1);
+  for (const absl::Duration now : {absl::Hours(0), absl::Hours(1)}) {
+    h_.shard().Post([&] { h_.shard().AgeSessions(now); });
+  }
+  EXPECT_EQ(Hold().sessions().at(kClient).sections(), 1U);
+  hold_.set_omit_idle_sessions(true);
+  EXPECT_TRUE(Hold().sessions().empty());
+  EXPECT_TRUE(Hold().omitted_sessions());
+  hold_.add_wanted_sessions(kClient);
+  EXPECT_EQ(Hold().sessions().at(kClient).sections(), 1U);
+}
+
 TEST(CpuShareTest, WritersShareAQuarterOfTheCpus) {
   CpuShare share(/*cpus=*/2);
   const absl::Duration used = absl::Milliseconds(1);

@@ -9,6 +9,7 @@
 #include "server/coordinator/snapshots/coverage.h"
 #include "server/coordinator/snapshots/leveler.h"
 #include "server/coordinator/snapshots/schedules.h"
+#include "server/coordinator/snapshots/selection.h"
 
 namespace paramo {
 namespace {
@@ -185,6 +186,33 @@ TEST(CoverageTest, IgnoresChangesOfOtherModels) {
   changed[1].mutable_jobs(0)->add_members();
   changed[2].mutable_shards(0)->set_term(5);
   for (const auto& one : changed) EXPECT_FALSE(coverage.Matches(one));
+}
+
+TEST(CoverageTest, MayIgnoreDroppedTablesAndUnselectedJobs) {
+  v1::ClusterState state = TwoModels();
+  const Coverage coverage({}, state, {1, 3}, {}, [](const std::string& job) {
+    return job != "other";
+  });
+  state.mutable_jobs()->RemoveLast();
+  EXPECT_TRUE(coverage.Matches(state));
+  state.mutable_tables()->RemoveLast();
+  EXPECT_FALSE(coverage.Matches(state));
+  EXPECT_TRUE(coverage.Matches(state, Coverage::Drops::kIgnore));
+}
+
+TEST(SelectionTest, KeepsToKnownNamesAndModelsAfterThreeChanges) {
+  Selection selection;
+  for (int change = 0; change < 3; ++change) {
+    selection.Follow({"team.ads.model", "rows"}, {"sweep"});
+    EXPECT_TRUE(selection.HasTable("new") && selection.HasJob("new"));
+    selection.NoteChange();
+  }
+  selection.Follow({"new"}, {"new"});
+  EXPECT_FALSE(selection.HasTable("new") || selection.HasJob("new"));
+  EXPECT_FALSE(selection.HasTable("team.other.model"));
+  EXPECT_TRUE(selection.HasTable("rows") && selection.HasJob("sweep"));
+  EXPECT_TRUE(selection.HasTable("team.ads.users.weight"));
+  EXPECT_TRUE(selection.HasJob("team.ads-job"));
 }
 
 TEST(LevelerTest, WaitsOnlyForRoundsThatCanChangeRows) {
