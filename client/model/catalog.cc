@@ -92,7 +92,11 @@ StoredModel FromRecords(const std::map<std::string, Record>& records) {
   SetManifest(ParseManifest(manifest.value), model);
   if (records.contains("run")) ParseRun(records.at("run").value, model.info);
   if (records.contains("runs")) {
-    model.info.runs = ParseRuns(records.at("runs").value);
+    std::vector<std::string> earlier;
+    for (const std::string& name : EarlierRunRecords()) {
+      if (records.contains(name)) earlier.push_back(records.at(name).value);
+    }
+    model.info.runs = ParseRuns(records.at("runs").value, earlier);
   }
   return model;
 }
@@ -218,8 +222,10 @@ absl::StatusOr<StoredModel> Catalog::TryRead(const std::string& name) const {
 absl::StatusOr<StoredModel> Catalog::ReadStore(const std::string& table) const {
   if (!IsStore(tables_, table)) return absl::NotFoundError("");
   StoredModel model;
-  auto records =
-      Records(*cluster_, StandIn(table)).Get({"manifest", "run", "runs"});
+  std::vector<std::string> names;
+  if (reads_all_runs_) names = EarlierRunRecords();
+  names.insert(names.end(), {"manifest", "run", "runs"});
+  auto records = Records(*cluster_, StandIn(table)).Get(names);
   if (records.status().code() == Code::kDataLoss) {
     model.damage = ToAbsl(records.status());
     return model;

@@ -53,6 +53,8 @@ class Catalog {
   // False also for a user's table that merely has the name of a manifest's.
   bool Has(const ModelTable& table) const;
 
+  // Otherwise a model that is read lists only its last few runs.
+  void ReadAllRuns() { reads_all_runs_ = true; }
   // Returns whatever is stored under `name`, which may be damaged or a part.
   // Errors: NOT_FOUND, which names the models that exist; those of Records
   absl::StatusOr<StoredModel> Read(const std::string& name) const;
@@ -73,6 +75,7 @@ class Catalog {
   const std::string& StandIn(const std::string& table) const;
 
   Cluster* cluster_ = nullptr;
+  bool reads_all_runs_ = false;
   TableSpecs tables_;
   std::map<std::string, std::string> stand_ins_;
 };

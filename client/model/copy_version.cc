@@ -45,7 +45,7 @@ absl::StatusOr<VersionInfo> RegisterCopy(const versions::Registry& target,
                                          absl::Time started) {
   const uint64_t source_number = copy.number;
   std::optional<VersionInfo> rival;
-  const auto list = target.Update([&](versions::VersionList& now) {
+  const auto add = [&](versions::VersionList& now) {
     rival = FindCopy(target, now, copy.snapshot_id);
     if (rival) return absl::AlreadyExistsError("a concurrent copy was faster");
     if (absl::Now() - started > versions::kPublishTimeMax) {
@@ -56,7 +56,11 @@ absl::StatusOr<VersionInfo> RegisterCopy(const versions::Registry& target,
     const absl::StatusOr<uint64_t> number = now.Add(copy);
     copy.number = number.value_or(0);
     return number.status();
-  });
+  };
+  // A concurrent copy is among the recent versions.
+  const auto list =
+      target.Update(add, [](const versions::VersionList&) { return false; });
+  if (list.ok()) ForgetPublish(target, copy.snapshot).IgnoreError();
   if (rival) {
     DeleteUnusedSnapshots(target, {copy}, absl::Now()).IgnoreError();
     return *std::move(rival);
@@ -80,6 +84,7 @@ absl::StatusOr<VersionInfo> CopyVersion(const versions::Registry& source,
   version.snapshot =
       earlier ? earlier->snapshot : versions::MakeSnapshotName(started);
   manifest.set_name(version.snapshot);
+  if (!earlier) versions::NotePublish(target, version.snapshot);
   // A repeated copy verifies all files, and so repairs the version.
   const std::set<std::string> shared =
       earlier ? std::set<std::string>() : ChunksOfNewest(target, list);

@@ -11,6 +11,7 @@
 #include "client/model/table_batch.h"
 #include "client/model/version_operations.h"
 #include "client/model/version_store.h"
+#include "client/snapshot/lost_limits.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -67,6 +68,10 @@ class VersionLoader {
             "another process has replaced or deleted the target meanwhile");
       }
       publication.tables[name] = now.tables().at(staging).id;
+      if (const auto live = old.tables.find(name); live != old.tables.end()) {
+        client::WarnOfLostLimits(
+            live->second.spec, now.tables().at(staging).spec, version.warnings);
+      }
     }
     const std::string& own = staged_.at(TableName(target_, kStoreSuffix));
     PARAMO_RETURN_IF_ERROR(WriteRecords(now.tables().at(own), version, old));
@@ -206,7 +211,7 @@ absl::StatusOr<VersionInfo> LoadVersion(
   PARAMO_ASSIGN_OR_RETURN(
       const auto registry,
       versions::Registry::Open(source.store(), source.model()));
-  PARAMO_ASSIGN_OR_RETURN(const auto list, registry.Fetch());
+  PARAMO_ASSIGN_OR_RETURN(const auto list, registry.FetchFor(reference));
   const auto version = list.Find(reference);
   PARAMO_RETURN_IF_ERROR(Annotate(version.status(), registry.store().url()));
   VersionInfo info = DescribeVersion(registry, list, *version);

@@ -247,11 +247,40 @@ void ParseRun(const std::string& text, ModelInfo& info) {
   info.run = LabelOf(Member(run, "label"));
 }
 
-std::vector<ModelRun> ParseRuns(const std::string& text) {
+std::vector<std::string> EarlierRunRecords() {
+  constexpr int kRunBuckets = 32;
+  std::vector<std::string> names;
+  names.reserve(kRunBuckets);
+  for (int i = 0; i < kRunBuckets; ++i) {
+    names.push_back(absl::StrCat("runs/", i));
+  }
+  return names;
+}
+
+std::vector<ModelRun> ParseRuns(const std::string& text,
+                                const std::vector<std::string>& earlier) {
+  constexpr size_t kRunsMax = 1000;
   const Json record = ParseObject(text);
   std::vector<ModelRun> runs;
-  if (!Member(record, "runs").is_array()) return runs;
-  for (const Json& run : Member(record, "runs")) {
+  const Json& recent = Member(record, "runs");
+  if (!recent.is_array() || recent.empty()) return runs;
+  const uint64_t first = StepOf(Member(recent[0], "number")).value_or(0);
+  std::vector<Json> buckets;
+  buckets.reserve(earlier.size());
+  std::map<uint64_t, const Json*> listed;  // by number
+  for (const std::string& bucket : earlier) {
+    const Json& all = Member(buckets.emplace_back(ParseObject(bucket)), "runs");
+    if (!all.is_array()) continue;
+    for (const Json& run : all) {
+      const uint64_t number = StepOf(Member(run, "number")).value_or(first);
+      if (number < first && first - number + recent.size() <= kRunsMax) {
+        listed[number] = &run;
+      }
+    }
+  }
+  for (size_t i = 0; i < recent.size(); ++i) listed[first + i] = &recent[i];
+  for (const auto& [number, entry] : listed) {
+    const Json& run = *entry;
     std::string name = LabelOf(Member(run, "name"));
     const auto first_step = StepOf(Member(run, "first_step"));
     if (name.empty() || !first_step) continue;

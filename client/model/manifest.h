@@ -37,8 +37,13 @@ absl::StatusOr<Manifest> ParseLayout(const std::string& text,
 // Sets the step, the phase and the label from the record "run", as far as it
 // has them.
 void ParseRun(const std::string& text, ModelInfo& info);
-// Returns the well-formed entries of the record "runs".
-std::vector<ModelRun> ParseRuns(const std::string& text);
+// Returns the names of the records that hold the runs before those in "runs".
+std::vector<std::string> EarlierRunRecords();
+
+// Returns the well-formed entries of the record "runs", after those of the
+// records `earlier`.
+std::vector<ModelRun> ParseRuns(const std::string& text,
+                                const std::vector<std::string>& earlier = {});
 // Returns the record "run", which may be empty, with "moments": false.
 std::string WithoutMoments(const std::string& run);
 // Returns it as new workers need it to continue at `step`, in a new job.

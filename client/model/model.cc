@@ -33,7 +33,8 @@ ModelInfo InfoOf(model::StoredModel model) {
 inline namespace sdk {
 
 Result<std::vector<ModelInfo>> ListModels(Cluster& cluster) {
-  const auto catalog = model::Catalog::Fetch(cluster);
+  auto catalog = model::Catalog::Fetch(cluster);
+  if (catalog.ok()) catalog->ReadAllRuns();
   auto all = catalog.ok() ? catalog->ReadAll() : catalog.status();
   if (!all.ok()) return ModelStatus("list", all.status());
   std::vector<ModelInfo> models;
@@ -44,7 +45,8 @@ Result<std::vector<ModelInfo>> ListModels(Cluster& cluster) {
 }
 
 Result<ModelInfo> ShowModel(Cluster& cluster, const std::string& name) {
-  const auto catalog = model::Catalog::Fetch(cluster);
+  auto catalog = model::Catalog::Fetch(cluster);
+  if (catalog.ok()) catalog->ReadAllRuns();
   auto model = catalog.ok() ? catalog->ReadOwner(name) : catalog.status();
   if (!model.ok()) return ModelStatus("show", model.status());
   return InfoOf(*std::move(model));

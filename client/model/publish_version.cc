@@ -81,19 +81,22 @@ class PublishAttempt {
       }
       return !options_.progress || options_.progress(progress);
     };
+    versions::NotePublish(registry_, version_.snapshot);
     const auto created =
         CreateSnapshot(cluster_, version_.snapshot, registry_.store().url(),
                        {.tables = model.info.tables,
                         .full = options_.full,
                         .progress = report});
     if (created.status().code() == Code::kNotFound) {
+      ForgetPublish(registry_, version_.snapshot).IgnoreError();
       return absl::AbortedError(created.status().message());
     }
     PARAMO_RETURN_IF_ERROR(client::ToAbsl(created.status()));
     absl::Status status = ListTablesOnce(created->attempts);
     if (status.ok()) status = Inspect(model, created->attempts);
-    if (!status.ok()) {
-      DeleteUnusedSnapshots(registry_, {version_}, absl::Now()).IgnoreError();
+    if (!status.ok() &&
+        DeleteUnusedSnapshots(registry_, {version_}, absl::Now()).ok()) {
+      ForgetPublish(registry_, version_.snapshot).IgnoreError();
     }
     return status;
   }
@@ -126,10 +129,13 @@ class PublishAttempt {
       expired = list.Expire();
       return absl::OkStatus();
     };
-    PARAMO_ASSIGN_OR_RETURN(const auto list, registry_.Update(add));
+    const auto needs_all = [this](const versions::VersionList& recent) {
+      return options_.keep.value_or(recent.keep) > 0 && recent.lacks_versions();
+    };
+    PARAMO_ASSIGN_OR_RETURN(const auto list, registry_.Update(add, needs_all));
     FaultPoint("client.publish.registered");
     const absl::Status deleted =
-        DeleteUnusedSnapshots(registry_, expired, absl::Now());
+        FinishPublish(registry_, version_.snapshot, list, expired, absl::Now());
     if (!deleted.ok()) {
       warnings_.push_back(absl::StrCat("the files of old versions remain: ",
                                        deleted.message()));

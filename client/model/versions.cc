@@ -38,6 +38,13 @@ AliasChange ChangeOf(const AliasMove& move) {
           .notes = move.notes};
 }
 
+absl::StatusOr<versions::Version> Find(const Registry& registry,
+                                       const VersionList& recent,
+                                       const std::string& reference) {
+  return recent.MayLack(reference) ? registry.Resolve(reference)
+                                   : recent.Find(reference);
+}
+
 absl::Status CheckVersionFiles(const Registry& registry,
                                const versions::Version& version) {
   PARAMO_ASSIGN_OR_RETURN(const auto manifest, registry.LoadManifest(version));
@@ -49,7 +56,7 @@ absl::Status CheckVersionFiles(const Registry& registry,
 
 absl::StatusOr<AliasChange> MoveAlias(
     const Registry& registry, const std::string& name,
-    const AliasOptions& options,
+    const AliasOptions& options, Registry::NeedsAll needs_all,
     absl::FunctionRef<absl::Status(VersionList&, AliasMove&)> change) {
   AliasMove move;
   move.alias = options.alias;
@@ -68,7 +75,8 @@ absl::StatusOr<AliasChange> MoveAlias(
     FaultPoint("client.alias.checked");
     return absl::OkStatus();
   };
-  PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Update(apply));
+  PARAMO_ASSIGN_OR_RETURN(const VersionList list,
+                          registry.Update(apply, needs_all));
   FaultPoint("client.alias.committed");
   AliasChange done = ChangeOf(move);
   // This comes last, so that it can neither delay nor prevent a rollback.
@@ -134,7 +142,7 @@ Result<T> ModelVersions::WithRegistry(const char* command,
   return VersionResult(command, [&]() -> absl::StatusOr<T> {
     PARAMO_ASSIGN_OR_RETURN(const Registry registry,
                             Registry::Open(store_, model_, cache_));
-    PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
+    PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.FetchRecent());
     PARAMO_RETURN_IF_ERROR(
         Annotate(list.Find("latest").status(), registry.store().url()));
     return action(registry, list);
@@ -143,7 +151,10 @@ Result<T> ModelVersions::WithRegistry(const char* command,
 
 Result<std::vector<VersionInfo>> ModelVersions::List() const {
   return WithRegistry<std::vector<VersionInfo>>(
-      "versions", [](const Registry& registry, const VersionList& list) {
+      "versions",
+      [](const Registry& registry,
+         const VersionList&) -> absl::StatusOr<std::vector<VersionInfo>> {
+        PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
         std::vector<VersionInfo> all;
         all.reserve(list.versions.size());
         for (const auto& [number, version] : list.versions) {
@@ -156,7 +167,7 @@ Result<std::vector<VersionInfo>> ModelVersions::List() const {
 Result<VersionInfo> ModelVersions::Get(const std::string& version) const {
   const auto get = [&](const Registry& registry,
                        const VersionList& list) -> absl::StatusOr<VersionInfo> {
-    PARAMO_ASSIGN_OR_RETURN(const auto found, list.Find(version));
+    PARAMO_ASSIGN_OR_RETURN(const auto found, Find(registry, list, version));
     return model::DescribeVersion(registry, list, found);
   };
   return WithRegistry<VersionInfo>("versions", get);
@@ -164,7 +175,10 @@ Result<VersionInfo> ModelVersions::Get(const std::string& version) const {
 
 Result<std::vector<AliasChange>> ModelVersions::History() const {
   return WithRegistry<std::vector<AliasChange>>(
-      "versions", [](const Registry&, const VersionList& list) {
+      "versions",
+      [](const Registry& registry,
+         const VersionList&) -> absl::StatusOr<std::vector<AliasChange>> {
+        PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
         std::vector<AliasChange> changes;
         changes.reserve(list.history.size());
         for (const auto& move : list.history) changes.push_back(ChangeOf(move));
@@ -175,27 +189,35 @@ Result<std::vector<AliasChange>> ModelVersions::History() const {
 Result<AliasChange> ModelVersions::Promote(const std::string& version,
                                            const AliasOptions& options) const {
   const auto promote = [&](const Registry& registry, const VersionList&) {
-    return MoveAlias(registry, model_, options, [&](auto& list, auto& move) {
-      return list.Promote(version, move);
-    });
+    return MoveAlias(
+        registry, model_, options,
+        [&](const VersionList& recent) { return recent.MayLack(version); },
+        [&](auto& list, auto& move) { return list.Promote(version, move); });
   };
   return WithRegistry<AliasChange>("promote", promote);
 }
 
 Result<AliasChange> ModelVersions::Rollback(const AliasOptions& options) const {
   const auto roll_back = [&](const Registry& registry, const VersionList&) {
-    return MoveAlias(registry, model_, options, [](auto& list, auto& move) {
-      return list.RollBack(move);
-    });
+    // Serving processes fall back on the version before the alias's.
+    const auto needs_all = [&](const VersionList& recent) {
+      const auto alias = recent.aliases.find(options.alias);
+      return recent.archived_rollbacks > 0 && alias != recent.aliases.end() &&
+             alias->second.size() <= 2;
+    };
+    return MoveAlias(
+        registry, model_, options, needs_all,
+        [](auto& list, auto& move) { return list.RollBack(move); });
   };
   return WithRegistry<AliasChange>("rollback", roll_back);
 }
 
 Result<AliasChange> ModelVersions::Unalias(const AliasOptions& options) const {
   const auto unalias = [&](const Registry& registry, const VersionList&) {
-    return MoveAlias(registry, model_, options, [](auto& list, auto& move) {
-      return list.RemoveAlias(move);
-    });
+    return MoveAlias(
+        registry, model_, options,
+        [](const VersionList& recent) { return recent.archived_rollbacks > 0; },
+        [](auto& list, auto& move) { return list.RemoveAlias(move); });
   };
   return WithRegistry<AliasChange>("unalias", unalias);
 }
@@ -206,7 +228,7 @@ Result<VersionInfo> ModelVersions::Copy(
   const auto copy =
       [&](const Registry& source,
           const VersionList& list) -> absl::StatusOr<VersionInfo> {
-    PARAMO_ASSIGN_OR_RETURN(const auto found, list.Find(version));
+    PARAMO_ASSIGN_OR_RETURN(const auto found, Find(source, list, version));
     PARAMO_ASSIGN_OR_RETURN(const Registry target, Registry::Open(to, model_));
     return model::CopyVersion(source, found, target, progress);
   };

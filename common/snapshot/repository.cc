@@ -2,6 +2,7 @@
 #include "common/snapshot/repository.h"
 
 #include <algorithm>
+#include <map>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -25,13 +26,14 @@ absl::Status NameTaken(const BlobStore& store, const std::string& name) {
 
 absl::Status NoSuchSnapshot(BlobStore& store, const std::string& name) {
   // A missing directory or bucket is the more useful error.
-  PARAMO_RETURN_IF_ERROR(store.List("manifests").status());
+  PARAMO_RETURN_IF_ERROR(store.List("pending").status());
   return absl::NotFoundError(
       absl::StrCat("there is no snapshot ", name, " in ", store.url()));
 }
 
 absl::Status CheckListed(BlobStore& store, const std::string& name) {
   PARAMO_RETURN_IF_ERROR(CheckSnapshotName(name));
+  if (store.Size(ManifestKey(name)).ok()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const auto names, SnapshotRepository(store).Names());
   return std::binary_search(names.begin(), names.end(), name)
              ? absl::OkStatus()
@@ -42,9 +44,16 @@ bool IsUnreachable(const absl::Status& status) {
   return absl::IsUnavailable(status) || absl::IsCancelled(status);
 }
 
+// Lists only the manifest's own folders, however many others the store has.
 absl::Status CheckChunkSizes(BlobStore& store, const v1::Manifest& manifest) {
-  PARAMO_ASSIGN_OR_RETURN(const auto blobs, store.List("chunks"));
+  std::map<uint64_t, std::vector<BlobInfo>> folders;  // by snapshot id
   for (const Chunk& chunk : AllChunks(manifest)) {
+    const auto [folder, is_new] = folders.try_emplace(chunk.snapshot_id);
+    std::vector<BlobInfo>& blobs = folder->second;
+    if (is_new) {
+      PARAMO_ASSIGN_OR_RETURN(blobs,
+                              store.List(ChunkFolder(chunk.snapshot_id)));
+    }
     const BlobInfo wanted = {chunk.key(), chunk.file_bytes()};
     const auto found = std::lower_bound(blobs.begin(), blobs.end(), wanted);
     if (found == blobs.end() || found->key != wanted.key ||
@@ -92,35 +101,64 @@ absl::Status WriteManifest(BlobStore& store, const v1::Manifest& manifest,
   return pending;
 }
 
-// Aborts the lineage's earlier attempts. Returns its newest snapshot that has
-// one of the tables, because other models may share the store.
-absl::StatusOr<std::optional<v1::Manifest>> TakeOver(
-    BlobStore& store, const SnapshotRepository::BeginOptions& options) {
+absl::Status AbortEarlierAttempts(
+    BlobStore& store, const SnapshotRepository::BeginOptions& options,
+    std::map<uint64_t, v1::PendingSnapshot> unfinished) {
+  std::erase_if(unfinished, [&](const auto& one) {
+    return !options.lineage.Contains(one.second) ||
+           options.running.contains(one.first);
+  });
+  if (unfinished.empty()) return absl::OkStatus();
   const SnapshotRepository repository(store);
-  const Lineage& lineage = options.lineage;
-  PARAMO_ASSIGN_OR_RETURN(auto unfinished, LoadPending(store));
   absl::Status unreadable;
-  PARAMO_ASSIGN_OR_RETURN(auto manifests,
-                          repository.LoadAll(lineage.cluster_id, unreadable));
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto manifests,
+      repository.LoadAll(options.lineage.cluster_id, unreadable));
   // A paused writer would withdraw its manifest if its marker disappeared.
   for (const v1::Manifest& done : manifests) unfinished.erase(done.id());
   for (const auto& [id, pending] : unfinished) {
     // A failed cleanup must not prevent a new snapshot.
-    if (lineage.Contains(pending) && !options.running.contains(id)) {
-      repository.Abort(id, options.now).IgnoreError();
-    }
+    repository.Abort(id, options.now).IgnoreError();
   }
+  return absl::OkStatus();
+}
+
+// Returns the names among which to look for the parent.
+absl::StatusOr<std::vector<std::string>> ListPossibleParents(
+    BlobStore& store, const SnapshotRepository::BeginOptions& options) {
+  constexpr size_t kVersionsTried = 16;
+  const std::optional<std::string>& newest = options.newest_version;
+  if (newest && !newest->empty() && store.Size(ManifestKey(*newest)).ok()) {
+    return std::vector{*newest};
+  }
+  PARAMO_ASSIGN_OR_RETURN(auto names, SnapshotRepository(store).Names());
+  if (newest && names.size() > kVersionsTried) {
+    names.erase(names.begin(), names.end() - kVersionsTried);
+  }
+  return names;
+}
+
+// Returns the lineage's newest snapshot that has one of the tables, because
+// other models may share the store.
+absl::StatusOr<std::optional<v1::Manifest>> FindParent(
+    BlobStore& store, const SnapshotRepository::BeginOptions& options) {
   const auto is_wanted = [&](const v1::ManifestTable& table) {
     return options.tables.contains(table.id());
   };
-  for (v1::Manifest& manifest : manifests) {
-    if (lineage.Contains(manifest) &&
+  PARAMO_ASSIGN_OR_RETURN(const auto names,
+                          ListPossibleParents(store, options));
+  std::optional<v1::Manifest> parent;
+  for (const std::string& name : names) {
+    auto manifest = SnapshotRepository(store).Load(name);
+    if (IsUnreachable(manifest.status())) return manifest.status();
+    if (manifest.ok() && options.lineage.Contains(*manifest) &&
         (options.tables.empty() ||
-         std::ranges::any_of(manifest.tables(), is_wanted))) {
-      return std::move(manifest);
+         std::ranges::any_of(manifest->tables(), is_wanted)) &&
+        (!parent || manifest->created_unix_ms() > parent->created_unix_ms())) {
+      parent = *std::move(manifest);
     }
   }
-  return std::nullopt;
+  return parent;
 }
 
 absl::Status CheckUnpinned(BlobStore& store, const std::string& name) {
@@ -206,13 +244,16 @@ absl::StatusOr<std::optional<v1::Manifest>> SnapshotRepository::Begin(
   PARAMO_RETURN_IF_ERROR(CheckSnapshotName(options.name));
   std::optional<v1::Manifest> parent;
   // The directory of a new store does not exist yet.
-  if (const auto names = Names(); !absl::IsNotFound(names.status())) {
-    PARAMO_RETURN_IF_ERROR(names.status());
-    if (std::binary_search(names->begin(), names->end(), options.name)) {
-      return NameTaken(store_, options.name);
+  if (auto pending = LoadPending(store_); !absl::IsNotFound(pending.status())) {
+    PARAMO_RETURN_IF_ERROR(pending.status());
+    const absl::Status taken = store_.Size(ManifestKey(options.name)).status();
+    if (taken.ok()) return NameTaken(store_, options.name);
+    if (!absl::IsNotFound(taken)) return taken;
+    PARAMO_RETURN_IF_ERROR(
+        AbortEarlierAttempts(store_, options, *std::move(pending)));
+    if (options.incremental) {
+      PARAMO_ASSIGN_OR_RETURN(parent, FindParent(store_, options));
     }
-    PARAMO_ASSIGN_OR_RETURN(parent, TakeOver(store_, options));
-    if (!options.incremental) parent.reset();
   }
   v1::PendingSnapshot marker =
       MakeMarker(options.id, parent.value_or(v1::Manifest()), options.now);

@@ -46,6 +46,10 @@ class SnapshotRepository {
     std::set<uint64_t> running = {};  // ids of attempts that are in progress
     // If not empty, the parent must contain one of these table ids.
     std::set<uint32_t> tables = {};
+    // Set for the store of a model's versions, whose names sort by time. It is
+    // the name of the last one, or "" if unknown. Begin then reads one
+    // manifest, or the last few, instead of all.
+    std::optional<std::string> newest_version = {};
   };
   // Marks the snapshot as pending and aborts the lineage's other pending
   // snapshots, except running ones. If `incremental`, returns the lineage's

@@ -39,10 +39,23 @@ class Registry {
   BlobStore& store() const { return *store_; }
 
   // Returns an empty list if nothing was published.
-  // Cost: one listing of a few files, and one read if the list has changed.
+  // Cost: as FetchRecent, and a read for about every 500 versions.
   absl::StatusOr<VersionList> Fetch() const;
-  // Fetch, then VersionList::Find. Errors: NOT_FOUND
+  // Returns the last versions and changes, and all aliases with their last few
+  // versions; see VersionList::lacks_versions.
+  // Cost: one listing of a few files, and one read if the list has changed.
+  absl::StatusOr<VersionList> FetchRecent() const;
+  // FetchRecent if that tells what `reference` means, and otherwise Fetch.
+  absl::StatusOr<VersionList> FetchFor(absl::string_view reference) const;
+  // FetchFor, then VersionList::Find. Errors: NOT_FOUND
   absl::StatusOr<Version> Resolve(absl::string_view reference) const;
+
+  struct Usage {
+    uint64_t versions = 0;
+    uint64_t bytes = 0;  // of the newest file; at most kRegistryBytesMax
+  };
+  absl::StatusOr<Usage> FetchUsage() const;
+
   // Errors: NOT_FOUND if retention has deleted the version
   absl::StatusOr<v1::Manifest> LoadManifest(const Version& version) const;
 
@@ -50,10 +63,14 @@ class Registry {
   // learns of it before writing any row.
   absl::Status CheckCanAdd() const;
   // Applies `change` to the newest list atomically, and returns the result. It
-  // calls `change` again if another writer came first.
+  // calls `change` again if another writer came first. `change` gets the recent
+  // list, unless `needs_all` is true for that.
   // Errors: those of `change`, after which nothing has changed
-  absl::StatusOr<VersionList> Update(
-      absl::FunctionRef<absl::Status(VersionList&)> change) const;
+  using Change = absl::FunctionRef<absl::Status(VersionList&)>;
+  using NeedsAll = absl::FunctionRef<bool(const VersionList&)>;
+  absl::StatusOr<VersionList> Update(Change change, NeedsAll needs_all) const;
+  // The same with the full list.
+  absl::StatusOr<VersionList> Update(Change change) const;
 
  private:
   std::unique_ptr<BlobStore> store_;

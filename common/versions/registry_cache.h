@@ -1,6 +1,8 @@
-// The registry file that a reader has last downloaded.
+// The registry file that a reader has last downloaded, with and without its
+// archive.
 #pragma once
 
+#include <array>
 #include <memory>
 #include <string>
 #include <utility>
@@ -14,23 +16,28 @@ namespace paramo::versions {
 // the readers that are copying it. Threads: any.
 class RegistryCache {
  public:
+  enum Extent { kRecent, kFull };
+
   // Returns null unless it holds that file.
-  std::shared_ptr<const RegistryFile> Find(const std::string& identity) const {
+  std::shared_ptr<const RegistryFile> Find(const std::string& identity,
+                                           Extent extent) const {
     const MutexLock lock(mu_);
-    return identity == identity_ ? file_ : nullptr;
+    return identity == identity_ ? files_[extent] : nullptr;
   }
 
-  void Keep(std::string identity, const RegistryFile& file) {
+  void Keep(const std::string& identity, Extent extent,
+            const RegistryFile& file) {
     auto kept = std::make_shared<const RegistryFile>(file);
     const MutexLock lock(mu_);
-    identity_ = std::move(identity);
-    file_.swap(kept);
+    if (std::exchange(identity_, identity) != identity) files_ = {};
+    files_[extent].swap(kept);
   }
 
  private:
   mutable Mutex mu_;
   std::string identity_ ABSL_GUARDED_BY(mu_);
-  std::shared_ptr<const RegistryFile> file_ ABSL_GUARDED_BY(mu_);
+  std::array<std::shared_ptr<const RegistryFile>, 2> files_
+      ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::versions

@@ -44,6 +44,19 @@ void VisitFile(auto& file, auto visit) {
   visit("aliases", file.list.aliases);
 }
 
+void VisitPage(auto& page, auto visit) {
+  visit("name", page.name);
+  visit("versions", page.versions);
+  visit("rollbacks", page.rollbacks);
+  visit("moves", page.moves);
+}
+
+void VisitArchive(auto& file, auto& index, auto visit) {
+  visit("index", index);
+  visit("versions", file.list.archived_versions);
+  visit("rollbacks", file.list.archived_rollbacks);
+}
+
 auto WriterOf(Json& json) {
   return [&json](const char* key, const auto& field) { json[key] = field; };
 }
@@ -69,17 +82,29 @@ RegistryFile FromJson(const Json& json) {
   for (const Json& item : json.at("history")) {
     VisitMove(file.list.history.emplace_back(), ReaderOf(item));
   }
+  file.index.reset();
+  if (json.contains("archive")) {
+    VisitArchive(file, file.index.emplace(), ReaderOf(json.at("archive")));
+  }
+  if (json.contains("is_page")) json.at("is_page").get_to(file.is_page);
+  if (!json.contains("pages")) return file;
+  for (const Json& item : json.at("pages")) {
+    VisitPage(file.pages.emplace_back(), ReaderOf(item));
+  }
   return file;
 }
 
-bool HoldsInvariants(const VersionList& list) {
+bool HoldsInvariants(const RegistryFile& file) {
+  const VersionList& list = file.list;
   for (const auto& [number, version] : list.versions) {
     if (number == 0 || number > list.last_number ||
         !CheckSnapshotName(version.snapshot).ok()) {
       return false;
     }
   }
-  const auto exists = [&](uint64_t n) { return list.versions.contains(n); };
+  const auto exists = [&](uint64_t n) {
+    return file.is_page || list.versions.contains(n);
+  };
   for (const auto& [alias, stack] : list.aliases) {
     if (!CheckAlias(alias).ok() || stack.empty() ||
         !std::ranges::all_of(stack, exists)) {
@@ -106,6 +131,11 @@ std::string EncodeRegistryFile(const RegistryFile& file) {
   for (const AliasMove& move : file.list.history) {
     VisitMove(move, WriterOf(json["history"].emplace_back()));
   }
+  if (file.index) VisitArchive(file, *file.index, WriterOf(json["archive"]));
+  if (file.is_page) json["is_page"] = true;
+  for (const ArchivePage& page : file.pages) {
+    VisitPage(page, WriterOf(json["pages"].emplace_back()));
+  }
   return SealRegistryJson(
       json.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n");
 }
@@ -122,7 +152,7 @@ absl::StatusOr<RegistryFile> DecodeRegistryFile(absl::string_view bytes) {
           "the registry has a newer format; upgrade Paramo");
     }
     RegistryFile file = FromJson(json);
-    if (HoldsInvariants(file.list)) return file;
+    if (HoldsInvariants(file)) return file;
     return absl::DataLossError("the registry is inconsistent");
   } catch (const Json::exception&) {
     return absl::DataLossError("the registry is malformed");

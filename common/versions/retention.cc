@@ -10,21 +10,77 @@
 namespace paramo::versions {
 namespace {
 
-constexpr char kNameFormat[] = "version-%E4Y%m%d-%H%M%S.";
+// Then comes `-` and a random number. Releases up to 0.5.0 wrote a dot, and
+// take only such a name for that of an abandoned snapshot.
+constexpr char kNameFormat[] = "version-%E4Y%m%d-%H%M%S";
+constexpr size_t kNameTimeBytes = sizeof "version-20270101-000000" - 1;
+constexpr char kNotesFolder[] = "publishing";
 
 // False also for a name that MakeSnapshotName did not make.
 bool IsAbandoned(const std::string& name, absl::Time now) {
   absl::Time named;
-  return absl::ParseTime(kNameFormat, name.substr(0, name.find('.') + 1),
-                         &named, nullptr) &&
+  return name.size() > kNameTimeBytes &&
+         (name[kNameTimeBytes] == '.' ||
+          (name[kNameTimeBytes] == '-' &&
+           name.size() == kNameTimeBytes + 17)) &&
+         absl::ParseTime(kNameFormat, name.substr(0, kNameTimeBytes), &named,
+                         nullptr) &&
          now - named > 2 * kPublishTimeMax;
+}
+
+std::string NoteKey(const std::string& snapshot) {
+  return absl::StrCat(kNotesFolder, "/", snapshot);
+}
+
+absl::StatusOr<std::vector<std::string>> ListAbandonedNotes(BlobStore& store,
+                                                            absl::Time now) {
+  PARAMO_ASSIGN_OR_RETURN(const auto notes, store.List(kNotesFolder));
+  std::vector<std::string> keys;
+  for (const BlobInfo& note : notes) {
+    if (IsAbandoned(note.key.substr(NoteKey("").size()), now)) {
+      keys.push_back(note.key);
+    }
+  }
+  return keys;
 }
 
 }  // namespace
 
 std::string MakeSnapshotName(absl::Time now) {
   return absl::StrCat(absl::FormatTime(kNameFormat, now, absl::UTCTimeZone()),
-                      absl::Hex(MakeRandomId(), absl::kZeroPad16));
+                      "-", absl::Hex(MakeRandomId(), absl::kZeroPad16));
+}
+
+bool MayArchiveSnapshot(const std::string& name) {
+  return name.find('.') == std::string::npos;
+}
+
+// A failure does not matter here, because the publish reports it better.
+void NotePublish(const Registry& registry, const std::string& snapshot) {
+  const auto list = registry.FetchRecent();
+  if (!list.ok() || list->last_number == 0) return;
+  registry.store().Put(NoteKey(snapshot), "").IgnoreError();
+}
+
+absl::Status ForgetPublish(const Registry& registry,
+                           const std::string& snapshot) {
+  return registry.store().Delete(NoteKey(snapshot));
+}
+
+absl::Status FinishPublish(const Registry& registry,
+                           const std::string& snapshot, const VersionList& list,
+                           const std::vector<Version>& expired,
+                           absl::Time now) {
+  BlobStore& store = registry.store();
+  PARAMO_RETURN_IF_ERROR(ForgetPublish(registry, snapshot));
+  PARAMO_ASSIGN_OR_RETURN(const auto notes, ListAbandonedNotes(store, now));
+  if (expired.empty() && notes.empty() && list.archived_versions > 0) {
+    return absl::OkStatus();
+  }
+  PARAMO_RETURN_IF_ERROR(DeleteUnusedSnapshots(registry, expired, now));
+  for (const std::string& key : notes)
+    PARAMO_RETURN_IF_ERROR(store.Delete(key));
+  return absl::OkStatus();
 }
 
 absl::Status DeleteUnusedSnapshots(const Registry& registry,
@@ -37,6 +93,7 @@ absl::Status DeleteUnusedSnapshots(const Registry& registry,
   for (const std::string& name : names) {
     if (IsAbandoned(name, now)) unused.insert(name);
   }
+  if (unused.empty()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
   for (const auto& entry : list.versions) unused.erase(entry.second.snapshot);
   if (unused.empty()) return absl::OkStatus();

@@ -16,9 +16,30 @@ inline constexpr absl::Duration kPublishTimeMax = absl::Hours(24);
 // Returns a unique name, which includes the time.
 std::string MakeSnapshotName(absl::Time now);
 
+// False for the names that release 0.5.0 and earlier ones made. Those releases
+// delete such a snapshot unless the registry's newest file lists its version.
+bool MayArchiveSnapshot(const std::string& name);
+
+// Leaves a note that `snapshot` is about to be written, by which FinishPublish
+// finds it if its publisher is killed. Without the note, `paramo model prune`
+// does.
+void NotePublish(const Registry& registry, const std::string& snapshot);
+
+// Call it once the version of `snapshot` is in `list`. It is
+// DeleteUnusedSnapshots, unless there is nothing to delete and the store is
+// large.
+absl::Status FinishPublish(const Registry& registry,
+                           const std::string& snapshot, const VersionList& list,
+                           const std::vector<Version>& expired, absl::Time now);
+
+// Removes the note of a snapshot that needs no cleaning up any more.
+absl::Status ForgetPublish(const Registry& registry,
+                           const std::string& snapshot);
+
 // Deletes the snapshots `released`, and those that killed processes left. It
 // keeps those of the registry's versions, and all files that they share.
 // Errors: those of Registry and SnapshotRepository::Expire
+// Cost:   lists all snapshots, and reads their manifests if it deletes any.
 absl::Status DeleteUnusedSnapshots(const Registry& registry,
                                    const std::vector<Version>& released,
                                    absl::Time now);

@@ -85,6 +85,12 @@ absl::Status CheckAnnotations(const std::map<std::string, double>& metrics,
   return absl::OkStatus();
 }
 
+bool VersionList::MayLack(absl::string_view reference) const {
+  uint64_t number = 0;
+  return archived_versions > 0 && absl::SimpleAtoi(reference, &number) &&
+         number <= last_number && !versions.contains(number);
+}
+
 absl::StatusOr<Version> VersionList::Find(absl::string_view reference) const {
   if (versions.empty()) {
     return absl::NotFoundError(
@@ -106,7 +112,7 @@ absl::StatusOr<Version> VersionList::Find(absl::string_view reference) const {
 }
 
 absl::StatusOr<uint64_t> VersionList::Add(Version version) {
-  if (versions.size() >= kVersionsMax) {
+  if (count() >= kVersionsMax) {
     return absl::ResourceExhaustedError(
         absl::StrCat("the model has ", kVersionsMax,
                      " versions; delete old ones with `paramo model prune`"));

@@ -13,7 +13,7 @@
 
 namespace paramo::versions {
 
-inline constexpr size_t kVersionsMax = 10000;
+inline constexpr size_t kVersionsMax = 100000;
 inline constexpr size_t kAliasesMax = 64;
 inline constexpr size_t kMetricsMax = 256;  // of one version
 inline constexpr size_t kMetricNameBytesMax = 128;
@@ -64,6 +64,16 @@ struct VersionList {
   // An alias points to its last version. Rollbacks return to the earlier ones.
   std::map<std::string, std::vector<uint64_t>> aliases;
   std::vector<AliasMove> history;  // oldest first
+  // What a list of the recent entries lacks (archive.h), besides history.
+  uint64_t archived_versions = 0;
+  uint64_t archived_rollbacks = 0;  // earlier versions of aliases
+
+  uint64_t count() const { return versions.size() + archived_versions; }
+  bool lacks_versions() const {
+    return archived_versions + archived_rollbacks > 0;
+  }
+  // Whether only the full list can tell what `reference` means.
+  bool MayLack(absl::string_view reference) const;
 
   // `reference` is a decimal number, an alias or "latest".
   // Errors: NOT_FOUND, which says what exists
@@ -82,7 +92,8 @@ struct VersionList {
   absl::Status RemoveAlias(AliasMove& move);
 
   // Removes and returns all versions except the newest `keep`, those of the
-  // aliases, and the one that each alias would roll back to.
+  // aliases, and the one that each alias would roll back to. With `keep`, the
+  // list must not lack versions.
   std::vector<Version> Expire();
 };
 

@@ -76,7 +76,8 @@ absl::Duration Follower::Step() {
 }
 
 absl::Status Follower::Poll() {
-  PARAMO_ASSIGN_OR_RETURN(versions::VersionList list, registry_.Fetch());
+  PARAMO_ASSIGN_OR_RETURN(versions::VersionList list,
+                          registry_.FetchFor(options_.reference));
   if (list.versions.empty() && wanted_.number != 0) {
     return absl::NotFoundError(absl::StrCat(
         registry_.store().url(), " had version ", wanted_.number,

@@ -24,7 +24,7 @@ v1::PublishedModels::Model ShowVersionList(const versions::VersionList& list) {
     aliases.emplace(stack.back(), alias);
   }
   v1::PublishedModels::Model model;
-  model.set_version_count(static_cast<uint32_t>(list.versions.size()));
+  model.set_version_count(static_cast<uint32_t>(list.count()));
   for (auto it = list.versions.rbegin(); it != list.versions.rend(); ++it) {
     const versions::Version& version = it->second;
     auto [alias, end] = aliases.equal_range(it->first);
@@ -102,7 +102,7 @@ void VersionPoller::Read(const std::string& url, Source& source) {
       PARAMO_ASSIGN_OR_RETURN(auto store, interrupter_.Open(open));
       source.registry.emplace(std::move(store));
     }
-    return source.registry->Fetch();
+    return source.registry->FetchRecent();
   };
   const absl::StatusOr<versions::VersionList> list = fetch();
   MutexLock lock(mu_);

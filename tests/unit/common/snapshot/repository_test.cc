@@ -10,6 +10,7 @@
 #include "common/blob/directory_store.h"
 #include "common/blob/interruptible_store.h"
 #include "common/snapshot/garbage_collector.h"
+#include "common/snapshot/store_layout.h"
 #include "gmock/gmock.h"
 #include "paramo/v1/manifest.pb.h"
 #include "tests/unit/common/blob/hooked_store.h"
@@ -104,6 +105,34 @@ class RepositoryTest : public testing::Test {
   const std::unique_ptr<BlobStore> store_ = MakeDirectoryStore(scratch_.path);
   const SnapshotRepository repository_{*store_};
 };
+
+TEST_F(RepositoryTest, AVersionReadsNoOtherManifestThanItsParent) {
+  const auto count_operations = [&](uint64_t id, const std::string& newest) {
+    int operations = 0;
+    HookedStore counted(*store_, [&] { ++operations; });
+    const auto parent = SnapshotRepository(counted).Begin(
+        {.name = "next",
+         .id = id,
+         .lineage = LineageAt(id, kCluster, 1),
+         .now = kNow,
+         .newest_version = newest});
+    EXPECT_EQ(parent.value().value().name(), "s99");
+    EXPECT_TRUE(repository_.Abort(id, kNow).ok());
+    return operations;
+  };
+  v1::Manifest manifest = Prepare(*store_, 99).value();
+  ASSERT_TRUE(repository_.Commit(manifest).ok());
+  const int early = count_operations(100, "s99");
+  manifest.set_created_unix_ms(1);
+  for (int i = 10; i < 90; ++i) {
+    manifest.set_name(absl::StrCat("s", i));
+    ASSERT_TRUE(
+        store_->Put(ManifestKey(manifest.name()), EncodeManifest(manifest))
+            .ok());
+  }
+  EXPECT_EQ(count_operations(101, "s99"), early);
+  EXPECT_LE(count_operations(102, "deleted"), early + 2 * 16);
+}
 
 TEST_F(RepositoryTest, DeletingTheParentNeverBreaksAConcurrentSnapshot) {
   const Action take = [](BlobStore& store) {

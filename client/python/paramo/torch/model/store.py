@@ -248,7 +248,10 @@ class ModelStore:
         """Keeps the manifest, the model's history and a pending reset."""
         self._adopt()
         kept = {"manifest", "versions", RUNS, ALIVE, CHECKPOINTS}
-        changes = dict.fromkeys(self.records.list().keys() - kept)
+        names = self.records.list().keys() - kept
+        changes = dict.fromkeys(
+            x for x in names if not x.startswith(f"{RUNS}/")
+        )
         if self.phase() is Phase.RESET:
             changes["run"] = json.dumps({"phase": Phase.RESET.value}).encode()
         if changes:

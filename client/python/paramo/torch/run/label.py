@@ -61,6 +61,7 @@ class Label:
         self._optimizer, self.first_step = optimizer, 0
         self.published_step: int | None = None
         self._started_at = time.monotonic()
+        self._is_checked = False
 
     def admit(self) -> None:
         """Checks and claims the label, before the worker joins its peers.
@@ -72,6 +73,7 @@ class Label:
         self.check_open()
         self._heartbeat.claim(self._prepare)
         self._continue_model()
+        runs.archive(self._store)
         fault_point("run.start.admitted")
 
     @property
@@ -83,7 +85,10 @@ class Label:
         self._heartbeat.release()
 
     def check_open(self) -> None:
-        listed, name = runs.read(self._store), self._store.name
+        # A label that is not among the earlier runs does not become one now.
+        since = None if self._is_checked else self.text
+        listed, name = runs.read(self._store, since), self._store.name
+        self._is_checked = self._find(listed) is None
         if (entry := self._find(listed)) is None:
             return
         run = self._store.run()

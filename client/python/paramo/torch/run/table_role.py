@@ -180,7 +180,7 @@ class RunRole(Role):
         model = self._model()
         if model is None or origin["run"] == self._label:
             return
-        listed = runs.read(model.store)
+        listed = runs.read(model.store, since=origin["run"])
         labels = [x["name"] for x in listed]
         if origin["run"] in labels:
             later = listed[labels.index(origin["run"]) + 1 :]
