@@ -159,7 +159,7 @@ v1::ListJobsReply TryListJobs(client::Control& control,
       std::ranges::none_of(processes, health::IsServingCoordinator)) {
     return {};
   }
-  const auto list = control.ListJobs(timeout);
+  const auto list = control.ListRecentJobs(/*finished_max=*/0, timeout);
   return list.ok() ? **list : v1::ListJobsReply();
 }
 
@@ -180,6 +180,10 @@ ClusterHealth FetchHealth(client::Control& control,
   const v1::ListSchedulesReply list =
       TryListSchedules(control, seen.processes, timeout);
   for (const auto& status : list.schedules()) seen.schedules.push_back(&status);
+  for (const v1::VersionUsage& use : list.version_usage()) {
+    seen.registries.push_back(
+        {use.model(), use.versions(), use.registry_bytes()});
+  }
   const v1::ListJobsReply jobs = TryListJobs(control, seen.processes, timeout);
   for (const auto& job : jobs.jobs()) seen.jobs.push_back(&job);
   for (const auto& job : jobs.federations()) seen.jobs.push_back(&job);

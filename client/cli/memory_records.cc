@@ -85,7 +85,7 @@ Cell TrafficCell(bool is_known, uint64_t bytes_per_second) {
 Records ServerMemoryRecords(const v1::ClusterState& state,
                             const std::vector<health::Process>& processes) {
   Records records({"server", "memory_limit", "used", "rows", "overhead",
-                   "requests", "other", "evicts_at"});
+                   "sessions", "requests", "other", "evicts_at"});
   for (const v1::Server& server : state.servers()) {
     const auto process = std::ranges::find(processes, server.address(),
                                            &health::Process::address);
@@ -100,12 +100,13 @@ Records ServerMemoryRecords(const v1::ClusterState& state,
     const uint64_t tables = bytes("paramo_row_memory_bytes");
     const uint64_t overhead =
         std::min(tables, bytes("paramo_row_overhead_bytes"));
+    const uint64_t sessions = bytes("paramo_session_bytes");
     const uint64_t requests =
         bytes("paramo_held_bytes") + bytes("paramo_reply_bytes");
     records.Add({server.id(), BytesCell(bytes("paramo_memory_limit_bytes")),
                  BytesCell(used), BytesCell(tables - overhead),
-                 BytesCell(overhead), BytesCell(requests),
-                 BytesCell(used - std::min(used, tables + requests)),
+                 BytesCell(overhead), BytesCell(sessions), BytesCell(requests),
+                 BytesCell(used - std::min(used, tables + sessions + requests)),
                  BytesCell(bytes("paramo_row_memory_limit_bytes"))});
   }
   return records;

@@ -13,6 +13,8 @@
 #include "common/base/log.h"
 #include "common/health/findings.h"
 #include "common/health/job_check.h"
+#include "common/health/limit_check.h"
+#include "common/health/quota_check.h"
 #include "common/health/shard_health.h"
 #include "common/health/shard_service.h"
 #include "common/health/sickness_checks.h"
@@ -485,12 +487,14 @@ std::vector<Check> AllChecks() {
       {"damage", {"ParamoReplicasDamaged"}, Damage},
       {"server disks", {"ParamoDiskFull"}, Disks},
       {"table growth", {"ParamoTableFillsServer"}, LargestTables},
+      {"quotas", {"ParamoQuotaNearlyFull"}, CheckQuotas},
       {"server flushes", {"ParamoFlushFailing"}, Flushes},
       {"server pacing", {"ParamoStoragePressureHigh"}, Pressure},
       {"server memory", {"ParamoMemoryHigh"}, ServerMemory},
       {"jobs", {"ParamoJobHeldUp"}, CheckJobs},
       {"snapshots", {"ParamoSnapshotTooOld"}, SnapshotAge},
       {"schedules", {"ParamoSnapshotScheduleFailing"}, Schedules},
+      {"limits", {}, AgeLimits},
       {"certificates",
        {"ParamoCertificateExpiring", "ParamoCertificateReloadFailing"},
        Certificates},

@@ -45,6 +45,8 @@ Process ProcessFromStats(Process::Role role, const std::string& address,
   }
   for (const v1::ShardStats& shard : stats.shards()) {
     process.served_shards.push_back(shard.shard());
+    process.sessions_per_shard =
+        std::max(process.sessions_per_shard, shard.sessions());
   }
   return process;
 }

@@ -42,6 +42,7 @@ struct Process {
   std::map<std::string, double> metrics{};
   std::vector<Trouble> troubles{};
   std::vector<uint32_t> served_shards{};  // as their primary
+  uint64_t sessions_per_shard = 0;        // the most among those
 };
 
 void AddTroubles(const std::vector<Trouble>& troubles, v1::StatsReply& stats);
@@ -67,6 +68,13 @@ bool IsServingCoordinator(const Process& process);
 // The key in Process::metrics of the time at which a TLS file expires.
 std::string ExpiryMetric(const std::string& file);
 
+// Of a model's versions, before its last publish.
+struct RegistryUse {
+  std::string model;
+  uint64_t versions = 0;
+  uint64_t bytes = 0;
+};
+
 struct Observation {
   const v1::ClusterState& state;
   absl::Time now;
@@ -76,6 +84,7 @@ struct Observation {
   std::vector<const v1::ScheduleStatus*> schedules{};
   // The jobs and federations that the observer may see.
   std::vector<const v1::JobReport*> jobs{};
+  std::vector<RegistryUse> registries{};  // as for `schedules`
 };
 
 }  // namespace health

@@ -8,6 +8,7 @@
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/federation.h"
+#include "client/cli/commands/quota.h"
 #include "client/cli/commands/rebuild_limit.h"
 #include "client/cli/demo/staleness.h"
 #include "client/cli/describe.h"
@@ -16,6 +17,7 @@
 #include "client/core/control/control.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/health/old_jobs.h"
 #include "common/health/shard_health.h"
 #include "common/tls/credentials.h"
 #include "paramo/v1/admin.pb.h"
@@ -45,20 +47,6 @@ Records CoordinatorRecords(const std::vector<health::Process>& processes) {
   return records;
 }
 
-// Removes all but the newest finished jobs; returns how many it removed.
-int DropOldJobs(v1::ListJobsReply& list) {
-  constexpr int kFinishedShown = 5;
-  const int before = list.jobs_size();
-  int finished = 0;
-  for (int i = before - 1; i >= 0; --i) {
-    if (list.jobs(i).state().phase() >= v1::JOB_PHASE_DONE &&
-        ++finished > kFinishedShown) {
-      list.mutable_jobs()->DeleteSubrange(i, 1);
-    }
-  }
-  return before - list.jobs_size();
-}
-
 // Leaves the tables that `paramo table list` shows to this certificate.
 void KeepOwnTables(const tls::CredentialsPtr& tls, v1::ClusterState& state) {
   if (tls == nullptr) return;
@@ -82,14 +70,30 @@ Records TableOverview(const v1::ClusterState& state) {
   return records;
 }
 
+std::string QuotaSection(const client::Answer<v1::ListQuotasReply>& quotas) {
+  if (!quotas.ok()) {
+    return absl::StrCat("\nquotas unknown: ", quotas.status().message(), "\n");
+  }
+  const Records records = QuotaRecords(**quotas);
+  return records.empty() ? "" : Section("quotas", records);
+}
+
 absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   ClusterControl control(flags);
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(flags.timeout));
   KeepOwnTables(flags.tls, *state);
   // Any server has the rest, when the coordinator is away or is not named.
-  const auto jobs = control.ListJobs(flags.timeout);
-  const int old_jobs = jobs.ok() ? DropOldJobs(**jobs) : 0;
+  const auto jobs =
+      control.ListRecentJobs(health::kFinishedJobsShown, flags.timeout);
+  // A coordinator before 0.6.0 lists all.
+  if (jobs.ok()) health::OmitOldJobs(health::kFinishedJobsShown, **jobs);
+  const uint32_t old_jobs = jobs.ok() ? (*jobs)->finished_omitted() : 0;
   const ClusterHealth checked = FetchHealth(control, *state, kStatsTime);
+  client::Answer<v1::ListQuotasReply> quotas =
+      std::make_unique<v1::ListQuotasReply>();
+  if (!state->quotas().empty()) {
+    quotas = jobs.ok() ? control.ListQuotas(flags.timeout) : jobs.status();
+  }
   const Records coordinators = CoordinatorRecords(checked.processes);
   const Records problems = FindingRecords(health::Problems(checked.findings));
   const Records servers = ServerRecords(*state, checked.processes);
@@ -117,6 +121,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
         ", \"tables\": ", TableRecords(*state).Json(),
         ", \"memory\": ", memory.Json(),
         ", \"table_memory\": ", table_memory.Json(),
+        ", \"quotas\": ", quotas.ok() ? QuotaRecords(**quotas).Json() : "null",
         ", \"jobs\": ", jobs.ok() ? JobRecords(**jobs).Json() : "null", "}\n");
   }
   return absl::StrCat(
@@ -144,7 +149,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       memory.empty() ? "" : Section("memory", memory),
       Section("tables", TableOverview(*state)),
       table_memory.empty() ? "" : Section("table memory", table_memory),
-      TableSummaryText(*state, checked.processes),
+      TableSummaryText(*state, checked.processes), QuotaSection(quotas),
       jobs.ok()
           ? Section("jobs", JobRecords(**jobs))
           : absl::StrCat("\njobs unknown: ", jobs.status().message(), "\n"),

@@ -49,6 +49,10 @@ std::string ComputeHealthJson(const v1::Overview& overview,
   for (const v1::ScheduleStatus& status : overview.schedules()) {
     seen.schedules.push_back(&status);
   }
+  for (const auto& store : overview.snapshots().version_stores()) {
+    seen.registries.push_back(
+        {store.model(), store.versions(), store.registry_bytes()});
+  }
   for (const v1::JobReport& job : overview.jobs()) seen.jobs.push_back(&job);
   const auto problems = health::Problems(health::RunChecks(seen));
   std::string list;

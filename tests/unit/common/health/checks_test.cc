@@ -29,6 +29,7 @@ constexpr double kDay = 86400;
 constexpr char kFill[] = R"(paramo_largest_table_fill{table="ads"})";
 constexpr char kCrowding[] =
     R"(paramo_table_crowding{resource="memory",table="ads"})";
+constexpr char kQuotaUse[] = R"(paramo_quota_stored_bytes{prefix="ads."})";
 constexpr char kLink[] = R"(paramo_link_seconds{server="3"})";
 constexpr char kAge[] = "paramo_coordinator_snapshot_age_seconds";
 constexpr char kFailing[] = "paramo_coordinator_snapshot_schedules_failing";
@@ -53,6 +54,8 @@ struct Cluster {
                      {ProbeMetric(1), 0},
                      {ProbeMetric(2), 0.02},
                      {ProbeMetric(3), 0},
+                     {R"(paramo_quota_stored_limit_bytes{prefix="ads."})", 100},
+                     {kQuotaUse, 90},
                      {kAge, 26 * 3600},
                      {kFailing, 0}}});
     for (const uint32_t id : {1, 2, 3}) {
@@ -213,6 +216,9 @@ std::map<std::string, Fault> FaultsByAlert() {
       {"ParamoTableFillsServer",
        {[](Cluster& c) { c.Set(2, kFill, 0.76); },
         "the largest table of a nearly full server: ads on s2"}},
+      {"ParamoQuotaNearlyFull",
+       {[](Cluster& c) { c.Set(0, kQuotaUse, 91); },
+        "nearly full: ads. (91%)"}},
       {"ParamoStoragePressureHigh",
        {[](Cluster& c) { c.Set(1, "paramo_storage_pressure", 0.51); },
         "over 50% storage pressure: s1"}},
@@ -288,8 +294,8 @@ TEST(HealthChecks, WhatIsNotReportedGetsNoVerdict) {
   for (const int id : {1, 2, 3}) cluster.seen.processes[id].metrics.clear();
   std::vector<std::string> checks;
   for (const Finding& one : RunChecks(cluster.seen)) checks.push_back(one.what);
-  EXPECT_THAT(checks,
-              ElementsAre("coordinators", "servers", "shards", "replicas"));
+  EXPECT_THAT(checks, ElementsAre("coordinators", "servers", "shards",
+                                  "replicas", "limits"));
   EXPECT_THAT(cluster.Report(), IsEmpty());
 }
 
