@@ -86,6 +86,7 @@ paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
 paramo_soak_test(model_life COMMAND ${soak} pytorch/life/torch_life_test.py)
+paramo_soak_test(torch_ageing COMMAND ${soak} pytorch/life/torch_ageing_test.py)
 paramo_soak_test(example_counts COMMAND ${soak} pytorch/position/torch_faults_test.py)
 # The combinations of parameters that the default run leaves out.
 foreach(file ${files} ${position_files} ${external_files})
