@@ -13,6 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from support.recovery_cluster import RecoveryCluster
+from support.versions import make_model
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -70,6 +71,15 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
                 model(torch.tensor(ids)).square().sum().backward()
                 optimizer.step()
             print(model(torch.arange(3)).tolist())
+"""
+# Publishes and promotes, and prints the numbers of the versions that it sees.
+PUBLISHER = """
+import sys
+import paramo
+with paramo.connect(sys.argv[1], timeout=120) as client:
+    versions = paramo.Versions("shop", sys.argv[2])
+    versions.promote(client.models.publish("shop", sys.argv[2]))
+    print([x.number for x in versions.list()])
 """
 RULES = [paramo.SGD(weight_decay=0.1), paramo.PartialRowwiseAdam(),
          paramo.RowwiseAdagrad(initial_accumulator_value=0.1)]
@@ -314,3 +324,22 @@ def test_upgraded_servers_release_the_sessions_that_they_stored(tmp_path):
         nodes.cli("server", "drain", "1")
         assert (visit() == -51).all()
         nodes.wait_for_replicas(2)
+
+
+def test_a_released_publisher_keeps_the_archived_versions(tmp_path):
+    store = tmp_path / "versions"
+    with (paramo.LocalCluster(shards=2) as local,
+          paramo.connect(local) as client):
+        make_model(client, "shop")
+        versions = paramo.Versions("shop", store)
+        for _ in range(34):
+            versions.promote(client.models.publish("shop", store))
+        seen = subprocess.check_output(
+            [sys.executable, "-c", PUBLISHER, local.address, store],
+            env=os.environ | {"PYTHONPATH": str(RELEASED / "python")})
+        assert json.loads(seen) == list(range(17, 36))
+        client.models.publish("shop")
+        assert [x.number for x in versions.list()] == list(range(1, 37))
+        assert len(versions.history()) == 35
+        assert versions.promote(2).previous == 35
+        assert versions.prune(keep=1) == [1, *range(3, 35)]
