@@ -243,7 +243,7 @@ bool ElementwiseRule<Kernel>::VectorRange(const Step step, float* state,
     }
   }
   const bool finite = hn::AllTrue(d, hn::Eq(poison, zero));
-  return ScalarRange(step, state, grad, dim, i, before) && finite;
+  return (i == dim || ScalarRange(step, state, grad, dim, i, before)) && finite;
 }
 
 }  // namespace paramo

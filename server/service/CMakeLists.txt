@@ -3,7 +3,8 @@ paramo_library(server/service
     server.cc server_gauges.cc shard_host.cc shard_turns.cc watched_service.cc
     requests/data_service.cc requests/helpers.cc requests/plan.cc
     requests/push_pacer.cc requests/request.cc requests/request_health.cc
-    requests/section_access.cc requests/hint_service.cc
+    requests/section_access.cc requests/hint_service.cc requests/directory.cc
+    quotas/quota_meter.cc quotas/quota_pacer.cc
     peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
     peers/peer_queue.cc peers/peer_service.cc peers/replica_io.cc
     peers/rebuild_limiter.cc peers/replica_port.cc

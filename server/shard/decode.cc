@@ -112,8 +112,18 @@ DecodeError ListParts(SectionTask& task) {
     part.keys = task.keys.subspan(first, view.entry.keys);
     if (!task.is_pull) part.rows = task.rows.subspan(first, view.entry.keys);
   };
-  return {wire::ForEachPart(task.data->rope, section, add),
-          wire::Reason::kMalformed};
+  if (task.directory == nullptr || !section.header.is_bundle()) {
+    return {wire::ForEachPart(task.data->rope, section, add),
+            wire::Reason::kMalformed};
+  }
+  wire::ByteRange keys = {task.directory->keys_offset, 0};
+  wire::ByteRange values = {section.values.offset, 0};
+  for (const ListedPart& listed : task.directory->parts) {
+    keys = {keys.offset + keys.size, listed.entry.keys * sizeof(Key)};
+    values = {values.offset + values.size, listed.entry.value_bytes};
+    add({listed.entry, keys, values});
+  }
+  return {task.directory->status, wire::Reason::kMalformed};
 }
 
 DecodeError CheckPushedBundle(const SectionTask& task) {
@@ -126,7 +136,7 @@ DecodeError CheckPushedBundle(const SectionTask& task) {
     }
     tables.push_back(part.table());
   }
-  std::sort(tables.begin(), tables.end());
+  if (!std::ranges::is_sorted(tables)) std::ranges::sort(tables);
   const auto twice = std::adjacent_find(tables.begin(), tables.end());
   if (twice == tables.end()) return {};
   return Wrong(wire::Reason::kMalformed,
@@ -211,6 +221,7 @@ DecodeError CheckValues(const TablePart& part, const TableConfig& table) {
 }
 
 absl::StatusOr<const Codec*> CodecOf(uint32_t field, bool is_pull) {
+  if (field == kCodecF32) return &F32();
   const wire::Form form(field);
   const uint32_t id = wire::Form::CodecOf(field);
   const bool valid =

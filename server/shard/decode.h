@@ -15,7 +15,8 @@ struct DecodeError {
 };
 
 // Fills task.parts, unless it has some, and gives each its share of task.keys
-// and task.rows. Refuses a malformed directory.
+// and task.rows. Refuses a malformed directory. Reads the directory only if
+// the service has not.
 DecodeError ListParts(SectionTask& task);
 
 // Refuses a pushed bundle that has a table twice, because replay skips the rows

@@ -23,7 +23,7 @@ Refusal NoTable(const ClusterView* view, const TablePart& part) {
 }
 
 Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
-  const TableShard* table = tables.Find(part.table());
+  const TableShard* table = tables.TableOf(task, part);
   if (table == nullptr) return NoTable(&view, part);
   const TableConfig& config = table->config();
   if (part.entry.table_version > config.version) {
@@ -46,7 +46,7 @@ Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
   Refusal form = CheckForm(task, part, *table);
   if (form.refused()) return form;
   if (!task.decoded) {
-    error = DecodeRows(rope, part, config.dim, config.SlotFloats());
+    error = DecodeRows(rope, part, config.dim, table->layout().slot_floats());
   }
   if (error.status.ok()) error = CheckValues(part, config);
   if (!error.status.ok()) return {error.status, error.reason};
@@ -55,9 +55,12 @@ Refusal PushChecker::Check(const SectionTask& task, TablePart& part) const {
   const absl::Status room = table->CheckRoom(added);
   if (!room.ok()) return {room, wire::Reason::kRows};
   Refusal refusal = evictor.CheckNewKeys(*table, added);
-  refusal.status = NameLargestTable(refusal.status, table->store(), view);
+  if (refusal.refused()) {
+    return {NameLargestTable(refusal.status, table->store(), view),
+            refusal.reason};
+  }
   // A push that has waited for its rows was admitted before they were loaded.
-  if (refusal.refused() || task.fetch != 0) return refusal;
+  if (task.fetch != 0) return {};
   // On a full disk no flush would end this refusal. The check of the log's room
   // names the real cause, and admits the deletes that free space.
   if (disk_full) return {};

@@ -19,7 +19,8 @@ namespace paramo {
 // is worth another try.
 Refusal NoTable(const ClusterView* view, const TablePart& part);
 
-// Reads a shard's state and changes none of it. Life: one push.
+// Reads a shard's state and changes none of it. No round may be unfinished.
+// Life: one push.
 // Threads: the shard's strand.
 struct PushChecker {
   ShardId shard;

@@ -112,18 +112,18 @@ absl::Status DecodePush(const Rope& payload, const ShardTables& tables,
   task.keys = absl::MakeSpan(task.data->keys);
   task.rows = absl::MakeSpan(task.data->rows);
   DecodeError error = ListParts(task);
-  for (const TablePart& part : task.parts) tables.PrefetchTable(part.table());
+  tables.Resolve(task);
   for (TablePart& part : task.parts) {
     if (part.rejected()) {
       task.reply.parts.push_back({static_cast<uint32_t>(&part - &task.parts[0]),
                                   part.entry.code, part.entry.reason});
     }
-    const TableShard* table = tables.Find(part.table());
+    const TableShard* table = tables.TableOf(task, part);
     if (part.keys.empty() || part.rejected() || table == nullptr) continue;
     error = DecodeKeyBlock(payload, part);
     if (!error.status.ok()) break;
     error = DecodeRows(payload, part, table->config().dim,
-                       table->config().SlotFloats());
+                       table->layout().slot_floats());
     if (!error.status.ok()) break;
   }
   if (error.status.ok()) return absl::OkStatus();

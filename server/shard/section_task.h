@@ -54,6 +54,7 @@ struct SectionTask : StrandTask {
   Shard* shard = nullptr;
   std::shared_ptr<RequestData> data;
   wire::SectionView section;
+  const SectionDirectory* directory = nullptr;  // null: not read yet
   bool is_pull = false;
   bool follows_push = false;  // a pull that sees the pushes of its request
   // After the response the service asks Shard::ClaimUnfinishedRound.
@@ -75,6 +76,7 @@ struct SectionTask : StrandTask {
 
   // Filled by the shard.
   wire::SectionReply reply;
+  uint64_t resolved_in = 0;   // see ShardTables::Resolve
   size_t out_bytes = 0;       // what a refresh has written to `out`
   std::vector<Key> own_keys;  // of a parked pull
   uint64_t fetch = 0;         // it waits for rows from the store: which fetch

@@ -5,10 +5,22 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/limits.h"
+#include "common/mem/prefetch.h"
 #include "server/shard/push_record.h"
 #include "server/shard/refusal.h"
 
 namespace paramo {
+namespace {
+
+template <typename T>
+[[gnu::always_inline]] inline void PrefetchObject(const T& object) {
+  constexpr size_t kStep = 1024;  // the most that Prefetch takes
+  for (size_t at = 0; at < sizeof(T); at += kStep) {
+    Prefetch(reinterpret_cast<const char*>(&object) + at, sizeof(T) - at);
+  }
+}
+
+}  // namespace
 
 Shard::Shard(const Options& options)
     : options_(options),
@@ -74,6 +86,14 @@ void Shard::RunTask(StrandTask* strand_task) {
   }
   shard->deferral_ = Deferral::kNever;
   shard->UpdateDirty();
+}
+
+// A tick or a peer's message reads a few fields from all over a shard and its
+// replica, after rows have taken their place in the cache. This lets those
+// misses overlap.
+void Shard::PrefetchFields() const {
+  PrefetchObject(*this);
+  PrefetchObject(*replica_);
 }
 
 void Shard::Handle(SectionTask* task) {

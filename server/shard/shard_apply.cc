@@ -74,9 +74,9 @@ absl::Status Shard::ApplyAndResume(const Record& record, SectionTask* task) {
   if (changes.push) Settle(*changes.push);
   if (kind == RecordKind::kCatalogue) {
     residency_.TableChanged(changes.table, serving());
-    const TableConfig* known =
-        view_ ? view_->FindTable(changes.table) : nullptr;
-    if (known != nullptr) state_.tables().Share(*known);
+    if (view_ != nullptr && view_->tables.contains(changes.table)) {
+      state_.tables().Share(view_->tables.at(changes.table));
+    }
   }
   if (changes.job != nullptr) ResumeJob(*changes.job, kind);
   return absl::OkStatus();

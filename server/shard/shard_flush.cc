@@ -175,7 +175,12 @@ void Shard::UpdateDirty() {
     ReleaseLog();
   }
   LeaveLog();
-  if (IsInForce()) in_force_.store(view_->version, std::memory_order_release);
+  // IsInForce would miss the cache twice after every task.
+  if (view_ != nullptr &&
+      in_force_.load(std::memory_order_relaxed) != view_->version &&
+      IsInForce()) {
+    in_force_.store(view_->version, std::memory_order_release);
+  }
   const bool due = applied() > flush_.stored_lsn() || TailIsDue() ||
                    RepairIsDue(options_.store, tables());
   const size_t state = due ? 1 : 0;

@@ -15,9 +15,7 @@ namespace paramo {
 
 void Shard::Pull(SectionTask* task) {
   if (!task->follows_push && !task->header().is_refresh()) state_.FinishRound();
-  for (const TablePart& part : task->parts) {
-    tables().PrefetchTable(part.table());
-  }
+  tables().Resolve(*task);
   Refusal refusal = Fence(*task);
   if (!refusal.refused()) refusal = CheckPull(*task);
   if (refusal.refused()) return Refuse(task, refusal);
@@ -89,10 +87,10 @@ Refusal Shard::CheckPull(const SectionTask& task) const {
 }
 
 Refusal Shard::CheckPulledPart(const SectionTask& task, TablePart& part) const {
-  const TableConfig* table = tables().ConfigOf(part.table());
+  const TableShard* table = tables().TableOf(task, part);
   if (table == nullptr) return NoTable(view_.get(), part);
-  if (part.entry.table_version > table->version ||
-      part.out_dim != table->dim) {
+  if (part.entry.table_version > table->config().version ||
+      part.out_dim != table->config().dim) {
     return {absl::AbortedError("the table's version has not arrived here yet"),
             wire::Reason::kTableVersion};
   }
@@ -113,7 +111,7 @@ void Shard::Gather(SectionTask* task) {
       is_refresh ? RefreshedSince(task->header()) : std::nullopt;
   TableKeysList evictable;
   for (TablePart& part : task->parts) {
-    TableShard* table = tables().FindWithoutFinishing(part.table());
+    TableShard* table = tables().TableOf(*task, part);
     if (table == nullptr) {  // dropped while the pull was parked
       return RefusePart(task, part,
                         {absl::NotFoundError("the table was dropped"),

@@ -15,11 +15,20 @@ uint32_t ShardTables::DimOf(TableId id) const {
   return config == nullptr ? 0 : config->dim;
 }
 
+void ShardTables::Resolve(SectionTask& task) const {
+  task.resolved_in = generation_;
+  for (TablePart& part : task.parts) {
+    part.resolved = FindWithoutFinishing(part.table());
+    if (part.resolved != nullptr) part.resolved->PrefetchFields();
+  }
+}
+
 void ShardTables::Put(const TableConfig& config, Lsn lsn) {
   TableShard* table = Find(config.id);
   if (table == nullptr) {
     tables_[config.id] = std::make_unique<TableShard>(config, shard_);
     by_id_[config.id] = tables_[config.id].get();
+    ++generation_;
     if (summed_) Find(config.id)->RollingChecksum(0);
     ++levels_[config.durability];
   } else if (config.version > table->config().version) {
@@ -34,13 +43,8 @@ void ShardTables::Put(const TableConfig& config, Lsn lsn) {
   }
 }
 
-// Only records may change a config, so an equal version is not enough.
-void ShardTables::Share(const TableConfig& config) {
-  TableShard* table = Find(config.id);
-  if (table == nullptr || table->config().rule.use_count() > 1) return;
-  if (table->config().encoded == config.encoded) {
-    table->SetConfig(config).IgnoreError();  // equal configs are accepted
-  }
+void ShardTables::Share(const std::shared_ptr<const TableConfig>& config) {
+  if (TableShard* table = Find(config->id)) table->ShareConfig(config);
 }
 
 void ShardTables::Drop(TableId id, Lsn lsn) {
@@ -51,12 +55,14 @@ void ShardTables::Drop(TableId id, Lsn lsn) {
   }
   tables_.erase(id);
   by_id_.erase(id);
+  ++generation_;
 }
 
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
   FinishRound();
   tables_.clear();
   by_id_.clear();
+  ++generation_;
   levels_.clear();
   summed_ = false;
   dirty_rows_ = 0;

@@ -13,6 +13,7 @@
 #include "absl/container/btree_map.h"
 #include "absl/container/flat_hash_map.h"
 #include "server/shard/counters.h"
+#include "server/shard/section_task.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -52,6 +53,13 @@ class ShardTables {
     return table == by_id_.end() ? nullptr : table->second;
   }
   const auto& AllWithoutFinishing() const { return tables_; }
+  // Looks up and prefetches the table of each part, so that TableOf needs no
+  // lookup until a table is created or dropped.
+  void Resolve(SectionTask& task) const;
+  TableShard* TableOf(const SectionTask& task, const TablePart& part) const {
+    return task.resolved_in == generation_ ? part.resolved
+                                           : FindWithoutFinishing(part.table());
+  }
 
   // Returns null if the shard has no such table.
   const TableConfig* ConfigOf(TableId id) const {
@@ -72,9 +80,8 @@ class ShardTables {
   void Put(const TableConfig& config, Lsn lsn);
   // Returns the last record that altered a table since this process started.
   Lsn newest_alter() const { return newest_alter_; }
-  // Replaces the table's config with an equal one that other shards use too,
-  // so that their rule takes one place in the cache.
-  void Share(const TableConfig& config);
+  // See TableShard::ShareConfig.
+  void Share(const std::shared_ptr<const TableConfig>& config);
   void Drop(TableId id, Lsn lsn);
   // Returns the last record that dropped a table since this process started.
   Lsn newest_drop() const { return newest_drop_; }
@@ -139,8 +146,8 @@ class ShardTables {
   const ShardId shard_;
   ShardCounters& counters_;
   absl::btree_map<TableId, std::unique_ptr<TableShard>> tables_;
-  // The same tables, for the several lookups that each part of a bundle needs.
-  absl::flat_hash_map<TableId, TableShard*> by_id_;
+  absl::flat_hash_map<TableId, TableShard*> by_id_;  // the same tables
+  uint64_t generation_ = 1;              // grows whenever by_id_ changes
   std::map<Durability, size_t> levels_;  // how many tables have each; never 0
   Lsn newest_stored_ = 0;
   Lsn newest_deletion_ = 0;

@@ -10,7 +10,8 @@ namespace paramo {
 
 void TableFollower::Share(const ClusterView& view) {
   for (const TableId id : TablesToVisit(view, shared_version_)) {
-    if (const TableConfig* config = view.FindTable(id)) tables_.Share(*config);
+    const auto table = view.tables.find(id);
+    if (table != view.tables.end()) tables_.Share(table->second);
   }
   shared_version_ = view.version;
 }

@@ -7,6 +7,7 @@
 #include <memory>
 #include <vector>
 
+#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/codec/codec.h"
@@ -15,6 +16,23 @@
 #include "server/table/row_pins.h"
 
 namespace paramo {
+
+class TableShard;
+struct TableConfig;
+
+// An entry of a section's directory, with its table in the server's view. The
+// table is null if it is unknown there.
+struct ListedPart {
+  wire::BundleEntry entry;
+  const TableConfig* table = nullptr;
+};
+
+// The parts of a section, as the service has read and checked them.
+struct SectionDirectory {
+  absl::Status status;  // of wire::ForEachPart; after an error there are none
+  absl::Span<const ListedPart> parts;
+  size_t keys_offset = 0;  // of the first part, within the message
+};
 
 // The rows that a part keeps in memory until its section is done.
 struct PinnedRows {
@@ -26,7 +44,8 @@ struct PinnedRows {
 // Life and threads: those of its SectionTask.
 struct TablePart {
   wire::BundleEntry entry;
-  wire::ByteRange key_block;  // within the message, as is the next
+  TableShard* resolved = nullptr;  // read it through ShardTables::TableOf
+  wire::ByteRange key_block;       // within the message, as is the next
   wire::ByteRange value_block;
   // [n] each, within those of the task.
   absl::Span<Key> keys;

@@ -12,6 +12,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "absl/container/inlined_vector.h"
 #include "absl/types/span.h"
 #include "common/base/ids.h"
 #include "common/base/random.h"
@@ -45,12 +46,18 @@ class RowIndex {
   [[gnu::always_inline]] void Prefetch(uint64_t hash) const {
     __builtin_prefetch(HomeOf(hash));
   }
-  // Reads `home`, and prefetches the next group if the search may continue.
-  [[gnu::always_inline]] static void PrefetchOverflow(const void* home,
-                                                      uint64_t hash) {
+  // Candidate for the nine searches in ten that end at `home` with a row.
+  // Returns kNoRow for the others, and prefetches the next group if they may
+  // continue there. Does not branch on what it reads.
+  [[gnu::always_inline]] static uint32_t CandidateAtHome(const void* home,
+                                                         uint64_t hash) {
     const auto* group = static_cast<const Group*>(home);
-    const uint32_t ends = Match(*group, TagOf(hash)) | Match(*group, kEmpty);
+    const uint32_t match = Match(*group, TagOf(hash));
+    const uint32_t ends = match | Match(*group, kEmpty);
     __builtin_prefetch(group + static_cast<int>(ends == 0));
+    static_assert(kNoRow == ~uint32_t{0});
+    return group->rows[__builtin_ctz(match | 1U << (kSlots - 1))] |
+           -static_cast<uint32_t>(match == 0);
   }
   [[gnu::always_inline]] void PrefetchLayout() const {
     __builtin_prefetch(parts_.data());
@@ -72,8 +79,9 @@ class RowIndex {
   void Erase(uint64_t hash, uint32_t row);
 
   size_t bytes() const;
-  // Calls of Candidate and Find so far.
+  // The calls of Find so far, and the keys that a RowFinder has searched for.
   uint64_t probes() const { return probes_; }
+  void CountProbes(size_t count) const { probes_ += count; }
 
  private:
   // One cache line: a lookup that ends here costs one miss.
@@ -131,7 +139,7 @@ class RowIndex {
   static std::vector<Entry> Entries(const Part& part, const RowArena& arena);
   static Part MakePart(absl::Span<const Entry> entries);
 
-  std::vector<Part> parts_;
+  absl::InlinedVector<Part, 1> parts_;  // saves a small table a cache miss
   size_t part_mask_ = 0;  // of the smallest power of two >= parts_.size()
   size_t rows_ = 0;
   mutable uint64_t probes_ = 0;
@@ -154,7 +162,6 @@ inline uint32_t RowIndex::Match(const Group& group, uint8_t tag) {
 }
 
 inline uint32_t RowIndex::Candidate(uint64_t hash) const {
-  ++probes_;
   const uint8_t tag = TagOf(hash);
   const Part& part = parts_[PartOf(hash)];
   for (size_t at = part.HomeOf(hash);; at = part.Next(at)) {

@@ -30,6 +30,7 @@ class RowLayout {
 
   static constexpr size_t value_offset() { return sizeof(RowHeader); }
   size_t value_bytes() const { return value_bytes_; }
+  size_t slot_floats() const { return slot_floats_; }
   size_t slots_offset() const { return value_offset() + value_bytes(); }
   size_t record_bytes() const {
     return slots_offset() + slot_floats_ * sizeof(float);

@@ -26,6 +26,11 @@ struct RowLookup {
   absl::Span<const Key> keys;
   size_t bytes = 0;      // how much of each record the caller is going to touch
   bool updates = false;  // the caller is going to make the records dirty
+  // Both are null or [keys.size()]. A key is searched for only if `known` has
+  // kNoRow for it. `found` receives what Next returns. A row keeps its number
+  // until the pool removes a record or shrinks.
+  const uint32_t* known = nullptr;
+  uint32_t* found = nullptr;
 };
 
 // Lives as long as one loop over the keys. A row that is added meanwhile may be
@@ -43,10 +48,8 @@ class RowFinder {
   uint32_t Next() {
     if (next_ == size_) BeginBatch();
     const size_t i = next_++;
-    const size_t ahead = i + kRowsAhead;
-    if (ahead < size_ && rows_[ahead] != kNoRow) {
-      Prefetch(records_[ahead], lookups_[ahead]->bytes);
-    }
+    const Record& ahead = records_[i + kRowsAhead];
+    if (ahead.start != nullptr) Prefetch(ahead.start, ahead.bytes);
     return rows_[i];
   }
 
@@ -56,10 +59,16 @@ class RowFinder {
   // Each row is asked for once more, into L1: that saves a sixth of the time.
   static constexpr size_t kRowsAhead = 4;
 
+  struct Record {
+    const std::byte* start;  // null if there is nothing to load
+    size_t bytes;
+  };
+  struct Searches;
+
   void BeginBatch();
-  void TakeKeys();
-  void FindCandidates();
-  void LoadRecords();
+  void TakeKeys(Searches& searches);
+  void FindCandidates(const Searches& searches);
+  void LoadRecords(const Searches& searches);
 
   const RowLookup only_;
   absl::Span<const RowLookup> later_;  // with keys for the batches to come
@@ -68,10 +77,8 @@ class RowFinder {
   // The batch.
   size_t size_ = 0;
   size_t next_ = 0;
-  Key keys_[kBatch];
-  const RowLookup* lookups_[kBatch];
   uint32_t rows_[kBatch];
-  const std::byte* records_[kBatch];
+  Record records_[kBatch + kRowsAhead];
 };
 
 }  // namespace paramo

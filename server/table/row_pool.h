@@ -59,6 +59,15 @@ class RowPool {
     return RowFinder(RowLookup{this, keys, bytes});
   }
   const RowIndex& index() const { return index_; }
+  // Loads the fields that finding and updating a record read.
+  [[gnu::always_inline]] void PrefetchFields() const {
+    Prefetch(this, reinterpret_cast<uintptr_t>(arena_.lookup_fields_end()) -
+                       reinterpret_cast<uintptr_t>(this));
+  }
+  // Loads only what size and dirty return.
+  [[gnu::always_inline]] void PrefetchCounts() const {
+    Prefetch(&size_, sizeof(size_) + sizeof(dirty_count_));
+  }
   // Loads the directories that every lookup reads.
   [[gnu::always_inline]] void PrefetchLayout() const {
     index_.PrefetchLayout();
@@ -95,9 +104,6 @@ class RowPool {
   // ---- Flushing -------------------------------------------------------------
 
   size_t dirty() const { return dirty_count_; }
-  [[gnu::always_inline]] void PrefetchDirtyCount() const {
-    __builtin_prefetch(&dirty_count_);
-  }
   size_t in_flush() const { return flushing_count_; }
   bool IsDirty(uint32_t row) const { return Has(dirty_, row); }
   [[gnu::always_inline]] void PrefetchDirtyBit(uint32_t row) const {
@@ -167,19 +173,19 @@ class RowPool {
 
   const size_t record_bytes_;
   const size_t stride_;
-  RowArena arena_;
-  RowIndex index_;
   uint64_t size_ = 0;
+  size_t dirty_count_ = 0;
+  Bits dirty_;
+  mutable std::vector<UseCredit> uses_;  // by number; none beyond its end
+  RowIndex index_;
+  RowArena arena_;  // PrefetchFields ends within it
 
   Bits live_;
-  Bits dirty_;
   Bits flushing_;
-  size_t dirty_count_ = 0;
   size_t flushing_count_ = 0;
   size_t sweep_cursor_ = 0;
   size_t sweep_end_ = 0;
 
-  mutable std::vector<UseCredit> uses_;  // by number; none beyond its end
   // Shared with the RowPins, which may outlive the table.
   std::shared_ptr<PinCounts> pins_ = std::make_shared<PinCounts>();
   Hand evicting_hand_;

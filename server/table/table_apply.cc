@@ -17,9 +17,26 @@ namespace {
 constexpr size_t kRuleRowsMax = 32;
 constexpr size_t kRuleBytes = 4096;
 
+// Checks rows of `floats` in f32. Those of a section follow each other, except
+// at the seams of the message, so they take few calls.
+bool AreFinite(const float* const* rows, size_t n, size_t floats) {
+  const auto start = [&](size_t i) {
+    return reinterpret_cast<const uint8_t*>(rows[i]);
+  };
+  for (size_t first = 0, end = 0; first < n; first = end) {
+    ++end;
+    while (end < n && start(end) == start(end - 1) + floats * sizeof(float)) {
+      ++end;
+    }
+    if (!F32().finite(start(first), (end - first) * floats)) return false;
+  }
+  return true;
+}
+
 // Index of the first key of whose `per_key` rows one is not finite; n: none.
 size_t FirstNonFinite(const float* const* grads, size_t n, uint32_t dim,
                       uint32_t per_key, const Codec& codec) {
+  if (codec.in_place && AreFinite(grads, n, size_t{per_key} * dim)) return n;
   const size_t row_bytes = codec.row_bytes(dim);
   for (size_t i = 0; i < n; ++i) {
     const auto* rows = reinterpret_cast<const uint8_t*>(grads[i]);
@@ -71,7 +88,8 @@ absl::Status TableShard::CheckFinite(absl::Span<const Key> keys,
                                      const float* const* grads,
                                      bool with_pulled, bool initial,
                                      const Codec& codec) const {
-  return paramo::CheckFinite(config_, keys, grads, with_pulled, initial, codec);
+  return paramo::CheckFinite(*config_, keys, grads, with_pulled, initial,
+                             codec);
 }
 
 absl::Status TableShard::CheckRoom(absl::Span<const Key> keys) const {
@@ -94,7 +112,7 @@ ApplyResult TableShard::Apply(absl::Span<const Key> keys,
                               const float* const* grads,
                               const PushStamp& stamp) {
   if (stamp.form.edits()) return Edit(keys, grads, stamp);
-  distinct_.Set(keys, grads, config_.dim, *stamp.codec);
+  distinct_.Set(keys, grads, config_->dim, *stamp.codec);
   // A sum of duplicates has no pulled values behind it, and is no first value.
   PARAMO_CHECK((!stamp.with_pulled && !stamp.initial) ||
                distinct_.keys().size() == keys.size());
@@ -110,17 +128,18 @@ ApplyResult TableShard::Apply(absl::Span<const Key> keys,
 ApplyResult TableShard::Apply(absl::Span<const Key> keys,
                               const float* const* grads, const PushStamp& stamp,
                               RowFinder& finder) {
-  double lr_scale = stamp.lr_scale * config_.schedule.Factor(stamp.clock);
-  if (config_.staleness_scaling) {
+  double lr_scale = stamp.lr_scale * config_->schedule.Factor(stamp.clock);
+  if (config_->staleness_scaling) {
     lr_scale /= 1 + static_cast<double>(stamp.staleness);
   }
   ApplyResult result;
-  const Update update{.stamp = stamp,
-                      .lr_scale = lr_scale,
-                      .prepares = !stamp.initial &&
-                                  PreparesGradients(config_, stamp.with_pulled),
-                      .result = result};
-  if (update.prepares) prepared_.resize(config_.dim);
+  const Update update{
+      .stamp = stamp,
+      .lr_scale = lr_scale,
+      .prepares =
+          !stamp.initial && PreparesGradients(*config_, stamp.with_pulled),
+      .result = result};
+  if (update.prepares) prepared_.resize(config_->dim);
   ApplyDistinct(keys, grads, update, finder);
   return result;
 }
@@ -130,7 +149,7 @@ void TableShard::ApplyDistinct(absl::Span<const Key> keys,
                                RowFinder& finder) {
   const Codec& codec = *update.stamp.codec;
   const uint32_t per_key = update.stamp.with_pulled ? 2 : 1;
-  if (!codec.in_place) decoded_.resize(size_t{per_key} * config_.dim);
+  if (!codec.in_place) decoded_.resize(size_t{per_key} * config_->dim);
   float* decoded = codec.in_place ? nullptr : decoded_.data();
   ApplyResult& result = update.result;
   if (pending_keys_ > 0 || newest_deletion_ > 0 || has_cold()) {
@@ -144,10 +163,10 @@ void TableShard::ApplyDistinct(absl::Span<const Key> keys,
   size_t batched = 0;
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t row = finder.Next();
-    const float* grad = codec.Floats(grads[i], config_.dim, per_key, decoded);
+    const float* grad = codec.Floats(grads[i], config_->dim, per_key, decoded);
     if (row == kNoRow) {
       const uint32_t stub = stubs_.Find(keys[i]);
-      if ((config_.admit_after > 1 || stub != kNoRow) &&
+      if ((config_->admit_after > 1 || stub != kNoRow) &&
           !Admit(keys[i], stub, update.stamp)) {
         continue;
       }
@@ -171,6 +190,14 @@ void TableShard::ApplyDistinct(absl::Span<const Key> keys,
   if (batched > 0) UpdateRows({batch_rows, batched}, batch_grads, update);
 }
 
+inline void TableShard::Stamp(uint32_t row, RowHeader& header,
+                              const PushStamp& stamp) {
+  header.lsn = stamp.lsn;
+  header.last_use = stamp.last_use;
+  if (header.count != std::numeric_limits<uint32_t>::max()) ++header.count;
+  rows_.SetDirty(row);
+}
+
 void TableShard::UpdateRows(absl::Span<const uint32_t> numbers,
                             const float* const* grads, const Update& update) {
   std::byte* rows[kRuleRowsMax];
@@ -179,16 +206,23 @@ void TableShard::UpdateRows(absl::Span<const uint32_t> numbers,
     rows[i] = rows_.Row(numbers[i]);
     if (IsSummed(numbers[i])) checksum_ -= HashOf(rows[i]);
   }
-  const uint32_t unchanged = config_.rule->Apply({.dim = config_.dim,
-                                                  .rows = rows,
-                                                  .grads = grads,
-                                                  .n = numbers.size(),
-                                                  .lr_scale = update.lr_scale,
-                                                  .skipped = skipped});
+  const uint32_t unchanged = config_->rule->Apply({.dim = config_->dim,
+                                                   .rows = rows,
+                                                   .grads = grads,
+                                                   .n = numbers.size(),
+                                                   .lr_scale = update.lr_scale,
+                                                   .skipped = skipped});
   update.result.rows_skipped += unchanged;
   update.result.rows_updated += numbers.size() - unchanged;
+  if (unchanged < numbers.size()) {
+    newest_lsn_ = std::max(newest_lsn_, update.stamp.lsn);
+  }
+  const bool counts_uses = budgeted();
   for (size_t i = 0; i < numbers.size(); ++i) {
-    if (!skipped[i]) Touch(numbers[i], update.stamp);
+    if (!skipped[i]) {
+      Stamp(numbers[i], HeaderOf(rows[i]), update.stamp);
+      if (counts_uses) rows_.CountUse(numbers[i], RowUse::kUpdate);
+    }
     if (IsSummed(numbers[i])) checksum_ += HashOf(rows[i]);
   }
 }
@@ -217,11 +251,11 @@ bool TableShard::ApplyRule(std::byte* row, const float* grad,
                            const Update& update) {
   std::byte* wide = format_.is_narrow() ? format_.Widen(row) : row;
   grad = Prepare(grad, wide, update);
-  const bool applied = config_.rule->Apply({.dim = config_.dim,
-                                            .rows = &wide,
-                                            .grads = &grad,
-                                            .n = 1,
-                                            .lr_scale = update.lr_scale}) == 0;
+  const bool applied = config_->rule->Apply({.dim = config_->dim,
+                                             .rows = &wide,
+                                             .grads = &grad,
+                                             .n = 1,
+                                             .lr_scale = update.lr_scale}) == 0;
   return applied &&
          (wide == row || format_.Narrow(wide, update.stamp.lsn, row));
 }
@@ -233,11 +267,11 @@ const float* TableShard::Prepare(const float* grad, const std::byte* row,
   const auto* behind = reinterpret_cast<const float*>(
       reinterpret_cast<const std::byte*>(grad) + format_.wide().value_bytes());
   const bool mended =
-      PrepareGradient(config_,
+      PrepareGradient(*config_,
                       {.grad = grad,
                        .pulled = update.stamp.with_pulled ? behind : nullptr,
                        .value = ValueOf(row)},
-                      config_.dim, prepared_.data());
+                      config_->dim, prepared_.data());
   update.result.rows_clipped += mended ? 1 : 0;
   return prepared_.data();
 }
@@ -248,7 +282,7 @@ bool TableShard::CreateRow(Key key, uint32_t stub, const float* grad,
                            const Update& update) {
   if (rows() >= rows_max_) return false;
   const uint32_t seen =
-      std::max(std::max(config_.admit_after, 1U) - 1,
+      std::max(std::max(config_->admit_after, 1U) - 1,
                stub == kNoRow ? 0 : stubs_.Header(stub).count);
   const uint32_t number = AllocateRow();
   std::byte* row = rows_.Row(number);
@@ -282,12 +316,8 @@ bool TableShard::CreateRow(Key key, uint32_t stub, const float* grad,
 }
 
 void TableShard::Touch(uint32_t row, const PushStamp& stamp) {
-  RowHeader& header = rows_.Header(row);
-  header.lsn = stamp.lsn;
+  Stamp(row, rows_.Header(row), stamp);
   newest_lsn_ = std::max(newest_lsn_, stamp.lsn);
-  header.last_use = stamp.last_use;
-  if (header.count != std::numeric_limits<uint32_t>::max()) ++header.count;
-  rows_.SetDirty(row);
   if (budgeted()) rows_.CountUse(row, RowUse::kUpdate);
 }
 

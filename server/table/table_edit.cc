@@ -69,7 +69,7 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
   if (has_counters) std::memcpy(&given, from + float_bytes, sizeof(given));
   if (given.last_use == 0) given.last_use = stamp.last_use;
 
-  const bool is_pending = IsPendingCount(given.count, config_.admit_after);
+  const bool is_pending = IsPendingCount(given.count, config_->admit_after);
   const absl::string_view old =
       observer_ == nullptr ? "" : FindRecord(key).value_or("");
   // A snapshot omits the pending key if admission is off by then.
@@ -103,8 +103,9 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
   Touch(row, stamp);
   RowHeader& header = rows_.Header(row);
   header.last_use = given.last_use;
-  header.count = given.count != 0 ? given.count
-                                  : std::max(header.count, config_.admit_after);
+  header.count = given.count != 0
+                     ? given.count
+                     : std::max(header.count, config_->admit_after);
   if (has_counters) header.step = given.step;
   if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
   ++result.rows_updated;
@@ -125,7 +126,7 @@ bool TableShard::Admit(Key key, uint32_t stub, const PushStamp& stamp) {
   if (seen > 0 && stamp.replaying && stubs_.Header(stub).lsn >= stamp.lsn) {
     return false;
   }
-  if (stamp.initial || seen + 1 >= config_.admit_after) return true;
+  if (stamp.initial || seen + 1 >= config_->admit_after) return true;
   if (seen > 0 && observer_ != nullptr) {
     observer_->BeforeChange(stubs_.Record(stub));
   }
@@ -203,7 +204,7 @@ void TableShard::GatherState(absl::Span<const Key> keys, wire::Form form,
       record = {reinterpret_cast<const char*>(&header), sizeof(header)};
     } else {
       header = CopyHeader(record);
-      header.count = ReportedCount(record, config_.admit_after);
+      header.count = ReportedCount(record, config_->admit_after);
     }
     if (row == kNoRow || format_.is_narrow()) {
       wide.clear();

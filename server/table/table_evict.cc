@@ -22,7 +22,7 @@ void TableShard::ExpectRecords(const RunSet* runs) {
   newest_lsn_ = std::max(newest_lsn_, runs->newest_lsn);
   const uint64_t rows = runs->bytes() / rows_.record_bytes();
   row_budget_.Expect(rows);
-  if (config_.admit_after > 1) stub_budget_.Expect(runs->records());
+  if (config_->admit_after > 1) stub_budget_.Expect(runs->records());
 }
 
 absl::Status TableShard::Restore(absl::string_view record) {
@@ -32,13 +32,13 @@ absl::Status TableShard::Restore(absl::string_view record) {
   if (part == Part::kRows && rows() >= rows_max_) {
     return absl::ResourceExhaustedError(
         absl::StrCat("shard ", shard_, " has more than ", rows_max_,
-                     " rows of table ", config_.name));
+                     " rows of table ", config_->name));
   }
   const bool fits =
       pool(part).resident_bytes() + pool(part).stride() <= budget(part);
   if (fits && FindRecord(header.key)) {
     return absl::DataLossError(absl::StrCat("the row of key ", header.key,
-                                            " of table ", config_.name,
+                                            " of table ", config_->name,
                                             " comes twice"));
   }
   newest_lsn_ = std::max(newest_lsn_, header.lsn);
@@ -59,13 +59,13 @@ absl::Status TableShard::CheckRecord(absl::string_view record) const {
   if (IsPendingRecord(record)) return absl::OkStatus();
   if (record.size() != rows_.record_bytes()) {
     return absl::DataLossError(absl::StrCat(
-        "a stored row of table ", config_.name, " has ", record.size(),
+        "a stored row of table ", config_->name, " has ", record.size(),
         " bytes instead of ", rows_.record_bytes(),
         "; the data directory is damaged or belongs to another table"));
   }
   if (format_.IsFinite(record)) return absl::OkStatus();
   return absl::DataLossError(absl::StrCat(
-      "the stored row of key ", RecordKey(record), " of table ", config_.name,
+      "the stored row of key ", RecordKey(record), " of table ", config_->name,
       " holds a NaN or an infinity; the data directory is damaged"));
 }
 
@@ -81,7 +81,7 @@ uint32_t TableShard::AddRow(absl::string_view record) {
 
 void TableShard::UpdateBudget(uint32_t shard_count, RowMemory* memory) {
   row_budget_.Update(
-      config_.memory_budget > 0 ? BudgetOf(config_, shard_count) : kUnlimited,
+      config_->memory_budget > 0 ? BudgetOf(*config_, shard_count) : kUnlimited,
       memory);
   stub_budget_.Update(kUnlimited, memory);
 }
@@ -219,7 +219,7 @@ absl::Status TableShard::FetchBack(absl::string_view record) {
   if (cold(part) == 0 || FindRecord(header.key)) {
     return absl::DataLossError(absl::StrCat("the store has a row of key ",
                                             header.key, " that table ",
-                                            config_.name, " did not evict"));
+                                            config_->name, " did not evict"));
   }
   budget_of(part).SetEvicted(cold(part) - 1);
   hits_.AddRead();

@@ -24,7 +24,7 @@ absl::string_view StubRecord(const RowHeader& stub) {
 }  // namespace
 
 std::shared_ptr<const RunSet> TableShard::stored_runs() const {
-  return store_->Runs(config_.id, shard_);
+  return store_->Runs(config_->id, shard_);
 }
 
 TableUse TableShard::use() const {
@@ -41,7 +41,7 @@ void TableShard::BeginSweep() {
   stubs_.BeginSweep();
   if (store_ == nullptr || budgeted() || store_->disk_full()) return;
   // Writing all rows again also repairs a damaged run.
-  const bool damaged = store_->HasDamagedRun(config_.id, shard_);
+  const bool damaged = store_->HasDamagedRun(config_->id, shard_);
   if (!damaged && dirty_rows() == 0) return;
   const std::shared_ptr<const RunSet> runs = stored_runs();
   const uint64_t bytes = runs->bytes() + rows_.dirty() * rows_.record_bytes() +

@@ -6,16 +6,10 @@
 
 namespace paramo {
 
-inline uint32_t TableShard::NextToRead(RowFinder& finder) const {
-  const uint32_t row = finder.Next();
-  if (row != kNoRow && budgeted()) rows_.CountUse(row, RowUse::kRead);
-  return row;
-}
-
 inline void TableShard::EncodeValue(Key key, uint32_t row, const Codec& codec,
                                     uint8_t* out) const {
   if (row == kNoRow) return format_.EncodeInitialValue(key, codec, out);
-  codec.encode(format_.Value(rows_.Row(row)), config_.dim, 0, out);
+  codec.encode(format_.Value(rows_.Row(row)), layout().dim(), 0, out);
 }
 
 void TableShard::Gather(absl::Span<const Key> keys, uint8_t* out,
@@ -26,9 +20,12 @@ void TableShard::Gather(absl::Span<const Key> keys, uint8_t* out,
 
 void TableShard::Gather(absl::Span<const Key> keys, uint8_t* out,
                         const Codec& codec, RowFinder& finder) const {
-  const size_t row_bytes = codec.row_bytes(config_.dim);
+  const size_t row_bytes = codec.row_bytes(config_->dim);
+  const bool counts_uses = budgeted();
   for (const Key key : keys) {
-    EncodeValue(key, NextToRead(finder), codec, out);
+    const uint32_t row = finder.Next();
+    if (counts_uses && row != kNoRow) rows_.CountUse(row, RowUse::kRead);
+    EncodeValue(key, row, codec, out);
     out += row_bytes;
   }
 }
@@ -37,7 +34,7 @@ void TableShard::Gather(absl::Span<const Key> keys, uint8_t* const* outs,
                         const Codec& codec) const {
   RowFinder finder(ToRead(keys));
   for (size_t i = 0; i < keys.size(); ++i) {
-    EncodeValue(keys[i], NextToRead(finder), codec, outs[i]);
+    Gather(keys.subspan(i, 1), outs[i], codec, finder);
   }
 }
 
@@ -46,7 +43,7 @@ void TableShard::GatherChanged(absl::Span<const Key> keys, Lsn since,
                                uint8_t* out, const Codec& codec,
                                RowFinder& finder,
                                absl::FunctionRef<void(size_t)> written) const {
-  const size_t row_bytes = codec.row_bytes(config_.dim);
+  const size_t row_bytes = codec.row_bytes(config_->dim);
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t row = finder.Next();
     const Lsn changed =

@@ -13,40 +13,48 @@
 namespace paramo {
 
 TableShard::TableShard(TableConfig config, ShardId shard, uint64_t rows_max)
-    : config_(std::move(config)),
+    : config_(std::make_shared<const TableConfig>(std::move(config))),
       shard_(shard),
       rows_max_(rows_max),
-      format_(config_),
+      format_(*config_),
       rows_(layout().record_bytes(), layout().stride()) {
-  PARAMO_CHECK(config_.dim > 0 && config_.dim <= kDimMax);
+  PARAMO_CHECK(config_->dim > 0 && config_->dim <= kDimMax);
   PARAMO_CHECK(rows_max_ <= kRowsPerShardTableMax);
 }
 
 absl::Status TableShard::SetConfig(TableConfig config) {
-  if (config.id != config_.id || config.dim != config_.dim ||
-      config.seed != config_.seed || config.storage != config_.storage ||
-      !(config.initializer == config_.initializer)) {
+  if (config.id != config_->id || config.dim != config_->dim ||
+      config.seed != config_->seed || config.storage != config_->storage ||
+      !(config.initializer == config_->initializer)) {
     return absl::InvalidArgumentError(
-        absl::StrCat("table ", config_.name,
+        absl::StrCat("table ", config_->name,
                      ": id, dim, initializer, seed and storage are fixed for "
                      "its life; create another table"));
   }
-  const RuleInfo &now = config_.rule->info(), &next = config.rule->info();
+  const RuleInfo &now = config_->rule->info(), &next = config.rule->info();
   if (next.SlotsText() != now.SlotsText()) {
     return absl::InvalidArgumentError(absl::StrCat(
-        "table ", config_.name, ": rule ", next.name, " has the slots ",
+        "table ", config_->name, ": rule ", next.name, " has the slots ",
         next.SlotsText(), ", but the rows have those of rule ", now.name, ", ",
         now.SlotsText(), "; create another table"));
   }
-  config_ = std::move(config);
+  config_ = std::make_shared<const TableConfig>(std::move(config));
   return absl::OkStatus();
 }
 
+void TableShard::ShareConfig(const std::shared_ptr<const TableConfig>& config) {
+  if (config != config_ && config->encoded == config_->encoded) {
+    config_ = config;
+  }
+}
+
 void TableShard::PrefetchFields() const {
-  Prefetch(this, reinterpret_cast<uintptr_t>(&stubs_) -
+  Prefetch(this, reinterpret_cast<uintptr_t>(&format_.wide()) -
                      reinterpret_cast<uintptr_t>(this));
-  stubs_.PrefetchDirtyCount();
-  Prefetch(&row_budget_, sizeof(row_budget_) + sizeof(stub_budget_));
+  rows_.PrefetchFields();
+  stubs_.PrefetchCounts();
+  row_budget_.PrefetchFields();
+  stub_budget_.PrefetchFields();
 }
 
 uint32_t TableShard::AllocateRow() {

@@ -96,7 +96,8 @@ class TableShard {
   TableShard(TableConfig config, ShardId shard,
              uint64_t rows_max = kRowsPerShardTableMax);
 
-  const TableConfig& config() const { return config_; }
+  // Valid until SetConfig or ShareConfig.
+  const TableConfig& config() const { return *config_; }
   const RowFormat& format() const { return format_; }
   const RowLayout& layout() const { return format_.stored(); }
   ShardId shard() const { return shard_; }
@@ -105,6 +106,9 @@ class TableShard {
   // Errors: INVALID_ARGUMENT  id, dim, seed, initializer, storage or the rule's
   //                           slots differ
   absl::Status SetConfig(TableConfig config);
+  // Uses `config` in place of its own copy if the two are equal. All shards of
+  // the table then read one config and one rule, which stay in the cache.
+  void ShareConfig(const std::shared_ptr<const TableConfig>& config);
 
   // Both are asked before the push is logged, so that it can be refused whole.
   // Two calls, because they are counted as different refusals.
@@ -154,12 +158,21 @@ class TableShard {
               const Codec& codec = F32()) const;
 
   // For one RowFinder over several tables. The three methods below take the
-  // rows of `keys` from such a finder.
-  RowLookup ToRead(absl::Span<const Key> keys) const {
-    return {&rows_, keys, layout().slots_offset()};
+  // rows of `keys` from such a finder. See RowLookup for `known` and `found`.
+  RowLookup ToRead(absl::Span<const Key> keys,
+                   const uint32_t* known = nullptr) const {
+    return {.pool = &rows_,
+            .keys = keys,
+            .bytes = layout().slots_offset(),
+            .known = known};
   }
-  RowLookup ToUpdate(absl::Span<const Key> keys) const {
-    return {&rows_, keys, rows_.record_bytes(), /*updates=*/true};
+  RowLookup ToUpdate(absl::Span<const Key> keys,
+                     uint32_t* found = nullptr) const {
+    return {.pool = &rows_,
+            .keys = keys,
+            .bytes = rows_.record_bytes(),
+            .updates = true,
+            .found = found};
   }
   // Apply for distinct keys, and no assign or delete.
   ApplyResult Apply(absl::Span<const Key> keys, const float* const* grads,
@@ -183,8 +196,8 @@ class TableShard {
   // Whether a record that was last changed at `last_use` has expired at `now`.
   // Both are in seconds since 1970, rounded down.
   bool IsExpired(uint32_t last_use, uint32_t now) const {
-    return config_.expire_after_seconds > 0 &&
-           uint64_t{last_use} + config_.expire_after_seconds < now;
+    return config_->expire_after_seconds > 0 &&
+           uint64_t{last_use} + config_->expire_after_seconds < now;
   }
 
   // Calls visit(key) for the expired rows and pending keys in memory, of one of
@@ -272,7 +285,7 @@ class TableShard {
 
   // Whether rows may be cold: who does not hold them must look.
   bool budgeted() const {
-    return config_.memory_budget > 0 || row_budget_.bytes() != kUnlimited ||
+    return config_->memory_budget > 0 || row_budget_.bytes() != kUnlimited ||
            stub_budget_.bytes() != kUnlimited || has_cold();
   }
   bool has_cold() const { return cold(Part::kRows) + cold(Part::kStubs) > 0; }
@@ -389,6 +402,7 @@ class TableShard {
   bool CreateRow(Key key, uint32_t stub, const float* grad,
                  const Update& update);
   void Touch(uint32_t row, const PushStamp& stamp);
+  void Stamp(uint32_t row, RowHeader& header, const PushStamp& stamp);
 
   // table_edit.cc
   ApplyResult Edit(absl::Span<const Key> keys, const float* const* rows,
@@ -403,7 +417,6 @@ class TableShard {
   void CountPending(const RowHeader& stub, int sign);
 
   // table_gather.cc
-  uint32_t NextToRead(RowFinder& finder) const;
   void EncodeValue(Key key, uint32_t row, const Codec& codec,
                    uint8_t* out) const;
 
@@ -430,11 +443,12 @@ class TableShard {
     return part == Part::kRows ? row_budget_ : stub_budget_;
   }
 
-  // Fixed at construction; config_ changes only by SetConfig.
-  TableConfig config_;
+  // A step visits each table shard with a few keys, and finds it out of the
+  // cache. The fields that it reads come first, here and within the members
+  // up to stub_budget_; see PrefetchFields.
+  std::shared_ptr<const TableConfig> config_;  // with the view and other shards
   const ShardId shard_;
   const uint64_t rows_max_;
-  const RowFormat format_;
 
   uint64_t pending_keys_ = 0;              // including cold ones
   std::shared_ptr<RowObserver> observer_;  // shared with a running snapshot
@@ -447,6 +461,7 @@ class TableShard {
   uint64_t checksum_ = 0;        // of rows in memory
   uint64_t other_checksum_ = 0;  // of cold rows and all pending keys
 
+  const RowFormat format_;
   RowPool rows_;
   RowPool stubs_{sizeof(RowHeader), sizeof(RowHeader)};
   PoolBudget row_budget_{rows_};

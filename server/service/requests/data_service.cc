@@ -7,6 +7,7 @@
 #include "common/base/build.h"
 #include "common/base/limits.h"
 #include "common/wire/reply.h"
+#include "server/service/quotas/quota_pacer.h"
 #include "server/service/requests/plan.h"
 #include "server/service/requests/section_access.h"
 #include "server/service/storage/memory_governor.h"
@@ -122,21 +123,56 @@ void DataService::Handle(std::unique_ptr<IncomingCall> call) {
   wire::Reason reason = wire::Reason::kNone;
   absl::Status status = CheckRequest(*call, request, routing, reason);
   if (status.ok()) {
+    served->directory.Read(request, routing.view);
     status = denials_.Record(
         call->identity(), request.push.empty() ? "Pull" : "Push",
-        CheckSectionAccess(call->identity(), request, *routing.view));
+        CheckSectionAccess(call->identity(), request, served->directory,
+                           *routing.view));
     if (absl::IsNotFound(status)) reason = wire::Reason::kUnknownTable;
-  }
-  std::shared_ptr<RequestData> data;
-  if (status.ok()) {
-    data = kept_data_.Take(kKeptPerByte * request.rope.size());
-    status = Admit(request, routing, *data, served->reply_charge, reason);
   }
   if (!status.ok()) {
     if (health_ != nullptr) health_->NoteRefusal(request, status, reason);
     return RefuseAll(*call, request.id, routing.version(), reason, status);
   }
   served->call = std::move(call);
+  const size_t answer = PulledBytes(request, served->directory);
+  if (routing.view->quotas != nullptr && AwaitsQuota(served, routing, answer)) {
+    return;
+  }
+  AdmitAndRun(std::move(served), routing, answer);
+}
+
+// A quota's refusal is not counted as overload, and does not reach health_,
+// because the server itself is well.
+bool DataService::AwaitsQuota(const std::shared_ptr<ServedRequest>& served,
+                              const Routing& routing, size_t answer) {
+  if (quota_pacer_ == nullptr) return false;
+  auto turn =
+      quota_pacer_->TakeTurn(*routing.view->quotas, served->view, answer);
+  if (!turn.has_value()) return false;
+  quota_pacer_->Await(
+      *std::move(turn), [this, served, answer](const absl::Status& refusal) {
+        const Routing now = CurrentRouting();
+        if (refusal.ok()) return AdmitAndRun(served, now, answer);
+        SendRefusal(*served->call, served->view.id, now.version(),
+                    wire::Reason::kOverloaded, refusal);
+      });
+  return true;
+}
+
+void DataService::AdmitAndRun(std::shared_ptr<ServedRequest> served,
+                              const Routing& routing, size_t answer) {
+  const wire::RequestView& request = served->view;
+  std::shared_ptr<RequestData> data =
+      kept_data_.Take(kKeptPerByte * request.rope.size());
+  wire::Reason reason = wire::Reason::kNone;
+  const absl::Status status =
+      Admit(request, answer, *data, served->reply_charge, reason);
+  if (!status.ok()) {
+    if (health_ != nullptr) health_->NoteRefusal(request, status, reason);
+    return RefuseAll(*served->call, request.id, routing.version(), reason,
+                     status);
+  }
   const size_t bytes = request.rope.size();
   if (pacer_ == nullptr || request.push.empty() || pacer_->TryAdmit(bytes)) {
     return Dispatch(std::move(served), routing, std::move(data));
@@ -231,11 +267,9 @@ absl::Status DataService::CheckRequest(const IncomingCall& call,
 }
 
 // Bounds what the request holds and what its answer takes.
-absl::Status DataService::Admit(const wire::RequestView& request,
-                                const Routing& routing, RequestData& data,
-                                BudgetCharge& reply_charge,
+absl::Status DataService::Admit(const wire::RequestView& request, size_t answer,
+                                RequestData& data, BudgetCharge& reply_charge,
                                 wire::Reason& reason) {
-  size_t answer = PulledBytes(request, *routing.view);
   if (answer > kMessageBytesMax - (size_t{1} << 20)) {
     reason = wire::Reason::kTooLarge;
     return absl::ResourceExhaustedError(absl::StrCat(
@@ -337,6 +371,11 @@ bool DataService::MayBegin(const ServedRequest& served, SectionTask& section) {
 void DataService::RefuseAll(IncomingCall& call, uint64_t id, uint64_t version,
                             wire::Reason reason, const absl::Status& status) {
   counters_.CountRefusal(reason);
+  SendRefusal(call, id, version, reason, status);
+}
+
+void DataService::SendRefusal(IncomingCall& call, uint64_t id, uint64_t version,
+                              wire::Reason reason, const absl::Status& status) {
   // Whoever means another cluster has no business on this stream.
   bool answerable = call.method() == DataMethod::kStream && id != 0 &&
                     reason != wire::Reason::kWrongCluster;

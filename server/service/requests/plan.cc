@@ -54,9 +54,14 @@ class Planner {
     slots.emplace_back();
     slots.back().first = served_.tasks.size();
     ServedSection whole;
-    served_.may_be_cold |= HasBudget(section.header.table);
     whole.data = data_;
     whole.section = section;
+    whole.directory = &(is_pull ? served_.directory.pulls()
+                                : served_.directory.pushes())[slots.size() - 1];
+    if (is_pull || !section.header.is_bundle()) {
+      served_.may_be_cold |=
+          std::ranges::any_of(whole.directory->parts, HasBudget);
+    }
     whole.is_pull = is_pull;
     whole.follows_push = is_pull && !served_.push.empty();
     whole.deadline = context_.deadline;
@@ -119,9 +124,8 @@ class Planner {
     Refuse(refused, status, reason);
   }
 
-  bool HasBudget(TableId id) const {
-    const TableConfig* table = context_.view.FindTable(id);
-    return table != nullptr && table->memory_budget > 0;
+  static bool HasBudget(const ListedPart& part) {
+    return part.table != nullptr && part.table->memory_budget > 0;
   }
 
   // Lists the parts of a pull, and reserves the space for their rows.
@@ -129,11 +133,11 @@ class Planner {
     size_t& bytes = served_.pull_bytes.emplace_back();
     const DecodeError error = ListParts(pull);
     size_t keys = 0;
-    for (TablePart& part : pull.parts) {
+    for (size_t i = 0; i < pull.parts.size(); ++i) {
+      TablePart& part = pull.parts[i];
       const auto codec = CodecOf(part.entry.codec, /*is_pull=*/true);
       if (!codec.ok()) return {codec.status(), wire::Reason::kCodec};
-      const TableConfig* table = context_.view.FindTable(part.table());
-      served_.may_be_cold |= table != nullptr && table->memory_budget > 0;
+      const TableConfig* table = pull.directory->parts[i].table;
       part.codec = *codec;
       part.row_bytes = AnswerRowBytes(part.entry, **codec, table);
       part.out_dim = table == nullptr ? 0 : table->dim;
@@ -312,16 +316,16 @@ void PlanSections(const PlanContext& context,
   }
 }
 
-size_t PulledBytes(const wire::RequestView& request, const ClusterView& view) {
+size_t PulledBytes(const wire::RequestView& request,
+                   const RequestDirectory& directory) {
   size_t bytes = 0;
-  const auto add = [&](const wire::PartView& part) {
-    const auto codec = CodecOf(part.entry.codec, /*is_pull=*/true);
-    if (!codec.ok()) return;  // refused
-    bytes += part.entry.keys * AnswerRowBytes(part.entry, **codec,
-                                              view.FindTable(part.entry.table));
-  };
-  for (const wire::SectionView& section : request.pull) {
-    wire::ForEachPart(request.rope, section, add).IgnoreError();  // refused
+  for (size_t i = 0; i < request.pull.size(); ++i) {
+    for (const auto& [entry, table] : directory.pulls()[i].parts) {
+      const auto codec = CodecOf(entry.codec, /*is_pull=*/true);
+      if (!codec.ok()) continue;  // refused
+      bytes += entry.keys * AnswerRowBytes(entry, **codec, table);
+    }
+    const wire::SectionView& section = request.pull[i];
     if (section.header.is_refresh()) {
       bytes += wire::RefreshBitmapBytes(section.keys.size / sizeof(Key));
     }

@@ -23,16 +23,17 @@ struct PlanContext {
   absl::Duration deadline;
 };
 
-// Fills `served` from its view: push, pull, their replies, tasks, pull_bytes.
-// Sections without a shard are split by the routing hash; when one touches a
-// shard of another server the whole section is refused with the addresses to go
-// to.
+// Fills `served` from its view and directory: push, pull, their replies, tasks,
+// pull_bytes. Sections without a shard are split by the routing hash; when one
+// touches a shard of another server the whole section is refused with the
+// addresses to go to.
 void PlanSections(const PlanContext& context,
                   const std::shared_ptr<RequestData>& data,
                   ServedRequest& served);
 
 // Bytes of rows that the pulls of `request` would answer; 0 for tables that
 // are not known.
-size_t PulledBytes(const wire::RequestView& request, const ClusterView& view);
+size_t PulledBytes(const wire::RequestView& request,
+                   const RequestDirectory& directory);
 
 }  // namespace paramo

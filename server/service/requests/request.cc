@@ -57,6 +57,7 @@ void ServedRequest::Clear() {
   view.hello.reset();
   view.push.clear();
   view.pull.clear();
+  directory.Clear();
   call.reset();
   push.clear();
   pull.clear();
@@ -72,7 +73,8 @@ void ServedRequest::Clear() {
 
 size_t ServedRequest::bytes() const {
   return VectorBytes(view.push, view.pull, push, pull, push_replies,
-                     pull_replies, tasks, pull_bytes);
+                     pull_replies, tasks, pull_bytes) +
+         directory.bytes();
 }
 
 void ServedRequest::Run(std::shared_ptr<ServedRequest> self, Helpers* helpers) {

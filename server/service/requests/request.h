@@ -12,6 +12,7 @@
 #include "common/transport/server/incoming_call.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
+#include "server/service/requests/directory.h"
 #include "server/service/requests/request_health.h"
 #include "server/shard/section_task.h"
 
@@ -55,6 +56,7 @@ class ServedRequest {
   // ---- Filling --------------------------------------------------------------
 
   wire::RequestView view;  // as it came
+  RequestDirectory directory;
   std::unique_ptr<IncomingCall> call;
   uint64_t state_version = 0;
   std::vector<SectionSlot> push;

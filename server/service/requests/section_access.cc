@@ -1,5 +1,7 @@
 #include "server/service/requests/section_access.h"
 
+#include <tuple>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/snapshot/manifest.h"
@@ -9,10 +11,10 @@
 namespace paramo {
 namespace {
 
-absl::Status CheckTable(const tls::Identity& caller,
-                        const wire::BundleEntry& entry,
+absl::Status CheckTable(const tls::Identity& caller, const ListedPart& part,
                         const ClusterView& view) {
-  if (const TableConfig* table = view.FindTable(entry.table)) {
+  const auto& [entry, table] = part;
+  if (table != nullptr) {
     // The servers fill the staging tables of a copy.
     if (caller.role == tls::kNode && IsStagingTableName(table->name)) {
       return absl::OkStatus();
@@ -25,8 +27,9 @@ absl::Status CheckTable(const tls::Identity& caller,
           absl::StrCat("no table with id ", entry.table)};
 }
 
-absl::Status CheckOneSection(const tls::Identity& caller, const Rope& rope,
+absl::Status CheckOneSection(const tls::Identity& caller,
                              const wire::SectionView& section,
+                             const SectionDirectory& directory,
                              const ClusterView& view) {
   const wire::SectionHeader& header = section.header;
   if (header.session != kNoSession) {
@@ -37,28 +40,27 @@ absl::Status CheckOneSection(const tls::Identity& caller, const Rope& rope,
   if (section.keys.size == 0 && !section.keys_by_hash) {
     return absl::OkStatus();
   }
-  absl::Status status;
-  PARAMO_RETURN_IF_ERROR(
-      wire::ForEachPart(rope, section, [&](const wire::PartView& part) {
-        if (status.ok()) status = CheckTable(caller, part.entry, view);
-      }));
-  return status;
+  for (const ListedPart& part : directory.parts) {
+    PARAMO_RETURN_IF_ERROR(CheckTable(caller, part, view));
+  }
+  return directory.status;
 }
 
 }  // namespace
 
 absl::Status CheckSectionAccess(const tls::Identity& caller,
                                 const wire::RequestView& request,
+                                const RequestDirectory& directory,
                                 const ClusterView& view) {
   if (!caller.authenticated()) return absl::OkStatus();
-  for (const auto& [sections, method] :
-       {std::pair(&request.push, "paramo.v1.Data/Push"),
-        std::pair(&request.pull, "paramo.v1.Data/Pull")}) {
+  for (const auto& [sections, directories, method] :
+       {std::tuple(&request.push, directory.pushes(), "paramo.v1.Data/Push"),
+        std::tuple(&request.pull, directory.pulls(), "paramo.v1.Data/Pull")}) {
     if (sections->empty()) continue;
     PARAMO_RETURN_IF_ERROR(tls::CheckMethod(caller, method));
-    for (const wire::SectionView& section : *sections) {
+    for (size_t i = 0; i < sections->size(); ++i) {
       PARAMO_RETURN_IF_ERROR(
-          CheckOneSection(caller, request.rope, section, view));
+          CheckOneSection(caller, (*sections)[i], directories[i], view));
     }
   }
   return absl::OkStatus();

@@ -5,6 +5,7 @@
 #include "absl/status/status.h"
 #include "common/tls/identity.h"
 #include "common/wire/request.h"
+#include "server/service/requests/directory.h"
 #include "server/shard/cluster_view.h"
 
 namespace paramo {
@@ -14,6 +15,7 @@ namespace paramo {
 //         NOT_FOUND          a table does not exist
 absl::Status CheckSectionAccess(const tls::Identity& caller,
                                 const wire::RequestView& request,
+                                const RequestDirectory& directory,
                                 const ClusterView& view);
 
 }  // namespace paramo

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <atomic>
 #include <utility>
-#include <vector>
 
+#include "absl/container/inlined_vector.h"
 #include "common/base/latest_rule.h"
 
 namespace paramo {
@@ -33,13 +33,14 @@ ClosedRound::ClosedRound(Round round, WorkerClock clock, Lsn lsn,
       lsn_(lsn),
       mean_(PrefetchTables(std::move(round), context.tables),
             [&](TableId id) -> RoundMean::TableInfo {
-              const TableShard* table = context.tables.FindWithoutFinishing(id);
+              TableShard* table = context.tables.FindWithoutFinishing(id);
               if (table == nullptr) return {};
               most_rows_ = std::max(most_rows_, table->rows());
               return {.dim = table->config().dim,
                       .takes_latest =
                           table->config().rule->info().name == kLatestRule,
-                      .newest_lsn = table->newest_lsn()};
+                      .newest_lsn = table->newest_lsn(),
+                      .target = table};
             }) {}
 
 Lsn ClosedRound::NewestLsnBefore(const TableShard& table) const {
@@ -47,22 +48,32 @@ Lsn ClosedRound::NewestLsnBefore(const TableShard& table) const {
   return info != nullptr ? info->newest_lsn : table.newest_lsn();
 }
 
-void ClosedRound::ApplySelected() {
+void ClosedRound::ApplySelected(absl::Span<uint32_t> places) {
+  const auto other = static_cast<uint32_t>(mean_.rows());
+  if (found_ == nullptr) {
+    found_ = std::make_unique_for_overwrite<uint32_t[]>(other + 1);
+    found_[other] = kNoRow;
+  }
+  Apply(found_.get());
+  for (uint32_t& place : places) place = found_[std::min(place, other)];
+}
+
+// `found` may be null.
+void ClosedRound::Apply(uint32_t* found) {
   if (mean_.selected().empty()) return;
   const absl::Duration began = context_.clock.Now();
-  ShardTables& tables = context_.tables;
-  std::vector<RowLookup> lookups;
+  absl::InlinedVector<RowLookup, 64> lookups;
   lookups.reserve(mean_.selected().size());
   for (const RoundMean::Selection& selection : mean_.selected()) {
-    lookups.push_back(
-        tables.FindWithoutFinishing(selection.table)->ToUpdate(selection.keys));
+    lookups.push_back(selection.target->ToUpdate(
+        selection.keys, found ? found + selection.first_place : nullptr));
   }
   RowFinder finder(lookups);
-  ShardTables::Update update(tables);
+  ShardTables::Update update(context_.tables);
   mean_.Sum([&](const MeanGradient& mean) {
-    update.Apply(
-        *tables.FindWithoutFinishing(mean.table), mean.keys, mean.rows.data(),
-        {.lsn = lsn_, .clock = clock_, .lr_scale = mean.lr_scale}, &finder);
+    update.Apply(*mean.target, mean.keys, mean.rows.data(),
+                 {.lsn = lsn_, .clock = clock_, .lr_scale = mean.lr_scale},
+                 &finder);
   });
   context_.counters.replay_work_ns.fetch_add(
       absl::ToInt64Nanoseconds(context_.clock.Now() - began),
@@ -72,9 +83,9 @@ void ClosedRound::ApplySelected() {
 void ClosedRound::Finish() {
   mean_.SelectRest();
   for (const RoundMean::Selection& selection : mean_.selected()) {
-    context_.tables.PrefetchTable(selection.table);
+    selection.target->PrefetchFields();
   }
-  ApplySelected();
+  Apply(/*found=*/nullptr);
 }
 
 }  // namespace paramo

@@ -7,6 +7,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 
 #include "absl/types/span.h"
 #include "server/shard/rounds/round_mean.h"
@@ -32,18 +33,24 @@ class ClosedRound {
   Lsn NewestLsnBefore(const TableShard& table) const;
 
   // See RoundMean::Select.
-  size_t Select(TableId table, absl::Span<const Key> keys, uint32_t* shared) {
-    return mean_.Select(table, keys, shared);
+  void Select(TableId table, absl::Span<const Key> keys, uint32_t* places) {
+    mean_.Select(table, keys, places);
   }
-  void ApplySelected();
+  // Applies the selected rows, and replaces each of `places` with the number
+  // that the update found for its row, or kNoRow. Until Finish, those can serve
+  // as RowLookup::known.
+  void ApplySelected(absl::Span<uint32_t> places);
   void Finish();
 
  private:
+  void Apply(uint32_t* found);
+
   const JobContext context_;
   const WorkerClock clock_;
   const Lsn lsn_;
   uint64_t most_rows_ = 0;  // of any of its tables; set while mean_ is made
   RoundMean mean_;
+  std::unique_ptr<uint32_t[]> found_;  // row numbers, by place
 };
 
 }  // namespace paramo

@@ -2,15 +2,33 @@
 
 #include <algorithm>
 #include <bit>
-
-#include "common/base/random.h"
+#include <utility>
 
 namespace paramo {
+namespace {
+
+// One multiplication is enough, because routing has chosen a shard's keys by
+// another hash.
+inline uint64_t HashOfPair(TableId table, Key key) {
+  const auto product =
+      static_cast<unsigned __int128>(key + table * 0xd6e8feb86659fd93ULL) *
+      0x9e3779b97f4a7c15ULL;
+  const auto folded = static_cast<uint64_t>(product ^ (product >> 64));
+  return folded ^ (folded >> 32);
+}
+
+template <typename T>
+void Reallocate(std::unique_ptr<T[]>& items, size_t size, size_t capacity) {
+  auto larger = std::make_unique_for_overwrite<T[]>(capacity);
+  std::copy_n(items.get(), size, larger.get());
+  items = std::move(larger);
+}
+
+}  // namespace
 
 inline size_t KeyNumbers::SlotOf(TableId table, Key key) const {
   const size_t mask = slots_.size() - 1;
-  size_t slot = Mix64(key + table * 0xd6e8feb86659fd93ULL) & mask;
-  for (;; slot = (slot + 1) & mask) {
+  for (size_t slot = HashOfPair(table, key) & mask;; slot = (slot + 1) & mask) {
     const uint32_t number = slots_[slot];
     if (number == kNone || (keys_[number] == key && tables_[number] == table)) {
       return slot;
@@ -24,24 +42,26 @@ void KeyNumbers::Reserve(size_t more) {
   const size_t needed = kSlotsPerKey * (size() + more);
   if (needed <= slots_.size()) return;
   slots_.assign(std::bit_ceil(needed), kNone);
-  keys_.reserve(slots_.size() / kSlotsPerKey);
-  tables_.reserve(keys_.capacity());
-  for (size_t number = 0; number < size(); ++number) {
+  Reallocate(keys_, size_, slots_.size() / kSlotsPerKey);
+  Reallocate(tables_, size_, slots_.size() / kSlotsPerKey);
+  for (uint32_t number = 0; number < size_; ++number) {
     slots_[SlotOf(tables_[number], keys_[number])] = number;
   }
 }
 
 void KeyNumbers::Add(TableId table, absl::Span<const Key> keys,
                      uint32_t* numbers) {
+  uint32_t size = size_;
   for (const Key key : keys) {
     uint32_t& number = slots_[SlotOf(table, key)];
     if (number == kNone) {
-      number = size();
-      keys_.push_back(key);
-      tables_.push_back(table);
+      keys_[size] = key;
+      tables_[size] = table;
+      number = size++;
     }
     *numbers++ = number;
   }
+  size_ = size;
 }
 
 void KeyNumbers::Find(TableId table, absl::Span<const Key> keys,

@@ -3,6 +3,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 #include <vector>
 
 #include "absl/types/span.h"
@@ -22,7 +23,7 @@ class KeyNumbers {
   void Add(TableId table, absl::Span<const Key> keys, uint32_t* numbers);
   void Find(TableId table, absl::Span<const Key> keys, uint32_t* numbers) const;
 
-  size_t size() const { return keys_.size(); }
+  size_t size() const { return size_; }
   Key key(uint32_t number) const { return keys_[number]; }
 
  private:
@@ -30,8 +31,9 @@ class KeyNumbers {
   size_t SlotOf(TableId table, Key key) const;
 
   std::vector<uint32_t> slots_;  // numbers; the size is a power of two
-  std::vector<Key> keys_;        // by number, as is the next
-  std::vector<TableId> tables_;
+  std::unique_ptr<Key[]> keys_;  // by number, as is the next
+  std::unique_ptr<TableId[]> tables_;
+  uint32_t size_ = 0;
 };
 
 }  // namespace paramo

@@ -11,15 +11,16 @@ namespace paramo {
 namespace {
 
 // Floats summed at a time: 64 KiB, which stay in L2 until the rule reads them.
-constexpr size_t kFloatsPerBatch = 16384;
+constexpr uint32_t kFloatsPerBatch = 16384;
 constexpr size_t kRowsPerBatchMax = 256;
 
 template <typename T>
-[[gnu::always_inline]] inline void PrefetchStart(const std::vector<T>& items) {
+[[gnu::always_inline]] inline void PrefetchStart(const T* items, size_t size) {
   constexpr size_t kBytesMax = size_t{16} << 10;
-  const size_t count = std::min(items.size(), kBytesMax / sizeof(T));
-  for (size_t i = 0; i < count; i += 64 / sizeof(T))
-    __builtin_prefetch(&items[i]);
+  const size_t bytes = std::min(size * sizeof(T), kBytesMax);
+  for (size_t at = 0; at < bytes; at += 64) {
+    __builtin_prefetch(reinterpret_cast<const char*>(items) + at);
+  }
 }
 
 float LoadFloat(const float* unaligned, size_t i) {
@@ -33,177 +34,231 @@ float LoadFloat(const float* unaligned, size_t i) {
 RoundMean::RoundMean(Round round,
                      absl::FunctionRef<TableInfo(TableId)> describe)
     : round_(std::move(round)) {
+  ListShares(describe);
+  uint32_t terms = 0;
+  for (Table& table : tables_) table.begin = table.end = terms += table.end;
+  terms_ = std::make_unique_for_overwrite<Term[]>(terms);
+  order_ = std::make_unique_for_overwrite<uint32_t[]>(terms);
+  rows_.resize(rows() + 1);
+  selected_.reserve(tables_.size());
+  // Selecting writes one place ahead.
+  selected_keys_ = std::make_unique_for_overwrite<Key[]>(rows() + 1);
+  selected_terms_ = std::make_unique_for_overwrite<uint32_t[]>(rows() + 1);
+  // Lists grow at the front, so the last contribution comes first.
+  uint32_t term_count = 0;
+  for (size_t share = shares_.size(); share-- > 0;) {
+    PrependTerms(share, term_count);
+  }
+}
+
+// Leaves the number of each table's terms in its `end`.
+void RoundMean::ListShares(absl::FunctionRef<TableInfo(TableId)> describe) {
   uint64_t examples = 0;
-  size_t terms = 0, parts = 0, tables = 0;
-  // With the examples of their steps.
-  std::vector<std::pair<const Contribution*, uint32_t>> counted;
-  for (auto& [worker, step] : round_.steps) {
+  size_t parts = 0, tables = 0;
+  for (const auto& [worker, step] : round_.steps) {
     if (!step.ended) continue;
     examples += step.examples;
-    for (Contribution& contribution : step.contributions) {
-      round_.Group(contribution);
-      charged_ = charged_ && !contribution.grouping.empty();
-      terms += contribution.numbers.size();
+    for (const Contribution& contribution : step.contributions) {
       parts += contribution.parts.size();
       tables = std::max(tables, contribution.parts.size());
-      counted.emplace_back(&contribution, step.examples);
     }
   }
   tables_.reserve(tables);
-  selected_.reserve(tables);
+  table_indices_.reserve(tables);
   shares_.reserve(parts);
-  terms_.reserve(terms);
-  rows_.resize(round_.keys.size());
-  selected_keys_.reserve(rows_.size());
-  selected_terms_.reserve(rows_.size());
-  // Lists grow at the front, so the last contribution comes first.
-  for (; !counted.empty(); counted.pop_back()) {
-    const auto [contribution, own] = counted.back();
-    const uint32_t* numbers = contribution->numbers.data();
-    for (const ContributedRows& part : contribution->parts) {
-      const auto [entry, added] = tables_.try_emplace(part.table);
-      Table& table = entry->second;
-      if (added) table.info = describe(part.table);
-      if (table.info.takes_latest) {
-        Prepend(part, numbers, 1, table);
-      } else if (table.info.dim > 0 && own > 0) {
-        Prepend(part, numbers,
-                static_cast<float>(own) / static_cast<float>(examples), table);
+  for (auto& [worker, step] : round_.steps) {
+    if (!step.ended) continue;
+    const float weight =
+        step.examples == 0
+            ? 0
+            : static_cast<float>(step.examples) / static_cast<float>(examples);
+    for (Contribution& contribution : step.contributions) {
+      round_.Group(contribution);
+      charged_ = charged_ && !contribution.grouping.empty();
+      const uint32_t* numbers = contribution.numbers.data();
+      for (const ContributedRows& part : contribution.parts) {
+        AddShare(part, numbers, weight, describe);
+        numbers += part.keys.size();
       }
-      numbers += part.keys.size();
     }
   }
 }
 
-void RoundMean::Prepend(const ContributedRows& part, const uint32_t* numbers,
-                        float weight, Table& table) {
-  const auto share = static_cast<uint32_t>(shares_.size());
-  shares_.push_back({part.codec, part.lr_scale, weight});
-  for (size_t i = part.keys.size(); i-- > 0;) {
-    Row& row = rows_[numbers[i]];
-    if (row.first_term == kNone) {
-      row.next = std::exchange(table.first_row, numbers[i]);
-    } else if (table.info.takes_latest) {
-      continue;
-    }
-    Term& term = terms_.emplace_back();
-    term.row = part.rows[i];
-    term.share = share;
-    term.next = std::exchange(row.first_term, terms_.size() - 1);
+void RoundMean::AddShare(const ContributedRows& part, const uint32_t* numbers,
+                         float weight,
+                         absl::FunctionRef<TableInfo(TableId)> describe) {
+  const auto [entry, added] =
+      table_indices_.try_emplace(part.table, tables_.size());
+  if (added)
+    tables_.push_back({part.table, describe(part.table), part.lr_scale});
+  Table& table = tables_[entry->second];
+  if (table.info.takes_latest) weight = 1;
+  if (table.info.dim == 0 || weight == 0) return;
+  if (table.lr_scale != part.lr_scale) table.lr_scale.reset();
+  table.end += part.keys.size();
+  shares_.push_back({&part, numbers, part.codec, weight, entry->second});
+}
+
+// Here and in selecting, a write is made in any case and kept by advancing a
+// count. A branch on whether a row is new would often be mispredicted.
+void RoundMean::PrependTerms(uint32_t share, uint32_t& term_count) {
+  const auto rows = shares_[share].part->rows;
+  const uint32_t* numbers = shares_[share].numbers;
+  Table& table = tables_[shares_[share].table_index];
+  const bool takes_latest = table.info.takes_latest;
+  uint32_t begin = table.begin, term = term_count;
+  for (size_t i = rows.size(); i-- > 0;) {
+    const uint32_t number = numbers[i];
+    const uint32_t next = rows_[number].first_term;
+    if (takes_latest && next != kNone) continue;
+    order_[begin - 1] = number;
+    begin -= next == kNone ? 1 : 0;
+    terms_[term] = {rows[i], share, next};
+    rows_[number].first_term = term++;
   }
+  table.begin = begin;
+  term_count = term;
 }
 
 const RoundMean::TableInfo* RoundMean::Find(TableId table) const {
-  const auto found = tables_.find(table);
-  return found == tables_.end() ? nullptr : &found->second.info;
+  const auto index = table_indices_.find(table);
+  return index == table_indices_.end() ? nullptr : &tables_[index->second].info;
 }
 
-inline void RoundMean::SelectRow(uint32_t number) {
-  const uint32_t term = std::exchange(rows_[number].first_term, kNone);
-  if (term == kNone) return;
-  selected_keys_.push_back(round_.keys.key(number));
-  selected_terms_.push_back(term);
-  __builtin_prefetch(&terms_[term]);
-}
-
-size_t RoundMean::Select(TableId table, absl::Span<const Key> keys,
-                         uint32_t* shared) {
-  const TableInfo* info = Find(table);
-  if (info == nullptr) return 0;
-  const size_t begin = selected_keys_.size();
-  round_.keys.Find(table, keys, shared);
-  size_t count = 0;
+void RoundMean::Select(TableId table, absl::Span<const Key> keys,
+                       uint32_t* places) {
+  const auto index = table_indices_.find(table);
+  if (index == table_indices_.end()) {
+    std::fill_n(places, keys.size(), kNone);
+    return;
+  }
+  round_.keys.Find(table, keys, places);
+  const auto other = static_cast<uint32_t>(rows());
+  uint32_t end = places_;
   for (size_t i = 0; i < keys.size(); ++i) {
-    if (shared[i] == kNone) continue;
-    SelectRow(shared[i]);
-    shared[count++] = i;
+    Row& row = rows_[std::min(places[i], other)];
+    const uint32_t term = std::exchange(row.first_term, kNone);
+    const uint32_t is_new = term != kNone ? 1 : 0;
+    selected_keys_[end] = keys[i];
+    selected_terms_[end] = term;
+    places[i] = row.place &= end | (is_new - 1);  // kNone has all bits set
+    end += is_new;
   }
-  EndSelection(table, info->dim, begin);
-  return count;
+  EndSelection(index->second, end);
 }
 
-// Another thread may have made the lists, and following them would miss the
-// cache one entry at a time.
+// Another thread may have made the arrays.
 void RoundMean::SelectRest() {
-  PrefetchStart(rows_);
-  PrefetchStart(shares_);
-  for (const auto& [id, table] : tables_) {
-    const size_t begin = selected_keys_.size();
-    for (uint32_t row = table.first_row; row != kNone; row = rows_[row].next) {
-      SelectRow(row);
+  if (tables_.empty()) return;
+  PrefetchStart(rows_.data(), rows_.size());
+  PrefetchStart(shares_.data(), shares_.size());
+  PrefetchStart(order_.get(), tables_.back().end);
+  PrefetchStart(terms_.get(), tables_.back().end);
+  for (uint32_t index = 0; index < tables_.size(); ++index) {
+    uint32_t end = places_;
+    for (const uint32_t number :
+         absl::MakeConstSpan(order_.get() + tables_[index].begin,
+                             order_.get() + tables_[index].end)) {
+      const uint32_t term = std::exchange(rows_[number].first_term, kNone);
+      selected_keys_[end] = round_.keys.key(number);
+      selected_terms_[end] = term;
+      end += term != kNone ? 1 : 0;
     }
-    EndSelection(id, table.info.dim, begin);
+    EndSelection(index, end);
   }
 }
 
-void RoundMean::EndSelection(TableId table, uint32_t dim, size_t begin) {
-  const auto keys = absl::MakeConstSpan(selected_keys_).subspan(begin);
-  if (!keys.empty()) selected_.push_back({table, dim, keys});
+void RoundMean::EndSelection(uint32_t table_index, uint32_t end) {
+  const uint32_t begin = std::exchange(places_, end);
+  if (begin == end) return;
+  selected_.push_back({.target = tables_[table_index].info.target,
+                       .keys = {&selected_keys_[begin], end - begin},
+                       .first_place = begin,
+                       .table_index = table_index});
 }
 
 void RoundMean::Sum(absl::FunctionRef<void(const MeanGradient&)> apply) {
   for (const Selection& selection : selected_) SumSelection(selection, apply);
   selected_.clear();
-  selected_keys_.clear();
-  selected_terms_.clear();
-  scratch_ = std::vector<float>();
+  scratch_.reset();
+  scratch_floats_ = 0;
 }
 
 void RoundMean::SumSelection(
     const Selection& selection,
     absl::FunctionRef<void(const MeanGradient&)> apply) {
-  const auto& [table, dim, keys] = selection;
-  const uint32_t* terms = &selected_terms_[keys.data() - selected_keys_.data()];
+  const Table& table = tables_[selection.table_index];
+  const uint32_t dim = table.info.dim;
+  const size_t prefetched = std::min(dim, 32U) * sizeof(float);
   const size_t batch_rows =
       std::clamp<size_t>(kFloatsPerBatch / dim, 1, kRowsPerBatchMax);
+  const auto keys = selection.keys;
   const float* rows[kRowsPerBatchMax];
   for (size_t at = 0; at < keys.size();) {
+    const uint32_t* terms = &selected_terms_[selection.first_place + at];
     const size_t most = std::min(batch_rows, keys.size() - at);
-    const double lr_scale = MeanLrScale(terms_[terms[at]]);
+    const double lr_scale =
+        table.lr_scale ? *table.lr_scale : MeanLrScale(terms_[terms[0]]);
     size_t n = 0;
     for (; n < most; ++n) {
-      const Term& term = terms_[terms[at + n]];
-      if (n > 0 && MeanLrScale(term) != lr_scale) break;
-      Prefetch(term.row, std::min(dim, 32U) * sizeof(float));
+      const Term& term = terms_[terms[n]];
+      if (!table.lr_scale && n > 0 && MeanLrScale(term) != lr_scale) break;
+      rows[n] = term.row;
+      Prefetch(term.row, prefetched);
+    }
+    for (size_t i = 0; i < n; ++i) {
+      const Term& term = terms_[terms[i]];
       const Share& share = shares_[term.share];
       if (term.next == kNone && share.weight == 1 && share.codec->in_place) {
-        rows[n] = term.row;
         continue;
       }
-      scratch_.resize(std::max(scratch_.size(), (batch_rows + 1) * dim));
-      float* sum = &scratch_[(n + 1) * dim];
-      SumTerms(term, dim, scratch_.data(), sum);
-      rows[n] = sum;
+      float* decoded = Scratch((batch_rows + 1) * dim);
+      float* sum = decoded + (i + 1) * dim;
+      SumTerms(term, dim, decoded, sum);
+      rows[i] = sum;
     }
-    apply({table, keys.subspan(at, n), {rows, n}, lr_scale});
+    apply(
+        {table.id, selection.target, keys.subspan(at, n), {rows, n}, lr_scale});
     at += n;
   }
 }
 
+float* RoundMean::Scratch(size_t floats) {
+  if (scratch_floats_ < floats) {
+    scratch_ = std::make_unique_for_overwrite<float[]>(floats);
+    scratch_floats_ = floats;
+  }
+  return scratch_.get();
+}
+
 // The weighted mean over the terms of one key; exact if all scales are equal.
 double RoundMean::MeanLrScale(const Term& first) const {
-  const double scale = shares_[first.share].lr_scale;
+  const double scale = shares_[first.share].part->lr_scale;
   if (first.next == kNone) return scale;
   double weights = shares_[first.share].weight, excess = 0;
   for (uint32_t at = first.next; at != kNone; at = terms_[at].next) {
     const Share& share = shares_[terms_[at].share];
     weights += share.weight;
-    excess = std::fma(double{share.weight}, share.lr_scale - scale, excess);
+    excess =
+        std::fma(double{share.weight}, share.part->lr_scale - scale, excess);
   }
   return excess == 0 ? scale : scale + excess / weights;
 }
 
 // Encoded rows pass through `decoded` [dim], one at a time.
 void RoundMean::SumTerms(const Term& first, uint32_t dim, float* decoded,
-                         float* sum) const {
-  Share share = shares_[first.share];
-  const float* row = share.codec->Floats(first.row, dim, 1, decoded);
-  for (uint32_t i = 0; i < dim; ++i) sum[i] = share.weight * LoadFloat(row, i);
+                         float* __restrict sum) const {
+  const auto floats = [&](const Term& term) {
+    return shares_[term.share].codec->Floats(term.row, dim, 1, decoded);
+  };
+  const float* row = floats(first);
+  float weight = shares_[first.share].weight;
+  for (size_t i = 0; i < dim; ++i) sum[i] = weight * LoadFloat(row, i);
   for (uint32_t at = first.next; at != kNone; at = terms_[at].next) {
-    share = shares_[terms_[at].share];
-    row = share.codec->Floats(terms_[at].row, dim, 1, decoded);
-    for (uint32_t i = 0; i < dim; ++i) {
-      sum[i] = std::fma(share.weight, LoadFloat(row, i), sum[i]);
+    row = floats(terms_[at]);
+    weight = shares_[terms_[at].share].weight;
+    for (size_t i = 0; i < dim; ++i) {
+      sum[i] = std::fma(weight, LoadFloat(row, i), sum[i]);
     }
   }
 }

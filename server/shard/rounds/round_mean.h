@@ -3,6 +3,8 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <memory>
+#include <optional>
 #include <vector>
 
 #include "absl/container/flat_hash_map.h"
@@ -16,6 +18,7 @@ namespace paramo {
 // Shapes: keys [n], distinct; rows [n][dim] f32 at any alignment.
 struct MeanGradient {
   TableId table = 0;
+  TableShard* target = nullptr;  // as in RoundMean::TableInfo
   absl::Span<const Key> keys;
   absl::Span<const float* const> rows;
   double lr_scale = 1;
@@ -25,19 +28,25 @@ struct MeanGradient {
 // (examples of the step / examples of the round) x gradient. Each term is added
 // with one fused multiply-add, so the bits do not depend on the arrival order.
 //
-// Rows are selected and then summed, each at most once. Threads: one at a time.
+// Rows are selected and then summed, each at most once. A row's *place* is its
+// position in the order of selection. All tables share the arrays below.
+// Threads: one at a time.
 class RoundMean {
  public:
+  static constexpr uint32_t kNone = KeyNumbers::kNone;
+
   struct TableInfo {
     uint32_t dim = 0;           // 0: the table was dropped
     bool takes_latest = false;  // a row gets its last term instead of the mean
     Lsn newest_lsn = 0;         // before the round
+    TableShard* target = nullptr;  // passed on, and not used here
   };
   // Selected keys of one table.
   struct Selection {
-    TableId table = 0;
-    uint32_t dim = 0;
+    TableShard* target = nullptr;
     absl::Span<const Key> keys;
+    uint32_t first_place = 0;
+    uint32_t table_index = 0;
   };
 
   // Cost: linear in the contributed keys.
@@ -45,13 +54,13 @@ class RoundMean {
 
   // Whether the budget for requests covers the memory of this object.
   bool charged() const { return charged_; }
-  size_t rows() const { return rows_.size(); }  // at most
+  size_t rows() const { return round_.keys.size(); }  // at most
   // Null if the round has nothing for the table.
   const TableInfo* Find(TableId table) const;
 
-  // Selects the rows of `keys`. Writes the indices of the keys that the round
-  // may change to `shared` [keys.size()], and returns how many there are.
-  size_t Select(TableId table, absl::Span<const Key> keys, uint32_t* shared);
+  // Selects the rows of `keys`, unless they were selected before. Writes their
+  // places to `places` [keys.size()], and kNone if the round has no such row.
+  void Select(TableId table, absl::Span<const Key> keys, uint32_t* places);
   void SelectRest();
   absl::Span<const Selection> selected() const { return selected_; }
 
@@ -60,13 +69,13 @@ class RoundMean {
   void Sum(absl::FunctionRef<void(const MeanGradient&)> apply);
 
  private:
-  static constexpr uint32_t kNone = KeyNumbers::kNone;
-
   // A part of a contribution with its share of the round.
   struct Share {
+    const ContributedRows* part;
+    const uint32_t* numbers;  // of its keys
     const Codec* codec;
-    double lr_scale;
     float weight;
+    uint32_t table_index;
   };
   // One gradient row. The terms of a key form a list in the order of the sum.
   struct Term {
@@ -74,37 +83,46 @@ class RoundMean {
     uint32_t share;
     uint32_t next;
   };
-  // The rows of a table form a list too.
   struct Row {
     uint32_t first_term = kNone;  // kNone again once the row is selected
-    uint32_t next = kNone;
+    uint32_t place = kNone;
   };
   struct Table {
+    TableId id;
     TableInfo info;
-    uint32_t first_row = kNone;
+    std::optional<double> lr_scale;  // unless its shares differ in that
+    uint32_t begin = 0;              // its rows in order_
+    uint32_t end = 0;
   };
 
-  void Prepend(const ContributedRows& part, const uint32_t* numbers,
-               float weight, Table& table);
-  void SelectRow(uint32_t number);
-  void EndSelection(TableId table, uint32_t dim, size_t begin);
+  void ListShares(absl::FunctionRef<TableInfo(TableId)> describe);
+  void AddShare(const ContributedRows& part, const uint32_t* numbers,
+                float weight, absl::FunctionRef<TableInfo(TableId)> describe);
+  void PrependTerms(uint32_t share, uint32_t& term_count);
+  void EndSelection(uint32_t table_index, uint32_t end);
   void SumSelection(const Selection& selection,
                     absl::FunctionRef<void(const MeanGradient&)> apply);
   double MeanLrScale(const Term& first) const;
   void SumTerms(const Term& first, uint32_t dim, float* decoded,
                 float* sum) const;
+  float* Scratch(size_t floats);
 
   Round round_;
   bool charged_ = true;
-  absl::flat_hash_map<TableId, Table> tables_;
-  std::vector<Share> shares_;
-  std::vector<Term> terms_;
-  std::vector<Row> rows_;  // by number in round_.keys
+  std::vector<Table> tables_;
+  absl::flat_hash_map<TableId, uint32_t> table_indices_;
+  std::vector<Share> shares_;  // in the order of the sum
+  std::unique_ptr<Term[]> terms_;
+  // By number in round_.keys. One more row stands for all other keys.
+  std::vector<Row> rows_;
+  std::unique_ptr<uint32_t[]> order_;  // numbers, table by table
 
   std::vector<Selection> selected_;
-  std::vector<Key> selected_keys_;  // reserved for all rows, so they never move
-  std::vector<uint32_t> selected_terms_;  // the first of each
-  std::vector<float> scratch_;
+  uint32_t places_ = 0;                         // rows selected so far
+  std::unique_ptr<Key[]> selected_keys_;        // by place, as is the next
+  std::unique_ptr<uint32_t[]> selected_terms_;  // the first of each
+  std::unique_ptr<float[]> scratch_;
+  size_t scratch_floats_ = 0;
 };
 
 }  // namespace paramo

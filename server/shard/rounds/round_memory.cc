@@ -9,8 +9,8 @@
 namespace paramo {
 namespace {
 
-// Its number 4, KeyNumbers up to 48, and RoundMean 36.
-constexpr size_t kGroupingBytesPerKey = 88;
+// Its number 4, KeyNumbers up to 48, and RoundMean 40 and ClosedRound 4.
+constexpr size_t kGroupingBytesPerKey = 96;
 
 bool IsWhole(const Contribution& part) {
   if (!part.crc32c.has_value()) return true;  // it never left memory

@@ -12,36 +12,71 @@ namespace {
 
 using RowLookups = absl::InlinedVector<RowLookup, 64>;
 
-// The keys of a refresh that must be looked up. If only the round has changed a
-// table, those are the keys that the two share. A part's entries in both
-// vectors begin at its offset among the section's keys.
+size_t CountKeys(absl::Span<const PulledPart> parts) {
+  size_t count = 0;
+  for (const auto& [part, table] : parts) count += part->keys.size();
+  return count;
+}
+
+// Returns the places of all parts' keys in the round.
+std::vector<uint32_t> SelectInRound(absl::Span<const PulledPart> parts,
+                                    ClosedRound& round) {
+  std::vector<uint32_t> places(CountKeys(parts));
+  uint32_t* next = places.data();
+  for (const auto& [part, table] : parts) {
+    round.Select(part->table(), part->keys, next);
+    next += part->keys.size();
+  }
+  return places;
+}
+
+// The keys of a refresh that must be looked up, after it has applied the
+// round's rows. If only the round has changed a table, those are the keys that
+// the two share. A part's entries in the vectors begin at its offset among the
+// section's keys.
 struct RefreshCandidates {
   RefreshCandidates(absl::Span<const PulledPart> parts, size_t key_count,
                     std::optional<Lsn> since, ClosedRound* round)
-      : indices(key_count), keys(key_count) {
+      : indices(key_count),
+        keys(key_count),
+        known(round != nullptr
+                  ? SelectInRound(parts, *round)
+                  : std::vector<uint32_t>(key_count, RoundMean::kNone)) {
+    static_assert(RoundMean::kNone == kNoRow);
     lookups.reserve(parts.size());
     size_t offset = 0;
     for (const auto& [part, table] : parts) {
-      uint32_t* own = &indices[offset];
-      const size_t shared =
-          round == nullptr ? 0 : round->Select(part->table(), part->keys, own);
+      absl::Span<const Key> wanted = part->keys;
       if (!part->form().plain()) {
-        lookups.push_back(table->ToRead({}));  // GatherState finds its rows
+        wanted = {};  // GatherState finds its rows
       } else if (ReadsOnlyFromRound({part, table}, since, round)) {
-        for (size_t i = 0; i < shared; ++i)
-          keys[offset + i] = part->keys[own[i]];
-        lookups.push_back(table->ToRead({&keys[offset], shared}));
+        wanted = KeepShared(part->keys, offset);
       } else {
-        std::iota(own, own + part->keys.size(), 0);
-        lookups.push_back(table->ToRead(part->keys));
+        std::iota(&indices[offset], &indices[offset] + wanted.size(), 0);
       }
+      lookups.push_back(table->ToRead(wanted, &known[offset]));
       offset += part->keys.size();
     }
+    if (round != nullptr) round->ApplySelected(absl::MakeSpan(known));
+  }
+
+  // Moves the entries of the keys that have a place to the front of their part.
+  absl::Span<const Key> KeepShared(absl::Span<const Key> all, size_t offset) {
+    size_t end = offset;
+    for (size_t i = 0; i < all.size(); ++i) {
+      const uint32_t place = known[offset + i];
+      indices[end] = i;
+      keys[end] = all[i];
+      known[end] = place;
+      end += place != RoundMean::kNone ? 1 : 0;
+    }
+    return {&keys[offset], end - offset};
   }
 
   std::vector<uint32_t> indices;  // within the part
   std::vector<Key> keys;
-  RowLookups lookups;  // one for each part
+  std::vector<uint32_t> known;  // places, and in the end row numbers
+  RowLookups lookups;           // one for each part
 };
 
 }  // namespace
@@ -55,17 +90,20 @@ bool ReadsOnlyFromRound(const PulledPart& part, std::optional<Lsn> since,
 
 void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
                     ClosedRound* round) {
+  std::vector<uint32_t> known;
   if (round != nullptr) {
-    std::vector<uint32_t> shared(pull.keys.size());
-    for (const auto& [part, table] : parts) {
-      round->Select(part->table(), part->keys, shared.data());
-    }
-    round->ApplySelected();
+    known = SelectInRound(parts, *round);
+    round->ApplySelected(absl::MakeSpan(known));
   }
   RowLookups lookups;
   lookups.reserve(parts.size());
+  size_t offset = 0;
   for (const auto& [part, table] : parts) {
-    if (part->form().plain()) lookups.push_back(table->ToRead(part->keys));
+    if (part->form().plain()) {
+      lookups.push_back(
+          table->ToRead(part->keys, known.empty() ? nullptr : &known[offset]));
+    }
+    offset += part->keys.size();
   }
   RowFinder finder(lookups);
   for (const PulledPart& pulled : parts) {
@@ -83,10 +121,8 @@ void CopyPulledRows(const SectionTask& pull, absl::Span<const PulledPart> parts,
 
 size_t CopyChangedRows(SectionTask& pull, absl::Span<const PulledPart> parts,
                        std::optional<Lsn> since, ClosedRound* round) {
-  size_t key_count = 0;
-  for (const auto& [part, table] : parts) key_count += part->keys.size();
+  const size_t key_count = CountKeys(parts);
   const RefreshCandidates candidates(parts, key_count, since, round);
-  if (round != nullptr) round->ApplySelected();
 
   pull.out_bytes = wire::RefreshBitmapBytes(key_count);
   std::memset(pull.out, 0, pull.out_bytes);

@@ -108,6 +108,7 @@ Refusal RowEvictor::CheckNewKeys(const TableShard& table,
 }
 
 Refusal RowEvictor::CheckUnstoredRows(const TableShard& table) const {
+  if (!table.budgeted()) return {};
   for (const Part part : TableShard::kParts) {
     const double overdraft = Overdraft(table, part);
     if (overdraft == 0 || (overdraft <= 1 && !overcommitted())) continue;

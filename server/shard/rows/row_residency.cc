@@ -36,9 +36,10 @@ Refusal RowResidency::HoldPushedRows(SectionTask& task) {
   const bool waited = std::exchange(task.fetch, 0) != 0;
   // A contribution needs its rows only when its round closes.
   if (state_.jobs().Admit(task.header()) != Admission::kApply) return {};
+  state_.FinishRound();
   for (TablePart& part : task.parts) {
-    TableShard* table = FindBudgeted(part.table());
-    if (part.rejected() || table == nullptr) continue;
+    TableShard* table = tables_.TableOf(task, part);
+    if (part.rejected() || table == nullptr || !table->budgeted()) continue;
     Refusal lost = loader_.HoldFor(*table, part, waited);
     if (lost.refused() && !RejectsAlone(task, part, lost, options_.counters)) {
       return lost;

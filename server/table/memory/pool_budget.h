@@ -33,6 +33,11 @@ class PoolBudget {
   uint64_t evicted() const { return evicted_; }
   void NoteChange(size_t records = 1);
 
+  // Loads what bytes and evicted return.
+  [[gnu::always_inline]] void PrefetchFields() const {
+    Prefetch(&bytes_, sizeof(bytes_) + sizeof(evicted_));
+  }
+
  private:
   uint64_t wanted_records() const;
   void Report();
@@ -40,8 +45,8 @@ class PoolBudget {
   const RowPool& pool_;
   uint64_t configured_ = kUnlimited;
   uint64_t bytes_ = kUnlimited;
-  uint64_t expected_ = 0;
   uint64_t evicted_ = 0;
+  uint64_t expected_ = 0;
   RowMemory* memory_ = nullptr;
   std::unique_ptr<RowMemory::Account> account_;  // from the first record on
   size_t unreported_bytes_ = 0;

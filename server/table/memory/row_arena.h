@@ -42,6 +42,9 @@ class RowArena {
              std::min<size_t>(starts_.size(), 16) * sizeof(void*));
   }
 
+  // The end of the fields that Row reads.
+  const void* lookup_fields_end() const { return &blocks_; }
+
   // Adds row number rows(), uninitialised.
   std::byte* Append() {
     if (rows_ == capacity_) Grow();

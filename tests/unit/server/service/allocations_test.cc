@@ -171,21 +171,32 @@ TEST_P(AllocationsTest, AreNoneHoweverManyShardsARequestHas) {
   }
 }
 
-// Of an early pull, and of each worker's push and refresh, in a warm server.
-size_t AllocationsPerStep(SyncKind sync, uint32_t workers, uint32_t tables) {
-  StepServer server({.tables = tables, .workers = workers, .sync = sync});
+struct StepAllocations {
+  size_t primary = 0;  // an early pull, and each worker's push and refresh
+  size_t backup = 0;   // applying the records of those pushes
+};
+
+// Of one shard in a warm server.
+StepAllocations CountStep(SyncKind sync, uint32_t workers, uint32_t tables) {
+  StepServer server({.tables = tables,
+                     .workers = workers,
+                     .sync = sync,
+                     .keeps_records = true});
+  const std::unique_ptr<ReplicatedState> backup = server.MakeBackup();
+  const std::vector<Record>& records = server.port().records;
   BitGen gen(1);
   const StepParts parts = server.Draw(gen, 1200 / tables, Key{1} << 40);
   const auto sink = std::make_shared<Taken>();
-  size_t counted = 0;
+  StepAllocations counted;
   const auto send = [&](const std::vector<StepSection>& sections) {
     auto call = StepServer::Encode(sections, sink);
-    const size_t before = allocations;
+    const size_t before = allocations, capacity = records.capacity();
     server.service().Handle(std::move(call));
-    counted += allocations - before;
+    counted.primary += allocations - before;
+    counted.primary -= records.capacity() > capacity ? 1 : 0;  // the test's own
   };
   for (WorkerClock clock = 0; clock < 4; ++clock) {
-    counted = 0;
+    counted = {};
     send({server.Pull(parts)});
     const StepSection refresh =
         server.Refresh(parts, {.epoch = 1, .lsn = server.shard().Report().lsn});
@@ -193,8 +204,17 @@ size_t AllocationsPerStep(SyncKind sync, uint32_t workers, uint32_t tables) {
       send({StepServer::At(worker, clock, server.Push(parts)),
             StepServer::At(worker, clock + 1, refresh)});
     }
+    const size_t before = allocations;
+    while (backup->applied() < records.size()) {
+      ReplicatedState::Changes changes;
+      EXPECT_TRUE(
+          backup->Apply(records[backup->applied()], nullptr, changes).ok());
+    }
+    backup->FinishRound();
+    counted.backup = allocations - before;
   }
-  EXPECT_GE(server.counters().push_rows.Value(), 4 * 1200U);
+  EXPECT_GE(server.counters().push_rows.Value(), 2 * 4 * 1200U);
+  EXPECT_EQ(backup->Checksum(), server.shard().Checksum());
   return counted;
 }
 
@@ -202,12 +222,25 @@ size_t AllocationsPerStep(SyncKind sync, uint32_t workers, uint32_t tables) {
 TEST(BundleAllocationsTest, DoNotGrowWithTables) {
   for (const SyncKind sync : {SyncKind::kBsp, SyncKind::kAsync}) {
     for (const uint32_t workers : {1, 3}) {
-      EXPECT_LE(AllocationsPerStep(sync, workers, 60),
-                AllocationsPerStep(sync, workers, 4));
-      EXPECT_LE(AllocationsPerStep(sync, workers, 600),
-                AllocationsPerStep(sync, workers, 100));
+      for (const auto& [few, many] : {std::pair(4, 60), std::pair(100, 600)}) {
+        SCOPED_TRACE(absl::StrCat(workers, " workers, ", many, " tables"));
+        const StepAllocations of_few = CountStep(sync, workers, few);
+        const StepAllocations of_many = CountStep(sync, workers, many);
+        EXPECT_LE(of_many.primary, of_few.primary);
+        EXPECT_LE(of_many.backup, of_few.backup);
+      }
     }
   }
+}
+
+// A server repeats these for each of its shards.
+TEST(BundleAllocationsTest, AreFewInAStep) {
+  const StepAllocations round = CountStep(SyncKind::kBsp, 1, 24);
+  EXPECT_LE(round.primary, 38U);
+  EXPECT_LE(round.backup, 25U);
+  const StepAllocations async = CountStep(SyncKind::kAsync, 1, 24);
+  EXPECT_LE(async.primary, 14U);
+  EXPECT_LE(async.backup, 6U);
 }
 
 // Embeddings, and blocks of a tensor.

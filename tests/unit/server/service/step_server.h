@@ -82,11 +82,14 @@ class KeepingPort final : public InstantPort {
   bool WriteLog(const Record& record, Durability level) override {
     if (record.kind() == RecordKind::kRoundClose) close_level = level;
     if (record.kind() == RecordKind::kPush) push_level = level;
+    if (keeps_records) records.push_back(record);
     if (level == Durability::kSynced) InstantPort::WriteLog(record, level);
     return true;
   }
   Durability close_level = Durability::kMemory;  // of the last round
   Durability push_level = Durability::kMemory;
+  bool keeps_records = true;
+  std::vector<Record> records;
 };
 
 class StepServer : ServedShards<KeepingPort> {
@@ -98,6 +101,7 @@ class StepServer : ServedShards<KeepingPort> {
     SyncKind sync = SyncKind::kBsp;
     Helpers* helpers = nullptr;
     std::function<void(TableId, v1::TableSpec&)> customize = nullptr;
+    bool keeps_records = false;  // in port(), also after the start
   };
 
   explicit StepServer(const Options& options)
@@ -114,12 +118,27 @@ class StepServer : ServedShards<KeepingPort> {
       job.members.push_back({worker, kFirstSession + worker, 1, 0, false, 0});
     }
     Serve(std::make_shared<ClusterView>(view_));
+    for (const auto& port : ports_) port->keeps_records = options.keeps_records;
   }
 
   Shard& shard(ShardId id = 0) { return *shards_[id]; }
   ShardCounters& counters() { return counters_; }
   const KeepingPort& port() const { return *ports_[0]; }
   DataService& service() { return service_; }
+
+  // An empty state of shard 0, which can apply its records as a backup does.
+  std::unique_ptr<ReplicatedState> MakeBackup() {
+    return std::make_unique<ReplicatedState>(ReplicatedState::Options{
+        .shard = 0,
+        .clock = clock_,
+        .counters = counters_,
+        .rounds = rounds_,
+        .round_memory = round_memory_,
+        .parking = parking_,
+        .refuse = [](SectionTask*, const Refusal&) { ADD_FAILURE(); },
+        .ended_by_promotion = [] { return kNoSession; },
+        .before_drop = [](const TableShard&) {}});
+  }
 
   void NextTerm() {
     for (ShardView& one : view_.shards) one.config.term = ++one.config.epoch;
@@ -272,6 +291,7 @@ class StepServer : ServedShards<KeepingPort> {
 
   const Options options_;
   ClusterView view_;
+  PullParking parking_{parked_, clock_, counters_};  // of backups
   uint64_t requests_ = 0;
 };
 

@@ -8,30 +8,80 @@
 namespace paramo {
 namespace {
 
+constexpr uint32_t kManyTables = 26;
+constexpr size_t kKeysPerTable = 18;
+
+// Returns how often the request searches the index for each key of a bundle. A
+// key that shares its tag with another in its group takes a second search.
+double ProbesPerKey(StepServer& server,
+                    const std::vector<StepSection>& request) {
+  const auto probes = [&] {
+    double count = 0;
+    for (const auto& [id, table] : server.shard().tables()) {
+      count += table->pool(TableShard::Part::kRows).index().probes();
+    }
+    return count;
+  };
+  const double before = probes();
+  server.Send(request);
+  return (probes() - before) / (kManyTables * kKeysPerTable);
+}
+
 TEST(StepTest, ProbesTheIndexOncePerKeyAndDirection) {
-  constexpr uint32_t kTables = 26;
   for (const SyncKind sync : {SyncKind::kBsp, SyncKind::kAsync}) {
-    StepServer server({.tables = kTables, .sync = sync});
+    StepServer server({.tables = kManyTables, .sync = sync});
     BitGen gen(1);
-    const StepParts parts = server.Draw(gen, 18, Key{1} << 40);
+    const StepParts parts = server.Draw(gen, kKeysPerTable, Key{1} << 40);
     server.Send({server.Push(parts)});
-    const auto probes_per_key = [&] {
-      double probes = 0;
-      for (TableId id = 1; id <= kTables; ++id) {
-        probes += server.shard()
-                      .table(id)
-                      ->pool(TableShard::Part::kRows)
-                      .index()
-                      .probes();
-      }
-      return probes / (kTables * 18);
-    };
-    for (const StepSection& section :
-         {server.Pull(parts), StepServer::At(0, 0, server.Push(parts))}) {
-      const double before = probes_per_key();
-      server.Send({section});
-      // A key that shares its tag with another in its group takes a second one.
-      EXPECT_NEAR(probes_per_key() - before, 1, 0.05);
+    EXPECT_NEAR(ProbesPerKey(server, {server.Pull(parts)}), 1, 0.05);
+    EXPECT_NEAR(
+        ProbesPerKey(server, {StepServer::At(0, 0, server.Push(parts))}), 1,
+        0.05);
+  }
+}
+
+TEST(StepTest, APullReusesTheRowsThatTheRoundHasFound) {
+  for (const bool is_refresh : {false, true}) {
+    StepServer server({.tables = kManyTables});
+    BitGen gen(1);
+    const StepParts parts = server.Draw(gen, kKeysPerTable, Key{1} << 40);
+    server.Send({server.Push(parts)});
+    const StepSection pull =
+        is_refresh ? server.Refresh(parts, {.epoch = 1,
+                                            .lsn = server.shard().Report().lsn})
+                   : server.Pull(parts);
+    EXPECT_NEAR(ProbesPerKey(server, {StepServer::At(0, 0, server.Push(parts)),
+                                      StepServer::At(0, 1, pull)}),
+                1, 0.05);
+  }
+}
+
+// The pulls share keys with the round and with each other. Some of those keys
+// have rows, some get them, and some have too few pushes to be admitted.
+TEST(StepTest, PullsThatWaitForARoundGetWhatLaterPullsGet) {
+  constexpr uint32_t kWorkers = 3;
+  StepServer server({.tables = 4,
+                     .workers = kWorkers,
+                     .customize = [](TableId id, v1::TableSpec& spec) {
+                       if (id % 2 == 0) spec.set_admit_after(3);
+                     }});
+  BitGen gen(1);
+  for (WorkerClock clock = 0; clock < 10; ++clock) {
+    std::vector<StepSection> pulls;
+    std::vector<std::shared_ptr<StepResponse>> responses;
+    for (WorkerId worker = 0; worker < kWorkers; ++worker) {
+      StepParts wanted = server.Draw(gen, 1 + gen.Below(300), 1000);
+      wanted[0].keys.push_back(wanted[0].keys.front());
+      wanted.push_back(wanted[1]);
+      pulls.push_back(server.Pull(wanted));
+      responses.push_back(
+          server.Send({StepServer::At(worker, clock,
+                                      server.Push(server.Draw(gen, 150, 1000))),
+                       StepServer::At(worker, clock + 1, pulls.back())}));
+    }
+    for (WorkerId worker = 0; worker < kWorkers; ++worker) {
+      ASSERT_EQ(responses[worker]->Values(),
+                server.Send({pulls[worker]})->Values());
     }
   }
 }

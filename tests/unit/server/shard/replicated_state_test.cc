@@ -110,6 +110,24 @@ TEST_F(ReplicatedStateTest, ReadingAConfigLeavesTheRoundUnfinished) {
   EXPECT_NE(state_.unfinished_round(), nullptr);
 }
 
+TEST_F(ReplicatedStateTest, AResolvedPartFollowsItsTable) {
+  ShardTables& tables = state_.tables();
+  const TableConfig config = *tables.ConfigOf(kTable);
+  SectionTask task(nullptr);
+  TablePart& part = task.parts.emplace_back();
+  part.entry.table = kTable;
+  tables.Resolve(task);
+  EXPECT_EQ(tables.TableOf(task, part), tables.Find(kTable));
+  tables.Drop(kTable, state_.applied());
+  EXPECT_EQ(tables.TableOf(task, part), nullptr);
+  tables.Resolve(task);
+  tables.Put(config, state_.applied());
+  EXPECT_NE(tables.TableOf(task, part), nullptr);
+  tables.Resolve(task);
+  tables.Reset({});
+  EXPECT_EQ(tables.TableOf(task, part), nullptr);
+}
+
 TEST_F(ReplicatedStateTest, TheNextRecordFinishesTheRound) {
   PushStep(2);
   Follow();

@@ -130,11 +130,11 @@ TEST_F(TableFollowerTest, KeepsAMissingTableUntilAViewDropsIt) {
   EXPECT_EQ(Follow(), Records{"drop 100"});
 }
 
-TEST_F(TableFollowerTest, SharesTheRulesOfAllTablesAfterAReset) {
+TEST_F(TableFollowerTest, SharesTheConfigsOfAllTablesAfterAReset) {
   follower_.Reset();
   follower_.Share(*view_);
   for (const auto& [id, table] : tables_) {
-    EXPECT_EQ(table->config().rule, view_->FindTable(id)->rule) << id;
+    EXPECT_EQ(&table->config(), view_->FindTable(id)) << id;
   }
 }
 

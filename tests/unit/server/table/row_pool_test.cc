@@ -3,6 +3,8 @@
 
 #include <gtest/gtest.h>
 
+#include <vector>
+
 namespace paramo {
 namespace {
 
@@ -20,6 +22,33 @@ class RowPoolTest : public testing::Test {
 
   RowPool pool_{sizeof(RowHeader), sizeof(RowHeader)};
 };
+
+// Lists of these sizes begin and end at all kinds of places in a batch.
+TEST_F(RowPoolTest, AFinderSearchesOnlyForUnknownRowsAndReportsAll) {
+  std::vector<Key> keys;
+  std::vector<uint32_t> rows, known;
+  for (Key key = 0; key < 600; ++key) {
+    keys.push_back(key);
+    rows.push_back(key % 5 == 0 ? kNoRow : Add(key));
+    known.push_back(key % 2 == 0 ? rows.back() : kNoRow);
+  }
+  std::vector<uint32_t> found(keys.size());
+  std::vector<RowLookup> lookups;
+  size_t first = 0;
+  for (const size_t size : {0, 128, 1, 0, 300, 83, 88, 0}) {
+    lookups.push_back({.pool = &pool_,
+                       .keys = absl::MakeSpan(keys).subspan(first, size),
+                       .known = known.data() + first,
+                       .found = found.data() + first});
+    first += size;
+  }
+  const uint64_t before = pool_.index().probes();
+  RowFinder finder(lookups);
+  for (const uint32_t row : rows) ASSERT_EQ(finder.Next(), row);
+  EXPECT_EQ(found, rows);
+  // 300 odd keys and 60 even ones without a row, and a few with equal tags.
+  EXPECT_NEAR(pool_.index().probes() - before, 380, 20);
+}
 
 // Invariant 1.
 TEST_F(RowPoolTest, ARecordMayBeDirtyAndInFlushAtOnce) {

@@ -126,6 +126,22 @@ TEST(TableNonFinite, RejectNamesTheKeyAndChangesNothing) {
   EXPECT_TRUE(table.CheckFinite(good.keys, good.grads().data()).ok());
 }
 
+TEST(TableNonFinite, RejectReadsEachRowAndNothingBetweenRows) {
+  const TableShard table(Plain(2), 0);
+  const std::vector<Key> keys = {1, 2, 3, 4, 5};
+  std::vector<float> values = {1, 1, 1, 1, kNaN, 1, 1, 1, 1, kNaN, 1, 1, kNaN};
+  const float* grads[] = {&values[0], &values[2], &values[10], &values[5],
+                          &values[7]};
+  EXPECT_TRUE(table.CheckFinite(keys, grads).ok());
+  for (size_t i = 0; i < 2 * keys.size(); ++i) {
+    float& value = values[grads[i / 2] - values.data() + i % 2];
+    value = kInfinity;
+    EXPECT_THAT(std::string(table.CheckFinite(keys, grads).message()),
+                HasSubstr("key " + std::to_string(keys[i / 2])));
+    value = 1;
+  }
+}
+
 TEST(TableNonFinite, SkipRowLeavesOldRowAsItWasAndNewRowMissing) {
   TableConfig config = Plain();
   config.policy = NonFinitePolicy::kSkipRow;
