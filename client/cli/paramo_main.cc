@@ -7,6 +7,7 @@
 #include "absl/strings/strip.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/model_versions.h"
+#include "client/cli/commands/quota.h"
 #include "client/cli/commands/rebuild_limit.h"
 #include "client/cli/snapshot/stages.h"
 #include "client/cli/local/janitor.h"
@@ -114,6 +115,10 @@ constexpr Command kCommands[] = {
      RunClusterRecover},
     {"cluster", "rebuild-limit", "limit the bandwidth of rebuilds and moves",
      RunClusterRebuildLimit},
+    {"quota", "set", "limit the stored bytes or the traffic of a prefix",
+     RunQuotaSet},
+    {"quota", "list", "show each prefix's use and its limits", RunQuotaList},
+    {"quota", "remove", "remove the limits of a prefix", RunQuotaRemove},
     {"job", "list", "list jobs", RunJobList},
     {"job", "describe", "show a job and its workers", RunJobDescribe},
     {"job", "stop", "stop a job after the current step", RunJobStop},
@@ -164,6 +169,7 @@ Operate a cluster:
   server ...            list and drain servers
   shard ...             list, describe, transfer and promote shards
   cluster ...           recover a cluster, or limit its rebuilds
+  quota ...             limit each team's stored bytes and traffic
   certs ...             issue and revoke TLS certificates
   config ...            show a program's effective settings
   version               show the version

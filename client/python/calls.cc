@@ -277,6 +277,13 @@ std::unique_ptr<PendingStep> PushPull(Owner owner, const py::list& pushes,
       ClusterOf(owner));
 }
 
+void CheckQuotas(const Handle& owner, const py::list& parts) {
+  const auto use = owner->Open();
+  const auto call = PushCall(parts, /*initial=*/false);
+  RaiseUnlessOk(Await<Status>(
+      [&] { return (*use)->CheckQuotasAsync(call->parts); }, call));
+}
+
 }  // namespace
 
 void BindCalls(py::module_& module) {
@@ -290,6 +297,9 @@ void BindCalls(py::module_& module) {
   py::class_<ClusterHandle, Handle>(module.attr("Cluster"))
       .def("pull", &Pull<const Handle&>)
       .def("push", &Push<const Handle&>)
+      .def("check_quotas", &CheckQuotas)
+      .def("has_full_quota",
+           [](const Handle& owner) { return (*owner->Open())->HasFullQuota(); })
       .def("pull_async", &PullAsync<const Handle&>)
       .def("push_pull", &PushPull<const Handle&>)
       .def("push_async", &PushAsync<const Handle&>);

@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/strings/strip.h"
+#include "client/snapshot/lost_limits.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/status.h"
@@ -77,6 +78,9 @@ class Planner {
       refusal_.Update(absl::AlreadyExistsError(ExplainTaken(name, original)));
     }
     for (const SnapshotInfo::TableEntry& saved : selection_.stored.tables) {
+      if (saved.spec.name == original) {
+        WarnOfLostLimits(*live, saved.spec, plan_.warnings);
+      }
       // Another shape suggests the wrong snapshot or cluster.
       if (saved.spec.name == original &&
           ShapeText(saved.spec) != ShapeText(*live)) {

@@ -53,8 +53,8 @@ Result TableCrowding(const Observation& seen) {
   AddProblem(finding, Verdict::kCare,
              "takes the traffic while pushes to all tables are held back",
              CrowdingTables(seen, "traffic"),
-             "slow its job down or give the table a smaller --codec, or add "
-             "servers");
+             "limit its team with `paramo quota set PREFIX --rate RATE`, or "
+             "add servers");
   return finding;
 }
 

@@ -49,6 +49,9 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
   map->version_ = state.version();
   map->cluster_id_ = state.cluster_id();
   map->cluster_incarnation_ = state.cluster_incarnation();
+  for (const v1::Quota& quota : state.quotas()) {
+    map->has_full_quota_ |= quota.stage() != v1::Quota::OPEN;
+  }
   for (const v1::Server& server : state.servers()) {
     ServerLocation location;
     location.id = server.id();

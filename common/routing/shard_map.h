@@ -56,6 +56,8 @@ class ShardMap {
   bool takes_bundles() const { return takes_bundles_; }
   // The same for pulls of only the changed rows.
   bool takes_refreshes() const { return takes_refreshes_; }
+  // Whether the tables of some prefix exceed its quota of stored bytes.
+  bool has_full_quota() const { return has_full_quota_; }
 
   const ShardLocation& shard(ShardId id) const { return shards_[id]; }
   const std::vector<ServerLocation>& servers() const { return servers_; }
@@ -75,6 +77,7 @@ class ShardMap {
   bool complete_ = true;
   bool takes_bundles_ = true;
   bool takes_refreshes_ = true;
+  bool has_full_quota_ = false;
   std::vector<ServerLocation> servers_;  // ascending by id
   std::vector<ShardLocation> shards_;    // index = shard id
 };

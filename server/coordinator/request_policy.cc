@@ -88,6 +88,18 @@ absl::Status CheckStagingScope(const tls::Identity& caller,
   return absl::OkStatus();
 }
 
+void KeepQuotasInScope(const tls::Identity& caller,
+                       v1::ListQuotasReply& reply) {
+  const auto is_foreign = [&](const v1::QuotaUse& use) {
+    const std::string& prefix = use.quota().prefix();
+    return !prefix.starts_with(caller.prefix) &&
+           !caller.prefix.starts_with(prefix);
+  };
+  auto& quotas = *reply.mutable_quotas();
+  quotas.erase(std::remove_if(quotas.begin(), quotas.end(), is_foreign),
+               quotas.end());
+}
+
 void BindNextSession(const tls::Identity& caller, IdCounter& sessions) {
   if (!caller.authenticated()) return;
   const uint64_t count = (sessions.last() >> tls::kSessionOwnerBits) + 1;

@@ -4,7 +4,7 @@ paramo_library(server/shard
     push_record.cc refusal.cc replicated_state.cc shard.cc shard_apply.cc
     shard_flush.cc shard_job.cc shard_lifecycle.cc shard_pull.cc shard_push.cc
     shard_state.cc shard_tables.cc table_follower.cc waiting.cc
-    holds.cc written_tables.cc
+    holds.cc written_tables.cc quota_view.cc
     rounds/closed_round.cc rounds/key_numbers.cc rounds/round.cc
     rounds/round_durability.cc rounds/round_mean.cc rounds/round_memory.cc
     rows/announced_rows.cc rows/largest_table.cc

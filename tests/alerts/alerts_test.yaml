@@ -111,6 +111,17 @@ tests:
       - expr: *firing
         eval_time: 21m
         exp_samples: [{labels: '{alertname="ParamoTableFillsServer"}', value: 1}]
+  - name: A prefix grows towards its quota, and another has no limit of bytes
+    interval: 1m
+    input_series:
+      - {series: 'paramo_quota_stored_bytes{job="paramo",prefix="ads."}', values: 90x19 95x20}
+      - {series: 'paramo_quota_stored_limit_bytes{job="paramo",prefix="ads."}', values: 100x40}
+      - {series: 'paramo_quota_stored_bytes{job="paramo",prefix="feed."}', values: 500x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="ParamoQuotaNearlyFull"}', value: 1}]
   - name: Storage pressure stays high, apart from one dip
     interval: 1m
     input_series:

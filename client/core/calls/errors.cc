@@ -11,6 +11,7 @@
 #include "client/core/compression/step_residuals.h"
 #include "client/core/control/tried.h"
 #include "common/base/status.h"
+#include "common/routing/quotas.h"
 
 namespace paramo::client {
 namespace {
@@ -243,6 +244,7 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
       progress.answer.code == static_cast<uint32_t>(progress.error.code());
   const uint32_t reason = is_named ? named->reason : progress.answer.reason;
   details.hint = HintFor(code, answered ? reason : 0);
+  if (IsFullQuotaError(message)) details.hint = kFullQuotaHint;
   if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
   if (const absl::Status* cause =
           code == Code::kDeadlineExceeded ? CauseOf(call) : nullptr) {

@@ -12,6 +12,10 @@
 
 namespace paramo::client {
 
+inline constexpr char kFullQuotaHint[] =
+    "delete rows or tables of that prefix, or ask an admin to raise the quota; "
+    "`paramo quota list` shows its use";
+
 // "push of table ads has waited 5.0 s for shards 3, 7 at 127.0.0.1:4001 (2
 // attempts; last: UNAVAILABLE: ...)". `map` adds why a shard is offline.
 std::string DescribeWait(const Call& call, absl::Duration now,

@@ -177,6 +177,17 @@ class Cluster {
   // rows. If not, reading further ahead to announce keys has no use.
   bool AnnouncingHelps() const;
 
+  // Whether the tables of some prefix exceed its quota of stored bytes, as far
+  // as this client knows. Sends no request.
+  bool HasFullQuota() const;
+  // Finds out whether a full quota would refuse new keys of sparse `parts`. A
+  // push is not atomic across shards, so call it before one that must change
+  // all of them or none. It copies the keys.
+  //
+  // Errors: RESOURCE_EXHAUSTED  with the quota and the table; others as Pull
+  // Cost:   one pull of the parts whose quota is full, and no request otherwise.
+  Future<Status> CheckQuotasAsync(std::span<const PushPart> parts);
+
   // Waits until everything sent before has been answered or has failed.
   // Errors: DEADLINE_EXCEEDED
   Status Flush(std::chrono::milliseconds deadline = std::chrono::seconds(30));

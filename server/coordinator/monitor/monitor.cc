@@ -17,6 +17,7 @@
 #include "common/health/zone_check.h"
 #include "server/coordinator/monitor/cluster_events_internal.h"
 #include "server/coordinator/monitor/job_history_internal.h"
+#include "server/coordinator/monitor/quota_gauges.h"
 
 namespace paramo {
 namespace {
@@ -51,6 +52,7 @@ class SamplingMonitor final : public Monitor {
   void TrackJobs() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Options options_;
+  QuotaGauges quota_gauges_{options_.metrics};  // used by thread_
 
   // Set by FetchSample. Relaxed: each is a number on its own.
   std::atomic<size_t> duplicates_{0};
@@ -73,6 +75,7 @@ SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
   AddSnapshotGauges();
   thread_.Start("monitor", [this] {
     v1::Overview sample = FetchSample();
+    quota_gauges_.Set(sample);
     MutexLock lock(mu_);
     sample_ = std::move(sample);
     if (sample_.now() > 0) TrackJobs();
@@ -203,6 +206,9 @@ v1::Overview SamplingMonitor::FetchSample() {
     sample.set_now(UnixSecondsNow());
     sample.mutable_jobs()->Swap(jobs.mutable_jobs());
     sample.mutable_schedules()->Swap(schedules.mutable_schedules());
+    v1::ListQuotasReply quotas;
+    core.quotas().FillList(quotas);
+    sample.mutable_quotas()->Swap(quotas.mutable_quotas());
     *sample.mutable_snapshots() = core.snapshot_history().Read();
     sample.set_unavailable(std::string(core.suspension().message()));
     result->set_value(std::move(sample));

@@ -139,6 +139,7 @@ void ReplaceEntries(const std::map<std::string, std::string>& entries,
   cluster.set_has_counters(true);
   cluster.set_replicas(state.replicas());
   cluster.set_rebuild_bytes_per_second(state.rebuild_bytes_per_second());
+  *cluster.mutable_quotas() = state.quotas();
   changes.Put("cluster", cluster.SerializeAsString());
   changes.Reserve(Catalogue::kDroppedKey,
                   state.dropped_tables().SerializeAsString());

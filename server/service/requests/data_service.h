@@ -30,6 +30,7 @@ namespace paramo {
 class MemoryGovernor;
 
 class Helpers;
+class QuotaPacer;
 class Shard;
 
 // Who this server is, once the coordinator has told.
@@ -62,6 +63,8 @@ class DataService {
   void SetStartup(const StartupProgress& startup) { startup_ = &startup; }
   // Before the first request; `pacer` is stopped before the service ends.
   void SetPacer(PushPacer& pacer) { pacer_ = &pacer; }
+  // Likewise.
+  void SetQuotaPacer(QuotaPacer& pacer) { quota_pacer_ = &pacer; }
   // Before the first request; `memory` outlives the service.
   void SetMemory(MemoryGovernor& memory) { memory_ = &memory; }
   // Before the first request; `health` outlives the service.
@@ -93,7 +96,11 @@ class DataService {
   absl::Status CheckRequest(const IncomingCall& call,
                             const wire::RequestView& request,
                             const Routing& routing, wire::Reason& reason) const;
-  absl::Status Admit(const wire::RequestView& request, const Routing& routing,
+  bool AwaitsQuota(const std::shared_ptr<ServedRequest>& served,
+                   const Routing& routing, size_t answer);
+  void AdmitAndRun(std::shared_ptr<ServedRequest> served,
+                   const Routing& routing, size_t answer);
+  absl::Status Admit(const wire::RequestView& request, size_t answer,
                      RequestData& data, BudgetCharge& reply_charge,
                      wire::Reason& reason);
   void Dispatch(std::shared_ptr<ServedRequest> served, const Routing& routing,
@@ -101,6 +108,8 @@ class DataService {
   bool MayBegin(const ServedRequest& served, SectionTask& section);
   void RefuseAll(IncomingCall& call, uint64_t id, uint64_t version,
                  wire::Reason reason, const absl::Status& status);
+  void SendRefusal(IncomingCall& call, uint64_t id, uint64_t version,
+                   wire::Reason reason, const absl::Status& status);
   Routing CurrentRouting() const;
   absl::Status StillStarting() const;
 
@@ -109,6 +118,7 @@ class DataService {
   uint64_t shm_token_ = 0;
   const StartupProgress* startup_ = nullptr;
   PushPacer* pacer_ = nullptr;
+  QuotaPacer* quota_pacer_ = nullptr;
   MemoryGovernor* memory_ = nullptr;
   RequestHealth* health_ = nullptr;
 

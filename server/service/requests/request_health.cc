@@ -5,6 +5,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "common/routing/quotas.h"
 #include "server/service/requests/request.h"
 #include "server/shard/shard.h"
 
@@ -135,7 +136,7 @@ void RequestHealth::NoteError(const Section& section, uint32_t code,
                               absl::Duration waited) {
   const auto why = static_cast<wire::Reason>(reason);
   const Fault fault = ClassifyError(static_cast<absl::StatusCode>(code), why);
-  if (fault == Fault::kNone) return;
+  if (fault == Fault::kNone || IsFullQuotaError(message)) return;
   if (why == wire::Reason::kOverloaded) {
     OverloadCounters& overload =
         overloads_[section.activity == Activity::kPull];

@@ -12,6 +12,7 @@ import pytest
 
 import paramo
 from dashboard_support import request, start_browser
+from support.snapshots import cli
 from support.storage_cluster import StartFailed, StorageCluster
 from support.versions import make_model
 from support.waiting import wait_until
@@ -140,6 +141,18 @@ def test_models_are_listed_with_their_tables(page, local, cluster):
     page.expect("models", "shop\t2 tables shop.model, shop.rows.items")
     page.expect("models", "shop.v2\t2 tables shop.v2.0.0, shop.v2.model")
     assert page.count("#models tr") == 3
+    assert page.browser.get_log("browser") == []
+
+
+def test_quotas_are_listed_with_their_use(page, local, cluster):
+    rows = cluster.table("team.rows", dim=8)
+    rows.push(np.arange(32), np.ones((32, 8), np.float32))  # of 64 bytes each
+    cli(local, "quota", "set", "team.", "--bytes=1KiB")
+    page.open(local.dashboard_url)
+    page.expect("quotas", "team.\t2 KiB of 1 KiB\t0 B/s (no limit)\tfull")
+    cli(local, "quota", "remove", "team.")
+    page.wait("document.getElementById('quotas').parentNode.hidden")
+    page.expect("health", "Healthy")
     assert page.browser.get_log("browser") == []
 
 

@@ -182,6 +182,13 @@ groups:
         annotations:
           summary: The server is nearly full; its largest table is {{ $labels.table }}.
           runbook: docs/operate/runbook.md#paramotablefillsserver
+      - alert: ParamoQuotaNearlyFull
+        expr: paramo_quota_stored_bytes / paramo_quota_stored_limit_bytes > 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The tables of prefix {{ $labels.prefix }} use over 90% of its quota.
+          runbook: docs/operate/runbook.md#paramoquotanearlyfull
       - alert: ParamoStoragePressureHigh
         # The pressure rises and falls with each flush, so the rule averages it.
         expr: avg_over_time(paramo_storage_pressure[5m]) > 0.5

@@ -38,6 +38,19 @@ export function showTables({state}) {
     ]), 'No tables yet.'));
 }
 
+export function showQuotas({quotas}) {
+  const against = (used, limit, unit) => span('', bytes(used) + unit,
+    span('muted', +limit ? ` of ${bytes(limit)}${unit}` : ' (no limit)'));
+  byId('quotas').parentNode.hidden = !quotas.length;
+  show('quotas', table(['Prefix', 'Stored', 'Traffic', 'State'], quotas.map(use => [
+    span('text', use.quota.prefix),
+    against(use.storedBytes, use.quota.storedBytes, ''),
+    against(use.bytesPerSecond, use.quota.bytesPerSecond, '/s'),
+    use.quota.stage !== 'OPEN' ? badge('warn', 'full')
+      : use.waitSeconds > 0 ? badge('warn', 'throttled') : badge('good', 'ok'),
+  ]), ''));
+}
+
 export function showSnapshots({snapshots, schedules, now}) {
   const outcome = (error, label) => error ? span('text bad', error) : badge('good', label);
   const named = ({name, url}) => span('text', name, span('muted', ` ${url}`));

@@ -1,7 +1,8 @@
 // Polls the coordinator. The messages are defined in monitor.proto.
 import {showHealth} from './health.js';
 import {jobSummary, showJob} from './job.js';
-import {showEvents, showModels, showSnapshots, showTables, snapshotSummary} from './lists.js';
+import {showEvents, showModels, showQuotas, showSnapshots, showTables, snapshotSummary}
+  from './lists.js';
 import {serverSummary, showServers, showTraffic} from './servers.js';
 import {showVersions} from './versions.js';
 import {badge, byId, element, show, span} from './view.js';
@@ -38,7 +39,7 @@ async function refreshOverview() {
   show('summary', ...[serverSummary, snapshotSummary, jobSummary]
     .flatMap(summary => summary(overview))
     .map(([label, value]) => span('text', span('muted', label), element('b', '', value))));
-  [showJob, showServers, showEvents, showModels, showTables, showSnapshots]
+  [showJob, showServers, showEvents, showModels, showQuotas, showTables, showSnapshots]
     .forEach(section => section(overview));
 }
 

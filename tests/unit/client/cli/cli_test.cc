@@ -88,6 +88,7 @@ TEST(Cli, HelpOfEveryCommandFitsAScreen) {
                               "server drain",
                               "server undrain",
                               "cluster rebuild-limit",
+                              "quota set",
                               "job list",
                               "job describe",
                               "job stop",

@@ -18,6 +18,7 @@ paramo_test(server_health
   DEPS paramo::server_service paramo::proto
   LABELS unit)
 paramo_test(server_pacing
-  SOURCES memory_governor_test.cc pacing_test.cc rebuild_limiter_test.cc
+  SOURCES memory_governor_test.cc pacing_test.cc quota_pacer_test.cc
+          rebuild_limiter_test.cc
   DEPS paramo::server_service paramo::proto
   LABELS unit)

@@ -99,6 +99,8 @@ class Update:
         if self._team.size == 1:
             self._updates = False
             return rejection(pending.rejection)
+        if pending.exceeds_quota:  # it fails, as after a failed update
+            return rejection(pending.rejection)
         message = pending.rejection.message
         return Verdict(
             warning=f"{message}, so the tables lack this worker's batch"

@@ -10,13 +10,14 @@ from paramo.torch.messages import warn
 from paramo.torch.model import checks, separation
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.names import table_name
 from paramo.torch.run.placement import StartPlacement
 from paramo.torch.run.plan import Action, Occasion, StartPlan
 from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
 from paramo.torch.table.role import OWN_TABLE
 from paramo.torch.table.spec import Winner
-from paramo.torch.table.target import check_options
+from paramo.torch.table.target import check_options, check_quotas
 from paramo.torch.team import Team
 
 
@@ -162,6 +163,7 @@ def _check_shared_tables(state: RunState, model: BoundModel) -> None:
 def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:
     """Drops nothing if the new weights could not be created."""
     state.pipeline.tables.check_moments()
+    check_quotas(state.cluster, [table_name(state.name)])
     check_options(
         state.cluster, (x.target for x in state.pipeline.tables.groups())
     )

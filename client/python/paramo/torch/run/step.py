@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from torch.optim import Optimizer
 
-from paramo.errors import ParamoError
+from paramo.errors import ParamoError, ResourceExhausted
 
 
 class Step(NamedTuple):
@@ -66,5 +66,11 @@ SKIP = Verdict(updates=False)
 
 
 def rejection(error: ParamoError | None) -> Verdict:
-    """Returns a verdict that skips the update if there is an error."""
-    return Verdict(updates=False, error=error) if error else PROCEED
+    """Returns a verdict that skips the update if there is an error.
+
+    A step that a quota refuses does not count, because it may succeed later.
+    """
+    if error is None:
+        return PROCEED
+    counts = not isinstance(error, ResourceExhausted)
+    return Verdict(updates=False, counts=counts, error=error)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from paramo._core import fault_point
-from paramo.errors import ParamoError
+from paramo.errors import ParamoError, ResourceExhausted
 from paramo.futures import PushPull
 from paramo.internal import Membership
 from paramo.torch.step.lookup import Lookups
@@ -47,6 +47,11 @@ class PendingStep:
     def is_acknowledged(self) -> bool:
         return self.call is not None and self.call.acknowledged
 
+    @property
+    def exceeds_quota(self) -> bool:
+        """Returns whether it counts as a push that all shards have refused."""
+        return isinstance(self.rejection, ResourceExhausted)
+
     def acknowledge(self) -> bool:
         """Waits for the response to the push, unless staleness allows it to
         come later. Returns False if a shard has certainly not taken the push.
@@ -59,7 +64,7 @@ class PendingStep:
             self.error = failed
         fault_point("run.step.acknowledged")
         if self.error is None or self.outlives(self.error):
-            return True
+            return not self.exceeds_quota
         return self.error.applied not in ("no", "partly")
 
     def is_answered(self, timeout: float) -> bool:

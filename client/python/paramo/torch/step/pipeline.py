@@ -10,7 +10,8 @@ import numpy as np
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import InvalidArgument
+from paramo.errors import InvalidArgument, ParamoError, ResourceExhausted
+from paramo.internal import Link
 from paramo.torch import foreign
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
@@ -110,12 +111,16 @@ class Pipeline:
         dense, pushes = self.dense, self._shared.pushes
         self.steps.settle()  # a timeout must not leave the batch marked
         parts = pushes.before_push(self, push.counts) if pushes else []
-        examples, rejection = push.examples, None
+        examples = push.examples
+        rejection: ParamoError | None = None
         if push.has_gradients:
             grads = self.tables.push_parts()
             grads += dense.push_parts() if dense else []
             if rejection := _check_finite(grads):
                 examples, grads = 0, []
+                self._forget_step_counts()
+            elif rejection := _check_quotas(self.cluster, grads):
+                examples, grads, parts = 0, [], []  # the batch is not trained
                 self._forget_step_counts()
             parts += grads
         pull = dense.plan_pull() if dense else None
@@ -172,4 +177,17 @@ def _check_finite(parts: list[Any]) -> InvalidArgument | None:
             else:
                 name = table.info["name"]
             return rejected_gradient(f"the gradient of table {name}", name)
+    return None
+
+
+def _check_quotas(cluster: Cluster, parts: list[Any]) -> ParamoError | None:
+    """Checks all parts, because only the shards with new keys would refuse."""
+    native = Link(cluster).native
+    try:
+        if native.has_full_quota():
+            native.check_quotas(parts)
+    except ResourceExhausted as refusal:
+        return refusal
+    except ParamoError:
+        pass  # the push meets the same trouble, and knows how to outlast it
     return None

@@ -63,6 +63,8 @@ def _create(cluster: Cluster, moments: Mapping[Rows, Any]) -> None:
         for rows in reset:
             rows.check_replaceable()
         check_options(cluster, (rows.target for rows in reset))
+        for rows in reset:
+            rows.target.warn_of_lost_limits()
         Link(cluster).settle()
         Link(cluster).drop_tables(rows.name for rows in reset)
         present -= {rows.name for rows in reset}

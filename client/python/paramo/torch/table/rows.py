@@ -256,6 +256,7 @@ class Rows:
         if self.winner is Winner.LOCAL and self.target.find():
             self.check_replaceable()
             check_options(self.cluster, [self.target])
+            self.target.warn_of_lost_limits()
             self.cluster.drop(self.name)
         table = self.target.open(self.pusher, self.role.sharing)
         edits = Edits(self.cluster)

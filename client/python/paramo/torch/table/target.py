@@ -130,6 +130,27 @@ class Target:
         is_same = len(names) == 1 or names == {"adam", UncorrectedAdam.name}
         return found + ["update rule"] * (not is_same)
 
+    def warn_of_lost_limits(self) -> None:
+        """Precedes a reset. An operator may have altered the table's limits."""
+        if (table := self.find()) is None or table._core.info["version"] == 1:
+            return
+        before = limits_of(table)
+        named = {key: self.options[key] for key in before.keys() & self.options}
+        after = checked_limits(**named)
+        lost = {k: x for k, x in before.items() if _is_lost(k, x, after.get(k))}
+        if not lost:
+            return
+        names = ", ".join(f"{key}={x}" for key, x in lost.items())
+        flags = " ".join(
+            f"--{key.replace('_', '-')} {x}{'s' * (key == 'expire_after')}"
+            for key, x in lost.items()
+        )
+        warn(
+            f"table {table.name} is replaced, and loses limits that it had "
+            f"({names}). To set them again, name them in table_options, or run "
+            f"`paramo table alter {table.name} {flags}`"
+        )
+
     def check_upload(self, table: Table, count: int) -> None:
         """Warns if the table cannot keep `count` rows of its module."""
         is_measured = isinstance(self.options.get("init"), ModelScale)
@@ -160,15 +181,35 @@ def _avoid_new_option(pusher: Pusher, refusal: str) -> bool:
 
 def check_options(cluster: Cluster, targets: Iterable[Target]) -> None:
     """Raises what creating the tables would, before a reset drops them."""
+    targets = list(targets)
+    check_quotas(cluster, (target.name for target in targets))
     if probes := list(filter(None, map(Target.probe, targets))):
         Link(cluster).create_tables(probes)
         Link(cluster).drop_tables(name for name, _, _ in probes)
+
+
+def check_quotas(cluster: Cluster, names: Iterable[str]) -> None:
+    """Raises ResourceExhausted if the quota of one of the names is full."""
+    if not Link(cluster).native.has_full_quota():
+        return
+    if probes := [f"{x[:80]}.probe-{uuid.uuid4().hex[:16]}" for x in names]:
+        Link(cluster).create_tables((name, 1, {}) for name in probes)
+        Link(cluster).drop_tables(probes)
 
 
 def limits_of(table: Table) -> dict[str, Any]:
     """Returns the options of the table that can change after its creation."""
     info = table._core.info
     return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
+
+
+def _is_lost(key: str, before: int, after: int | None) -> bool:
+    """Returns whether `after` bounds a table less strictly than `before`."""
+    if key == "admit_after":
+        return before > (after or 1)
+    # A restore with keep_rows puts the highest value in place of a limit.
+    is_bound = 0 < before < (2**31 if key == "expire_after" else 2**63) - 1
+    return is_bound and not 0 < (after or 0) <= before
 
 
 def _changed_limits(table: Table, options: Mapping[str, Any]) -> dict[str, Any]:
