@@ -106,6 +106,7 @@ class DistributedOptimizer(RunOptimizer):
         check_existing(existing, *["adapt"] * (model is not None))
         if unknown := options.keys() - _DENSE_OPTIONS:
             raise invalid(f"{min(unknown)}= is not an option of the optimizer",
+                          "check its spelling, or "
                           "pass options of tables in table_options={...}")
         if not isinstance(sync, Sync | None):
             raise invalid(f"sync is {sync!r}", "pass sync=paramo.BSP()")

@@ -132,7 +132,8 @@ def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
     if stored not in (with_lr(wanted, lr), with_lr(with_row_steps(wanted), lr)):
         raise invalid(
             f"the optimizer changed to {wanted}; the servers have {stored}",
-            "schedule only the learning rate, as with cycle_momentum=False")
+            "change only the learning rate. For OneCycleLR or CyclicLR, pass "
+            "cycle_momentum=False")
     return float(group["lr"]) / lr
 
 
