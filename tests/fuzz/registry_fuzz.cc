@@ -15,6 +15,7 @@ void CheckFile(const std::string& bytes) {
                  absl::IsFailedPrecondition(file.status()));
     return;
   }
+  if (file->is_page) return;  // a page is only read
   AliasMove move;
   move.alias = "production";
   file->list.Promote("latest", move).IgnoreError();
