@@ -1,6 +1,6 @@
 paramo_library(client/snapshot COLD
   SOURCES job_writes.cc
-    copy.cc create.cc export.cc inspect.cc restore.cc restore_plan.cc
+    copy.cc create.cc export.cc inspect.cc restore.cc restore_plan.cc quota_room.cc
     results.cc row_loader.cc
     snapshot_reader.cc
     chunk_pool.cc load_plan.cc parallel_loader.cc stage.cc stage_records.cc staged_load.cc

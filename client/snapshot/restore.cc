@@ -7,6 +7,7 @@
 #include "absl/time/clock.h"
 #include "client/core/core.h"
 #include "client/snapshot/job_writes.h"
+#include "client/snapshot/quota_room.h"
 #include "client/snapshot/restore_plan.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
@@ -28,6 +29,7 @@ class Staging {
           const RestoreSelection& selection, const RestoreOptions& options)
       : cluster_(cluster),
         core_(cluster.core()),
+        manifest_(manifest),
         selection_(selection),
         options_(options) {
     for (const v1::ManifestTable& table : manifest.tables()) {
@@ -42,7 +44,7 @@ class Staging {
   absl::StatusOr<RestorePlan> Plan() {
     auto tables = cluster_.ListTables();
     PARAMO_RETURN_IF_ERROR(ToAbsl(tables.status()));
-    std::erase_if(*tables, [](const TableInfo& table) {
+    const size_t staged = std::erase_if(*tables, [](const TableInfo& table) {
       return IsStagingTableName(table.spec.name);
     });
     PARAMO_ASSIGN_OR_RETURN(const auto jobs,
@@ -63,7 +65,8 @@ class Staging {
     if (absl::IsUnavailable(accepted) || absl::IsDeadlineExceeded(accepted)) {
       return accepted;
     }
-    plan.refusal = SnapshotStatus("restore", accepted);
+    plan.refusal = SnapshotStatus(
+        "restore", accepted.ok() ? CheckQuotas(staged > 0) : accepted);
     return plan;
   }
 
@@ -116,6 +119,13 @@ class Staging {
  private:
   absl::Duration timeout() const { return core_.Deadline({}); }
 
+  // The servers enforce quotas in any case, so a failed listing is no error.
+  absl::Status CheckQuotas(bool has_stage) {
+    const auto quotas = core_.control().ListQuotas(timeout());
+    if (!quotas.ok()) return absl::OkStatus();
+    return CheckQuotaRoom(manifest_, **quotas, has_stage);
+  }
+
   absl::Status AskCoordinator() {
     v1::PublishRestoreRequest dry_run = request_;
     dry_run.set_dry_run(true);
@@ -133,6 +143,7 @@ class Staging {
   google::protobuf::RepeatedPtrField<v1::ManifestJob> saved_jobs_;
   Cluster& cluster_;
   Core& core_;
+  const v1::Manifest& manifest_;
   const RestoreSelection& selection_;
   const RestoreOptions& options_;
   v1::PublishRestoreRequest request_;

@@ -23,9 +23,9 @@ bool IsFull(const v1::Quota& quota, bool is_bookkeeping) {
 }
 
 absl::Status FullQuotaError(const v1::Quota& quota, absl::string_view refused) {
-  return absl::ResourceExhaustedError(
-      absl::StrCat(kFullQuotaStart, "`", quota.prefix(), "` is full (",
-                   quota.stored_bytes(), " stored bytes), so ", refused));
+  return absl::ResourceExhaustedError(absl::StrCat(
+      kFullQuotaStart, "`", quota.prefix(), "` is full (its limit is ",
+      quota.stored_bytes(), " bytes), so ", refused));
 }
 
 absl::Status NewKeysError(const v1::Quota& quota, absl::string_view table) {

@@ -122,8 +122,8 @@ absl::Status Quotas::CheckNewPrefix(const std::string& prefix) const {
         other.prefix().starts_with(prefix)) {
       return absl::FailedPreconditionError(absl::StrCat(
           "prefix `", prefix, "` overlaps `", other.prefix(),
-          "`, which has a quota, and a table can have only one; remove that "
-          "quota first"));
+          "`, which has a quota, and a table can have only one; to change "
+          "that quota, give its prefix exactly"));
     }
   }
   if (static_cast<size_t>(cluster_.quotas_size()) < kQuotasMax) {

@@ -129,6 +129,18 @@ def test_a_full_quota_refuses_only_what_adds_to_it(ads, feed, tmp_path):
     wait_until(lambda: not is_refused(ads.rows, 5000), 0.1)
 
 
+def test_a_restore_that_cannot_fit_loads_nothing(ads, tmp_path):
+    ads.run("snapshot", "create", "s", f"--to={tmp_path}", tls_dir=ads.tls_dir)
+    words = "snapshot", "restore", "s", f"--from={tmp_path}", "--overwrite"
+    ads.limit(f"--bytes={2 * STORED - 1}")
+    wait_until(lambda: ads.use()["stored"] == STORED, CLI_PERIOD)
+    for more in ["--dry-run"], []:
+        error = ads.run(*words, *more, tls_dir=ads.tls_dir, check=False)
+        assert f"need {STORED} bytes" in error and f"for {STORED - 1};" in error
+    ads.limit(f"--bytes={2 * STORED}")
+    ads.run(*words, tls_dir=ads.tls_dir)
+
+
 def test_a_shard_refuses_all_tables_of_a_push(ads):
     other = ads.table("other")
     ads.fill()

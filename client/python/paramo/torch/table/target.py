@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import functools
+import re
 import sys
 import uuid
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from paramo.cluster import Cluster
-from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
+from paramo.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    ResourceExhausted,
+    SchemaMismatch,
+)
 from paramo.internal import Link
 from paramo.rules import Initializer, Normal, Rule, UncorrectedAdam
 from paramo.table import RowLimits, Table
@@ -193,7 +199,16 @@ def check_quotas(cluster: Cluster, names: Iterable[str]) -> None:
     if not Link(cluster).native.has_full_quota():
         return
     if probes := [f"{x[:80]}.probe-{uuid.uuid4().hex[:16]}" for x in names]:
-        Link(cluster).create_tables((name, 1, {}) for name in probes)
+        try:
+            Link(cluster).create_tables((name, 1, {}) for name in probes)
+        except ResourceExhausted as error:
+            raise ResourceExhausted(
+                re.sub(r"\.probe-\w{16}", "", error.message),
+                action="create or reset a model's tables",
+                applied="no",
+                hint="make room, as with `paramo model delete`, or ask an "
+                "admin to raise the quota; `paramo quota list` shows its use",
+            ) from None
         Link(cluster).drop_tables(probes)
 
 

@@ -1,4 +1,4 @@
-#include "client/cli/commands/rebuild_limit.h"
+#include "client/cli/limits/rebuild_limit.h"
 
 #include <cstdint>
 #include <cstdio>

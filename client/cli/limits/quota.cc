@@ -1,4 +1,4 @@
-#include "client/cli/commands/quota.h"
+#include "client/cli/limits/quota.h"
 
 #include <algorithm>
 #include <cmath>
