@@ -120,7 +120,7 @@ class ClusterCut {
   absl::Duration groups_asked_at_ = absl::InfiniteDuration();
   absl::Duration first_held_at_ = absl::InfiniteDuration();
   absl::Duration hold_limit_;
-  CutLevel last_level_;  // of the last hold that timed out
+  CutLevel last_level_;                  // of the last hold that timed out
   std::set<SessionId> wanted_sessions_;  // as in HoldRequest
 
   // Replaced by each TryHold.
