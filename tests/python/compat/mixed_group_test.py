@@ -1,7 +1,8 @@
 """A worker of release 0.4.0 and a current one train in one hybrid group.
 
 The earlier worker runs that release's Python package, from the repository's
-history, on the current native module.
+history, on the current native module. Only its private functions for lookups,
+which that module no longer has, are replaced.
 """
 
 import os
@@ -9,6 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import paramo
 import pytest
 from paramo import _core
@@ -35,6 +37,43 @@ def work(address, name, member):
                 optimizer.step()
                 scheduler.step()
         return dict(model.state_dict()), optimizer
+
+
+class Plan(np.ndarray):
+    """Distinct keys, with the index `inverse` of each id."""
+
+
+class EarlierLookups:
+    """Serves one call of an `nn.Embedding`, with a plain pull."""
+
+    def __init__(self, _cluster, tables, ids, *_):
+        [table], [own] = tables, ids
+        keys, inverse = np.unique(own, return_inverse=True)
+        self._plan = keys.view(np.uint64).view(Plan)
+        self._plan.inverse = inverse
+        self._rows = np.empty((len(keys), table.info["dim"]), np.float32)
+        self.part = table, self._plan, self._rows
+
+    def layout(self):
+        plan = self._plan
+        return [(plan, len(plan))], bytearray(plan), self._rows
+
+
+def replace_private_functions():
+    from paramo.torch.step.lookup import Lookups
+
+    def pool(items):
+        for plan, rows, _, out in items:
+            out[:] = rows[plan.inverse]
+
+    def sum_gradients(items):
+        for plan, _, _, grads, sums in items:
+            sums[:] = 0
+            np.add.at(sums, plan.inverse, grads)
+
+    _core.Lookups, _core.pool = EarlierLookups, pool
+    _core.sum_gradients = sum_gradients
+    Lookups.part = lambda self: self._core.part
 
 
 @pytest.fixture(scope="module")
@@ -77,5 +116,6 @@ def test_both_workers_end_with_the_result_of_pytorch(
 
 
 if __name__ == "__main__":
+    replace_private_functions()
     *arguments, member, path = sys.argv[1:]
     torch.save(work(*arguments, int(member))[0], path)
