@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <iterator>
-#include <ranges>
 #include <utility>
 
 #include "absl/strings/numbers.h"
@@ -143,7 +142,8 @@ absl::Status FindArchive(BlobStore& store, uint64_t sequence,
                          RegistryFile& file) {
   PARAMO_ASSIGN_OR_RETURN(const auto files, ListArchive(store));
   file.index = "";
-  for (const Origin& one : files | std::views::reverse) {
+  for (size_t i = files.size(); i > 0; --i) {
+    const Origin& one = files[i - 1];
     // The writer of an index may have lost its race, or been killed.
     if (one.name.ends_with(".index") &&
         (std::ranges::count(file.commits, one.id) > 0 ||

@@ -150,7 +150,7 @@ absl::Status SnapshotWriter::WriteTables(BlobStore& store) {
       PARAMO_RETURN_IF_ERROR(append(
           deletions, {reinterpret_cast<const char*>(next->deleted.data()),
                       next->deleted.size() * sizeof(Key)}));
-      const absl::Status read = ReadRows(*next, [&](absl::string_view records) {
+      absl::Status read = ReadRows(*next, [&](absl::string_view records) {
         return append(rows, records);
       });
       if (!read.ok() && !TrySkip(*next, read)) return read;
