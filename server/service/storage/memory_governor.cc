@@ -42,16 +42,18 @@ void MemoryGovernor::Rebalance() {
   }
   RowMemory& rows = context_.rows;
   uint64_t capacity = rows.capacity();
+  const uint64_t in_rows = rows.used();
+  const uint64_t shrunk = in_rows - std::min(in_rows, rows.overdraft() / 4);
   if (used > high) {
-    const uint64_t in_rows = rows.used();
-    capacity =
-        std::min(capacity, in_rows - std::min(in_rows, rows.overdraft() / 4));
+    capacity = std::min(capacity, shrunk);
   } else if (used < Percent(kRowsGrowPercent)) {
     capacity += Percent(1) / 4;
   }
   const uint64_t sessions = context_.sessions ? context_.sessions() : 0;
-  capacity = std::min(
-      capacity, rows.capacity_max() - std::min(rows.capacity_max(), sessions));
+  // Rows make room for sessions in the same small steps.
+  const uint64_t beside_sessions =
+      rows.capacity_max() - std::min(rows.capacity_max(), sessions);
+  capacity = std::min(capacity, std::max(beside_sessions, shrunk));
   rows.SetCapacity(
       std::min(std::max(capacity, RowCapacityMin()), rows.capacity_max()));
 }

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
@@ -38,6 +38,11 @@ Bags = Mapping[str, tuple[Any, ...]]
 """The arguments of `nn.EmbeddingBag.forward`, by feature."""
 
 
+class _Feature(NamedTuple):
+    keys: Tensor  # [u] distinct, in any order
+    values: Tensor  # [u, dim], once they have arrived
+
+
 @dataclass
 class Pulled:
     """The requested rows of one batch; see `EmbeddingBags.fetch`."""
@@ -46,11 +51,16 @@ class Pulled:
     planned: Lookups
     arrival: Future[bool]
 
+    @property
+    def lookups(self) -> dict[str, _Feature]:
+        return {name: _Feature(self.planned.keys(i), self.planned.values(i))
+                for i, name in enumerate(self.bags)}
+
     @cached_property
     def keys(self) -> dict[str, Tensor]:
         """The distinct keys of each feature, ascending."""
-        return {name: self.planned.keys(i).sort()[0].to(bag[0].device)
-                for i, (name, bag) in enumerate(self.bags.items())}
+        return {name: lookup.keys.sort()[0].to(self.bags[name][0].device)
+                for name, lookup in self.lookups.items()}
 
     @property
     def inverse(self) -> dict[str, Tensor]:
@@ -62,11 +72,9 @@ class Pulled:
     def rows(self) -> Future[dict[str, Tensor]]:
         """The rows of `keys`, [u, dim] by feature."""
         rows: Future[dict[str, Tensor]] = Future()
-        own = self.planned
         self.arrival.add_done_callback(lambda done: rows._settle({
-            name: own.values(i)[own.keys(i).argsort()].to(bag[0].device)
-            for i, (name, bag) in enumerate(self.bags.items())},
-            done.exception()))
+            name: x.values[x.keys.argsort()].to(self.bags[name][0].device)
+            for name, x in self.lookups.items()}, done.exception()))
         return rows
 
 

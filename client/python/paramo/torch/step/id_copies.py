@@ -18,8 +18,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from paramo.instances import instances_of
-from paramo.torch import assumptions, private
+from paramo.torch import assumptions, callers, private
 from paramo.torch.tensor import transfer
 
 # A write copies a tensor's whole storage, which may hold a data set.
@@ -181,7 +180,7 @@ def _prepare(device: torch.device) -> None:
         kinds.append(torch.cuda.CUDAGraph)
     for kind in filter(None, kinds):
         _watch_captures(kind)
-    if any(map(instances_of, filter(None, {torch.cuda.CUDAGraph, *kinds}))):
+    if callers.has_instances(filter(None, {torch.cuda.CUDAGraph, *kinds})):
         _stop_sharing()
 
 
