@@ -33,6 +33,7 @@ def count_calls(model, optimizer, batches):
         nonlocal total
         total += event in ("call", "c_call")
 
+    gc.collect()  # a step passes over the closed runs that are still alive
     gc.disable()  # CPython 3.11 can crash in a collection under a profiler
     sys.setprofile(count)
     try:

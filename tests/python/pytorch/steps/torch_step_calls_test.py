@@ -9,6 +9,7 @@ import warnings
 import pytest
 
 import paramo
+from paramo.step_meter import StepMeter
 
 torch = pytest.importorskip("torch")
 
@@ -20,10 +21,10 @@ from paramo.torch import distribute  # noqa: E402
 FEW, MANY, STEPS = 2, 22, 12
 # The options, and the limits for a step without tables and for each table.
 SETTINGS = {
-    "servers": ({}, 1480, 56),
-    "job": ({"sync": paramo.BSP()}, 1500, 56),
-    "hybrid": ({"dense": "allreduce"}, 2800, 62),
-    "external": ({"dense": "external"}, 1860, 60),
+    "servers": ({}, 1260, 56),
+    "job": ({"sync": paramo.BSP()}, 1280, 56),
+    "hybrid": ({"dense": "allreduce"}, 2300, 62),
+    "external": ({"dense": "external"}, 1390, 60),
 }
 
 
@@ -33,6 +34,15 @@ def process_group():
     distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
     yield
     distributed.destroy_process_group()
+
+
+@pytest.fixture(autouse=True)
+def one_summary(monkeypatch):
+    """Summaries follow the clock, so a busy machine has one in every step."""
+    summarize = StepMeter.summarize
+    monkeypatch.setattr(
+        StepMeter, "summarize", lambda self: self._summary or summarize(self)
+    )
 
 
 def costs(address, name, make, options, prefetches=True):
