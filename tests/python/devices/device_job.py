@@ -74,6 +74,13 @@ class Net(nn.Module):
         return self.body(torch.cat(rows, 1))
 
 
+@torch.no_grad()
+def fill_with_nan(module):
+    """Memory from `to_empty` may hold anything, so the tests take the worst."""
+    for parameter in module.parameters():
+        parameter.fill_(torch.nan)
+
+
 class Job(contextlib.ExitStack):
     """Trains without Paramo if there is no `address`."""
 
@@ -167,6 +174,7 @@ class Job(contextlib.ExitStack):
             is_late = self.offloads or (has_tables and not self.is_sharded)
             for module in set(model.children()) - set(tables):
                 module.to_empty(device="cpu" if is_late else self.device)
+                fill_with_nan(module)
         elif not self.offloads:
             model.to(self.device)
         return model

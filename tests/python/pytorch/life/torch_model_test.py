@@ -203,6 +203,36 @@ def test_a_whole_meta_model_survives_to_empty(client, start, name, drop_in):
         )
 
 
+def undefined_shop(value=torch.nan):
+    """Its dense layers hold what `to_empty` may leave in them."""
+    model = Shop()
+    for parameter in (model.top.weight, model.last.bias):
+        nn.init.constant_(parameter, value)
+    return model
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+@pytest.mark.parametrize("value", [torch.nan, -torch.inf])
+def test_a_load_or_a_resume_replaces_undefined_layers(start, dense, value):
+    model = undefined_shop(value)
+    with start(model, dense=dense) as optimizer:
+        model.load_state_dict(Shop().state_dict())
+        train(model, optimizer, 2)
+    model = undefined_shop(value)
+    with start(model, dense=dense, existing="resume", run="b") as optimizer:
+        torch.testing.assert_close(train(model, optimizer, 1), plain_result(3))
+
+
+def test_undefined_layers_do_not_train(start):
+    model = undefined_shop()
+    with start(model) as optimizer:
+        for name in ("top.weight", "last.bias"):
+            with pytest.raises(paramo.InvalidArgument, match=f"{name} had a"):
+                train(model, optimizer)
+            nn.init.zeros_(model.get_parameter(name))
+        assert train(model, optimizer).isfinite().all()
+
+
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("in_backward", [False, True])
 def test_the_recipe_of_torchrec(start, in_backward):

@@ -36,7 +36,8 @@ class SaveGuard:
     """Keeps a state that training has made non-finite from replacing a save.
 
     Masks and observers have infinite buffers, so only a NaN counts in buffers
-    and extras. Tensors that the program starts with such values do not count.
+    and extras. Tensors that the program starts with such values do not count,
+    until a check finds them finite, as after `to_empty` and a load.
     """
 
     def __init__(
@@ -49,7 +50,9 @@ class SaveGuard:
         self._exempt = set(self._find())
 
     def error(self) -> FailedPrecondition | None:
-        for name in self._find():
+        found = list(self._find())
+        self._exempt.intersection_update(found)
+        for name in found:
             if name not in self._exempt:
                 return FailedPrecondition(
                     f"{name} holds a NaN or an infinity, so the model keeps "

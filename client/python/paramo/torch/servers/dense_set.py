@@ -207,6 +207,16 @@ class DenseSet:
         self.open()
         self.record_names()
 
+    def check_defined(self) -> None:
+        """Raises if a parameter still lacks finite first values."""
+        for parameter, remote in self.remotes.items():
+            if remote.is_undefined():
+                raise invalid(
+                    f"parameter {self.naming.key(parameter) or remote.name} "
+                    "had a NaN or an infinity when the run started",
+                    "load or initialize it before the first step",
+                )
+
     def record_names(self) -> None:
         self.naming.record({p: x.name for p, x in self.remotes.items()})
 

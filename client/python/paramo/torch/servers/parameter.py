@@ -16,16 +16,22 @@ from paramo.torch.table import translate
 from paramo.torch.table.translate import array
 from paramo.torch.tensor import transfer
 
+# Uploaded in place of first values that are not finite, which servers refuse.
+# Memory from `to_empty` may hold them. No initializer produces this number.
+_NO_VALUE = 1.2345678e-30
+
 
 class RemoteParameter:
     """Attributes:
         base: the last pulled value, which reveals local modifications. It is
             part of a pull's buffer, so it is replaced and never written to.
         rule: the one that the servers have.
+        was_undefined: some of the program's first values were not finite.
     """
 
     def __init__(self, dense: Dense, parameter: Tensor, base: Tensor,
-                 rule: Rule) -> None:
+                 rule: Rule, was_undefined: bool) -> None:
+        self.was_undefined = was_undefined
         (self._key,) = dense.shapes
         self.name = f"{dense.name}.{self._key}"
         self.parameter, self.base, self.rule = parameter, base, rule
@@ -51,6 +57,12 @@ class RemoteParameter:
         """Returns `values`, except where the program changed the parameter."""
         local = self.local()
         return local.where(local != self.base, values)
+
+    def is_undefined(self) -> bool:
+        """Whether no load or pull has replaced the non-finite first values."""
+        if self.was_undefined:
+            self.was_undefined = bool((self.local() == _NO_VALUE).any())
+        return self.was_undefined
 
     def differs_from_base(self, buffer: Tensor) -> bool:
         return not buffer.equal(self.base.cpu())
@@ -86,16 +98,19 @@ class RemoteParameter:
 def open_parameters(cluster: Cluster, named: Sequence[tuple[str, Tensor, Rule]],
                     options: dict[str, Any]) -> list[RemoteParameter]:
     """Creates or opens the tensors of these names; creates all or none."""
-    bases, groups = [], []
+    bases, groups, undefined = [], [], []
     for name, parameter, rule in named:
         bases.append(parameter.detach().to(
             "cpu", copy=True, memory_format=torch.contiguous_format))
+        undefined.append(not bases[-1].isfinite().all())
+        if undefined[-1]:
+            bases[-1].nan_to_num_(_NO_VALUE, _NO_VALUE, _NO_VALUE)
         prefix, key = name.rsplit(".", 1)
         groups.append((prefix, _named_array(key, bases[-1]), rule))
     opened = Link(cluster).create_tensors(list(groups), **options)
-    return [RemoteParameter(dense, parameter, base, rule)
-            for dense, base, (_, parameter, rule)
-            in zip(opened, bases, named, strict=True)]
+    return [RemoteParameter(dense, parameter, base, rule, flag)
+            for dense, base, (_, parameter, rule), flag
+            in zip(opened, bases, named, undefined, strict=True)]
 
 
 def read_moments(cluster: Cluster, remotes: Sequence[RemoteParameter]

@@ -36,6 +36,7 @@ class Startup:
         self._state, self._model, self._dense = state, state.model, dense
         self._tables = state.pipeline.tables
         self.holds_own = self.has_loaded_moments = self._resumed = False
+        self._has_stepped = False
         self._replaced_at: int | None = None  # see `_writes`
         self._moments: dict[Tensor, dict[str, State]] = {}
 
@@ -120,6 +121,9 @@ class Startup:
 
     def before_step(self) -> None:
         self.settle()
+        if not self._has_stepped:
+            self._dense.check_defined()
+            self._has_stepped = True
         writes, self._replaced_at = self._replaced_at, None
         if writes is not None and self.has_loaded_moments:
             if writes == self._writes():
