@@ -163,9 +163,9 @@ class PublishAttempt {
           registry_.store().url(), "; use a shared file system or S3"));
     }
     PARAMO_RETURN_IF_ERROR(snapshot.status());
-    PARAMO_ASSIGN_OR_RETURN(
-        const SavedModel saved,
-        ReadSavedModel(registry_.store(), *snapshot, model.info.name));
+    PARAMO_ASSIGN_OR_RETURN(const SavedModel saved,
+                            ReadModelToPublish(registry_.store(), *snapshot,
+                                               model.info.name, cluster_));
     PARAMO_RETURN_IF_ERROR(CheckTables(model, *snapshot, saved));
     PARAMO_ASSIGN_OR_RETURN(version_.step,
                             ReadSavedStep(registry_.store(), *snapshot, saved));

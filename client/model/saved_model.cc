@@ -2,12 +2,12 @@
 
 #include <algorithm>
 #include <cstring>
+#include <functional>
 #include <utility>
-#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "client/model/names.h"
-#include "client/records/format.h"
+#include "client/model/saved_records.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -21,75 +21,16 @@ namespace {
 constexpr uint64_t kStepsKey = (uint64_t{1} << 24U) - 1;
 constexpr size_t kStepsOffset = 2 * kBytesPerFloat;
 
-// A table whose floats hold three bytes each.
-using SavedRows = std::map<uint64_t, std::string>;
-
-absl::StatusOr<SavedRows> ReadSavedRows(BlobStore& store,
-                                        const v1::ManifestTable& table) {
-  SavedRows rows;
-  std::vector<float> floats(table.spec().dim());
-  const auto erase = [&](const char* record) {
-    uint64_t key = 0;
-    std::memcpy(&key, record, sizeof key);
-    rows.erase(key);
-    return absl::OkStatus();
-  };
-  const auto assign = [&](const char* record) {
-    std::memcpy(floats.data(), record + sizeof(client::RecordHeader),
-                floats.size() * sizeof(float));
-    std::string& bytes = rows[client::RecordHeader::Of(record).key];
-    bytes.resize(floats.size() * kBytesPerFloat);
-    UnpackBytes(floats, bytes);
-    return absl::OkStatus();
-  };
-  client::SnapshotReader reader(store, nullptr);
-  for (const v1::ManifestLayer& layer : table.layers()) {
-    PARAMO_RETURN_IF_ERROR(reader.Read(DeletionChunks(layer), erase));
-    PARAMO_RETURN_IF_ERROR(reader.Read(RowChunks(table, layer), assign));
-  }
-  return rows;
+// Selects what a publish checks or copies into the registry.
+bool IsInspected(const std::string& record) {
+  return record == "manifest" || record == "run" || record == "runs" ||
+         record == "replica/model" || record.starts_with("value/");
 }
 
-// Moves the bytes out of `rows`. Returns nothing if they are damaged.
-std::optional<std::string> TakeExtent(const records::Extent& extent,
-                                      SavedRows& rows) {
-  if (records::RowsFor(extent.size) > rows.size()) return std::nullopt;
-  std::string bytes;
-  bytes.reserve(extent.size);
-  for (uint64_t key = extent.key; bytes.size() < extent.size; ++key) {
-    const auto row = rows.extract(key);
-    if (row.empty()) return std::nullopt;
-    bytes.append(row.mapped(), 0, extent.size - bytes.size());
-  }
-  if (records::Checksum(bytes) != extent.checksum) return std::nullopt;
-  return bytes;
-}
-
-// Nothing changes in a snapshot, so its highest commit is the head.
-std::optional<std::map<std::string, Record>> DecodeRecords(SavedRows rows) {
-  std::map<std::string, Record> found;
-  auto head = rows.lower_bound(records::kFirstChunkKey);
-  if (head == rows.begin()) return found;
-  --head;
-  const auto commit = records::DecodeCommit(head->second, head->first);
-  if (!commit) return std::nullopt;
-  const auto listing = TakeExtent(commit->directory, rows);
-  if (!listing) return std::nullopt;
-  const auto directory = records::DecodeDirectory(*listing);
-  if (!directory) return std::nullopt;
-  for (const auto& [name, entry] : *directory) {
-    std::optional<std::string> value = TakeExtent(entry.value, rows);
-    if (!value) return std::nullopt;
-    found[name] = {*std::move(value), entry.version};
-  }
-  return found;
-}
-
-}  // namespace
-
-absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
-                                          const v1::Manifest& snapshot,
-                                          const std::string& name) {
+absl::StatusOr<SavedModel> ReadModelRecords(
+    BlobStore& store, const v1::Manifest& snapshot, const std::string& name,
+    absl::FunctionRef<bool(const std::string&)> is_wanted,
+    const records::ByteRows* live) {
   SavedModel saved;
   PARAMO_ASSIGN_OR_RETURN(const SnapshotInfo info, client::Summarize(snapshot));
   for (const SnapshotInfo::TableEntry& table : info.tables) {
@@ -98,8 +39,8 @@ absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
   const std::string own = TableName(name, kStoreSuffix);
   const auto table = client::FindTable(snapshot, own);
   if (table.ok() && IsRecordStore(saved.tables.at(own).spec)) {
-    PARAMO_ASSIGN_OR_RETURN(SavedRows rows, ReadSavedRows(store, **table));
-    auto found = DecodeRecords(std::move(rows));
+    PARAMO_ASSIGN_OR_RETURN(auto found,
+                            ReadSavedRecords(store, **table, is_wanted, live));
     if (!found) {
       return absl::DataLossError(absl::StrCat(
           "the records of ", own, " are damaged in snapshot ", info.name));
@@ -117,6 +58,27 @@ absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
   return saved;
 }
 
+}  // namespace
+
+absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
+                                          const v1::Manifest& snapshot,
+                                          const std::string& name) {
+  const auto all = [](const std::string&) { return true; };
+  return ReadModelRecords(store, snapshot, name, all, nullptr);
+}
+
+absl::StatusOr<SavedModel> ReadModelToPublish(BlobStore& store,
+                                              const v1::Manifest& snapshot,
+                                              const std::string& name,
+                                              Cluster& cluster) {
+  const Result<Table> table = cluster.OpenTable(TableName(name, kStoreSuffix));
+  const std::function<bool()> never_cancelled;
+  std::optional<records::ByteRows> live;
+  if (table.ok()) live.emplace(cluster, *table, never_cancelled);
+  return ReadModelRecords(store, snapshot, name, IsInspected,
+                          live ? &*live : nullptr);
+}
+
 absl::StatusOr<std::optional<uint64_t>> ReadSavedStep(
     BlobStore& store, const v1::Manifest& snapshot, const SavedModel& saved) {
   const ModelInfo& info = saved.model.info;
@@ -126,8 +88,8 @@ absl::StatusOr<std::optional<uint64_t>> ReadSavedStep(
   const auto receipts =
       client::FindTable(snapshot, TableName(info.name, ".position"));
   if (receipts.ok()) {
-    PARAMO_ASSIGN_OR_RETURN(SavedRows rows, ReadSavedRows(store, **receipts));
-    const std::string& row = rows[kStepsKey];
+    PARAMO_ASSIGN_OR_RETURN(const std::string row,
+                            SavedRows(store, **receipts).Find(kStepsKey));
     uint64_t step = 0;
     if (row.size() >= kStepsOffset + sizeof step) {
       std::memcpy(&step, &row[kStepsOffset], sizeof step);

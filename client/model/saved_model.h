@@ -26,6 +26,14 @@ absl::StatusOr<SavedModel> ReadSavedModel(BlobStore& store,
                                           const v1::Manifest& snapshot,
                                           const std::string& name);
 
+// The same for a snapshot that `cluster` has just written, at a cost that does
+// not depend on the model's age. The result lacks the training state and all
+// but the last runs.
+absl::StatusOr<SavedModel> ReadModelToPublish(BlobStore& store,
+                                              const v1::Manifest& snapshot,
+                                              const std::string& name,
+                                              Cluster& cluster);
+
 // Returns the step at which training would resume from the snapshot. With dense
 // layers on the servers, it can be later than that of the last save.
 // Errors: those of ReadChunk

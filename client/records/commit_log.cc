@@ -1,6 +1,7 @@
 #include "client/records/commit_log.h"
 
 #include <algorithm>
+#include <array>
 #include <numeric>
 #include <optional>
 #include <string>
@@ -13,18 +14,23 @@
 namespace paramo::records {
 namespace {
 
-// Keeps the keys that a search probes far below those of chunks.
-constexpr uint64_t kEpochsMax = uint64_t{1} << 48;
+Result<std::optional<CommitRow>> DecodeStored(const ByteRows& rows,
+                                              const std::string& row,
+                                              uint64_t number) {
+  if (!DecodeFrameStart(row).has_value()) return std::optional<CommitRow>();
+  std::optional<CommitRow> commit = DecodeCommit(row, number);
+  if (commit.has_value()) return commit;
+  return rows.Damaged(absl::StrCat("commit ", number));
+}
 
 // Returns the highest of the commits `numbers`, ascending, that exists.
 Result<std::optional<CommitRow>> ReadLast(
     const ByteRows& rows, const std::vector<uint64_t>& numbers) {
   PARAMO_ASSIGN_OR_RETURN(const auto stored, rows.ReadRows(numbers));
   for (size_t i = numbers.size(); i-- > 0;) {
-    if (!DecodeFrameStart(stored[i]).has_value()) continue;
-    std::optional<CommitRow> commit = DecodeCommit(stored[i], numbers[i]);
+    PARAMO_ASSIGN_OR_RETURN(auto commit,
+                            DecodeStored(rows, stored[i], numbers[i]));
     if (commit.has_value()) return commit;
-    return rows.Damaged(absl::StrCat("commit ", numbers[i]));
   }
   return std::optional<CommitRow>();
 }
@@ -45,15 +51,22 @@ Result<uint64_t> FindLastMarker(const ByteRows& rows, uint64_t marker) {
 
 // `known` is the number of an earlier head, or 0.
 Result<CommitRow> FindNewest(const ByteRows& rows, uint64_t known) {
-  for (;;) {
+  for (bool may_use_hint = true;;) {
     const uint64_t first = std::max<uint64_t>(known, 1);
     const uint64_t marker = MarkerOf(EpochOf(known + 1));
     std::vector<uint64_t> numbers(marker - first);
     std::iota(numbers.begin(), numbers.end(), first);
     PARAMO_ASSIGN_OR_RETURN(auto last, ReadLast(rows, numbers));
     // Read afterwards, so that its absence vouches for `last` (invariant 2).
-    PARAMO_ASSIGN_OR_RETURN(const auto closed, ReadLast(rows, {marker}));
-    if (closed.has_value()) {
+    const std::array keys = {marker, kHintKey};
+    PARAMO_ASSIGN_OR_RETURN(const auto stored, rows.ReadRows(keys));
+    PARAMO_ASSIGN_OR_RETURN(const auto closed,
+                            DecodeStored(rows, stored[0], marker));
+    const uint64_t hint = DecodeHint(stored[1]);
+    if (closed.has_value() && may_use_hint && hint >= marker) {
+      known = hint;
+      may_use_hint = false;
+    } else if (closed.has_value()) {
       PARAMO_ASSIGN_OR_RETURN(known, FindLastMarker(rows, marker));
     } else if (last.has_value()) {
       return *std::move(last);
@@ -109,6 +122,17 @@ Result<bool> CommitLog::TryAppend(const ByteRows& rows,
   const CommitRow& commit = next->commit;
   PARAMO_RETURN_IF_ERROR(
       rows.WriteIfAbsent(commit.number, EncodeCommit(commit)));
+  PARAMO_ASSIGN_OR_RETURN(const bool won, HasWon(rows, commit));
+  if (won) Remember(std::move(next));
+  return won;
+}
+
+void CommitLog::Remember(std::shared_ptr<const Head> head) {
+  MutexLock lock(mu_);
+  last_.swap(head);
+}
+
+Result<bool> HasWon(const ByteRows& rows, const CommitRow& commit) {
   const auto names_it = [&](const std::optional<CommitRow>& row) {
     return row.has_value() &&
            row->ids[commit.ids.size() - 1] == commit.ids.back();
@@ -128,14 +152,7 @@ Result<bool> CommitLog::TryAppend(const ByteRows& rows,
   if (!witness.has_value()) {
     return rows.Damaged(absl::StrCat("commit ", commit.number));
   }
-  const bool won = names_it(witness);
-  if (won) Remember(std::move(next));
-  return won;
-}
-
-void CommitLog::Remember(std::shared_ptr<const Head> head) {
-  MutexLock lock(mu_);
-  last_.swap(head);
+  return names_it(witness);
 }
 
 Result<bool> SeemsNewest(const ByteRows& rows, const CommitRow& commit) {

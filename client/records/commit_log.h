@@ -47,6 +47,9 @@ class CommitLog {
   std::shared_ptr<const Head> last_ ABSL_GUARDED_BY(mu_);
 };
 
+// Returns whether `commit`, whose row has been written, took its number.
+Result<bool> HasWon(const ByteRows& rows, const CommitRow& commit);
+
 // Returns whether the row of `commit` exists and that of its successor does
 // not. That is only a hint that it is the head; TryAppend decides.
 Result<bool> SeemsNewest(const ByteRows& rows, const CommitRow& commit);

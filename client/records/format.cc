@@ -58,6 +58,22 @@ std::optional<FrameStart> DecodeFrameStart(std::string_view row) {
   return frame;
 }
 
+std::string EncodeHint(uint64_t marker) {
+  std::string contents;
+  Append(marker, contents);
+  return EncodeFrameStart(contents);
+}
+
+uint64_t DecodeHint(std::string_view row) {
+  std::optional<FrameStart> frame = DecodeFrameStart(row);
+  uint64_t marker = 0;
+  const bool is_valid = frame.has_value() &&
+                        frame->checksum == Checksum(frame->start) &&
+                        Take(frame->start, marker) && IsMarker(marker) &&
+                        EpochOf(marker) < kEpochsMax;
+  return is_valid ? marker : 0;
+}
+
 uint64_t MakeChunkKey(uint64_t last_epoch, uint64_t random) {
   // The highest bit of the offset starts clear, so no range can overflow it.
   return kFirstChunkKey | (last_epoch & kEpochMask) << kChunkOffsetBits |

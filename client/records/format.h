@@ -45,6 +45,8 @@ std::optional<FrameStart> DecodeFrameStart(std::string_view row);
 // Commits are numbered from 1, and commit n is the row with key n. The last
 // commit of each epoch is its marker, which is never deleted.
 inline constexpr uint64_t kEpochCommits = 64;
+// Keeps the keys that a search probes far below those of chunks.
+inline constexpr uint64_t kEpochsMax = uint64_t{1} << 48;
 constexpr uint64_t EpochOf(uint64_t commit) {
   return (commit - 1) / kEpochCommits;
 }
@@ -52,6 +54,13 @@ constexpr uint64_t MarkerOf(uint64_t epoch) {
   return (epoch + 1) * kEpochCommits;
 }
 constexpr bool IsMarker(uint64_t commit) { return commit % kEpochCommits == 0; }
+
+// This row names a recent marker, to shorten the search for the head. It may be
+// absent, outdated or wrong.
+inline constexpr uint64_t kHintKey = 0;
+std::string EncodeHint(uint64_t marker);
+// Returns 0 unless `row` names a marker.
+uint64_t DecodeHint(std::string_view row);
 
 // The key of a chunk is a set bit, 15 bits of the last epoch in which the chunk
 // may be committed, and 48 bits that start at random.

@@ -19,7 +19,7 @@ Status Sweep(const ByteRows& rows, CommitLog& log, const Head& marker) {
   const uint64_t epoch = EpochOf(marker.commit.number + 1);
   const auto is_garbage = [&](uint64_t key) {
     if (key < kFirstChunkKey) {
-      return key < marker.commit.number && !IsMarker(key);
+      return key != kHintKey && key < marker.commit.number && !IsMarker(key);
     }
     if (!HasExpired(key, epoch)) return false;
     const auto after = used.upper_bound(key);

@@ -145,9 +145,12 @@ void Transaction::CleanUp(const Head& previous, const Head& committed) {
   uint64_t count = 0;
   for (const Extent& extent : replaced) count += RowsFor(extent.size);
   if (count <= kRowsLeftToSweepMax) replaced.clear();
-  if (rows_.Delete(replaced).ok() && IsMarker(committed.commit.number)) {
-    (void)Sweep(rows_, log_, committed);
+  if (!rows_.Delete(replaced).ok() || !IsMarker(committed.commit.number)) {
+    return;
   }
+  const std::string hint = EncodeHint(committed.commit.number);
+  const BytesToWrite write = {kHintKey, hint};
+  if (rows_.Write({&write, 1}).ok()) (void)Sweep(rows_, log_, committed);
 }
 
 }  // namespace paramo::records

@@ -25,6 +25,7 @@ void CheckDecoders(std::string_view bytes) {
     row.resize(kRowBytes);
     const auto commit = DecodeCommit(row, number);
     PARAMO_CHECK(!commit.has_value() || row.starts_with(EncodeCommit(*commit)));
+    PARAMO_CHECK(IsMarker(DecodeHint(row)) && DecodeHint(row) < kFirstChunkKey);
   }
 }
 

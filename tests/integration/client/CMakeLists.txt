@@ -8,5 +8,6 @@ add_dependencies(client_test paramo-coordinator paramo-example paramo-server)
 
 paramo_test(client_records WHOLE
   SOURCES records_test.cc
-  DEPS paramo::tests_integration_cluster paramo::client_records
+  DEPS paramo::tests_integration_cluster paramo::client_records paramo::client_model
+    paramo::proto
   LABELS integration)

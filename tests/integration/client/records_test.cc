@@ -3,13 +3,20 @@
 
 #include <gtest/gtest.h>
 
+#include <map>
 #include <memory>
 #include <string>
 #include <utility>
+#include <vector>
 
+#include "client/model/saved_records.h"
 #include "client/records/commit_log.h"
 #include "client/records/format.h"
+#include "common/base/random.h"
+#include "common/snapshot/repository.h"
 #include "paramo/cluster.h"
+#include "paramo/snapshot.h"
+#include "paramo/v1/manifest.pb.h"
 #include "tests/integration/cluster/harness.h"
 
 namespace paramo {
@@ -91,8 +98,8 @@ TEST_F(RecordsTest, TheChunksOfAWriterThatDiedAreSwept) {
   ASSERT_GT(CountRows(), 8000U);
 
   CommitOften(2 * kEpochCommits - 1);
-  // Two markers, the directory, and each "other" of the last epoch.
-  EXPECT_EQ(CountRows(), 3U + kEpochCommits);
+  // Two markers, the hint, the directory, and each "other" of the last epoch.
+  EXPECT_EQ(CountRows(), 4U + kEpochCommits);
   EXPECT_EQ(store_.List()->size(), 1U);
 }
 
@@ -130,6 +137,134 @@ TEST_F(RecordsTest, AReaderWhoseChunksAreDeletedReadsTheNewerCommit) {
   EXPECT_EQ(found.size(), 2U);
   EXPECT_EQ(values["a"], "22");
   EXPECT_EQ(values["c"], "1");
+}
+
+TEST_F(RecordsTest, TheHintMakesTheSearchOfAnOldStoreAsShortAsOfANewOne) {
+  const auto count_requests = [&] {
+    const test::Peer& server = servers_->server(0);
+    const double before = server.Metric("paramo_requests_total");
+    EXPECT_EQ(Records(*cluster_, name_).List()->size(), 1U);
+    return server.Metric("paramo_requests_total") - before;
+  };
+  CommitOften(kEpochCommits + 1);
+  const double young = count_requests();
+  ASSERT_GT(young, 0);
+  CommitOften(7 * kEpochCommits);
+  EXPECT_EQ(count_requests(), young);
+}
+
+TEST_F(RecordsTest, AWrongHintDoesNotChangeTheHead) {
+  CommitOften(4 * kEpochCommits + 1);
+  const Table table = *cluster_->OpenTable(name_);
+  const std::function<bool()> never;
+  const records::ByteRows rows(*cluster_, table, never);
+  for (const std::string& hint :
+       {records::EncodeHint(kEpochCommits), records::EncodeHint(3),
+        records::EncodeHint(9 * kEpochCommits), records::EncodeHint(0),
+        records::EncodeHint(records::kFirstChunkKey), std::string("garbage")}) {
+    const records::BytesToWrite write = {records::kHintKey, hint};
+    ASSERT_TRUE(rows.Write({&write, 1}).ok());
+    EXPECT_EQ((*records::CommitLog().FetchHead(rows))->commit.number,
+              4 * kEpochCommits + 1);
+  }
+}
+
+class SavedRecordsTest : public RecordsTest {
+ protected:
+  using Values = std::map<std::string, std::string>;
+
+  // The large record keeps the snapshots incremental.
+  SavedRecordsTest() { Set("old", std::string(999 * records::kRowBytes, 'o')); }
+
+  void Set(const std::string& name, const std::string& value) {
+    ASSERT_TRUE(store_.Commit({{name, value}}).ok());
+    values_[name] = value;
+  }
+
+  v1::ManifestTable Save() {
+    const std::string name = name_ + "-" + std::to_string(++snapshots_);
+    EXPECT_TRUE(
+        CreateSnapshot(*cluster_, name, blobs_->url(), {.tables = {name_}})
+            .ok());
+    return SnapshotRepository(*blobs_).Load(name)->tables(0);
+  }
+
+  // Returns no values after an error.
+  Values Read(const v1::ManifestTable& saved, const records::ByteRows* live) {
+    const auto all = [](const std::string&) { return true; };
+    const auto found = model::ReadSavedRecords(*blobs_, saved, all, live);
+    Values values;
+    if (!found.ok()) return values;
+    for (const auto& [name, record] : found->value_or(RecordMap())) {
+      values[name] = record.value;
+    }
+    return values;
+  }
+
+  using RecordMap = std::map<std::string, Record>;
+  const std::unique_ptr<BlobStore> blobs_ =
+      *OpenBlobStore(servers_->dir() + "/" + name_);
+  const std::function<bool()> never_;
+  int snapshots_ = 0;
+  Values values_;
+};
+
+TEST_F(SavedRecordsTest, TheLiveStoreReplacesTheOldLayers) {
+  const Table table = *cluster_->OpenTable(name_);
+  const records::ByteRows live(*cluster_, table, never_);
+  Save();
+  Set("new", "1");
+  v1::ManifestTable saved = Save();
+  ASSERT_EQ(saved.layers_size(), 2);
+  saved.mutable_layers(0)->mutable_rows(0)->set_id(1);  // a missing chunk
+  const Values expected = values_;
+  Set("new", "2");
+  EXPECT_TRUE(Read(saved, &live) == expected);
+  EXPECT_TRUE(Read(saved, nullptr).empty());
+}
+
+TEST_F(SavedRecordsTest, LaterCommitsAndStalledWritersDoNotChangeTheResult) {
+  const Table table = *cluster_->OpenTable(name_);
+  const records::ByteRows live(*cluster_, table, never_);
+  const uint64_t seed = testing::UnitTest::GetInstance()->random_seed();
+  SCOPED_TRACE("--gtest_random_seed=" + std::to_string(seed));
+  BitGen random(seed);
+  records::CommitLog log;
+  std::vector<records::CommitRow> earlier;
+  std::vector<std::pair<v1::ManifestTable, Values>> saves;
+  const auto set_one = [&] {
+    const size_t size = random.Below(8) == 0 ? 40 * records::kRowBytes : 1;
+    Set(std::to_string(random.Below(4)),
+        std::string(size, static_cast<char>('a' + random.Below(26))));
+  };
+  // Its row is the successor of an old commit, which may have been swept.
+  const auto write_late = [&] {
+    const std::string bytes = records::EncodeDirectory({{"x", {1, {}}}});
+    const records::Extent directory = {records::MakeChunkKey(0, random.Next()),
+                                       bytes.size(), records::Checksum(bytes)};
+    const records::BytesToWrite write = {directory.key, bytes};
+    ASSERT_TRUE(live.Write({&write, 1}).ok());
+    const auto next = std::make_shared<records::Head>();
+    next->commit = NextCommit(earlier[random.Below(earlier.size())],
+                              random.Next(), directory);
+    EXPECT_FALSE(*log.TryAppend(live, next));
+  };
+  for (int step = 0; step < 60; ++step) {
+    const uint64_t action = step == 0 ? 0 : random.Below(6);
+    if (action < 2) {
+      earlier.push_back((*log.FetchHead(live))->commit);
+      for (int i = action == 0 ? 1 : 40; i > 0; --i) set_one();
+    } else if (action == 2) {
+      write_late();
+    } else {
+      saves.emplace_back(Save(), values_);
+      for (const auto& [saved, expected] :
+           {saves.back(), saves[random.Below(saves.size())]}) {
+        ASSERT_TRUE(Read(saved, &live) == expected) << "step " << step;
+        ASSERT_TRUE(Read(saved, nullptr) == expected) << "step " << step;
+      }
+    }
+  }
 }
 
 }  // namespace
