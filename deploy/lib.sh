@@ -103,7 +103,7 @@ as_root() {
 # their programs. A service that existed before is left alone.
 apt_install() {
   local unit new=() status=0
-  for unit in etcd prometheus; do
+  for unit in etcd nginx prometheus; do
     systemctl cat "$unit" &>/dev/null || new+=("$unit")
   done
   as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 \
@@ -211,6 +211,15 @@ install_from_conda() {
     "install micromamba, mamba or conda so that this script can fetch it"
 }
 
+# Installs only the library, in the wheel's version. Sets nghttp2_dir.
+install_wheel_nghttp2() {
+  local pin name
+  pin=$(grep '^libnghttp2=' "$root/deploy/packaging/portable/conda.txt")
+  name=nghttp2-${pin#*=}
+  nghttp2_dir=$cache/$name/lib
+  install_from_conda "$name" "$nghttp2_dir/libnghttp2.so.14" --no-deps "$pin"
+}
+
 install_test_tools() {
   mkdir -p "$cache"
   add_tools_to_path
@@ -220,6 +229,7 @@ install_test_tools() {
     install_from_conda minio-server minio minio-server=2025.01.20
     install_from_conda kubernetes kube-apiserver kubernetes-server=1.34.3 \
       kubernetes-helm=4.2.0
+    install_wheel_nghttp2
   } 8>"$cache/install.lock"
 }
 

@@ -28,6 +28,7 @@ constexpr unsigned kClients = kWriters | kReader;
 constexpr Permission kPermissions[] = {
     {"grpc.health.v1.Health/Check", kNode | kClients | kSite, kScoped},
     {"grpc.health.v1.Health/Watch", kNode | kClients | kSite, kScoped},
+    {"grpc.reflection.v1.ServerReflection/ServerReflectionInfo", kAdmin},
     {"grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", kAdmin},
 
     {"paramo.v1.Cluster/Watch", kNode | kClients, kScoped},

@@ -1,5 +1,5 @@
 paramo_library(server/rpc
-  SOURCES admitter.cc call.cc call_buffer.cc connection.cc event_loop.cc gate.cc
-    grpc_format.cc header_reader.cc reflection.cc refusal_writer.cc server.cc session.cc
-  DEPS paramo::common_link paramo::common_transport
-  PRIVATE_DEPS PkgConfig::NGHTTP2 protobuf::libprotobuf)
+  SOURCES call.cc connection.cc event_loop.cc grpc_format.cc http2_limits.cc idle_reset_filter.cc
+    reflection.cc request_head.cc response_headers.cc server.cc session.cc
+  DEPS paramo::common_link paramo::common_transport PkgConfig::NGHTTP2
+  PRIVATE_DEPS protobuf::libprotobuf ZLIB::ZLIB ${CMAKE_DL_LIBS})

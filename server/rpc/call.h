@@ -72,11 +72,11 @@ struct Caller {
 class Call final : public SideCall {
  public:
   Call(std::shared_ptr<const Caller> caller, int32_t stream,
-       absl::Duration timeout, absl::Duration buffered_for)
+       absl::Duration timeout, absl::Duration reply_delay)
       : caller_(std::move(caller)),
         stream_(stream),
         timeout_(timeout),
-        buffered_for_(buffered_for) {}
+        reply_delay_(reply_delay) {}
 
   void Send(Bytes message, std::function<void(bool ok)> sent) override;
   void Finish(const absl::Status& status, Bytes last = nullptr) override;
@@ -85,8 +85,8 @@ class Call final : public SideCall {
   }
   const tls::Identity& identity() const override { return caller_->identity; }
   absl::Duration timeout() const override { return timeout_; }
-  // The time in a CallBuffer, which has been subtracted from the timeout.
-  absl::Duration buffered_for() const { return buffered_for_; }
+  // How long a reply would wait for the earlier replies of this connection.
+  absl::Duration reply_delay() const { return reply_delay_; }
 
   // For the loop, when the call's stream has closed.
   void End() {
@@ -97,7 +97,7 @@ class Call final : public SideCall {
   const std::shared_ptr<const Caller> caller_;
   const int32_t stream_;
   const absl::Duration timeout_;
-  const absl::Duration buffered_for_;
+  const absl::Duration reply_delay_;
   std::function<void()> when_over_;  // used only by the loop
 };
 

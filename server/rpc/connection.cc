@@ -2,11 +2,10 @@
 
 #include <linux/sockios.h>
 #include <netdb.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
+#include <algorithm>
 #include <utility>
 
 #include "common/base/limits.h"
@@ -22,20 +21,20 @@ constexpr size_t kTurnBytesMax = size_t{4} << 20;
 constexpr size_t kWriteBytes = size_t{128} << 10;
 // An idle gRPC client reads its socket only every few seconds.
 constexpr absl::Duration kLeaveTimeout = absl::Seconds(20);
+// A stopping server waits only this long for such a client.
+constexpr absl::Duration kIdleAtStopMax = absl::Seconds(2);
+constexpr absl::Duration kIdleMax = absl::Minutes(5);
+// As on Paramo's other servers. A ping detects a client that has vanished.
+constexpr absl::Duration kSilenceMax = absl::Seconds(30);
+constexpr absl::Duration kPingTimeout = absl::Seconds(20);
+
+absl::Status Unresponsive() {
+  return absl::DeadlineExceededError("the client does not respond");
+}
 
 // Clients that have connected together should not reconnect together.
 absl::Duration AddJitter(absl::Duration age) {
   return age * (0.9 + static_cast<double>(MakeRandomId() % 200) / 1000);
-}
-
-// Detects a client whose machine has vanished.
-void KeepAlive(int socket) {
-  const int on = 1;
-  const int seconds = 25;
-  ::setsockopt(socket, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
-  for (const int option : {TCP_KEEPIDLE, TCP_KEEPINTVL}) {
-    ::setsockopt(socket, IPPROTO_TCP, option, &seconds, sizeof seconds);
-  }
 }
 
 std::string FindPeerHost(int socket) {
@@ -62,7 +61,6 @@ ClientConnection::ClientConnection(const Options& options, Descriptor socket,
                  if (access == nullptr) return absl::OkStatus();
                  return access->Authorize(chain_, caller_->identity, path);
                }) {
-  KeepAlive(socket.get());
   link_ = link::AdoptSocket(std::move(socket));
   if (options.access == nullptr) return;
   link_ = link::AcceptTlsClient(
@@ -75,11 +73,13 @@ ClientConnection::ClientConnection(const Options& options, Descriptor socket,
 }
 
 absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
-  const absl::Duration delay = MeasureDelay();
+  const absl::Duration delay = EstimateDelay();
   for (size_t total = 0; total < kTurnBytesMax;) {
     PARAMO_ASSIGN_OR_RETURN(const size_t size, link_->Read(buffer));
     if (size == 0) break;
     total += size;
+    heard_at_ = clock_.Now();
+    pinged_at_ = absl::InfiniteDuration();
     if (phase_ == Phase::kClosing) continue;
     const absl::string_view bytes(reinterpret_cast<char*>(buffer.data()), size);
     PARAMO_RETURN_IF_ERROR(session_.Receive(bytes, delay));
@@ -89,14 +89,16 @@ absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
 }
 
 // On a slow link, the kernel's buffer alone can hold a deadline's replies.
-absl::Duration ClientConnection::MeasureDelay() {
+absl::Duration ClientConnection::EstimateDelay() {
   int in_kernel = 0;
   ::ioctl(link_->ReadEvent().fd, SIOCOUTQNSD, &in_kernel);
-  return delay_.Measure(written_total_ - in_kernel, clock_.Now());
+  return delay_.Estimate(written_total_ - in_kernel, clock_.Now());
 }
 
 absl::Status ClientConnection::Write() {
   PARAMO_RETURN_IF_ERROR(Flush());
+  // The server's SETTINGS wait for the TLS handshake, which delays no reply.
+  if (!session_.has_greeted()) return absl::OkStatus();
   size_t waiting = output_.size() - written_;
   // Otherwise only single calls wait for the client, and they delay no others.
   if (waiting != 0 || session_.IsBlocked()) waiting += session_.unsent_bytes();
@@ -124,39 +126,76 @@ absl::Status ClientConnection::Flush() {
     has_written_ = true;
   }
   if (session_.IsOver()) {
-    // The client closes first. If its bytes reached a closed socket, the kernel
-    // would discard the replies that are still on their way.
-    ::shutdown(link_->ReadEvent().fd, SHUT_WR);
+    // Only the sending half is closed. If the client's bytes reached a closed
+    // socket, the kernel would discard the error that is still on its way.
+    if (session_.has_failed()) ::shutdown(link_->ReadEvent().fd, SHUT_WR);
     Enter(Phase::kClosing);
   }
   return absl::OkStatus();
 }
 
 absl::Status ClientConnection::Tick(bool is_stopping) {
-  const absl::Duration now = clock_.Now();
-  if (std::exchange(has_written_, false)) {
-    progress_at_ = now;
-  } else if (output_.empty() && session_.unsent_bytes() == 0) {
-    progress_at_ = now;
-    output_.shrink_to_fit();
+  PARAMO_RETURN_IF_ERROR(CheckProgress());
+  if (is_stopping) PARAMO_RETURN_IF_ERROR(CheckIdleAtStop());
+  const absl::Duration age = clock_.Now() - entered_at_;
+  if (phase_ == Phase::kClosing) {
+    return age > kLeaveTimeout ? Unresponsive() : absl::OkStatus();
   }
-  const absl::Duration age = now - entered_at_;
-  if (now - progress_at_ > absl::Milliseconds(kWriteTimeoutMs) ||
-      (phase_ == Phase::kClosing && age > kLeaveTimeout) ||
-      (!session_.has_greeted() &&
-       age > absl::Milliseconds(kHandshakeTimeoutMs))) {
-    return absl::DeadlineExceededError("the client does not respond");
+  // A client that is asked to leave now would never get to make a call.
+  if (!session_.has_greeted()) {
+    return age > absl::Milliseconds(kHandshakeTimeoutMs) ? Unresponsive()
+                                                         : absl::OkStatus();
   }
-  if (phase_ == Phase::kOpen && (is_stopping || age > age_max_)) {
-    // A client that is still connecting would never get to make a call.
-    if (!session_.has_greeted()) return absl::OkStatus();
+  session_.ExpireCalls();
+  if (phase_ == Phase::kOpen &&
+      (is_stopping || age > age_max_ || session_.IdleTime() > kIdleMax)) {
     session_.AskToLeave();
     Enter(Phase::kAskedToLeave);
   } else if (phase_ == Phase::kAskedToLeave && age > kLeaveTimeout) {
     session_.RefuseNewCalls();
     Enter(Phase::kRefusing);
   }
+  return CheckSilence();
+}
+
+absl::Status ClientConnection::CheckProgress() {
+  const absl::Duration now = clock_.Now();
+  if (std::exchange(has_written_, false)) {
+    progress_at_ = now;
+  } else if (!IsSending()) {
+    progress_at_ = now;
+    output_.shrink_to_fit();
+  }
+  return now - progress_at_ > absl::Milliseconds(kWriteTimeoutMs)
+             ? Unresponsive()
+             : absl::OkStatus();
+}
+
+absl::Status ClientConnection::CheckSilence() {
+  const absl::Duration now = clock_.Now();
+  if (now - pinged_at_ > kPingTimeout) return Unresponsive();
+  // A ping would wait behind the replies, which CheckProgress watches.
+  if (IsSending()) heard_at_ = now;
+  if (now - heard_at_ > kSilenceMax && pinged_at_ == absl::InfiniteDuration()) {
+    session_.Ping();
+    pinged_at_ = now;
+  }
   return absl::OkStatus();
+}
+
+// A client that has confirmed closes when it has passed on its replies.
+absl::Status ClientConnection::CheckIdleAtStop() {
+  const absl::Duration now = clock_.Now();
+  stopping_since_ = std::min(stopping_since_, now);
+  const bool is_idle =
+      std::min(now - stopping_since_, session_.IdleTime()) > kIdleAtStopMax &&
+      EstimateDelay() == absl::ZeroDuration();
+  return is_idle && !session_.has_confirmed_leaving() ? Unresponsive()
+                                                      : absl::OkStatus();
+}
+
+bool ClientConnection::IsSending() const {
+  return !output_.empty() || session_.unsent_bytes() != 0;
 }
 
 pollfd ClientConnection::Event() const {

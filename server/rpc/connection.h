@@ -1,5 +1,14 @@
 // Moves bytes between a socket and its session, and applies the connection's
-// TLS and time limits.
+// TLS and time limits. A renewal or a shutdown ends a connection like this:
+//
+//   server                                  client
+//   GOAWAY, PING                     ->     opens a new connection
+//                                    <-     its last calls, the reply to PING
+//   GOAWAY with the last call, replies ->
+//                                    <-     closes the socket
+//
+// The client closes first, because a proxy such as Envoy drops the replies that
+// it has not yet passed on when the server closes.
 #pragma once
 
 #include <cstdint>
@@ -42,7 +51,11 @@ class ClientConnection {
   enum class Phase { kOpen, kAskedToLeave, kRefusing, kClosing };
 
   absl::Status Flush();
-  absl::Duration MeasureDelay();
+  absl::Duration EstimateDelay();
+  absl::Status CheckProgress();
+  absl::Status CheckSilence();
+  absl::Status CheckIdleAtStop();
+  bool IsSending() const;
   void Enter(Phase phase);
 
   const Clock& clock_;
@@ -62,6 +75,11 @@ class ClientConnection {
   int64_t written_total_ = 0;
   SendDelay delay_;
   absl::Duration progress_at_ = entered_at_;
+
+  // These two are infinite until the event.
+  absl::Duration pinged_at_ = absl::InfiniteDuration();
+  absl::Duration stopping_since_ = absl::InfiniteDuration();
+  absl::Duration heard_at_ = entered_at_;
 };
 
 }  // namespace paramo::rpc

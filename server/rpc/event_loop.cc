@@ -3,10 +3,8 @@
 #include <pthread.h>
 #include <sys/epoll.h>
 
-#include <algorithm>
 #include <array>
 #include <cerrno>
-#include <chrono>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -17,8 +15,6 @@ namespace paramo::rpc {
 namespace {
 
 constexpr int kTickMs = 100;
-constexpr std::chrono::milliseconds kPauseTime{1};
-constexpr absl::Duration kUnreadTime = absl::Milliseconds(2);
 constexpr size_t kReadBytes = size_t{32} << 10;
 static_assert(POLLIN == EPOLLIN && POLLOUT == EPOLLOUT);
 
@@ -61,10 +57,8 @@ void EventLoop::Run() {
   pthread_setname_np(pthread_self(), "rpc");
   absl::Duration next_tick;
   for (Slice slice;;) {
-    ReadRequests(slice.next);
-    OpenBuffered(slice.calls_wanted);
+    ReadRequests(/*may_wait=*/!slice.has_more_work);
     slice = work_();
-    if (!buffered_.empty()) slice.next = Next::kContinueUnread;
     const bool is_stopping = is_stopping_;
     TakeMail();
     const absl::Duration now = options_.session.clock.Now();
@@ -74,20 +68,15 @@ void EventLoop::Run() {
     }
     WriteReplies();
     // The work may be for a client of another loop.
-    const bool is_done = clients_.empty() && !HasMoreWork(slice.next);
+    const bool is_done = clients_.empty() && !slice.has_more_work;
     if (is_stopping && (is_done || now >= stop_at_)) break;
   }
   mailbox_->Close();
   clients_.clear();
 }
 
-void EventLoop::ReadRequests(Next next) {
-  const Clock& clock = options_.session.clock;
-  if (next == Next::kContinueUnread && clock.Now() < read_at_ + kUnreadTime) {
-    return;
-  }
-  if (next == Next::kPause) std::this_thread::sleep_for(kPauseTime);
-  const bool waits = !HasMoreWork(next) && mailbox_->BeginWait();
+void EventLoop::ReadRequests(bool may_wait) {
+  const bool waits = may_wait && mailbox_->BeginWait();
   const int wait_ms = clients_.empty() ? -1 : kTickMs;
   std::array<epoll_event, 1024> events;
   const int count = ::epoll_wait(epoll_.get(), events.data(), events.size(),
@@ -95,32 +84,9 @@ void EventLoop::ReadRequests(Next next) {
   if (waits) mailbox_->EndWait();
   // The first connection gets the room in a full queue, so they take turns.
   ++reads_;
-  for (int i = 0; i < count; ++i) Read(events[(reads_ + i) % count].data.u64);
-  read_at_ = clock.Now();
-}
-
-void EventLoop::Read(uint64_t id) {
-  ClientConnection* client = Touch(id);
-  if (client == nullptr) return;
-  const size_t before = client->session().buffered_calls();
-  const absl::Status read = client->Read(buffer_);
-  const size_t after = client->session().buffered_calls();
-  if (after > before) buffered_.push_back({id, after - before});
-  CloseOnError(id, read);
-}
-
-void EventLoop::OpenBuffered(size_t count) {
-  while (count > 0 && !buffered_.empty()) {
-    auto& [id, left] = buffered_.front();
-    ClientConnection* client = Touch(id);
-    left = client == nullptr
-               ? 0
-               : std::min(left, client->session().buffered_calls());
-    const size_t part = std::min(count, left);
-    if (part != 0) CloseOnError(id, client->session().OpenBuffered(part));
-    count -= part;
-    left -= part;
-    if (left == 0) buffered_.pop_front();
+  for (int i = 0; i < count; ++i) {
+    const uint64_t id = events[(reads_ + i) % count].data.u64;
+    if (auto* client = Touch(id)) CloseOnError(id, client->Read(buffer_));
   }
 }
 

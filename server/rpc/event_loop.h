@@ -8,7 +8,6 @@
 
 #include <atomic>
 #include <cstdint>
-#include <deque>
 #include <functional>
 #include <memory>
 #include <thread>
@@ -19,25 +18,10 @@
 
 namespace paramo::rpc {
 
-// What a loop does after a slice of work.
-enum class Next {
-  kWait,      // for the next event
-  kContinue,  // More work is queued.
-  // The same two while requests are being refused, which costs less in batches.
-  // The loop then reads its sockets less often.
-  kPause,
-  kContinueUnread,
-};
-
-inline bool HasMoreWork(Next next) {
-  return next == Next::kContinue || next == Next::kContinueUnread;
-}
-
 // The result of a slice of work.
 struct Slice {
-  Next next = Next::kWait;
+  bool has_more_work = false;
   bool has_work_to_share = false;  // with other loops
-  size_t calls_wanted = 0;  // from this loop's CallBuffers, for the next slice
 };
 
 // Threads: its owner's; mailbox() from any.
@@ -62,15 +46,8 @@ class EventLoop {
     bool is_touched = false;
   };
 
-  struct BufferedCalls {
-    uint64_t connection;
-    size_t count;  // or fewer, if the session has opened some by itself
-  };
-
   void Run();
-  void ReadRequests(Next next);
-  void Read(uint64_t id);
-  void OpenBuffered(size_t count);
+  void ReadRequests(bool may_wait);
   void TakeMail();
   void Tick(bool is_stopping);
   void WriteReplies();
@@ -93,10 +70,8 @@ class EventLoop {
   absl::flat_hash_map<uint64_t, Client> clients_;
   uint64_t last_id_ = 0;
   std::vector<uint64_t> touched_;
-  std::deque<BufferedCalls> buffered_;  // in the order of their arrival
   Mailbox::Contents mail_;
   std::vector<std::byte> buffer_;
-  absl::Duration read_at_;
   size_t reads_ = 0;
   absl::Duration warned_at_ = -absl::InfiniteDuration();
 

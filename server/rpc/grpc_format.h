@@ -3,6 +3,7 @@
 
 #include <array>
 #include <cstddef>
+#include <cstdint>
 #include <optional>
 #include <string>
 
@@ -17,9 +18,13 @@ namespace paramo::rpc {
 using MessagePrefix = std::array<char, 5>;
 
 MessagePrefix MakePrefix(size_t message_bytes);
-// Returns the length in the prefix that `bytes` begin with, or 0 if they are
-// too few.
-size_t PeekLength(absl::string_view bytes);
+
+// How a call's compressed messages are encoded.
+enum class Encoding { kIdentity, kGzip, kUnsupported };
+inline constexpr absl::string_view kAcceptedEncodings = "identity,gzip";
+
+// Parses the header grpc-encoding.
+Encoding ParseEncoding(absl::string_view text);
 
 // Parses the header grpc-timeout, such as "250m". An invalid value means no
 // timeout.
@@ -34,15 +39,18 @@ class MessageReader {
  public:
   // Consumes `bytes` up to the end of the next message, and returns the message
   // if it is complete. An incomplete message is charged to `budget`.
-  // Errors: RESOURCE_EXHAUSTED  over `bytes_max`, or the budget is used up
-  //         UNIMPLEMENTED       the message is compressed
+  // Errors: RESOURCE_EXHAUSTED  over `bytes_max` before or after inflating, or
+  //                             the budget is used up
+  //         UNIMPLEMENTED       compressed with an unsupported encoding
+  //         INTERNAL            a wrong flag or damaged gzip data, as in gRPC
   absl::StatusOr<std::optional<std::string>> Read(absl::string_view& bytes,
+                                                  Encoding encoding,
                                                   size_t bytes_max,
                                                   Budget& budget);
 
  private:
   size_t prefix_bytes_ = 0;  // received so far
-  size_t length_ = 0;
+  uint64_t prefix_ = 0;      // the flag, above the four bytes of the length
   std::string message_;
   BudgetCharge charge_;
 };

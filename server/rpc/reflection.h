@@ -1,13 +1,16 @@
 // gRPC's reflection, through which tools such as grpcurl learn the services.
 #pragma once
 
+#include <array>
 #include <string>
 #include <vector>
 
 namespace paramo::rpc {
 
-inline constexpr char kReflectionPath[] =
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
+// Both versions have the same messages.
+inline constexpr std::array kReflectionPaths = {
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"};
 
 // Returns the ServerReflectionResponse to a ServerReflectionRequest. Errors are
 // part of the response. `services` have their package in their names.

@@ -3,10 +3,20 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/check.h"
 #include "common/base/status.h"
 #include "server/rpc/reflection.h"
 
 namespace paramo::rpc {
+namespace {
+
+// Returns HealthCheckRequest{service = name}, as protobuf writes it.
+std::string EncodeHealthRequest(const std::string& name) {
+  PARAMO_CHECK(name.size() < 128);
+  return std::string{'\x0a', static_cast<char>(name.size())} + name;
+}
+
+}  // namespace
 
 Server::Server(const Options& options, MetricsRegistry& metrics)
     : partial_requests_(options.buffer_bytes_max),
@@ -18,11 +28,18 @@ Server::Server(const Options& options, MetricsRegistry& metrics)
     methods_[absl::StrCat("/", service.name, "/", name)] = method;
   }
   const SideService health = health_.Service();
-  for (const auto& [name, handler] : health.methods) {
-    methods_[absl::StrCat("/", health.name, "/", name)].handler = handler;
+  for (const SideMethod& method : health.methods) {
+    // The health of the only service is that of the process.
+    methods_[absl::StrCat("/", health.name, "/", method.name)].handler =
+        [handler = method.handler, by_name = EncodeHealthRequest(service.name)](
+            std::shared_ptr<Call> call, const std::string& request) {
+          handler(std::move(call), request == by_name ? "" : request);
+        };
   }
-  methods_[kReflectionPath].answer =
-      std::bind_front(Reflect, std::vector{service.name, health.name});
+  for (const char* path : kReflectionPaths) {
+    methods_[path].answer =
+        std::bind_front(Reflect, std::vector{service.name, health.name});
+  }
 }
 
 absl::StatusOr<std::unique_ptr<Server>> Server::Start(
@@ -53,8 +70,7 @@ absl::Status Server::StartLoops(const Options& options) {
                   .partial_requests = partial_requests_,
                   .request_bytes_max = options.request_bytes_max,
                   .unsent_replies = unsent_replies_,
-                  .dropped_replies = counters_.unsent_bytes,
-                  .buffered_calls = options.buffered_calls},
+                  .dropped_replies = counters_.unsent_bytes},
       .access = access_.get(),
       .age_max = options.connection_age_max};
   // A loop with more work wakes another, so one connection can use them all.

@@ -33,8 +33,6 @@ class Server {
     Address listen;  // Port 0 selects a free one.
     size_t threads;
     Service service;
-    // The server counts the calls in its CallBuffers here.
-    std::atomic<size_t>& buffered_calls;
     size_t request_bytes_max;
     // Limits all incomplete requests, and separately all unsent replies.
     size_t buffer_bytes_max;
@@ -53,8 +51,8 @@ class Server {
   int port() const { return port_; }
   // What grpc.health.v1 reports, which is false at first.
   void SetServing(bool serving) { health_.SetServing(serving); }
-  // Asks the clients to leave, and disconnects those that remain after `grace`.
-  // Idempotent.
+  // Asks the clients to leave, and waits until they have taken their replies.
+  // Disconnects those that remain after `grace`. Idempotent.
   void Shutdown(absl::Duration grace);
 
  private:

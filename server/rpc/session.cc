@@ -12,30 +12,25 @@
 #include "common/base/check.h"
 #include "common/base/status.h"
 #include "server/rpc/grpc_format.h"
+#include "server/rpc/http2_limits.h"
+#include "server/rpc/request_head.h"
 
 namespace paramo::rpc {
 namespace {
 
-// Requests must not wait in the client, where the server cannot refuse them.
-constexpr int32_t kWindowBytes = 64 << 20;
-constexpr uint32_t kFrameBytesMax = (16 << 20) - 1;
+constexpr size_t kFrameHeaderBytes = 9;
 // These limit a client that sends without reading.
-constexpr size_t kQueuedFramesMax = 16 * kCallsPerConnectionMax;
+constexpr size_t kQueuedFramesMax = size_t{2} * kCallsPerConnectionMax;
 constexpr size_t kQueuedMessagesMax = 256;
-// A stalled client must not take the room for the replies of the others.
+// Every connection may hold this much, whatever the others hold.
 constexpr size_t kUnsentBytesMin = size_t{1} << 20;
+constexpr size_t kUnchargedStreams = 4096;
+constexpr size_t kStreamBytes = 512;
+// The payload of the ping that follows a request to leave.
+constexpr std::array<uint8_t, 8> kLeavePing = {'l', 'e', 'a', 'v', 'e'};
 
 absl::string_view AsText(const uint8_t* bytes, size_t size) {
   return {reinterpret_cast<const char*>(bytes), size};
-}
-
-// `name` is a literal. nghttp2 copies the value.
-nghttp2_nv MakeHeader(absl::string_view name, absl::string_view value) {
-  const auto bytes = [](absl::string_view text) {
-    return reinterpret_cast<uint8_t*>(const_cast<char*>(text.data()));
-  };
-  return {bytes(name), bytes(value), name.size(), value.size(),
-          NGHTTP2_NV_FLAG_NO_COPY_NAME};
 }
 
 absl::Status ProtocolError(ssize_t code) {
@@ -59,7 +54,7 @@ bool OpensStream(const nghttp2_frame& frame) {
 
 }  // namespace
 
-struct Session::Stream : CallHead {
+struct Session::Stream {
   struct Message {
     SideCall::Bytes bytes;
     BudgetCharge charge;
@@ -73,6 +68,9 @@ struct Session::Stream : CallHead {
 
   int32_t id = 0;
   std::list<Stream>::iterator place;
+  RequestHead head;
+  absl::Duration deadline = absl::InfiniteDuration();
+  BudgetCharge charge;
   bool is_allowed = false;
   MessageReader reader;
   std::shared_ptr<Call> call;  // shared with the handler
@@ -92,10 +90,29 @@ struct Session::Callbacks {
                           void* user) {
     if (!OpensStream(*frame)) return 0;
     Stream& stream = Of(user).streams_.emplace_front();
-    static_cast<CallHead&>(stream) = Of(user).head_;
     stream.id = frame->hd.stream_id;
     stream.place = Of(user).streams_.begin();
     return nghttp2_session_set_stream_user_data(http, stream.id, &stream);
+  }
+
+  static int ReadHeader(nghttp2_session*, const nghttp2_frame* frame,
+                        const uint8_t* name, size_t name_size,
+                        const uint8_t* value, size_t value_size,
+                        uint8_t /*flags*/, void* user) {
+    Session& self = Of(user);
+    Stream* stream = self.Find(frame->hd.stream_id);
+    if (stream != nullptr && OpensStream(*frame)) {
+      stream->head.Add(AsText(name, name_size), AsText(value, value_size),
+                       self.options_.methods);
+    }
+    return 0;
+  }
+
+  // Resets the stream. Some versions of nghttp2 would only ignore the header.
+  static int RejectHeader(nghttp2_session*, const nghttp2_frame*,
+                          const uint8_t*, size_t, const uint8_t*, size_t,
+                          uint8_t, void*) {
+    return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
   }
 
   static int ReadData(nghttp2_session*, uint8_t /*flags*/, int32_t id,
@@ -112,22 +129,36 @@ struct Session::Callbacks {
     if (Stream* stream = self.Find(frame->hd.stream_id)) {
       if (OpensStream(*frame)) self.Open(*stream);
       if (EndsStream(*frame)) self.EndInput(*stream);
-    } else if (frame->hd.type == NGHTTP2_PING && self.is_leaving_ &&
-               (frame->hd.flags & NGHTTP2_FLAG_ACK) != 0) {
-      self.RefuseNewCalls();
-    } else if (frame->hd.type == NGHTTP2_SETTINGS) {
-      self.refusals_.Forget();  // SETTINGS may resize HPACK's table.
+    } else if (frame->hd.type == NGHTTP2_PING) {
+      if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
+        self.CheckPing();
+      } else if (self.is_leaving_ &&
+                 std::ranges::equal(frame->ping.opaque_data, kLeavePing)) {
+        self.has_confirmed_leaving_ = true;
+        self.RefuseNewCalls();
+      }
     }
     return 0;
   }
 
   static int FrameSent(nghttp2_session* http, const nghttp2_frame* frame,
                        void* user) {
-    if (frame->hd.type == NGHTTP2_GOAWAY &&
-        !std::exchange(Of(user).is_leaving_, true)) {
-      // The reply to this ping follows the client's last call. An earlier ping
-      // would overtake the GOAWAY in nghttp2's queue.
-      nghttp2_submit_ping(http, 0, nullptr);
+    Session& self = Of(user);
+    const int32_t id = frame->hd.stream_id;
+    if (frame->hd.type == NGHTTP2_HEADERS || frame->hd.type == NGHTTP2_DATA) {
+      self.pings_.NoteReply();
+      // After an early status, Go's client leaves the stream to the server.
+      if (EndsStream(*frame) &&
+          nghttp2_session_get_stream_remote_close(http, id) == 0) {
+        nghttp2_submit_rst_stream(http, 0, id, NGHTTP2_NO_ERROR);
+      }
+    } else if (frame->hd.type == NGHTTP2_GOAWAY) {
+      if (frame->goaway.error_code != NGHTTP2_NO_ERROR) {
+        self.has_failed_ = true;
+      } else if (!std::exchange(self.is_leaving_, true)) {
+        // The reply to this ping follows the client's last call.
+        nghttp2_submit_ping(http, 0, kLeavePing.data());
+      }
     }
     return 0;
   }
@@ -138,6 +169,7 @@ struct Session::Callbacks {
     if (Stream* stream = self.Find(id)) {
       self.Close(*stream);
       self.streams_.erase(stream->place);
+      if (self.streams_.empty()) self.idle_since_ = self.options_.clock.Now();
     }
     return 0;
   }
@@ -152,7 +184,8 @@ struct Session::Callbacks {
     if (left != 0) *flags |= NGHTTP2_DATA_FLAG_NO_COPY;
     if (stream.status && stream.messages.size() <= 1 && left <= room) {
       *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
-      Of(user).SubmitStatus(stream);
+      Of(user).headers_.SubmitTrailers(Of(user).http_, stream.id,
+                                       *stream.status);
     }
     return static_cast<ssize_t>(std::min(left, room));
   }
@@ -168,45 +201,27 @@ struct Session::Callbacks {
 
   static nghttp2_session* Create(Session& self) {
     nghttp2_session_callbacks* all = nullptr;
-    nghttp2_option* option = nullptr;
-    PARAMO_CHECK(nghttp2_session_callbacks_new(&all) == 0 &&
-                 nghttp2_option_new(&option) == 0);
+    PARAMO_CHECK(nghttp2_session_callbacks_new(&all) == 0);
     nghttp2_session_callbacks_set_on_begin_headers_callback(all, BeginHeaders);
+    nghttp2_session_callbacks_set_on_header_callback(all, ReadHeader);
+    nghttp2_session_callbacks_set_on_invalid_header_callback(all, RejectHeader);
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(all, ReadData);
     nghttp2_session_callbacks_set_on_frame_recv_callback(all, FrameReceived);
     nghttp2_session_callbacks_set_on_frame_send_callback(all, FrameSent);
     nghttp2_session_callbacks_set_on_stream_close_callback(all, StreamClosed);
     nghttp2_session_callbacks_set_send_data_callback(all, SendData);
-    // The gate has replaced the headers.
-    nghttp2_option_set_no_http_messaging(option, 1);
-    nghttp2_option_set_no_closed_streams(option, 1);
-    nghttp2_option_set_max_outbound_ack(option, kQueuedFramesMax);
-    // Each hedge and each missed deadline resets a stream, and the default
-    // allows only 33 a second. The service limits the work of such calls.
-    nghttp2_option_set_stream_reset_rate_limit(option, UINT32_MAX, UINT32_MAX);
-    nghttp2_session* http = nullptr;
-    PARAMO_CHECK(nghttp2_session_server_new2(&http, all, &self, option) == 0);
-    nghttp2_option_del(option);
+    nghttp2_session* http = CreateLimitedSession(all, &self);
     nghttp2_session_callbacks_del(all);
     return http;
   }
 };
 
 Session::Session(const Options& options, std::shared_ptr<const Caller> caller,
-                 Admitter::Authorize authorize)
+                 Authorize authorize)
     : options_(options),
       caller_(std::move(caller)),
-      admitter_(std::move(authorize)),
-      http_(Callbacks::Create(*this)) {
-  const auto settings = std::to_array<nghttp2_settings_entry>(
-      {{NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, kCallsPerConnectionMax},
-       {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, kWindowBytes},
-       {NGHTTP2_SETTINGS_MAX_FRAME_SIZE, kFrameBytesMax},
-       // Replies are then sent in order. Interleaved ones would all be late.
-       {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1}});
-  nghttp2_submit_settings(http_, 0, settings.data(), settings.size());
-  nghttp2_session_set_local_window_size(http_, 0, 0, kWindowBytes);
-}
+      authorize_(std::move(authorize)),
+      http_(Callbacks::Create(*this)) {}
 
 Session::~Session() {
   nghttp2_session_del(http_);
@@ -215,45 +230,17 @@ Session::~Session() {
 
 absl::Status Session::Receive(absl::string_view bytes,
                               absl::Duration reply_delay) {
-  const auto screen = std::bind_front(&Session::Screen, this);
-  const auto pass = std::bind_front(&Session::Pass, this);
-  admitter_.BeginBatch(options_.clock.Now(), reply_delay);
-  const absl::Status received = gate_.Receive(bytes, {screen, pass});
-  admitter_.EndBatch();
-  PARAMO_RETURN_IF_ERROR(received);
+  received_at_ = options_.clock.Now();
+  reply_delay_ = reply_delay;
+  PARAMO_RETURN_IF_ERROR(filter_.Receive(bytes, [&](absl::string_view part) {
+    const ssize_t result = nghttp2_session_mem_recv(
+        http_, reinterpret_cast<const uint8_t*>(part.data()), part.size());
+    return result < 0 ? ProtocolError(result) : absl::OkStatus();
+  }));
   if (nghttp2_session_get_outbound_queue_size(http_) > kQueuedFramesMax) {
     return ProtocolError(NGHTTP2_ERR_FLOODED);
   }
   return absl::OkStatus();
-}
-
-absl::Status Session::Pass(absl::string_view bytes) {
-  if (buffer_.size() == 0) return Feed(bytes);
-  buffer_.Append(bytes);
-  return FeedBuffered(0);
-}
-
-absl::Status Session::OpenBuffered(size_t count) {
-  admitter_.BeginBatch(options_.clock.Now(), admitter_.reply_delay());
-  absl::Status opened = FeedBuffered(count);
-  admitter_.EndBatch();
-  return opened;
-}
-
-absl::Status Session::FeedBuffered(size_t count) {
-  // Unsent replies may be waiting for a WINDOW_UPDATE that is in the buffer.
-  if (buffer_.MustFlush() || unsent_bytes_ != 0) count = buffer_.size();
-  for (; count > 0 && buffer_.size() > 0; --count) {
-    PARAMO_RETURN_IF_ERROR(Feed(buffer_.Pop(admitter_.now(), head_)));
-  }
-  buffer_.Trim();
-  return absl::OkStatus();
-}
-
-absl::Status Session::Feed(absl::string_view bytes) {
-  const ssize_t result = nghttp2_session_mem_recv(
-      http_, reinterpret_cast<const uint8_t*>(bytes.data()), bytes.size());
-  return result < 0 ? ProtocolError(result) : absl::OkStatus();
 }
 
 void Session::Deliver(Reply reply) {
@@ -270,29 +257,43 @@ void Session::Deliver(Reply reply) {
 absl::Status Session::Produce(std::string& output, size_t bytes_max) {
   output_ = &output;
   output_bytes_max_ = bytes_max;
-  if (output.size() < bytes_max) refusals_.Produce(output);
   while (output.size() < bytes_max) {
     const uint8_t* frame = nullptr;
     const ssize_t size = nghttp2_session_mem_send(http_, &frame);
     if (size < 0) return ProtocolError(size);
     if (size == 0) break;
     output.append(reinterpret_cast<const char*>(frame), size);
-    refusals_.Observe(
-        AsText(frame, size),
-        nghttp2_session_get_hd_deflate_dynamic_table_size(http_) != 0);
   }
   return absl::OkStatus();
 }
 
+void Session::ExpireCalls() {
+  const absl::Duration now = options_.clock.Now();
+  for (Stream& stream : streams_) {
+    if (now < stream.deadline) continue;
+    stream.deadline = absl::InfiniteDuration();
+    // A status cannot overtake the rest of a reply.
+    if (stream.has_responded) {
+      nghttp2_submit_rst_stream(http_, 0, stream.id, NGHTTP2_CANCEL);
+    } else {
+      Finish(stream, absl::DeadlineExceededError("the deadline has passed"));
+    }
+  }
+}
+
+void Session::Ping() { nghttp2_submit_ping(http_, 0, nullptr); }
+
 void Session::AskToLeave() { nghttp2_submit_shutdown_notice(http_); }
 
 void Session::RefuseNewCalls() {
+  if (std::exchange(is_refusing_, true)) return;
   nghttp2_submit_goaway(http_, 0,
                         nghttp2_session_get_last_proc_stream_id(http_),
                         NGHTTP2_NO_ERROR, nullptr, 0);
 }
 
 bool Session::IsOver() const {
+  if (has_pinged_too_often_ && has_failed_) return true;
   return nghttp2_session_want_read(http_) == 0 &&
          nghttp2_session_want_write(http_) == 0;
 }
@@ -301,69 +302,40 @@ bool Session::IsBlocked() const {
   return nghttp2_session_get_remote_window_size(http_) <= 0;
 }
 
+absl::Duration Session::IdleTime() const {
+  return streams_.empty() ? options_.clock.Now() - idle_since_
+                          : absl::ZeroDuration();
+}
+
 Session::Stream* Session::Find(int32_t id) {
-  // Most frames belong to the newest stream.
-  if (!streams_.empty() && streams_.front().id == id) return &streams_.front();
   return static_cast<Stream*>(nghttp2_session_get_stream_user_data(http_, id));
 }
 
-bool Session::Screen(uint32_t id, const Headers& headers,
-                     absl::string_view request) {
-  if (head_.method == nullptr || head_.method->first != headers.path) {
-    const auto found = options_.methods.find(headers.path);
-    head_.method = found == options_.methods.end() ? nullptr : &*found;
-  }
-  head_.is_screened =
-      !request.empty() && !is_leaving_ && head_.method != nullptr;
-  if (head_.is_screened) {
-    const absl::Status& access = admitter_.CheckAccess(*head_.method);
-    const absl::Status& verdict =
-        access.ok() ? admitter_.CheckRoom(head_.method->second, headers.timeout,
-                                          request)
-                    : access;
-    if (!verdict.ok() && refusals_.Write(id, verdict)) {
-      refusals_.ReturnWindow(request.size());
-      buffer_.NoteRefusal(admitter_.now());
-      return true;
-    }
-    head_.verdict = verdict;
-  }
-  head_.deadline = admitter_.now() + headers.timeout;
-  head_.buffered_for = absl::ZeroDuration();
-  buffer_.Offer(head_, request, admitter_.now());
-  return false;
-}
-
 void Session::Open(Stream& stream) {
-  if (stream.method == nullptr) {
-    return Finish(stream, absl::UnimplementedError(
-                              "a serving process has no such method"));
+  absl::Status status = stream.head.Check();
+  if (status.ok()) status = authorize_(stream.head.method()->first);
+  if (status.ok() && streams_.size() > kUnchargedStreams &&
+      !options_.partial_requests.TryCharge(kStreamBytes, stream.charge)) {
+    status = absl::ResourceExhaustedError("too many calls are open at once");
   }
-  if (!stream.is_screened) {
-    stream.verdict = admitter_.CheckAccess(*stream.method);
-  }
-  if (!stream.verdict.ok()) return Finish(stream, stream.verdict);
+  if (!status.ok()) return Finish(stream, status);
+  stream.deadline = received_at_ + stream.head.timeout();
   stream.is_allowed = true;
 }
 
 void Session::Read(Stream& stream, absl::string_view bytes) {
-  if (!stream.WantsInput()) return;
-  const Method& method = stream.method->second;
-  const absl::Duration timeout = stream.deadline - admitter_.now();
-  if (!std::exchange(stream.is_screened, true)) {
-    const absl::Status& admitted = admitter_.CheckRoom(method, timeout, bytes);
-    if (!admitted.ok()) return Finish(stream, admitted);
-  }
   while (stream.WantsInput() && !bytes.empty()) {
-    auto request = stream.reader.Read(bytes, options_.request_bytes_max,
+    auto request = stream.reader.Read(bytes, stream.head.encoding(),
+                                      options_.request_bytes_max,
                                       options_.partial_requests);
     if (!request.ok()) return Finish(stream, request.status());
     if (!request->has_value()) return;
+    const Method& method = stream.head.method()->second;
     if (method.answer) {
       Respond(stream, std::make_shared<std::string>(method.answer(**request)));
     } else {
-      stream.call = std::make_shared<Call>(caller_, stream.id, timeout,
-                                           stream.buffered_for);
+      stream.call = std::make_shared<Call>(
+          caller_, stream.id, stream.deadline - received_at_, reply_delay_);
       method.handler(stream.call, std::move(**request));
     }
   }
@@ -371,16 +343,26 @@ void Session::Read(Stream& stream, absl::string_view bytes) {
 
 void Session::EndInput(Stream& stream) {
   if (!stream.WantsInput()) return;
-  Finish(stream, stream.method->second.answer
+  Finish(stream, stream.head.method()->second.answer
                      ? absl::OkStatus()
                      : absl::InvalidArgumentError("a call without a request"));
+}
+
+void Session::CheckPing() {
+  if (pings_.Allow(received_at_)) return;
+  if (std::exchange(has_pinged_too_often_, true)) return;
+  // gRPC's clients recognise this text, and double their keepalive period.
+  constexpr absl::string_view kCause = "too_many_pings";
+  nghttp2_submit_goaway(
+      http_, 0, nghttp2_session_get_last_proc_stream_id(http_),
+      NGHTTP2_ENHANCE_YOUR_CALM,
+      reinterpret_cast<const uint8_t*>(kCause.data()), kCause.size());
 }
 
 void Session::Respond(Stream& stream, SideCall::Bytes message) {
   BudgetCharge charge;
   if (stream.messages.size() >= kQueuedMessagesMax ||
-      (unsent_bytes_ > kUnsentBytesMin &&
-       !options_.unsent_replies.TryCharge(message->size(), charge))) {
+      !ReserveReply(message->size(), charge)) {
     options_.dropped_replies.Add();
     return Finish(stream,
                   absl::ResourceExhaustedError(
@@ -393,37 +375,27 @@ void Session::Respond(Stream& stream, SideCall::Bytes message) {
     nghttp2_session_resume_data(http_, stream.id);
     return;
   }
-  const std::array headers = {MakeHeader(":status", "200"),
-                              MakeHeader("content-type", "application/grpc")};
-  const nghttp2_data_provider data = {{.ptr = &stream}, Callbacks::PlanData};
-  nghttp2_submit_response(http_, stream.id, headers.data(), headers.size(),
-                          &data);
+  ResponseHeaders::SubmitStart(http_, stream.id,
+                               {{.ptr = &stream}, Callbacks::PlanData});
+}
+
+// A connection gets no more than it leaves free, so that a stalled client
+// cannot take the room for the replies of the others.
+bool Session::ReserveReply(size_t bytes, BudgetCharge& charge) const {
+  if (unsent_bytes_ <= kUnsentBytesMin) return true;
+  Budget& budget = options_.unsent_replies;
+  return unsent_bytes_ + budget.held() <= budget.bytes_max() &&
+         budget.TryCharge(bytes, charge);
 }
 
 void Session::Finish(Stream& stream, const absl::Status& status) {
   if (stream.status) return;
   stream.status = status;
-  if (!stream.has_responded) return SubmitStatus(stream);
-  nghttp2_session_resume_data(http_, stream.id);
-}
-
-// A response without a message has its status among its first headers.
-void Session::SubmitStatus(const Stream& stream) {
-  const absl::Status& status = *stream.status;
-  if (!status.ok() && status != last_error_) {
-    last_error_ = status;
-    last_error_text_ = EncodeStatusText(status.message());
-  }
-  const std::string code = std::to_string(status.raw_code());
-  const std::array headers = {MakeHeader(":status", "200"),
-                              MakeHeader("content-type", "application/grpc"),
-                              MakeHeader("grpc-status", code),
-                              MakeHeader("grpc-message", last_error_text_)};
-  const size_t count = headers.size() - (status.ok() ? 1 : 0);
   if (stream.has_responded) {
-    nghttp2_submit_trailer(http_, stream.id, &headers[2], count - 2);
+    nghttp2_session_resume_data(http_, stream.id);
   } else {
-    nghttp2_submit_response(http_, stream.id, headers.data(), count, nullptr);
+    headers_.SubmitOnlyStatus(http_, stream.id, stream.head.http_status(),
+                              status);
   }
 }
 

@@ -2,9 +2,9 @@
 // implements HTTP/2, and this class maps its streams to calls.
 #pragma once
 
-#include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <list>
 #include <memory>
 #include <string>
@@ -12,18 +12,13 @@
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
 #include "common/metrics/metrics.h"
-#include "server/rpc/admitter.h"
 #include "server/rpc/call.h"
-#include "server/rpc/call_buffer.h"
-#include "server/rpc/gate.h"
-#include "server/rpc/refusal_writer.h"
-
-struct nghttp2_session;
+#include "server/rpc/idle_reset_filter.h"
+#include "server/rpc/method.h"
+#include "server/rpc/ping_policy.h"
+#include "server/rpc/response_headers.h"
 
 namespace paramo::rpc {
-
-// A client keeps further calls to itself until earlier ones end.
-inline constexpr uint32_t kCallsPerConnectionMax = 4096;
 
 // Destroying a session ends its calls. Threads: one.
 class Session {
@@ -33,32 +28,30 @@ class Session {
     const Methods& methods;
     const Clock& clock;
     Budget& partial_requests;
-    size_t request_bytes_max;
+    size_t request_bytes_max;  // also after decompression
     // Without room in it, a reply becomes RESOURCE_EXHAUSTED, unless its
     // connection has little to send.
     Budget& unsent_replies;
     Counter& dropped_replies;
-    std::atomic<size_t>& buffered_calls;  // of all sessions
   };
+  using Authorize = std::function<absl::Status(absl::string_view path)>;
 
-  // `authorize` may be null.
   Session(const Options& options, std::shared_ptr<const Caller> caller,
-          Admitter::Authorize authorize);
+          Authorize authorize);
   ~Session();
   Session(const Session&) = delete;
   Session& operator=(const Session&) = delete;
 
-  // Runs the handlers of the requests that `bytes` complete, or buffers them.
+  // Runs the handlers of the requests that `bytes` complete.
   // Errors: INVALID_ARGUMENT  the client violates HTTP/2; close the connection
   absl::Status Receive(absl::string_view bytes, absl::Duration reply_delay);
-  // Runs the handlers of the oldest `count` buffered calls, or of all.
-  // Errors: as for Receive
-  absl::Status OpenBuffered(size_t count);
-  size_t buffered_calls() const { return buffer_.size(); }
   void Deliver(Reply reply);
   // Appends frames until `output` has about `bytes_max` bytes, or no frame is
   // ready. Errors: as for Receive
   absl::Status Produce(std::string& output, size_t bytes_max);
+  // Ends the calls whose deadline has passed.
+  void ExpireCalls();
+  void Ping();
 
   // Asks the client to make later calls on a new connection. Calls that are on
   // their way are still accepted, until the client confirms or RefuseNewCalls.
@@ -66,9 +59,14 @@ class Session {
   void RefuseNewCalls();
 
   bool has_greeted() const { return has_greeted_; }
+  bool has_confirmed_leaving() const { return has_confirmed_leaving_; }
+  // Whether the client has been told that it violates the protocol or a limit.
+  bool has_failed() const { return has_failed_; }
   bool IsOver() const;
   // Whether the client's flow control holds back all replies.
   bool IsBlocked() const;
+  // The time since the last call ended, or zero during a call.
+  absl::Duration IdleTime() const;
   // Of replies that Produce has not yet returned.
   size_t unsent_bytes() const { return unsent_bytes_; }
 
@@ -77,39 +75,41 @@ class Session {
   struct Callbacks;
 
   Stream* Find(int32_t id);
-  bool Screen(uint32_t id, const Headers& headers, absl::string_view request);
-  absl::Status Pass(absl::string_view bytes);
-  absl::Status FeedBuffered(size_t count);
-  absl::Status Feed(absl::string_view bytes);
   void Open(Stream& stream);
   void Read(Stream& stream, absl::string_view bytes);
   void EndInput(Stream& stream);
+  void CheckPing();
   void Respond(Stream& stream, SideCall::Bytes message);
+  bool ReserveReply(size_t bytes, BudgetCharge& charge) const;
   void Finish(Stream& stream, const absl::Status& status);
-  void SubmitStatus(const Stream& stream);
   void WriteData(Stream& stream, size_t bytes);
   void Close(Stream& stream);
 
   const Options options_;
   const std::shared_ptr<const Caller> caller_;
-  Admitter admitter_;
-  Gate gate_;
-  RefusalWriter refusals_;
-  CallBuffer buffer_{options_.buffered_calls};
-  CallHead head_;  // of the HEADERS frame that nghttp2 gets next
+  const Authorize authorize_;
+  IdleResetFilter filter_;
+  PingPolicy pings_;
+  ResponseHeaders headers_;
   nghttp2_session* http_ = nullptr;
   std::list<Stream> streams_;  // nghttp2 finds them by their ids
+  absl::Duration idle_since_ = options_.clock.Now();
+  size_t unsent_bytes_ = 0;
+
   bool has_greeted_ = false;
   bool is_leaving_ = false;
+  bool has_confirmed_leaving_ = false;
+  bool is_refusing_ = false;
+  bool has_pinged_too_often_ = false;
+  bool has_failed_ = false;
+
+  // Valid during one Receive.
+  absl::Duration received_at_;
+  absl::Duration reply_delay_;
 
   // Valid during one Produce.
   std::string* output_ = nullptr;
   size_t output_bytes_max_ = 0;
-
-  size_t unsent_bytes_ = 0;
-  // Under overload, most calls end with the same status.
-  absl::Status last_error_;
-  std::string last_error_text_;
 };
 
 }  // namespace paramo::rpc

@@ -4,6 +4,7 @@ paramo_library(server/serving
     follower.cc peers.cc replica.cc requests.cc service.cc model_records.cc
     indexer.cc search_meter.cc lookup.cc admission/step_queue.cc
     admission/backlog.cc layer_reader.cc peer_watch.cc request_metrics.cc admission/work_queue.cc
+    dispatch/exchange.cc dispatch/lookup_dispatcher.cc dispatch/responder.cc
   ALONE model_records.cc
   DEPS paramo::common_codec paramo::common_ranking paramo::common_serving paramo::common_versions
     paramo::common_mem paramo::server_rpc paramo::server_rule paramo::server_store

@@ -1,10 +1,12 @@
 #include "server/serving/lookup.h"
 
 #include <algorithm>
+#include <bit>
 #include <cstring>
 #include <string>
 #include <utility>
 
+#include "absl/hash/hash.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/serving/limits.h"
@@ -109,19 +111,28 @@ class ForwardedLookup {
   v1::LookupReply reply_;
 };
 
-LookupKind ClassifyLookup(const LoadedVersion& version,
+LookupWork ClassifyLookup(const LoadedVersion& version,
                           const v1::LookupRequest& request) {
-  if (std::cmp_greater(request.tables_size(), kLookupTablesMax)) {
-    return LookupKind::kShort;
-  }
+  if (std::cmp_greater(request.tables_size(), kLookupTablesMax)) return {};
   size_t cost = 0;
+  size_t keys_on_disk = 0;
+  LookupKind kind = LookupKind::kLong;
   for (const auto& part : request.tables()) {
     const auto table = version.FindTable(part.name());
-    if (!table.ok()) return LookupKind::kShort;
-    if (HasRowsOnDisk(**table)) return LookupKind::kOnDisk;
+    if (!table.ok()) return {};
+    if (HasRowsOnDisk(**table)) {
+      kind = LookupKind::kOnDisk;
+      keys_on_disk += part.keys_size();
+    }
     cost += std::max(part.keys_size() * KeyCost(**table), kKeyCostMin);
   }
-  return cost <= kStepCost ? LookupKind::kShort : LookupKind::kLong;
+  if (kind == LookupKind::kLong && cost <= kStepCost) return {};
+  // A client's lookup reads only some of its keys here, and a peer's all.
+  const bool is_forwarded = request.target().shard_count() != 0;
+  return {kind,
+          {.kind = absl::HashOf(std::bit_width(cost),
+                                std::bit_width(keys_on_disk), is_forwarded),
+           .units = static_cast<double>(cost)}};
 }
 
 SteppedLookup::SteppedLookup(RequestScope& scope,
@@ -202,8 +213,9 @@ absl::Status SteppedLookup::Forward() {
 absl::Status AnswerLookup(RequestScope& scope, const v1::LookupRequest& request,
                           v1::LookupReply& reply) {
   WorkQueue::Turn turn(scope.queue);
-  if (ClassifyLookup(*scope.version, request) != LookupKind::kShort) {
-    PARAMO_RETURN_IF_ERROR(scope.Join(turn));
+  const LookupWork work = ClassifyLookup(*scope.version, request);
+  if (work.kind != LookupKind::kShort) {
+    PARAMO_RETURN_IF_ERROR(turn.Join(scope.Demand(work.size)));
     PARAMO_RETURN_IF_ERROR(turn.Await(scope.forwarding.cancelled));
   }
   SteppedLookup lookup(scope, request, reply);

@@ -25,7 +25,12 @@ enum class LookupKind {
   kOnDisk,
 };
 
-LookupKind ClassifyLookup(const LoadedVersion& version,
+struct LookupWork {
+  LookupKind kind = LookupKind::kShort;
+  WorkQueue::Size size = {};  // unless it is short
+};
+
+LookupWork ClassifyLookup(const LoadedVersion& version,
                           const v1::LookupRequest& request);
 
 class ForwardedLookup;

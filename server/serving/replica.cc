@@ -19,8 +19,8 @@
 namespace paramo::serving {
 namespace {
 
-// The server also waits this long for idle clients, which do not read.
-constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
+// For the calls in progress, and for proxies to pass their replies on.
+constexpr absl::Duration kShutdownGrace = absl::Seconds(20);
 // Room for the other fields of a request whose keys or queries reach the limit.
 constexpr size_t kRequestSlackBytes = size_t{64} << 10;
 constexpr size_t kBufferBytesMin = 4 * kLookupValueBytesMax;
@@ -56,8 +56,15 @@ WorkQueue::Options QueueOptions(const char* work, size_t running_max,
       .waiting_max = std::min<size_t>((requests_max - running) * 2 / 5, 1024)};
 }
 
+WorkQueue::Options LookupQueueOptions(size_t running_max, size_t budget_bytes) {
+  WorkQueue::Options options =
+      QueueOptions("lookups", running_max, budget_bytes);
+  options.peers_first = true;
+  return options;
+}
+
 WorkQueue::Options LoopQueueOptions(size_t loops, size_t budget_bytes) {
-  WorkQueue::Options options = QueueOptions("lookups", loops, budget_bytes);
+  WorkQueue::Options options = LookupQueueOptions(loops, budget_bytes);
   options.running_max = loops;  // even in a small budget; see StepQueue
   return options;
 }
@@ -72,10 +79,10 @@ struct Replica::Parts {
         member(MemberOf(options, registry.store().url())),
         budgets{.lookup_bytes = options.request_bytes_max / 3,
                 .search_bytes = options.request_bytes_max / 6},
-        backlog(options.cpus, clock),
+        backlog(clock),
         loop_queue(LoopQueueOptions(options.cpus, budgets.lookup_bytes), clock),
-        disk_queue(QueueOptions("lookups", size_t{2} * options.cpus + 2,
-                                budgets.lookup_bytes),
+        disk_queue(LookupQueueOptions(size_t{2} * options.cpus + 2,
+                                      budgets.lookup_bytes),
                    clock),
         // One spare turn lets a short search pass long ones.
         search_queue(
@@ -120,7 +127,6 @@ struct Replica::Parts {
         .listen = listen,
         .threads = options.cpus,
         .service = service,
-        .buffered_calls = backlog.buffered(),
         .request_bytes_max = kRequestBytesMax + kRequestSlackBytes,
         .buffer_bytes_max =
             std::max(kBufferBytesMin, options.request_bytes_max / 4),

@@ -46,10 +46,4 @@ void RequestMetrics::RecordResponse(Outcome outcome) {
   responses_[static_cast<size_t>(outcome)]->Add();
 }
 
-void RequestMetrics::RecordRefusals(size_t count) {
-  time_.Record(0, count);
-  errors_.Add(count);
-  responses_[static_cast<size_t>(Outcome::kOverloaded)]->Add(count);
-}
-
 }  // namespace paramo::serving

@@ -32,8 +32,6 @@ class RequestMetrics {
   void RecordRequest(absl::Duration time, const absl::Status& status);
   // Only for the requests of clients, so that a failure counts once.
   void RecordResponse(Outcome outcome);
-  // Records both the request and the response of clients' refused calls.
-  void RecordRefusals(size_t count);
 
  private:
   static constexpr std::array kOutcomeNames = {

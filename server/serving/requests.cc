@@ -2,10 +2,12 @@
 
 #include <algorithm>
 #include <atomic>
+#include <bit>
 #include <future>
 #include <numeric>
 #include <utility>
 
+#include "absl/hash/hash.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
@@ -14,11 +16,6 @@
 
 namespace paramo::serving {
 namespace {
-
-WorkQueue::Origin OriginOf(const RequestScope& scope) {
-  return scope.is_forwarded ? WorkQueue::Origin::kPeer
-                            : WorkQueue::Origin::kClient;
-}
 
 absl::StatusOr<Retrieval> CheckRetrieval(const v1::RetrieveRequest& request,
                                          const LayeredTable& table,
@@ -115,12 +112,10 @@ absl::Status RequestScope::Reserve(size_t bytes) {
       "--memory-limit");
 }
 
-absl::Status RequestScope::Join(WorkQueue::Turn& turn) const {
-  return turn.Join(forwarding.timeout, OriginOf(*this));
-}
-
-absl::Status RequestScope::CheckRoom() const {
-  return queue.CheckRoom(forwarding.timeout, OriginOf(*this));
+WorkQueue::Demand RequestScope::Demand(WorkQueue::Size size) const {
+  return {forwarding.timeout,
+          is_forwarded ? WorkQueue::Origin::kPeer : WorkQueue::Origin::kClient,
+          size};
 }
 
 void RequestScope::SetForwardTarget(uint32_t shard,
@@ -134,6 +129,16 @@ void RequestScope::SetForwardTarget(uint32_t shard,
 
 absl::Status MalformedPeerReply() {
   return absl::DataLossError("another replica sent a reply of the wrong size");
+}
+
+WorkQueue::Size MeasureSearch(const v1::RetrieveRequest& request) {
+  const auto scale = [](size_t count) { return std::bit_width(count); };
+  const size_t elements = std::max(request.queries_size(), 1);
+  return {.kind = absl::HashOf(
+              request.table(), request.approximate(), request.has_allow(),
+              scale(request.allow().keys_size()), scale(request.k()),
+              scale(request.effort()), scale(elements)),
+          .units = static_cast<double>(elements)};
 }
 
 absl::Status AnswerRetrieve(RequestScope& scope,
@@ -150,7 +155,7 @@ absl::Status AnswerRetrieve(RequestScope& scope,
       scope.Reserve((4 + shards) * queries * retrieval.k * sizeof(ScoredRow) +
                     (2 + shards) * request.ByteSizeLong()));
   WorkQueue::Turn turn(scope.queue);
-  PARAMO_RETURN_IF_ERROR(scope.Join(turn));
+  PARAMO_RETURN_IF_ERROR(turn.Join(scope.Demand(MeasureSearch(request))));
   // A failure here or on another shard stops the other part.
   std::atomic<bool> failed = false;
   const auto is_useless = [&] {

@@ -32,9 +32,7 @@ struct RequestScope {
   absl::StatusOr<const LayeredTable*> OpenTable(const std::string& name) const;
   // Replaces the request's reservation. Errors: RESOURCE_EXHAUSTED
   absl::Status Reserve(size_t bytes);
-  // Errors: those of WorkQueue::Turn::Join
-  absl::Status Join(WorkQueue::Turn& turn) const;
-  absl::Status CheckRoom() const;
+  WorkQueue::Demand Demand(WorkQueue::Size size) const;
   void SetForwardTarget(uint32_t shard, v1::ServingTarget& target) const;
 
   Peers& peers;
@@ -48,6 +46,8 @@ struct RequestScope {
 };
 
 absl::Status MalformedPeerReply();
+
+WorkQueue::Size MeasureSearch(const v1::RetrieveRequest& request);
 
 // Errors: see serving.proto
 absl::Status AnswerRetrieve(RequestScope& scope,

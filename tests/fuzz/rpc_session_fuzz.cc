@@ -1,7 +1,7 @@
 // The input is what a client sends to a serving process after HTTP/2's preface.
-// Oracle: no denied call runs, every call ends once, and all memory is
-// returned.
-#include <atomic>
+// Time passes meanwhile, so deadlines expire and pings are early or not.
+// Oracle: no denied call runs, no request exceeds the limit even if it was
+// compressed, every call ends once, and all memory is returned.
 #include <memory>
 #include <string>
 #include <utility>
@@ -13,7 +13,10 @@
 namespace paramo::rpc {
 namespace {
 
-void Converse(const Session::Options& options, absl::string_view input) {
+constexpr size_t kFuzzRequestBytesMax = 200;
+
+void Converse(const Session::Options& options, FakeClock& clock,
+              absl::string_view input) {
   const auto mailbox = std::make_shared<Mailbox>();
   Session session(options, std::make_shared<Caller>(Caller{mailbox}),
                   [](absl::string_view path) {
@@ -25,7 +28,10 @@ void Converse(const Session::Options& options, absl::string_view input) {
   for (size_t at = 0; at < input.size() && status.ok(); at += step) {
     if (at == 20 * step) session.AskToLeave();
     if (!session.Receive(input.substr(at, step), {}).ok()) break;
-    if (!session.OpenBuffered(at / step % 3).ok()) break;
+    clock.Advance(absl::Milliseconds(input.size() % 7 * 300));
+    if (at / step % 3 == 0) session.ExpireCalls();
+    if (at == 10 * step) session.Ping();
+    if (at == 40 * step) session.RefuseNewCalls();
     Mailbox::Contents mail;
     mailbox->Take(mail);
     for (Reply& reply : mail.replies) session.Deliver(std::move(reply));
@@ -42,12 +48,12 @@ void FuzzSession(absl::string_view input) {
   methods["/reflect"].answer = [](const std::string& request) {
     return Reflect({"a.B"}, request);
   };
-  methods["/echo"].admit = [](const Preview& call) {
-    return call.request_bytes == 3 ? absl::AbortedError("") : absl::OkStatus();
+  methods["/hold"].handler = [&](const auto& call, const std::string&) {
+    ++open;
+    call->WhenOver([&] { --open; });
   };
-  methods["/echo"].count_refusals = [](size_t n) { PARAMO_CHECK(n > 0); };
-  methods["/echo"].may_be_buffered = true;
   methods["/echo"].handler = [&](const auto& call, const std::string& request) {
+    PARAMO_CHECK(request.size() <= kFuzzRequestBytesMax);
     open += 2;
     call->WhenOver([&] { --open; });
     const auto reply = std::make_shared<std::string>(request);
@@ -56,12 +62,12 @@ void FuzzSession(absl::string_view input) {
       call->Finish(absl::NotFoundError(*reply), reply);
     });
   };
-  const FakeClock clock;
+  FakeClock clock;
   Budget budget(256);
   Counter dropped;
-  std::atomic<size_t> buffered = 0;
-  Converse({methods, clock, budget, 200, budget, dropped, buffered}, input);
-  PARAMO_CHECK(open == 0 && budget.held() == 0 && buffered == 0);
+  Converse({methods, clock, budget, kFuzzRequestBytesMax, budget, dropped},
+           clock, input);
+  PARAMO_CHECK(open == 0 && budget.held() == 0);
 }
 
 }  // namespace

@@ -6,13 +6,13 @@
 
 namespace paramo::serving {
 
-absl::Status StepQueue::Push(absl::Duration time_left, WorkQueue::Origin origin,
-                             Step step) {
+absl::Status StepQueue::Push(const WorkQueue::Demand& demand, Step step) {
   auto job = std::make_unique<Job>(turns_);
   job->step = std::move(step);
   const MutexLock lock(mu_);
-  PARAMO_RETURN_IF_ERROR(job->turn.Join(time_left, origin));
-  waiting_.push_back(std::move(job));
+  PARAMO_RETURN_IF_ERROR(job->turn.Join(demand));
+  (demand.origin == WorkQueue::Origin::kPeer ? of_peers_ : of_clients_)
+      .push_back(std::move(job));
   return absl::OkStatus();
 }
 
@@ -27,12 +27,11 @@ StepQueue::Remaining StepQueue::RunStep(size_t loop) {
     job = StartNext();
   }
   const MutexLock lock(mu_);
-  return {job != nullptr, !waiting_.empty()};
+  return {job != nullptr, !of_peers_.empty() || !of_clients_.empty()};
 }
 
 std::unique_ptr<StepQueue::Job> StepQueue::StartNext() {
   while (std::unique_ptr<Job> job = Pop()) {
-    // This never blocks: the loop holds no turn, so the oldest job has one.
     const absl::Status started = job->turn.Await([] { return false; });
     if (started.ok()) return job;
     job->step(started);
@@ -40,12 +39,16 @@ std::unique_ptr<StepQueue::Job> StepQueue::StartNext() {
   return nullptr;
 }
 
+// The calling loop holds no turn, so one of the two oldest jobs has one.
 std::unique_ptr<StepQueue::Job> StepQueue::Pop() {
   const MutexLock lock(mu_);
-  if (waiting_.empty()) return nullptr;
-  std::unique_ptr<Job> job = std::move(waiting_.front());
-  waiting_.pop_front();
-  return job;
+  for (auto* waiting : {&of_peers_, &of_clients_}) {
+    if (waiting->empty() || !waiting->front()->turn.IsCalled()) continue;
+    std::unique_ptr<Job> job = std::move(waiting->front());
+    waiting->pop_front();
+    return job;
+  }
+  return nullptr;
 }
 
 }  // namespace paramo::serving

@@ -15,8 +15,9 @@
 
 namespace paramo::serving {
 
-// Jobs start in order. A loop finishes one job before it takes the next, so the
-// job's memory stays in one processor's cache. Threads: any.
+// Jobs start in the order of their turns. A loop finishes one job before it
+// takes the next, so the job's memory stays in one processor's cache. Threads:
+// any.
 class StepQueue {
  public:
   // Does one step and returns whether more remain. If the job has waited too
@@ -34,8 +35,7 @@ class StepQueue {
       : turns_(turns), running_(turns.running_max()) {}
 
   // Errors: OverloadedError; `step` is then never called
-  absl::Status Push(absl::Duration time_left, WorkQueue::Origin origin,
-                    Step step);
+  absl::Status Push(const WorkQueue::Demand& demand, Step step);
   // Runs at most one step. Each `loop` number belongs to one thread.
   Remaining RunStep(size_t loop);
 
@@ -55,8 +55,9 @@ class StepQueue {
   std::vector<std::unique_ptr<Job>> running_;  // by loop
 
   Mutex mu_;
-  // In the order of their turns.
-  std::deque<std::unique_ptr<Job>> waiting_ ABSL_GUARDED_BY(mu_);
+  // Each is in the order of its turns.
+  std::deque<std::unique_ptr<Job>> of_peers_ ABSL_GUARDED_BY(mu_);
+  std::deque<std::unique_ptr<Job>> of_clients_ ABSL_GUARDED_BY(mu_);
 };
 
 }  // namespace paramo::serving

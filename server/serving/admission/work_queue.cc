@@ -11,6 +11,7 @@ namespace {
 // A waiting request polls less and less often, because hundreds may wait.
 constexpr absl::Duration kQueuePollMin = absl::Milliseconds(100);
 constexpr absl::Duration kQueuePollMax = absl::Milliseconds(900);
+constexpr size_t kKindsMax = 4096;
 
 }  // namespace
 
@@ -42,44 +43,88 @@ absl::Status WorkQueue::Refuse() {
   return refusal_;
 }
 
-bool WorkQueue::HasFreeTurn() const {
-  return waiting_.empty() && running_ < running_max();
-}
+bool WorkQueue::HasFreeTurn() const { return running_.size() < running_max(); }
 
-bool WorkQueue::MayWait(absl::Duration time_left, Origin origin) const {
-  // The rest of the time covers errors of the estimate, and the reply.
-  double share = origin == Origin::kPeer ? 0.75 : 0.5;
-  if (origin == Origin::kClient && waiting_.size() >= 8 * running_max() &&
-      clock_.Now() < refused_at_ + kSheddingTime) {
-    share /= 8;
-  }
-  const auto position = static_cast<double>(waiting_.size() + 1);
-  const absl::Duration expected =
-      run_time_ * (1 + position / static_cast<double>(running_max()));
+// Compares the time that the turns have free during the longest wait with the
+// time that the earlier requests need. However long a request is, it blocks
+// only one turn.
+bool WorkQueue::MayWait(const Demand& demand) const {
   const size_t waiting_max =
-      options_.waiting_max * (origin == Origin::kPeer ? 2 : 1);
-  return expected <= share * time_left && waiting_.size() < waiting_max;
+      options_.waiting_max * (demand.origin == Origin::kPeer ? 2 : 1);
+  if (waiting_.size() >= waiting_max) return false;
+  const absl::Duration wait = LongestWait(demand, kAdmitShare);
+  const absl::Duration now = clock_.Now();
+  absl::Duration free;
+  for (const Turn* turn : running_) {
+    const absl::Duration left = turn->started_at_ + turn->run_time_ - now;
+    free += wait - std::clamp(left, absl::ZeroDuration(), wait);
+  }
+  const auto place = FindPlace(demand.origin);
+  for (auto earlier = waiting_.begin(); earlier != place; ++earlier) {
+    free -= std::min((*earlier)->run_time_, wait);
+  }
+  return free > absl::ZeroDuration();
 }
 
-absl::Status WorkQueue::CheckRoom(absl::Duration time_left, Origin origin) {
+// A request that needs most of its time itself may still wait briefly, because
+// the others are then not what makes it late.
+absl::Duration WorkQueue::LongestWait(const Demand& demand,
+                                      double client_share) const {
+  const double share = demand.origin == Origin::kPeer ? 1 : client_share;
+  return std::max({share * demand.time_left - Estimate(demand.size),
+                   demand.time_left / 16, kWaitMin});
+}
+
+std::list<WorkQueue::Turn*>::const_iterator WorkQueue::FindPlace(
+    Origin origin) const {
+  if (origin == Origin::kClient || !options_.peers_first) return waiting_.end();
+  return std::ranges::find_if(waiting_, [](const Turn* turn) {
+    return turn->demand_.origin == Origin::kClient;
+  });
+}
+
+// An unknown kind counts as no work.
+absl::Duration WorkQueue::Estimate(Size size) const {
+  const auto found = paces_.find(size.kind);
+  if (found == paces_.end()) return absl::ZeroDuration();
+  return absl::Seconds(found->second.average * size.units);
+}
+
+// One slow run, such as the first or one with a stall, changes little. One fast
+// run corrects an average that is far too high.
+void WorkQueue::Learn(Size size, absl::Duration took) {
+  if (paces_.size() >= kKindsMax) paces_.clear();
+  Pace& pace = paces_[size.kind];
+  const double sample = absl::ToDoubleSeconds(took) / size.units;
+  pace.average += (std::min(sample, 4 * pace.last) - pace.average) / 4;
+  pace.average = std::min(pace.average, 4 * sample);
+  pace.last = sample;
+}
+
+absl::Status WorkQueue::CheckRoom(const Demand& demand) {
   const MutexLock lock(mu_);
-  if (HasFreeTurn() || MayWait(time_left, origin)) return absl::OkStatus();
-  return Refuse();
+  return HasFreeTurn() || MayWait(demand) ? absl::OkStatus() : Refuse();
 }
 
-absl::Status WorkQueue::Turn::Join(absl::Duration time_left, Origin origin) {
+absl::Status WorkQueue::Turn::Join(const Demand& demand) {
   const MutexLock lock(queue_.mu_);
-  started_at_ = queue_.clock_.Now();
-  deadline_ = started_at_ + (origin == Origin::kPeer ? 0.9 : 0.75) * time_left;
+  demand_ = demand;
+  run_time_ = queue_.Estimate(demand.size);
+  joined_at_ = started_at_ = queue_.clock_.Now();
   if (queue_.HasFreeTurn()) {
-    ++queue_.running_;
+    place_ = queue_.running_.insert(queue_.running_.end(), this);
     state_ = State::kRunning;
     return absl::OkStatus();
   }
-  if (!queue_.MayWait(time_left, origin)) return queue_.Refuse();
-  place_ = queue_.waiting_.insert(queue_.waiting_.end(), this);
+  if (!queue_.MayWait(demand)) return queue_.Refuse();
+  place_ = queue_.waiting_.insert(queue_.FindPlace(demand.origin), this);
   state_ = State::kWaiting;
   return absl::OkStatus();
+}
+
+bool WorkQueue::Turn::IsCalled() const {
+  const MutexLock lock(queue_.mu_);
+  return state_ != State::kWaiting;
 }
 
 absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
@@ -88,7 +133,8 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
     const MutexLock lock(queue_.mu_);
     if (state_ == State::kRunning) return absl::OkStatus();
     started_at_ = queue_.clock_.Now();
-    const absl::Duration slack = deadline_ - started_at_ - queue_.run_time_;
+    const absl::Duration slack =
+        joined_at_ + queue_.LongestWait(demand_, kExpiryShare) - started_at_;
     if (slack <= absl::ZeroDuration()) return queue_.Refuse();
     if (state_ == State::kCalled) {
       state_ = State::kRunning;
@@ -108,19 +154,15 @@ void WorkQueue::Turn::End() {
     queue_.waiting_.erase(place_);
     return;
   }
-  if (state == State::kRunning) {
-    absl::Duration& average = queue_.run_time_;
-    const absl::Duration took = queue_.clock_.Now() - started_at_;
-    average += (took - average) / (average == absl::ZeroDuration() ? 1 : 8);
-  }
-  --queue_.running_;
-  while (!queue_.waiting_.empty() && queue_.running_ < queue_.running_max()) {
-    Turn& next = *queue_.waiting_.front();
-    queue_.waiting_.pop_front();
-    ++queue_.running_;
-    next.state_ = State::kCalled;
-    next.called_.NotifyOne();
-  }
+  const absl::Duration now = queue_.clock_.Now();
+  if (state == State::kRunning) queue_.Learn(demand_.size, now - started_at_);
+  queue_.running_.erase(place_);
+  if (queue_.waiting_.empty()) return;
+  Turn& next = *queue_.waiting_.front();
+  queue_.running_.splice(queue_.running_.end(), queue_.waiting_, next.place_);
+  next.state_ = State::kCalled;
+  next.started_at_ = now;
+  next.called_.NotifyOne();
 }
 
 }  // namespace paramo::serving

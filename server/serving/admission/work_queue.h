@@ -1,6 +1,6 @@
 // Admission control for one kind of request. A few requests run at a time, so
 // that each finishes quickly. The others wait in order, or are refused at once
-// if they would not finish well before their deadline.
+// if the requests before them would make them late.
 #pragma once
 
 #include <cstddef>
@@ -8,6 +8,7 @@
 #include <list>
 #include <string>
 
+#include "absl/container/flat_hash_map.h"
 #include "absl/status/status.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
@@ -17,9 +18,13 @@ namespace paramo::serving {
 // How long the health check reports a refusal.
 inline constexpr absl::Duration kRefusalMemory = absl::Seconds(3);
 
-// For this long after a refusal, a queue stays short. Under lasting overload, a
-// long queue only adds latency, threads and cache misses.
-inline constexpr absl::Duration kSheddingTime = absl::Milliseconds(500);
+// A request is admitted if it is expected to finish within the first of these
+// shares of its time. It is still refused if it turns out to need the second.
+// The rest of the time is for other shards and for the reply.
+inline constexpr double kAdmitShare = 0.75;
+inline constexpr double kExpiryShare = 0.875;
+// A shorter wait is no sign of overload, whatever the deadline.
+inline constexpr absl::Duration kWaitMin = absl::Milliseconds(2);
 
 // The OverloadedError for `work`, such as "searches".
 absl::Status TooManyRequests(const std::string& work);
@@ -31,11 +36,27 @@ class WorkQueue {
     std::string work;  // for messages, such as "searches"
     size_t running_max = 1;
     size_t waiting_max = 0;
+    // For requests that are forwarded only after their own turn, and have
+    // therefore waited once already.
+    bool peers_first = false;
   };
 
   // A forwarded request is refused later than a client's, because another shard
   // has already started on it.
   enum class Origin { kClient, kPeer };
+
+  // The queue learns the time per unit of each kind separately, so that a long
+  // request does not change the estimate for a short one.
+  struct Size {
+    size_t kind = 0;   // a hash
+    double units = 1;  // positive
+  };
+
+  struct Demand {
+    absl::Duration time_left;
+    Origin origin = Origin::kClient;
+    Size size = {};
+  };
 
   // One request's place in the queue. A request must not wait for another shard
   // while it runs, or two shards could deadlock. Threads: one.
@@ -47,7 +68,9 @@ class WorkQueue {
     Turn& operator=(const Turn&) = delete;
 
     // Joins the queue without blocking. Errors: OverloadedError
-    absl::Status Join(absl::Duration time_left, Origin origin);
+    absl::Status Join(const Demand& demand);
+    // Whether Await would return at once.
+    bool IsCalled() const;
     // Blocks until the request may run. It polls `cancelled` meanwhile.
     // Errors: CANCELLED; OverloadedError once too little time is left
     absl::Status Await(const std::function<bool()>& cancelled);
@@ -55,21 +78,24 @@ class WorkQueue {
     void End();
 
    private:
+    friend class WorkQueue;
     enum class State { kOutside, kWaiting, kCalled, kRunning };
 
     WorkQueue& queue_;
     // All guarded by the queue's mutex.
     CondVar called_;
     State state_ = State::kOutside;
-    std::list<Turn*>::iterator place_;  // while it waits
-    absl::Duration deadline_;           // of the work; the reply needs time too
+    std::list<Turn*>::iterator place_;  // in waiting_ or running_
+    Demand demand_;
+    absl::Duration run_time_;  // as estimated when it joined
+    absl::Duration joined_at_;
     absl::Duration started_at_;
   };
 
   WorkQueue(Options options, const Clock& clock);
 
   // Refuses a request as Join would, before it has a thread.
-  absl::Status CheckRoom(absl::Duration time_left, Origin origin);
+  absl::Status CheckRoom(const Demand& demand);
 
   // Reports a refusal for lack of memory. It affects only CheckLoad.
   void NoteShortage();
@@ -79,9 +105,20 @@ class WorkQueue {
   size_t running_max() const { return options_.running_max; }
 
  private:
+  // In seconds per unit.
+  struct Pace {
+    double average = 0;
+    double last = 0;
+  };
+
   bool HasFreeTurn() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  bool MayWait(absl::Duration time_left, Origin origin) const
+  bool MayWait(const Demand& demand) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  absl::Duration LongestWait(const Demand& demand, double client_share) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  std::list<Turn*>::const_iterator FindPlace(Origin origin) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  absl::Duration Estimate(Size size) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Learn(Size size, absl::Duration took) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   absl::Status Refuse() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Options options_;
@@ -89,9 +126,9 @@ class WorkQueue {
   const absl::Status refusal_;
 
   mutable Mutex mu_;
-  size_t running_ ABSL_GUARDED_BY(mu_) = 0;  // including called turns
+  std::list<Turn*> running_ ABSL_GUARDED_BY(mu_);  // including called turns
   std::list<Turn*> waiting_ ABSL_GUARDED_BY(mu_);
-  absl::Duration run_time_ ABSL_GUARDED_BY(mu_);  // a moving average
+  absl::flat_hash_map<size_t, Pace> paces_ ABSL_GUARDED_BY(mu_);  // by kind
   absl::Duration refused_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
   absl::Duration shortage_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };

@@ -7,6 +7,7 @@
 // do, with at most CALLS in flight. With a RATE of 0, each reply starts the
 // next lookup. The output has a line for each lookup: its status code, its due
 // time and its latency, in seconds.
+#include <arpa/inet.h>
 #include <grpcpp/create_channel.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -27,7 +28,7 @@
 #include "common/base/descriptor.h"
 #include "paramo/serving.h"
 #include "paramo/v1/serving.grpc.pb.h"
-#include "server/rpc/frame.h"
+#include "server/rpc/http2_limits.h"
 
 namespace {
 
@@ -164,7 +165,8 @@ class FrameCaller {
 
   bool Run() {
     if (!Connect()) return false;
-    const size_t calls_max = std::min<size_t>(load_.calls_max, 4096);
+    const size_t calls_max =
+        std::min<size_t>(load_.calls_max, paramo::rpc::kCallsPerConnectionMax);
     load_.start = Clock::now();
     for (double due = load_.NextDue(); due < load_.seconds || load_.busy > 0;) {
       while (load_.busy < calls_max && due < load_.seconds &&
@@ -181,9 +183,9 @@ class FrameCaller {
   }
 
  private:
-  using Frame = paramo::rpc::Frame;
-  static constexpr size_t kHeaderBytes = paramo::rpc::kFrameHeaderBytes;
-  static constexpr uint8_t kData = 0, kHeaders = 1, kSettings = 4;
+  static constexpr size_t kHeaderBytes = 9;
+  static constexpr uint8_t kData = 0, kHeaders = 1, kSettings = 4,
+                           kWindowUpdate = 8;
   static constexpr uint8_t kEndStream = 1, kAck = 1, kEndHeaders = 4;
 
   struct Call {
@@ -191,6 +193,17 @@ class FrameCaller {
     double latency = 0;
     int code = grpc::RESOURCE_EXHAUSTED;
   };
+
+  static std::string EncodeBigEndian(uint32_t value) {
+    value = htonl(value);
+    return {reinterpret_cast<const char*>(&value), sizeof value};
+  }
+
+  static uint32_t ParseBigEndian(absl::string_view bytes) {
+    uint32_t value = 0;
+    for (const unsigned char byte : bytes) value = value << 8 | byte;
+    return value;
+  }
 
   bool Connect() {
     const size_t colon = load_.address.find(':');
@@ -206,32 +219,29 @@ class FrameCaller {
 
   void AddFrame(uint8_t type, uint8_t flags, uint32_t stream,
                 const std::string& payload) {
-    char header[kHeaderBytes];
-    Frame{static_cast<uint32_t>(payload.size()), type, flags, stream}.Write(
-        header);
-    output_.append(header, kHeaderBytes) += payload;
+    output_ += EncodeBigEndian(payload.size() << 8 | type);
+    output_ += static_cast<char>(flags);
+    output_.append(EncodeBigEndian(stream)) += payload;
   }
 
   void AddWindow(uint32_t bytes) {
-    const auto update = paramo::rpc::MakeWindowUpdate(bytes);
-    output_.append(update.data(), update.size());
+    AddFrame(kWindowUpdate, 0, 0, EncodeBigEndian(bytes));
   }
 
   void AddCall(double due) {
     const uint32_t stream = 2 * calls_.size() + 1;
     // The first call adds its headers to HPACK's table, and the others name
     // them.
-    AddFrame(
-        kHeaders, kEndHeaders, stream,
-        calls_.empty()
-            ? "\x83\x44\x19/paramo.v1.Serving/Lookup\x40\x0cgrpc-timeout\x02"
-              "1S"
-            : "\x83\xbf\xbe");
+    AddFrame(kHeaders, kEndHeaders, stream,
+             calls_.empty()
+                 ? "\x83\x86\x44\x19/paramo.v1.Serving/Lookup\x41\x01s\x5f\x10"
+                   "application/grpc\x40\x0cgrpc-timeout\x02"
+                   "1S"
+                 : "\x83\x86\xc1\xc0\xbf\xbe");
     const std::vector<uint64_t> keys = load_.DrawKeys(random_);
     request_.mutable_tables(0)->mutable_keys()->Assign(keys.begin(),
                                                        keys.end());
-    std::string message(1 + sizeof(uint32_t), '\0');
-    paramo::rpc::StoreBigEndian(request_.ByteSizeLong(), &message[1]);
+    std::string message = '\0' + EncodeBigEndian(request_.ByteSizeLong());
     request_.AppendToString(&message);
     AddFrame(kData, kEndStream, stream, message);
     calls_.push_back({due});
@@ -257,16 +267,19 @@ class FrameCaller {
     const double now = load_.Elapsed();
     uint32_t data_bytes = 0;
     while (rest.size() >= kHeaderBytes) {
-      const Frame frame = Frame::Parse(rest);
-      if (rest.size() < kHeaderBytes + frame.size) break;
-      rest.remove_prefix(kHeaderBytes + frame.size);
-      if (frame.type == kSettings && frame.flags == 0) {
+      const uint32_t size = ParseBigEndian(rest.substr(0, 3));
+      if (rest.size() < kHeaderBytes + size) break;
+      const uint8_t type = rest[3];
+      const uint8_t flags = rest[4];
+      const uint32_t stream = ParseBigEndian(rest.substr(5, 4));
+      rest.remove_prefix(kHeaderBytes + size);
+      if (type == kSettings && flags == 0) {
         AddFrame(kSettings, kAck, 0, "");
-      } else if (frame.type == kData) {
-        calls_[frame.stream / 2].code = grpc::OK;
-        data_bytes += frame.size;
-      } else if (frame.type == kHeaders && (frame.flags & kEndStream) != 0) {
-        Call& call = calls_[frame.stream / 2];
+      } else if (type == kData) {
+        calls_[stream / 2].code = grpc::OK;
+        data_bytes += size;
+      } else if (type == kHeaders && (flags & kEndStream) != 0) {
+        Call& call = calls_[stream / 2];
         call.latency = now - call.due;
         --load_.busy;
       }

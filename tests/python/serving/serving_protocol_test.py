@@ -2,39 +2,33 @@
 
 import contextlib
 import os
-import re
 import shutil
 import signal
-import socket
 import ssl
-import struct
 
 import grpc
 import numpy as np
 import pytest
 from google.protobuf import descriptor_pb2, empty_pb2, unknown_fields
-from support.local_cluster import PatientCluster
+from support import http2
+from support.http2 import dial
 from support.processes import frozen
-from support.serving import page, plain_channel, release, repeating, serve
+from support.served_rows import ROWS, count, encode_lookup, publish_rows
+from support.serving import page, plain_channel, repeating, serve
 from support.tls import call, channel, cli, messages, probe, sign
-from support.versions import describe
 from support.waiting import TIMEOUT, wait_until
 
-import paramo
-
-ROWS = np.random.default_rng(0).random((1000, 32), np.float32)
 LOOKUP = "paramo.v1.Serving/Lookup"
-REFLECTION = "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+REFLECTIONS = [
+    f"grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+    for version in ("v1", "v1alpha")
+]
+REFUSED_LOOKUPS = 'method="Lookup",outcome="overloaded"'
 
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory):
-    store = tmp_path_factory.mktemp("store")
-    with paramo.connect(PatientCluster(shards=2)) as cluster:
-        cluster.table("m.rows", 32).assign(range(len(ROWS)), ROWS)
-        describe(cluster, "m", "m.rows")
-        release(cluster, "m", store)
-    return store
+    return publish_rows(tmp_path_factory.mktemp("store"))
 
 
 @contextlib.contextmanager
@@ -60,12 +54,6 @@ def secured(store, tmp_path):
         yield local.addresses[0], certs
 
 
-def encode_lookup(keys):
-    tables = [{"name": "m.rows", "keys": keys}]
-    request = messages()["paramo.v1.LookupRequest"](tables=tables)
-    return request.SerializeToString()
-
-
 def start_lookup(link, keys, **options):
     return link.unary_unary(f"/{LOOKUP}").future(
         encode_lookup(keys), timeout=TIMEOUT, **options
@@ -79,11 +67,6 @@ def check_lookups(link, sizes):
     for keys, future in zip(batches, futures, strict=True):
         reply = messages()["paramo.v1.LookupReply"].FromString(future.result())
         assert reply.tables[0].values == ROWS[keys].tobytes()
-
-
-def dial(address):
-    host, port = address.split(":")
-    return socket.create_connection((host, int(port)), TIMEOUT)
 
 
 def field(message, *numbers):
@@ -110,8 +93,7 @@ def test_lookups_between_refused_ones_get_their_own_rows(store):
                 patient.append(start_lookup(link, [key] * 50))
         for row, future in zip(ROWS, patient, strict=True):
             assert row.tobytes() * 50 in future.result()
-        text = page(local.metrics_addresses[0], "/metrics")[1]
-        return float(re.search(r'"Lookup",outcome="overloaded"} (.+)', text)[1])
+        return count(local, REFUSED_LOOKUPS)
 
     with connected(store) as (local, link):
         lookup = link.unary_unary(f"/{LOOKUP}")
@@ -134,12 +116,20 @@ def test_thousands_of_cancelled_calls_keep_the_connection(link):
 
 def test_bad_calls_name_their_cause_and_spare_the_connection(link):
     send = link.stream_unary(f"/{LOOKUP}").future
-    gzip = start_lookup(link, [0] * 999, compression=grpc.Compression.Gzip)
+    deflate = start_lookup(
+        link, [0] * 999, compression=grpc.Compression.Deflate
+    )
+    large = [(f"key{i}", "x" * 9000) for i in range(9)]
     for future, code, cause in [
         (send(iter([])), "INVALID_ARGUMENT", "without a request"),
         (send(iter([b"\x0a\xff"])), "INVALID_ARGUMENT", "LookupRequest"),
         (send(iter([bytes(5 << 20)])), "RESOURCE_EXHAUSTED", "the limit is"),
-        (gzip, "UNIMPLEMENTED", "compressed"),
+        (deflate, "UNIMPLEMENTED", "must use gzip"),
+        (
+            start_lookup(link, [0], metadata=large),
+            "RESOURCE_EXHAUSTED",
+            "metadata",
+        ),
     ]:
         assert future.exception(TIMEOUT).code().name == code
         assert cause in future.details()
@@ -150,10 +140,38 @@ def test_bad_calls_name_their_cause_and_spare_the_connection(link):
     check_lookups(link, [3])
 
 
-def test_reflection_describes_the_service(link):
+def test_gzip_requests_are_answered(link):
+    for size in 3, 10, 1000:
+        future = start_lookup(
+            link, range(size), compression=grpc.Compression.Gzip
+        )
+        assert ROWS[:size].tobytes() in future.result()
+
+
+def test_health_knows_the_name_of_the_service(link):
+    check = link.unary_unary("/grpc.health.v1.Health/Check")
+    watch = link.unary_stream("/grpc.health.v1.Health/Watch")
+    for request in b"", b"\x0a\x11paramo.v1.Serving":
+        assert check(request, TIMEOUT) == b"\x08\x01"
+        replies = watch(request, TIMEOUT)
+        assert next(replies) == b"\x08\x01"
+        replies.cancel()
+    other = check.future(b"\x0a\x01x", TIMEOUT)
+    assert other.code() == grpc.StatusCode.NOT_FOUND
+
+
+def test_only_dim_reveals_a_query_of_another_width(link):
+    search = {"table": "m.rows", "queries": [1.0] * 64, "k": 1}
+    assert call(link, "Serving/Retrieve", **search).counts == [1, 1]
+    with pytest.raises(grpc.RpcError, match="have 64 columns"):
+        call(link, "Serving/Retrieve", dim=64, **search)
+
+
+@pytest.mark.parametrize("reflection", REFLECTIONS)
+def test_reflection_describes_the_service(link, reflection):
     questions = [b"\x3a\x00", b"\x22\x11paramo.v1.Serving", b"\x22\x01x"]
     questions.append(b"\x22\x1bgrpc.health.v1.Health.Check")
-    ask = link.stream_stream(f"/{REFLECTION}")
+    ask = link.stream_stream(f"/{reflection}")
     services, file, unknown, health = ask(iter(questions), timeout=TIMEOUT)
     assert field(services, 6, 1, 1) == b"paramo.v1.Serving"
     file = descriptor_pb2.FileDescriptorProto.FromString(field(file, 4, 1))
@@ -170,35 +188,22 @@ def test_another_protocol_is_disconnected(store):
 
 
 def test_a_client_that_does_not_read_is_limited_and_harms_no_other(store):
-    def send_frame(kind, flags, stream, body=b""):
-        head = struct.pack(">IBBI", len(body), kind, flags, stream)[1:]
-        stalled.sendall(head + body)
-
     def send_lookup(timeout):
-        stream, body = next(streams), encode_lookup(range(1000))
-        path = b"\x04\x19/" + LOOKUP.encode()  # literal headers of HPACK
-        send_frame(1, 4, stream, path + b"\x00\x0cgrpc-timeout\x02" + timeout)
-        send_frame(0, 1, stream, struct.pack(">BI", 0, len(body)) + body)
+        request = http2.message(encode_lookup(range(1000)))
+        stalled.start(request, {"grpc-timeout": timeout})
 
-    def count(labels):
-        text = page(local.metrics_addresses[0], "/metrics")[1]
-        return float(re.search(labels + r"} (\S+)", text)[1])
-
-    streams = iter(range(1, 2**31, 2))
     with (
         connected(store, "--memory-limit=256MiB") as (local, link),
-        dial(local.addresses[0]) as stalled,
+        http2.Client(dial(local.addresses[0]), window=False) as stalled,
     ):
-        stalled.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        send_frame(4, 0, 0)
         for _ in range(400):
-            send_lookup(b"1H")
-        # 33 MiB hold 269 replies of 129 kB.
-        wait_until(lambda: count('reason="unsent_bytes"') == 400 - 269)
-        refusals = 'method="Lookup",outcome="overloaded"'
-        assert count(refusals) == 0
-        wait_until(lambda: send_lookup(b"1S") or count(refusals))
-        check_lookups(link, [1000] * 4)
+            send_lookup("1H")
+        # Half of 33 MiB holds 135 replies of 129 kB.
+        wait_until(lambda: count(local, 'reason="unsent_bytes"') == 400 - 135)
+        assert count(local, REFUSED_LOOKUPS) == 0
+        wait_until(lambda: send_lookup("1S") or count(local, REFUSED_LOOKUPS))
+        assert page(local.metrics_addresses[0], "/healthz")[0] == 200
+        check_lookups(link, [10_000] * 8)
 
 
 def test_calls_in_flight_survive_the_renewal_of_a_connection(store):
@@ -228,12 +233,14 @@ def test_tls_checks_each_call_and_follows_a_revocation(secured):
     address, certs = secured
     with channel(address, certs / "reader") as link:
         check_lookups(link, [30_000, 1, 2000] * 3)
-        assert probe(link, REFLECTION)[0] == "PERMISSION_DENIED"
+        for reflection in REFLECTIONS:
+            assert probe(link, reflection)[0] == "PERMISSION_DENIED"
         cli("certs", "revoke", certs / "reader", "--ca", certs / "ca")
         shutil.copy(certs / "ca/ca.crl", certs / "node")
         wait_until(lambda: probe(link, LOOKUP)[0] == "UNAUTHENTICATED")
     with channel(address, certs / "admin") as link:
-        assert probe(link, REFLECTION)[0] == "OK"
+        for reflection in REFLECTIONS:
+            assert probe(link, reflection)[0] == "OK"
 
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])

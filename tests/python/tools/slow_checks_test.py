@@ -15,6 +15,7 @@ CALLS = [
     "deploy/dev/upgrade",
     "deploy/dev/oldest_torch",
     "deploy/dev/debian13",
+    "deploy/dev/wheel_nghttp2",
     "deploy/wheel",
     "deploy/dev/check_wheel",
     "deploy/dev/pods",
@@ -58,7 +59,7 @@ def slow_checks(tmp_path):
 def test_all_checks_run_by_default(slow_checks):
     status, calls, summary = slow_checks()
     assert (status, calls) == (0, CALLS)
-    assert list(summary.values()) == ["passed"] * 7
+    assert list(summary.values()) == ["passed"] * 8
 
 
 def test_a_failure_does_not_stop_the_other_named_checks(slow_checks, tmp_path):

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <random>
 #include <vector>
 
 #include "common/serving/overload.h"
@@ -10,23 +11,24 @@
 namespace paramo::serving {
 namespace {
 
-// An answer takes 100 us, so the capacity is 10,000 lookups a second.
+// An answer takes 100 us by default, which gives 10,000 lookups a second.
 class BacklogTest : public testing::Test {
  protected:
   using Origin = WorkQueue::Origin;
 
   bool Offer(absl::Duration timeout, Origin origin = Origin::kClient,
-             size_t bytes = 800) {
-    const rpc::Preview call = {clock_.Now(), timeout, reply_delay_};
-    if (!backlog_.CheckRoom(call, origin).ok()) return false;
+             size_t bytes = 800,
+             absl::Duration work = absl::Microseconds(100)) {
+    if (!backlog_.CheckRoom(timeout, origin).ok()) return false;
+    const absl::Duration arrived_at = clock_.Now();
     backlog_.Push(timeout, origin, bytes,
                   [=, this](const absl::Status& refusal) {
                     if (IsOverloaded(refusal)) {
                       ++dropped_;
                       return;
                     }
-                    clock_.Advance(absl::Microseconds(100));
-                    latencies_.push_back(clock_.Now() - call.now);
+                    clock_.Advance(work);
+                    latencies_.push_back(clock_.Now() - arrived_at);
                     origins_.push_back(origin);
                   });
     return true;
@@ -41,53 +43,76 @@ class BacklogTest : public testing::Test {
   }
 
   void Drain() {
-    while (rpc::HasMoreWork(backlog_.RunSlice().next)) continue;
+    while (backlog_.RunSlice()) continue;
   }
 
   FakeClock clock_;
-  Backlog backlog_{/*loops=*/1, clock_};
-  absl::Duration reply_delay_;
+  Backlog backlog_{clock_};
   std::vector<absl::Duration> latencies_;
   std::vector<Origin> origins_;
   size_t dropped_ = 0;
 };
 
-TEST_F(BacklogTest, CountsBufferedCallsAsWaiting) {
-  Overload(absl::Seconds(1), absl::Seconds(1));
-  Drain();
-  backlog_.buffered() = 1000;
-  EXPECT_FALSE(Offer(absl::Seconds(1)));
-  EXPECT_TRUE(Offer(absl::Seconds(1), Origin::kPeer));
-  backlog_.buffered() = 0;
-  EXPECT_TRUE(Offer(absl::Seconds(1)));
-}
-
-TEST_F(BacklogTest, WantsBufferedCallsEvenIfItIsLong) {
-  EXPECT_EQ(backlog_.RunSlice().calls_wanted, 32U);
-  for (int i = 0; i < 100; ++i) ASSERT_TRUE(Offer(absl::Seconds(1)));
-  EXPECT_EQ(backlog_.RunSlice().calls_wanted, 3U);  // as many as have run
-}
-
 TEST_F(BacklogTest, AnswersBurstsThatFitTheirDeadline) {
   for (int burst = 0; burst < 3; ++burst) {
-    for (int i = 0; i < 4000; ++i) ASSERT_TRUE(Offer(absl::Seconds(1)));
+    for (int i = 0; i < 7000; ++i) {
+      ASSERT_TRUE(Offer(absl::Seconds(1)));
+      if (i % 100 == 0) backlog_.RunSlice();
+    }
     Drain();
-    clock_.Advance(absl::Seconds(1));
   }
-  EXPECT_EQ(latencies_.size(), 12000U);
+  EXPECT_EQ(latencies_.size(), 21000U);
   EXPECT_TRUE(backlog_.CheckLoad().ok());
 }
 
-TEST_F(BacklogTest, KeepsLatencyLowUnderOverloadAndRecovers) {
-  Overload(absl::Seconds(2), absl::Seconds(1));
+// Invariants 1 and 2. A burst needs at most 200 x 400 us, and has 200 ms.
+TEST_F(BacklogTest, RefusesNothingWellBelowItsCapacity) {
+  for (unsigned seed = 0; seed < 300; ++seed) {
+    SCOPED_TRACE(seed);
+    std::mt19937 random(seed);
+    const size_t count = 1 + random() % 200;
+    const size_t stall_at = random() % 400;
+    for (size_t i = 0; i < count; ++i) {
+      const size_t keys = 1 << random() % 11;
+      ASSERT_TRUE(Offer(absl::Milliseconds(200 << random() % 6),
+                        random() % 8 == 0 ? Origin::kPeer : Origin::kClient,
+                        8 * keys,
+                        absl::Nanoseconds(8000 + random() % 380 * keys)));
+      if (i == stall_at) clock_.Advance(absl::Milliseconds(random() % 2000));
+      if (random() % 20 == 0) backlog_.RunSlice();
+    }
+    Drain();
+    ASSERT_EQ(dropped_, 0U);
+  }
+  EXPECT_TRUE(backlog_.CheckLoad().ok());
+}
+
+TEST_F(BacklogTest, AnswersInTimeUnderOverloadAndRecoversAtOnce) {
+  Overload(absl::Seconds(3), absl::Seconds(1));
   EXPECT_EQ(dropped_, 0U);
-  EXPECT_LT(std::ranges::max(latencies_), absl::Milliseconds(510));
-  EXPECT_LT(latencies_.back(), absl::Milliseconds(35));
+  EXPECT_NEAR(latencies_.size(), 30'000, 10);
+  EXPECT_LT(std::ranges::max(latencies_), absl::Milliseconds(760));
   EXPECT_TRUE(IsOverloaded(backlog_.CheckLoad()));
+  Drain();
+  for (int i = 0; i < 7000; ++i) ASSERT_TRUE(Offer(absl::Seconds(1)));
   Drain();
   clock_.Advance(kRefusalMemory);
   EXPECT_TRUE(backlog_.CheckLoad().ok());
-  for (int i = 0; i < 4000; ++i) ASSERT_TRUE(Offer(absl::Seconds(1)));
+}
+
+TEST_F(BacklogTest, ARefusalDoesNotAffectALookupWithMoreTime) {
+  Overload(absl::Milliseconds(100), absl::Seconds(1));  // leaves 300 ms of work
+  EXPECT_FALSE(Offer(absl::Milliseconds(380)));
+  EXPECT_TRUE(Offer(absl::Milliseconds(420)));
+}
+
+TEST_F(BacklogTest, LargeLookupsDoNotInflateTheWaitForSmallOnes) {
+  for (int i = 0; i < 100; ++i) {
+    Offer(absl::Seconds(1), Origin::kClient, 8000, absl::Milliseconds(2));
+  }
+  for (int i = 0; i < 3000; ++i) Offer(absl::Seconds(1), Origin::kClient, 8);
+  while (latencies_.size() < 100) backlog_.RunSlice();
+  EXPECT_TRUE(Offer(absl::Milliseconds(500)));  // 300 ms of work wait
 }
 
 TEST_F(BacklogTest, CountsThePausesOfAProcessorLimit) {
@@ -97,46 +122,8 @@ TEST_F(BacklogTest, CountsThePausesOfAProcessorLimit) {
   }
   latencies_.clear();
   Drain();
-  // A 32nd of a second's work, at 5,000 lookups a second.
-  EXPECT_NEAR(latencies_.size(), 156, 25);
-}
-
-TEST_F(BacklogTest, AcceptsTheWorkOfAPauseOnce) {
-  const auto fill = [&] {
-    int count = 0;
-    while (Offer(absl::Seconds(1))) ++count;
-    return count;
-  };
-  Overload(absl::Seconds(2), absl::Seconds(1));
-  clock_.Advance(absl::Milliseconds(1));
-  Drain();  // takes 31 ms
-  clock_.Advance(absl::Milliseconds(68));
-  EXPECT_NEAR(fill(), 1000, 20);
-  Overload(absl::Milliseconds(200), absl::Seconds(1));
-  EXPECT_LT(latencies_.back(), absl::Milliseconds(35));
-  Drain();
-  clock_.Advance(absl::Milliseconds(400));
-  EXPECT_NEAR(fill(), 2500, 50);  // a quarter of the deadline
-}
-
-TEST_F(BacklogTest, RefusesABurstThatAProcessorLimitWouldMakeLate) {
-  for (int period = 0; period < 20; ++period) {
-    for (int i = 0; i < 1000; ++i) Offer(absl::InfiniteDuration());
-    clock_.Advance(absl::Milliseconds(300));
-    Drain();
-  }
-  int count = 0;
-  while (Offer(absl::Seconds(1))) ++count;
-  // Half a second's work is 1,250 lookups, and 5,000 without the pauses.
-  EXPECT_GE(count, 1250);
-  EXPECT_LT(count, 2500);
-}
-
-TEST_F(BacklogTest, StaysBelowTheCallLimitOfOneConnection) {
-  Overload(absl::Seconds(6), absl::Seconds(8));
-  latencies_.clear();
-  Drain();
-  EXPECT_LE(latencies_.size(), rpc::kCallsPerConnectionMax / 2);
+  // The work of 0.75 s, at 5,000 lookups a second.
+  EXPECT_NEAR(latencies_.size(), 3750, 150);
 }
 
 TEST_F(BacklogTest, AnswersPeersBeforeClients) {
@@ -148,25 +135,24 @@ TEST_F(BacklogTest, AnswersPeersBeforeClients) {
   EXPECT_EQ(origins_.front(), Origin::kPeer);
 }
 
-TEST_F(BacklogTest, DropsRequestsThatAStallHasMadeLate) {
-  for (int i = 0; i < 100; ++i) Offer(absl::Seconds(1));
+TEST_F(BacklogTest, RefusesTheEndOfABurstThatDoesNotFit) {
+  for (int i = 0; i < 10'000; ++i) Offer(absl::Seconds(1));
   for (int i = 0; i < 100; ++i) Offer(absl::InfiniteDuration());
-  clock_.Advance(absl::Milliseconds(900));
   Drain();
-  EXPECT_EQ(dropped_, 100U);
-  EXPECT_EQ(latencies_.size(), 100U);
+  EXPECT_NEAR(dropped_, 1250, 3);  // an eighth
+  EXPECT_TRUE(IsOverloaded(backlog_.CheckLoad()));
+}
+
+TEST_F(BacklogTest, ATinyDeadlineIsNoOverload) {
+  for (int i = 0; i < 10; ++i) EXPECT_TRUE(Offer(absl::Microseconds(1)));
+  Drain();
+  EXPECT_TRUE(backlog_.CheckLoad().ok());
 }
 
 TEST_F(BacklogTest, LimitsTheMemoryOfRequestsWithoutADeadline) {
   size_t count = 0;
   while (Offer(absl::InfiniteDuration(), Origin::kClient, 63 << 10)) ++count;
   EXPECT_EQ(count, 512U);  // 32 MiB, with 1 KiB for each call
-}
-
-TEST_F(BacklogTest, RefusesWhileRepliesWaitForTheNetwork) {
-  reply_delay_ = absl::Milliseconds(200);
-  EXPECT_FALSE(Offer(absl::Seconds(1)));
-  EXPECT_TRUE(Offer(absl::Seconds(10)));
 }
 
 }  // namespace

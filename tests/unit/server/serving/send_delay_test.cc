@@ -5,16 +5,30 @@
 namespace paramo::rpc {
 namespace {
 
-TEST(SendDelayTest, FollowsTheOldestUnsentByte) {
+TEST(SendDelayTest, DividesTheWaitingBytesByTheRate) {
+  SendDelay delay;
+  delay.Queue(300, absl::Seconds(1));
+  EXPECT_EQ(delay.Estimate(100, absl::Seconds(2)), absl::Seconds(2));
+  delay.Queue(200, absl::Seconds(2));  // A reply was cancelled.
+  EXPECT_EQ(delay.Estimate(100, absl::Seconds(2)), absl::Seconds(1));
+  EXPECT_EQ(delay.Estimate(200, absl::Seconds(3)), absl::ZeroDuration());
+}
+
+TEST(SendDelayTest, StaysNearTheAgeOfTheOldestByte) {
+  SendDelay delay;
+  delay.Queue(1000, absl::Seconds(1));
+  EXPECT_EQ(delay.Estimate(0, absl::Seconds(2)), absl::Seconds(4));
+  EXPECT_EQ(delay.Estimate(1, absl::Seconds(2)), absl::Seconds(4));
+  EXPECT_EQ(delay.Estimate(999, absl::Seconds(3)), absl::Seconds(2));
+}
+
+TEST(SendDelayTest, ForgetsTheTimeWithoutOutput) {
   SendDelay delay;
   delay.Queue(100, absl::Seconds(1));
-  delay.Queue(100, absl::Seconds(2));
-  delay.Queue(200, absl::Seconds(3));
-  EXPECT_EQ(delay.Measure(99, absl::Seconds(5)), absl::Seconds(4));
-  EXPECT_EQ(delay.Measure(100, absl::Seconds(5)), absl::Seconds(2));
-  delay.Queue(150, absl::Seconds(6));  // A reply was cancelled.
-  EXPECT_EQ(delay.Measure(149, absl::Seconds(6)), absl::Seconds(3));
-  EXPECT_EQ(delay.Measure(150, absl::Seconds(6)), absl::ZeroDuration());
+  EXPECT_EQ(delay.Estimate(100, absl::Seconds(2)), absl::ZeroDuration());
+  delay.Queue(100, absl::Seconds(3));
+  delay.Queue(400, absl::Seconds(60));
+  EXPECT_EQ(delay.Estimate(200, absl::Seconds(61)), absl::Seconds(2));
 }
 
 }  // namespace

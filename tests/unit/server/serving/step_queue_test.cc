@@ -17,13 +17,14 @@ class StepQueueTest : public testing::Test {
   static constexpr auto kClient = WorkQueue::Origin::kClient;
 
   absl::Status Push(char name, int steps,
-                    absl::Duration time_left = absl::Hours(1)) {
+                    absl::Duration time_left = absl::Hours(1),
+                    WorkQueue::Origin origin = kClient) {
     const auto step = [=, this](const absl::Status& refusal) mutable {
       log_ += IsOverloaded(refusal) ? '!' : name;
       clock_.Advance(absl::Milliseconds(10));
       return refusal.ok() && --steps > 0;
     };
-    return queue_.Push(time_left, kClient, step);
+    return queue_.Push({time_left, origin}, step);
   }
 
   void Drain(size_t loop) {
@@ -31,7 +32,10 @@ class StepQueueTest : public testing::Test {
   }
 
   FakeClock clock_;
-  WorkQueue turns_{{.work = "lookups", .running_max = 2, .waiting_max = 4},
+  WorkQueue turns_{{.work = "lookups",
+                    .running_max = 2,
+                    .waiting_max = 4,
+                    .peers_first = true},
                    clock_};
   StepQueue queue_{turns_};
   std::string log_;
@@ -56,6 +60,13 @@ TEST_F(StepQueueTest, OneLoopCanRunAllAdmittedJobs) {
   EXPECT_EQ(log_, "aabbccddeeff");
 }
 
+TEST_F(StepQueueTest, APeerOvertakesTheWaitingClients) {
+  for (char name = 'a'; name <= 'd'; ++name) ASSERT_TRUE(Push(name, 1).ok());
+  ASSERT_TRUE(Push('p', 1, absl::Hours(1), WorkQueue::Origin::kPeer).ok());
+  Drain(0);
+  EXPECT_EQ(log_, "apbcd");
+}
+
 TEST_F(StepQueueTest, RefusesAJobThatHasWaitedTooLong) {
   ASSERT_TRUE(Push('a', 3).ok());
   ASSERT_TRUE(Push('b', 3).ok());
@@ -73,7 +84,7 @@ TEST_F(StepQueueTest, ConcurrentLoopsFinishEachJobOnce) {
   };
   const auto run = [&](size_t loop) {
     for (int pushed = 0; pushed < 2000; queue_.RunStep(loop)) {
-      if (queue_.Push(absl::Hours(1), kClient, step).ok()) ++pushed;
+      if (queue_.Push({absl::Hours(1)}, step).ok()) ++pushed;
     }
     Drain(loop);
   };

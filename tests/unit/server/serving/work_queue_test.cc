@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <deque>
+#include <random>
 #include <thread>
 #include <vector>
 
@@ -16,15 +17,20 @@ class WorkQueueTest : public testing::Test {
  protected:
   static bool Stays() { return false; }
 
-  WorkQueueTest() {
-    EXPECT_TRUE(Join(absl::Seconds(1)).ok());
-    clock_.Advance(absl::Milliseconds(10));
-    turns_.clear();
+  WorkQueueTest() { Teach(queue_, {}, absl::Milliseconds(10)); }
+
+  void Teach(WorkQueue& queue, WorkQueue::Size size, absl::Duration time,
+             int runs = 30) {
+    for (int i = 0; i < runs; ++i) {
+      WorkQueue::Turn turn(queue);
+      EXPECT_TRUE(turn.Join({.time_left = absl::Hours(1), .size = size}).ok());
+      clock_.Advance(time);
+    }
   }
 
   absl::Status Join(absl::Duration time_left,
                     WorkQueue::Origin origin = WorkQueue::Origin::kClient) {
-    absl::Status status = turns_.emplace_back(queue_).Join(time_left, origin);
+    absl::Status status = turns_.emplace_back(queue_).Join({time_left, origin});
     if (!status.ok()) turns_.pop_back();
     return status;
   }
@@ -34,11 +40,11 @@ class WorkQueueTest : public testing::Test {
   std::deque<WorkQueue::Turn> turns_;
 };
 
-TEST_F(WorkQueueTest, RefusesWhatWouldTakeOverHalfOfItsTime) {
+TEST_F(WorkQueueTest, RefusesWhatWouldTakeOverThreeQuartersOfItsTime) {
   while (Join(absl::Milliseconds(100)).ok()) continue;
-  EXPECT_EQ(turns_.size(), 5U);
+  EXPECT_EQ(turns_.size(), 7U);
   while (Join(absl::Milliseconds(100), WorkQueue::Origin::kPeer).ok()) continue;
-  EXPECT_EQ(turns_.size(), 7U);  // three quarters
+  EXPECT_EQ(turns_.size(), 10U);
   while (Join(absl::Hours(1)).ok()) continue;
   EXPECT_EQ(turns_.size(), 21U);
   EXPECT_TRUE(IsOverloaded(queue_.CheckLoad()));
@@ -47,10 +53,9 @@ TEST_F(WorkQueueTest, RefusesWhatWouldTakeOverHalfOfItsTime) {
 }
 
 TEST_F(WorkQueueTest, HasRoomExactlyForTheRequestsThatCanJoin) {
-  for (int i = 0; i < 8; ++i) {
-    const absl::Status room =
-        queue_.CheckRoom(absl::Milliseconds(100), WorkQueue::Origin::kClient);
-    EXPECT_EQ(room.ok(), i < 5);
+  for (int i = 0; i < 10; ++i) {
+    const absl::Status room = queue_.CheckRoom({absl::Milliseconds(100)});
+    EXPECT_EQ(room.ok(), i < 7);
     EXPECT_EQ(room, Join(absl::Milliseconds(100)));
   }
 }
@@ -61,23 +66,52 @@ TEST_F(WorkQueueTest, KeepsItsRateAtFourTimesItsCapacity) {
     ASSERT_TRUE(turns_.front().Await(Stays).ok());
     clock_.Advance(absl::Milliseconds(10));
     turns_.pop_front();
-    ASSERT_LT(turns_.size(), 10U);  // so each is answered within 100 ms
+    ASSERT_LT(turns_.size(), 15U);  // so each is answered within 150 ms
   }
 }
 
-TEST_F(WorkQueueTest, StaysShortAfterARefusal) {
-  const auto fill = [&] {
-    while (Join(absl::Milliseconds(400)).ok()) continue;
-    return turns_.size();
-  };
-  EXPECT_EQ(fill(), 20U);
-  while (turns_.size() > 1) turns_.pop_back();
-  EXPECT_EQ(fill(), 9U);
-  clock_.Advance(kSheddingTime);
-  EXPECT_EQ(fill(), 20U);
+TEST_F(WorkQueueTest, ARefusalDoesNotAffectARequestWithMoreTime) {
+  while (Join(absl::Milliseconds(100)).ok()) continue;
+  while (Join(absl::Milliseconds(210)).ok()) continue;
+  EXPECT_EQ(turns_.size(), 15U);
 }
 
-TEST_F(WorkQueueTest, ReportsAShortageOfMemoryButStaysLong) {
+TEST_F(WorkQueueTest, NeitherAnotherKindNorAStallChangesTheEstimate) {
+  Teach(queue_, {.kind = 1}, absl::Seconds(10));
+  Teach(queue_, {}, absl::Seconds(10), /*runs=*/1);
+  while (Join(absl::Milliseconds(200)).ok()) continue;
+  EXPECT_EQ(turns_.size(), 8U);  // of 17.5 ms each
+}
+
+// One turn always runs a search of a minute. The others need at most 20 x 5 ms.
+TEST_F(WorkQueueTest, RefusesNothingWellBelowItsCapacity) {
+  WorkQueue queue({.work = "searches", .running_max = 2, .waiting_max = 20},
+                  clock_);
+  Teach(queue, {.kind = 99}, absl::Minutes(1));
+  for (unsigned seed = 0; seed < 300; ++seed) {
+    SCOPED_TRACE(seed);
+    std::mt19937 random(seed);
+    WorkQueue::Turn slow(queue);
+    ASSERT_TRUE(slow.Join({.time_left = absl::Hours(1), .size = {99}}).ok());
+    std::deque<WorkQueue::Turn> burst;
+    std::vector<size_t> kinds(1 + random() % 20);
+    for (size_t& kind : kinds) {
+      kind = random() % 10;
+      const WorkQueue::Demand demand = {
+          .time_left = absl::Milliseconds(200 << random() % 6), .size = {kind}};
+      ASSERT_TRUE(burst.emplace_back(queue).Join(demand).ok());
+    }
+    for (const size_t kind : kinds) {
+      ASSERT_TRUE(burst.front().Await(Stays).ok());
+      clock_.Advance(absl::Microseconds(10 << kind));
+      burst.pop_front();
+    }
+    clock_.Advance(absl::Minutes(1));
+  }
+  EXPECT_TRUE(queue.CheckLoad().ok());
+}
+
+TEST_F(WorkQueueTest, ReportsAShortageOfMemory) {
   queue_.NoteShortage();
   EXPECT_TRUE(IsOverloaded(queue_.CheckLoad()));
   for (int i = 0; i < 20; ++i) EXPECT_TRUE(Join(absl::Milliseconds(400)).ok());
@@ -90,7 +124,7 @@ TEST_F(WorkQueueTest, SkipsRequestsThatAreLateOrCancelled) {
   ASSERT_TRUE(Join(absl::Milliseconds(100)).ok());
   ASSERT_TRUE(Join(absl::Hours(1)).ok());
   ASSERT_TRUE(Join(absl::Hours(1)).ok());
-  clock_.Advance(absl::Milliseconds(70));  // too late for the reply
+  clock_.Advance(absl::Milliseconds(80));  // too late for the reply
   turns_[0].End();
   EXPECT_TRUE(IsOverloaded(turns_[1].Await(Stays)));
   turns_[1].End();
@@ -104,7 +138,7 @@ TEST_F(WorkQueueTest, ThreadsTakeTurns) {
   const auto work = [&] {
     for (int i = 0; i < 200; ++i) {
       WorkQueue::Turn turn(queue_);
-      ASSERT_TRUE(turn.Join(absl::Hours(1), WorkQueue::Origin::kClient).ok());
+      ASSERT_TRUE(turn.Join({absl::Hours(1)}).ok());
       ASSERT_TRUE(turn.Await(Stays).ok());
       const int before = count;
       std::this_thread::yield();
