@@ -20,37 +20,44 @@ uint32_t ParseBigEndian(absl::string_view bytes) {
 }  // namespace
 
 absl::Status IdleResetFilter::Receive(absl::string_view bytes, Pass pass) {
-  while (!bytes.empty()) {
+  size_t passed = 0;
+  for (size_t at = 0; at < bytes.size();) {
     if (payload_bytes_left_ != 0) {
-      const absl::string_view part = bytes.substr(0, payload_bytes_left_);
-      bytes.remove_prefix(part.size());
-      payload_bytes_left_ -= part.size();
-      PARAMO_RETURN_IF_ERROR(pass(part));
+      const size_t skipped = std::min(payload_bytes_left_, bytes.size() - at);
+      payload_bytes_left_ -= skipped;
+      at += skipped;
       continue;
     }
     const size_t copied =
-        bytes.copy(&header_[header_bytes_], header_.size() - header_bytes_);
-    bytes.remove_prefix(copied);
+        bytes.copy(&header_[header_bytes_], header_.size() - header_bytes_, at);
     header_bytes_ += copied;
-    if (header_bytes_ < header_.size()) break;
-    BeginFrame();
-    PARAMO_RETURN_IF_ERROR(pass({header_.data(), header_.size()}));
+    at += copied;
+    const bool is_complete = header_bytes_ == header_.size();
+    const bool is_changed = is_complete && BeginFrame();
+    if (copied == header_.size() && !is_changed) continue;
+    // The copy replaces a header that has changed, or that arrives in parts.
+    PARAMO_RETURN_IF_ERROR(pass(bytes.substr(passed, at - copied - passed)));
+    passed = at;
+    if (is_complete) {
+      PARAMO_RETURN_IF_ERROR(pass({header_.data(), header_.size()}));
+    }
   }
-  return absl::OkStatus();
+  return pass(bytes.substr(passed));
 }
 
 // A frame's header has the length in 3 bytes, the type, the flags, and the
 // stream in 4 bytes.
-void IdleResetFilter::BeginFrame() {
+bool IdleResetFilter::BeginFrame() {
   char& type = header_[3];
   const uint32_t stream = ParseBigEndian({&header_[5], 4}) & INT32_MAX;
   header_bytes_ = 0;
   payload_bytes_left_ = ParseBigEndian({header_.data(), 3});
   if (type == NGHTTP2_HEADERS) {
     last_opened_stream_ = std::max(last_opened_stream_, stream);
-  } else if (type == NGHTTP2_RST_STREAM && stream > last_opened_stream_) {
-    type = kUnknownFrameType;
   }
+  if (type != NGHTTP2_RST_STREAM || stream <= last_opened_stream_) return false;
+  type = kUnknownFrameType;
+  return true;
 }
 
 }  // namespace paramo::rpc

@@ -23,7 +23,8 @@ class IdleResetFilter {
   absl::Status Receive(absl::string_view bytes, Pass pass);
 
  private:
-  void BeginFrame();
+  // Returns whether it has changed the header.
+  bool BeginFrame();
 
   std::array<char, 9> header_ = {};  // of the next frame
   size_t header_bytes_ = 0;          // received so far

@@ -308,6 +308,8 @@ absl::Duration Session::IdleTime() const {
 }
 
 Session::Stream* Session::Find(int32_t id) {
+  // Most headers and frames belong to the newest stream.
+  if (!streams_.empty() && streams_.front().id == id) return &streams_.front();
   return static_cast<Stream*>(nghttp2_session_get_stream_user_data(http_, id));
 }
 

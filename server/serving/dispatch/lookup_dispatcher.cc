@@ -59,7 +59,8 @@ void LookupDispatcher::Accept(std::shared_ptr<rpc::Call> call,
   const WorkQueue::Origin origin = PeekOrigin(bytes);
   const absl::Duration timeout = call->timeout();
   // This concerns one connection, so no queue and no health check learns of it.
-  if (call->reply_delay() > std::max(kAdmitShare * timeout, kWaitMin)) {
+  if (call->reply_delay() > kWaitMin &&
+      call->reply_delay() > kAdmitShare * timeout) {
     return Refuse(*call, origin, absl::ZeroDuration(), slow_connection_);
   }
   const size_t size = bytes.size();
