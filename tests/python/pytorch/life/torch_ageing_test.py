@@ -198,13 +198,15 @@ def soak_a_day_costs_the_same_after_years(tmp_path):
     days = int(os.environ.get("PARAMO_AGEING_DAYS", 1000))
     # Some lists that are bounded take until day 128 to fill.
     _, early, late = age(tmp_path, [34, 192, days], window=32).values()
-    assert_flat(early, late, "store requests of the cluster", 1.1, 5)
-    # The markers of the model's record store accumulate, and its snapshots get
-    # more layers with them: at most 32, with two requests each.
-    assert_flat(early, late, "store requests of the client", 1, 2 * 32)
-    assert_flat(early, late, "store bytes of the cluster", 1.5, 20_000)
+    assert_flat(early, late, "publish: store requests", 1.1, 5)
+    assert_flat(early, late, "publish: store bytes", 1.25, 20_000)
+    # A promotion checks each file of its version. A table has up to 32
+    # layers, and the record store approaches that number as it grows.
+    assert_flat(early, late, "promotion: store requests", 1, 2 * 32)
     assert_flat(early, late, "promotion: store bytes", 1.1, 5000)
-    assert_flat(early, late, "start: server bytes", 1.5, 20_000)
+    for phase in ("start", "publish"):
+        assert_flat(early, late, f"{phase}: server", 1.1, 10)
+        assert_flat(early, late, f"{phase}: coordinator", 1.1, 5)
     assert_flat(early, late, "status: coordinator bytes", 1.1, 5000)
     assert_flat(early, late, ": series", 1.1, 0)
     assert_flat(early, late, ": descriptors", 1, 20)

@@ -5,6 +5,7 @@ from support.versions import make_model
 
 pytest.importorskip("torch")
 from paramo.torch.model import runs  # noqa: E402
+from paramo.torch.model.manifest import Manifest  # noqa: E402
 from paramo.torch.model.store import RUNS, ModelStore  # noqa: E402
 from paramo.torch.run.label import FIRST, Label, RunFinished  # noqa: E402
 
@@ -60,3 +61,15 @@ def test_a_deleted_list_does_not_return(cluster, name, store):
     assert shown(cluster, name) == [2000]
     add_runs(store, range(2001, 2100))
     assert shown(cluster, name) == list(range(2000, 2100))
+
+
+def test_the_manifest_is_read_without_the_earlier_runs(cluster, name, store):
+    def received(read):
+        before = cluster.stats["bytes_received"]
+        assert read()
+        return cluster.stats["bytes_received"] - before
+
+    store.write({"manifest": Manifest(name, name, "servers", {}).encode()})
+    buckets = sum(map(len, store.read(store.names(RUNS)).values()))
+    shown = received(lambda: cluster.models.show(name))
+    assert received(ModelStore(cluster, name).manifest) < shown - buckets / 2

@@ -108,7 +108,9 @@ class ModelStore:
 
     def manifest(self) -> Manifest | None:
         """Returns that of the model of which this name is a part, if any."""
-        if not self._may_be_released():
+        with self.records.reusing():  # only then does it look for old tables
+            may_be_released = self._may_be_released()
+        if not may_be_released:
             if not (found := self.records.get(["manifest"]).get("manifest")):
                 return None
             shown, own = self._shown, (self.name, found.version)
@@ -116,7 +118,7 @@ class ModelStore:
                 shown = self._shown = Manifest.decode(self.name, *found)
             if shown:
                 return shown
-        try:
+        try:  # this also reads all earlier runs
             self._shown = Manifest.parse(self.cluster.models.show(self.name))
         except NotFound:
             return None
