@@ -29,7 +29,7 @@ import paramo
 from paramo.local import binary
 
 DIM, BATCH_ROWS, DEADLINE = 32, 100_000, 1.0
-RECOVERY_SECONDS = 1.0  # after a refusal, the queues stay short for 0.5 s
+RECOVERY_SECONDS = 1.0  # the SDK holds calls back this long after a refusal
 KEY_FACTOR = np.uint64(0x9E3779B97F4A7C15)  # as in serving_load.cc
 OK, REFUSED = 0, 8  # status codes of gRPC
 PERIOD_US, QUOTA_US_MIN = 10_000, 1000
