@@ -63,17 +63,20 @@ ClientConnection::ClientConnection(const Options& options, Descriptor socket,
                }) {
   link_ = link::AdoptSocket(std::move(socket));
   if (options.access == nullptr) return;
+  is_in_handshake_ = true;
   link_ = link::AcceptTlsClient(
       std::move(link_), options.access->credentials(),
       [this](const tls::Identity& peer, const std::string& chain) {
         caller_->identity = peer;
         chain_ = chain;
+        is_in_handshake_ = false;
         return absl::OkStatus();
       });
 }
 
-absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
-  const absl::Duration delay = EstimateDelay();
+absl::Status ClientConnection::Read(std::span<std::byte> buffer,
+                                    absl::Duration last_poll) {
+  const absl::Duration delay = EstimateDelay(last_poll);
   for (size_t total = 0; total < kTurnBytesMax;) {
     PARAMO_ASSIGN_OR_RETURN(const size_t size, link_->Read(buffer));
     if (size == 0) break;
@@ -89,16 +92,16 @@ absl::Status ClientConnection::Read(std::span<std::byte> buffer) {
 }
 
 // On a slow link, the kernel's buffer alone can hold a deadline's replies.
-absl::Duration ClientConnection::EstimateDelay() {
+absl::Duration ClientConnection::EstimateDelay(absl::Duration at) {
   int in_kernel = 0;
   ::ioctl(link_->ReadEvent().fd, SIOCOUTQNSD, &in_kernel);
-  return delay_.Estimate(written_total_ - in_kernel, clock_.Now());
+  return delay_.Estimate(written_total_ - in_kernel, at);
 }
 
 absl::Status ClientConnection::Write() {
+  if (is_in_handshake_) return absl::OkStatus();
   PARAMO_RETURN_IF_ERROR(Flush());
-  // The server's SETTINGS wait for the TLS handshake, which delays no reply.
-  if (!session_.has_greeted()) return absl::OkStatus();
+  if (!session_.has_greeted()) return absl::OkStatus();  // no reply can wait
   size_t waiting = output_.size() - written_;
   // Otherwise only single calls wait for the client, and they delay no others.
   if (waiting != 0 || session_.IsBlocked()) waiting += session_.unsent_bytes();
@@ -189,7 +192,7 @@ absl::Status ClientConnection::CheckIdleAtStop() {
   stopping_since_ = std::min(stopping_since_, now);
   const bool is_idle =
       std::min(now - stopping_since_, session_.IdleTime()) > kIdleAtStopMax &&
-      EstimateDelay() == absl::ZeroDuration();
+      EstimateDelay(now) == absl::ZeroDuration();
   return is_idle && !session_.has_confirmed_leaving() ? Unresponsive()
                                                       : absl::OkStatus();
 }

@@ -37,13 +37,17 @@ class ClientConnection {
   ClientConnection(const Options& options, Descriptor socket, Caller caller);
 
   // Passes what has arrived to the session, through the scratch space `buffer`.
-  absl::Status Read(std::span<std::byte> buffer);
+  // The owner has read whatever arrived before `last_poll`. The client is not
+  // blamed for the time since then, because the owner may have been stalled.
+  // Only this method continues the TLS handshake.
+  absl::Status Read(std::span<std::byte> buffer, absl::Duration last_poll);
   absl::Status Write();
   // Applies the time limits. A Write must follow.
   absl::Status Tick(bool is_stopping);
 
   // What Read or Write waits for.
   pollfd Event() const;
+  bool is_in_handshake() const { return is_in_handshake_; }
   const std::string& host() const { return host_; }
   Session& session() { return session_; }
 
@@ -51,7 +55,7 @@ class ClientConnection {
   enum class Phase { kOpen, kAskedToLeave, kRefusing, kClosing };
 
   absl::Status Flush();
-  absl::Duration EstimateDelay();
+  absl::Duration EstimateDelay(absl::Duration at);
   absl::Status CheckProgress();
   absl::Status CheckSilence();
   absl::Status CheckIdleAtStop();
@@ -63,6 +67,7 @@ class ClientConnection {
   const absl::Duration age_max_;
   const std::shared_ptr<Caller> caller_;
   std::string chain_;  // the client's certificates
+  bool is_in_handshake_ = false;
   std::unique_ptr<link::Link> link_;
   Session session_;
 

@@ -3,6 +3,7 @@
 #include <pthread.h>
 #include <sys/epoll.h>
 
+#include <algorithm>
 #include <array>
 #include <cerrno>
 #include <utility>
@@ -15,6 +16,8 @@ namespace paramo::rpc {
 namespace {
 
 constexpr int kTickMs = 100;
+// A longer step includes a stall of the process.
+constexpr absl::Duration kHandshakePauseMax = absl::Milliseconds(10);
 constexpr size_t kReadBytes = size_t{32} << 10;
 static_assert(POLLIN == EPOLLIN && POLLOUT == EPOLLOUT);
 
@@ -57,7 +60,8 @@ void EventLoop::Run() {
   pthread_setname_np(pthread_self(), "rpc");
   absl::Duration next_tick;
   for (Slice slice;;) {
-    ReadRequests(/*may_wait=*/!slice.has_more_work);
+    const bool has_shaken = ContinueHandshake(slice.has_more_work);
+    ReadRequests(/*may_wait=*/!slice.has_more_work && !has_shaken);
     slice = work_();
     const bool is_stopping = is_stopping_;
     TakeMail();
@@ -75,7 +79,21 @@ void EventLoop::Run() {
   clients_.clear();
 }
 
+bool EventLoop::ContinueHandshake(bool has_work) {
+  const uint64_t id = std::exchange(next_handshake_, 0);
+  if (id == 0) return false;
+  const Clock& clock = options_.session.clock;
+  const absl::Duration start = clock.Now();
+  if (has_work && start < handshake_due_at_) return false;
+  if (auto* client = Touch(id)) CloseOnError(id, client->Read(buffer_, start));
+  const absl::Duration end = clock.Now();
+  handshake_due_at_ = end + std::min(end - start, kHandshakePauseMax);
+  return true;
+}
+
 void EventLoop::ReadRequests(bool may_wait) {
+  const absl::Duration last_poll =
+      std::exchange(polled_at_, options_.session.clock.Now());
   const bool waits = may_wait && mailbox_->BeginWait();
   const int wait_ms = clients_.empty() ? -1 : kTickMs;
   std::array<epoll_event, 1024> events;
@@ -86,7 +104,13 @@ void EventLoop::ReadRequests(bool may_wait) {
   ++reads_;
   for (int i = 0; i < count; ++i) {
     const uint64_t id = events[(reads_ + i) % count].data.u64;
-    if (auto* client = Touch(id)) CloseOnError(id, client->Read(buffer_));
+    const auto found = clients_.find(id);
+    if (found == clients_.end()) continue;
+    if (!found->second.connection->is_in_handshake()) {
+      CloseOnError(id, Touch(id)->Read(buffer_, last_poll));
+    } else if (next_handshake_ == 0 || id < next_handshake_) {
+      next_handshake_ = id;
+    }
   }
 }
 
@@ -161,9 +185,9 @@ void EventLoop::CloseOnError(uint64_t id, const absl::Status& status) {
   LogWarning(
       "refusing a client on %s: %s%s", closed.mapped().connection->host(),
       status.message(),
-      is_tls
-          ? "; it must use TLS, with a valid certificate from this process's CA"
-          : "");
+      is_tls ? "; it must use TLS and HTTP/2, with a valid certificate from "
+               "this process's CA"
+             : "");
 }
 
 }  // namespace paramo::rpc

@@ -4,6 +4,10 @@
 //
 // Reading comes first, so that excess requests reach the service and are
 // refused, instead of waiting in the sockets until they are late.
+//
+// A step of a TLS handshake takes as long as hundreds of lookups, and a proxy
+// may open hundreds of connections at once. A turn therefore has at most one
+// such step, and they get at most half of the time while work is queued.
 #pragma once
 
 #include <atomic>
@@ -47,6 +51,8 @@ class EventLoop {
   };
 
   void Run();
+  // Returns whether it has done a step.
+  bool ContinueHandshake(bool has_work);
   void ReadRequests(bool may_wait);
   void TakeMail();
   void Tick(bool is_stopping);
@@ -73,6 +79,9 @@ class EventLoop {
   Mailbox::Contents mail_;
   std::vector<std::byte> buffer_;
   size_t reads_ = 0;
+  absl::Duration polled_at_;     // before the last wait for the sockets
+  uint64_t next_handshake_ = 0;  // the oldest one that can continue, or 0
+  absl::Duration handshake_due_at_;
   absl::Duration warned_at_ = -absl::InfiniteDuration();
 
   std::thread thread_;

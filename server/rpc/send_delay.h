@@ -31,7 +31,9 @@ class SendDelay {
     while (!marks_.empty() && marks_.front().position <= sent) {
       marks_.pop_front();
     }
-    if (marks_.empty()) return absl::ZeroDuration();
+    if (marks_.empty() || now <= marks_.front().time) {
+      return absl::ZeroDuration();
+    }
     const absl::Duration age = now - marks_.front().time;
     if (sent <= busy_since_.position) return 4 * age;
     const double ratio = static_cast<double>(marks_.back().position - sent) /

@@ -36,8 +36,8 @@ absl::string_view AsText(const uint8_t* bytes, size_t size) {
 absl::Status ProtocolError(ssize_t code) {
   if (code == NGHTTP2_ERR_BAD_CLIENT_MAGIC) {
     return absl::InvalidArgumentError(
-        "the client does not speak gRPC, or it uses TLS and this process has "
-        "no --tls-dir");
+        "the client does not speak HTTP/2, as gRPC requires; it may use "
+        "HTTP/1.1, or TLS although this process has no --tls-dir");
   }
   return absl::InvalidArgumentError(nghttp2_strerror(static_cast<int>(code)));
 }

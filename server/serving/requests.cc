@@ -102,10 +102,7 @@ absl::StatusOr<const LayeredTable*> RequestScope::OpenTable(
 }
 
 absl::Status RequestScope::Reserve(size_t bytes) {
-  if (budget.TryCharge(std::clamp(bytes, kRequestBytesMin, budget.bytes_max()),
-                       charge)) {
-    return absl::OkStatus();
-  }
+  if (ChargeRequest(budget, bytes, charge)) return absl::OkStatus();
   queue.NoteShortage();
   return absl::ResourceExhaustedError(
       "too many requests are in progress; add replicas or raise their "

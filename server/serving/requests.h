@@ -6,9 +6,9 @@
 #include <cstdint>
 #include <string>
 
-#include "common/mem/budget.h"
 #include "common/serving/replica_call.h"
 #include "common/tls/identity.h"
+#include "server/serving/admission/request_memory.h"
 #include "server/serving/admission/work_queue.h"
 #include "server/serving/loaded_version.h"
 #include "server/serving/peers.h"
@@ -20,9 +20,6 @@ class ServingTarget;
 }  // namespace paramo::v1
 
 namespace paramo::serving {
-
-// A request reserves at least this, for its thread.
-inline constexpr size_t kRequestBytesMin = size_t{128} << 10;
 
 // The state of one request. Threads: one.
 struct RequestScope {

@@ -5,12 +5,14 @@ import os
 import random
 import socket
 import ssl
+import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import http2
 from support.http2 import message
+from support.processes import frozen
 from support.served_rows import ROWS, count, encode_lookup, publish_rows
 from support.serving import page, serve
 from support.tls import cli, messages
@@ -19,15 +21,21 @@ from support.waiting import wait_until
 SEED = int(os.environ.get("PARAMO_SEED", "1"))
 RETRIEVE = "/paramo.v1.Serving/Retrieve"
 EXPIRED, EXHAUSTED = 4, 8
+SO_TIMESTAMPNS = 35
 REFUSED_LOOKUPS = 'method="Lookup",outcome="overloaded"'
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory):
+def certs(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("admission") / "certs"
+    cli("certs", "init", folder)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def served(certs):
     """Yields the process, and a function that opens a TLS connection to it."""
-    root = tmp_path_factory.mktemp("admission")
-    cli("certs", "init", root / "certs")
-    context = http2.tls_context(root / "certs/reader")
+    root, context = certs.parent, http2.tls_context(certs / "reader")
 
     def connect(handshake_seconds=0.0, window=True):
         link = context.wrap_socket(
@@ -125,3 +133,43 @@ def test_only_slow_readers_are_refused(served, seed):
         code, cause = slow[0].finish(last).status
         assert code == EXHAUSTED
         assert cause.startswith("overloaded: earlier replies on this conn")
+
+
+def arrival_time(link):
+    """Waits for unread bytes, and returns when the kernel received them."""
+    with socket.socket(fileno=os.dup(link.fileno())) as raw:
+        raw.settimeout(http2.TIMEOUT)
+        stamps = raw.recvmsg(1, 64, socket.MSG_PEEK)[1]
+    return struct.unpack("qq", stamps[0][2]) if stamps else None
+
+
+def test_a_lookup_does_not_wait_for_a_burst_of_handshakes(served, certs):
+    local, connect = served
+    hello = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        context = http2.tls_context(certs / "reader")
+        context.wrap_bio(ssl.MemoryBIO(), hello, False, "a").do_handshake()
+    hello, request = hello.read(), message(encode_lookup([1]))
+    with contextlib.ExitStack() as stack:
+        links = [
+            stack.enter_context(http2.dial(local.addresses[0]))
+            for _ in range(8 * os.cpu_count())  # at least 8 for each loop
+        ]
+        client = stack.enter_context(connect())
+        for link in (client.link, *links):
+            link.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
+        uncork(client)
+        client.finish(client.start(request))
+
+        def has_timestamps():  # the kernel turns them on in the background
+            stream, stamp = client.start(request), arrival_time(client.link)
+            return client.finish(stream) and stamp
+
+        wait_until(has_timestamps)
+        with frozen(local.pids[0]):
+            for link in links:
+                link.sendall(hello)
+            stream = client.start(request)
+        answered_at = arrival_time(client.link)
+        assert sum(arrival_time(x) > answered_at for x in links) >= 6
+        assert client.finish(stream).status == (0, "")

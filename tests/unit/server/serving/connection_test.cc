@@ -9,6 +9,7 @@
 #include <memory>
 #include <random>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "common/base/check.h"
@@ -55,7 +56,8 @@ class ClientConnectionTest : public testing::Test {
     if (server_ == nullptr) return false;
     EXPECT_EQ(::send(socket_.get(), input.data(), input.size(), MSG_NOSIGNAL),
               std::ssize(input));
-    absl::Status status = server_->Read(scratch_);
+    absl::Status status =
+        server_->Read(scratch_, std::exchange(polled_at_, clock_.Now()));
     Mailbox::Contents mail;
     mailbox_->Take(mail);
     for (Reply& reply : mail.replies) {
@@ -121,6 +123,7 @@ class ClientConnectionTest : public testing::Test {
 
   Methods methods_;
   FakeClock clock_;
+  absl::Duration polled_at_;
   Budget budget_{size_t{1} << 30};
   Counter dropped_;
   std::shared_ptr<Mailbox> mailbox_ = std::make_shared<Mailbox>();
@@ -189,6 +192,20 @@ TEST_F(ClientConnectionTest, ResetsAnUnreadReplyAtItsDeadline) {
   Pass(3, Client::kIsSilent);
   EXPECT_EQ(client_.calls[id].reset_code, NGHTTP2_CANCEL);
   EXPECT_EQ(server_->session().unsent_bytes(), 0U);
+}
+
+TEST_F(ClientConnectionTest, BlamesAClientOnlyForTheDelayThatTheLoopHasSeen) {
+  const auto delay_of_next_call = [&] {
+    client_.Call("/hold", "", "9H");
+    Turn(client_.TakeOutput());
+    return held_->reply_delay();
+  };
+  Hold();
+  held_->Finish(absl::OkStatus(), std::make_shared<std::string>(4 << 20, 'r'));
+  Turn({});                          // The reply now waits for the client.
+  clock_.Advance(absl::Seconds(1));  // a stall of the server
+  EXPECT_EQ(delay_of_next_call(), absl::ZeroDuration());
+  EXPECT_GT(delay_of_next_call(), absl::ZeroDuration());
 }
 
 TEST_F(ClientConnectionTest, DisconnectsAClientThatNeverGreets) {
