@@ -10,6 +10,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from paramo.model_state import ModelState, assign
+from paramo.torch.allreduce import dormant
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
@@ -36,6 +37,7 @@ class Replica:
             are ahead of these during a step.
         earlier_buffers: those of `buffers` that this step has since changed.
         extras: further objects with `state_dict` and `load_state_dict`.
+        dormant: the moments of the groups that this run may yet add.
         buckets: have the state of the compression; set after joining.
     """
 
@@ -49,6 +51,7 @@ class Replica:
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self._positions = {p: i for i, p in enumerate(model.parameters())}
+        self.dormant = dormant.DormantMoments(self.optimizer, self._positions)
         tensors = self.state.tensors()
         shared = set(tensors.values())
         self.parameters: list[Tensor] = [
@@ -79,6 +82,11 @@ class Replica:
         kinds = [combined.kind_of(self.optimizer)]
         kinds += [type(x).__name__ for x in self.extras]
         names = {id(x): name for name, x in self.state.tensors().items()}
+        if not all(id(p) in names for p in self.parameters):
+            raise invalid(
+                "a parameter of the model has been replaced by another object",
+                "write to it with copy_, or load without assign=True",
+            )
         order = ",".join(names[id(p)] for p in self.parameters)
         return (
             f"{self.state.signature()}"
@@ -124,6 +132,8 @@ class Replica:
             }
         if self.buckets and (factors := self.buckets.factors()):
             training["factors"] = factors
+        if self.dormant.moments:
+            training[dormant.KEY] = self.dormant.moments
         agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
         tensors |= {name: self.buffers[name] for name in agreed}
         return [tensors, training]
@@ -151,6 +161,7 @@ class Replica:
                     )
                 ]
             optimizer.load_state_dict(training["optimizer"] | own)
+        self.dormant.moments = training.get(dormant.KEY, {}) if moments else {}
         for name, values in tensors.items():
             assign(self.tensors[name], values)
         for name, buffer in self.buffers.items():
@@ -188,6 +199,7 @@ class Replica:
             "signature": f"{head}{_KINDS}{', '.join(names)}\n",
             "groups": training["groups"][: len(options["param_groups"])],
             "optimizer": options,
+            dormant.KEY: dormant.beyond(training, len(options["param_groups"])),
             "extras": extras,
             "trained": [p.requires_grad for p in self.parameters],
             "progress": asdict(Position(**training["progress"]).renewed()),

@@ -151,6 +151,7 @@ class Update:
     def apply(self, step: Step) -> Any:
         fault_point("run.step.updating")
         self._moves.follow()
+        self._replica.dormant.wake()
         closure = step.closure if self._state.policy.repeats_closure else None
         if closure:
             closure = functools.partial(self._evaluate, closure)
