@@ -30,6 +30,12 @@ from paramo.torch.table.spec import TableSpec, Winner
 from paramo.torch.tensor import jagged
 
 
+def _refuse_row_options(are_set: bool) -> None:
+    if are_set:
+        raise invalid("tables lack max_norm and scale_grad_by_freq",
+                      "keep torch.nn's module as a dense parameter")
+
+
 class _SingleTable(TableModule):
     num_embeddings: Any  # unlike in torch.nn, it may be None
     max_norm: float | None
@@ -48,9 +54,7 @@ class _SingleTable(TableModule):
                  snapshots: str | None = None, _converts: bool = False,
                  **options: Any) -> None:
         winner = Winner(existing) if check_existing(existing) else None
-        if max_norm is not None or scale_grad_by_freq:
-            raise invalid("tables lack max_norm and scale_grad_by_freq",
-                          "keep torch.nn's module as a dense parameter")
+        _refuse_row_options(max_norm is not None or scale_grad_by_freq)
         if _weight is not None and _weight.shape != (num_embeddings,
                                                      embedding_dim):
             raise invalid(f"the weight has shape {_weight.shape}",
@@ -152,6 +156,8 @@ class _SingleTable(TableModule):
         raise invalid("a table cannot be pickled", "save the state_dict")
 
     def __setattr__(self, name: str, value: Any) -> None:
+        if name in ("max_norm", "scale_grad_by_freq"):
+            _refuse_row_options(bool(value))
         if name == "weight":
             raise _replaced()
         super().__setattr__(name, value)

@@ -7,9 +7,11 @@ import weakref
 from collections.abc import Collection, Mapping
 from typing import Any
 
+import torch
 from torch import nn
 
 from paramo.torch import private
+from paramo.torch.messages import warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run.table_role import RunRole
 from paramo.torch.table.saved_table import SavedTable
@@ -38,6 +40,13 @@ class _AfterSave(_Hook):
             metadata[_ORIGIN] = dict(origin)
 
 
+def _has_trained(module: nn.Module) -> bool:
+    """Whether an assigning load replaces a dense parameter that trains."""
+    return not torch.__future__.get_swap_module_params_on_conversion() and any(
+        type(x) is nn.Parameter and x.requires_grad for x in module.parameters()
+    )
+
+
 class _BeforeLoad(_Hook):
     def __call__(
         self,
@@ -49,6 +58,12 @@ class _BeforeLoad(_Hook):
     ) -> None:
         if (role := self._role()) is None:
             return
+        if metadata.get("assign_to_params_buffers") and _has_trained(module):
+            warn(
+                "load_state_dict(assign=True) replaces the dense parameters, "
+                "so the optimizer now trains only the tables. Leave out "
+                "assign=, or load before you create the optimizer"
+            )
         if origin := metadata.get(_ORIGIN):
             role.judge(origin)
         for key in self._keys:

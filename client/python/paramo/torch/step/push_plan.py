@@ -62,6 +62,9 @@ class PushPlan:
         self._followers = {
             i for i, x in enumerate(rulers) if x and x[0] is not optimizer
         }
+        self._counting = {
+            i for i, x in enumerate(tables) if x.pusher.has_sparse_adam
+        }
         self._options: list[list[Any]] | None = None
         self._decisions: dict[int, _Decision] = {}
         self._rates: dict[Any, Callable[[], float]] = {}
@@ -74,6 +77,8 @@ class PushPlan:
         groups, singles = gradient.collect(self._gradients)
         grouped = [i for _, positions in groups for i in positions]
         factors, counters = self._begin_step([*grouped, *singles])
+        if skipped := self._counting - factors.keys():
+            counters += self._count_zero_gradients(sorted(skipped))
         hosts = transfer.download_all(
             [x.values for x, _ in groups] + [x[1] for x in singles.values()]
         )
@@ -130,6 +135,17 @@ class PushPlan:
             factors[i] *= correction
             counters.append(part)
         return factors, counters
+
+    def _count_zero_gradients(self, positions: list[int]) -> list[Any]:
+        """SparseAdam also counts a step in which a gradient is zero but not
+        None, as after `zero_grad(set_to_none=False)`."""
+        parts = []
+        for i in positions:
+            held = self._gradients[i].handle.gradient()
+            if held is not None and not held.is_sent:
+                rows = self._tables[i]
+                parts.append(rows.pusher.step_count.advance(rows.source())[1])
+        return parts
 
     def _single_parts(
         self, grads: Mapping[int, Sparse], factors: Mapping[int, float]

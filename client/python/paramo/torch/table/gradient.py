@@ -30,6 +30,8 @@ class RowGradient:
         if held is None or held.is_sent:
             return None
         keys, rows = held.nonzero()
+        if held.was_zeroed and not rows.any():
+            return None
         return (keys, rows) if len(keys) else None
 
     def set(self, value: Sparse | None) -> None:
@@ -138,7 +140,7 @@ def set_means(tables: Mapping[str, RowGradient],
                      for index, rank in enumerate(ranks)
                      if (x := rank.get(name))]:
             groups[gradient] = parts
-        else:
+        elif gradient.get() is not None:  # zeros stay, as in PyTorch
             gradient.set(None)
     means = accumulate.sums(list(groups.values()))
     placed = accumulate.place([rows for _, rows in means],

@@ -149,7 +149,7 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = SparseRows(count, keys, rows)
         elif held.is_exact:
             held.keys, held.values, held.rest = keys, rows.to(shown.dtype), None
-            held.changed = held.is_sent = False
+            held.changed = held.was_zeroed = held.is_sent = False
             self.held = held
         else:
             self.shown = None

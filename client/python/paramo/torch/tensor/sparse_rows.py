@@ -50,6 +50,7 @@ class SparseRows(Source):
     rest: [1, dim], the value of every other row; None stands for zeros.
     has_rest: `nonzero` includes the rest; None until that is checked.
     changed: an operator has written to it.
+    was_zeroed: `zero_` has run on it, which leaves a sparse tensor no keys.
     is_sent: it is a gradient that a step has applied.
     """
 
@@ -62,7 +63,7 @@ class SparseRows(Source):
     ) -> None:
         self.count, self.keys = count, keys
         self.values, self.rest = values, rest
-        self.changed = self.is_sent = False
+        self.changed = self.was_zeroed = self.is_sent = False
         self.has_rest: bool | None = None
 
     def tensor(self, view: Tensor | None = None) -> Virtual:
@@ -175,6 +176,7 @@ class SparseRows(Source):
             )
             getattr(first, kind.__name__.removeprefix("_foreach_"))(*others)
             return None
+        self.was_zeroed |= kind is aten.zero_
         if kind in _ELEMENTWISE or torch.Tag.pointwise in func.tags:
             return self._map(func, args, kwargs)
         if kind in _SUMS or kind in _EXTREMES:
