@@ -136,8 +136,8 @@ def test_a_small_commit_writes_twice_and_is_swept_later(cluster, name):
         assert cluster.stats[kind] - before[kind] == 2
     for _ in range(126):
         store.commit({"a": b"1"})
-    # Two markers, the directory, and the values of the last epoch.
-    assert len(keys_of(cluster, name)) == 2 + 1 + 64
+    # Two markers, the hint, the directory, and the values of the last epoch.
+    assert len(keys_of(cluster, name)) == 2 + 1 + 1 + 64
 
 
 def test_a_commit_does_not_build_on_an_outdated_or_lost_one(cluster, name):
