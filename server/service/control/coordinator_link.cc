@@ -22,6 +22,7 @@
 #include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/control.grpc.pb.h"
+#include "server/service/control/watch_timeout.h"
 
 namespace paramo {
 namespace {
@@ -49,12 +50,6 @@ constexpr absl::Duration kPeerWatchTime = absl::Seconds(1);
 constexpr size_t kDamageTextBytes = 400;
 
 constexpr size_t kNoCoordinator = ~size_t{0};
-
-// So many beats with a newer state than the watch brought end the watch. A
-// slow watch would start again and again, so the number doubles each time until
-// a state arrives.
-constexpr int kBeatsBehind = 10;
-constexpr int kBeatsBehindMax = 640;
 
 // Whether registering again may help.
 bool IsPassing(const absl::Status& status) {
@@ -350,9 +345,7 @@ absl::Duration CoordinatorLink::BeatInterval() {
 
 void CoordinatorLink::Beat() {
   int failures = 0;
-  int behind = 0;  // beats in a row that told of a state not seen yet
-  int behind_max = kBeatsBehind;
-  uint64_t seen_before = 0;
+  WatchTimeout watch_timeout;
   absl::Status refusal;  // of the last registration; logged once
   while (WaitUnlessStopping(BeatInterval())) {
     const size_t coordinator = ThisCoordinator();
@@ -366,16 +359,15 @@ void CoordinatorLink::Beat() {
     }
     const bool refused = refused_.exchange(false, std::memory_order_relaxed);
     if (status.ok() && !refused) {
-      // A watch damaged on the way may wait for ever for the rest of a message.
       const uint64_t seen = applied_version_.load(std::memory_order_relaxed);
-      behind = seen < *newest && seen == seen_before ? behind + 1 : 0;
-      if (seen != seen_before) behind_max = kBeatsBehind;
-      seen_before = seen;
-      if (behind >= behind_max) {
+      const auto last = LastState();  // of an earlier run while `seen` is 0
+      const bool is_applying = seen > 0 && last && last->version() > seen;
+      const absl::Duration slack = FailureSlack(
+          last ? last->failure_detection().failure_timeout_ms() : 0);
+      if (watch_timeout.Observe(clock_.Now(), seen,
+                                seen < *newest && !is_applying, slack)) {
         LogWarning("the watch of the cluster state says nothing; again");
         rpc_->EndWatch();
-        behind = 0;
-        behind_max = std::min(2 * behind_max, kBeatsBehindMax);
       }
       if (lost_.exchange(false, std::memory_order_relaxed)) {
         LogInfo("the coordinator answers again");
