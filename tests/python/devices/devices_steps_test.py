@@ -8,7 +8,7 @@ import pytest
 torch = pytest.importorskip("torch")
 
 from counting_device import DEVICE, counting, needs_counts  # noqa: E402
-from support import random_loops  # noqa: E402
+from support import random_loops, second_order  # noqa: E402
 from support.replicas import WAIT, in_threads  # noqa: E402
 from torch import nn  # noqa: E402
 
@@ -27,6 +27,13 @@ def test_random_loops_match_pytorch(cluster, seed):
 @pytest.mark.parametrize("seed", range(1004, 1040))
 def test_many_random_loops_match_pytorch(cluster, seed):
     random_loops.compare(cluster, seed, 10, DEVICE)
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_second_order_steps_match_or_are_refused(cluster, name, dense):
+    if dense == "external":
+        pytest.importorskip("torch", minversion="2.5")
+    second_order.compare(cluster, name, dense, DEVICE)
 
 
 class Net(nn.Module):

@@ -10,6 +10,7 @@ import paramo
 
 torch = pytest.importorskip("torch")
 
+from support import second_order  # noqa: E402
 from torch import nn  # noqa: E402
 
 import paramo.torch as remote  # noqa: E402
@@ -202,10 +203,26 @@ def test_a_batched_pass_names_its_table_and_a_remedy(models, name):
         torch.vmap(gradients)(eye)
 
 
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_second_order_steps_match_or_are_refused(cluster, name, dense):
+    if dense == "external":
+        pytest.importorskip("torch", minversion="2.5")
+    second_order.compare(cluster, name, dense)
+
+
 @pytest.mark.filterwarnings("ignore:Using backward.. with create_graph")
-def test_a_gradient_that_lacks_its_graph_gives_a_warning(models):
-    with pytest.warns(remote.DifferenceWarning, match="create_graph"):
-        models[1][0](IDS).sin().sum().backward(create_graph=True)
+def test_the_graph_of_hashed_keys_lasts_until_it_is_cleared(cluster, name):
+    table = remote.Embedding(None, 2, cluster=cluster, name=name)
+    sgd = torch.optim.SGD(table.parameters(), 0.1)
+    table(IDS).sin().sum().backward(create_graph=True)
+    table.weight.grad = table.weight.grad * 2
+    table(IDS - 9).sum().backward()
+    sgd.step()
+    with pytest.raises(paramo.InvalidArgument, match=f"(?s){name}.*tables="):
+        table.weight.grad.sum().backward()
+    sgd.zero_grad()
+    table(IDS).sin().sum().backward()
+    assert not table.weight.grad.requires_grad
 
 
 def test_the_methods_of_sparse_gradients_name_a_remedy(models):

@@ -16,7 +16,7 @@ from paramo.group import Group
 from paramo.nccl_link import NcclLink
 from paramo.torch.allreduce.agenda import Agenda
 from paramo.torch.messages import invalid
-from paramo.torch.tensor import foreach, transfer
+from paramo.torch.tensor import foreach, second_order, transfer
 
 # What a member has for a parameter; the highest value decides.
 _NO_GRADIENT, _SPARSE, _DENSE = range(3)
@@ -228,7 +228,10 @@ class Buckets:
             if kind == _SPARSE:
                 mean = mean.to_sparse(1)
             # A separate tensor, since the program may replace its `data`.
-            parameter.grad = None if kind == _NO_GRADIENT else mean.detach()
+            mean, grad = mean.detach(), parameter.grad
+            if grad is not None and grad.requires_grad:
+                mean = second_order.guard_mean(mean, grad)
+            parameter.grad = None if kind == _NO_GRADIENT else mean
 
     def mark_overflow(self) -> None:
         """Makes the delivered gradients infinite, for `GradScaler` to see."""

@@ -36,7 +36,7 @@ from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step import clipping
 from paramo.torch.step.pipeline import Push
 from paramo.torch.team import await_process_group, labelled_jobs
-from paramo.torch.tensor import transfer
+from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual
 
 
@@ -270,7 +270,7 @@ class OnServers(Placement):
         dense, pipeline = self.dense.parameters(), self._state.pipeline
         rows = pipeline.share()
         held = {p: p.grad.to_dense() for p in dense if p.grad is not None}
-        hosts = transfer.download_all(list(held.values()))
+        hosts = transfer.download_all([x.detach() for x in held.values()])
         held = dict(zip(held, hosts, strict=True))
         own = examples, [held.get(p) for p in dense], rows
         # A worker without a batch sends None.
@@ -287,6 +287,8 @@ class OnServers(Placement):
                 means[parameter] = torch.stack(terms).sum(0)
         placed = transfer.upload_like(list(means.values()), list(means))
         for parameter, mean in zip(means, placed, strict=True):
+            if parameter.grad is not None and parameter.grad.requires_grad:
+                mean = second_order.guard_mean(mean, parameter.grad)
             parameter.grad = mean
         pipeline.set_mean([rank[2] for rank in ranks], counts)
         self._checks.averaged = True

@@ -14,7 +14,6 @@ import torch
 from torch import Tensor
 
 from paramo.torch import private
-from paramo.torch.messages import warn
 from paramo.torch.step import averaging, pooling
 from paramo.torch.step.calls import Call, Summed, partition, refuse_batched
 from paramo.torch.step.sample_weights import SampleWeights, stand_in
@@ -143,12 +142,10 @@ class _Sum(torch.autograd.Function):
         ctx.has_run = True
         handed = sorted(ctx.handed.pop(private.backward_pass_id(), []))
         calls = [call for _, call, _ in handed]
-        if calls and torch.is_grad_enabled():
-            warn(
-                "backward(create_graph=True) gives a table's grad no graph, so "
-                "a loss treats that grad as a constant; use autograd.grad on "
-                "the table's output, or leave the embedding out of tables="
-            )
+        if torch.is_grad_enabled():  # create_graph=True
+            for rows in {x.rows for x in calls}:
+                inputs = [x for _, call, x in handed if call.rows is rows]
+                rows.gradient.handle.expect_graph(inputs)
         with torch.no_grad(), transfer.between({x.stream for x in calls}):
             for indices in partition([x.receive for x in calls]):
                 own = [calls[i] for i in indices]

@@ -12,12 +12,11 @@ from typing import Any
 
 import torch
 from torch import Tensor
-from torch.autograd.function import once_differentiable
 
 from paramo.torch import private
 from paramo.torch.step.calls import Call, refuse_batched, wait_for_rows
 from paramo.torch.step.device_pooling import DeviceGroup
-from paramo.torch.tensor import transfer
+from paramo.torch.tensor import second_order, transfer
 
 
 def stand_in(values: Tensor) -> Tensor:
@@ -56,7 +55,7 @@ class SampleWeights:
         task = private.backward_pass_id()
         if (task, call) not in self._results:
             handed = self._handed.pop(_group(call, like))
-            with transfer.between({x.stream for x in handed}):
+            with torch.no_grad(), transfer.between({x.stream for x in handed}):
                 wait_for_rows(calls := list(handed))
                 grads = list(handed.values())
                 found = DeviceGroup(calls).weight_gradients(grads, like)
@@ -69,18 +68,27 @@ def _group(call: Call, like: Tensor) -> Any:
     return private.backward_pass_id(), call.kind, like.device, like.dtype
 
 
+def _guard(call: Call, grad: Tensor, *inputs: Tensor) -> Tensor:
+    if not torch.is_grad_enabled():
+        return grad
+    refuse_batched(call, grad)
+    return second_order.guard(call.rows.name, grad.detach(), inputs)
+
+
 class _FromOutput(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, _rows: Tensor, _late: Tensor, given: Any) -> Tensor:
+    def forward(ctx: Any, rows: Tensor, late: Tensor, given: Any) -> Tensor:
+        ctx.rows, ctx.late = rows, late
         ctx.shared, ctx.call, ctx.like, values = given
         result: Tensor = values
         return result
 
     @staticmethod
-    @once_differentiable
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor, Tensor, None]:
         ctx.shared.hand_over(ctx.call, ctx.like, grad)
-        return grad, grad, None
+        # The gradient of each factor depends on the other factor.
+        of_rows = _guard(ctx.call, grad, grad, ctx.late)
+        return of_rows, _guard(ctx.call, grad, grad, ctx.rows), None
 
 
 class _ToWeights(torch.autograd.Function):
@@ -90,7 +98,7 @@ class _ToWeights(torch.autograd.Function):
         return stand_in(values)
 
     @staticmethod
-    @once_differentiable
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor, None]:
         refuse_batched(ctx.call, grad)
-        return ctx.shared.gradient(ctx.call, ctx.like), None
+        result = ctx.shared.gradient(ctx.call, ctx.like)
+        return _guard(ctx.call, result, grad), None

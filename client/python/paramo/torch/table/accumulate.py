@@ -66,6 +66,8 @@ def _add_shares(
     terms = []
     shares: dict[int, Share | None] = {}
     for index, weight in enumerate(weights):
+        if weight.sent_share:
+            weight.graph_inputs = ()
         share, weight.sent_share = weight.share, None
         if (
             weight.held is not None

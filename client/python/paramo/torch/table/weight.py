@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -12,6 +12,7 @@ from paramo.torch import private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import accumulate
 from paramo.torch.table.group_gradient import PlannedKeys, Share
+from paramo.torch.tensor import second_order
 from paramo.torch.tensor.sparse_rows import SparseRows
 from paramo.torch.tensor.virtual import Source, Virtual
 
@@ -45,6 +46,8 @@ class TableWeight(Virtual, nn.Parameter):
     planned: PlannedKeys | None = None  # the routing that a push may reuse
     # The object that `grad` returns, once the program has read or assigned it.
     shown: Tensor | None = None
+    # What `grad` depends on under `create_graph`, while there is no `shown`.
+    graph_inputs: Sequence[Tensor] = ()
     when_optimized: Callable[[], None] | None = None
     on_read: Callable[[Tensor | None], Tensor | None] | None = None  # of `grad`
     _last_pass: int | None = None  # in which `for_autograd` was called
@@ -64,6 +67,9 @@ class TableWeight(Virtual, nn.Parameter):
         if held is not None and self.shown is None:
             with torch.inference_mode(False):
                 self.shown = held.tensor()
+                if inputs := self.graph_inputs:
+                    name, self.graph_inputs = self.source.name, ()
+                    self.shown = second_order.guard(name, self.shown, inputs)
         return self.on_read(self.shown) if self.on_read else self.shown
 
     @grad.setter
@@ -81,7 +87,8 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = self._from_dense(value.detach())
             is_same = source is None and value.layout == torch.strided
         elif self.held is not None and value.shape == self.held.values.shape:
-            self.held = SparseRows(self.source.count, self.held.keys, value)
+            rows = value.detach()
+            self.held = SparseRows(self.source.count, self.held.keys, rows)
         elif self.source.is_exact:
             raise invalid(
                 f"the gradient has shape {list(value.shape)}",
@@ -91,7 +98,9 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = None
             if value.any():
                 warn_of_placeholder()
-        self.shown = value if is_same else None
+        self.shown, self.graph_inputs = value, ()
+        if value is not None and not is_same:
+            self._drop_shown()
         if self.held is not None:
             self.held.changed = True
 
@@ -117,6 +126,22 @@ class TableWeight(Virtual, nn.Parameter):
     def clear_gradient(self) -> None:
         private.TensorBase.grad.__set__(self, None)
         self.held = self.shown = self.share = self.sent_share = None
+        self.graph_inputs = ()
+
+    def expect_graph(self, inputs: Sequence[Tensor]) -> None:
+        """Call this before adding a gradient that depends on `inputs`.
+
+        As in PyTorch, that sum leaves a `grad` that the program has kept alone.
+        """
+        if self.share is None and self.unsent_gradient() is None:
+            self.graph_inputs = ()
+        self._drop_shown()
+        self.graph_inputs = *self.graph_inputs, *inputs
+
+    def _drop_shown(self) -> None:
+        if self.shown is not None and self.shown.requires_grad:
+            self.graph_inputs = (self.shown,)
+        self.shown = None
 
     def mark_sent(self) -> None:
         """Keeps `grad` readable, but excludes it from later steps."""
@@ -127,12 +152,12 @@ class TableWeight(Virtual, nn.Parameter):
 
     def take_gradient(self) -> Any:
         """Clears `grad`; `restore_gradient` brings back the same object."""
-        taken = self.gradient(), self.shown
+        taken = self.gradient(), self.shown, self.graph_inputs
         self.clear_gradient()
         return taken
 
     def restore_gradient(self, taken: Any) -> None:
-        self.held, self.shown = taken
+        self.held, self.shown, self.graph_inputs = taken
         self.share = self.sent_share = None
 
     def gradient(self) -> SparseRows | None:
@@ -140,6 +165,9 @@ class TableWeight(Virtual, nn.Parameter):
         if (dense := private.TensorBase.grad.__get__(self)) is not None:
             private.TensorBase.grad.__set__(self, None)
             if self.source.is_exact:
+                if dense.requires_grad:
+                    self.expect_graph([dense])
+                    dense = dense.detach()
                 accumulate.add([(self, *self._from_dense(dense).nonzero())])
         self._follow_shown()
         return self.held
@@ -148,7 +176,7 @@ class TableWeight(Virtual, nn.Parameter):
         """Returns the gradient to which a backward pass adds."""
         self._follow_shown()
         if self.held is not None and self.held.is_sent:
-            self.held = self.shown = None
+            self.held, self.shown, self.graph_inputs = None, None, ()
         return self.held
 
     def replace_gradient(self, keys: Tensor, rows: Tensor) -> None:
@@ -159,7 +187,7 @@ class TableWeight(Virtual, nn.Parameter):
         if held is None or shown is None:
             return
         if not count or ((keys < 0) | (keys >= count)).any():
-            self.shown = None  # its shape depends on the keys
+            self._drop_shown()  # its shape depends on the keys
         elif not isinstance(shown, Virtual):
             shown.data.zero_()[keys] = rows.to(shown)
         elif held.is_exact:
@@ -167,7 +195,7 @@ class TableWeight(Virtual, nn.Parameter):
             held.changed = held.was_zeroed = held.is_sent = False
             self.held = held
         else:
-            self.shown = None
+            self._drop_shown()
 
     def _follow_shown(self) -> None:
         """Takes what the program has done to the tensor in `grad`."""
@@ -190,10 +218,7 @@ class TableWeight(Virtual, nn.Parameter):
         """Returns a lookup's gradient as a tensor, or None for hashed keys."""
         self._last_pass = private.backward_pass_id()
         if torch.is_grad_enabled():
-            raise invalid(
-                "a table's gradient cannot be differentiated",
-                "leave its weight out of create_graph=True",
-            )
+            raise second_order.refusal(self.source.name)
         grad = SparseRows(
             self.source.count, keys, rows.to(self.device)
         ).tensor()

@@ -1,0 +1,58 @@
+"""Raises an error when a gradient that has no graph is differentiated.
+
+`once_differentiable` is not enough. Its node does not lead to the gradient's
+inputs, so `autograd.grad` skips that node and silently loses a term.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from paramo.torch.messages import invalid
+
+
+def refusal(table: str) -> Exception:
+    return invalid(
+        f"the gradient of {table}, or of its per_sample_weights, cannot be "
+        "differentiated",
+        "differentiate only the gradients of dense parameters and of the "
+        "table's output, or leave the embedding out of tables=",
+    )
+
+
+def guard(table: str, grad: Tensor, inputs: Sequence[Tensor]) -> Tensor:
+    """Makes the detached `grad` a function of `inputs` that has no backward."""
+    return _attach(functools.partial(refusal, table), grad, inputs)
+
+
+def guard_mean(mean: Tensor, own: Tensor) -> Tensor:
+    """Does the same for the workers' mean of the dense gradient `own`."""
+    error = functools.partial(
+        invalid,
+        "a grad that is the workers' mean cannot be differentiated",
+        "take the worker's own gradient with torch.autograd.grad(loss, "
+        "dense_parameters, create_graph=True)",
+    )
+    return _attach(error, mean, [own])
+
+
+def _attach(error: Any, grad: Tensor, inputs: Sequence[Tensor]) -> Tensor:
+    with torch.enable_grad():
+        result: Tensor = _Refuse.apply((error, grad), *inputs)
+    return result
+
+
+class _Refuse(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx: Any, given: tuple[Any, Tensor], *_: Tensor) -> Tensor:
+        ctx.error, grad = given
+        return grad
+
+    @staticmethod
+    def backward(ctx: Any, _: Any) -> None:
+        raise ctx.error()
