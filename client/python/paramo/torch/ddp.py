@@ -130,55 +130,6 @@ def _check(
         )
 
 
-def _finds_unused(module: Any) -> bool:
-    is_wrapper = isinstance(module, DistributedDataParallel)
-    return is_wrapper and module.find_unused_parameters
-
-
-@torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-def _reach_reducer(model: nn.Module, _: Any, output: Any) -> Any:
-    """Links an output that depends only on tables to one of DDP's parameters.
-
-    DDP starts its all-reduce when the backward pass reaches such a parameter.
-    Without the link, the other ranks would wait for this rank's all-reduce.
-    """
-    if not _finds_unused(wrapper := _active_wrapper_of(model)):
-        return None
-    reduced = set(getattr(wrapper, private.DDP_REDUCED))
-    dense = (p for p in wrapper.parameters() if p in reduced)
-    anchor = next((p for p in dense if p.requires_grad), None)
-    tensors = filter(torch.is_tensor, private.tree_leaves(output))
-    nodes = [x.grad_fn for x in tensors if x.grad_fn]
-    if anchor is None or not nodes or _leads_to(nodes, reduced):
-        return None
-    return private.tree_map_only(
-        Tensor, lambda x: _Link.apply(x, anchor) if x.grad_fn else x, output
-    )
-
-
-def _leads_to(nodes: Iterable[Any], parameters: set[Tensor]) -> bool:
-    level, seen = set(nodes), {None}
-    while level := level - seen:
-        if any(getattr(x, "variable", None) in parameters for x in level):
-            return True
-        seen |= level
-        level = {child for x in level for child, _ in x.next_functions}
-    return False
-
-
-class _Link(torch.autograd.Function):
-    """Gives the parameter no gradient, so DDP still counts it as unused."""
-
-    @staticmethod
-    def forward(ctx: Any, output: Tensor, _parameter: Tensor) -> Tensor:
-        ctx.set_materialize_grads(False)
-        return output.clone()
-
-    @staticmethod
-    def backward(ctx: Any, grad: Any) -> tuple[Any, None]:
-        return grad, None
-
-
 class _FirstCall:
     """A forward hook for the first training call; a copy of it does nothing."""
 
@@ -186,17 +137,14 @@ class _FirstCall:
         self._check = check
 
     def watch(self, model: nn.Module) -> None:
-        self._handle = model.register_forward_pre_hook(self)
+        self._handle = nn.Module.register_forward_pre_hook(model, self)
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def __call__(self, model: nn.Module, _: Any) -> None:
         if self._check is None or not torch.is_grad_enabled():
             return
-        self._check([outer := _active_wrapper_of(model), *model.modules()])
+        self._check([_active_wrapper_of(model), *model.modules()])
         self._handle.remove()
-        for wrapper in filter(_finds_unused, [outer, *model.modules()]):
-            inner: Any = model if wrapper is outer else wrapper.module
-            inner.register_forward_hook(_reach_reducer)
 
     def __reduce__(self) -> Any:
         return _FirstCall, ()

@@ -1,7 +1,9 @@
 """With dense="external", settings that are usual in a job on GPUs."""
 
 import contextlib
+import dataclasses
 import datetime
+import itertools
 import os
 import warnings
 from unittest import mock
@@ -98,40 +100,57 @@ def test_ddp_takes_a_model_of_only_tables(ranks, address, name, options):
     torch.testing.assert_close(found, expected)
 
 
+@dataclasses.dataclass(frozen=True)
+class Output:
+    parts: list
+
+
+class Named(dict):
+    """DDP searches this class, but it is no pytree."""
+
+
 class RareHead(Factors):
     def __init__(self):
         super().__init__()
         self.head = nn.Parameter(torch.ones(()))
 
-    def forward(self, ids, uses_head):
-        scores = super().forward(ids)
-        return {"scores": scores * self.head if uses_head else scores}
+    def forward(self, ids, uses):
+        scores = ids[:, 0] if uses == "head" else super().forward(ids)
+        scores = scores if uses == "tables" else scores * self.head
+        return {"output": Output([Named(scores=scores)])}
 
 
-def train_rare_head(address, name):
+def train_rare_head(address, name, style):
     model, rank, grads = RareHead(), distributed.get_rank(), []
-    optimizer = torch.optim.SGD(model.parameters(), 0.1)
-    with contextlib.ExitStack() as stack:
-        if name:
-            cluster = stack.enter_context(paramo.connect(address))
+    with paramo.connect(address) as cluster, contextlib.ExitStack() as stack:
+        if style == "unwrapped":
+            model.users, model.items = (
+                remote.Embedding(ROWS, 4, cluster=cluster, name=name + x)
+                for x in "ab"
+            )
+            model.load_state_dict(RareHead().state_dict())
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        if style == "external":
             optimizer = remote.distribute(
-                model, optimizer, cluster, name=name, dense="external"
+                model, optimizer, cluster, name=name, dense=style
             )
             stack.push(optimizer)
+        model(STEPS[0], "both")  # the first call bypasses DDP
         wrapped = DistributedDataParallel(model, find_unused_parameters=True)
-        for users in [0], [], [0, 1], [1]:
+        for uses in itertools.product(["tables", "head", "both"], repeat=2):
             optimizer.zero_grad()
-            output = wrapped(STEPS[0].chunk(2)[rank], rank in users)
-            output["scores"].sin().mean().backward()
+            output = wrapped(STEPS[0].chunk(2)[rank], uses[rank])
+            output["output"].parts[0]["scores"].sin().mean().backward()
             grads.append(model.head.grad)
             optimizer.step()
-        return grads, dict(model.state_dict())
+        return grads, [x.tolist() for x in model.parameters()]
 
 
-def test_one_ranks_loss_may_reach_only_tables(ranks, address, name):
-    expected = ranks.run(2, train_rare_head, address, None)
-    found = ranks.run(2, train_rare_head, address, name)
-    torch.testing.assert_close(found, expected)
+@pytest.mark.parametrize("style", ["external", "unwrapped"])
+def test_a_rank_may_use_only_tables_or_none(ranks, address, name, style):
+    expected = ranks.run(2, train_rare_head, address, name, "plain")
+    found = ranks.run(2, train_rare_head, address, name, style)
+    torch.testing.assert_close(found, expected, rtol=1e-5, atol=1e-5)
 
 
 def measure_norm(address, name):

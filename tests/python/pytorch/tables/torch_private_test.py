@@ -278,6 +278,21 @@ def test_ddp_tells_what_it_reduces(tmp_path):
     assert set(getattr(ddp, private.DDP_REDUCED)) == {model.weight}
 
 
+def test_ddp_searches_the_replaced_output(monkeypatch):
+    kind, store = nn.parallel.DistributedDataParallel, distributed.HashStore()
+    monkeypatch.setattr(kind, "_post_forward", kind._post_forward)
+    private.map_ddp_outputs(lambda ddp, _: {"a": [ddp.module.bias * 2]})
+    distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
+    try:
+        ddp = kind(model := nn.Linear(1, 1), find_unused_parameters=True)
+        for _ in range(2):
+            [output] = private.ddp_tensors(ddp(torch.ones(1)))
+            output.backward()
+    finally:
+        distributed.destroy_process_group()
+    assert model.bias.grad == 4 and model.weight.grad is None
+
+
 @pytest.mark.skipif(torch.__version__ < "2.7", reason="it lacks FSDP2")
 def test_the_wrappers_tell_their_mesh_their_join_and_their_child():
     from torch.distributed.algorithms._checkpoint import checkpoint_wrapper

@@ -14,6 +14,7 @@ from paramo.cluster import Cluster
 from paramo.torch import callers, foreign, private
 from paramo.torch.messages import invalid, warn
 from paramo.torch.registry import registry
+from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint, held_marks, planners
 from paramo.torch.table.rows import Rows
@@ -35,6 +36,7 @@ class TableModule(nn.Module):
     def __init__(self, cluster: Cluster) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
         data_setter.register()
+        ddp_outputs.watch(_tables_in)
         raw_access.wrap_to_dlpack()
         private.allow_foreach(Virtual)
         self.cluster = cluster
@@ -173,6 +175,11 @@ class TableModule(nn.Module):
             nn.Module._load_from_state_dict(
                 self, {prefix + key: x for key, x in left.items()}, prefix,
                 *results)
+
+
+def _tables_in(model: nn.Module) -> list[Rows]:
+    modules = (x for x in model.modules() if isinstance(x, TableModule))
+    return [rows for module in modules for rows in module._rows.values()]
 
 
 def _parameter_name(prefix: str, index: int) -> str:
