@@ -245,7 +245,7 @@ def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
     return [
         (held, key)
         for held in (module._parameters, module._buffers)
-        for key in held
+        for key in held.keys()  # a scripted module's are not iterable
         if key not in module._non_persistent_buffers_set
     ]
 
@@ -329,15 +329,11 @@ def mark_overflow(scaler: Any, optimizer: Any) -> None:
 def add_state_hooks(module: nn.Module, saved: Any, loading: Any) -> list[Any]:
     """Registers hooks after `state_dict` and before `load_state_dict`, which
     get the module and its metadata. Returns their handles."""
-    own: Any = module
-    if hasattr(own, "register_state_dict_post_hook"):  # since PyTorch 2.5
-        return [
-            own.register_state_dict_post_hook(saved),
-            own.register_load_state_dict_pre_hook(loading),
-        ]
+    own: Any = nn.Module  # a scripted module blocks these methods
+    public = getattr(own, "register_state_dict_post_hook", None)  # since 2.5
     return [
-        own._register_state_dict_hook(saved),
-        own._register_load_state_dict_pre_hook(loading, with_module=True),
+        (public or own._register_state_dict_hook)(module, saved),
+        own._register_load_state_dict_pre_hook(module, loading, True),
     ]
 
 

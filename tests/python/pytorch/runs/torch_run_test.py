@@ -20,6 +20,7 @@ from pytorch.fixtures.placed_model import (  # noqa: E402
     Net,
     Trainer,
     attached,
+    released,
     saved_step,
 )
 from support.replicas import await_save  # noqa: E402
@@ -73,6 +74,33 @@ def test_steps_equal_those_of_pytorch(start, capsys):
         run.train(BATCHES[1:3]).assert_has(BATCHES[:3])
         run.train(run.optimizer.prefetch(BATCHES[3:])).assert_has(BATCHES)
     assert "there is no model" in capsys.readouterr().err
+
+
+@released
+@pytest.mark.filterwarnings("ignore:.*torch.jit.script")
+def test_a_scripted_model_trains_and_resumes(placement, client, name):
+    def build():
+        return torch.nn.Sequential(
+            torch.nn.BatchNorm1d(4), torch.nn.Linear(4, 1)
+        )
+
+    def step(model, optimizer):
+        optimizer.zero_grad()
+        model(BATCHES.float()).sin().mean().backward()
+        optimizer.step()
+
+    plain = build()
+    for run, module in ("first", copy.deepcopy(plain)), ("second", build()):
+        model = torch.jit.script(module)
+        sgd = torch.optim.SGD(model.parameters(), 0.1)
+        options = {"cluster": client, "name": name, "existing": "resume"}
+        with PLACEMENTS[placement](model, sgd, run=run, **options) as optimizer:
+            model.load_state_dict(model.state_dict())
+            step(model, optimizer)
+        step(plain, torch.optim.SGD(plain.parameters(), 0.1))
+        torch.testing.assert_close(model.state_dict(), plain.state_dict())
+    with pytest.raises(paramo.InvalidArgument, match="the plain model"):
+        remote.attach(model, name, client)
 
 
 def test_a_closed_run_resumes_or_is_reset(start, client, name):

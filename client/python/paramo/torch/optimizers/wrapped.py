@@ -88,8 +88,9 @@ def follow_loads(model: nn.Module, method: Callable[[], None]) -> None:
     """Calls `method` after each `load_state_dict` of the model."""
     for path, name in selection.plain_names(model).items():
         if not name:
-            model.get_submodule(path).register_load_state_dict_post_hook(
-                _AfterLoad(method))
+            # A scripted module blocks both methods.
+            nn.Module.register_load_state_dict_post_hook(
+                nn.Module.get_submodule(model, path), _AfterLoad(method))
 
 
 def _before_local_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:

@@ -173,9 +173,10 @@ def _stop_at_next_forward(run: Stoppable) -> None:
             stop(request.cause)
 
     request.hooks = contextlib.ExitStack()
+    register = torch.nn.Module.register_forward_pre_hook  # also if scripted
     for module in model.module.modules():
         # It comes first, because FSDP's hook replaces the parameters.
-        hook = module.register_forward_pre_hook(stop_now, prepend=True)
+        hook = register(module, stop_now, prepend=True)
         request.hooks.enter_context(hook)
 
 

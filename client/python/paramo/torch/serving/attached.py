@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
-from torch import nn
+from torch import jit, nn
 
 from paramo.calls.arguments import _milliseconds
 from paramo.calls.awaitable import CallThreads
@@ -124,6 +124,11 @@ def attach(
     if checkpoint is not None and (is_published or snapshot is not None):
         raise refusal(
             "checkpoint= takes no version and no snapshot", "pass only one"
+        )
+    if any(isinstance(x, jit.ScriptModule) for x in model.modules()):
+        raise refusal(  # its code would bypass `Redirection`
+            "the model has a scripted or traced module",
+            "attach the plain model, without torch.jit",
         )
     parts = Parts(model)
     if any(
