@@ -137,18 +137,26 @@ void StateEncoder::Clear() {
   step_bytes_ = 0;
 }
 
-bool StateDecoder::Decode(std::string message, v1::ClusterState& state) {
-  if (ParseSealedState(message, state) == wire::SealState::kBroken ||
-      state.deltas_size() > static_cast<int>(kStateDeltasMax)) {
+bool StateDecoder::Advance(std::string message, v1::ClusterState& parsed) {
+  if (ParseSealedState(message, parsed) == wire::SealState::kBroken ||
+      parsed.deltas_size() > static_cast<int>(kStateDeltasMax)) {
     return false;
   }
-  if (state.deltas().empty()) {
-    whole_ = std::move(message);
-    return true;
-  }
-  for (const v1::StateDelta& delta : state.deltas()) {
+  if (parsed.deltas().empty()) whole_ = std::move(message);
+  for (const v1::StateDelta& delta : parsed.deltas()) {
     if (!ApplyStateDelta(delta, whole_)) return false;
   }
+  return true;
+}
+
+bool StateDecoder::Skip(std::string message) {
+  v1::ClusterState parsed;
+  return Advance(std::move(message), parsed);
+}
+
+bool StateDecoder::Decode(std::string message, v1::ClusterState& state) {
+  if (!Advance(std::move(message), state)) return false;
+  if (state.deltas().empty()) return true;
   return ParseSealedState(whole_, state) == wire::SealState::kIntact &&
          state.deltas().empty();
 }

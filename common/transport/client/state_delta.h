@@ -45,8 +45,14 @@ class StateDecoder {
  public:
   // Returns false if the message is damaged; the watch must then start again.
   bool Decode(std::string message, v1::ClusterState& state);
+  // Like Decode, but does not parse the state that results from a delta. The
+  // next Decode verifies that state too.
+  bool Skip(std::string message);
 
  private:
+  // Leaves the parsed message in `parsed`.
+  bool Advance(std::string message, v1::ClusterState& parsed);
+
   std::string whole_;  // the previous state
 };
 

@@ -5,11 +5,13 @@
 
 #include <string>
 #include <utility>
+#include <vector>
 
+#include "common/base/limits.h"
 #include "common/base/mutex.h"
-#include "common/transport/byte_buffer.h"
 #include "common/transport/client/client_loop.h"
 #include "common/transport/client/data_client.h"
+#include "common/transport/client/read_ahead.h"
 #include "common/transport/client/state_delta.h"
 #include "paramo/v1/control.pb.h"
 
@@ -77,6 +79,7 @@ struct StateReader::Impl {
   grpc::GenericStub stub;
   const std::unique_ptr<grpc::GenericClientAsyncReaderWriter> stream;
   Step step;
+  ReadAhead inbox{*stream, kControlMessageBytesMax};
   StateDecoder decoder;
   bool started = false;
   bool damaged = false;
@@ -92,15 +95,20 @@ StateReader::~StateReader() = default;
 
 bool StateReader::Read(v1::ClusterState& state) {
   if (!impl_->started && !impl_->Start()) return false;
-  grpc::ByteBuffer bytes;
-  impl_->stream->Read(&bytes, impl_->step.tag());
-  if (!impl_->step.Wait()) return false;
-  impl_->damaged = !impl_->decoder.Decode(ToRope(bytes).Flatten(), state);
+  std::vector<std::string> messages = impl_->inbox.TakeAll();
+  if (messages.empty()) return false;
+  for (size_t i = 0; i < messages.size() && !impl_->damaged; ++i) {
+    impl_->damaged =
+        i + 1 < messages.size()
+            ? !impl_->decoder.Skip(std::move(messages[i]))
+            : !impl_->decoder.Decode(std::move(messages[i]), state);
+  }
   if (impl_->damaged) impl_->context.TryCancel();
   return !impl_->damaged;
 }
 
 absl::Status StateReader::Finish() {
+  impl_->inbox.Stop();
   grpc::Status status;
   impl_->stream->Finish(&status, impl_->step.tag());
   (void)impl_->step.Wait();

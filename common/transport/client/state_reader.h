@@ -36,9 +36,12 @@ class StateReader {
   // Waits for the next state; false when none follows. The first one makes the
   // call, which waits for a connection and for leave to send: for as long as a
   // peer, or what was damaged on the way, pleases.
+  //
+  // If several states have arrived, only the newest is returned, so a slow
+  // caller does not fall further and further behind.
   bool Read(v1::ClusterState& state);
   // Why none does; once, after Read returned false.
-  // Errors: DATA_LOSS  the last one was damaged on the way
+  // Errors: DATA_LOSS  a state was damaged on the way
   absl::Status Finish();
 
  private:

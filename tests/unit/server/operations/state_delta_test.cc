@@ -48,6 +48,16 @@ TEST_F(StateDeltaTest, BytesFollowTheChangeAndNotTheState) {
   EXPECT_EQ(encoder_.Between(1, state_.version()), nullptr);
 }
 
+TEST_F(StateDeltaTest, VerifiesSkippedDeltasWithTheNextState) {
+  for (int i = 0; i < 3; ++i) Change();
+  StateDecoder with_gap = decoder_;
+  EXPECT_FALSE(with_gap.Skip(*encoder_.Between(2, 3)) &&
+               with_gap.Decode(*encoder_.Between(3, 4), seen_));
+  ASSERT_TRUE(decoder_.Skip(*encoder_.Between(1, 3)));
+  ASSERT_TRUE(decoder_.Decode(*encoder_.Between(3, 4), seen_));
+  EXPECT_EQ(seen_.SerializeAsString(), state_.SerializeAsString());
+}
+
 TEST_F(StateDeltaTest, RejectsADeltaFromAnotherBase) {
   Change();
   Change();
