@@ -308,7 +308,9 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
   const ShardLocation& location = map_->shard(parcel.shard);
   wire::SectionHeader header;
   header.shard = parcel.shard;
-  header.epoch = location.epoch;
+  // The primary accepts every epoch of its term that it knows. It may learn of
+  // a newer one after this client does.
+  header.epoch = location.term != 0 ? location.term : location.epoch;
   header.history = location.history;
   if (call.session != nullptr) {
     header.session = call.session->id();

@@ -283,6 +283,17 @@ TEST_F(DeliveryTest, Rule3_8_AnEpochOfTheSameTermResendsNothing) {
   EXPECT_TRUE(Done(call));
 }
 
+TEST_F(DeliveryTest, Rule3_8_APrimaryNeedNotKnowTheNewestEpochOfItsTerm) {
+  v1::ClusterState state = MakeState(2, kShards, 7);
+  for (v1::Shard& shard : *state.mutable_shards()) shard.set_term(4);
+  delivery_.OnMap(MakeMap(state), now_, effects_);
+  auto call = Push();
+  const Outgoing push = TakeOne();
+  EXPECT_EQ(push.sections[0].header.epoch, 4u);
+  Reply(push, Answer(push));
+  EXPECT_TRUE(Done(call));
+}
+
 TEST_F(DeliveryTest, Rule3_8_NeverGoesBackToAnOlderMap) {
   SetMap(5, 5);
   SetMap(4, 4);
