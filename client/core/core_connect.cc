@@ -268,11 +268,15 @@ absl::Status Core::WaitForShards() {
 void Core::AskStartingServers() {
   const std::shared_ptr<const ShardMap> map = view_->map();
   if (map == nullptr || !startup_notes_.BeginAsking(clock_.Now())) return;
-  for (const ServerLocation& server : map->servers()) {
-    DataChannel& channel = *LanesTo(server.address).small;
+  std::set<std::string> addresses;
+  view_->ReadState([&](const v1::ClusterState& state) {
+    addresses = startup_notes_.ChooseServers(state);
+  });
+  for (const std::string& address : addresses) {
+    DataChannel& channel = *LanesTo(address).small;
     const uint64_t id = channel.NextId();
     channel.Send(id, EmptyRequest(id, map->cluster_id()), kAskTimeout,
-                 [this, address = server.address](absl::StatusOr<Rope> answer) {
+                 [this, address](absl::StatusOr<Rope> answer) {
                    startup_notes_.OnAnswer(address, std::move(answer));
                    std::string note = startup_notes_.Text();
                    MutexLock lock(mu_);

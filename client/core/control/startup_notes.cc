@@ -4,6 +4,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/wire/reply.h"
+#include "paramo/v1/cluster.pb.h"
 
 namespace paramo::client {
 namespace {
@@ -27,6 +28,30 @@ bool StartupNotes::BeginAsking(absl::Duration now) {
   if (now - asked_at_ < kAskPeriod) return false;
   asked_at_ = now;
   return true;
+}
+
+std::set<std::string> StartupNotes::ChooseServers(
+    const v1::ClusterState& state) {
+  std::set<uint32_t> awaited;
+  for (const v1::Shard& shard : state.shards()) {
+    if (shard.primary() != 0) continue;
+    for (const v1::Replica& replica : shard.in_sync()) {
+      awaited.insert(replica.server());
+    }
+  }
+  std::set<std::string> addresses;
+  for (const v1::Server& server : state.servers()) {
+    // No failover begins while most servers are down, so these count too.
+    if (awaited.contains(server.id()) ||
+        (server.status() != v1::SERVER_STATUS_UP && !server.drained())) {
+      addresses.insert(server.address());
+    }
+  }
+  MutexLock lock(mu_);
+  std::erase_if(notes_, [&](const auto& note) {
+    return !addresses.contains(note.first);
+  });
+  return addresses;
 }
 
 void StartupNotes::OnAnswer(const std::string& address,
