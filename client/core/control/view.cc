@@ -19,7 +19,6 @@
 namespace paramo::client {
 namespace {
 
-constexpr absl::Duration kRefreshEvery = absl::Milliseconds(250);
 constexpr absl::Duration kPauseFirst = absl::Milliseconds(10);
 constexpr absl::Duration kPauseMax = absl::Milliseconds(500);
 
@@ -129,7 +128,7 @@ void View::Accept(std::unique_ptr<v1::ClusterState> state) {
   std::string complaint;
   {
     MutexLock lock(mu_);
-    last_news_ = clock_.Now();
+    refreshes_.NoteState(clock_.Now());
     if (!map.ok()) {
       last_failure_ = map.status();
       complaint = ToString(map.status());
@@ -200,15 +199,14 @@ void View::ReadState(const std::function<void(const v1::ClusterState&)>& read) {
 
 void View::Refresh() {
   MutexLock lock(mu_);
-  if (clock_.Now() < last_news_ + kRefreshEvery) return;
   Watcher* oldest = nullptr;
   for (Watcher& watcher : watchers_) {
     if (watcher.stream == nullptr) continue;
     if (oldest == nullptr || watcher.since < oldest->since) oldest = &watcher;
   }
-  if (oldest == nullptr) return;
-  last_news_ = clock_.Now();
-  oldest->stream->Cancel();
+  if (oldest != nullptr && refreshes_.TakeDue(clock_.Now(), control_.slack())) {
+    oldest->stream->Cancel();
+  }
 }
 
 absl::StatusOr<std::shared_ptr<const TableHandle>> View::FindTable(

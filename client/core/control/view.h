@@ -13,6 +13,7 @@
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
 #include "client/core/control/control.h"
+#include "client/core/control/refresh_pace.h"
 #include "client/core/table_handle.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
@@ -94,8 +95,7 @@ class View {
   std::unique_ptr<v1::ClusterState> state_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<const ShardMap> map_ ABSL_GUARDED_BY(mu_);
   absl::Status last_failure_ ABSL_GUARDED_BY(mu_);
-  // Or the time of the last Refresh.
-  absl::Duration last_news_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
+  RefreshPace refreshes_ ABSL_GUARDED_BY(mu_);
   std::map<uint32_t, std::shared_ptr<const TableHandle>> tables_  // by id
       ABSL_GUARDED_BY(mu_);
 };
