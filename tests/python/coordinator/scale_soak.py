@@ -157,6 +157,8 @@ def run_phases(cluster, fleet):
         2,
         within=PATIENCE,
     )
+    # A server that lags behind the cluster state ignores its new peers.
+    assert "is broken" not in cluster.output("coordinator")
     yield f"{ADDED} added servers lead their share"
 
     zone = choices.randrange(ZONES)
