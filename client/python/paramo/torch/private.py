@@ -305,15 +305,14 @@ def is_joining(ddp: Any) -> bool:
     return ddp is not None and bool(ddp._join_config.enable)
 
 
-def map_ddp_outputs(function: Any) -> None:
-    """Replaces an output with `function(ddp, output)` before DDP searches the
-    output for unused parameters."""
+def watch_ddp_outputs(function: Any) -> None:
+    """Calls `function(ddp, output)` before DDP looks for unused parameters."""
     kind: Any = nn.parallel.DistributedDataParallel
     search = _find(kind.__module__, "DistributedDataParallel._post_forward")
 
     def post_forward(ddp: Any, output: Any) -> Any:
         if ddp.find_unused_parameters:
-            output = function(ddp, output)
+            function(ddp, output)
         return search(ddp, output)
 
     kind._post_forward = run_uncompiled(post_forward)

@@ -120,21 +120,28 @@ class RareHead(Factors):
         return {"output": Output([Named(scores=scores)])}
 
 
-def train_rare_head(address, name, style):
-    model, rank, grads = RareHead(), distributed.get_rank(), []
+@contextlib.contextmanager
+def optimizer_of(model, address, name, style):
     with paramo.connect(address) as cluster, contextlib.ExitStack() as stack:
         if style == "unwrapped":
+            state = model.state_dict()
             model.users, model.items = (
                 remote.Embedding(ROWS, 4, cluster=cluster, name=name + x)
                 for x in "ab"
             )
-            model.load_state_dict(RareHead().state_dict())
+            model.load_state_dict(state)
         optimizer = torch.optim.SGD(model.parameters(), 0.1)
         if style == "external":
             optimizer = remote.distribute(
                 model, optimizer, cluster, name=name, dense=style
             )
             stack.push(optimizer)
+        yield optimizer
+
+
+def train_rare_head(address, name, style):
+    model, rank, grads = RareHead(), distributed.get_rank(), []
+    with optimizer_of(model, address, name, style) as optimizer:
         model(STEPS[0], "both")  # the first call bypasses DDP
         wrapped = DistributedDataParallel(model, find_unused_parameters=True)
         for uses in itertools.product(["tables", "head", "both"], repeat=2):
@@ -146,10 +153,49 @@ def train_rare_head(address, name, style):
         return grads, [x.tolist() for x in model.parameters()]
 
 
+class Heads(Factors):
+    def __init__(self):
+        super().__init__()
+        self.heads = nn.ParameterList(torch.ones(()) for _ in range(3))
+
+    def forward(self, ids, kind):
+        rows, (first, second, _) = super().forward(ids), self.heads
+        return kind([rows, rows * first, ids[:, 0] * second])
+
+
+def train_some_fields(address, name, style):
+    """Plain DDP needs a list and one pass for the same result."""
+    model, rank, grads = Heads(), distributed.get_rank(), []
+    ids, is_plain = STEPS[0].chunk(2)[rank], style == "plain"
+    uses = itertools.product([[0], [1], [2], [1, 2]], repeat=2)
+    steps = [[x[rank]] for x in uses] + [[[0], [2]], [[2], [1]]]
+    with optimizer_of(model, address, name, style) as optimizer:
+        wrapped = DistributedDataParallel(model, find_unused_parameters=True)
+        for step, passes in enumerate(steps):
+            optimizer.zero_grad()
+            if step % 3 == 2:
+                with wrapped.no_sync():
+                    wrapped(ids, Output).parts[rank].mean().backward()
+            if is_plain:
+                parts, passes = wrapped(ids, list), [sum(passes, [])]
+            else:
+                parts = wrapped(ids, Output).parts
+                [slope] = torch.autograd.grad(parts[1][0], parts[0], None, True)
+                assert slope[0] == model.heads[0]
+            for fields in passes:
+                loss = sum(parts[x].tanh().mean() for x in fields)
+                is_late = fields == [2] != passes[0]
+                loss.backward(inputs=model.heads[1] if is_late else None)
+            grads.append([float(x.grad or 0) for x in model.heads])
+            optimizer.step()
+        return grads, [x.tolist() for x in model.parameters()]
+
+
+@pytest.mark.parametrize("train", [train_rare_head, train_some_fields])
 @pytest.mark.parametrize("style", ["external", "unwrapped"])
-def test_a_rank_may_use_only_tables_or_none(ranks, address, name, style):
-    expected = ranks.run(2, train_rare_head, address, name, "plain")
-    found = ranks.run(2, train_rare_head, address, name, style)
+def test_a_rank_may_use_only_tables_or_none(ranks, address, name, style, train):
+    expected = ranks.run(2, train, address, name, "plain")
+    found = ranks.run(2, train, address, name, style)
     torch.testing.assert_close(found, expected, rtol=1e-5, atol=1e-5)
 
 

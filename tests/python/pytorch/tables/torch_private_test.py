@@ -278,16 +278,19 @@ def test_ddp_tells_what_it_reduces(tmp_path):
     assert set(getattr(ddp, private.DDP_REDUCED)) == {model.weight}
 
 
-def test_ddp_searches_the_replaced_output(monkeypatch):
+def test_ddp_shows_its_output_and_searches_another(monkeypatch):
     kind, store = nn.parallel.DistributedDataParallel, distributed.HashStore()
     monkeypatch.setattr(kind, "_post_forward", kind._post_forward)
-    private.map_ddp_outputs(lambda ddp, _: {"a": [ddp.module.bias * 2]})
+    seen = []
+    private.watch_ddp_outputs(lambda _, output: seen.append(output))
     distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
     try:
         ddp = kind(model := nn.Linear(1, 1), find_unused_parameters=True)
         for _ in range(2):
-            [output] = private.ddp_tensors(ddp(torch.ones(1)))
-            output.backward()
+            [output] = private.ddp_tensors({"a": [ddp(torch.ones(1))]})
+            assert output == seen.pop()
+            ddp.reducer.prepare_for_backward([other := model.bias * 2])
+            other.backward()
     finally:
         distributed.destroy_process_group()
     assert model.bias.grad == 4 and model.weight.grad is None

@@ -1,15 +1,16 @@
 """Makes each rank join all collectives under DDP's `find_unused_parameters`.
 
 DDP starts its all-reduce when the backward pass reaches one of its parameters,
-and `averaging` starts when the pass reaches a table. A rank's output may depend
-on only one of the two, and the other ranks would then wait forever.
+and `averaging` starts when the pass reaches a table. A rank's loss may depend
+on only one of the two, or on only some fields of a dataclass, and the other
+ranks would then wait forever.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import functools
-from collections.abc import Callable, Iterable
+import weakref
+from collections.abc import Callable, Iterator, MutableMapping
 from typing import Any
 
 import torch
@@ -20,77 +21,109 @@ from paramo.torch.step import averaging
 from paramo.torch.table.rows import Rows, by_handle
 
 _Lister = Callable[[nn.Module], list[Rows]]
+# Of the last forward pass of each wrapper.
+_reductions: MutableMapping[Any, _Reduction] = weakref.WeakKeyDictionary()
 
 
 @functools.cache
 def watch(tables_in: _Lister) -> None:
     """Affects each wrapper in which `tables_in` finds a table."""
-    private.map_ddp_outputs(functools.partial(_reach_collectives, tables_in))
+    private.watch_ddp_outputs(functools.partial(_reach_collectives, tables_in))
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-def _reach_collectives(tables_in: _Lister, wrapper: Any, output: Any) -> Any:
-    tensors = private.ddp_tensors(private.tree_leaves(output))
-    nodes = {x.grad_fn for x in tensors if x.grad_fn}
+def _reach_collectives(tables_in: _Lister, wrapper: Any, output: Any) -> None:
+    leaves = private.tree_leaves(output)
+    nodes = {x.grad_fn for x in private.ddp_tensors(leaves) if x.grad_fn}
+    if nodes and (earlier := _reductions.pop(wrapper, None)):
+        earlier.close()
     tables = [x for x in tables_in(wrapper) if x.gradient.handle.requires_grad]
     if not (nodes and tables):
-        return output
+        return
+    hook = functools.partial(_in_backward, weakref.ref(wrapper), tables)
     for node in nodes:
-        node.register_prehook(functools.partial(_average, tables))
+        node.register_prehook(hook)
     listed = getattr(wrapper, private.DDP_REDUCED)
     trained = {p for p in listed if p.requires_grad and id(p) not in by_handle}
     reduced = [p for p in wrapper.parameters() if p in trained]  # no stand-in
-    if not reduced or _leads_to(nodes, trained):
-        return output
-    return _link_all(reduced[0], output)
+    searches = wrapper.require_backward_grad_sync and not wrapper.static_graph
+    # DDP leads a pass from any leaf of a pytree to all the other leaves.
+    joined = {x.grad_fn for x in leaves if isinstance(x, Tensor)}
+    is_whole = len(nodes) == 1 or nodes <= joined
+    found = _accumulators(nodes, trained)
+    if reduced and searches and not (is_whole and any(found)):
+        _reductions[wrapper] = _Reduction(wrapper, list(found), reduced[0])
 
 
-def _average(tables: list[Rows], _: Any) -> None:
-    for rows in tables if private.is_plain_backward() else ():
+def _in_backward(ref: Callable[[], Any], tables: list[Rows], _: Any) -> None:
+    if not private.is_plain_backward():
+        return
+    if (wrapper := ref()) in _reductions:
+        private.after_backward(_reductions[wrapper].finish)
+    for rows in tables:
         if not rows.spec.pushes_in_backward:
             averaging.after_backward([rows])
 
 
-def _leads_to(nodes: Iterable[Any], parameters: set[Tensor]) -> bool:
-    level, seen = set(nodes), {None}
+def _accumulators(nodes: set[Any], parameters: set[Tensor]) -> Iterator[Any]:
+    level, seen = nodes, {None}
     while level := level - seen:
-        if any(getattr(x, "variable", None) in parameters for x in level):
-            return True
+        for node in level:
+            if getattr(node, "variable", None) in parameters:
+                yield node
         seen |= level
         level = {child for x in level for child, _ in x.next_functions}
-    return False
 
 
-def _link_all(parameter: Tensor, output: Any) -> Any:
-    """Also enters the containers that DDP searches but that are no pytrees."""
+class _Reduction:
+    """Completes DDP's all-reduce after a pass that has left out parameters.
 
-    def link(value: Any) -> Any:
-        if not any(x.grad_fn for x in private.ddp_tensors(value)):
-            return value
-        if isinstance(value, Tensor):
-            return _Link.apply(value, parameter)
-        if isinstance(value, list | tuple):
-            return type(value)(_link_all(parameter, list(value)))
-        if isinstance(value, dict):
-            for key, item in list(value.items()):
-                value[key] = _link_all(parameter, item)
-            return value
-        for field in dataclasses.fields(value):  # the class may be frozen
-            item = _link_all(parameter, getattr(value, field.name))
-            object.__setattr__(value, field.name, item)
-        return value
+    A common node behind all outputs would do that too, but would break a pass
+    for each output, and the gradient of one output with respect to another.
+    """
 
-    return private.tree_map_only(object, link, output)
+    def __init__(self, ddp: Any, accumulators: list[Any], spare: Tensor) -> None:
+        """DDP waits for the `accumulators`. Without any, `spare` starts it."""
+        self._ddp = weakref.proxy(ddp)
+        self._all = {x.variable for x in accumulators} or {spare}
+        self._missing = set(self._all)
+        self._is_awaited, self._is_due = bool(accumulators), True
+        self._hooks = [
+            x.register_prehook(functools.partial(self._note, x.variable))
+            for x in accumulators
+        ]
+
+    def finish(self) -> None:
+        parameters = self._missing if self._is_awaited else self._all
+        if not (self._is_due and parameters):
+            return
+        missing, self._missing = self._missing, set()  # hides the pass below
+        with torch.enable_grad():
+            root = _Reach.apply(*parameters)
+        if not self._is_awaited:
+            self._ddp.reducer.prepare_for_backward([root])
+        root.backward()
+        self._missing, self._is_awaited, self._is_due = missing, False, False
+
+    def close(self) -> None:
+        for hook in self._hooks:
+            hook.remove()
+
+    def _note(self, parameter: Tensor, _: Any) -> None:
+        """Reduces again if a further pass reaches a new parameter."""
+        if parameter in self._missing and not self._is_due:
+            self._is_due = True
+            private.after_backward(self.finish)
+        self._missing.discard(parameter)
 
 
-class _Link(torch.autograd.Function):
-    """Gives the parameter no gradient, so DDP still counts it as unused."""
+class _Reach(torch.autograd.Function):
+    """Gives the parameters no gradient, so DDP still counts them as unused."""
 
     @staticmethod
-    def forward(ctx: Any, output: Tensor, _parameter: Tensor) -> Tensor:
-        ctx.set_materialize_grads(False)
-        return output.clone()
+    def forward(ctx: Any, *parameters: Tensor) -> Tensor:
+        return parameters[0].new_zeros((), dtype=torch.float32)
 
     @staticmethod
-    def backward(ctx: Any, grad: Any) -> tuple[Any, None]:
-        return grad, None
+    def backward(ctx: Any, _: Any) -> tuple[None, ...]:
+        return (None,) * len(ctx.needs_input_grad)
