@@ -117,6 +117,51 @@ def test_clipping_sees_the_mean_gradient(pair, hybrid):
     assert_matches(pair(hybrid, loop), reference(hybrid, [PAIR] * 5, clip=0.3))
 
 
+@pytest.mark.parametrize("set_to_none", [True, False])
+@pytest.mark.parametrize("assigners", [(), (0,), PAIR])
+def test_assigned_gradients_are_averaged(plain, assigners, set_to_none):
+    def loop(model, optimizer, member):
+        for step in range(3):
+            optimizer.zero_grad(set_to_none)
+            loss = model(inputs(step, member)).sin().mean()
+            is_uneven = len(assigners) == 1
+            with optimizer.no_sync() if is_uneven else contextlib.nullcontext():
+                loss.backward(inputs=model.weight, retain_graph=True)
+            model.weight.grad = model.weight.grad.clone()
+            if member in assigners:
+                [model.bias.grad] = torch.autograd.grad(loss, model.bias)
+            if step == 2:
+                optimizer.clip_grad_norm_(0.1)
+            optimizer.step()
+        rounds = member_of(optimizer).buckets.deliveries
+        assert rounds == (6 if assigners == PAIR else 3)
+
+    found = plain(model := nn.Linear(3, 2), sgd, loop)
+    for step in range(3):
+        model.zero_grad()
+        for member in PAIR:
+            own = [model.weight, *[model.bias] * (member in assigners)]
+            (model(inputs(step, member)).sin().mean() / 2).backward(inputs=own)
+        if step == 2:
+            nn.utils.clip_grad_norm_(model.parameters(), 0.1)
+        sgd(model).step()
+    torch.testing.assert_close(found, [model.state_dict()] * 2)
+
+
+@pytest.mark.filterwarnings("ignore:the workers that were ahead")
+@pytest.mark.parametrize("steps", [1, 2])
+def test_a_gradient_that_one_worker_assigns_late_is_refused(plain, steps):
+    def loop(model, optimizer, member):
+        for step in range(steps):
+            model(inputs(step, member)).sum().backward(inputs=model.weight)
+            if member:
+                model.bias.grad = torch.ones(2)
+            optimizer.step()
+
+    with pytest.raises(paramo.InvalidArgument, match="only some assign"):
+        plain(nn.Linear(3, 2), sgd, loop)
+
+
 def test_hybrid_workers_that_clip_their_own_rows_stay_equal(pair):
     def loop(model, optimizer, scheduler, member):
         backward(model, optimizer, member)

@@ -70,9 +70,16 @@ class BackwardHooks:
         self.cancel()
         if not self.is_reduced:
             self.reduce()
+        # The hybrid compares the workers' gradients in its step instead.
+        elif not self._member.job and self._buckets.has_new_gradient():
+            self.reduce()
+            steps = max(x.steps for x in self._member.tally.headers)
+            if self._member.is_current and steps > self._member.progress.steps:
+                raise self._member.refuse_loop(has_peers=True)
 
     def after_step(self) -> None:
         self.weight, self.is_first, self.is_reduced = 1.0, True, False
+        self._buckets.computed = set()
         self._member.seat.after_step()
         self._stay_on_this_thread()  # another run may have closed
 
@@ -116,6 +123,7 @@ class BackwardHooks:
     def _on_gradient(self, index: int, _: Tensor) -> None:
         self.is_reduced = False
         self.gradients += 1
+        self._buckets.computed.add(index)
         if self.is_paused:
             return
         if not self._in_pass:

@@ -18,8 +18,9 @@ from paramo.torch.allreduce.agenda import Agenda
 from paramo.torch.messages import invalid
 from paramo.torch.tensor import foreach, second_order, transfer
 
-# What a member has for a parameter; the highest value decides.
-_NO_GRADIENT, _SPARSE, _DENSE = range(3)
+# What a member has for a parameter; the highest value decides. _COMPUTED is a
+# dense gradient from a backward pass; releases up to 0.6.0 take it for _DENSE.
+_NO_GRADIENT, _SPARSE, _DENSE, _COMPUTED = range(4)
 _NCCL_DEVICE_TYPE = "cuda"
 
 
@@ -117,6 +118,7 @@ class Buckets:
         layout: one byte per parameter; 1 if the buckets include it.
         ready: the number of leading buckets that are full.
         deliveries: the number of successful attempts.
+        computed: the parameters that this step's backward passes have reached.
     """
 
     def __init__(
@@ -137,6 +139,9 @@ class Buckets:
         self._bucket_of: dict[int, _Bucket] = {}
         self.layout = b""
         self.ready = self._reduced = self.deliveries = 0
+        self.computed: set[int] = set()
+        # The delivered `grad` of parameters that no member's pass has reached.
+        self._unreached: dict[Tensor, Tensor | None] = {}
         self.arrange(self.trained())
 
     def __len__(self) -> int:
@@ -206,11 +211,19 @@ class Buckets:
 
     def held(self) -> bytes:
         """Describes this worker's gradients, in one byte per parameter."""
-        grads = [p.grad for p in self._parameters]
-        return bytes(
-            _NO_GRADIENT if x is None else _SPARSE if x.is_sparse else _DENSE
-            for x in grads
-        )
+        kinds = bytearray(len(self._parameters))
+        for index, parameter in enumerate(self._parameters):
+            if (grad := parameter.grad) is not None:
+                dense = _COMPUTED if index in self.computed else _DENSE
+                kinds[index] = _SPARSE if grad.is_sparse else dense
+        return bytes(kinds)
+
+    def has_new_gradient(self) -> bool:
+        """Whether the program has since assigned a `grad` that no pass gave."""
+        for parameter, grad in self._unreached.items():
+            if parameter.grad is not None and parameter.grad is not grad:
+                return True
+        return False
 
     def deliver(self, held: NDArray[np.uint8] | None) -> None:
         """Ends a successful attempt, and makes its results the gradients.
@@ -220,6 +233,7 @@ class Buckets:
                 gradients alone.
         """
         self.deliveries += 1
+        self._unreached = {}
         self._link.note_success()
         kinds = [] if held is None else held.tolist()
         buckets = self._buckets if kinds else []
@@ -232,6 +246,8 @@ class Buckets:
             if grad is not None and grad.requires_grad:
                 mean = second_order.guard_mean(mean, grad)
             parameter.grad = None if kind == _NO_GRADIENT else mean
+            if kind in (_NO_GRADIENT, _DENSE):
+                self._unreached[parameter] = parameter.grad
 
     def mark_overflow(self) -> None:
         """Makes the delivered gradients infinite, for `GradScaler` to see."""

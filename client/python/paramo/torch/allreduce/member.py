@@ -264,15 +264,20 @@ class Member:
                 self.fall_behind()
                 header = self.header(Request(Kind.JOIN))
             else:
-                self.is_leader = False  # its state is not worth saving
-                if len(agenda.misfits) < len(headers):
-                    self.group.close()  # the others go on without it
-                raise invalid(
-                    "the workers run different numbers of backward passes in "
-                    "one step",
-                    "run all but a step's last one under optimizer.no_sync(). "
-                    "Of several optimizers, wrap the one that steps last",
-                )
+                raise self.refuse_loop(len(agenda.misfits) < len(headers))
+
+    def refuse_loop(self, has_peers: bool) -> Exception:
+        """Returns the error of a misfit. Its peers, if any, go on alone."""
+        self.is_leader = False  # its state is not worth saving
+        if has_peers:
+            self.group.close()
+        return invalid(
+            "the workers run different numbers of backward passes in one step, "
+            "or only some assign a grad that no pass has computed",
+            "run all but a step's last pass under optimizer.no_sync(), and "
+            "also the last one if you assign gradients after it. Of several "
+            "optimizers, wrap the one that steps last",
+        )
 
     def layout(self, agenda: Agenda) -> bytes:
         """Returns the parameters that any member of the round trains."""
@@ -411,5 +416,7 @@ class Member:
             self._checks_weights = False
             warn(
                 "the workers' parameters differ. Load checkpoints before "
-                "joining, and change parameters alike on all workers"
+                "joining, and change parameters alike on all workers. If each "
+                "worker edits a grad in its own way, run backward() under "
+                "optimizer.no_sync(), so that step() averages the result"
             )

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
@@ -33,7 +33,7 @@ from paramo.torch.run.label import label_of
 from paramo.torch.run.launch import count_workers
 from paramo.torch.run.run import Run
 from paramo.torch.run.state import Policy
-from paramo.torch.step import accelerated
+from paramo.torch.step import accelerated, clipping
 from paramo.torch.table import combined
 from paramo.torch.table.rows import by_handle
 
@@ -232,6 +232,28 @@ class ReplicatedOptimizer(RunOptimizer):
             yield
         finally:
             backward.is_paused = before
+
+    def clip_grad_norm_(
+        self,
+        max_norm: float,
+        norm_type: float = 2.0,
+        *,
+        examples: int | None = None,
+    ) -> Tensor:
+        """Calls PyTorch's function of this name on the gradients of the step.
+
+        The weights are those of `weigh`; `examples` is only accepted.
+
+        Raises:
+            InvalidArgument: `norm_type` is not positive.
+        """
+        clipping.check_order(float(norm_type))
+        team = self._paramo_run.placement.team
+        team.check_open()
+        if not team.local:
+            team.backward.before_step()  # averages the gradients
+        parameters = [p for x in self.param_groups for p in x["params"]]
+        return nn.utils.clip_grad_norm_(parameters, max_norm, norm_type)
 
     def prefetch(
         self, loader: Iterable[Any], *, staleness: int = 0, keys: Any = None
