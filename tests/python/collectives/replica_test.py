@@ -162,6 +162,43 @@ def test_a_gradient_that_one_worker_assigns_late_is_refused(plain, steps):
         plain(nn.Linear(3, 2), sgd, loop)
 
 
+def second_order_loop(model, optimizer, member):
+    for step in range(2):
+        optimizer.zero_grad()
+        model(inputs(step, 0)).sin().mean().backward(create_graph=True)
+        [curvature] = torch.autograd.grad(model.bias.grad.sum(), model.bias)
+        model.bias.grad = model.bias.grad / (1 + curvature.abs())
+        optimizer.step()
+
+
+@pytest.mark.filterwarnings("ignore:Using backward.. with create_graph")
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_workers_own_grad_can_be_differentiated(plain, count):
+    local = {"local_steps": 1, "outer": lambda x: torch.optim.SGD(x, lr=1)}
+    model, options = nn.Linear(3, 2), local if count > 1 else {}
+    found = plain(model, sgd, second_order_loop, count, **options)
+    second_order_loop(model, sgd(model), 0)
+    torch.testing.assert_close(found, [model.state_dict()] * count)
+
+
+@pytest.mark.filterwarnings("ignore:Using backward.. with create_graph")
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_a_mean_grad_cannot_be_differentiated(address, name, dense):
+    def work(cluster, member):
+        model = nn.Sequential(nn.Embedding(2, 2), head := nn.Linear(2, 1))
+        options = dict(name=name, dense=dense, workers=2, sync=paramo.BSP())
+        with paramo.torch.distribute(
+            model, sgd(model), cluster, **options
+        ) as optimizer:
+            model(torch.tensor([member])).sin().backward(create_graph=True)
+            optimizer.average_gradients()
+            with pytest.raises(paramo.InvalidArgument, match="workers' mean"):
+                torch.autograd.grad(head.bias.grad, head.bias)
+            optimizer.step()
+
+    in_threads(address, 2, work)
+
+
 def test_hybrid_workers_that_clip_their_own_rows_stay_equal(pair):
     def loop(model, optimizer, scheduler, member):
         backward(model, optimizer, member)

@@ -156,7 +156,7 @@ def compare(cluster, name, dense, device="cpu"):
             penalizes_retained_and_hooked,
             penalizes_outputs,
             penalizes_a_hessian,
-            *[penalizes_dense_grad] * (dense != "allreduce"),
+            penalizes_dense_grad,
         ):
             for model, optimizer in (plain, reference), (net, own):
                 program(model)
@@ -165,8 +165,10 @@ def compare(cluster, name, dense, device="cpu"):
             states = ({program.__name__: x.state_dict()} for x in (net, plain))
             torch.testing.assert_close(*states, check_device=False)
         if dense != "external":
-            net().backward(create_graph=True)
+            for model in net, plain:
+                model.head(model.left(model.ids())).backward(create_graph=True)
             own.average_gradients()
-            with pytest.raises(paramo.InvalidArgument, match="workers' mean"):
-                grad(net() + penalty([net.gain.grad]), net.gain)
+            found = (grad(penalty([x.gain.grad]), x.gain) for x in (net, plain))
+            torch.testing.assert_close(*found, check_device=False)
+            own.zero_grad()
         check_refusals(net)

@@ -22,6 +22,12 @@ _ORDER = ("make batches the outermost wrapper, as in "
           "optimizer.batches(optimizer.prefetch(loader)). For Lightning, give "
           "the loader a __len__")
 
+KEEP_DENSE = (
+    "To keep an nn.Embedding dense, pass distribute the names of only the "
+    'other embeddings as tables=[...], and existing="adapt" if the cluster '
+    "already has the model"
+)
+
 
 class DifferenceWarning(UserWarning):
     """The result can differ from that of plain PyTorch."""

@@ -225,12 +225,15 @@ class Buckets:
                 return True
         return False
 
-    def deliver(self, held: NDArray[np.uint8] | None) -> None:
+    def deliver(
+        self, held: NDArray[np.uint8] | None, is_alone: bool = False
+    ) -> None:
         """Ends a successful attempt, and makes its results the gradients.
 
         Args:
             held: the maximum of the contributors' `held()`; None to leave the
                 gradients alone.
+            is_alone: the round had no other member.
         """
         self.deliveries += 1
         self._unreached = {}
@@ -244,7 +247,8 @@ class Buckets:
             # A separate tensor, since the program may replace its `data`.
             mean, grad = mean.detach(), parameter.grad
             if grad is not None and grad.requires_grad:
-                mean = second_order.guard_mean(mean, grad)
+                is_own = is_alone and not self._compress
+                mean = grad if is_own else second_order.guard_mean(mean, grad)
             parameter.grad = None if kind == _NO_GRADIENT else mean
             if kind in (_NO_GRADIENT, _DENSE):
                 self._unreached[parameter] = parameter.grad

@@ -403,7 +403,8 @@ class Member:
         if kind == Kind.GRADIENTS:
             self.is_leader = rank == agenda.root
             self._rounds.is_current = rank in agenda.ranks
-            self.buckets.deliver(trailer[:-1] if self.is_current else None)
+            held = trailer[:-1] if self.is_current else None
+            self.buckets.deliver(held, is_alone=len(agenda.headers) == 1)
             if self.is_current:
                 self._buffers.deliver()
                 if trailer[-1]:

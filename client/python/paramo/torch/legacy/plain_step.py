@@ -16,7 +16,7 @@ from torch.utils.hooks import RemovableHandle
 
 from paramo.cluster import Cluster
 from paramo.internal import Link
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import KEEP_DENSE, invalid, warn
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step.push_plan import PushPlan
 from paramo.torch.table import binding, gradient, moments, translate
@@ -85,8 +85,7 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
             raise invalid(
                 f"{type(optimizer).__name__} holds {rows.name}, but the "
                 "argument of its step() is not a closure",
-                "give that optimizer only dense parameters, or leave the "
-                "embedding out of tables=")
+                f"give that optimizer only dense parameters. {KEEP_DENSE}")
         if team_of(rows.cluster).is_exclusive:
             raise invalid(
                 f"another optimizer than that of distribute steps {rows.name}",

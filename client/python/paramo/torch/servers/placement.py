@@ -287,8 +287,9 @@ class OnServers(Placement):
                 means[parameter] = torch.stack(terms).sum(0)
         placed = transfer.upload_like(list(means.values()), list(means))
         for parameter, mean in zip(means, placed, strict=True):
-            if parameter.grad is not None and parameter.grad.requires_grad:
-                mean = second_order.guard_mean(mean, parameter.grad)
+            if (grad := parameter.grad) is not None and grad.requires_grad:
+                is_own = len(ranks) == 1 and not grad.is_sparse
+                mean = grad if is_own else second_order.guard_mean(mean, grad)
             parameter.grad = mean
         pipeline.set_mean([rank[2] for rank in ranks], counts)
         self._checks.averaged = True

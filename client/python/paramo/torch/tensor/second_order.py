@@ -13,15 +13,16 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from paramo.torch.messages import invalid
+from paramo.torch.messages import KEEP_DENSE, invalid
 
 
 def refusal(table: str) -> Exception:
     return invalid(
         f"the gradient of {table}, or of its per_sample_weights, cannot be "
         "differentiated",
+        "drop create_graph=True if you need only that gradient's values, or "
         "differentiate only the gradients of dense parameters and of the "
-        "table's output, or leave the embedding out of tables=",
+        f"table's output. {KEEP_DENSE}",
     )
 
 
@@ -35,8 +36,10 @@ def guard_mean(mean: Tensor, own: Tensor) -> Tensor:
     error = functools.partial(
         invalid,
         "a grad that is the workers' mean cannot be differentiated",
-        "take the worker's own gradient with torch.autograd.grad(loss, "
-        "dense_parameters, create_graph=True)",
+        "for a penalty, use the result of torch.autograd.grad(loss, "
+        "dense_parameters, create_graph=True) instead of grad. An optimizer "
+        "that differentiates grad, such as AdaHessian, needs replicate(..., "
+        "local_steps=), or a single worker without compress=",
     )
     return _attach(error, mean, [own])
 
