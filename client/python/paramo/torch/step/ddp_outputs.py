@@ -50,7 +50,7 @@ def _reach_collectives(tables_in: _Lister, wrapper: Any, output: Any) -> None:
     # DDP leads a pass from any leaf of a pytree to all the other leaves.
     joined = {x.grad_fn for x in leaves if isinstance(x, Tensor)}
     is_whole = len(nodes) == 1 or nodes <= joined
-    found = _accumulators(nodes, trained)
+    found = _edges_to(nodes, trained)
     if reduced and searches and not (is_whole and any(found)):
         _reductions[wrapper] = _Reduction(wrapper, list(found), reduced[0])
 
@@ -65,14 +65,16 @@ def _in_backward(ref: Callable[[], Any], tables: list[Rows], _: Any) -> None:
             averaging.after_backward([rows])
 
 
-def _accumulators(nodes: set[Any], parameters: set[Tensor]) -> Iterator[Any]:
+def _edges_to(nodes: set[Any], parameters: set[Tensor]) -> Iterator[Any]:
+    """Yields each node that uses a parameter, and that parameter's node."""
     level, seen = nodes, {None}
     while level := level - seen:
-        for node in level:
-            if getattr(node, "variable", None) in parameters:
-                yield node
+        edges = [(x, child) for x in level for child, _ in x.next_functions]
+        for node, child in edges:
+            if getattr(child, "variable", None) in parameters:
+                yield node, child
         seen |= level
-        level = {child for x in level for child, _ in x.next_functions}
+        level = {child for _, child in edges}
 
 
 class _Reduction:
@@ -82,15 +84,15 @@ class _Reduction:
     for each output, and the gradient of one output with respect to another.
     """
 
-    def __init__(self, ddp: Any, accumulators: list[Any], spare: Tensor) -> None:
-        """DDP waits for the `accumulators`. Without any, `spare` starts it."""
+    def __init__(self, ddp: Any, edges: list[Any], spare: Tensor) -> None:
+        """DDP waits for the `edges`. Without any, `spare` starts it."""
         self._ddp = weakref.proxy(ddp)
-        self._all = {x.variable for x in accumulators} or {spare}
+        self._all = {x.variable for _, x in edges} or {spare}
         self._missing = set(self._all)
-        self._is_awaited, self._is_due = bool(accumulators), True
-        self._hooks = [
+        self._is_awaited, self._is_due = bool(edges), True
+        self._hooks = [x.register_prehook(self._repeat) for x, _ in edges] + [
             x.register_prehook(functools.partial(self._note, x.variable))
-            for x in accumulators
+            for _, x in edges
         ]
 
     def finish(self) -> None:
@@ -109,11 +111,13 @@ class _Reduction:
         for hook in self._hooks:
             hook.remove()
 
-    def _note(self, parameter: Tensor, _: Any) -> None:
+    def _repeat(self, _: Any) -> None:
         """Reduces again if a further pass reaches a new parameter."""
-        if parameter in self._missing and not self._is_due:
-            self._is_due = True
+        if not self._is_awaited:
             private.after_backward(self.finish)
+
+    def _note(self, parameter: Tensor, _: Any) -> None:
+        self._is_due |= parameter in self._missing
         self._missing.discard(parameter)
 
 
