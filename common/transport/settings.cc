@@ -9,6 +9,7 @@
 #include <string>
 #include <utility>
 
+#include "absl/base/internal/sysinfo.h"
 #include "common/base/limits.h"
 #include "common/transport/grpc_tls.h"
 
@@ -59,7 +60,14 @@ int MessageLimit(size_t message_bytes_max) {
 }  // namespace
 
 void KeepGrpcInitialised() {
-  [[maybe_unused]] static const bool once = (grpc_init(), true);
+  [[maybe_unused]] static const bool once = [] {
+    // Abseil otherwise does this in the first contended lock, and overwrites
+    // errno. gRPC 1.51 takes a lock between connect() and reading errno, so one
+    // of several simultaneous connections would fail with ENOENT.
+    absl::base_internal::NominalCPUFrequency();
+    grpc_init();
+    return true;
+  }();
 }
 
 void ApplyServerSettings(grpc::ServerBuilder& builder, size_t message_bytes_max,
