@@ -11,8 +11,8 @@ std::string MovesText(const v1::PendingMoves& moves) {
   return absl::StrCat(
       "moves remaining: replicas ", moves.replicas(), " (", moves.copying(),
       " being copied), primaries ", moves.primaries(),
-      moves.waiting() ? "; rebalancing waits until the cluster has been "
-                        "healthy for --balance-after"
+      moves.waiting() ? "; rebalancing waits for any repair or drain, and "
+                        "then for --balance-after"
                       : "",
       "\n");
 }

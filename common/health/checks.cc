@@ -131,7 +131,8 @@ Result Servers(const Observation& seen) {
              SharedNames(seen.state),
              "rename all but one; whichever stops is drained as replaced");
   AddProblem(finding, Verdict::kCare, "down", down,
-             "restart them, or retire them with `paramo server drain`");
+             "restart them, or retire them with `paramo server drain`; if they "
+             "are only busy, raise the coordinator's --failure-timeout");
   AddProblem(finding, Verdict::kCare, "sent no metrics", silent,
              "their disks, memory and certificates were not checked; if this "
              "persists, read their logs");

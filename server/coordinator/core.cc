@@ -437,7 +437,8 @@ void Core::Tick(absl::Duration now) {
   for (const Liveness::Silent& silent : liveness_.FindSilent(now)) {
     schedules_.NoteFailure(now);
     MarkDown(silent.server, silent.incarnation,
-             absl::StrCat("silent for ", absl::FormatDuration(silent.silence)),
+             absl::StrCat("silent for ", absl::FormatDuration(silent.silence),
+                          "; if it is only busy, raise --failure-timeout"),
              now);
   }
   CheckReach(now);

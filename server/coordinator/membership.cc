@@ -189,6 +189,11 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   if (server == nullptr) {
     PARAMO_ASSIGN_OR_RETURN(server, AddServer());
   }
+  if (!server->address().empty() && server->zone() != request.zone()) {
+    LogWarning("server %d has changed its --zone from '%s' to '%s'",
+               server->id(), Printable(server->zone()),
+               Printable(request.zone()));
+  }
   server->set_address(request.address());
   server->set_metrics_address(request.metrics_address());
   server->set_build(request.build());
