@@ -17,7 +17,8 @@ namespace paramo {
 //
 // Invariants
 //   1. The follower has every record up to `have`, equal to ours, at its
-//      durability, and keeps it as long as its incarnation lasts.
+//      durability, and keeps it as long as its incarnation lasts and the
+//      configurations after `epoch` name it (rule 3.17).
 //   2. Who is `required` stays so until a newer configuration says whether it
 //      is in sync, unless nobody was asked to make it so.
 struct Peer {
@@ -40,6 +41,7 @@ struct Peer {
   bool owes = false;      // a response to the last heartbeat
   bool copied = false;    // a checkpoint was sent
 
+  Epoch epoch = 0;  // the newest that it has acknowledged in
   Lsn have = 0;
   Lsn next = 0;         // to send
   Lsn resend_from = 0;  // where it last asked us to begin

@@ -36,6 +36,15 @@ PeerVerdict Replica::OnAck(const ReplicaId& from, const PeerMessage& message,
   // Another term's acknowledgement is about another log.
   if (!peer || message.term != config_.term) return PeerVerdict::kOtherTerm;
   if (message.position > last()) return PeerVerdict::kMalformed;
+  // Rule 3.17. The follower may have deleted its copy between two epochs, under
+  // a configuration that this replica has skipped.
+  if (!options_.bugs.keep_old_acks) {
+    if (message.epoch < peer->epoch) return PeerVerdict::kTaken;
+    if (message.epoch > peer->epoch) {
+      peer->have = std::min(peer->have, message.position);
+    }
+  }
+  peer->epoch = message.epoch;
   peer->silence = absl::ZeroDuration();
   peer->ready = message.has(PeerMessage::kReady);
   peer->owes = false;

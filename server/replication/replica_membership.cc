@@ -58,6 +58,8 @@ void Replica::UpdatePeers() {
 // that moment. Then the coordinator is asked.
 void Replica::TryJoin(Peer& peer) {
   if (peer.member || peer.leaving || !peer.ready) return;
+  // Rule 3.17: what it acknowledged in an earlier epoch may be gone.
+  if (peer.epoch < config_.epoch && !options_.bugs.keep_old_acks) return;
   if (!peer.required && role_ == Role::kPrimary && peer.have >= committed_) {
     peer.required = true;
     peer.join_at = last();

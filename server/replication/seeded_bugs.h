@@ -31,6 +31,7 @@ struct SeededBugs {
   PARAMO_SEEDED_BUG(keep_history);        // records of an old history are kept
   PARAMO_SEEDED_BUG(keep_incomplete);     // and states without their rows
   PARAMO_SEEDED_BUG(wipe_in_term);        // a damaged learner wipes at once
+  PARAMO_SEEDED_BUG(keep_old_acks);       // also those of a deleted copy
 };
 
 #undef PARAMO_SEEDED_BUG

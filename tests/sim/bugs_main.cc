@@ -44,7 +44,8 @@ int Main(int argc, char** argv) {
   }
   for (const Control& control : Controls()) {
     if (argc > 1 && argv[1] != std::string(control.name)) continue;
-    missed += !Catch(control, number(2, 1), number(3, control.seeds_max));
+    missed += !Catch(control, number(2, control.first_seed),
+                     number(3, control.seeds_max));
     std::fflush(stdout);
   }
   return missed == 0 ? 0 : 1;

@@ -15,6 +15,7 @@ struct Control {
   uint64_t seeds_max;
   bool gray = false;  // see Options
   bool leases = false;
+  uint64_t first_seed = 1;  // near one that catches a rare bug
 };
 
 const std::vector<Control>& Controls();

@@ -56,6 +56,7 @@ class HostedShard final : public ReplicaListener, public ReplicaEffects {
   bool is_void() const { return is_void_; }
   // At a stop, with what only memory has.
   void Flush(bool stopping = false);
+  void DeleteLeftover() { OnVoid(); }
   void Damage();  // a bit of the applied state flips
   void InstallCheckpoint(const ToyState& state, const LogPosition& at,
                          HistoryId history, bool damaged);

@@ -176,7 +176,16 @@ void Server::After(Micros delay, std::function<void()> run) {
 void Server::Tick() {
   graveyard_.clear();
   for (auto& [id, shard] : shards_) {
-    shard->replica().Tick(world_.loop().time());
+    Replica& replica = shard->replica();
+    replica.Tick(world_.loop().time());
+    // Rule 3.17, without the product's waits.
+    if (world_.deletes_leftovers() && !shard->is_void() &&
+        replica.role() == Role::kNone && replica.last() > 0 &&
+        replica.config().epoch != 0 &&
+        replica.config().epoch == replica.promise().epoch) {
+      ++world_.result().progress["leftovers deleted"];
+      shard->DeleteLeftover();
+    }
   }
   After((world_.in_gray_phase() ? 10 : 7) * kMilli, [this] { Tick(); });
 }

@@ -205,8 +205,11 @@ void World::OnApply(Server& server, ShardId shard, const Record& record,
                     uint64_t push, uint64_t hash) {
   if (spoiled_.count(shard) != 0) hash = 0;
   // A record of the base's, too, is the new history's from now on.
-  const ShardConfig& config = server.shard(shard)->replica().config();
-  const HistoryId history = config.history;
+  // A replica that the new history does not name stays in its own.
+  const Replica& replica = server.shard(shard)->replica();
+  const ShardConfig& config = replica.config();
+  const HistoryId history =
+      replica.role() == Role::kNone ? replica.history() : config.history;
   if (checker_.OnApply({shard, history}, server.node(), config.term, record,
                        push, hash) &&
       history == coordinator_->stored(shard).history) {

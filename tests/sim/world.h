@@ -54,6 +54,10 @@ class World {
   }
   // Here an operator promotes what is left of a shard that is offline.
   bool promotes() const { return promotes_; }
+  // Here servers delete a copy as soon as its shard no longer names them.
+  bool deletes_leftovers() const {
+    return !promotes_ && !options_.gray && options_.seed % 2 == 0;
+  }
 
   // ---- Ways -----------------------------------------------------------------
 

@@ -72,6 +72,42 @@ TEST_F(ReplicaMembershipTest, Rule3_1_LearnerCatchesUpAndJoins) {
   EXPECT_EQ(a().reports.back().epoch, 2u);
 }
 
+// B is dropped in epoch 4, deletes its copy, and is a learner in epoch 5.
+class DeletedCopyTest : public ReplicaMembershipTest,
+                        public ::testing::WithParamInterface<bool> {};
+
+TEST_P(DeletedCopyTest, Rule3_17_OldAcknowledgementsDoNotCount) {
+  MakeLearner();
+  AnswerRead();
+  wiring_.Settle();
+  wiring_.Configure(Config(3, 1, kA.server, {kA, kB}));
+  b().SavePromises();
+  const PeerMessage delayed = b().outbox.back().second;
+  ASSERT_EQ(delayed.position, 3u);
+  wiring_.Settle();
+  if (GetParam()) {
+    wiring_.Configure(Config(4, 1, kA.server, {kA}));
+    wiring_.Settle();
+  }
+  wiring_.Add(kB);
+  a().reports.clear();
+  a().reads.clear();
+  wiring_.Configure(Config(5, 1, kA.server, {kA}, {kB}));
+  a().SavePromises();
+  for (int i = 0; i < 2; ++i) {  // before and after B's first acknowledgement
+    a().replica.OnMessage(kB, delayed, wiring_.now());
+    wiring_.Pass(absl::Milliseconds(200));
+    EXPECT_EQ(a().Reports(Kind::kJoin), 0u);
+  }
+  AnswerRead();
+  wiring_.Settle();
+  EXPECT_THAT(b().AppliedPayloads(), ElementsAre("", "1st", "2nd"));
+  EXPECT_GE(a().Reports(Kind::kJoin), 1u);
+}
+
+INSTANTIATE_TEST_SUITE_P(PrimarySeesTheDrop, DeletedCopyTest,
+                         ::testing::Bool());
+
 // A log's answer is bounded in bytes; small records would make it more of them
 // than one message may hold.
 TEST_F(ReplicaMembershipTest, Rule3_1_LearnerFarBehindIsSentWholeMessages) {
