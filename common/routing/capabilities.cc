@@ -42,6 +42,7 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kSessionLeases, "session_leases", {0, 6, 0}},
     {Capability::kQuotas, "quotas", {0, 6, 0}},
     {Capability::kMemberRemoval, "member_removal", {0, 7, 0}},
+    {Capability::kDeletedCopies, "deleted_copies", {0, 7, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

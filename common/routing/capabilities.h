@@ -32,6 +32,7 @@ enum class Capability {
   kSessionLeases,  // SessionRecord.released; HeartbeatRequest.active_sessions
   kQuotas,         // ClusterState.quotas
   kMemberRemoval,  // MembershipRecord.removed
+  kDeletedCopies,  // a primary follows rule 3.17
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

@@ -12,7 +12,7 @@ paramo_library(server/service
     storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
     storage/memory_governor.cc storage/process_memory.cc
     storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc
-    storage/disk_latency.cc storage/table_growth.cc
+    storage/disk_latency.cc storage/leftover_copies.cc storage/table_growth.cc
     storage/purge.cc storage/purge_service.cc
     startup/log_replayer.cc startup/mark_copies.cc
     startup/replay_plan.cc startup/startup_progress.cc

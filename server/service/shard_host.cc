@@ -108,6 +108,7 @@ absl::Status ShardHost::Apply(std::shared_ptr<const ClusterView> view,
       shard->ApplyView(view);
     });
   }
+  if (leftovers_ != nullptr) leftovers_->SetState(view->state);
   {
     MutexLock lock(mu_);
     has_new_view_ = true;
@@ -169,6 +170,7 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
   replayer_->Start(shards.size(), AvailableCpus());
   hint_writer_ = std::make_unique<CommitHintWriter>(
       meta_, log_->log(), pointers, used_, noted_);
+  leftovers_ = std::make_unique<LeftoverCopies>(used_, self.server, clock_);
   shards_ = std::move(shards);
   pointers_ = std::move(pointers);
   // Other threads use the shards from here on.
@@ -191,8 +193,10 @@ absl::Status ShardHost::FindVoid(const ClusterView& view,
     const ShardConfig& config = view.shards[shard].config;
     const bool lost = ending == ReplicaIo::Ending::kRowsLost;
     if (IsTakenOver(config, self)) {
-      LogInfo("shard %d %s on this server; it begins empty", shard,
-              lost ? "was lost" : "had stopped");
+      if (ending != ReplicaIo::Ending::kLeftover) {
+        LogInfo("shard %d %s on this server; it begins empty", shard,
+                lost ? "was lost" : "had stopped");
+      }
       anew_.insert(shard);
     } else if (lost) {
       lost_.insert(shard);
@@ -461,6 +465,7 @@ uint64_t ShardHost::VersionInForce() const {
 void ShardHost::StopBackgroundWork() {
   if (replayer_ != nullptr) replayer_->Stop();
   hint_writer_.reset();
+  leftovers_.reset();
 }
 
 void ShardHost::StopServing() {

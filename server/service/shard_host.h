@@ -25,6 +25,7 @@
 #include "server/service/startup/startup_progress.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/commit_hints.h"
+#include "server/service/storage/leftover_copies.h"
 #include "server/service/storage/server_log.h"
 #include "server/service/ticks/tick_schedule.h"
 #include "server/service/used_shards.h"
@@ -159,6 +160,7 @@ class ShardHost {
   StartupProgress* progress_ = &unreported_;
   std::unique_ptr<LogReplayer> replayer_;  // outlives the shards
   std::unique_ptr<CommitHintWriter> hint_writer_;
+  std::unique_ptr<LeftoverCopies> leftovers_;
   ServerLog* log_ = nullptr;
   ReplicaIo* io_ = nullptr;
   RoundMemory* round_memory_ = nullptr;

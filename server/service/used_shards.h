@@ -11,7 +11,7 @@ namespace paramo {
 
 class Shard;
 
-// A shard stays listed after its replica has moved, because its data stays.
+// A shard stays listed after its replica has moved.
 // Threads: any.
 class UsedShards {
  public:

@@ -101,12 +101,26 @@ void CheckpointTransfer::RequestWipe() {
   WipeWhenQuiet();
 }
 
+void CheckpointTransfer::RequestLeftoverWipe() {
+  if (wiping()) return;
+  phase_ = Phase::kWipePending;
+  wipes_leftover_ = true;
+  LogInfo("deleting the old copy of shard %d, which other servers hold now",
+          options_.shard);
+  options_.flush.CancelSweep();
+  WipeWhenQuiet();
+}
+
 // A flush in flight would store rows again after their deletion.
 void CheckpointTransfer::WipeWhenQuiet() {
   if (phase_ != Phase::kWipePending) return;
   if (options_.flush.flushes_in_flight() > 0) return;
   phase_ = Phase::kWiping;
-  options_.port.Wipe();
+  if (std::exchange(wipes_leftover_, false)) {
+    options_.port.WipeLeftover();
+  } else {
+    options_.port.Wipe();
+  }
 }
 
 void CheckpointTransfer::FinishWipe() {

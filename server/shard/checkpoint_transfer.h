@@ -70,6 +70,8 @@ class CheckpointTransfer {
   // Deletes this replica's data, which must not be used again (rule 3.10):
   //   RequestWipe -> flushes end -> ShardPort::Wipe -> FinishWipe
   void RequestWipe();
+  // The same with ShardPort::WipeLeftover (rule 3.17).
+  void RequestLeftoverWipe();
   // Must be called when a flush ends during a wipe.
   void WipeWhenQuiet();
   void FinishWipe();
@@ -90,6 +92,7 @@ class CheckpointTransfer {
   const Options options_;
   Phase phase_ = Phase::kIdle;
   bool rows_lost_ = false;
+  bool wipes_leftover_ = false;
   int queued_ = 0;
   int running_ = 0;
 };

@@ -239,6 +239,9 @@ class Shard final : public ReplicaListener, public FlushSource {
   // primary applied in `epoch` of `history`. Starts to delete such a copy if
   // the shard's configuration no longer names this server.
   bool CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn);
+  // Rule 3.17. Starts to delete this copy if the configuration of `epoch` is
+  // the newest one, has the copy's history and does not name this replica.
+  void DeleteLeftover(Epoch epoch);
 
   // ---- Snapshots (strand; used by server/snapshot) --------------------------
 

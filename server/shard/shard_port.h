@@ -37,6 +37,9 @@ class ShardPort : public ReplicaEffects {
   // Forgets what the log and the store have of the shard.
   // Shard::Wiped follows, when the log has reported all it was given.
   virtual void Wipe() = 0;
+  // The same for a copy that no configuration relies on. A crash meanwhile does
+  // not end the server's incarnation.
+  virtual void WipeLeftover() { Wipe(); }
 };
 
 }  // namespace paramo

@@ -167,6 +167,15 @@ bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
   return false;
 }
 
+void Shard::DeleteLeftover(Epoch epoch) {
+  if (replaying() || !checkpoints_.may_flush() || replica_->last() == 0) return;
+  if (replica_->role() == Role::kNone && config().epoch == epoch &&
+      view_->shards[options_.id].config.epoch == epoch &&
+      replica_->history() == config().history) {
+    checkpoints_.RequestLeftoverWipe();
+  }
+}
+
 void Shard::Wiped() {
   PARAMO_CHECK(ReplaceState(nullptr, {}).ok());
   checkpoints_.FinishWipe();

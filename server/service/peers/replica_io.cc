@@ -7,6 +7,7 @@
 
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
@@ -20,12 +21,14 @@ std::string PromiseKey(ShardId shard) {
   return absl::StrCat("promise/", shard);
 }
 
-// The value is empty, or says that the store has lost its rows.
+// The value is empty, or one of the two below. Releases up to 0.6.0 read
+// kLeftoverNote as empty.
 constexpr absl::string_view kStoppedPrefix = "stopped/";
 std::string StoppedKey(ShardId shard) {
   return absl::StrCat(kStoppedPrefix, shard);
 }
 constexpr char kRowsLost[] = "rows lost";
+constexpr char kLeftoverNote[] = "leftover";
 
 std::string Encode(const Promise& promise) {
   v1::StoredPromise proto;
@@ -55,6 +58,7 @@ absl::StatusOr<ReplicaIo::Ending> ReplicaIo::HowEnded(const MetaStore& meta,
   PARAMO_ASSIGN_OR_RETURN(const std::optional<std::string> note,
                           meta.Get(StoppedKey(shard)));
   if (!note.has_value()) return Ending::kNone;
+  if (*note == kLeftoverNote) return Ending::kLeftover;
   return *note == kRowsLost ? Ending::kRowsLost : Ending::kStopped;
 }
 
@@ -72,10 +76,11 @@ absl::Status ReplicaIo::ForgetEnding(MetaStore& meta, ShardId shard) {
 absl::StatusOr<std::set<ShardId>> ReplicaIo::EndedShards(
     const MetaStore& meta) {
   std::set<ShardId> shards;
-  PARAMO_RETURN_IF_ERROR(
-      meta.Scan(kStoppedPrefix, [&](absl::string_view key, absl::string_view) {
+  PARAMO_RETURN_IF_ERROR(meta.Scan(
+      kStoppedPrefix, [&](absl::string_view key, absl::string_view note) {
         ShardId shard = 0;
-        if (absl::SimpleAtoi(key.substr(kStoppedPrefix.size()), &shard)) {
+        if (note != kLeftoverNote &&
+            absl::SimpleAtoi(key.substr(kStoppedPrefix.size()), &shard)) {
           shards.insert(shard);
         }
         return absl::OkStatus();
@@ -166,11 +171,11 @@ void ReplicaIo::NoteStopped(ShardId shard) {
   wake_.NotifyAll();
 }
 
-void ReplicaIo::Wipe(ShardId shard) {
+void ReplicaIo::Wipe(ShardId shard, bool leftover) {
   MutexLock lock(mu_);
-  jobs_.push_back([this, shard] {
+  jobs_.push_back([this, shard, leftover] {
     const absl::Status wiped =
-        RetryWhileDiskFull([&] { return WipeNow(shard); });
+        RetryWhileDiskFull([&] { return WipeNow(shard, leftover); });
     if (absl::IsCancelled(wiped)) return;
     if (!wiped.ok()) {
       return on_failed_(Annotate(wiped, absl::StrCat("wiping shard ", shard)));
@@ -183,11 +188,13 @@ void ReplicaIo::Wipe(ShardId shard) {
 
 // Noted until it is done: a crash in between leaves a part of what was here,
 // and the next start wipes it again.
-absl::Status ReplicaIo::WipeNow(ShardId shard) {
+absl::Status ReplicaIo::WipeNow(ShardId shard, bool leftover) {
   PARAMO_ASSIGN_OR_RETURN(const Ending ending, HowEnded(meta_, shard));
   if (ending == Ending::kNone) {
-    PARAMO_RETURN_IF_ERROR(meta_.Put(StoppedKey(shard), ""));
+    PARAMO_RETURN_IF_ERROR(
+        meta_.Put(StoppedKey(shard), leftover ? kLeftoverNote : ""));
   }
+  FaultPoint("server.wipe.noted");
   taker_.Forget(shard);
   const MarkRecord mark =
       MakeMark(RecordKind::kRestart, shard, /*epoch=*/0, /*history=*/0,
@@ -197,7 +204,9 @@ absl::Status ReplicaIo::WipeNow(ShardId shard) {
           .Append(mark.header, {mark.piece()}, Durability::kSynced)
           .status());
   PARAMO_RETURN_IF_ERROR(log_.SyncAndTell(shard));
+  FaultPoint("server.wipe.logged");
   PARAMO_RETURN_IF_ERROR(rows_.DropShard(shard));
+  FaultPoint("server.wipe.dropped");
   return ForgetEnding(meta_, shard);
 }
 

@@ -52,12 +52,12 @@ class ReplicaIo {
                                              ShardId shard);
 
   // What became of the shard's replica here, if it was not made anew since.
-  enum class Ending { kNone, kStopped, kRowsLost };
+  enum class Ending { kNone, kStopped, kRowsLost, kLeftover };
   static absl::StatusOr<Ending> HowEnded(const MetaStore& meta, ShardId shard);
   static absl::Status NoteRowsLost(MetaStore& meta,
                                    const std::vector<ShardId>& shards);
   static absl::Status ForgetEnding(MetaStore& meta, ShardId shard);
-  // The shards whose ending is not kNone.
+  // The shards whose ending is kStopped or kRowsLost.
   static absl::StatusOr<std::set<ShardId>> EndedShards(const MetaStore& meta);
 
   void Start(std::vector<Shard*> shards);
@@ -67,9 +67,9 @@ class ReplicaIo {
   void SavePromise(ShardId shard, const Promise& promise);
   void NoteStopped(ShardId shard);
   // Shard::Wiped follows.
-  void Wipe(ShardId shard);
+  void Wipe(ShardId shard, bool leftover = false);
   // The same at once, before Start; the log has been started.
-  absl::Status WipeNow(ShardId shard);
+  absl::Status WipeNow(ShardId shard, bool leftover = false);
   // On the shard's strand, as is the next. OnLogRead or OnLogCut follows.
   void ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,
                size_t bytes_max);

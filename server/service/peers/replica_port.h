@@ -58,6 +58,7 @@ class ReplicaPort final : public ShardPort {
 
   void NoteStopped() override { world_.io->NoteStopped(shard_); }
   void Wipe() override { world_.io->Wipe(shard_); }
+  void WipeLeftover() override { world_.io->Wipe(shard_, /*leftover=*/true); }
 
   void FetchRows(ColdTables rows,
                  std::function<void(FetchedRows)> done) override {

@@ -14,7 +14,7 @@ paramo_test(server_allocations
   DEPS paramo::server_service paramo::common_routing paramo::proto
   LABELS unit)
 paramo_test(server_health
-  SOURCES request_health_test.cc watch_timeout_test.cc
+  SOURCES leftover_copies_test.cc request_health_test.cc watch_timeout_test.cc
   DEPS paramo::server_service paramo::proto
   LABELS unit)
 paramo_test(server_pacing

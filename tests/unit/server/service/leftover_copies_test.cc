@@ -1,0 +1,82 @@
+#include "server/service/storage/leftover_copies.h"
+
+#include <gtest/gtest.h>
+
+#include <functional>
+#include <vector>
+
+#include "paramo/v1/cluster.pb.h"
+
+namespace paramo {
+namespace {
+
+// Servers 1 and 2 hold shard 0, and server 3 has an old copy.
+class LeftoverTest : public ::testing::Test {
+ protected:
+  LeftoverTest() {
+    state_.set_replicas(2);
+    state_.add_shards()->set_primary(1);
+    shard().set_epoch(4);
+    for (uint32_t id = 1; id <= 3; ++id) {
+      v1::Server& added = *state_.add_servers();
+      added.set_id(id);
+      added.set_status(v1::SERVER_STATUS_UP);
+      added.set_build("paramo 0.7.0");
+      if (id < 3) shard().add_in_sync()->set_server(id);
+    }
+  }
+  v1::Shard& shard() { return *state_.mutable_shards(0); }
+  v1::Server& server(int id) { return *state_.mutable_servers(id - 1); }
+  bool IsDueAt(int seconds) {
+    return ages_.Observe(state_, 0, 3, absl::Seconds(seconds));
+  }
+
+  v1::ClusterState state_;
+  LeftoverAges ages_;
+};
+
+TEST_F(LeftoverTest, AnyDoubtKeepsTheCopy) {
+  const std::vector<std::function<void()>> doubts = {
+      [&] { shard().add_in_sync()->set_server(3); },
+      [&] { shard().add_learners()->set_server(3); },
+      [&] { shard().mutable_in_sync()->RemoveLast(); },
+      [&] { shard().set_fencing(true); },
+      [&] { server(1).set_build("paramo 0.6.0"); },
+      [&] { server(2).set_status(v1::SERVER_STATUS_DOWN); },
+      [&] { server(2).set_out_of_reach(true); },
+      [&] { server(2).set_incarnation(9); },
+      [&] { server(2).set_stopping(true); },
+      [&] { server(2).set_sickness(v1::SICKNESS_STALLED); },
+      [&] { server(2).add_damaged_shards(0); },
+      [&] { server(3).set_drained(true); },
+      [&] { state_.clear_replicas(); }};
+  const v1::ClusterState healthy = state_;
+  ASSERT_TRUE(IsCopyUnneeded(healthy, 0, 3));
+  for (size_t i = 0; i < doubts.size(); ++i) {
+    state_ = healthy;
+    doubts[i]();
+    EXPECT_FALSE(IsCopyUnneeded(state_, 0, 3)) << i;
+  }
+}
+
+TEST_F(LeftoverTest, TheWaitRestartsAfterAChangeOrADoubt) {
+  EXPECT_FALSE(IsDueAt(100));
+  shard().set_epoch(5);
+  EXPECT_FALSE(IsDueAt(130));
+  server(2).set_out_of_reach(true);
+  EXPECT_FALSE(IsDueAt(160));
+  server(2).set_out_of_reach(false);
+  EXPECT_FALSE(IsDueAt(161));
+  EXPECT_FALSE(IsDueAt(190));
+  EXPECT_TRUE(IsDueAt(191));
+}
+
+TEST_F(LeftoverTest, RemainingMovesExtendTheWait) {
+  state_.mutable_moves()->set_replicas(1);
+  EXPECT_FALSE(IsDueAt(0));
+  EXPECT_FALSE(IsDueAt(299));
+  EXPECT_TRUE(IsDueAt(300));
+}
+
+}  // namespace
+}  // namespace paramo
