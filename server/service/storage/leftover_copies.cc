@@ -8,6 +8,7 @@
 #include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/service/run_on.h"
+#include "server/service/storage/process_memory.h"
 
 namespace paramo {
 namespace {
@@ -62,8 +63,11 @@ bool LeftoverAges::Observe(const v1::ClusterState& state, ShardId shard,
 LeftoverCopies::LeftoverCopies(const UsedShards& used, uint32_t server,
                                const Clock& clock)
     : used_(used), server_(server), clock_(clock) {
-  thread_.Start("leftovers", [this] {
-    return DeleteNext() ? kLeftoverBusyPeriod : kLeftoverCheckPeriod;
+  thread_.Start("leftovers", [this, was_deleting = false]() mutable {
+    const bool is_deleting = DeleteNext();
+    if (was_deleting && !is_deleting) ReleaseFreeMemory();
+    was_deleting = is_deleting;
+    return is_deleting ? kLeftoverBusyPeriod : kLeftoverCheckPeriod;
   });
 }
 
