@@ -7,6 +7,7 @@
 #include <cerrno>
 #include <cstddef>
 #include <cstring>
+#include <fstream>
 #include <map>
 #include <memory>
 #include <optional>
@@ -26,18 +27,34 @@ struct Mark {
   uint64_t sequence = 0;
   uint64_t digest = 0;
   uint64_t checksum = 0;
+  // Releases up to 0.6.0 neither read nor write these.
+  uint64_t identity = 0;  // 0 if unknown
+  uint64_t whole_checksum = 0;
 };
 
 uint64_t ChecksumOf(const Mark& mark) {
   return HashBytes64(&mark, offsetof(Mark, checksum));
 }
 
+uint64_t WholeChecksumOf(const Mark& mark) {
+  return HashBytes64(&mark, offsetof(Mark, whole_checksum));
+}
+
+// RocksDB gives each new database a random identity. Returns its hash, or 0.
+uint64_t ReadIdentity(const std::string& dir) {
+  std::string identity;
+  std::ifstream(dir + "/IDENTITY") >> identity;
+  return identity.empty() ? 0 : HashBytes64(identity.data(), identity.size());
+}
+
 std::optional<Mark> ReadMark(const std::string& path) {
   const Descriptor file(open(path.c_str(), O_RDONLY | O_CLOEXEC));
   if (!file.valid()) return std::nullopt;
   Mark mark;
-  if (read(file.get(), &mark, sizeof(mark)) == sizeof(mark) &&
+  if (read(file.get(), &mark, sizeof(mark)) >=
+          ssize_t{offsetof(Mark, identity)} &&
       mark.checksum == ChecksumOf(mark)) {
+    if (mark.whole_checksum != WholeChecksumOf(mark)) mark.identity = 0;
     return mark;
   }
   LogWarning("%s is damaged; the database is not checked for lost writes",
@@ -92,6 +109,14 @@ rocksdb::Status HighWaterMark::Verify(
   const uint64_t sequence = db->GetLatestSequenceNumber();
   uint64_t digest = 0;
   PARAMO_RETURN_IF_ERROR(ComputeDigest(*db, digest));
+  // A database that replaces a damaged one counts from 0 again, so a copy of
+  // the earlier database may seem to be ahead of the mark.
+  const uint64_t identity = ReadIdentity(dir);
+  if (sequence > mark->sequence && identity != 0 && mark->identity != 0 &&
+      identity != mark->identity) {
+    return rocksdb::Status::Corruption(absl::StrCat(
+        "the database is an older copy: ", path_, " is of its replacement"));
+  }
   if (sequence > mark->sequence ||
       (sequence == mark->sequence && digest == mark->digest)) {
     return rocksdb::Status::OK();
@@ -109,6 +134,7 @@ rocksdb::Status HighWaterMark::Attach(rocksdb::DB& db) {
     return rocksdb::Status::IOError(path_, std::strerror(errno));
   }
   db_ = &db;
+  identity_ = ReadIdentity(db.GetName());
   Advance();
   // A mark left by a deleted database must not come back after a power loss.
   if (fdatasync(file_.get()) == 0) return rocksdb::Status::OK();
@@ -137,6 +163,8 @@ rocksdb::Status HighWaterMark::Write(rocksdb::WriteBatch& batch) {
 void HighWaterMark::Advance() {
   Mark mark = {.sequence = db_->GetLatestSequenceNumber(), .digest = digest_};
   mark.checksum = ChecksumOf(mark);
+  mark.identity = identity_;
+  mark.whole_checksum = WholeChecksumOf(mark);
   if (pwrite(file_.get(), &mark, sizeof(mark), 0) != sizeof(mark)) {
     LogWarning("%s", ToString(ErrnoStatus(errno, "writing " + path_)));
   }

@@ -62,6 +62,7 @@ class HighWaterMark {
   Descriptor file_;
   rocksdb::DB* db_ = nullptr;
   uint64_t digest_ = 0;
+  uint64_t identity_ = 0;
 };
 
 }  // namespace paramo

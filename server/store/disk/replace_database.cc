@@ -128,6 +128,9 @@ absl::StatusOr<std::string> CloneDatabase(const std::string& data_dir,
   if (!error) entry = fs::directory_iterator(fs::path(data_dir) / name, error);
   for (; !error && entry != fs::directory_iterator(); entry.increment(error)) {
     const fs::path copy = clone / entry->path().filename();
+    // The clone's writes will differ from those in later copies of the
+    // original.
+    if (copy.filename() == "IDENTITY") continue;
     if (copy.extension() == ".sst") {
       fs::create_hard_link(entry->path(), copy, error);
       if (!error) continue;

@@ -121,6 +121,21 @@ TEST(HighWaterMark, MayLagBehindTheDatabase) {
 }
 
 // Compaction resets the sequence numbers in files, and a drop deletes files.
+TEST(HighWaterMark, RefusesTheLongerDatabaseThatWasReplaced) {
+  const TempDir earlier;
+  const TempDir later;
+  for (const TempDir* dir : {&earlier, &earlier, &later}) {
+    const auto meta = MetaStore::Open(dir->path());
+    ASSERT_TRUE(meta.ok());
+    ASSERT_TRUE((*meta)->Put("key", "value").ok());
+  }
+  const std::string mark = earlier.path() + "/marks/meta";
+  std::filesystem::rename(later.path() + "/marks/meta", mark);
+  EXPECT_TRUE(absl::IsDataLoss(MetaStore::Open(earlier.path()).status()));
+  std::filesystem::resize_file(mark, 24);  // as release 0.6.0 wrote it
+  EXPECT_TRUE(MetaStore::Open(earlier.path()).ok());
+}
+
 TEST(HighWaterMark, AcceptsAStoreAfterCompactionsAndDrops) {
   const TempDir dir;
   for (Lsn lsn = 1; lsn <= 12; ++lsn) {
