@@ -11,7 +11,7 @@
 #include "common/base/mutex.h"
 #include "common/transport/client/client_loop.h"
 #include "common/transport/client/data_client.h"
-#include "common/transport/client/read_ahead.h"
+#include "common/transport/client/read_ahead_internal.h"
 #include "common/transport/client/state_delta.h"
 #include "paramo/v1/control.pb.h"
 
@@ -73,6 +73,18 @@ struct StateReader::Impl {
     return step.Wait();
   }
 
+  // Leaves the decoder unchanged if a message is damaged.
+  bool TrySkipToLast(const std::vector<std::string>& messages,
+                     v1::ClusterState& state) {
+    StateDecoder ahead = decoder;
+    for (size_t i = 0; i + 1 < messages.size(); ++i) {
+      if (!ahead.Skip(messages[i])) return false;
+    }
+    if (!ahead.Decode(messages.back(), state)) return false;
+    decoder = std::move(ahead);
+    return true;
+  }
+
   const LiveCalls::Token live;  // first, so that it goes last
   grpc::ClientContext& context;
   const grpc::ByteBuffer request;
@@ -95,16 +107,20 @@ StateReader::~StateReader() = default;
 
 bool StateReader::Read(v1::ClusterState& state) {
   if (!impl_->started && !impl_->Start()) return false;
+  if (impl_->damaged) return false;
   std::vector<std::string> messages = impl_->inbox.TakeAll();
-  if (messages.empty()) return false;
-  for (size_t i = 0; i < messages.size() && !impl_->damaged; ++i) {
-    impl_->damaged =
-        i + 1 < messages.size()
-            ? !impl_->decoder.Skip(std::move(messages[i]))
-            : !impl_->decoder.Decode(std::move(messages[i]), state);
+  if (messages.size() > 1 && impl_->TrySkipToLast(messages, state)) return true;
+  // The states before a damaged message still count.
+  bool has_state = false;
+  for (std::string& message : messages) {
+    v1::ClusterState next;
+    impl_->damaged = !impl_->decoder.Decode(std::move(message), next);
+    if (impl_->damaged) break;
+    state = std::move(next);
+    has_state = true;
   }
   if (impl_->damaged) impl_->context.TryCancel();
-  return !impl_->damaged;
+  return has_state;
 }
 
 absl::Status StateReader::Finish() {

@@ -153,19 +153,13 @@ class DamagedState final : public v1::Cluster::Service {
     state.set_version(4);
     SetSeal(state);
     writer->Write(state);
-    sends_damaged_.wait(false);
     state.set_version(5);
     writer->Write(state);
     while (!WaitUntil([&] { return context->IsCancelled(); })) continue;
     return grpc::Status::CANCELLED;
   }
-  void SendDamaged() {
-    sends_damaged_ = true;
-    sends_damaged_.notify_all();
-  }
 
  private:
-  std::atomic<bool> sends_damaged_{false};
   int port_ = 0;
   std::unique_ptr<grpc::Server> server_;
 };
@@ -180,9 +174,8 @@ TEST(Damage, ADamagedStateOfTheClusterIsNotBelieved) {
                           grpc::InsecureChannelCredentials()),
       context, v1::WatchRequest());
   v1::ClusterState state;
-  EXPECT_TRUE(reader.Read(state));
+  ASSERT_TRUE(reader.Read(state));
   EXPECT_EQ(state.version(), 4u);
-  server.SendDamaged();
   EXPECT_FALSE(reader.Read(state));
   EXPECT_EQ(reader.Finish().code(), absl::StatusCode::kDataLoss);
 }
