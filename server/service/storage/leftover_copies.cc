@@ -30,6 +30,7 @@ const v1::Server& ServerOrDefault(const v1::ClusterState& state, uint32_t id) {
 
 bool IsCopyUnneeded(const v1::ClusterState& state, ShardId shard,
                     uint32_t server) {
+  if (std::cmp_greater_equal(shard, state.shards_size())) return false;
   const v1::Shard& set = state.shards(static_cast<int>(shard));
   const auto is_healthy_elsewhere = [&](const v1::Replica& replica) {
     const v1::Server& holder = ServerOrDefault(state, replica.server());
