@@ -11,8 +11,8 @@
 #include "common/base/mutex.h"
 #include "common/transport/client/client_loop.h"
 #include "common/transport/client/data_client.h"
-#include "common/transport/client/read_ahead_internal.h"
 #include "common/transport/client/state_delta.h"
+#include "common/transport/client/stream_inbox_internal.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo {
@@ -91,7 +91,7 @@ struct StateReader::Impl {
   grpc::GenericStub stub;
   const std::unique_ptr<grpc::GenericClientAsyncReaderWriter> stream;
   Step step;
-  ReadAhead inbox{*stream, kControlMessageBytesMax};
+  StreamInbox inbox{*stream, kControlMessageBytesMax};
   StateDecoder decoder;
   bool started = false;
   bool damaged = false;

@@ -19,9 +19,9 @@ namespace paramo {
 // that the consumer can skip outdated ones. Reading pauses at `bytes_max`.
 //
 // Threads: one consumer, and the thread that completes the stream's operations.
-class ReadAhead final : private Completion {
+class StreamInbox final : private Completion {
  public:
-  ReadAhead(grpc::GenericClientAsyncReaderWriter& stream, size_t bytes_max)
+  StreamInbox(grpc::GenericClientAsyncReaderWriter& stream, size_t bytes_max)
       : stream_(stream), bytes_max_(bytes_max) {}
 
   // Waits for a message, and returns all that have arrived, oldest first.
