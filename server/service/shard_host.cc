@@ -490,7 +490,8 @@ void ShardHost::Tick() {
     schedule_->BeginTurn(SteadyClock().Now(), TickDemands());
     const Together together;  // one message per peer for all heartbeats
     for (Shard* shard : used_.List()) {
-      if (!schedule_->IsDue(shard->id(), shard->strand().tasks_run())) continue;
+      const uint64_t tasks_run = shard->strand().tasks_run();
+      if (!schedule_->ClaimTick(shard->id(), tasks_run)) continue;
       shard->PrefetchFields();
       // Its requests may be waiting for other shards.
       if (shard->ClaimUnfinishedRound()) shard->Post([] {});

@@ -286,7 +286,8 @@ TickNeed Shard::NeedOfTicks() const {
   TickNeed need = residency_.NeedOfTicks();
   need.hurried = need.hurried || replica_->IsChanging();
   need.busy = need.busy || !replica_->IsIdle() || !behind_.empty() ||
-              replaying() || hold_ != nullptr || !checkpoints_.may_flush();
+              replaying() || hold_ != nullptr || !checkpoints_.may_flush() ||
+              state_.unfinished_round();
   if (need.busy || (options_.counters->parked_pulls.Value() == 0 &&
                     options_.counters->round_deadlines.Value() == 0)) {
     return need;

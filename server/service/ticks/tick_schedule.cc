@@ -9,6 +9,9 @@ namespace {
 // because the shard's next request is then likely to come soon.
 constexpr absl::Duration kHurryLingers = absl::Milliseconds(200);
 
+// The value of PerShard::tasks_run from ClaimTick until NoteTick.
+constexpr uint64_t kTickQueued = UINT64_MAX;
+
 }  // namespace
 
 void TickSchedule::BeginTurn(absl::Duration now, const Demands& demands) {
@@ -21,17 +24,18 @@ void TickSchedule::BeginTurn(absl::Duration now, const Demands& demands) {
   ticks_resting_ = has_begun(demands.resting_period);
 }
 
-bool TickSchedule::IsDue(ShardId shard, uint64_t tasks_run) {
-  const PerShard& state = shards_[shard];
+bool TickSchedule::ClaimTick(ShardId shard, uint64_t tasks_run) {
+  PerShard& state = shards_[shard];
+  const uint64_t after_tick = state.tasks_run.load(std::memory_order_relaxed);
   const bool active =
-      state.busy.load(std::memory_order_relaxed) ||
-      state.tasks_run.load(std::memory_order_relaxed) != tasks_run;
-  if (active &&
-      (hurries_all_ || state.hurried.load(std::memory_order_relaxed))) {
-    hurried_at_ = turn_at_;
-    return true;
-  }
-  return ticks_resting_ || (active && ticks_active_);
+      state.busy.load(std::memory_order_relaxed) || tasks_run != after_tick;
+  const bool hurried =
+      active && (hurries_all_ || state.hurried.load(std::memory_order_relaxed));
+  if (hurried) hurried_at_ = turn_at_;
+  const bool due = hurried || ticks_resting_ || (active && ticks_active_);
+  if (!due || tasks_run < after_tick) return false;
+  state.tasks_run.store(kTickQueued, std::memory_order_relaxed);
+  return true;
 }
 
 absl::Duration TickSchedule::NextWait(absl::Duration now) const {

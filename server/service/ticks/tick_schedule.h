@@ -7,6 +7,8 @@
 //   resting              every second  checksums, idle sessions
 //
 // The periods are aligned, so the shards share one message for each peer.
+// A shard gets no tick until its previous tick has finished. Otherwise, ticks
+// that take longer than the period would fill the shard's strand without limit.
 #pragma once
 
 #include <atomic>
@@ -38,8 +40,9 @@ class TickSchedule {
   // Begins a turn of the timer at steady time `now`.
   void BeginTurn(absl::Duration now, const Demands& demands);
   // Returns whether the shard gets a tick in this turn. `tasks_run` is the
-  // number of tasks that its strand has completed.
-  bool IsDue(ShardId shard, uint64_t tasks_run);
+  // number of tasks that its strand has completed. After true, the caller must
+  // post a tick, which calls NoteTick.
+  bool ClaimTick(ShardId shard, uint64_t tasks_run);
   // Returns the time from `now` until the next turn.
   absl::Duration NextWait(absl::Duration now) const;
 

@@ -25,9 +25,9 @@ class TickScheduleTest : public ::testing::Test {
       for (const ShardId id : working) ++tasks_[id];
       schedule_.BeginTurn(now_, demands_);
       for (ShardId id = 0; id < kShardCount; ++id) {
-        if (!schedule_.IsDue(id, tasks_[id])) continue;
+        if (!schedule_.ClaimTick(id, tasks_[id])) continue;
         ++ticks[id];
-        schedule_.NoteTick(id, needs_[id], ++tasks_[id]);
+        if (id != blocked_) schedule_.NoteTick(id, needs_[id], ++tasks_[id]);
       }
     }
     return ticks;
@@ -39,6 +39,7 @@ class TickScheduleTest : public ::testing::Test {
   std::vector<uint64_t> tasks_ = std::vector<uint64_t>(kShardCount);
   absl::Duration now_ = absl::Seconds(100);
   int turns_ = 0;
+  ShardId blocked_ = kShardCount;  // the shard whose ticks stay queued
 };
 
 TEST_F(TickScheduleTest, ARestingShardGetsOneTickASecond) {
@@ -71,6 +72,20 @@ TEST_F(TickScheduleTest, OnlyAHurriedShardGetsTheShortPeriod) {
   RunOneSecond();
   EXPECT_EQ(RunOneSecond()[7], 1);
   EXPECT_EQ(turns_, 20);
+}
+
+TEST_F(TickScheduleTest, AShardGetsNoTickUntilThePreviousTickHasFinished) {
+  needs_[7] = {.busy = true, .hurried = true};
+  blocked_ = 7;
+  const std::vector<int> ticks = RunOneSecond({7, 8});
+  EXPECT_EQ(ticks[7], 1);
+  EXPECT_EQ(ticks[8], 20);
+  blocked_ = kShardCount;
+  // The tick's task continues after NoteTick.
+  schedule_.NoteTick(7, needs_[7], tasks_[7] + 1);
+  EXPECT_EQ(RunOneSecond()[7], 0);
+  ++tasks_[7];
+  EXPECT_EQ(RunOneSecond()[7], 100);
 }
 
 TEST_F(TickScheduleTest, TheServerCanWakeAndHurryAllShards) {
