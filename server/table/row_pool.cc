@@ -149,8 +149,28 @@ size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before,
   count = std::min<size_t>(count, size_ - dirty_count_);
   size_t looks = std::min<size_t>(
       kTurnsMax * slots(), std::max<size_t>(count, 2) * kLooksPerEviction);
+  // The hand needs further turns only to spend the credit of evictable records.
+  size_t later_looks = looks - std::min<size_t>(looks, slots());
+  looks -= later_looks;
+  const auto count_evictable = [&] {
+    size_t evictable = 0;
+    for (size_t word = 0; word * 64 < slots(); ++word) {
+      uint64_t stored = live_[word] & ~dirty_[word] & ~flushing_[word];
+      for (; stored != 0; stored &= stored - 1) {
+        const auto row =
+            static_cast<uint32_t>(word * 64 + __builtin_ctzll(stored));
+        if (IsPinned(row)) continue;
+        if (kept == nullptr || !kept->Contains(Header(row).key)) ++evictable;
+      }
+    }
+    return evictable;
+  };
   size_t evicted = 0;
-  while (evicted < count && looks > 0 && size_ > 0) {
+  while (evicted < count && looks + later_looks > 0 && size_ > 0) {
+    if (looks == 0) {
+      looks = std::exchange(later_looks, 0);
+      count = std::min(count, evicted + count_evictable());
+    }
     uint32_t chosen[kEvictedTogether];
     size_t n = 0;
     while (n < std::min(kEvictedTogether, count - evicted)) {

@@ -16,6 +16,14 @@ class RowPoolTest : public testing::Test {
     pool_.Link(row);
     return row;
   }
+  std::vector<Key> Evict(size_t count, const ProtectedKeys* kept = nullptr) {
+    std::vector<Key> keys;
+    const auto note = [&](uint32_t row) {
+      keys.push_back(pool_.Header(row).key);
+    };
+    pool_.Evict(count, note, kept);
+    return keys;
+  }
   size_t Shrink() {
     return pool_.Shrink(0, SIZE_MAX, [](uint32_t, uint32_t) {});
   }
@@ -89,6 +97,32 @@ TEST_F(RowPoolTest, ShrinkDoesNotHideARecordFromTheSweep) {
   EXPECT_EQ(Shrink(), 1u);
   EXPECT_EQ(pool_.Find(129), 0u);
   EXPECT_TRUE(pool_.IsDirty(0));
+}
+
+// Each turn of the hand spends credit, so the next eviction shows the turns.
+TEST_F(RowPoolTest, EvictStopsAfterOneTurnIfNoRecordIsEvictable) {
+  for (Key key = 0; key < 2; ++key) pool_.CountUse(Add(key), RowUse::kRead);
+  RowPins::Set pins = pool_.NewPins();
+  pins.Add(0);
+  ProtectedKeys kept;
+  kept.Add(1);
+  EXPECT_EQ(Evict(2, &kept), std::vector<Key>{});
+  pins.Release();
+  Add(2);
+  Add(3);
+  EXPECT_EQ(Evict(2), (std::vector<Key>{2, 3}));
+  Add(4);  // the hand passes the keys 0 and 1 before it reaches this key
+  EXPECT_EQ(Evict(1), std::vector<Key>{4});
+}
+
+TEST_F(RowPoolTest, EvictSpendsAllCreditOfTheOnlyEvictableRecord) {
+  for (Key key = 0; key < 4; ++key) Add(key);
+  for (int use = 0; use < 20; ++use) pool_.CountUse(3, RowUse::kRead);
+  RowPins::Set pins = pool_.NewPins();
+  pins.Add(0);
+  pool_.SetDirty(1);
+  pool_.StartFlush(2);
+  EXPECT_EQ(Evict(4), std::vector<Key>{3});
 }
 
 TEST_F(RowPoolTest, ShrinkStopsAtAPinnedRecord) {
