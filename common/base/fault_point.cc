@@ -43,11 +43,13 @@ class FaultDirectory {
     constexpr int kFlags = O_RDWR | O_APPEND | O_CLOEXEC | O_NOFOLLOW;
     const std::lock_guard lock(mu_);
     if (!MayHave(point)) return Descriptor();
-    const std::string name(point);
+    // ThreadSanitizer does not intercept openat, and would report races with
+    // the previous user of the descriptor's number.
+    const std::string name = path_ + "/" + std::string(point);
     const std::string own = name + "@" + std::to_string(::getpid());
-    Descriptor file(::openat(directory_.get(), own.c_str(), kFlags));
+    Descriptor file(::open(own.c_str(), kFlags));
     if (file.valid()) return file;
-    return Descriptor(::openat(directory_.get(), name.c_str(), kFlags));
+    return Descriptor(::open(name.c_str(), kFlags));
   }
 
  private:
