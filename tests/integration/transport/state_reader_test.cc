@@ -81,7 +81,7 @@ TEST_F(StateReaderTest, ASlowWatcherSkipsOutdatedStates) {
   ExpectToCatchUp();
 }
 
-TEST_F(StateReaderTest, ReadingPausesAtItsLimitAndContinues) {
+TEST_F(StateReaderTest, ASlowWatcherCatchesUpWithMoreThanItsInboxHolds) {
   Publish(24, kControlMessageBytesMax / 8);
   ExpectToCatchUp();
 }
