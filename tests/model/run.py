@@ -20,13 +20,16 @@ MUTANTS = {
                         "3_4", "2_1"),
     "sessions.pml": ("2_12_EXPIRED", "2_12_APPLY", "2_12_RESERVE", "2_12_ONCE",
                      "2_13"),
+    "deleted_copies.pml": ("3_17_REPLACE", "3_17_LATE", "3_17_JOIN"),
 }
-HASH_BITS = {"replication.pml": 24, "sessions.pml": 20}
+HASH_BITS = {"replication.pml": 24, "sessions.pml": 20,
+             "deleted_copies.pml": 22}
 # Smaller bounds for the mutants whose counterexample is found late otherwise.
 # They only remove histories, so it is one within the full bounds too.
 SMALLER = {"3_1_LEAVE": ["CRASHES=0"], "3_3_TAIL": ["CRASHES=0"]}
 # No history within the bounds is longer; one that is would be an error.
-DEPTH = {"replication.pml": 1000, "sessions.pml": 1000000}
+DEPTH = {"replication.pml": 1000, "sessions.pml": 1000000,
+         "deleted_copies.pml": 10000}
 # The states have few constant bytes, so compressing them only costs time.
 COMPILE = ("cc", "-w", "-DSAFETY", "-DNOREDUCE", "-DNOCOMP", "-DMEMLIM=4096")
 # The search reads its hash table at random, which huge pages make cheaper.
