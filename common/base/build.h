@@ -3,6 +3,6 @@
 
 namespace paramo {
 
-inline constexpr char kBuild[] = "paramo 0.7.0";
+inline constexpr char kBuild[] = "paramo 0.8.0";
 
 }  // namespace paramo
