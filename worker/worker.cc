@@ -91,8 +91,9 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
   }
   std::optional<PushCompression> compression;
   if (options.residuals != nullptr) {
-    options.compression = &compression.emplace(cluster, options.work->job,
-                                               *membership, *options.residuals);
+    options.compression =
+        &compression.emplace(cluster, options.work->job, *membership,
+                             job.spec().lease, *options.residuals);
   }
   Trainer trainer(options);
   return LeaveJob(job, trainer.Run());

@@ -216,8 +216,10 @@ int Main(int argc, char** argv) {
       .Unit("DIR");
   config.Duration("lease", lease,
                   {absl::Milliseconds(kWorkerLeaseMsMin), absl::Minutes(10)},
-                  "a worker that is silent for this long is dead; the same "
-                  "for all workers of a job").Rare();
+                  "a worker that is silent for this long is dead")
+      .Default("the job's, or the coordinator's --worker-lease")
+      .Rare()
+      .value = "derived";  // for --show-config
   config.Number("slow-factor", options.slow_factor, {1, 1000},
                 "slow computation down by this factor, for experiments").Rare();
   config.Choice("log-level", log_level, {"debug", "info", "warning", "error"},

@@ -31,6 +31,11 @@ Request FirstRequest(const GroupOptions& options, const std::string& address) {
   spec.set_min_size(options.min_size);
   spec.set_max_size(options.max_size == 0 ? options.size : options.max_size);
   spec.set_lease_ms(std::max<int64_t>(0, options.lease.count()));
+  if (options.lease.count() == 0) {
+    spec.set_lease_is_default(true);
+    // Coordinators before 0.8.0 need the lease that their own workers state.
+    spec.set_lease_ms(options.joins_snapshots ? 4500 : 3000);
+  }
   spec.set_joins_snapshots(options.joins_snapshots);
   request.mutable_member()->set_id(MakeRandomId());
   request.mutable_member()->set_address(address);
@@ -158,6 +163,7 @@ void Rendezvous::Run() {
   const absl::Duration timeout =
       control_.addresses().size() > 1 ? kPollTimeoutMax : kPollTimeout;
   MutexLock lock(mu_);
+  uint64_t lease_ms = request_.spec().lease_ms();
   while (true) {
     const Request sent = request_;
     mu_.Unlock();
@@ -168,6 +174,7 @@ void Rendezvous::Run() {
     const absl::Status& status = response.status();
     if (status.ok()) {
       Apply(sent, **response);
+      if ((*response)->lease_ms() != 0) lease_ms = (*response)->lease_ms();
     } else if (absl::IsInvalidArgument(status) ||
                absl::IsFailedPrecondition(status)) {
       refusal_ = status;
@@ -179,7 +186,7 @@ void Rendezvous::Run() {
     changed_.NotifyAll();
     const bool waiting = request_.state() == Request::WAITING || snapshot_ != 0;
     changed_.WaitFor(mu_, std::min(waiting ? kPollWaiting : kPollActive,
-                                   absl::FromChrono(options_.lease) / 10));
+                                   absl::Milliseconds(lease_ms) / 10));
   }
 }
 

@@ -93,6 +93,15 @@ void DeleteJob(const Handle& handle, const std::string& name) {
       [use = handle->Open(), name] { return Job::Delete(**use, name); }));
 }
 
+// In seconds; 0 if there is no such job.
+double FetchJobLease(const Handle& handle, const std::string& name) {
+  Result<JobReport> report = AwaitBlocking(
+      [use = handle->Open(), name] { return Job::Find(**use, name); });
+  if (report.status().code() == Code::kNotFound) return 0;
+  const Milliseconds lease = ValueOrRaise(std::move(report)).spec.lease;
+  return std::chrono::duration<double>(lease).count();
+}
+
 void SetData(JobHandle& handle, uint64_t examples, uint32_t batch,
              uint32_t epochs) {
   RaiseUnlessOk(Ask(
@@ -210,6 +219,9 @@ void BindJob(py::module_& module) {
       });
   module.attr("Cluster").attr("delete_job") =
       py::cpp_function(&DeleteJob, py::name("delete_job"),
+                       py::is_method(module.attr("Cluster")));
+  module.attr("Cluster").attr("job_lease") =
+      py::cpp_function(&FetchJobLease, py::name("job_lease"),
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("list_worker") =
       py::cpp_function(&ListWorker, py::name("list_worker"),

@@ -6,7 +6,7 @@ paramo_library(server/coordinator COLD
     preflight.cc request_policy.cc service.cc state_store.cc stats_service.cc validate.cc
     dashboard/access.cc dashboard/dashboard.cc dashboard/health_json.cc
     dashboard/server_poller.cc dashboard/version_poller.cc
-    closed_session_log.cc
+    closed_session_log.cc time_flags.cc
     federation_host.cc membership_messages.cc server_contact.cc session_leases.cc
     groups/groups.cc groups/roster.cc
     jobs/federation_reports.cc

@@ -233,6 +233,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.balance_after = options.balance_after;
   core_options.restart_grace = options.restart_grace;
   core_options.session_lease = options.session_lease;
+  core_options.worker_lease = options.worker_lease;
   // A change must outlast the detection of a server that will not apply it.
   core_options.applied_wait += options.times.failure - kSuspicionTime;
   core_options.rule_check = options.rule_check;

@@ -44,7 +44,9 @@ struct CoordinatorOptions {
   // Primaries are balanced when nothing has failed for so long; 0 = never.
   absl::Duration balance_after = absl::Seconds(10);
   absl::Duration restart_grace;  // as in ReplicaSetsOptions
+  absl::Duration crash_grace;    // likewise
   absl::Duration session_lease = absl::Hours(7 * 24);  // as in CoreOptions
+  absl::Duration worker_lease = absl::Seconds(3);      // likewise
   FailureTimes times;
   bool insecure_listen = false;  // allows addresses beyond loopback
   bool reflection = false;

@@ -20,6 +20,7 @@
 #include "common/transport/tune.h"
 #include "server/coordinator/coordinator.h"
 #include "server/coordinator/preflight.h"
+#include "server/coordinator/time_flags.h"
 #include "server/rule/rule.h"
 
 namespace paramo {
@@ -37,57 +38,6 @@ struct Flags {
   int parent_fd = -1;
 };
 
-void DeclareFailureTimes(Config& config, CoordinatorOptions& options) {
-  FailureTimes& times = options.times;
-  times.heartbeat = times.stall = absl::ZeroDuration();
-  config
-      .Duration("failure-timeout", times.failure,
-                {absl::Milliseconds(100), absl::Minutes(1)},
-                "consider a server down after this much silence")
-      .Rare();
-  config
-      .Duration("heartbeat-interval", times.heartbeat, {},
-                "the time between heartbeats and between probes; 0s means a "
-                "sixth of --failure-timeout")
-      .Rare();
-  config
-      .Duration("stall-timeout", times.stall,
-                {absl::ZeroDuration(), absl::Minutes(10)},
-                "consider a server stalled if its work makes no progress for "
-                "this long; 0s means --failure-timeout plus 700ms")
-      .Rare();
-  config
-      .Duration("restart-grace", options.restart_grace,
-                {absl::ZeroDuration(), absl::Hours(24)},
-                "wait this long for a server stopped by SIGTERM before copying "
-                "its shards elsewhere")
-      .Rare();
-  config
-      .Duration("session-lease", options.session_lease,
-                {absl::Seconds(1), absl::Hours(365 * 24)},
-                "servers forget a client this long after it has closed or died")
-      .Rare();
-  config.Check([&times] {
-    const FailureTimes defaults;
-    if (times.heartbeat == absl::ZeroDuration()) {
-      times.heartbeat = times.ByFailure(defaults.heartbeat);
-    }
-    if (times.stall == absl::ZeroDuration()) {
-      times.stall = times.failure + defaults.stall - defaults.failure;
-    }
-    if (times.heartbeat < absl::Milliseconds(10) ||
-        3 * times.heartbeat > times.failure) {
-      return absl::InvalidArgumentError(
-          "--heartbeat-interval must be between 10ms and a third of "
-          "--failure-timeout");
-    }
-    return times.stall >= times.failure
-               ? absl::OkStatus()
-               : absl::InvalidArgumentError(
-                     "--stall-timeout must be at least --failure-timeout");
-  });
-}
-
 std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
   CoordinatorOptions& options = flags.coordinator;
   Config config("paramo-coordinator",
@@ -100,14 +50,16 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       .Unit("HOST:PORT");
   config
       .Text("store", flags.store,
-            "where to keep the cluster's state: in --data-dir, or in etcd to "
+            "keep the cluster's state in --data-dir, or in etcd to "
             "run several coordinators")
       .Unit("embedded|etcd://HOST:PORT,...");
   config
       .Text("data-dir", options.data_dir, "the directory of the embedded store")
       .Unit("DIR");
-  config.Text("cluster-name", options.cluster_name,
-              "with etcd, use the key prefix /paramo/NAME/");
+  config
+      .Text("cluster-name", options.cluster_name,
+            "with etcd, use the key prefix /paramo/NAME/")
+      .Rare();
   config
       .Duration("leader-lease", options.leader_lease,
                 {absl::Seconds(2), absl::Seconds(60)},
@@ -124,15 +76,15 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       {1, static_cast<int64_t>(kServersMax)},
       "wait for this many servers before placing shards; more can join later");
   config.Int("replicas", options.replicas, {0, 7},
-             "replicas of each shard; with 0, the cluster keeps its number, and "
-             "has at least 2 if --servers is above 1");
+             "replicas of each shard; 0 keeps the number, which is "
+             "at least 2 if --servers is above 1");
   config
       .Duration("balance-after", options.balance_after,
                 {absl::ZeroDuration(), absl::Hours(24)},
                 "rebalance replicas and primaries once all shards have been "
                 "fully replicated for this long; 0s disables rebalancing")
       .Rare();
-  DeclareFailureTimes(config, options);
+  DeclareTimeFlags(config, options);
   config.Int(
       "shards", options.shards, {0, kShardsMax},
       "a new cluster's shards, a power of two; 0 means 4 per server, and at "
@@ -176,7 +128,8 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
       .Text("ready-file", flags.ready_file,
             "write the addresses to this file when ready")
       .FlagOnly()
-      .Unit("FILE");
+      .Unit("FILE")
+      .Rare();
   config
       .Int("parent-fd", flags.parent_fd, {-1, 1 << 20},
            "stop when this pipe ends")
@@ -193,7 +146,6 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
   });
   config.Example("paramo-coordinator --data-dir /var/lib/paramo --servers 3");
   config.Example("paramo-coordinator --store etcd://e1:2379,e2:2379,e3:2379");
-  config.Example("paramo-coordinator --data-dir /tmp/c --listen 127.0.0.1:0");
   return config.ParseMain(argc, argv);
 }
 

@@ -44,7 +44,7 @@ Core::Core(const CoreOptions& options, KvStore& kv, Liveness& liveness,
       publish_(std::move(publish)),
       store_(kv, options.fence),
       cluster_(std::make_unique<v1::StoredCluster>()),
-      jobs_(changes_) {}
+      jobs_(changes_, options.worker_lease) {}
 
 Core::~Core() = default;
 

@@ -89,6 +89,8 @@ struct CoreOptions {
   // the store was rolled back and no server has said so yet.
   SessionId session_floor = 0;
   absl::Duration session_lease = absl::Hours(7 * 24);  // see SessionLeases
+  // Of jobs and groups whose workers state no lease.
+  absl::Duration worker_lease = kBaseWorkerLease;
   // Called with the reason when the published state turns out to be stale.
   std::function<void(const std::string&)> withdraw = [](const std::string&) {};
   // Primaries are balanced when nothing has failed for so long; 0 = never.
@@ -317,7 +319,9 @@ class Core {
   ClosedSessionLog closed_sessions_{MakeRandomId()};
   Schedules schedules_{changes_};
   SnapshotHistory snapshot_history_{changes_};
-  Groups groups_{MakeRandomId()};
+  Groups groups_{MakeRandomId(), [this](const v1::GroupSpec& group) {
+                   return jobs_.ChooseLease(group);
+                 }};
   ServerContact contact_;
   StateVersion versions_{changes_};
   Duplicates duplicates_{liveness_, versions_, changes_};

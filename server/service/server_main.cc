@@ -34,7 +34,7 @@ struct Options {
   std::string log_level = "info";
   std::string shm = "on";
   absl::Duration handover_timeout = absl::Seconds(5);
-  // By default, stopping a cluster one server at a time does not wait.
+  // By default, a server that is past its restart grace is not awaited.
   Await await = Await::kReturning;
   bool insecure_listen = false;
   int parent_fd = -1;
@@ -155,11 +155,14 @@ void Declare(Config& config, Options& options) {
       .Switch("direct-reads", server.direct_reads,
               "read stored rows without the page cache")
       .Rare();
+  server.register_timeout = absl::InfiniteDuration();
   config
       .Duration("register-timeout", server.register_timeout, {},
                 "exit if no coordinator accepts this server within this time "
                 "after its start")
-      .Rare();
+      .Default("unlimited")
+      .Rare()
+      .value = "unlimited";  // for --show-config
   config
       .Switch("keep-log", server.keep_log,
               "never truncate the log, so that tests can replay it")

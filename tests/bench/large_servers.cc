@@ -29,7 +29,8 @@ absl::StatusOr<std::unique_ptr<Servers>> Servers::Start(
   PARAMO_ASSIGN_OR_RETURN(self->workplace_, cli::Workplace::Make());
   self->coordinator_.name = "coordinator";
   self->coordinator_.binary = "paramo-coordinator";
-  self->coordinator_.flags = {absl::StrCat("--servers=", count)};
+  self->coordinator_.flags = {absl::StrCat("--servers=", count),
+                              "--failure-timeout=300ms", "--restart-grace=0s"};
   PARAMO_RETURN_IF_ERROR(self->LaunchAndWait(self->coordinator_));
   self->control_ = std::make_unique<client::Control>(
       std::vector<std::string>{self->address()});

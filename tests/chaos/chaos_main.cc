@@ -69,7 +69,7 @@ void DeclareRun(Config& config, Options& options) {
                 "flushed, evicted, fetched and merged");
   config.Duration("failure-timeout", run.failure_timeout,
                   {absl::ZeroDuration(), absl::Minutes(1)},
-                  "of the coordinator; 0 = its default");
+                  "of the coordinator; 0 = 300ms");
   config.Duration("pace", run.pacing.full,
                   {absl::Milliseconds(1), absl::Seconds(1)},
                   "time between two pushes of a client");

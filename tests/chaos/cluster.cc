@@ -141,10 +141,12 @@ absl::Status ChaosCluster::PrepareCoordinator(int node) {
              ? std::vector<std::string>{"--data-dir", data_dir(node)}
              : std::vector<std::string>{"--store", etcd_->url(),
                                         "--cluster-name", "chaos"});
-  if (options_.failure_timeout > absl::ZeroDuration()) {
-    Append(coordinator.args, {"--failure-timeout",
-                              absl::FormatDuration(options_.failure_timeout)});
-  }
+  // Faults last for seconds, so the defaults would sit most of them out.
+  Append(coordinator.args, {"--failure-timeout",
+                            options_.failure_timeout > absl::ZeroDuration()
+                                ? absl::FormatDuration(options_.failure_timeout)
+                                : "300ms",
+                            "--restart-grace=0s", "--worker-lease=3s"});
   PARAMO_ASSIGN_OR_RETURN(
       coordinator.front,
       Proxy::Start({Ip(3, host), Ip(4, host), options_.seed}));

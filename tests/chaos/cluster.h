@@ -59,7 +59,7 @@ struct ClusterOptions {
   bool short_log = false;
   bool scrub_often = false;  // every kScrubInterval
   bool slow_disks = false;   // each server gets a SlowDisk
-  absl::Duration failure_timeout;  // zero: the coordinator's default
+  absl::Duration failure_timeout;  // zero: 300 ms
   // The absolute path of a released server. Every second server runs it, and is
   // upgraded at its third restart.
   std::string old_server;

@@ -12,7 +12,7 @@ area(commands client_cli e2e.Command e2e.Dev bad_input.Arguments
   bad_input.Config fuzz.table_flags)
 area(compat)
 area(coordinator common_etcd common_routing coordinators etcd_kv
-  server_operations server_quotas server_session_leases
+  server_defaults server_operations server_quotas server_session_leases
   cluster.ControlPlane chaos.Etcd fuzz.cluster_state
   fuzz.state_delta soak.scale)
 area(data common_tensor_file worker_job fuzz.path_pattern

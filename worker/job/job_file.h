@@ -76,7 +76,7 @@ struct JobFile {
   bool keep_best = false;        // early_stopping.keep
   bool keep_is_default = false;  // early_stopping has no `keep`
   std::string cache_dir = "/var/tmp";  // from --cache-dir
-  std::chrono::milliseconds lease = JobSpec().lease;  // from --lease
+  std::chrono::milliseconds lease{0};  // from --lease; 0: the job's
   Threads threads;                                    // from --threads
 
   std::string rule;

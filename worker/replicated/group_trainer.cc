@@ -58,7 +58,8 @@ absl::Status GroupTrainer::Join(Cluster& cluster, GroupOptions options) {
   options.joins_snapshots = true;
   options.takes_over = true;
   options.rank = job_.rank();
-  // The job fences a silent rank 0 before the group replaces it.
+  // The job fences a silent rank 0 before the group replaces it. Without
+  // --lease, the coordinator applies the same factor.
   options.lease = file_.lease * 3 / 2;
   options.timeout = kJobTimeoutDefault;
   options.interrupted = [this] { return interrupted(); };

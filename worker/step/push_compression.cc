@@ -15,7 +15,7 @@ absl::Status PushCompression::Start(const std::vector<Tensor>& tensors) {
                               job_.rank());
   options.joins_snapshots = true;
   options.takes_over = true;
-  options.lease = file_.lease * 3 / 2;  // outlasts the job's
+  options.lease = job_lease_ * 3 / 2;  // outlasts the job's
   auto group = Group::Join(cluster_, std::move(options));
   PARAMO_RETURN_IF_ERROR(FromClient(group.status()));
   for (const Tensor& tensor : tensors) {

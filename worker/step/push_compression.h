@@ -1,6 +1,7 @@
 // Top-k and sign compression for strategy ps.
 #pragma once
 
+#include <chrono>
 #include <cstdint>
 #include <memory>
 #include <vector>
@@ -20,8 +21,13 @@ namespace paramo {
 class PushCompression {
  public:
   PushCompression(Cluster& cluster, const JobFile& file, Membership& job,
+                  std::chrono::milliseconds job_lease,
                   const ResidualStore& store)
-      : cluster_(cluster), file_(file), job_(job), store_(store) {}
+      : cluster_(cluster),
+        file_(file),
+        job_(job),
+        job_lease_(job_lease),
+        store_(store) {}
 
   // Loads saved residuals. From Start to Finish, snapshots wait for
   // JoinSnapshot.
@@ -47,6 +53,7 @@ class PushCompression {
   Cluster& cluster_;
   const JobFile& file_;
   Membership& job_;
+  const std::chrono::milliseconds job_lease_;
   const ResidualStore& store_;
 
   std::vector<PushCompressor> compressors_;  // by tensor

@@ -107,7 +107,7 @@ int RunDev(const Args& args) {
       [&] { return CheckCanMakeDirectory("--dir", options.cluster.dir); });
   if (auto status = config.ParseMain(args)) return *status;
   // A cluster in a terminal is mostly idle, and heartbeats are its main cost.
-  // One that a program starts keeps the coordinator's fast default.
+  // One that a program starts keeps LocalCluster's fast default.
   if (options.parent_fd < 0 &&
       options.cluster.failure_timeout == absl::ZeroDuration()) {
     options.cluster.failure_timeout = absl::Seconds(3);

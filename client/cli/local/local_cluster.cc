@@ -139,6 +139,9 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
       "--replicas",  absl::StrCat(options.Replicas()),
       "--shards",    absl::StrCat(shards),
       "--log-level", options.log_level};
+  // On one machine, copies are cheap and a silent worker is most likely dead.
+  coordinator_args.insert(coordinator_args.end(),
+                          {"--restart-grace=0s", "--worker-lease=3s"});
   if (const int64_t ms = absl::ToInt64Milliseconds(options.failure_timeout)) {
     coordinator_args.push_back(absl::StrCat("--failure-timeout=", ms, "ms"));
     // Loopback loses no heartbeats, so the fewest allowed are enough.
@@ -147,6 +150,8 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
         chosen != nullptr
             ? absl::StrCat("--heartbeat-interval=", chosen)
             : absl::StrCat("--heartbeat-interval=", ms / 3, "ms"));
+  } else if (options.servers < 8) {  // more would starve each other that long
+    coordinator_args.emplace_back("--failure-timeout=300ms");
   }
   PARAMO_RETURN_IF_ERROR(cluster->StartMember(
       "coordinator", "paramo-coordinator", coordinator_args));

@@ -30,7 +30,7 @@ struct LocalClusterOptions {
   std::string dir;
   bool tls = false;  // issues certificates into certs/ of that directory
   std::string log_level = "info";
-  absl::Duration failure_timeout;        // zero: the coordinator's default
+  absl::Duration failure_timeout;        // zero: by the number of servers
   std::vector<std::string> server_args;  // more flags, for every server
   // Bytes for each server. 0: $PARAMO_MEMORY_LIMIT, or a share of the machine.
   uint64_t memory_limit = 0;

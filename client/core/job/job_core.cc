@@ -30,6 +30,7 @@ absl::Duration HeartbeatEvery(const JobSpec& spec) {
 // A heartbeat that takes longer is overtaken by the next one. It gets more time
 // if both the lease and the cluster's failure timeout allow.
 constexpr absl::Duration kHeartbeatTimeout = absl::Seconds(1);
+constexpr std::chrono::seconds kListingLease(3);  // as in the coordinator
 constexpr absl::Duration kLeaveTimeout = absl::Seconds(5);
 constexpr absl::Duration kLeaseTimeout = absl::Seconds(5);
 constexpr absl::Duration kJoinRetry = absl::Milliseconds(50);
@@ -116,7 +117,7 @@ Result<std::unique_ptr<JobCore>> JobCore::Join(Core& core,
   job->rank_ = (*reply)->worker();
   job->first_clock_ = (*reply)->first_clock();
   job->spec_ = FromProto((*reply)->spec());
-  if (job->spec_.lease.count() == 0) job->spec_.lease = JobSpec().lease;
+  if (job->spec_.lease.count() == 0) job->spec_.lease = kListingLease;
   job->session_ =
       std::make_shared<Session>((*reply)->session(), (*reply)->session_epoch(),
                                 core.view().map()->shard_count());
@@ -142,6 +143,7 @@ std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
   job->listing_id_ = MakeRandomId() | 1;
   job->spec_.name = name;
   job->spec_.sync = Sync::kAsync;
+  job->spec_.lease = kListingLease;
   job->phase_ = JobPhase::kRunning;
   job->session_ =
       std::make_shared<Session>(0, 0, core.view().map()->shard_count());

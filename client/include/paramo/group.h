@@ -28,7 +28,9 @@ struct GroupOptions {
   uint32_t min_size = 1;  // members that later generations wait for
   uint32_t max_size = 0;  // further joiners wait as spares; 0 = size
   // A silent member aborts its peers' calls within this time; 100 ms to 1 h.
-  std::chrono::milliseconds lease{3000};
+  // 0 = the group's lease. For a new group, that is the coordinator's
+  // --worker-lease, or with joins_snapshots at least 1.5 times as much.
+  std::chrono::milliseconds lease{0};
   // Snapshots wait for rank 0 to call AwaitSnapshot.
   bool joins_snapshots = false;
 

@@ -80,7 +80,9 @@ struct JobSpec {
   uint64_t examples = 0;  // of one epoch
   uint32_t batch = 0;     // examples of one step of one worker
   uint32_t batches_per_data_shard = 1;
-  std::chrono::milliseconds lease{3000};  // silence after which one is dead
+  // Silence after which a worker is dead. 0 = the job's lease, which for a new
+  // job is the coordinator's --worker-lease. Job::spec() has the result.
+  std::chrono::milliseconds lease{0};
   std::string definition;  // the job file, for people and for reproducing it
 };
 

@@ -371,7 +371,7 @@ class Cluster(GroupMethods, SnapshotMethods):
     # ---- Jobs ---------------------------------------------------------------
 
     def job(self, name: str, *, sync: Sync = BSP(), workers: int = 1,
-            lease: float = 3.0, timeout: float = 1800.0,
+            lease: float | None = None, timeout: float = 1800.0,
             trace_dir: str | os.PathLike[str] | None = None) -> Job:
         """Takes part in a training job, whose other workers name it equally.
 
@@ -384,6 +384,8 @@ class Cluster(GroupMethods, SnapshotMethods):
             workers: members to wait for: steps may begin before, and no
                 round closes (nor is anybody ahead of a bound) until then.
             lease: seconds of silence after which a worker counts as dead.
+                By default it is the job's, which for a new job is the
+                coordinator's `--worker-lease`.
             timeout: seconds that this worker waits for a slow or late peer in
                 a pull, a barrier or `shards`, unless the call has a deadline.
                 From then on, the connection's calls also wait so long for a

@@ -43,7 +43,7 @@ class GroupMethods:
 
     def group(self, name: str, size: int, *, rank: int | None = None,
               state: Any = (), min_size: int = 1,
-              max_size: int | None = None, lease: float = 3.0,
+              max_size: int | None = None, lease: float | None = None,
               timeout: float = 300.0, listen: str | None = None,
               advertise: str = "", insecure_listen: bool = False,
               step: int = 0, kinds: Mapping[str, str] | None = None,
@@ -53,7 +53,7 @@ class GroupMethods:
         """Joins a group, and waits until it has formed.
 
         Args:
-            name: the same for all members, as are the sizes and the lease.
+            name: the same for all members, as are the sizes and any lease.
             size: members that the first generation waits for, at most 256.
             rank: members are ranked by this number, then by seniority.
             state: a list or dict of what is overwritten with that of the most
@@ -63,6 +63,8 @@ class GroupMethods:
             min_size: members that later generations wait for.
             max_size: further joiners wait as spares. Default: `size`.
             lease: seconds within which a silent member aborts its peers' calls.
+                By default it is the group's, which for a new group is the
+                coordinator's `--worker-lease`.
             timeout: seconds that a call waits for live or missing peers.
             listen: host:port at which peers connect. With TLS or
                 `insecure_listen`, the default is this host's address on the
@@ -89,7 +91,7 @@ class GroupMethods:
             "min_size": _unsigned(min_size, "min_size"),
             "max_size": _unsigned(max_size or 0, "max_size"),
             "rank": None if rank is None else _unsigned(rank, "rank"),
-            "lease_ms": _milliseconds(lease, "lease"),
+            "lease_ms": 0 if lease is None else _milliseconds(lease, "lease"),
             "timeout_ms": _milliseconds(timeout, "timeout"),
             "listen": str(listen or ""),
             "advertise": str(advertise),

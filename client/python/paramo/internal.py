@@ -32,6 +32,7 @@ from paramo.table import Table
 
 # Of one read, unless a single tensor is larger: 16 MiB of values.
 _READ_ELEMENTS_MAX = 1 << 22
+_EXPIRY_SECONDS = 12.0  # beyond a lease, which an outage extends
 _POLL_SECONDS = 0.1
 _STOP_POLL_SECONDS = 0.02
 
@@ -126,13 +127,17 @@ class Link:
             return [Session(*row) for row in found]
         return []
 
-    def await_leases(self, job: str, seconds: float) -> None:
-        """Waits until a job has no live workers, for about so long."""
+    def await_leases(self, job: str, lease: float | None = None) -> None:
+        """Waits until a job has no live workers, or until those that are dead
+        must have lost their `lease`, which by default is the job's."""
         # It counts pauses, because a call may wait out an outage.
-        for _ in range(math.ceil(seconds / _POLL_SECONDS)):
-            if not any(x.is_live for x in self.sessions(job)):
+        paused = 0.0
+        while any(x.is_live for x in self.sessions(job)):
+            lease = lease or self.native.job_lease(job)
+            if paused >= lease + _EXPIRY_SECONDS:
                 break
             time.sleep(_POLL_SECONDS)
+            paused += _POLL_SECONDS
 
     def pull(
         self, parts: list[Any], deadline: float | None = None, **options: Any

@@ -63,14 +63,14 @@ class Job:
     """
 
     def __init__(self, cluster: Connection, name: str, sync: Sync, workers: int,
-                 lease: float, timeout: float = 1800.0,
+                 lease: float | None, timeout: float = 1800.0,
                  trace_dir: str | os.PathLike[str] | None = None) -> None:
         self._cluster = cluster
         self.name = name
         self.sync = sync
         self._spec: dict[str, Any] = {
             "name": name, "sync": sync.text(), "workers": workers,
-            "lease_ms": round(lease * 1000), "examples": 0, "batch": 0,
+            "lease_ms": round((lease or 0) * 1000), "examples": 0, "batch": 0,
             "epochs": 1}
         self._core: Any = None  # None until it has joined
         self._clock = 0
@@ -309,7 +309,7 @@ class Job:
     def _join(self) -> Any:
         lease = self._spec["lease_ms"] / 1000
         # The calls do not count, because they may wait out an outage.
-        left = min(lease + min(lease + 1, 15), self._timeout)
+        waited = 0.0
         while True:
             try:
                 return self._cluster._core.join(self._spec)
@@ -317,12 +317,13 @@ class Job:
                 if not (self._awaits_leases and re.search(
                         "differs: (workers|lease_ms): ", error.message)):
                     raise
-                if left < 0:
+                lease = lease or self._cluster._core.job_lease(self.name)
+                if waited > min(lease + min(lease + 1, 15), self._timeout):
                     error.hint = ("to change workers= or lease=, stop all "
                                   "workers")
                     raise
             time.sleep(0.1)
-            left -= 0.1
+            waited += 0.1
 
     # ---- Data ---------------------------------------------------------------
 

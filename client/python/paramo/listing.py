@@ -7,8 +7,6 @@ from paramo.job import Job
 from paramo.rules import Async
 from paramo.step_meter import StepMeter
 
-_LEASE_SECONDS = 3.0  # the coordinator's default, which it gives all listings
-
 
 class Listing(Job):
     """A job in which a worker only reports its steps and hears of a stop.
@@ -18,7 +16,7 @@ class Listing(Job):
     """
 
     def __init__(self, cluster: Connection, name: str) -> None:
-        super().__init__(cluster, name, Async(), 1, _LEASE_SECONDS)
+        super().__init__(cluster, name, Async(), 1, lease=None)
         self._core = cluster._core.list_worker(name)
         self._meter = StepMeter(cluster._core, self._core, None)
 

@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "server/coordinator/groups/roster_internal.h"
+#include "server/coordinator/jobs/job_spec.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -52,6 +53,21 @@ std::string Describe(const v1::GroupSpec& spec) {
                       spec.joins_snapshots() ? ", joins_snapshots" : "");
 }
 
+// A stated lease may shorten a default one, within the same bounds as in a job.
+// A rank may bring any lease, which an earlier coordinator has then accepted.
+bool Matches(const v1::PollGroupRequest& request, const v1::GroupSpec& there) {
+  v1::GroupSpec asked = request.spec();
+  const absl::Duration shortest =
+      kBaseWorkerLease * (there.joins_snapshots() ? 1.5 : 1);
+  const bool may_replace = request.generation().number() > 0 ||
+                           (asked.lease_ms() <= there.lease_ms() &&
+                            absl::Milliseconds(asked.lease_ms()) >= shortest);
+  if (asked.lease_is_default() || (there.lease_is_default() && may_replace)) {
+    asked.set_lease_ms(there.lease_ms());
+  }
+  return Describe(asked) == Describe(there);
+}
+
 bool Supersedes(const v1::Generation& reported, const v1::Generation& known) {
   return reported.number() > known.number() &&
          (known.number() == 0 || reported.incarnation() == known.incarnation());
@@ -78,7 +94,8 @@ bool CameTooLate(const v1::PollGroupRequest& request,
 
 }  // namespace
 
-Groups::Groups(uint64_t id) : id_(id), seeds_(id) {}
+Groups::Groups(uint64_t id, ChooseLease choose_lease)
+    : id_(id), choose_lease_(std::move(choose_lease)), seeds_(id) {}
 Groups::~Groups() = default;
 
 absl::Status Groups::Poll(const v1::PollGroupRequest& request,
@@ -91,9 +108,7 @@ absl::Status Groups::Poll(const v1::PollGroupRequest& request,
   }
   std::unique_ptr<Roster>& roster = rosters_[spec.name()];
   if (roster != nullptr) Expire(*roster, now);
-  if (roster == nullptr || roster->empty()) {
-    roster = std::make_unique<Roster>(spec, seeds_.Next());
-  }
+  if (roster == nullptr || roster->empty()) roster = MakeRoster(spec);
   GroupEnding* const ending = FindEnding(spec.name());
   if (ending != nullptr && CameTooLate(request, *ending)) {
     return absl::FailedPreconditionError(absl::StrCat(
@@ -108,7 +123,7 @@ absl::Status Groups::Poll(const v1::PollGroupRequest& request,
   const bool is_outdated =
       known.number() > 0 &&
       known.incarnation() != roster->generation().incarnation();
-  if (!is_outdated && Describe(spec) != Describe(roster->spec())) {
+  if (!is_outdated && !Matches(request, roster->spec())) {
     return roster->Refuse(
         request,
         absl::StrCat("group ", spec.name(), " has ", Describe(roster->spec()),
@@ -155,6 +170,13 @@ Groups::Pauses Groups::RequestPause(
   return pauses;
 }
 
+std::unique_ptr<Roster> Groups::MakeRoster(v1::GroupSpec spec) {
+  if (spec.lease_is_default() && choose_lease_) {
+    spec.set_lease_ms(absl::ToInt64Milliseconds(choose_lease_(spec)));
+  }
+  return std::make_unique<Roster>(std::move(spec), seeds_.Next());
+}
+
 // Continues the member's generation if an earlier coordinator formed it, or if
 // all its leases expired. Its ranks have the state, so they displace joiners
 // that polled first. Returns false if `response` is the answer to the poll.
@@ -177,12 +199,12 @@ bool Groups::Reinstate(const v1::PollGroupRequest& request, absl::Duration now,
   } else {  // its state is outdated, so it can only wait for those ranks
     const absl::Duration asked_at = ending->asked_at.value_or(now);
     ending->asked_at = asked_at;
-    if (now - asked_at >= absl::Milliseconds(spec.lease_ms())) return true;
+    if (now - asked_at >= roster->lease()) return true;
     response.set_registry(id_);
     response.set_problem("the members that went on are silent");
     return false;
   }
-  roster = std::make_unique<Roster>(spec, seeds_.Next());
+  roster = MakeRoster(spec);
   roster->Adopt(*continued, now);
   return true;
 }

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -16,6 +17,7 @@
 
 namespace paramo {
 namespace v1 {
+class GroupSpec;
 class PollGroupReply;
 class PollGroupRequest;
 }  // namespace v1
@@ -26,8 +28,12 @@ struct GroupEnding;
 // Life: one term of a coordinator. Threads: the coordinator's loop.
 class Groups {
  public:
-  // `id` is nonzero and differs from that of every earlier registry.
-  explicit Groups(uint64_t id);
+  // Returns the lease of a new group whose first member states none.
+  using ChooseLease = std::function<absl::Duration(const v1::GroupSpec&)>;
+
+  // `id` is nonzero and differs from that of every earlier registry. Without
+  // `choose_lease`, a group gets the lease_ms of its first member.
+  explicit Groups(uint64_t id, ChooseLease choose_lease = {});
   ~Groups();
 
   // Errors: see rendezvous.proto.
@@ -54,12 +60,14 @@ class Groups {
   void EndPause(uint64_t cut) { pauses_.End(cut); }
 
  private:
+  std::unique_ptr<Roster> MakeRoster(v1::GroupSpec spec);
   bool Reinstate(const v1::PollGroupRequest& request, absl::Duration now,
                  std::unique_ptr<Roster>& roster, v1::PollGroupReply& response);
   void Expire(Roster& roster, absl::Duration now);
   GroupEnding* FindEnding(const std::string& name);
 
   const uint64_t id_;
+  const ChooseLease choose_lease_;
   BitGen seeds_;
   PauseRequests pauses_;
   std::map<std::string, std::unique_ptr<Roster>> rosters_;

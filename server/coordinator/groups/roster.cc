@@ -113,6 +113,8 @@ absl::Status Roster::Poll(const v1::PollGroupRequest& request,
                              {request.member(), -absl::InfiniteDuration()});
     grace_start_ = now;
   }
+  if (!request.spec().lease_is_default()) spec_ = request.spec();
+  response.set_lease_ms(spec_.lease_ms());
   Renew(*member, request, now);
   member->waiting |=
       waiting && (!member->ranked() || known.token() == generation_.token());

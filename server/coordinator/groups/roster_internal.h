@@ -32,6 +32,7 @@ class Roster {
 
   const v1::GroupSpec& spec() const { return spec_; }
   const v1::Generation& generation() const { return generation_; }
+  absl::Duration lease() const { return absl::Milliseconds(spec_.lease_ms()); }
   bool empty() const { return members_.empty(); }
 
   // Removes the members whose leases have expired. Returns the ending if no
@@ -82,7 +83,6 @@ class Roster {
   };
 
   std::vector<Member>::iterator Find(uint64_t id);
-  absl::Duration lease() const { return absl::Milliseconds(spec_.lease_ms()); }
   std::optional<std::string> MatchSignature(
       const v1::PollGroupRequest& request);
   void Renew(Member& member, const v1::PollGroupRequest& request,
@@ -92,7 +92,7 @@ class Roster {
   std::string Obstacle(absl::Duration now) const;
   void Form();
 
-  const v1::GroupSpec spec_;
+  v1::GroupSpec spec_;  // a stated lease may replace a default one
   BitGen tokens_;
   // These bind joiners while a member has_signature.
   uint64_t signature_hash_ = 0;

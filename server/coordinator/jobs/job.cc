@@ -97,6 +97,12 @@ void Job::SetData(const v1::JobSpec& spec) {
   StoreAll();
 }
 
+void Job::SetLease(uint32_t lease_ms) {
+  spec_->set_lease_ms(lease_ms);
+  spec_->clear_lease_is_default();
+  StoreAll();
+}
+
 // ---- Phases -----------------------------------------------------------------
 
 void Job::Settle(absl::Duration now) {

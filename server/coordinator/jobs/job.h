@@ -88,6 +88,8 @@ class Job {
 
   // Gives a job without data the data of `spec`, which is otherwise equal.
   void SetData(const v1::JobSpec& spec);
+  // Replaces the default lease with one that a worker has stated.
+  void SetLease(uint32_t lease_ms);
 
   // A request that a live member has sent before gets that membership again.
   // Errors: FAILED_PRECONDITION  the job is over, or has all its workers

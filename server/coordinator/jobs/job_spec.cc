@@ -16,8 +16,6 @@
 namespace paramo {
 namespace {
 
-constexpr uint32_t kWorkerLeaseMsDefault = 3'000;
-
 // Each kind takes its own fields and no others.
 absl::Status ValidateSync(const v1::Sync& sync, uint32_t workers) {
   bool ssp = sync.kind() == v1::Sync::SSP;
@@ -76,7 +74,9 @@ absl::Status NormaliseJobSpec(v1::JobSpec* spec) {
   PARAMO_RETURN_IF_ERROR(ValidateRange("batches_per_data_shard",
                                        spec->batches_per_data_shard(), 1,
                                        kDataShardBatchesMax));
-  if (spec->lease_ms() == 0) spec->set_lease_ms(kWorkerLeaseMsDefault);
+  if (spec->lease_ms() == 0) {
+    spec->set_lease_ms(absl::ToInt64Milliseconds(kBaseWorkerLease));
+  }
   PARAMO_RETURN_IF_ERROR(ValidateRange("lease_ms", spec->lease_ms(),
                                        kWorkerLeaseMsMin, kWorkerLeaseMsMax));
   PARAMO_RETURN_IF_ERROR(ValidateRange("definition's length",

@@ -4,12 +4,17 @@
 #include <string>
 
 #include "absl/status/status.h"
+#include "absl/time/time.h"
 #include "server/coordinator/jobs/data_shards.h"
 
 namespace paramo {
 namespace v1 {
 class JobSpec;
 }
+
+// The lease of listings, and the one that workers of release 0.7.0 and earlier
+// state unless their program has another.
+inline constexpr absl::Duration kBaseWorkerLease = absl::Seconds(3);
 
 // Checks every field and fills in defaults (lease, sync).
 // Errors: INVALID_ARGUMENT, with the field and its range

@@ -14,6 +14,7 @@
 #include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
+#include "paramo/v1/rendezvous.pb.h"
 #include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/jobs/job_spec.h"
 #include "server/coordinator/validate.h"
@@ -70,6 +71,25 @@ bool CanResize(const Job& job, const v1::JobSpec& wanted) {
   return DescribeDifference(resized, wanted).empty();
 }
 
+void CopyLease(const v1::JobSpec& from, v1::JobSpec& to) {
+  to.set_lease_ms(from.lease_ms());
+  to.set_lease_is_default(from.lease_is_default());
+}
+
+// Whether `wanted` only shortens the default lease of `job`, as a worker of
+// release 0.7.0 does. Running workers keep their heartbeat interval, hence the
+// lower bound. A longer lease would prolong the wait for dead workers.
+bool ReplacesDefaultLease(const Job& job, const v1::JobSpec& wanted) {
+  if (job.over() || !job.spec().lease_is_default() ||
+      wanted.lease_is_default() || wanted.lease_ms() > job.spec().lease_ms() ||
+      absl::Milliseconds(wanted.lease_ms()) < kBaseWorkerLease) {
+    return false;
+  }
+  v1::JobSpec replaced = job.spec();
+  CopyLease(wanted, replaced);
+  return DescribeDifference(replaced, wanted).empty();
+}
+
 // Whether the unfinished jobs are close to kMembersMax. The margin covers the
 // workers that join before the servers have applied the next state.
 bool IsShortOfMembers(const v1::ClusterState& state) {
@@ -89,8 +109,9 @@ bool AllServersRemoveMembers(const v1::ClusterState& state) {
 
 }  // namespace
 
-Jobs::Jobs(Changes& changes)
+Jobs::Jobs(Changes& changes, absl::Duration default_lease)
     : changes_(changes),
+      default_lease_(default_lease),
       ids_("next/job", /*block=*/1, changes),
       sessions_("sessions/next", kSessionBlock, changes) {}
 
@@ -133,6 +154,7 @@ void Jobs::Resume(absl::Duration now) {
 
 absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   v1::JobSpec wanted = spec;
+  if (spec.lease_ms() == 0 || spec.lease_is_default()) FillLease(wanted);
   PARAMO_RETURN_IF_ERROR(NormaliseJobSpec(&wanted));
   absl::StatusOr<Job*> there = Find(wanted.name());
   WorkerClock clock = 0;
@@ -152,6 +174,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
           "`paramo job stop ",
           wanted.name(), "`"));
     }
+    if (ReplacesDefaultLease(job, wanted)) job.SetLease(wanted.lease_ms());
     std::string difference = DescribeDifference(job.spec(), wanted);
     const bool replaced = job.over() ? !job.HasLiveMembers()
                                      : job.IsAbandoned() && !difference.empty();
@@ -160,9 +183,8 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
       continues_stopped = job.IsSuspended();
       clock = job.NextClock();
       if (HasData(job.spec())) {
-        const uint32_t lease_ms = wanted.lease_ms();
-        wanted = job.spec();
-        wanted.set_lease_ms(lease_ms);
+        const v1::JobSpec asked = std::exchange(wanted, job.spec());
+        CopyLease(asked, wanted);
         data = job.data().Serialise();
       }
     } else if (!replaced) {
@@ -186,6 +208,25 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   reply->set_job(id);
   reply->set_created(!continues_stopped);
   return absl::OkStatus();
+}
+
+void Jobs::FillLease(v1::JobSpec& wanted) const {
+  const absl::StatusOr<Job*> job = Find(wanted.name());
+  if (job.ok() && (!(*job)->over() || (*job)->IsSuspended())) {
+    CopyLease((*job)->spec(), wanted);
+    return;
+  }
+  wanted.set_lease_ms(absl::ToInt64Milliseconds(default_lease_));
+  wanted.set_lease_is_default(true);
+}
+
+absl::Duration Jobs::ChooseLease(const v1::GroupSpec& group) const {
+  if (!group.joins_snapshots()) return default_lease_;
+  v1::JobSpec job;
+  job.set_name(group.name());
+  FillLease(job);
+  // The members may yet replace that job with one that has the default.
+  return std::max(absl::Milliseconds(job.lease_ms()), default_lease_) * 3 / 2;
 }
 
 absl::Status Jobs::Delete(absl::string_view name) {

@@ -15,18 +15,21 @@
 #include "server/coordinator/changes.h"
 #include "server/coordinator/jobs/federation_reports.h"
 #include "server/coordinator/jobs/job.h"
+#include "server/coordinator/jobs/job_spec.h"
 #include "server/coordinator/jobs/listings.h"
 
 namespace paramo {
 namespace v1 {
 class ClusterState;
 class CreateJobReply;
+class GroupSpec;
 class ListJobsReply;
 }  // namespace v1
 
 class Jobs {
  public:
-  explicit Jobs(Changes& changes);
+  explicit Jobs(Changes& changes,
+                absl::Duration default_lease = kBaseWorkerLease);
 
   // One stored entry; `rest` is its key behind "jobs/". Entries come in order
   // of key only, so specs first, then the others. A part without its spec is
@@ -41,11 +44,18 @@ class Jobs {
   // Creates it, or opens one of the same name and spec that is not over. One
   // that is over or abandoned is replaced, and continued if it is suspended.
   // With kJobsMax jobs, the oldest one that is over is forgotten.
+  // A spec without a lease adopts that of the job that it opens or continues.
+  // A stated lease may shorten a default one, down to kBaseWorkerLease.
   // Errors: INVALID_ARGUMENT    the field and its range
   //         ALREADY_EXISTS      same name, other spec; or stopped with members
   //         UNAVAILABLE         the workers of the previous run are leaving
   //         RESOURCE_EXHAUSTED  kJobsMax jobs, none over
   absl::Status Create(const v1::JobSpec& spec, v1::CreateJobReply* reply);
+
+  // Returns the lease of a new group whose members state none. A group that
+  // joins snapshots trains with the job of its name, and that job must fence a
+  // silent worker before the group replaces it.
+  absl::Duration ChooseLease(const v1::GroupSpec& group) const;
 
   // Also removes a listing of that name, which holds up nothing.
   // Errors: NOT_FOUND; FAILED_PRECONDITION  it has live members
@@ -96,12 +106,14 @@ class Jobs {
   void FillList(absl::Duration now, v1::ListJobsReply* reply) const;
 
  private:
+  void FillLease(v1::JobSpec& wanted) const;
   // Forgets the oldest job that is over and deserted; false when none is.
   bool ForgetOldest();
   void Forget(Job& job);
   bool HasLiveJob(absl::string_view name) const;
 
   Changes& changes_;
+  const absl::Duration default_lease_;
   IdCounter ids_;
   IdCounter sessions_;
   FederationReports federations_;

@@ -1,5 +1,6 @@
-// The timeouts of failure detection: their defaults, and how they follow from
-// the coordinator's settings (docs/internals/failover.md).
+// The timeouts of failure detection, and how they follow from the coordinator's
+// settings (docs/internals/failover.md). The constants are the base times, for
+// a failure timeout of 300 ms.
 #pragma once
 
 #include "absl/time/time.h"
@@ -34,7 +35,7 @@ struct FailureTimes {
   absl::Duration failure = kSuspicionTime;
   absl::Duration stall = absl::Milliseconds(kPeerStallMs);  // of a backup
 
-  // Return a default time, stretched as much as the setting is.
+  // Return a base time, stretched as much as the setting is.
   absl::Duration ByHeartbeat(absl::Duration time) const {
     return time * absl::FDivDuration(heartbeat, kHeartbeatPeriod);
   }

@@ -16,7 +16,7 @@
 
 namespace paramo {
 
-// Longer than a worker's default lease, so that the round of a dead worker
+// Longer than a worker's usual lease, so that the round of a dead worker
 // closes, and a third of the default timeout of a push.
 inline constexpr absl::Duration kLaggardWaitMax = absl::Seconds(10);
 

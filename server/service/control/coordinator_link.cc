@@ -58,18 +58,24 @@ bool IsPassing(const absl::Status& status) {
          absl::IsAlreadyExists(status);
 }
 
+// Ends an unlimited wait if another process keeps this server's id. That process
+// is then alive, and this one runs on a copy of its directory.
+constexpr absl::Duration kTakenIdWait = absl::Seconds(30);
+
 void LogRegistrationWait(const std::vector<std::string>& coordinators,
                          const absl::Status& cause, absl::Duration left) {
   const bool is_silent =
       absl::IsUnavailable(cause) || absl::IsDeadlineExceeded(cause);
   LogWarning(
-      "waiting for the coordinator at %s: %s%s; --register-timeout ends the "
-      "wait in %s",
+      "waiting for the coordinator at %s: %s%s%s",
       absl::StrJoin(coordinators, ","), cause.message(),
       is_silent
           ? "; check --coordinator, and that paramo-coordinator is running"
           : "",
-      absl::FormatDuration(absl::Ceil(left, absl::Seconds(1))));
+      left == absl::InfiniteDuration()
+          ? ""
+          : "; --register-timeout ends the wait in " +
+                absl::FormatDuration(absl::Ceil(left, absl::Seconds(1))));
 }
 
 // Adds the report unless the cluster state already shows it.
@@ -218,6 +224,10 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
       deadline = Deadline(clock_, timeout);
     }
     if (!IsPassing(status)) return Annotate(status, "registering");
+    if (timeout == absl::InfiniteDuration()) {
+      deadline = absl::IsAlreadyExists(status) ? deadline.Within(kTakenIdWait)
+                                               : Deadline(clock_, timeout);
+    }
     if (deadline.passed() && absl::IsAlreadyExists(status)) {
       return Annotate(status, "registering");
     }

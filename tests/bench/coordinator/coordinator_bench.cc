@@ -64,6 +64,7 @@ class Driver {
                     "--data-dir=" + dir + "/data",
                     "--ready-file=" + dir + "/ready",
                     "--failure-timeout=" + options_.failure_timeout,
+                    "--restart-grace=0s",
                     absl::StrCat("--parent-fd=", cli::kInheritedFd),
 
                     absl::StrCat("--servers=", options_.servers),

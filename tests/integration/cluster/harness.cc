@@ -44,8 +44,10 @@ std::vector<float> Floats(const std::string& values) {
 std::vector<std::string> FailureFlags(absl::Duration timeout) {
   // Heartbeats are most of the processor time of an idle cluster.
   const bool is_long = timeout >= kLongFailureTimeout;
-  return {"--failure-timeout", absl::FormatDuration(timeout),
-          "--heartbeat-interval", is_long ? "200ms" : "50ms"};
+  return {"--failure-timeout",    absl::FormatDuration(timeout),
+          "--heartbeat-interval", is_long ? "200ms" : "50ms",
+          "--restart-grace",      "0s",
+          "--worker-lease",       "3s"};
 }
 
 TestCluster::TestCluster(ClusterOptions options)

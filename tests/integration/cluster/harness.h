@@ -98,8 +98,8 @@ std::vector<float> Floats(const std::string& values);
 inline constexpr absl::Duration kShortFailureTimeout = absl::Seconds(1);
 inline constexpr absl::Duration kLongFailureTimeout = absl::Minutes(1);
 
-// The coordinator's flags for a failure timeout. Heartbeats keep their default
-// period, because every change of the cluster state waits for one.
+// The coordinator's flags for a failure timeout, with frequent heartbeats, short
+// leases and immediate repairs. To test a grace, also pass --crash-grace.
 std::vector<std::string> FailureFlags(absl::Duration timeout);
 
 struct ClusterOptions {

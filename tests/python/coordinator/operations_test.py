@@ -37,7 +37,8 @@ class Pods(StorageCluster):
         self.zones = {f"pod-{i}": zone for i, zone in enumerate(zones)}
         self.flags = [f"--servers={len(zones)}", f"--shards={SHARDS}",
                       f"--failure-timeout={failure_timeout}", *flags,
-                      "--heartbeat-interval=100ms", "--restart-grace=10m"]
+                      "--heartbeat-interval=100ms", "--restart-grace=10m",
+                      "--crash-grace=0s"]
         self.start_coordinator()
         for name in self.zones:
             self.start_pod(name)
@@ -276,7 +277,7 @@ def test_probes_need_neither_a_certificate_nor_a_coordinator(pods):
 
 
 @pytest.mark.parametrize("flag", [
-    "--failure-timeout=1ms", "--heartbeat-interval=101ms",
+    "--failure-timeout=1ms", "--heartbeat-interval=667ms",
     "--stall-timeout=299ms"])
 def test_unusable_timeouts_are_refused(flag):
     done = subprocess.run([binary("paramo-coordinator"), flag], text=True,

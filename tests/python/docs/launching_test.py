@@ -28,7 +28,8 @@ def test_torchrun_trains_on_two_hosts(network, tmp_path):
     subprocess.run([binary("paramo"), "certs", "init", certs], check=True)
     for role, *flags in (
         ("coordinator", "--listen=0.0.0.0:7700", "--servers=1", "--shards=2",
-         "--failure-timeout=60s", "--heartbeat-interval=1s"),
+         "--failure-timeout=60s", "--heartbeat-interval=1s",
+         "--worker-lease=3s"),
         ("server", "--listen=0.0.0.0:0", "--coordinator=host1:7700"),
     ):
         hosts["host1"].serve(role, *flags, f"--tls-dir={certs}/node")

@@ -194,6 +194,7 @@ def test_a_standby_finishes_the_round_of_a_paused_leader(tmp_path):
         wait_until(lambda: nodes.metric("coordinator",
                                         "paramo_coordinator_leading"))
         nodes._start("standby", [binary("paramo-coordinator"),
+                                 "--failure-timeout=300ms",
                                  f"--store=etcd://{nodes.etcd[0]}"])
         nodes._wait("standby")
         both = f"{nodes.address},{nodes._ready('standby')['address']}"

@@ -165,10 +165,15 @@ def copy_sparse(source, target):
 def failure_detection(timeout):
     """Returns the variables that give a coordinator this failure timeout.
 
-    Heartbeats also carry the servers' progress, so they stay frequent.
+    Heartbeats also carry the servers' progress, so they stay frequent. Repairs
+    start at once, and leases are short. None leaves all at their defaults.
     """
+    if timeout is None:
+        return {}
     return {"PARAMO_FAILURE_TIMEOUT": timeout,
-            "PARAMO_HEARTBEAT_INTERVAL": "150ms"}
+            "PARAMO_HEARTBEAT_INTERVAL": "150ms",
+            "PARAMO_RESTART_GRACE": "0s",
+            "PARAMO_WORKER_LEASE": "3s"}
 
 
 def _number_after(text, label):

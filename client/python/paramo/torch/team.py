@@ -26,7 +26,6 @@ from paramo.torch.registry import registry
 T = TypeVar("T")
 Task = Callable[[], object]
 
-_LEASES_SECONDS = 15.0  # five default leases
 # Release 0.3.0 chose these, for a table that also held messages.
 _MARK_DIM, _MARK_KEY = 1024, (1 << 62) + 1
 # An announcement takes as many round trips as the barriers of fewer tables.
@@ -377,7 +376,7 @@ def await_process_group(cluster: Cluster, job: str, workers: int) -> None:
     wait for it in a collective.
     """
     if has_process_group() and distributed.get_world_size() == workers:
-        Link(cluster).await_leases(job, _LEASES_SECONDS)
+        Link(cluster).await_leases(job)
         CpuGroup.of().barrier()
 
 

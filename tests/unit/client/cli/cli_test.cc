@@ -110,6 +110,10 @@ TEST(Cli, HelpOfEveryProgramFitsAScreenAndTellsOfTheRest) {
   EXPECT_THAT(
       RunTool("paramo-server", "--help").output,
       AllOf(HasSubstr("--help-all lists"), Not(HasSubstr("--keep-log"))));
+  EXPECT_THAT(RunTool("paramo-coordinator", "--help").output,
+              AllOf(HasSubstr("--failure-timeout TIME"),
+                    HasSubstr("--restart-grace TIME"),
+                    HasSubstr("--crash-grace TIME")));
   EXPECT_THAT(RunTool("paramo-server", "--help-all").output,
               AllOf(HasSubstr("--data-dir DIR"), HasSubstr("--keep-log")));
 }

@@ -22,3 +22,7 @@ paramo_test(server_session_leases
   SOURCES former_clients_test.cc session_leases_test.cc
   DEPS paramo::server_coordinator paramo::proto
   LABELS unit)
+paramo_test(server_defaults
+  SOURCES job_lease_test.cc time_flags_test.cc
+  DEPS paramo::server_coordinator paramo::common_config paramo::proto
+  LABELS unit)

@@ -67,6 +67,50 @@ class GroupsTest : public ::testing::Test {
   Request spare_ = Member(3);
 };
 
+// Starts without members. a_ states no lease, and the default is 6 s.
+class GroupLeaseTest : public GroupsTest {
+ protected:
+  GroupLeaseTest() {
+    Restart(2);
+    a_ = Member(1);
+    b_ = Member(2);
+    a_.mutable_spec()->set_lease_is_default(true);
+  }
+
+  void Restart(uint64_t id) {
+    groups_ = std::make_unique<Groups>(
+        id, [](const v1::GroupSpec&) { return absl::Seconds(6); });
+  }
+
+  // Returns 0 if the member is not admitted.
+  uint64_t PollLease(const Request& member) {
+    v1::PollGroupReply response;
+    groups_->Poll(member, now_, response).IgnoreError();
+    return response.lease_ms();
+  }
+};
+
+TEST_F(GroupLeaseTest, AStatedLeaseMayOnlyShortenTheDefault) {
+  EXPECT_EQ(PollLease(a_), 6000u);
+  for (const uint64_t refused_ms : {2999, 6001}) {
+    spare_.mutable_spec()->set_lease_ms(refused_ms);
+    EXPECT_EQ(PollLease(spare_), 0u);
+  }
+  b_.mutable_spec()->set_lease_ms(3000);
+  EXPECT_EQ(PollLease(b_), 3000u);
+  EXPECT_EQ(PollLease(a_), 3000u);
+}
+
+TEST_F(GroupLeaseTest, AnAdoptedLeaseOutlastsTheCoordinator) {
+  b_.mutable_spec()->set_lease_ms(60'000);
+  for (Request* member : {&b_, &a_, &b_}) Poll(*member);
+  EXPECT_EQ(PollLease(a_), 60'000u);
+  Restart(3);
+  EXPECT_EQ(Poll(a_), "");
+  EXPECT_EQ(Poll(b_), "");
+  EXPECT_EQ(PollLease(a_), 60'000u);
+}
+
 TEST_F(GroupsTest, ReportsASilentRankWithinItsLease) {
   now_ = absl::Milliseconds(800);
   EXPECT_EQ(Poll(a_), "");

@@ -39,8 +39,6 @@ from paramo.torch.run.step import Order, Step, Verdict
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
 
-_JOB_LEASE = 3.0
-
 
 @dataclass(frozen=True)
 class Options:
@@ -280,9 +278,9 @@ class OnWorkers(Placement):
     def _join_member(self, cleanup: contextlib.ExitStack) -> Member:
         state, options, saves = self._state, self._options, self._saves
         given, has_tables = dict(options.group), state.policy.has_tables
-        lease, timeout = given.get("lease", _JOB_LEASE), given["timeout"]
+        lease, timeout = given.get("lease"), given["timeout"]
         if has_tables:  # the job gives up on a worker before the group does
-            given |= {"lease": 1.5 * lease, "_joins_snapshots": True}
+            given |= {"lease": lease and 1.5 * lease, "_joins_snapshots": True}
         saves.status.check(has_waited=False)
         phase = self._model.store.phase()
         has_begun = phase in (Phase.UNFINISHED, Phase.CONTINUED)

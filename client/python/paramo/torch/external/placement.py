@@ -51,7 +51,6 @@ from paramo.torch.table import combined
 
 # `close` stores dense layers of at most this size without being asked to.
 CLOSE_BYTES_MAX = 1 << 30
-_EXPIRY_SECONDS = 12.0  # beyond the lease, for the ranks of the last attempt
 
 
 @dataclass(frozen=True)
@@ -61,7 +60,7 @@ class Options:
     mesh: Any
     workers: int | None
     keep_tables: bool
-    lease: float
+    lease: float | None
     timeout: float
 
 
@@ -344,8 +343,7 @@ class External(Placement):
     def _delete_job(self) -> None:
         """Deletes the last attempt's job, once the leases of its dead ranks
         have expired."""
-        seconds = self._options.lease + _EXPIRY_SECONDS
-        Link(self._state.cluster).await_leases(self._job, seconds)
+        Link(self._state.cluster).await_leases(self._job, self._options.lease)
         runs.delete_job(self._model.store)
 
     def _stored_steps(self) -> int:

@@ -56,7 +56,8 @@ class ExternalOptimizer(RunOptimizer):
         scheduler, scaler, state: `state_dict` then includes these objects. A
             checkpoint of another `run=` leaves the scheduler as it is.
         lease: seconds for which a rank may be silent. A restart waits this
-            long for the ranks that were killed.
+            long for the ranks that were killed. The default is the
+            coordinator's `--worker-lease`.
         timeout: seconds to wait for the servers, or for another rank. A longer
             timeout of the default process group also applies to the latter.
         workers, sync: only checked; the ranks always step together.
@@ -83,7 +84,7 @@ class ExternalOptimizer(RunOptimizer):
         scheduler: Any = None,
         scaler: Any = None,
         state: Iterable[Any] = (),
-        lease: float = 3.0,
+        lease: float | None = None,
         timeout: float = 1800.0,
         workers: int | None = None,
         sync: Sync | None = None,

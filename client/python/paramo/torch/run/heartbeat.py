@@ -23,7 +23,7 @@ from paramo.torch.model.store import ALIVE, ModelStore
 from paramo.torch.names import table_name
 
 BEAT_SECONDS = 1.0
-SILENCE_SECONDS = 5.0  # also longer than the default lease of a job
+SILENCE_SECONDS = 5.0
 _PEER_SECONDS = 1800.0  # for the peers of this process to close their run too
 _POLL_SECONDS = 0.1
 _JOIN_SECONDS = 2.0
@@ -151,7 +151,10 @@ class RunHeartbeat:
                 workers = f"{count} worker(s), led by {found['process']}"
             elif live := self._live(job := found.get("job") or self._job):
                 # An outage delays both this loop and the leases of the dead.
-                is_heard = not all(x.is_silent for x in live)
+                is_heard = any(
+                    not x.is_silent and x.silent_ms < 1000 * paused
+                    for x in live
+                )
                 is_alive = is_heard and paused > SILENCE_SECONDS
                 ranks = sorted(x.rank for x in live)
                 workers = f"ranks {ranks} of job {job!r}"
