@@ -13,7 +13,9 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []  # Names of Secrets.
 
-shards: 64  # A power of two. It cannot change after installation.
+# A power of two, which cannot change after installation. With 0, a cluster keeps
+# its shards, and a new one gets four for each server, and at least 64.
+shards: 0
 replicationFactor: 2  # Copies of each shard.
 
 server:
@@ -35,7 +37,6 @@ server:
     # which waits a fifth of this time for it. A server that holds the last
     # copy of a shard waits all of it for its peer.
     handover-timeout: 5m
-    register-timeout: 24h
 
 coordinator:
   replicas: 1  # More than one needs etcd.
@@ -51,9 +52,10 @@ coordinator:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   antiAffinity: preferred
-  flags:
-    failure-timeout: 2s
-    restart-grace: 5m
+  flags: {}
+  #   failure-timeout: 2s  # Silence before a failover; more above 100 servers.
+  #   restart-grace: 5m  # Wait before a stopped server's shards are copied.
+  #   crash-grace: 1m  # The same for a server that crashed or is cut off.
 
 # The pod for `kubectl exec`. It also applies the snapshot schedule.
 admin:

@@ -50,6 +50,18 @@ def rendered(settings, kind, values=""):
             if item["kind"] == kind}
 
 
+def test_the_coordinator_chooses_shards_and_times_unless_they_are_set() -> None:
+    def flags(settings: str) -> dict[str, str]:
+        pod = rendered(settings, "StatefulSet")["-coordinator"]["template"]
+        return dict(x.split("=") for x in pod["spec"]["containers"][0]["args"])
+
+    chosen = flags("server.replicas=32")
+    assert chosen["--shards"] == "0"
+    assert not [x for x in chosen if x.endswith(("-timeout", "-grace"))]
+    stated = flags("shards=16,coordinator.flags.crash-grace=0s")
+    assert (stated["--shards"], stated["--crash-grace"]) == ("16", "0s")
+
+
 def test_serving_groups_have_their_own_values_and_the_stores_credentials():
     settings = ("snapshots.url=s3://b/p,snapshots.credentialsSecret=s3,"
                 "serving.a.resources.limits.memory=9Gi,serving.b.alias=canary")

@@ -40,7 +40,8 @@ DATA = {"volumes": [{"name": "data", "configMap": {"name": "data"}}],
 ONE_SERVER = {
     "shards": 2, "replicationFactor": 1, "server": {"replicas": 1},
     "coordinator": {"flags": {"failure-timeout": "60s",
-                              "heartbeat-interval": "500ms"}}}
+                              "heartbeat-interval": "500ms",
+                              "worker-lease": "3s"}}}
 ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/paramo"}
 
 # Pushes to every shard until its input ends. It exits with an error if a
@@ -543,7 +544,7 @@ def test_harmful_upgrades_are_refused_before_any_change(release):
         ["would fall from 3 to 2", "would turn TLS off", "forceRevision=2",
          "would remove paramo-server-4 paramo-server-5"], **unsafe)
     assert_refused(
-        ["shards cannot change from 64", "between a volume and etcd",
+        ["that the coordinator chose", "between a volume and etcd",
          "patch pvc data-paramo-server-N", "className cannot change"],
         forceRevision=2, shards=8,
         server={"storage": {"size": "2Gi", "className": "fast"}},
@@ -561,6 +562,13 @@ def test_harmful_upgrades_are_refused_before_any_change(release):
     release.apply(forceRevision=2, **unsafe)
     assert release.set("server")["spec"]["replicas"] == 4
     assert_refused(["would turn TLS on"], tls={"enabled": True})
+
+
+def test_an_upgrade_without_shards_keeps_their_number(release: Release) -> None:
+    release.apply(shards=8)
+    release.apply(shards=0)
+    assert "shards cannot change from 8" in release.helm(shards=16).stderr
+    release.apply(shards=8)
 
 
 def test_a_rollback_works_once_a_recreated_job_is_deleted(release):

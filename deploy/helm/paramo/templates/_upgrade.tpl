@@ -20,6 +20,17 @@ volumes grow there is no StatefulSet, but the ConfigMap has the count. */}}
 {{- join " " $pods }}
 {{- end }}
 
+{{/* Returns the installed number of shards, or 0 if the coordinator chose it. */}}
+{{- define "paramo.liveShards" -}}
+{{- $shards := lookup "v1" "ConfigMap" .Release.Namespace (include "paramo.name" .) | dig "data" "shards" "" }}
+{{- range include "paramo.liveSet" (list . "coordinator") | fromJson | dig "spec" "template" "spec" "containers" list }}
+  {{- range eq .name "coordinator" | ternary .args list }}
+    {{- if and (hasPrefix "--shards=" .) (ne . "--shards=0") }}{{ $shards = trimPrefix "--shards=" . }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- $shards }}
+{{- end }}
+
 {{/* The value names one revision, so --reuse-values cannot carry it over. */}}
 {{- define "paramo.forced" -}}
 {{ if eq (int .Values.forceRevision) .Release.Revision }}true{{ end }}

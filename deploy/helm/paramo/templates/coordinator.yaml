@@ -96,5 +96,5 @@ metadata: {{- include "paramo.metadata" (list . "") | nindent 2 }}
 data:
   address: {{ include "paramo.address" . }}
   servers: {{ quote .Values.server.replicas }}
-  shards: {{ dig "shards" .Values.shards (.Values.coordinator.flags | default dict) | quote }}
+  shards: {{ dig "shards" .Values.shards (.Values.coordinator.flags | default dict) | int | default (include "paramo.liveShards" . | int) | quote }}
   replicationFactor: {{ dig "replicas" .Values.replicationFactor (.Values.coordinator.flags | default dict) | quote }}

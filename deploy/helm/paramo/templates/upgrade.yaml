@@ -9,15 +9,17 @@ renders every template before it changes anything. */}}
 {{- $unsafe := list }}
 
 {{- $shards := dig "shards" .Values.shards $flags | toString }}
-{{- $liveShards := $config.shards }}
+{{- $liveShards := include "paramo.liveShards" . }}
 {{- $liveFactor := $config.replicationFactor }}
 {{- range dig "spec" "template" "spec" "containers" list $coordinator }}
   {{- range eq .name "coordinator" | ternary .args list }}
-    {{- if hasPrefix "--shards=" . }}{{ $liveShards = trimPrefix "--shards=" . }}{{ end }}
     {{- if hasPrefix "--replicas=" . }}{{ $liveFactor = trimPrefix "--replicas=" . }}{{ end }}
   {{- end }}
 {{- end }}
-{{- if and $liveShards (ne $liveShards $shards) }}
+{{- $changesShards := and $liveShards (ne $shards "0") (ne $liveShards $shards) }}
+{{- if and $changesShards (eq $liveShards "0") }}
+  {{- $impossible = append $impossible "shards cannot change from the number that the coordinator chose; leave it at 0, or restore a snapshot into a new release" }}
+{{- else if $changesShards }}
   {{- $impossible = append $impossible (printf "shards cannot change from %s; restore a snapshot into a new release" $liveShards) }}
 {{- end }}
 
