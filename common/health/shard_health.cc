@@ -8,6 +8,12 @@
 
 namespace paramo {
 
+const v1::Server& ServerOrDefault(const v1::ClusterState& state, uint32_t id) {
+  const auto found = std::ranges::find(state.servers(), id, &v1::Server::id);
+  return found == state.servers().end() ? v1::Server::default_instance()
+                                        : *found;
+}
+
 bool IsUpAndReachable(const v1::Server& server) {
   return server.status() == v1::SERVER_STATUS_UP && !server.out_of_reach();
 }

@@ -1,6 +1,7 @@
 // Whether each shard serves, as far as the cluster state shows it.
 #pragma once
 
+#include <cstdint>
 #include <vector>
 
 namespace paramo {
@@ -10,6 +11,9 @@ class Server;
 class Shard;
 enum ShardHealth : int;
 }  // namespace v1
+
+// Returns an empty entry if the state does not list the server.
+const v1::Server& ServerOrDefault(const v1::ClusterState& state, uint32_t id);
 
 bool IsUpAndReachable(const v1::Server& server);
 

@@ -43,6 +43,7 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kQuotas, "quotas", {0, 6, 0}},
     {Capability::kMemberRemoval, "member_removal", {0, 7, 0}},
     {Capability::kDeletedCopies, "deleted_copies", {0, 7, 0}},
+    {Capability::kStorageReport, "storage_report", {0, 8, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

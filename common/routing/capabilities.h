@@ -33,6 +33,7 @@ enum class Capability {
   kQuotas,         // ClusterState.quotas
   kMemberRemoval,  // MembershipRecord.removed
   kDeletedCopies,  // a primary follows rule 3.17
+  kStorageReport,  // HeartbeatRequest.storage
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

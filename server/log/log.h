@@ -179,6 +179,12 @@ class Log {
   // segments, and it ends the current segment early so that Release can delete
   // it. Blocks until the spares are deleted.
   void SetDiskFull(bool full);
+  // While `is_short`, the log keeps no spare segments. Blocks likewise.
+  void SetShortOfSpace(bool is_short);
+
+  // Keeps released segments while all segments take less than `bytes`, so that
+  // a replica that returns can catch up. A full disk or a purge overrides that.
+  void Retain(uint64_t bytes);
 
   // Records of `shard` from lsn `from` on: at least one when there is one, and
   // no more than `bytes_max` (itself at most kLogReadBytesMax) if that is more
@@ -362,6 +368,8 @@ class Log {
   // Likewise, the last one written with a restart mark; 0: it is synced.
   uint64_t restarted_ ABSL_GUARDED_BY(mu_) = 0;
   bool disk_full_ ABSL_GUARDED_BY(mu_) = false;  // see SetDiskFull
+  bool short_of_space_ ABSL_GUARDED_BY(mu_) = false;
+  uint64_t retained_bytes_ ABSL_GUARDED_BY(mu_) = 0;
   bool purging_ ABSL_GUARDED_BY(mu_) = false;
   // Whether a purge waits for the next segment, and else where that begins.
   bool roll_wanted_ ABSL_GUARDED_BY(mu_) = false;

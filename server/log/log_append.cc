@@ -163,7 +163,18 @@ std::optional<SegmentName> Log::Unneeded() const {
   const bool keep = index_.OldestIsBad() &&
                     std::any_of(chains_.begin(), chains_.end(),
                                 [](const auto& c) { return c.second.damaged; });
-  return keep ? std::nullopt : index_.Unneeded(released_);
+  const bool retain =
+      !disk_full_ && !purging_ &&
+      stats_.position - index_.first_position() < retained_bytes_;
+  return keep || retain ? std::nullopt : index_.Unneeded(released_);
+}
+
+void Log::Retain(uint64_t bytes) {
+  MutexLock lock(mu_);
+  const bool has_retained = std::exchange(retained_bytes_, bytes) > 0;
+  if (!has_retained || options_.keep_all || !Unneeded()) return;
+  cut_wanted_ = true;
+  cutter_work_.NotifyOne();
 }
 
 void Log::Release(ShardId shard, Lsn lsn) {

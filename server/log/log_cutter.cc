@@ -57,9 +57,17 @@ void Log::SetDiskFull(bool full) {
   if (full) DeleteSpares();
 }
 
+void Log::SetShortOfSpace(bool is_short) {
+  {
+    MutexLock lock(mu_);
+    short_of_space_ = is_short;
+  }
+  if (is_short) DeleteSpares();
+}
+
 bool Log::KeepsSpares() const {
   MutexLock lock(mu_);
-  return !disk_full_ && !purging_ && out_of_space_.ok();
+  return !disk_full_ && !short_of_space_ && !purging_ && out_of_space_.ok();
 }
 
 // A slot is emptied after its file is removed, because the cutter may rename a

@@ -122,6 +122,8 @@ class ReplicaEffects {
   virtual void Send(const ReplicaId& to, PeerMessage message) = 0;
   // The next message has `bytes` of records that were sent before (rule 3.16).
   virtual void CountResent(size_t /*bytes*/) {}
+  // The next message has `bytes` of records for a learner that is catching up.
+  virtual void CountCopied(size_t /*bytes*/) {}
   virtual void Report(const ReplicaReport& report) = 0;
   // Records from `from` on, for `peer`: OnLogRead or OnLogCut follows.
   virtual void ReadLog(const ReplicaId& peer, Lsn from, size_t bytes_max) = 0;

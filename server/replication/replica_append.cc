@@ -145,6 +145,7 @@ void Replica::SendRecords(Peer& peer, std::vector<SentRecord> records,
     if (sent.record.lsn() <= peer.sent_up_to) resent_bytes = bytes;
   }
   if (resent_bytes > 0) effects_.CountResent(resent_bytes);
+  if (peer.learns()) effects_.CountCopied(bytes);
   peer.next += records.size();
   peer.sent_up_to = std::max(peer.sent_up_to, peer.next - 1);
   peer.sent_crc = records.back().record.header.crc32c;

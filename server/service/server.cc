@@ -118,6 +118,7 @@ struct Server::Parts {
   SteadyClock clock;
   MetricsRegistry metrics;
   ShardCounters counters{metrics};
+  CopyMeter copy_meter{metrics};
   health::Troubles troubles{clock};
   RequestHealth request_health{troubles, clock, counters};
   health::RoundTrips link_round_trips{
@@ -145,12 +146,13 @@ struct Server::Parts {
   ServerStorage storage{{.options = options,
                          .clock = clock,
                          .counters = counters,
+                         .copies = copy_meter,
                          .held = held,
                          .links = links,
                          .reports = reports,
                          .pacer = pacer,
                          .troubles = troubles,
-                         .on_in_force = [this] { BeatNow(); },
+                         .beat_now = [this] { BeatNow(); },
                          .on_fatal = on_fatal}};
   MemoryGovernor memory{{.limit_bytes = options.memory_limit,
                          .clock = clock,
@@ -401,6 +403,9 @@ absl::Status Server::Parts::Join() {
   }
   joining.cancelled = options.cancelled;
   joining.damage = [this] { return storage.damage(); };
+  joining.capacity_bytes = MeasureRowCapacity(options.data_dir, storage.disk());
+  joining.on_confirmed = std::bind_front(&StateConfirmation::Note,
+                                         &storage.shards().confirmation());
   link = std::make_unique<CoordinatorLink>(std::move(joining), clock);
   PARAMO_ASSIGN_OR_RETURN(CoordinatorLink::Registration me,
                           link->Register(options.register_timeout));
@@ -465,6 +470,7 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
        .pressure = pacer.own_pressure()},
       beat);
   quota_meter.Fill(beat);
+  storage.reporter()->Fill(beat);
   for (const ReplicaReport& report : reports.Take()) {
     v1::ReplicaReport& out = *beat.add_replicas();
     // A damaged replica asks to be dropped itself, which older coordinators

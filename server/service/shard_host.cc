@@ -164,13 +164,15 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
   });
   schedule_.emplace(shards.size());
   watch_.SetShardCount(shards.size());
+  copy_sizes_.SetShardCount(shards.size());
   log_->Start(pointers);
   PARAMO_RETURN_IF_ERROR(MakeAnew());
   io_->Start(pointers);
   replayer_->Start(shards.size(), AvailableCpus());
   hint_writer_ = std::make_unique<CommitHintWriter>(
       meta_, log_->log(), pointers, used_, noted_);
-  leftovers_ = std::make_unique<LeftoverCopies>(used_, self.server, clock_);
+  leftovers_ = std::make_unique<LeftoverCopies>(used_, confirmation_,
+                                                self.server, clock_);
   shards_ = std::move(shards);
   pointers_ = std::move(pointers);
   // Other threads use the shards from here on.
@@ -554,6 +556,7 @@ void ShardHost::TickShard(Shard& shard, bool waiting) {
     replica.SetDamaged(NeedsCopy(shard));
     replica.Tick(now);
     watch_.Sample(shard, now);
+    copy_sizes_.Update(shard, now);
   });
   if (shard.replica().role() == Role::kStopped) {
     MutexLock lock(stopped_mu_);

@@ -25,6 +25,7 @@
 #include "server/service/startup/startup_progress.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/commit_hints.h"
+#include "server/service/storage/copy_sizes.h"
 #include "server/service/storage/leftover_copies.h"
 #include "server/service/storage/server_log.h"
 #include "server/service/ticks/tick_schedule.h"
@@ -111,6 +112,8 @@ class ShardHost {
   // Load it before the first Apply.
   StartupDamage& startup_damage() { return startup_damage_; }
 
+  const CopySizes& copy_sizes() const { return copy_sizes_; }
+  StateConfirmation& confirmation() { return confirmation_; }
   ShardWatch& watch() { return watch_; }
   PeerSigns& peer_signs() { return peer_signs_; }
 
@@ -156,6 +159,8 @@ class ShardHost {
   std::set<ShardId> lost_;   // likewise, but none has taken over yet
   std::set<ShardId> noted_;  // have an entry in LoadIncompleteNotes
   UsedShards used_;
+  CopySizes copy_sizes_;
+  StateConfirmation confirmation_;
   StartupProgress unreported_;
   StartupProgress* progress_ = &unreported_;
   std::unique_ptr<LogReplayer> replayer_;  // outlives the shards

@@ -20,12 +20,15 @@ CheckpointTransfer::Checkpoint CheckpointTransfer::Begin() {
   return checkpoint;
 }
 
-// To read one shard's records, the server also reads those of all the others.
 bool CheckpointTransfer::IsCheaper(const ReplicaId& peer,
                                    uint64_t log_bytes) const {
-  constexpr uint64_t kBytesMin = uint64_t{32} << 20;
   return replica().MayCopyTo(peer) &&
-         log_bytes > std::max(kBytesMin, options_.state.tables().live_bytes());
+         log_bytes > LogBytesMax(options_.state.tables().live_bytes());
+}
+
+// A checkpoint has a fixed cost of about 50 ms, which is 8 MiB at 160 MB/s.
+uint64_t CheckpointTransfer::LogBytesMax(uint64_t shard_bytes) {
+  return std::max(uint64_t{8} << 20, shard_bytes);
 }
 
 // The promise is ahead of the configuration while it is being saved.
@@ -49,6 +52,7 @@ absl::Status CheckpointTransfer::BeginInstall(HistoryId history, Epoch epoch) {
   }
   if (wiping()) return absl::UnavailableError("the replica is being deleted");
   phase_ = Phase::kInstalling;
+  staged_bytes_ = 0;
   options_.flush.CancelSweep();
   options_.on_change();
   return absl::OkStatus();

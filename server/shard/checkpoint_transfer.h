@@ -51,9 +51,10 @@ class CheckpointTransfer {
   void End() { --running_; }
   // A queued checkpoint needs no log, because it starts from a later state.
   bool only_queued() const { return queued_ > 0 && running_ == 0; }
-  // Whether `peer` should get a checkpoint instead of records that are spread
-  // over `log_bytes` of the server's log.
+  // Whether `peer` should get a checkpoint instead of `log_bytes` of records.
   bool IsCheaper(const ReplicaId& peer, uint64_t log_bytes) const;
+  // The most bytes of records that are cheaper than a checkpoint of this size.
+  static uint64_t LogBytesMax(uint64_t shard_bytes);
 
   // Whether this replica is a learner in the term of a checkpoint of `epoch`.
   bool Accepts(HistoryId history, Epoch epoch) const;
@@ -61,6 +62,9 @@ class CheckpointTransfer {
   bool MayInstall() const;
   // From BeginInstall until Install or AbortInstall nothing is flushed.
   absl::Status BeginInstall(HistoryId history, Epoch epoch);
+  // The bytes of the incoming checkpoint that are on the disk.
+  void SetStagedBytes(uint64_t bytes) { staged_bytes_ = bytes; }
+  uint64_t staged_bytes() const { return installing() ? staged_bytes_ : 0; }
   // Precedes the store's last write, which replaces the replica's own rows and
   // state. If Install then fails, the replica stops.
   absl::Status ConfirmInstall(const v1::ShardState& state);
@@ -93,6 +97,7 @@ class CheckpointTransfer {
   Phase phase_ = Phase::kIdle;
   bool rows_lost_ = false;
   bool wipes_leftover_ = false;
+  uint64_t staged_bytes_ = 0;
   int queued_ = 0;
   int running_ = 0;
 };

@@ -263,6 +263,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   // Strand; null when not there.
   const TableShard* table(TableId id) const { return state_.tables().Find(id); }
   const ShardTables& tables() const { return state_.tables(); }
+  // What a new copy of its rows takes, without the tables that were dropped.
+  uint64_t EstimateDiskBytes() const;
 
   // ReplicaListener.
   void Apply(const Record& record) override;

@@ -132,6 +132,17 @@ bool Shard::HoldsDroppedTable() const {
   });
 }
 
+uint64_t Shard::EstimateDiskBytes() const {
+  constexpr uint64_t kOffsetBytes = 4;  // of each row, in its page
+  const bool has_state = view_ != nullptr && view_->state != nullptr;
+  uint64_t bytes = 0;
+  for (const auto& [id, table] : tables().AllWithoutFinishing()) {
+    if (has_state && IsTableDropped(*view_->state, id)) continue;
+    bytes += table->use().live_bytes + kOffsetBytes * table->rows();
+  }
+  return bytes;
+}
+
 // A shard must not move to a full disk, where it would take no pushes. But the
 // record of a drop frees space.
 bool Shard::MayCatchUp() const {

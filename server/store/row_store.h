@@ -154,6 +154,9 @@ class RowStore {
   }
   bool disk_full() const { return disk_full_.load(std::memory_order_relaxed); }
 
+  // While this is set, merges tolerate less obsolete data in the files.
+  void SetShortOfSpace(bool is_short) { directory_.SetShortOfSpace(is_short); }
+
   // From 0 while merging keeps up, to 1.
   double merge_debt() const { return directory_.merge_debt(); }
 

@@ -178,6 +178,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_name(options_.name);
     request.set_zone(options_.zone);
     request.set_restored(options_.restored);
+    request.set_capacity_bytes(options_.capacity_bytes);
     request.set_build(kBuild);
     for (const std::string& name : AdvertisedCapabilities()) {
       request.add_capabilities(name);
@@ -325,6 +326,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
         timeout,
         absl::Milliseconds(last->failure_detection().failure_timeout_ms()) / 2);
   }
+  const absl::Duration sent_at = clock_.Now();
   v1::HeartbeatReply reply;
   grpc::ClientContext context;
   context.set_deadline(GrpcDeadline(timeout));
@@ -336,6 +338,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
     closed_cursor_ = reply.closed_sessions_cursor();
     if (on_closed_) on_closed_(reply.closed_sessions());
   }
+  if (options_.on_confirmed) options_.on_confirmed(reply.version(), sent_at);
   return reply.version();
 }
 

@@ -52,6 +52,10 @@ class CoordinatorLink {
     std::string name = {};
     std::string zone = {};
     bool restored = false;
+    uint64_t capacity_bytes = 0;  // see MeasureRowCapacity
+    // Gets the newest version of the cluster state from each heartbeat, with
+    // the time at which that was sent. May be null; must not block.
+    std::function<void(uint64_t, absl::Duration)> on_confirmed = nullptr;
   };
 
   struct Registration {

@@ -118,7 +118,7 @@ absl::Status CheckCaughtUp(const v1::ClusterState& state,
     if (server.id() == self.server) entry = &server;
     if (server.status() == v1::SERVER_STATUS_UP) {
       up.insert({server.id(), server.incarnation()});
-    } else if (!server.drained()) {
+    } else if (server.stopping() && !server.drained()) {
       for (const ShardId shard : server.reserved_shards()) ++reserved[shard];
     }
   }

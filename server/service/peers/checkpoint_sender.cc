@@ -40,12 +40,14 @@ constexpr absl::Duration kKeepAlivePeriod = absl::Seconds(10);
 class Copy {
  public:
   Copy(Shard& shard, const ReplicaId& learner, Epoch term, PeerLinks& links,
-       RebuildLimiter* limiter, const std::atomic<bool>& stopping)
+       RebuildLimiter* limiter, CopyMeter* meter,
+       const std::atomic<bool>& stopping)
       : shard_(shard),
         learner_(learner),
         term_(term),
         links_(links),
         limiter_(limiter),
+        meter_(meter),
         stopping_(stopping) {}
 
   absl::Status Run(CheckpointTransfer::Checkpoint& checkpoint) {
@@ -141,6 +143,9 @@ class Copy {
     part.set_index(parts_sent_++);
     std::string bytes = part.SerializeAsString();
     PARAMO_RETURN_IF_ERROR(AwaitResponse());
+    if (meter_ != nullptr) {
+      meter_->Count(shard_.id(), CopyMeter::Source::kCheckpoint, bytes.size());
+    }
     // Shared with the callback, which may come after the copy has ended.
     const auto responded = std::make_shared<std::promise<absl::Status>>();
     response_ = responded->get_future();
@@ -164,6 +169,7 @@ class Copy {
   const Epoch term_;
   PeerLinks& links_;
   RebuildLimiter* const limiter_;  // or null
+  CopyMeter* const meter_;         // or null
   const std::atomic<bool>& stopping_;
   const uint64_t id_ = MakeRandomId();
   uint32_t parts_sent_ = 0;
@@ -223,7 +229,7 @@ void CheckpointSender::Run(Shard& shard, const ReplicaId& learner) {
     wanted = shard.replica().AwaitsCheckpoint(learner);
   });
   const absl::Status sent =
-      wanted ? Copy(shard, learner, term, links_, limiter_, stopping_)
+      wanted ? Copy(shard, learner, term, links_, limiter_, meter_, stopping_)
                    .Run(checkpoint)
              : absl::CancelledError();
   if (troubles_ != nullptr) {

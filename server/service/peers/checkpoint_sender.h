@@ -12,6 +12,7 @@
 #include "common/base/worker_pool.h"
 #include "common/health/troubles.h"
 #include "server/replication/config.h"
+#include "server/service/peers/copy_meter.h"
 #include "server/service/peers/peer_links.h"
 #include "server/service/peers/rebuild_limiter.h"
 
@@ -24,12 +25,13 @@ class Shard;
 // that one copy. Threads: any.
 class CheckpointSender {
  public:
-  // `troubles` is told of copies that keep failing, and `limiter` sets their
-  // pace. Both may be null.
+  // `troubles` is told of copies that keep failing, `limiter` sets their pace,
+  // and `meter` counts their bytes. All may be null.
   explicit CheckpointSender(PeerLinks& links,
                             health::Troubles* troubles = nullptr,
-                            RebuildLimiter* limiter = nullptr)
-      : links_(links), troubles_(troubles), limiter_(limiter) {}
+                            RebuildLimiter* limiter = nullptr,
+                            CopyMeter* meter = nullptr)
+      : links_(links), troubles_(troubles), limiter_(limiter), meter_(meter) {}
   ~CheckpointSender() { Stop(); }
 
   // On the shard's strand. The replica's OnCheckpointSent or OnCheckpointFailed
@@ -47,6 +49,7 @@ class CheckpointSender {
   PeerLinks& links_;
   health::Troubles* const troubles_;
   RebuildLimiter* const limiter_;
+  CopyMeter* const meter_;
   std::atomic<bool> stopping_{false};  // written under mu_; copies poll it
 
   Mutex mu_;

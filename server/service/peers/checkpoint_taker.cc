@@ -199,6 +199,9 @@ absl::Status CheckpointTaker::Write(Shard& shard, Incoming& incoming,
     incoming.rows.shard = rows.shard;
     PARAMO_RETURN_IF_ERROR(options_.rows->Stage(rows, incoming.staged));
   }
+  uint64_t staged = 0;
+  for (const auto& [id, runs] : incoming.staged) staged += runs.bytes();
+  RunOn(shard, [&] { shard.checkpoints().SetStagedBytes(staged); });
   if (!last) return absl::OkStatus();
   for (const auto& [id, runs] : incoming.staged) {
     incoming.tables.at(id)->ExpectRecords(&runs);

@@ -96,7 +96,8 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
       rows_(rows),
       log_(log),
       counters_(options.counters),
-      sender_(links, options.troubles, options.rebuilds),
+      copies_(options.copies),
+      sender_(links, options.troubles, options.rebuilds, options.copies),
       taker_({.rows = &rows,
               .buffer_bytes = options.checkpoint_buffer_bytes,
               .post = std::bind_front(&ReplicaIo::Post, this),
@@ -212,8 +213,9 @@ absl::Status ReplicaIo::WipeNow(ShardId shard, bool leftover) {
 
 void ReplicaIo::ReadLog(ShardId shard, const ReplicaId& peer, Lsn from,
                         size_t bytes_max) {
-  const bool copy = shards_[shard]->checkpoints().IsCheaper(
-      peer, log_.log().BytesFrom(shard, from));
+  uint64_t cost = log_.log().BytesFrom(shard, from);
+  if (copies_ != nullptr) cost = copies_->EstimateCatchUpBytes(cost);
+  const bool copy = shards_[shard]->checkpoints().IsCheaper(peer, cost);
   MutexLock lock(mu_);
   jobs_.push_back([this, shard, peer, from, bytes_max, copy] {
     absl::StatusOr<std::vector<Record>> read =

@@ -35,6 +35,7 @@ class ReplicaIo {
     ShardCounters* counters = nullptr;     // may be null
     health::Troubles* troubles = nullptr;  // may be null
     RebuildLimiter* rebuilds = nullptr;    // may be null
+    CopyMeter* copies = nullptr;           // may be null
     size_t checkpoint_buffer_bytes = size_t{64} << 20;
     std::function<absl::Status()> check_disk = absl::OkStatus;
   };
@@ -93,6 +94,7 @@ class ReplicaIo {
   RowStore& rows_;
   ServerLog& log_;
   ShardCounters* const counters_;
+  const CopyMeter* const copies_;
   CheckpointSender sender_;
   CheckpointTaker taker_;  // of the thread
   const std::function<void(absl::Status)> on_failed_;

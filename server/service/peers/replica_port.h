@@ -29,6 +29,7 @@ struct ReplicaWorld {
   const PushPacer* pacer = nullptr;
   RebuildLimiter* rebuilds = nullptr;
   Counter* resent_bytes = nullptr;
+  CopyMeter* copies = nullptr;
 };
 
 // Owned by the server, one for each shard. Used on the shard's strand.
@@ -81,6 +82,10 @@ class ReplicaPort final : public ShardPort {
   }
   void CountResent(size_t bytes) override {
     if (world_.resent_bytes != nullptr) world_.resent_bytes->Add(bytes);
+  }
+  void CountCopied(size_t bytes) override {
+    if (world_.copies == nullptr) return;
+    world_.copies->Count(shard_, CopyMeter::Source::kLog, bytes);
   }
   void Report(const ReplicaReport& report) override {
     world_.reports->Add(report);

@@ -6,6 +6,7 @@
 #include "common/base/fault_point.h"
 #include "common/health/shard_health.h"
 #include "common/routing/capabilities.h"
+#include "common/routing/lineage.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/service/run_on.h"
 #include "server/service/storage/process_memory.h"
@@ -14,16 +15,31 @@ namespace paramo {
 namespace {
 
 constexpr absl::Duration kLeftoverKept = absl::Seconds(30);
-// A move may bring the shard back, and then needs only the missing records. But
-// the moves may also be waiting for the room that the copy takes.
+// A move may bring the shard back, and then needs only the missing records.
 constexpr absl::Duration kLeftoverKeptDuringMoves = absl::Minutes(5);
 constexpr absl::Duration kLeftoverCheckPeriod = absl::Seconds(1);
 constexpr absl::Duration kLeftoverBusyPeriod = absl::Milliseconds(100);
 
-const v1::Server& ServerOrDefault(const v1::ClusterState& state, uint32_t id) {
-  const auto found = std::ranges::find(state.servers(), id, &v1::Server::id);
-  return found == state.servers().end() ? v1::Server::default_instance()
-                                        : *found;
+absl::Duration FailureTimeoutOf(const v1::ClusterState& state) {
+  return absl::Milliseconds(state.failure_detection().failure_timeout_ms());
+}
+
+// A server that is stalled by a full disk still has all its rows.
+bool HoldsSafely(const v1::Server& holder, uint64_t incarnation,
+                 ShardId shard) {
+  const bool is_only_full = IsStalled(holder) && holder.room().disk_full();
+  return IsUpAndReachable(holder) && holder.incarnation() == incarnation &&
+         !holder.stopping() &&
+         (holder.sickness() == v1::SICKNESS_NONE || is_only_full) &&
+         std::ranges::count(holder.damaged_shards(), shard) == 0;
+}
+
+absl::Duration TimeToKeep(const v1::ClusterState& state, uint32_t server) {
+  if (ServerOrDefault(state, server).room().needs_room()) {
+    return FailureTimeoutOf(state);
+  }
+  return state.moves().replicas() > 0 ? kLeftoverKeptDuringMoves
+                                      : kLeftoverKept;
 }
 
 }  // namespace
@@ -33,22 +49,49 @@ bool IsCopyUnneeded(const v1::ClusterState& state, ShardId shard,
   if (std::cmp_greater_equal(shard, state.shards_size())) return false;
   const v1::Shard& set = state.shards(static_cast<int>(shard));
   const auto is_healthy_elsewhere = [&](const v1::Replica& replica) {
-    const v1::Server& holder = ServerOrDefault(state, replica.server());
-    return replica.server() != server && IsUpAndReachable(holder) &&
-           holder.incarnation() == replica.incarnation() &&
-           !holder.stopping() && holder.sickness() == v1::SICKNESS_NONE &&
-           std::ranges::count(holder.damaged_shards(), shard) == 0;
+    return replica.server() != server &&
+           HoldsSafely(ServerOrDefault(state, replica.server()),
+                       replica.incarnation(), shard);
   };
-  return !set.fencing() && set.learners().empty() && state.replicas() > 0 &&
-         std::cmp_greater_equal(set.in_sync_size(), state.replicas()) &&
+  const v1::Server& self = ServerOrDefault(state, server);
+  const bool is_discarded =
+      std::ranges::count(self.room().discarded_shards(), shard) > 0;
+  const uint32_t needed = is_discarded ? set.min_insync() : state.replicas();
+  return !set.fencing() && needed > 0 && !self.drained() &&
+         std::ranges::count(set.learners(), server, &v1::Replica::server) ==
+             0 &&
+         std::cmp_greater_equal(set.in_sync_size(), needed) &&
          std::ranges::all_of(set.in_sync(), is_healthy_elsewhere) &&
-         !ServerOrDefault(state, server).drained() &&
          HasCapability(ServerOrDefault(state, set.primary()),
                        Capability::kDeletedCopies);
 }
 
+void StateConfirmation::Note(uint64_t newest_version, absl::Duration sent_at) {
+  if (newest_version == 0) return;  // the coordinator publishes no state
+  MutexLock lock(mu_);
+  version_ = newest_version;
+  sent_at_ = sent_at;
+}
+
+bool StateConfirmation::IsRecent(const v1::ClusterState& state,
+                                 absl::Duration now) const {
+  MutexLock lock(mu_);
+  return now - sent_at_ <= std::max(FailureTimeoutOf(state), absl::Seconds(1));
+}
+
+bool StateConfirmation::IsNewest(const v1::ClusterState& state) const {
+  MutexLock lock(mu_);
+  return state.version() >= version_;
+}
+
 bool LeftoverAges::Observe(const v1::ClusterState& state, ShardId shard,
                            uint32_t server, absl::Duration now) {
+  const uint64_t run = StampOf(state).run;
+  if (std::exchange(run_, run) != run || !confirmation_.IsRecent(state, now)) {
+    contact_since_ = now;
+    unneeded_.clear();
+    return false;
+  }
   if (!IsCopyUnneeded(state, shard, server)) {
     unneeded_.erase(shard);
     return false;
@@ -56,14 +99,17 @@ bool LeftoverAges::Observe(const v1::ClusterState& state, ShardId shard,
   const Epoch epoch = state.shards(static_cast<int>(shard)).epoch();
   Since& since = unneeded_[shard];
   if (since.epoch != epoch) since = {epoch, now};
-  const absl::Duration kept =
-      state.moves().replicas() > 0 ? kLeftoverKeptDuringMoves : kLeftoverKept;
-  return now - since.time >= kept || IsFaultPointHeld("server.leftover.due");
+  // A new coordinator takes dead servers to be up for two failure timeouts.
+  const bool is_due = now - since.time >= TimeToKeep(state, server) &&
+                      now - contact_since_ >= 3 * FailureTimeoutOf(state);
+  return confirmation_.IsNewest(state) &&
+         (is_due || IsFaultPointHeld("server.leftover.due"));
 }
 
-LeftoverCopies::LeftoverCopies(const UsedShards& used, uint32_t server,
-                               const Clock& clock)
-    : used_(used), server_(server), clock_(clock) {
+LeftoverCopies::LeftoverCopies(const UsedShards& used,
+                               const StateConfirmation& confirmation,
+                               uint32_t server, const Clock& clock)
+    : used_(used), server_(server), clock_(clock), ages_(confirmation) {
   thread_.Start("leftovers", [this, was_deleting = false]() mutable {
     const bool is_deleting = DeleteNext();
     if (was_deleting && !is_deleting) ReleaseFreeMemory();

@@ -9,6 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/resources.h"
 #include "common/base/status.h"
+#include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/service/startup/stored_meta.h"
 #include "server/service/startup/stored_rows.h"
@@ -65,9 +66,9 @@ absl::Status ServerStorage::Open() {
         context_.on_fatal(RestartError(cause.message()));
       });
   OpenRoundFile();
-  shards_ = std::make_unique<ShardHost>(
-      *rows_, std::move(stored.shards), *meta_, context_.clock,
-      context_.counters, context_.on_in_force);
+  shards_ = std::make_unique<ShardHost>(*rows_, std::move(stored.shards),
+                                        *meta_, context_.clock,
+                                        context_.counters, context_.beat_now);
   shards_->ReportTo(progress_);
   StartWriteBehind();
   // A new server has no identity to put into its log yet.
@@ -189,8 +190,18 @@ absl::Status ServerStorage::StartWatching() {
                               .held = context_.held,
                               .pacer = context_.pacer,
                               .rebuilds = rebuilds_,
+                              .copies = context_.copies,
                               .replaying = replaying},
       BudgetOptions());
+  reporter_ = std::make_unique<StorageReporter>(
+      StorageReporter::Context{.data_dir = options_.data_dir,
+                               .memory_bytes = row_memory_.capacity_max(),
+                               .disk = *disk_,
+                               .shards = *shards_,
+                               .copies = context_.copies,
+                               .log = log,
+                               .rows = *rows_,
+                               .beat_now = context_.beat_now});
   return absl::OkStatus();
 }
 
@@ -236,6 +247,7 @@ absl::Status ServerStorage::OpenLog() {
       ReplicaIo::Options{.counters = &context_.counters,
                          .troubles = &context_.troubles,
                          .rebuilds = &rebuilds_,
+                         .copies = &context_.copies,
                          .checkpoint_buffer_bytes = StoreBatchBytes(options_),
                          .check_disk = [this] { return disk_->Check(); }});
   shards_->SetWorld(*log_,
@@ -247,7 +259,8 @@ absl::Status ServerStorage::OpenLog() {
                      .monitor = monitor_.get(),
                      .pacer = &context_.pacer,
                      .rebuilds = &rebuilds_,
-                     .resent_bytes = &context_.counters.resent_bytes},
+                     .resent_bytes = &context_.counters.resent_bytes,
+                     .copies = &context_.copies},
                     *round_memory_, &row_memory_);
   return absl::OkStatus();
 }
@@ -316,7 +329,12 @@ absl::Status ServerStorage::Apply(std::shared_ptr<const ClusterView> view,
                                   const ReplicaId& self) {
   rebuilds_.Configure(*view->state, self.server);
   row_damage_->OnView(view, self);
-  return shards_->Apply(std::move(view), self);
+  context_.copies.Configure(*view->state, self.server);
+  const bool needs_room =
+      ServerOrDefault(*view->state, self.server).room().needs_room();
+  PARAMO_RETURN_IF_ERROR(shards_->Apply(std::move(view), self));
+  reporter_->OnState(needs_room);
+  return absl::OkStatus();
 }
 
 Damage ServerStorage::damage() {
@@ -348,6 +366,7 @@ absl::Status ServerStorage::Adopt(uint64_t cluster_id, uint32_t server_id) {
 absl::Status ServerStorage::Close() {
   if (!is_open()) return absl::OkStatus();
   if (monitor_ != nullptr) monitor_->Stop();
+  reporter_.reset();
   merger_.reset();
   scrubber_.reset();
   if (disk_ != nullptr) disk_->Stop();

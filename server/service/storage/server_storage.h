@@ -20,6 +20,7 @@
 #include "server/service/storage/row_damage.h"
 #include "server/service/storage/server_log.h"
 #include "server/service/storage/storage_monitor.h"
+#include "server/service/storage/storage_reporter.h"
 #include "server/store/disk/data_dir.h"
 #include "server/store/disk/disk_guard.h"
 #include "server/store/disk/scrubber.h"
@@ -37,12 +38,13 @@ class ServerStorage {
     const ServerOptions& options;  // with derived sizes
     const Clock& clock;
     ShardCounters& counters;
+    CopyMeter& copies;
     Budget& held;
     PeerLinks& links;
     ReportBoard& reports;
     PushPacer& pacer;
     health::Troubles& troubles;
-    std::function<void()> on_in_force;  // see ShardHost
+    std::function<void()> beat_now;  // must not block
     std::function<void(absl::Status)> on_fatal;
   };
 
@@ -74,6 +76,7 @@ class ServerStorage {
   const DiskGuard* disk() const {
     return watched_disk_.load(std::memory_order_acquire);
   }
+  StorageReporter* reporter() { return reporter_.get(); }
   ReplicaIo* replica_io() { return replica_io_.get(); }
   // See CoordinatorLink::Options.
   uint64_t continues() const { return continues_; }
@@ -122,6 +125,7 @@ class ServerStorage {
   std::unique_ptr<Merger> merger_;
   std::unique_ptr<RowScrubber> scrubber_;  // or null
   std::unique_ptr<StorageMonitor> monitor_;
+  std::unique_ptr<StorageReporter> reporter_;
   uint64_t continues_ = 0;
   // The log was read, and the incarnation lacks no acknowledged push.
   bool incarnation_proven_ = false;

@@ -57,6 +57,8 @@ bool StorageMonitor::Sample(absl::Duration elapsed) {
   short_.store(budget_.is_short() || context_.disk.full(),
                std::memory_order_relaxed);
   context_.rebuilds.SetUrgency(budget_.urgency());
+  // This is the log's usual size under full load, so it slows down no push.
+  context_.log.Retain(context_.copies.ExpectsReturn() ? 3 * trigger : 0);
 
   const double target =
       std::min(1.0, std::max({budget_.pressure(), flush.memory_pressure,

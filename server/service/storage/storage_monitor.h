@@ -9,6 +9,7 @@
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
 #include "server/log/log.h"
+#include "server/service/peers/copy_meter.h"
 #include "server/service/peers/rebuild_limiter.h"
 #include "server/service/requests/push_pacer.h"
 #include "server/service/storage/log_budget.h"
@@ -30,7 +31,7 @@ class StorageMonitor {
   struct Context {
     const Clock& clock;
     const ShardCounters& counters;
-    const Log& log;
+    Log& log;
     const RowStore& rows;
     const DiskGuard& disk;
     WriteBehind& write_behind;
@@ -38,6 +39,7 @@ class StorageMonitor {
     const Budget& held;  // requests, and the open rounds that flushes rewrite
     PushPacer& pacer;
     RebuildLimiter& rebuilds;
+    const CopyMeter& copies;
     std::function<bool()> replaying;
   };
 

@@ -213,14 +213,18 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
   std::vector<std::pair<double, uint64_t>> sparse;  // live fraction, file
   uint64_t wasted = 0;
   for (const auto& [id, file] : files_) {
-    // RocksDB adds about a kilobyte to every file.
-    if (file.live_bytes + (4 << 10) >= file.bytes / 3 * 2) continue;
+    // RocksDB adds about a kilobyte to every file. Padding takes up to a sixth.
+    const uint64_t tolerated = file.bytes / (is_short_of_space_ ? 5 : 3);
+    if (file.live_bytes + (4 << 10) + tolerated >= file.bytes) continue;
     wasted += file.bytes - file.live_bytes;
     sparse.emplace_back(
         static_cast<double>(file.live_bytes) / static_cast<double>(file.bytes),
         id);
   }
-  if (wasted <= totals_.run_bytes / 4 + waste_bytes) return {};
+  if (wasted <= (is_short_of_space_ ? totals_.run_bytes / 32
+                                    : totals_.run_bytes / 4 + waste_bytes)) {
+    return {};
+  }
   absl::c_sort(sparse);
   std::set<uint64_t> chosen;
   uint64_t bytes = 0;
@@ -242,6 +246,11 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
     }
   }
   return tasks;
+}
+
+void RunDirectory::SetShortOfSpace(bool is_short) {
+  MutexLock lock(mu_);
+  is_short_of_space_ = is_short;
 }
 
 std::vector<uint64_t> RunDirectory::FilesToPrune() const {

@@ -72,6 +72,9 @@ class RunDirectory {
   // `room_bytes`.
   std::vector<MergeTask> ClaimMerges(uint64_t bytes_max, uint64_t waste_bytes,
                                      uint64_t room_bytes);
+  // While this is set, ClaimMerges empties files that are a fifth obsolete,
+  // once they waste a 32nd of the live bytes.
+  void SetShortOfSpace(bool is_short);
   // The files that probably have obsolete records, oldest first.
   std::vector<uint64_t> FilesToPrune() const;
   // Claims each run of the file for pruning, or none if one is unavailable.
@@ -137,6 +140,7 @@ class RunDirectory {
   // For each claimed merge, the sequence number of its newest input.
   std::multiset<std::pair<TableShardId, uint64_t>> claimed_
       ABSL_GUARDED_BY(mu_);
+  bool is_short_of_space_ ABSL_GUARDED_BY(mu_) = false;
   Totals totals_ ABSL_GUARDED_BY(mu_);
   absl::flat_hash_map<TableId, uint64_t> table_bytes_ ABSL_GUARDED_BY(mu_);
   std::set<TableShardId> damaged_ ABSL_GUARDED_BY(mu_);

@@ -15,6 +15,8 @@ class LeftoverTest : public ::testing::Test {
  protected:
   LeftoverTest() {
     state_.set_replicas(2);
+    state_.set_version(newest_);
+    state_.mutable_failure_detection()->set_failure_timeout_ms(3000);
     state_.add_shards()->set_primary(1);
     shard().set_epoch(4);
     for (uint32_t id = 1; id <= 3; ++id) {
@@ -27,12 +29,15 @@ class LeftoverTest : public ::testing::Test {
   }
   v1::Shard& shard() { return *state_.mutable_shards(0); }
   v1::Server& server(int id) { return *state_.mutable_servers(id - 1); }
-  bool IsDueAt(int seconds) {
+  bool IsDueAt(int seconds, bool has_heartbeat = true) {
+    if (has_heartbeat) confirmation_.Note(newest_, absl::Seconds(seconds));
     return ages_.Observe(state_, 0, 3, absl::Seconds(seconds));
   }
 
   v1::ClusterState state_;
-  LeftoverAges ages_;
+  uint64_t newest_ = 7;  // the coordinator's version
+  StateConfirmation confirmation_;
+  LeftoverAges ages_{confirmation_};
 };
 
 TEST_F(LeftoverTest, AnyDoubtKeepsTheCopy) {
@@ -76,6 +81,45 @@ TEST_F(LeftoverTest, RemainingMovesExtendTheWait) {
   EXPECT_FALSE(IsDueAt(0));
   EXPECT_FALSE(IsDueAt(299));
   EXPECT_TRUE(IsDueAt(300));
+}
+
+TEST_F(LeftoverTest, TimeWithoutTheCoordinatorDoesNotCount) {
+  EXPECT_FALSE(IsDueAt(0));
+  EXPECT_FALSE(IsDueAt(100, /*has_heartbeat=*/false));
+  EXPECT_FALSE(IsDueAt(101));
+  EXPECT_TRUE(IsDueAt(131));
+}
+
+TEST_F(LeftoverTest, AnOutdatedStateDeletesNothing) {
+  EXPECT_FALSE(IsDueAt(0));
+  ++newest_;
+  EXPECT_FALSE(IsDueAt(100));
+  state_.set_version(newest_);
+  EXPECT_TRUE(IsDueAt(101));
+}
+
+TEST_F(LeftoverTest, ANeedForRoomShortensTheWaitExceptAfterAnElection) {
+  server(3).mutable_room()->set_needs_room(true);
+  EXPECT_FALSE(IsDueAt(0));
+  EXPECT_TRUE(IsDueAt(3));
+  state_.add_runs()->set_id(99);
+  for (int second = 4; second < 13; ++second) EXPECT_FALSE(IsDueAt(second));
+  EXPECT_TRUE(IsDueAt(13));
+}
+
+TEST_F(LeftoverTest, AReplicaOnAFullDiskIsAHolder) {
+  server(2).set_sickness(v1::SICKNESS_STALLED);
+  server(2).mutable_room()->set_disk_full(true);
+  EXPECT_TRUE(IsCopyUnneeded(state_, 0, 3));
+}
+
+TEST_F(LeftoverTest, AnOfflineShardKeepsEvenADiscardedCopy) {
+  shard().set_min_insync(1);
+  shard().mutable_in_sync()->RemoveLast();
+  server(3).mutable_room()->add_discarded_shards(0);
+  EXPECT_TRUE(IsCopyUnneeded(state_, 0, 3));
+  server(1).set_status(v1::SERVER_STATUS_DOWN);
+  EXPECT_FALSE(IsCopyUnneeded(state_, 0, 3));
 }
 
 }  // namespace

@@ -1,0 +1,159 @@
+#include "server/service/storage/storage_reporter.h"
+
+#include <sys/stat.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <utility>
+
+#include "paramo/v1/control.pb.h"
+#include "server/log/buffer.h"
+#include "server/service/peers/copy_meter.h"
+#include "server/service/shard_host.h"
+#include "server/store/disk/disk_guard.h"
+
+namespace paramo {
+namespace {
+
+constexpr absl::Duration kStorageReportPeriod = absl::Seconds(1);
+constexpr absl::Duration kFirstReportPoll = absl::Milliseconds(20);
+// Files change while they are measured, so the capacity is a median.
+constexpr size_t kCapacityReadings = 3;
+// The log shrinks to fit, but pushes slow down if it gets less than this.
+constexpr uint64_t kLogShareDivisor = 8;
+// For a file system that reports no size. Sums over a cluster cannot overflow.
+constexpr uint64_t kUnlimitedDiskBytes = uint64_t{1} << 50;
+
+uint64_t Less(uint64_t bytes, uint64_t taken) {
+  return bytes - std::min(bytes, taken);
+}
+
+uint64_t MeasureFiles(const std::string& folder) {
+  uint64_t bytes = 0;
+  std::error_code error;
+  for (std::filesystem::recursive_directory_iterator file(folder, error), end;
+       !error && file != end; file.increment(error)) {
+    if (file->path().filename() == kLogBufferName) continue;  // of fixed size
+    struct stat status = {};
+    if (lstat(file->path().c_str(), &status) != 0) continue;  // deleted since
+    bytes += static_cast<uint64_t>(status.st_blocks) * S_BLKSIZE;
+  }
+  return bytes;
+}
+
+struct DiskReading {
+  uint64_t free = kUnlimitedDiskBytes;
+  DiskMarks marks;
+};
+
+// The guard also knows about quotas.
+DiskReading ReadDisk(const std::string& data_dir, const DiskGuard* guard) {
+  std::error_code error;
+  const auto space = std::filesystem::space(data_dir, error);
+  if (error || space.capacity == 0) return {};
+  uint64_t free = std::min<uint64_t>(space.available, kUnlimitedDiskBytes);
+  const DiskMarks marks = DiskMarks::For(space.capacity);
+  if (guard != nullptr && guard->full()) {
+    free = std::min(free, guard->free_bytes());
+  }
+  return {free, marks};
+}
+
+// Finds the oldest copy that would get records instead of a checkpoint.
+void AddCatchUp(const Log& log, const CopyMeter& meter,
+                v1::StorageReport::Copy& copy) {
+  Lsn too_old = 0;
+  while (too_old + 1 < copy.catch_up_lsn()) {
+    const Lsn lsn = too_old + (copy.catch_up_lsn() - too_old) / 2;
+    const uint64_t spread = log.BytesFrom(copy.shard(), lsn + 1);
+    const uint64_t cost = meter.EstimateCatchUpBytes(spread);
+    if (spread == 0 || cost > CheckpointTransfer::LogBytesMax(copy.bytes())) {
+      too_old = lsn;
+    } else {
+      copy.set_catch_up_lsn(lsn);
+      copy.set_catch_up_bytes(cost);
+    }
+  }
+}
+
+}  // namespace
+
+uint64_t MeasureRowCapacity(const std::string& data_dir,
+                            const DiskGuard* guard) {
+  const DiskReading disk = ReadDisk(data_dir, guard);
+  const bool holds_reserve = guard != nullptr && !guard->full();
+  const uint64_t space = Less(disk.free + MeasureFiles(data_dir + "/rows") +
+                                  MeasureFiles(data_dir + "/rows.ingest") +
+                                  MeasureFiles(data_dir + "/log"),
+                              holds_reserve ? 0 : disk.marks.reserve);
+  return Less(space, disk.marks.high + space / kLogShareDivisor);
+}
+
+StorageReporter::StorageReporter(Context context)
+    : context_(std::move(context)) {}
+
+StorageReporter::~StorageReporter() = default;
+
+void StorageReporter::OnState(bool needs_room) {
+  MutexLock lock(mu_);
+  needs_room_ = needs_room;
+  is_due_ = true;
+  if (std::exchange(has_state_, true)) return;
+  thread_.Start("storage-report", [this] {
+    return TryMeasure() ? kStorageReportPeriod : kFirstReportPoll;
+  });
+}
+
+void StorageReporter::Fill(v1::HeartbeatRequest& beat) {
+  MutexLock lock(mu_);
+  if (report_ == nullptr || !std::exchange(is_due_, false)) return;
+  *beat.mutable_storage() = *report_;
+}
+
+// The copies come first, so that the free space accounts for their bytes.
+bool StorageReporter::TryMeasure() {
+  auto report = std::make_unique<v1::StorageReport>();
+  if (!TryAddCopies(*report)) return false;
+  capacities_.push_back(MeasureRowCapacity(context_.data_dir, &context_.disk));
+  if (capacities_.size() > kCapacityReadings) capacities_.pop_front();
+  std::deque<uint64_t> sorted = capacities_;
+  std::ranges::sort(sorted);
+  report->set_capacity_bytes(sorted[sorted.size() / 2]);
+  const DiskReading disk = ReadDisk(context_.data_dir, &context_.disk);
+  report->set_free_bytes(Less(disk.free, disk.marks.low));
+  report->set_disk_full(context_.disk.full());
+  report->set_memory_bytes(context_.memory_bytes);
+
+  bool is_short = report->free_bytes() < report->capacity_bytes() / 4;
+  {
+    MutexLock lock(mu_);
+    is_short |= needs_room_;
+    report_ = std::move(report);
+    is_due_ = true;
+  }
+  if (capacities_.size() == 1) context_.beat_now();
+  context_.rows.SetShortOfSpace(is_short);
+  context_.log.SetShortOfSpace(is_short);
+  return true;
+}
+
+bool StorageReporter::TryAddCopies(v1::StorageReport& report) const {
+  const size_t count = context_.shards.used_shards().size();
+  const auto samples = context_.shards.copy_sizes().List();
+  if (capacities_.empty() && samples.size() < count) return false;
+  for (const auto& [shard, sample] : samples) {
+    if (sample.lsn == 0 && sample.staged_bytes == 0) continue;
+    v1::StorageReport::Copy& copy = *report.add_copies();
+    copy.set_shard(shard);
+    copy.set_bytes(sample.bytes);
+    copy.set_history(sample.history);
+    copy.set_lsn(sample.lsn);
+    copy.set_staged_bytes(sample.staged_bytes);
+    copy.set_catch_up_lsn(sample.lsn);
+    if (context_.shards.has_unlogged_table()) continue;  // rule 3.11
+    AddCatchUp(context_.log, context_.copies, copy);
+  }
+  return true;
+}
+
+}  // namespace paramo
