@@ -21,7 +21,9 @@ paramo_library(server/coordinator COLD
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc
     placement/replica_sets_promote.cc placement/replica_sets_progress.cc
     placement/progress_judge.cc placement/copysets.cc placement/planner.cc
-    placement/replica_sets_balance.cc placement/zones.cc
+    placement/cluster_facts.cc placement/graces.cc placement/move_round.cc
+    placement/rebalancer.cc placement/repair_round.cc placement/room_ledger.cc
+    placement/shares.cc placement/zones.cc
     recovery/duplicates.cc recovery/rebuild.cc recovery/recovery.cc state_version.cc
     snapshots/agents.cc snapshots/job_checkpoint.cc snapshots/leveler.cc
     snapshots/manifest_builder.cc snapshots/publish.cc snapshots/schedules.cc

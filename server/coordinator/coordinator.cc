@@ -232,6 +232,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   };
   core_options.balance_after = options.balance_after;
   core_options.restart_grace = options.restart_grace;
+  core_options.crash_grace = options.crash_grace;
   core_options.session_lease = options.session_lease;
   core_options.worker_lease = options.worker_lease;
   // A change must outlast the detection of a server that will not apply it.

@@ -158,6 +158,7 @@ absl::Status Core::LoadCluster(
   options.replicas = cluster.replicas();
   options.balance_after = options_.balance_after;
   options.restart_grace = options_.restart_grace;
+  options.crash_grace = options_.crash_grace;
   options.times = liveness_.times();
   options.min_insync = cluster.replicas() > 2 ? 2 : 1;
   membership_ = std::make_unique<Membership>(options, changes_);

@@ -96,6 +96,7 @@ struct CoreOptions {
   // Primaries are balanced when nothing has failed for so long; 0 = never.
   absl::Duration balance_after;
   absl::Duration restart_grace;  // as in ReplicaSetsOptions
+  absl::Duration crash_grace;    // likewise
   RuleCheck rule_check;
   // How long a change waits for every live server to have it.
   absl::Duration applied_wait = absl::Seconds(2);

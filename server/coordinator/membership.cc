@@ -12,6 +12,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/health/shard_count.h"
+#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/membership_messages.h"
@@ -29,6 +30,7 @@ ReplicaSetsOptions SetsOptions(const MembershipOptions& options) {
   sets.servers_expected = options.servers_expected;
   sets.balance_after = options.balance_after;
   sets.restart_grace = options.restart_grace;
+  sets.crash_grace = options.crash_grace;
   sets.fence_wait = options.times.ByFailure(sets.fence_wait);
   sets.progress.recovery += options.times.stall - sets.progress.stall;
   sets.progress.stall = options.times.stall;
@@ -97,7 +99,8 @@ absl::Status Membership::LoadServer(absl::string_view value) {
     return absl::DataLossError("unreadable server entry");
   }
   server->clear_out_of_reach();  // until it is known
-  sets_.LoadServer(server->id(), server->drained(), server->copyset());
+  sets_.LoadServer(server->id(), server->drained(), server->copyset(),
+                   server->share_percent());
   sets_.SetZone(server->id(), server->zone());
   servers_[server->id()] = std::move(server);
   return absl::OkStatus();
@@ -116,16 +119,23 @@ absl::Status Membership::LoadShard(absl::string_view value) {
 void Membership::Reconcile(absl::Duration now) {
   sets_.Resume();
   ForEachUp([&](const v1::Server& server) {
-    ServerUp(server, now, /*continues=*/0);
+    ServerUp(server, now, /*continues=*/0, /*capacity_bytes=*/0);
   });
   for (const auto& [id, server] : servers_) {
-    if (server->stopping()) sets_.SetStopping(id, ReservedShards(*server), now);
+    if (server->stopping()) sets_.SetStopping(id, ReservedShards(*server));
+    if (server->has_grace_left_ms())
+      sets_.graces().Load(id, ReadGrace(*server));
   }
   StoreChangedSets();
 }
 
 void Membership::ServerUp(const v1::Server& server, absl::Duration now,
-                          uint64_t continues) {
+                          uint64_t continues, uint64_t capacity_bytes) {
+  if (HasCapability(server, Capability::kStorageReport)) {
+    sets_.ExpectStorage(server.id(), ReadByteCount(capacity_bytes), now);
+  } else {
+    sets_.SetStorage(server.id(), std::nullopt);
+  }
   sets_.SetZone(server.id(), server.zone());
   sets_.ServerUp(
       {server.id(), server.incarnation()}, now,
@@ -206,7 +216,6 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_name(request.name());
   server->set_zone(request.zone());
   server->clear_stopping();
-  server->clear_reserved_shards();
   if (server->replaced_by() != 0) {  // its disk was not lost after all
     server->clear_replaced_by();
     server->clear_drained();
@@ -215,7 +224,7 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   Store(*server);
   LogInfo("server %d at %s has registered", server->id(),
           Printable(server->address()));
-  ServerUp(*server, now, request.continues());
+  ServerUp(*server, now, request.continues(), request.capacity_bytes());
   DrainReplaced(server->name());
   WarnOfSharedName(*server);
   WarnOfShardCount();
@@ -295,6 +304,7 @@ bool Membership::MarkDown(uint32_t server, uint64_t incarnation,
   it->second->set_status(v1::SERVER_STATUS_DOWN);
   Store(*it->second);
   sets_.ServerDown({server, incarnation}, now);
+  StoreGraceAndShare(*it->second);
   DrainReplaced(it->second->name());
   return true;
 }
@@ -321,7 +331,7 @@ void Membership::DrainReplaced(const std::string& name) {
   }
 }
 
-void Membership::MarkStopping(uint32_t id, absl::Duration now) {
+void Membership::MarkStopping(uint32_t id) {
   v1::Server& server = *servers_.at(id);
   if (server.stopping() || server.status() != v1::SERVER_STATUS_UP) return;
   server.set_stopping(true);
@@ -332,7 +342,8 @@ void Membership::MarkStopping(uint32_t id, absl::Duration now) {
     }
   }
   Store(server);
-  sets_.SetStopping(id, ReservedShards(server), now);
+  sets_.SetStopping(id, ReservedShards(server));
+  StoreGraceAndShare(server);
   LogInfo("server %d is stopping", id);
 }
 
@@ -417,7 +428,10 @@ void Membership::NoteDamage(uint32_t id, const v1::DamageReport& report) {
 
 void Membership::OnReports(const v1::HeartbeatRequest& beat,
                            absl::Duration now) {
-  if (beat.stopping()) MarkStopping(beat.server_id(), now);
+  if (beat.stopping()) MarkStopping(beat.server_id());
+  if (beat.has_storage()) {
+    sets_.SetStorage(beat.server_id(), ReadStorageNews(beat.storage()));
+  }
   if (beat.has_damage()) NoteDamage(beat.server_id(), beat.damage());
   if (beat.has_progress()) NoteProgress(beat, now);
   for (const v1::ReplicaReport& report : beat.replicas()) {
@@ -484,11 +498,8 @@ void Membership::Tick(absl::Duration now) {
   PublishVerdicts();
   StoreChangedSets();
   PublishMoves();
-  for (const auto& [id, server] : servers_) {
-    if (server->reserved_shards().empty() || sets_.HasReservation(id)) continue;
-    server->clear_reserved_shards();
-    Store(*server);
-  }
+  PublishRooms();
+  for (const auto& [id, server] : servers_) StoreGraceAndShare(*server);
   if (sets_.safe_mode() && !alarmed_) {
     LogError(
         "more than half of the servers look dead: nothing is moved until half "
@@ -511,6 +522,35 @@ void Membership::StoreChangedSets() {
     changes_.Put(absl::StrCat("shards/", id), shard.SerializeAsString());
     changes_.MarkStateChanged();
   }
+}
+
+void Membership::StoreGraceAndShare(v1::Server& server) {
+  const int percent = sets_.rebalancer().planner().shares().Of(server.id());
+  const uint32_t share = percent == Shares::kFull ? 0 : percent;
+  const bool is_resized = share != server.share_percent();
+  if (is_resized) {
+    LogInfo(
+        "server %d gets %d%% of a full share of the replicas, for the size "
+        "of its disk and memory",
+        server.id(), percent);
+    server.set_share_percent(share);
+  }
+  if (UpdateGrace(sets_.graces().Save(server.id()), server) || is_resized) {
+    Store(server);
+  }
+}
+
+void Membership::PublishRooms() {
+  const auto& rooms = sets_.rebalancer().rooms();
+  if (rooms == rooms_) return;
+  for (const auto& [id, room] : rooms) {
+    if (room.lacking_bytes == 0 || rooms_[id].lacking_bytes > 0) continue;
+    LogWarning(
+        "replicas fit on no server; server %d lacks %d MiB of disk space", id,
+        (room.lacking_bytes >> 20) + 1);
+  }
+  rooms_ = rooms;
+  changes_.MarkStateChanged();
 }
 
 void Membership::PublishMoves() {
@@ -575,7 +615,10 @@ void Membership::FillState(v1::ClusterState* state) const {
   times.set_failure_timeout_ms(WholeMilliseconds(options_.times.failure));
   times.set_stall_timeout_ms(WholeMilliseconds(options_.times.stall));
   for (const auto& [id, server] : servers_) {
-    FillVerdict(VerdictOf(verdicts_, id), *state->add_servers() = *server);
+    v1::Server& shown = *state->add_servers() = *server;
+    FillVerdict(VerdictOf(verdicts_, id), shown);
+    shown.clear_room();
+    if (rooms_.contains(id)) FillRoom(rooms_.at(id), *shown.mutable_room());
   }
   if (moves_ != PendingMoves()) FillMoves(moves_, *state->mutable_moves());
   for (ShardId id = 0; id < options_.shard_count; ++id) {

@@ -40,6 +40,7 @@ struct MembershipOptions {
   uint32_t min_insync = 1;       // fewer: pulls only
   absl::Duration balance_after;  // as in ReplicaSetsOptions
   absl::Duration restart_grace = absl::ZeroDuration();  // likewise
+  absl::Duration crash_grace = absl::ZeroDuration();    // likewise
   FailureTimes times = {};
 };
 
@@ -132,7 +133,7 @@ class Membership {
   void ForgetRetired();
   void WarnOfSharedName(const v1::Server& server) const;
   void WarnOfShardCount();
-  void MarkStopping(uint32_t id, absl::Duration now);
+  void MarkStopping(uint32_t id);
   void DrainReplaced(const std::string& name);
   void NoteDamage(uint32_t id, const v1::DamageReport& report);
   void TellIfItWaits(const ReplicaNews& news);
@@ -140,8 +141,10 @@ class Membership {
   void PublishVerdicts();
   void Store(const v1::Server& server);
   void ServerUp(const v1::Server& server, absl::Duration now,
-                uint64_t continues);
+                uint64_t continues, uint64_t capacity_bytes);
   void StoreChangedSets();
+  void StoreGraceAndShare(v1::Server& server);
+  void PublishRooms();
   void PublishMoves();
   void FillShard(ShardId id, v1::Shard* shard) const;
 
@@ -151,6 +154,7 @@ class Membership {
   ReplicaSets sets_;
   // As published. They are not stored, because servers repeat the evidence.
   std::map<uint32_t, ServerVerdict> verdicts_;
+  std::map<uint32_t, ServerRoom> rooms_;
   PendingMoves moves_;  // as published
   bool has_warned_of_shards_ = false;
   bool alarmed_ = false;       // safe mode was told

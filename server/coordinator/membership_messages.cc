@@ -1,5 +1,6 @@
 #include "server/coordinator/membership_messages.h"
 
+#include <algorithm>
 #include <string>
 #include <vector>
 
@@ -108,6 +109,7 @@ ReplicaSet ReadReplicaSet(const v1::Shard& shard) {
   set.fencing = shard.fencing();
   set.in_sync = LivesOf(shard.in_sync());
   set.learners = LivesOf(shard.learners());
+  set.leaving = shard.leaving();
   return set;
 }
 
@@ -119,6 +121,7 @@ void FillReplicaSet(const ReplicaSet& set, v1::Shard* shard) {
   shard->set_ended_sessions(set.ended_sessions);
   shard->set_primary(set.primary);
   shard->set_fencing(set.fencing);
+  shard->set_leaving(set.leaving);
   for (const ServerLife& life : set.in_sync) {
     ToProto(life, shard->add_in_sync());
   }
@@ -127,11 +130,69 @@ void FillReplicaSet(const ReplicaSet& set, v1::Shard* shard) {
   }
 }
 
+int64_t ReadByteCount(uint64_t bytes) {
+  return static_cast<int64_t>(std::min(bytes, uint64_t{1} << 47));
+}
+
+StorageNews ReadStorageNews(const v1::StorageReport& report) {
+  StorageNews news;
+  news.capacity_bytes = ReadByteCount(report.capacity_bytes());
+  news.free_bytes = ReadByteCount(report.free_bytes());
+  news.disk_full = report.disk_full();
+  news.memory_bytes = ReadByteCount(report.memory_bytes());
+  for (const v1::StorageReport::Copy& copy : report.copies()) {
+    if (copy.shard() >= kShardsMax) continue;
+    news.copies[copy.shard()] = {
+        .bytes = ReadByteCount(copy.bytes()),
+        .history = copy.history(),
+        .lsn = copy.lsn(),
+        .staged_bytes = ReadByteCount(copy.staged_bytes()),
+        .catch_up_lsn = copy.catch_up_lsn(),
+        .catch_up_bytes = ReadByteCount(copy.catch_up_bytes())};
+  }
+  return news;
+}
+
+Grace ReadGrace(const v1::Server& server) {
+  const auto& shards = server.reserved_shards();
+  return {.shards = {shards.begin(), shards.end()},
+          .left = absl::Milliseconds(server.grace_left_ms()),
+          .failures = server.recent_failures()};
+}
+
+bool UpdateGrace(const std::optional<Grace>& grace, v1::Server& server) {
+  const Grace shown = grace.value_or(Grace());
+  const auto left_ms =
+      static_cast<uint32_t>(absl::ToInt64Milliseconds(shown.left));
+  if (grace.has_value() == server.has_grace_left_ms() &&
+      left_ms == server.grace_left_ms() &&
+      shown.failures == server.recent_failures() &&
+      std::ranges::equal(shown.shards, server.reserved_shards())) {
+    return false;
+  }
+  server.mutable_reserved_shards()->Assign(shown.shards.begin(),
+                                           shown.shards.end());
+  server.set_recent_failures(shown.failures);
+  server.set_grace_left_ms(left_ms);
+  if (!grace) server.clear_grace_left_ms();
+  return true;
+}
+
+void FillRoom(const ServerRoom& room, v1::ServerRoom& message) {
+  message.set_disk_full(room.disk_full);
+  message.set_needs_room(room.needs_room);
+  message.set_lacking_bytes(room.lacking_bytes);
+  message.set_loss_lacking_bytes(room.loss_lacking_bytes);
+  message.mutable_discarded_shards()->Assign(room.discarded.begin(),
+                                             room.discarded.end());
+}
+
 void FillMoves(const PendingMoves& moves, v1::PendingMoves& message) {
   message.set_replicas(moves.replicas);
   message.set_copying(moves.copying);
   message.set_primaries(moves.primaries);
   message.set_waiting(moves.waiting);
+  message.set_without_room(moves.without_room);
 }
 
 void FillVerdict(const ServerVerdict& verdict, v1::Server& server) {

@@ -14,7 +14,9 @@ class PendingMoves;
 class RegisterServerRequest;
 class ReplicaReport;
 class Server;
+class ServerRoom;
 class Shard;
+class StorageReport;
 }  // namespace v1
 
 // Checks what does not depend on the cluster. Errors: INVALID_ARGUMENT.
@@ -28,6 +30,15 @@ ReplicaSet ReadReplicaSet(const v1::Shard& shard);
 // Sets all fields but `id` and `min_insync`.
 void FillReplicaSet(const ReplicaSet& set, v1::Shard* shard);
 
+// Caps the count, so that sums over a cluster cannot overflow.
+int64_t ReadByteCount(uint64_t bytes);
+StorageNews ReadStorageNews(const v1::StorageReport& report);
+
+Grace ReadGrace(const v1::Server& server);
+// Returns whether `server` has changed.
+bool UpdateGrace(const std::optional<Grace>& grace, v1::Server& server);
+
+void FillRoom(const ServerRoom& room, v1::ServerRoom& message);
 void FillMoves(const PendingMoves& moves, v1::PendingMoves& message);
 void FillVerdict(const ServerVerdict& verdict, v1::Server& server);
 

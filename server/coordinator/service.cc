@@ -161,7 +161,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     if (advanced.ok() &&
         (request->stopping() || request->has_damage() ||
          request->has_progress() || !request->replicas().empty() ||
-         !request->active_sessions().empty())) {
+         request->has_storage() || !request->active_sessions().empty())) {
       // Dropped when the inbox is full: replicas say it again.
       (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
         core.OnReports(beat, now);

@@ -3,7 +3,8 @@
 file(GLOB protocol CONFIGURE_DEPENDS
      ${PROJECT_SOURCE_DIR}/server/replication/*.cc)
 foreach(source balance copysets placement planner zones
-               replica_sets replica_sets_balance replica_sets_move
+               cluster_facts graces move_round rebalancer repair_round room_ledger shares
+               replica_sets replica_sets_move
                replica_sets_promote replica_sets_progress progress_judge)
   list(APPEND protocol ${PROJECT_SOURCE_DIR}/server/coordinator/placement/${source}.cc)
 endforeach()
@@ -12,7 +13,7 @@ set(world checker.cc client.cc coordinator.cc disk.cc faults.cc
           silent_servers.cc world.cc)
 set(deps paramo::server_log paramo::common_hash paramo::common_wire)
 
-paramo_binary(paramo-sim SOURCES sim_main.cc ${world} ${protocol}
+paramo_binary(paramo-sim SOURCES sim_main.cc disk_fleet.cc repair_history.cc ${world} ${protocol}
   DEPS ${deps})
 paramo_binary(paramo-sim-bugs SOURCES bugs_main.cc controls.cc ${world} ${protocol}
   DEPS ${deps})
@@ -25,7 +26,10 @@ add_test(NAME sim.seeds COMMAND paramo-sim --seeds 200)
 add_test(NAME sim.gray COMMAND paramo-sim --gray --seeds 6)
 add_test(NAME sim.leases COMMAND paramo-sim --leases --seeds 50)
 add_test(NAME sim.bugs COMMAND paramo-sim-bugs)
-set_tests_properties(sim.seeds sim.gray sim.leases sim.bugs
+add_test(NAME sim.repairs COMMAND paramo-sim --repairs --seeds 2000)
+add_test(NAME sim.repair_bug COMMAND paramo-sim --repairs --admission-bug --seeds 200)
+set_tests_properties(sim.repair_bug PROPERTIES PASS_REGULAR_EXPRESSION "overfills server")
+set_tests_properties(sim.seeds sim.gray sim.leases sim.bugs sim.repairs sim.repair_bug
   PROPERTIES LABELS "sim" TIMEOUT ${PARAMO_TEST_TIMEOUT})
 
 add_test(NAME soak.replication_gray_sim CONFIGURATIONS soak

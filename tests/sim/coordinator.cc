@@ -40,6 +40,7 @@ Coordinator::Coordinator(World& world, uint32_t shards, uint32_t replicas,
   options_.servers_expected = servers;
   options_.hold_down_max = absl::Seconds(1);
   options_.balance_after = absl::Milliseconds(100) * world.loop().Between(0, 4);
+  options_.crash_grace = absl::Milliseconds(500) * (world.options().seed % 2);
   if (world.options().gray) {
     options_.hold_down_max = ReplicaSetsOptions().hold_down_max;
     options_.balance_after = absl::Seconds(10);

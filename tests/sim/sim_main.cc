@@ -4,12 +4,14 @@
 //   paramo-sim --first 17 --trace     one seed, and what happened in it
 //   paramo-sim --gray --seeds 100     300 gray failures, with progress checks
 //   paramo-sim --leases --seeds 50    with released sessions and late pushes
+//   paramo-sim --repairs --seeds 2000  placement alone, on disks that fill
 #include <algorithm>
 #include <cstdio>
 #include <cstdlib>
 #include <cstring>
 #include <ctime>
 
+#include "tests/sim/repair_history.h"
 #include "tests/sim/sim.h"
 
 namespace paramo::sim {
@@ -21,6 +23,8 @@ struct Flags {
   bool trace = false;
   bool gray = false;
   bool leases = false;
+  bool repairs = false;
+  bool admission_bug = false;
 };
 
 Flags Parse(int argc, char** argv) {
@@ -33,6 +37,10 @@ Flags Parse(int argc, char** argv) {
       flags.gray = true;
     } else if (std::strcmp(argv[i], "--leases") == 0) {
       flags.leases = true;
+    } else if (std::strcmp(argv[i], "--repairs") == 0) {
+      flags.repairs = true;
+    } else if (std::strcmp(argv[i], "--admission-bug") == 0) {
+      flags.admission_bug = true;
     } else if (std::strcmp(argv[i], "--seeds") == 0 && has_value) {
       flags.seeds = std::strtoull(argv[++i], nullptr, 10);
     } else if (std::strcmp(argv[i], "--first") == 0 && has_value) {
@@ -40,7 +48,7 @@ Flags Parse(int argc, char** argv) {
     } else {
       std::fprintf(stderr,
                    "paramo-sim [--first N] [--seeds N] [--gray] [--leases] "
-                   "[--trace]\n");
+                   "[--repairs [--admission-bug]] [--trace]\n");
       std::exit(2);
     }
   }
@@ -73,7 +81,9 @@ int Main(int argc, char** argv) {
     options.trace = flags.trace;
     options.gray = flags.gray;
     options.leases = flags.leases;
-    const Result result = Run(options);
+    const Result result = flags.repairs
+                              ? RunRepairHistory(options, flags.admission_bug)
+                              : Run(options);
     for (const auto& [name, n] : result.faults) all.faults[name] += n;
     for (const auto& [name, n] : result.progress) all.progress[name] += n;
     for (const auto& [kind, pauses] : result.pauses) {

@@ -30,10 +30,11 @@ class CopysetBalancer {
  public:
   CopysetBalancer(const std::vector<uint32_t>& servers,
                   const std::vector<ShardServers>& current, const Zones& zones,
-                  size_t replicas)
+                  size_t replicas, const Shares& shares)
       : servers_(servers),
         current_(current),
         zones_(zones),
+        shares_(shares),
         replicas_(std::min(replicas, servers.size())),
         shards_(current.size()) {}
 
@@ -76,13 +77,19 @@ class CopysetBalancer {
     }
   }
 
+  // Relative to the server's share, with `added` more replicas.
+  double LoadOf(uint32_t server, int added = 0) const {
+    return static_cast<double>(counts_.Held(server) + added) /
+           shares_.Of(server);
+  }
+
   // The replica in the most crowded zone, then the one on the fullest server,
   // then the last one.
   uint32_t ChooseWorst(const ShardServers& servers) const {
     return *std::ranges::max_element(
         servers.rbegin(), servers.rend(), {}, [&](uint32_t server) {
           return std::pair(zones_.CountSharing(server, servers),
-                           counts_.Held(server));
+                           LoadOf(server));
         });
   }
 
@@ -92,7 +99,7 @@ class CopysetBalancer {
     return *std::ranges::min_element(servers_, {}, [&](uint32_t server) {
       return std::tuple(
           Includes(present, server), zones_.CountSharing(server, present),
-          counts_.Held(server),
+          LoadOf(server, 1),
           counts_.HeldFor(server, present.empty() ? server : present[0]));
     });
   }
@@ -141,13 +148,17 @@ class CopysetBalancer {
 
   std::optional<std::pair<uint32_t, uint32_t>> FindUnevenPair(
       const std::set<std::pair<uint32_t, uint32_t>>& blocked) const {
-    std::vector<std::pair<int, uint32_t>> loads;
-    loads.reserve(servers_.size());
-    for (const uint32_t id : servers_) loads.emplace_back(counts_.Held(id), id);
+    std::vector<std::pair<double, uint32_t>> loads;
+    std::vector<std::pair<double, uint32_t>> raised;
+    for (const uint32_t id : servers_) {
+      loads.emplace_back(LoadOf(id), id);
+      raised.emplace_back(LoadOf(id, 1), id);
+    }
     std::sort(loads.begin(), loads.end());
+    std::sort(raised.begin(), raised.end());
     for (auto from = loads.rbegin(); from != loads.rend(); ++from) {
-      for (const auto& [held, to] : loads) {
-        if (held + 2 > from->first) break;
+      for (const auto& [load, to] : raised) {
+        if (load >= from->first) break;
         if (!blocked.contains({from->second, to})) return {{from->second, to}};
       }
     }
@@ -293,6 +304,7 @@ class CopysetBalancer {
   const std::vector<uint32_t>& servers_;
   const std::vector<ShardServers>& current_;
   const Zones& zones_;
+  const Shares& shares_;
   const size_t replicas_;
 
   std::vector<ShardServers> shards_;
@@ -307,8 +319,8 @@ class CopysetBalancer {
 std::vector<ShardServers> BalanceCopyset(
     const std::vector<uint32_t>& servers,
     const std::vector<ShardServers>& current, const Zones& zones,
-    size_t replicas) {
-  return CopysetBalancer(servers, current, zones, replicas).Run();
+    size_t replicas, const Shares& shares) {
+  return CopysetBalancer(servers, current, zones, replicas, shares).Run();
 }
 
 }  // namespace paramo

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <vector>
 
+#include "server/coordinator/placement/shares.h"
 #include "server/coordinator/placement/zones.h"
 
 namespace paramo {
@@ -18,13 +19,13 @@ using ShardServers = std::vector<uint32_t>;
 // numbers of primaries. With two replicas, a server backs up at most about half
 // of the shards that another one leads. Replicas and primaries stay where they
 // are in `current` unless these rules require a move, so a result is its own
-// result.
+// result. A server with a reduced share gets fewer replicas in proportion.
 //
 // Shapes: `servers` is ascending; `current` names no other servers.
 // Cost:   about linear in the shards, for a given number of servers.
 std::vector<ShardServers> BalanceCopyset(
     const std::vector<uint32_t>& servers,
     const std::vector<ShardServers>& current, const Zones& zones,
-    size_t replicas);
+    size_t replicas, const Shares& shares = {});
 
 }  // namespace paramo

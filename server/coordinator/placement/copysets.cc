@@ -41,7 +41,8 @@ class CopysetSearch {
         zone_sizes_(zones.ComputeSizes(servers)),
         zones_wanted_(std::min<int>(replicas, std::ssize(zone_sizes_))) {}
 
-  std::vector<Copyset> Run(const std::map<uint32_t, uint32_t>& previous) {
+  std::vector<Copyset> Run(const std::map<uint32_t, uint32_t>& previous,
+                           const Shares& shares) {
     Keep(previous);
     AssignRest();
     for (bool improved = true; improved;) {
@@ -51,7 +52,7 @@ class CopysetSearch {
     std::vector<Copyset> result;
     for (auto& [number, members] : copysets_) {
       std::sort(members.begin(), members.end());
-      result.push_back({number, members, ComputeCapacity(members)});
+      result.push_back({number, members, ComputeCapacity(members, shares)});
     }
     return result;
   }
@@ -188,9 +189,19 @@ class CopysetSearch {
         .size_squared = size * size};
   }
 
-  int ComputeCapacity(const Members& members) const {
-    return CapacityOf(static_cast<int>(members.size()),
-                      zones_.ComputeSizes(members));
+  // Counts percent of a full share in place of servers.
+  int ComputeCapacity(const Members& members, const Shares& shares) const {
+    std::map<std::pair<size_t, uint32_t>, int> by_zone;
+    int total = 0;
+    for (const uint32_t id : members) {
+      by_zone[{zones_.Of(id), zones_.Of(id) == 0 ? id : 0}] += shares.Of(id);
+      total += shares.Of(id);
+    }
+    std::vector<int> sizes;
+    sizes.reserve(by_zone.size());
+    for (const auto& [zone, size] : by_zone) sizes.push_back(size);
+    std::sort(sizes.rbegin(), sizes.rend());
+    return CapacityOf(total, sizes);
   }
 
   // Each shard needs zones_wanted_ - k replicas outside the k largest zones.
@@ -223,8 +234,9 @@ class CopysetSearch {
 std::vector<Copyset> FormCopysets(const std::vector<uint32_t>& servers,
                                   const std::map<uint32_t, uint32_t>& previous,
                                   const Zones& zones,
-                                  const ReplicaCounts& counts, int replicas) {
-  return CopysetSearch(servers, zones, counts, replicas).Run(previous);
+                                  const ReplicaCounts& counts, int replicas,
+                                  const Shares& shares) {
+  return CopysetSearch(servers, zones, counts, replicas).Run(previous, shares);
 }
 
 }  // namespace paramo

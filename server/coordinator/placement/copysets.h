@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "server/coordinator/placement/replica_counts.h"
+#include "server/coordinator/placement/shares.h"
 #include "server/coordinator/placement/zones.h"
 
 namespace paramo {
@@ -31,6 +32,7 @@ struct Copyset {
 std::vector<Copyset> FormCopysets(const std::vector<uint32_t>& servers,
                                   const std::map<uint32_t, uint32_t>& previous,
                                   const Zones& zones,
-                                  const ReplicaCounts& counts, int replicas);
+                                  const ReplicaCounts& counts, int replicas,
+                                  const Shares& shares = {});
 
 }  // namespace paramo

@@ -13,11 +13,13 @@ inline constexpr int kMovesPerServer = 4;
 
 class MoveBudget {
  public:
-  // Counts the move and returns true, unless one of its ends is at the limit.
+  // Whether both ends are below the limit.
+  bool Allows(uint32_t from, uint32_t to) {
+    return sent_[from] < kMovesPerServer && received_[to] < kMovesPerServer;
+  }
+  // Counts the move and returns true, if it is allowed.
   bool TryTake(uint32_t from, uint32_t to) {
-    if (sent_[from] >= kMovesPerServer || received_[to] >= kMovesPerServer) {
-      return false;
-    }
+    if (!Allows(from, to)) return false;
     Take(from, to);
     return true;
   }

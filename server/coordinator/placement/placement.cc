@@ -167,7 +167,7 @@ class ShardDivider {
 
 Placement PlaceShards(const std::vector<Copyset>& copysets,
                       const Placement& current, const Zones& zones,
-                      size_t replicas) {
+                      size_t replicas, const Shares& shares) {
   ShardDivider divider(copysets, current);
   const auto divided = divider.Run(static_cast<int>(replicas));
   Placement placement(current.size());
@@ -176,7 +176,8 @@ Placement PlaceShards(const std::vector<Copyset>& copysets,
     for (const ShardId shard : divided[i]) {
       holders.push_back(divider.HoldersIn(i, shard));
     }
-    holders = BalanceCopyset(copysets[i].servers, holders, zones, replicas);
+    holders =
+        BalanceCopyset(copysets[i].servers, holders, zones, replicas, shares);
     for (size_t k = 0; k < holders.size(); ++k) {
       placement[divided[i][k]] = std::move(holders[k]);
     }

@@ -21,6 +21,6 @@ using Placement = std::vector<ShardServers>;  // by shard
 // Cost:   about linear in the shards, for a given number of servers.
 Placement PlaceShards(const std::vector<Copyset>& copysets,
                       const Placement& current, const Zones& zones,
-                      size_t replicas);
+                      size_t replicas, const Shares& shares = {});
 
 }  // namespace paramo

@@ -9,6 +9,13 @@ void Planner::SetZone(uint32_t server, const std::string& zone) {
   are_copysets_outdated_ |= zones_.Set(server, zone);
 }
 
+bool Planner::UpdateShares(const std::map<uint32_t, Shares::Size>& sizes,
+                           int64_t total_bytes) {
+  const bool has_changed = shares_.Update(sizes, total_bytes);
+  are_copysets_outdated_ |= has_changed;
+  return has_changed;
+}
+
 bool Planner::SetServers(std::vector<uint32_t> servers) {
   are_copysets_outdated_ |= servers != servers_;
   servers_ = std::move(servers);
@@ -25,9 +32,9 @@ void Planner::Plan(const Placement& current, const ReplicaCounts& counts) {
   }
   if (is_outdated) {
     copysets_ = FormCopysets(servers_, stored_, zones_, counts,
-                             static_cast<int>(replicas_));
+                             static_cast<int>(replicas_), shares_);
   }
-  plan_ = PlaceShards(copysets_, current, zones_, replicas_);
+  plan_ = PlaceShards(copysets_, current, zones_, replicas_, shares_);
   for (const Copyset& copyset : copysets_) {
     for (const uint32_t id : copyset.servers) {
       planned_[id].copyset = copyset.number;

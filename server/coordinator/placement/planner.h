@@ -11,19 +11,26 @@
 
 namespace paramo {
 
-// Owns the servers' zones, their copysets and the plan. A plan may use other
-// copysets than the stored ones until it is adopted, so a server that returns
-// soon after a failure finds its copyset unchanged.
+// Owns the servers' zones, shares and copysets, and the plan. A plan may use
+// other copysets than the stored ones until it is adopted, so a server that
+// returns soon after a failure finds its copyset unchanged.
 class Planner {
  public:
   Planner(uint32_t shard_count, uint32_t replicas)
       : replicas_(replicas), plan_(shard_count) {}
 
   void SetZone(uint32_t server, const std::string& zone);
-  void LoadCopyset(uint32_t server, uint32_t copyset) {
+  void Load(uint32_t server, uint32_t copyset, uint32_t share_percent) {
     stored_[server] = copyset;
+    shares_.Set(server, share_percent);
   }
-  void Forget(uint32_t server) { stored_.erase(server); }
+  void Forget(uint32_t server) {
+    stored_.erase(server);
+    shares_.Set(server, Shares::kFull);
+  }
+  // See Shares::Update.
+  bool UpdateShares(const std::map<uint32_t, Shares::Size>& sizes,
+                    int64_t total_bytes);
 
   // Sets the servers that the next plan uses, ascending. Returns whether they
   // or their zones differ from those of the last plan.
@@ -36,6 +43,8 @@ class Planner {
   // new number.
   std::map<uint32_t, uint32_t> TakeReassigned();
 
+  const std::vector<uint32_t>& servers() const { return servers_; }
+  const Shares& shares() const { return shares_; }
   const Zones& zones() const { return zones_; }
   const ShardServers& ServersOf(ShardId shard) const { return plan_[shard]; }
   bool IsPlanned(ShardId shard, uint32_t server) const;
@@ -52,6 +61,7 @@ class Planner {
 
   const uint32_t replicas_;
   Zones zones_;
+  Shares shares_;
   std::map<uint32_t, uint32_t> stored_;      // copysets by server
   std::map<uint32_t, uint32_t> reassigned_;  // likewise
   std::vector<uint32_t> servers_;

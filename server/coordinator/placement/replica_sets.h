@@ -4,8 +4,8 @@
 // out. Split by verb: replica_sets.cc, and replica_sets_move.cc for what
 // happens while nothing has failed, replica_sets_promote.cc for what is left
 // when too much has, replica_sets_progress.cc for servers and links that are up
-// but make no progress, replica_sets_balance.cc for rebalancing. The Planner
-// decides where replicas should be.
+// but make no progress. The Rebalancer decides which replicas are copied and
+// moved.
 //
 //   primary down -> fencing, epoch + 1 -> in-sync replicas promise and answer
 //                -> primary = furthest answer, in_sync = who answered, + 1
@@ -35,35 +35,10 @@
 #include "absl/status/status.h"
 #include "absl/time/time.h"
 #include "common/base/ids.h"
-#include "server/coordinator/placement/move_budget.h"
-#include "server/coordinator/placement/planner.h"
-#include "server/coordinator/placement/progress_judge.h"
-#include "server/coordinator/placement/replica_counts.h"
+#include "server/coordinator/placement/cluster_facts.h"
+#include "server/coordinator/placement/rebalancer.h"
 
 namespace paramo {
-
-// One life of a server.
-struct ServerLife {
-  uint32_t server = 0;
-  uint64_t incarnation = 0;
-
-  friend auto operator<=>(const ServerLife&, const ServerLife&) = default;
-};
-
-// One shard's configuration as the store has it.
-struct ReplicaSet {
-  Epoch epoch = 0;  // 0 = not placed
-  Epoch term = 0;   // epoch of the takeover that made `primary` primary
-  HistoryId history = 0;
-  ServerLife base;  // whose records the history goes on from; 0 = empty
-  SessionId ended_sessions = 0;  // of earlier histories: all up to here
-  uint32_t primary = 0;          // server id; 0 while fencing
-  bool fencing = false;
-  std::vector<ServerLife> in_sync;
-  std::vector<ServerLife> learners;
-
-  friend bool operator==(const ReplicaSet&, const ReplicaSet&) = default;
-};
 
 // How little a server answers where it serves, though it is up.
 enum class Reach {
@@ -86,28 +61,10 @@ struct ReplicaNews {
   std::optional<absl::Duration> waited;
 };
 
-// How the shards differ from the plan; see PendingMoves in cluster.proto.
-struct PendingMoves {
-  uint32_t replicas = 0;
-  uint32_t copying = 0;
-  uint32_t primaries = 0;
-  bool waiting = false;
-
-  friend bool operator==(const PendingMoves&, const PendingMoves&) = default;
-};
-
-struct ReplicaSetsOptions {
-  uint32_t shard_count = 0;
-  uint32_t replicas = 2;          // wanted per shard
+struct ReplicaSetsOptions : RebalancerOptions {
   uint32_t servers_expected = 1;  // shards are placed once so many are up
   HistoryId history = 1;          // of newly placed shards
   absl::Duration hold_down_max = absl::Seconds(30);  // of a flapping server
-  // Replicas and primaries are spread evenly again when every shard has had all
-  // its replicas for so long; 0 = never.
-  absl::Duration balance_after;
-  // The replicas of a server that stopped in order are not replaced for so
-  // long.
-  absl::Duration restart_grace;
   // After the first response to a fence, the others are awaited for so long.
   absl::Duration fence_wait = absl::Milliseconds(100);
   ProgressTimes progress;
@@ -131,9 +88,10 @@ class ReplicaSets {
   // ---- After a restart: every stored set, every listed server, then
   // Resume once. Who is up is told by ServerUp, as usual.
   void Load(ShardId shard, ReplicaSet set);
-  void LoadServer(uint32_t server, bool drained, uint32_t copyset = 0) {
-    servers_[server].drained = drained;
-    planner_.LoadCopyset(server, copyset);
+  void LoadServer(uint32_t server, bool drained, uint32_t copyset = 0,
+                  uint32_t share_percent = 0) {
+    facts_.servers[server].drained = drained;
+    rebalancer_.planner().Load(server, copyset, share_percent);
   }
   // A fence that was under way starts again: its answers are forgotten.
   void Resume();
@@ -154,11 +112,17 @@ class ReplicaSets {
   // All shards whose replicas the server reports as damaged. No other replica
   // is repaired from them.
   void SetDamaged(uint32_t server, std::set<ShardId> shards) {
-    servers_[server].damaged = std::move(shards);
+    facts_.servers[server].damaged = std::move(shards);
   }
+  // The server gets no copy until the next SetStorage. Call it before ServerUp.
+  // `capacity_bytes` is 0 if unknown.
+  void ExpectStorage(uint32_t server, int64_t capacity_bytes,
+                     absl::Duration now);
+  // Without `news`, the server is of a release that reports none.
+  void SetStorage(uint32_t server, std::optional<StorageNews> news);
   void OnNews(const ReplicaNews& news, absl::Duration now);
   // Takes the waits of servers and clients. Tick acts on its verdicts.
-  ProgressJudge& progress() { return progress_; }
+  ProgressJudge& progress() { return facts_.progress; }
   // Starts and completes fences, places learners. Every few milliseconds while
   // needs_tick(), else with each heartbeat period.
   void Tick(absl::Duration now);
@@ -192,28 +156,28 @@ class ReplicaSets {
 
   // Replicas of a shard avoid sharing a zone. Call it before ServerUp.
   void SetZone(uint32_t server, const std::string& zone) {
-    planner_.SetZone(server, zone);
+    rebalancer_.planner().SetZone(server, zone);
   }
 
   // Until its next ServerUp the server gets nothing new and hands over what it
   // leads. Once it is down, the `reserved` shards wait restart_grace for it.
-  void SetStopping(uint32_t server, std::set<ShardId> reserved,
-                   absl::Duration now);
-  bool HasReservation(uint32_t server) const {
-    return !servers_.at(server).reserved.empty();
-  }
+  void SetStopping(uint32_t server, const std::set<ShardId>& reserved);
+  Graces& graces() { return rebalancer_.graces(); }
 
   // ---- Reading --------------------------------------------------------------
 
-  const std::vector<ReplicaSet>& sets() const { return sets_; }
+  const std::vector<ReplicaSet>& sets() const { return facts_.sets; }
   // Shards whose configuration changed since the last call.
   std::set<ShardId> TakeChanged();
   // Servers whose copyset changed since the last call, with the new number.
   std::map<uint32_t, uint32_t> TakeReassigned() {
-    return planner_.TakeReassigned();
+    return rebalancer_.planner().TakeReassigned();
   }
   // Nothing is pending if rebalancing is disabled. Cost: O(shards).
-  PendingMoves CountMoves() const;
+  PendingMoves CountMoves() const {
+    return safe_mode() ? PendingMoves() : rebalancer_.CountMoves(facts_);
+  }
+  const Rebalancer& rebalancer() const { return rebalancer_; }
   bool needs_tick() const { return !fences_.empty(); }
   // Rule 3.9: more than half of the servers look dead, so perhaps it is we who
   // are cut off. No fence starts, nobody is dropped or placed. Who has retired
@@ -224,24 +188,11 @@ class ReplicaSets {
   bool Offline(ShardId shard) const;
   // Up, but taken for dead because it cannot be reached.
   bool OutOfReach(uint32_t server) const;
-  const ProgressJudge& progress() const { return progress_; }
+  const ProgressJudge& progress() const { return facts_.progress; }
   // The stalled servers that lead no shard. Nothing needs to wait for them.
   std::set<uint32_t> ListReplacedStalled() const;
 
  private:
-  struct Server {
-    std::optional<uint64_t> incarnation;  // when up
-    bool late = false;                    // does not answer
-    bool out_of_reach = false;            // and is taken for dead
-    bool drained = false;
-    bool retired = false;  // as of the last tick
-    int flaps = 0;         // times it went down of late
-    absl::Duration flapped_at = -absl::InfiniteDuration();
-    bool stopping = false;
-    std::set<ShardId> reserved;
-    absl::Duration reserved_until;
-    std::set<ShardId> damaged;
-  };
   struct Answer {
     Epoch last_epoch = 0;
     Lsn last_lsn = 0;
@@ -249,28 +200,15 @@ class ReplicaSets {
   };
   using Fence = std::map<ServerLife, Answer>;  // who has answered it
 
-  // Up, and nothing says that it cannot be reached.
-  bool IsUp(const ServerLife& life) const;
-  static bool IsUp(const Server& server) {
-    return server.incarnation && !server.out_of_reach;
-  }
-  static bool TakesShards(const Server& server) {
-    return IsUp(server) && !server.drained && !server.stopping;
-  }
   bool Answers(const ServerLife& life) const;
-  size_t MinInSync() const { return options_.replicas > 2 ? 2 : 1; }
   void NoteRetired();
-  static void NoteFlap(Server& server, absl::Duration now);
-  bool IsDrained(const ServerLife& life) const;
-  // Up, not stopped, and there to stay.
-  bool IsUseful(ShardId shard, const ServerLife& life) const;
-  bool IsHeldDown(const Server& server, absl::Duration now) const;
-  bool HasStopped(ShardId shard, const ServerLife& life) const;
-  static bool Names(const std::vector<ServerLife>& lives,
-                    const ServerLife& life);
-  // The life of `server` that is in sync.
-  static std::optional<ServerLife> MemberOf(const ReplicaSet& set,
-                                            uint32_t server);
+  void NoteDown(uint32_t id, absl::Duration now);
+  bool IsDrained(const ServerLife& life) const {
+    return facts_.Of(life.server).drained;
+  }
+  bool IsStopping(const ServerLife& life) const {
+    return facts_.Of(life.server).stopping;
+  }
   static std::optional<ServerLife> PrimaryOf(const ReplicaSet& set) {
     return MemberOf(set, set.primary);
   }
@@ -288,9 +226,7 @@ class ReplicaSets {
   ServerLife ChoosePrimary(const Fence& fence) const;
   void Join(ShardId shard, const ServerLife& learner);
   void Drop(ShardId shard, const ServerLife& peer);
-  void EnsureReplicas(ShardId shard, absl::Duration now);
-  std::optional<ServerLife> ChooseLearner(const ReplicaSet& set, ShardId shard,
-                                          absl::Duration now) const;
+  void Apply(const std::vector<ReplicaAction>& actions);
 
   // replica_sets_progress.cc
   void JudgeProgress(absl::Duration now);
@@ -298,14 +234,11 @@ class ReplicaSets {
   void WeighDrop(const ReplicaNews& news);
   void ChooseEnd(const ReplicaNews& news, bool is_due);
   bool IsLastWellBackup(const ReplicaSet& set, uint32_t backup) const;
-  bool CanTakeOver(ShardId shard, const ServerLife& life) const;
   std::optional<ServerLife> ChooseFitter(ShardId shard) const;
   bool IsFitter(const ReplicaSet& set, const ServerLife& backup) const;
-  int CountWorkingLinks(const ReplicaSet& set, uint32_t server) const;
-  bool CanReplicate(uint32_t server) const;
-  bool CanLearn(const ReplicaSet& set, uint32_t server) const;
 
   // replica_sets_promote.cc
+  std::optional<ServerLife> ChooseEmptiest(ShardId shard) const;
   absl::Status CheckPromotion(ShardId shard, uint32_t server) const;
 
   // replica_sets_move.cc
@@ -315,52 +248,13 @@ class ReplicaSets {
   std::optional<ServerLife> ChooseIntact(ShardId shard,
                                          const ReplicaSet& set) const;
   void ReplaceLeavingPrimary(ShardId shard);
-  bool DrainCostsZone(ShardId shard, const ReplicaSet& set,
-                      absl::Duration now) const;
   void HandOverInSafeMode();
-  bool IsStopping(const ServerLife& life) const;
-  void ExpireReservations(absl::Duration now);
-  // Counts the servers that are expected back with a replica of the shard.
-  size_t CountAwaited(ShardId shard,
-                      const std::vector<uint32_t>& present) const;
-  std::vector<uint32_t> UsefulServers(ShardId shard,
-                                      const ReplicaSet& set) const;
-
-  // replica_sets_balance.cc
-  bool IsPlannable(uint32_t id, const Server& server, absl::Duration now) const;
-  // Plans again if the usable servers have changed.
-  void FollowServers(absl::Duration now);
-  void Replan();
-  void Balance(absl::Duration now);
-  bool IsWhole(ShardId shard) const;
-  void RunRound(absl::Duration now);
-  MoveBudget ReviewCopies();
-  std::optional<ServerLife> FindSuccessor(ShardId shard,
-                                          absl::Duration now) const;
-  bool TryDropSurplus(ShardId shard);
-  bool IsOverfull(uint32_t server) const;
-  bool CanCopy(ShardId shard, uint32_t id, absl::Duration now) const;
-  void StartCopy(ShardId shard, uint32_t server);
-  bool IsMoving(ShardId shard) const { return copies_.contains(shard); }
 
   const ReplicaSetsOptions options_;
-  std::vector<ReplicaSet> sets_;        // by shard
-  std::map<uint32_t, Server> servers_;  // up or down
-  std::map<ShardId, Fence> fences_;     // under way
-  std::set<std::pair<ShardId, ServerLife>> stopped_;
+  ClusterFacts facts_;
+  Rebalancer rebalancer_;
+  std::map<ShardId, Fence> fences_;  // under way
   std::set<ShardId> changed_;
-  ReplicaCounts counts_;  // of sets_
-  ProgressJudge progress_{options_.progress};
-  // Stopping servers with reserved shards, as of the last tick.
-  std::vector<uint32_t> awaited_;
-
-  Planner planner_{options_.shard_count, options_.replicas};
-  bool is_plan_stale_ = false;  // shards have changed regardless of the plan
-  bool is_balancing_ = false;   // as of the last tick
-  std::optional<absl::Duration> whole_since_;  // every shard
-  absl::Duration balanced_at_ = -absl::InfiniteDuration();
-  absl::Duration servers_changed_at_ = -absl::InfiniteDuration();
-  std::map<ShardId, ServerLife> copies_;  // the learners that rebalancing added
 };
 
 }  // namespace paramo

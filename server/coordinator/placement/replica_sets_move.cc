@@ -17,15 +17,15 @@
 namespace paramo {
 
 absl::Status ReplicaSets::CheckExists(ShardId shard) const {
-  if (shard < sets_.size()) return absl::OkStatus();
+  if (shard < facts_.sets.size()) return absl::OkStatus();
   return absl::NotFoundError(absl::StrCat("there is no shard ", shard,
-                                          "; the cluster has ", sets_.size(),
-                                          ", from 0 on"));
+                                          "; the cluster has ",
+                                          facts_.sets.size(), ", from 0 on"));
 }
 
 absl::Status ReplicaSets::Transfer(ShardId shard, uint32_t server) {
   PARAMO_RETURN_IF_ERROR(CheckExists(shard));
-  const ReplicaSet& set = sets_[shard];
+  const ReplicaSet& set = facts_.sets[shard];
   if (set.epoch == 0 || set.fencing) {
     return absl::FailedPreconditionError(absl::StrCat(
         "shard ", shard, " has no primary at the moment; try again"));
@@ -41,34 +41,34 @@ absl::Status ReplicaSets::Transfer(ShardId shard, uint32_t server) {
         "server ", server, " has no replica of shard ", shard,
         " that is in sync; `paramo shard describe ", shard, "` says who has"));
   }
-  if (!IsUseful(shard, *successor) || IsStopping(*successor) ||
-      progress_.IsSick(server)) {
-    return absl::FailedPreconditionError(absl::StrCat(
-        "the replica of shard ", shard, " on server ", server,
-        " is down, out of reach, sick, drained or has stopped; choose another"));
+  if (!facts_.IsUseful(shard, *successor) || IsStopping(*successor) ||
+      facts_.progress.IsSick(server)) {
+    return absl::FailedPreconditionError(
+        absl::StrCat("the replica of shard ", shard, " on server ", server,
+                     " is down, out of reach, sick, drained or has stopped; "
+                     "choose another"));
   }
   HandOver(shard, *successor);
-  whole_since_.reset();  // or the next round of rebalancing might undo it
+  rebalancer_.OnOperatorTransfer();
   return absl::OkStatus();
 }
 
 void ReplicaSets::HandOver(ShardId shard, const ServerLife& successor) {
-  ReplicaSet set = sets_[shard];
+  ReplicaSet set = facts_.sets[shard];
   set.primary = successor.server;
   set.term = set.epoch + 1;
   if (options_.transfer_lagging) {
     std::erase(set.learners, successor);
     set.in_sync = {successor};
   }
-  is_plan_stale_ = true;
   Change(shard, std::move(set));
 }
 
 // Rule 3.13. The new term makes the primary forget what the damaged replica has
 // acknowledged, which allows that replica to delete its data.
 void ReplicaSets::Repair(ShardId shard, const ServerLife& damaged) {
-  if (safe_mode() || !IsUp(damaged)) return;
-  ReplicaSet set = sets_[shard];
+  if (safe_mode() || !facts_.IsUp(damaged)) return;
+  ReplicaSet set = facts_.sets[shard];
   if (std::erase(set.in_sync, damaged) > 0) set.learners.push_back(damaged);
   if (!Names(set.learners, damaged)) return;
   const std::optional<ServerLife> intact = ChooseIntact(shard, set);
@@ -84,12 +84,12 @@ std::optional<ServerLife> ReplicaSets::ChooseIntact(
     ShardId shard, const ReplicaSet& set) const {
   const auto rank = [&](const ServerLife& life) {
     return std::tuple(life.server != set.primary, IsDrained(life),
-                      counts_.Led(life.server));
+                      facts_.counts.Led(life.server));
   };
   std::optional<ServerLife> best;
   for (const ServerLife& life : set.in_sync) {
-    if (!Answers(life) || HasStopped(shard, life) || IsStopping(life) ||
-        servers_.at(life.server).damaged.contains(shard)) {
+    if (!Answers(life) || facts_.HasStopped(shard, life) || IsStopping(life) ||
+        facts_.servers.at(life.server).damaged.contains(shard)) {
       continue;
     }
     if (!best || rank(life) < rank(*best)) best = life;
@@ -98,102 +98,42 @@ std::optional<ServerLife> ReplicaSets::ChooseIntact(
 }
 
 void ReplicaSets::SetDrained(uint32_t server, bool drained) {
-  servers_[server].drained = drained;
-  if (!drained) servers_[server].retired = false;
+  facts_.servers[server].drained = drained;
+  if (!drained) facts_.servers[server].retired = false;
 }
 
-void ReplicaSets::SetStopping(uint32_t server, std::set<ShardId> reserved,
-                              absl::Duration now) {
-  Server& entry = servers_[server];
-  entry.stopping = true;
-  entry.reserved = std::move(reserved);
-  entry.reserved_until = now + options_.restart_grace;
-}
-
-bool ReplicaSets::IsStopping(const ServerLife& life) const {
-  const auto server = servers_.find(life.server);
-  return server != servers_.end() && server->second.stopping;
-}
-
-// The grace begins when the server is down.
-void ReplicaSets::ExpireReservations(absl::Duration now) {
-  awaited_.clear();
-  for (auto& [id, server] : servers_) {
-    const bool has_begun = !server.stopping || !server.incarnation;
-    if (has_begun && (server.drained || now >= server.reserved_until)) {
-      server.reserved.clear();
-    }
-    if (server.stopping && !server.reserved.empty()) awaited_.push_back(id);
-  }
-}
-
-size_t ReplicaSets::CountAwaited(ShardId shard,
-                                 const std::vector<uint32_t>& present) const {
-  size_t awaited = 0;
-  for (const uint32_t id : awaited_) {
-    awaited += servers_.at(id).reserved.contains(shard) &&
-               std::find(present.begin(), present.end(), id) == present.end();
-  }
-  return awaited;
-}
-
-std::vector<uint32_t> ReplicaSets::UsefulServers(ShardId shard,
-                                                 const ReplicaSet& set) const {
-  std::vector<uint32_t> servers;
-  for (const auto* lives : {&set.in_sync, &set.learners}) {
-    for (const ServerLife& life : *lives) {
-      if (IsUseful(shard, life)) servers.push_back(life.server);
-    }
-  }
-  return servers;
+void ReplicaSets::SetStopping(uint32_t server,
+                              const std::set<ShardId>& reserved) {
+  facts_.servers[server].stopping = true;
+  graces().OnStopping(server, reserved);
 }
 
 // To the member that leads fewest. Where all others are missing or behind, this
 // waits for a learner to join.
 void ReplicaSets::ReplaceLeavingPrimary(ShardId shard) {
-  const ReplicaSet& set = sets_[shard];
+  const ReplicaSet& set = facts_.sets[shard];
   if (set.fencing) return;
   const std::optional<ServerLife> primary = PrimaryOf(set);
   if (!primary || !(IsDrained(*primary) || IsStopping(*primary))) return;
   std::optional<ServerLife> successor;
   for (const ServerLife& life : set.in_sync) {
-    if (!IsUseful(shard, life) || IsStopping(life) ||
-        progress_.IsSick(life.server)) {
+    if (!facts_.IsUseful(shard, life) || IsStopping(life) ||
+        facts_.progress.IsSick(life.server)) {
       continue;
     }
     if (!successor ||
-        counts_.Led(life.server) < counts_.Led(successor->server)) {
+        facts_.counts.Led(life.server) < facts_.counts.Led(successor->server)) {
       successor = life;
     }
   }
   if (successor) HandOver(shard, *successor);
 }
 
-// In the middle of a move, a shard may have enough other replicas, but two of
-// them in one zone. Its drained replica then waits for one in a further zone.
-bool ReplicaSets::DrainCostsZone(ShardId shard, const ReplicaSet& set,
-                                 absl::Duration now) const {
-  std::vector<uint32_t> staying;
-  bool has_drained = false;
-  for (const ServerLife& life : set.in_sync) {
-    if (IsUseful(shard, life)) staying.push_back(life.server);
-    has_drained |= IsDrained(life) && IsUp(life);
-  }
-  const Zones& zones = planner_.zones();
-  if (!has_drained || staying.size() < options_.replicas ||
-      zones.ComputeSizes(staying).size() >= options_.replicas) {
-    return false;
-  }
-  const std::optional<ServerLife> next =
-      set.learners.empty() ? ChooseLearner(set, shard, now) : set.learners[0];
-  return next && zones.CountSharing(next->server, staying) == 0;
-}
-
 // The primary itself asks for this, so it rests on no suspicion (rule 3.9).
 void ReplicaSets::HandOverInSafeMode() {
-  for (ShardId shard = 0; shard < sets_.size(); ++shard) {
-    const std::optional<ServerLife> primary = PrimaryOf(sets_[shard]);
-    if (primary && IsUp(*primary) && IsStopping(*primary)) {
+  for (ShardId shard = 0; shard < facts_.sets.size(); ++shard) {
+    const std::optional<ServerLife> primary = PrimaryOf(facts_.sets[shard]);
+    if (primary && facts_.IsUp(*primary) && IsStopping(*primary)) {
       ReplaceLeavingPrimary(shard);
     }
   }

@@ -21,21 +21,21 @@ constexpr absl::Duration kCurrentTrouble = absl::Seconds(2);
 }  // namespace
 
 void ReplicaSets::JudgeProgress(absl::Duration now) {
-  if (!progress_.needs_tick()) return;
+  if (!facts_.progress.needs_tick()) return;
   ProgressJudge::Servers up;
-  for (const auto& [id, server] : servers_) {
+  for (const auto& [id, server] : facts_.servers) {
     // A hung disk can block the probes too, but heartbeats still name it.
     if (!server.incarnation) continue;
-    up[id] = {.answers = IsUp(server) && !server.late,
-              .holds = counts_.Held(id) > 0};
+    up[id] = {.answers = server.IsUp() && !server.late,
+              .holds = facts_.counts.Held(id) > 0};
   }
-  progress_.Tick(up, now);
+  facts_.progress.Tick(up, now);
 }
 
 std::set<uint32_t> ReplicaSets::ListReplacedStalled() const {
   std::set<uint32_t> servers;
-  for (const auto& [id, verdict] : progress_.verdicts()) {
-    if (verdict.sickness == Sickness::kStalled && counts_.Led(id) == 0) {
+  for (const auto& [id, verdict] : facts_.progress.verdicts()) {
+    if (verdict.sickness == Sickness::kStalled && facts_.counts.Led(id) == 0) {
       servers.insert(id);
     }
   }
@@ -43,7 +43,7 @@ std::set<uint32_t> ReplicaSets::ListReplacedStalled() const {
 }
 
 void ReplicaSets::ReplaceSickPrimary(ShardId shard) {
-  if (!progress_.IsSick(sets_[shard].primary)) return;
+  if (!facts_.progress.IsSick(facts_.sets[shard].primary)) return;
   if (const std::optional<ServerLife> successor = ChooseFitter(shard)) {
     HandOver(shard, *successor);
   }
@@ -52,30 +52,30 @@ void ReplicaSets::ReplaceSickPrimary(ShardId shard) {
 // A primary that waits for a backup cannot tell which of the two is cut off.
 // It repeats its request, so doing nothing here postpones the decision.
 void ReplicaSets::WeighDrop(const ReplicaNews& news) {
-  const ReplicaSet& set = sets_[news.shard];
+  const ReplicaSet& set = facts_.sets[news.shard];
   const uint32_t peer = news.peer.server;
-  if (!news.waited || !Names(set.in_sync, news.peer) || !IsUp(news.peer) ||
-      HasStopped(news.shard, news.peer)) {
+  if (!news.waited || !Names(set.in_sync, news.peer) ||
+      !facts_.IsUp(news.peer) || facts_.HasStopped(news.shard, news.peer)) {
     return Drop(news.shard, news.peer);
   }
   const absl::Duration stall = options_.progress.stall;
   const bool is_last = IsLastWellBackup(set, peer);
   // A stall that has ended does not explain a long silence.
   if (is_last && *news.waited >= stall
-          ? progress_.IsWaiting(peer, *news.waited)
-          : progress_.Explains(peer, *news.waited)) {
+          ? facts_.progress.IsWaiting(peer, *news.waited)
+          : facts_.progress.Explains(peer, *news.waited)) {
     return Drop(news.shard, news.peer);
   }
-  progress_.OnLinkWait(set.primary, peer, *news.waited);
-  const bool is_broken = progress_.IsBroken(set.primary, peer);
+  facts_.progress.OnLinkWait(set.primary, peer, *news.waited);
+  const bool is_broken = facts_.progress.IsBroken(set.primary, peer);
   const bool is_due =
       *news.waited >= stall + kWeighingMax ||
-      (!is_last && progress_.SicknessOf(peer) == Sickness::kIsolated);
+      (!is_last && facts_.progress.SicknessOf(peer) == Sickness::kIsolated);
   if (is_last && (is_broken || is_due)) return ChooseEnd(news, is_due);
   const bool is_undecided =
       (*news.waited >= stall && !is_broken) ||
       std::ranges::any_of(set.in_sync, [this](const ServerLife& life) {
-        return progress_.HasUndecidedLink(life.server);
+        return facts_.progress.HasUndecidedLink(life.server);
       });
   if (is_undecided && !is_due) return;
   if (const std::optional<ServerLife> successor = ChooseFitter(news.shard)) {
@@ -83,8 +83,8 @@ void ReplicaSets::WeighDrop(const ReplicaNews& news) {
   }
   // The backup makes progress again, and pushes or a failover need it. The new
   // epoch makes the primary withdraw its request.
-  const bool is_needed =
-      set.in_sync.size() <= MinInSync() || (is_last && Answers(news.peer));
+  const bool is_needed = set.in_sync.size() <= MinInSync(options_.replicas) ||
+                         (is_last && Answers(news.peer));
   if (!is_broken && !is_due && is_needed) return Change(news.shard, set);
   Drop(news.shard, news.peer);
 }
@@ -93,21 +93,22 @@ void ReplicaSets::WeighDrop(const ReplicaNews& news) {
 // backup cannot be replaced, even if clients turn out not to reach it. So the
 // drop waits for their complaints, unless the backup is evidently cut off.
 void ReplicaSets::ChooseEnd(const ReplicaNews& news, bool is_due) {
-  const uint32_t primary = sets_[news.shard].primary;
+  const uint32_t primary = facts_.sets[news.shard].primary;
   const uint32_t peer = news.peer.server;
   if (const std::optional<ServerLife> successor = ChooseFitter(news.shard)) {
     return HandOver(news.shard, *successor);
   }
   // A verdict on the backup may be left over from trouble that has ended.
-  if (!IsDrained(news.peer) && CanTakeOver(news.shard, news.peer) &&
-      progress_.IsLikelierCutOff(primary, peer, options_.progress.recovery)) {
+  if (!IsDrained(news.peer) && facts_.CanTakeOver(news.shard, news.peer) &&
+      facts_.progress.IsLikelierCutOff(primary, peer,
+                                       options_.progress.recovery)) {
     // A stalled server would hand the shard back. Its verdict ends within the
     // recovery time, unless it waits again and is dropped.
-    if (progress_.SicknessOf(peer) == Sickness::kStalled) return;
+    if (facts_.progress.SicknessOf(peer) == Sickness::kStalled) return;
     return HandOver(news.shard, news.peer);
   }
   const absl::Duration age = std::min(kCurrentTrouble, *news.waited / 2);
-  if (is_due || progress_.IsLikelierCutOff(peer, primary, age)) {
+  if (is_due || facts_.progress.IsLikelierCutOff(peer, primary, age)) {
     Drop(news.shard, news.peer);
   }
 }
@@ -115,28 +116,25 @@ void ReplicaSets::ChooseEnd(const ReplicaNews& news, bool is_due) {
 bool ReplicaSets::IsLastWellBackup(const ReplicaSet& set,
                                    uint32_t backup) const {
   return std::ranges::none_of(set.in_sync, [&](const ServerLife& life) {
-    return life.server != set.primary && life.server != backup && IsUp(life) &&
-           !progress_.Explains(life.server, options_.progress.stall);
+    return life.server != set.primary && life.server != backup &&
+           facts_.IsUp(life) &&
+           !facts_.progress.Explains(life.server, options_.progress.stall);
   });
-}
-
-bool ReplicaSets::CanTakeOver(ShardId shard, const ServerLife& life) const {
-  return IsUp(life) && !HasStopped(shard, life) && !IsStopping(life) &&
-         !servers_.at(life.server).damaged.contains(shard);
 }
 
 // The best of the in-sync backups that could lead better than the primary.
 std::optional<ServerLife> ReplicaSets::ChooseFitter(ShardId shard) const {
-  const ReplicaSet& set = sets_[shard];
+  const ReplicaSet& set = facts_.sets[shard];
   const auto rank = [&](const ServerLife& life) {
-    return std::tuple(-CountWorkingLinks(set, life.server), IsDrained(life),
-                      progress_.Explains(life.server, options_.progress.stall),
-                      progress_.IsOnProbation(life.server),
-                      counts_.Led(life.server));
+    return std::tuple(
+        -facts_.CountWorkingLinks(set, life.server), IsDrained(life),
+        facts_.progress.Explains(life.server, options_.progress.stall),
+        facts_.progress.IsOnProbation(life.server),
+        facts_.counts.Led(life.server));
   };
   std::optional<ServerLife> best;
   for (const ServerLife& life : set.in_sync) {
-    if (life.server == set.primary || !CanTakeOver(shard, life) ||
+    if (life.server == set.primary || !facts_.CanTakeOver(shard, life) ||
         !IsFitter(set, life)) {
       continue;
     }
@@ -148,41 +146,25 @@ std::optional<ServerLife> ReplicaSets::ChooseFitter(ShardId shard) const {
 // The relation has no cycle, so a shard moves again only on new evidence.
 bool ReplicaSets::IsFitter(const ReplicaSet& set,
                            const ServerLife& backup) const {
-  if (progress_.IsBroken(set.primary, backup.server) &&
-      progress_.IsLikelierCutOff(backup.server, set.primary,
-                                 options_.progress.recovery)) {
+  // The verdict on a full server ends once the server leads nothing.
+  if (facts_.Of(set.primary).IsFull() && facts_.Of(backup.server).IsFull()) {
     return false;
   }
-  const Sickness of_primary = progress_.SicknessOf(set.primary);
-  const Sickness of_backup = progress_.SicknessOf(backup.server);
+  if (facts_.progress.IsBroken(set.primary, backup.server) &&
+      facts_.progress.IsLikelierCutOff(backup.server, set.primary,
+                                       options_.progress.recovery)) {
+    return false;
+  }
+  const Sickness of_primary = facts_.progress.SicknessOf(set.primary);
+  const Sickness of_backup = facts_.progress.SicknessOf(backup.server);
   if (std::max(of_primary, of_backup) >= Sickness::kUnreached) {
     return of_backup < of_primary;
   }
   // A drained server would hand the shard straight back.
   if (IsDrained(backup) && of_primary == Sickness::kNone) return false;
-  const int gain = CountWorkingLinks(set, backup.server) -
-                   CountWorkingLinks(set, set.primary);
+  const int gain = facts_.CountWorkingLinks(set, backup.server) -
+                   facts_.CountWorkingLinks(set, set.primary);
   return gain > 0 || (gain == 0 && of_backup < of_primary);
-}
-
-// Counts the other in-sync replicas that `server` can replicate to.
-int ReplicaSets::CountWorkingLinks(const ReplicaSet& set,
-                                   uint32_t server) const {
-  return static_cast<int>(
-      std::ranges::count_if(set.in_sync, [&](const ServerLife& life) {
-        return life.server != server && IsUp(life) &&
-               !progress_.IsBroken(server, life.server);
-      }));
-}
-
-// A server that only clients cannot reach is a sound backup.
-bool ReplicaSets::CanReplicate(uint32_t server) const {
-  const Sickness sickness = progress_.SicknessOf(server);
-  return sickness == Sickness::kNone || sickness == Sickness::kUnreached;
-}
-
-bool ReplicaSets::CanLearn(const ReplicaSet& set, uint32_t server) const {
-  return CanReplicate(server) && !progress_.IsBroken(set.primary, server);
 }
 
 }  // namespace paramo

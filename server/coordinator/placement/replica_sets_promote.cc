@@ -3,6 +3,8 @@
 // shard that may lose what was acknowledged, so it begins another history:
 // nobody can take the records of one for those of the other, and no session of
 // the old one goes on (rule 3.10).
+#include <tuple>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -13,11 +15,11 @@ namespace paramo {
 absl::Status ReplicaSets::PromoteUnsafely(ShardId shard, uint32_t server,
                                           SessionId ended_sessions) {
   PARAMO_RETURN_IF_ERROR(CheckPromotion(shard, server));
-  ReplicaSet set = sets_[shard];
+  ReplicaSet set = facts_.sets[shard];
   const std::optional<ServerLife> chosen =
-      server != 0 ? ServerLife{server, *servers_.at(server).incarnation}
-                  : ChooseLearner(/*set=*/{}, shard, absl::InfiniteDuration());
-  if (!chosen || HasStopped(shard, *chosen)) {
+      server != 0 ? ServerLife{server, *facts_.servers.at(server).incarnation}
+                  : ChooseEmptiest(shard);
+  if (!chosen || facts_.HasStopped(shard, *chosen)) {
     return absl::FailedPreconditionError(absl::StrCat(
         "shard ", shard, " cannot begin on ",
         server == 0 ? "any server: none is up, well and not drained"
@@ -39,21 +41,35 @@ absl::Status ReplicaSets::PromoteUnsafely(ShardId shard, uint32_t server,
   return absl::OkStatus();
 }
 
+std::optional<ServerLife> ReplicaSets::ChooseEmptiest(ShardId shard) const {
+  const auto rank = [&](uint32_t id) {
+    return std::tuple(facts_.Of(id).IsFull(), facts_.progress.IsOnProbation(id),
+                      !rebalancer_.planner().IsPlanned(shard, id),
+                      facts_.counts.Held(id));
+  };
+  std::optional<ServerLife> best;
+  for (const auto& [id, server] : facts_.servers) {
+    if (!facts_.CanReceive(shard, /*set=*/{}, id)) continue;
+    if (!best || rank(id) < rank(best->server)) best = facts_.LifeOf(id);
+  }
+  return best;
+}
+
 absl::Status ReplicaSets::CheckPromotion(ShardId shard, uint32_t server) const {
   PARAMO_RETURN_IF_ERROR(CheckExists(shard));
-  if (sets_[shard].epoch == 0) {
+  if (facts_.sets[shard].epoch == 0) {
     return absl::FailedPreconditionError(
         absl::StrCat("shard ", shard, " has not been placed yet"));
   }
-  for (const ServerLife& life : sets_[shard].in_sync) {
-    if (!IsUp(life) || HasStopped(shard, life)) continue;
+  for (const ServerLife& life : facts_.sets[shard].in_sync) {
+    if (!facts_.IsUp(life) || facts_.HasStopped(shard, life)) continue;
     return absl::FailedPreconditionError(absl::StrCat(
         "shard ", shard, " is served, or will be by itself: server ",
         life.server, ", which has everything, is up; nothing need be lost"));
   }
   if (server == 0) return absl::OkStatus();
-  const auto known = servers_.find(server);
-  if (known == servers_.end()) {
+  const auto known = facts_.servers.find(server);
+  if (known == facts_.servers.end()) {
     return absl::NotFoundError(absl::StrCat(
         "there is no server ", server, "; `paramo server list` shows them"));
   }

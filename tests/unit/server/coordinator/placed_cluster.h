@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "server/coordinator/placement/move_budget.h"
 #include "server/coordinator/placement/replica_sets.h"
 
 namespace paramo {

@@ -335,14 +335,13 @@ TEST_F(MovingReplicasTest, AServerThatFlapsGetsNothingForAWhile) {
   EXPECT_NE(Learning(), std::nullopt);
 }
 
-// A shard without its replicas comes first.
-TEST_F(MovingReplicasTest, AFailureEndsTheMove) {
+TEST_F(MovingReplicasTest, AFailureOfAnotherServerDoesNotEndTheMove) {
   const ShardId moving = *Learning();
   sets_.ServerDown(Life(2), now_);
   Pass(absl::ZeroDuration());
   Up(sets_, 2);
   for (int i = 0; i < 9; ++i) Pass(absl::Seconds(1));
-  EXPECT_TRUE(sets_.sets()[moving].learners.empty());
+  EXPECT_THAT(sets_.sets()[moving].learners, ElementsAre(Life(3)));
 }
 
 TEST_F(ReplicaSetsTest, WithoutBalanceAfterPrimariesStay) {

@@ -32,7 +32,7 @@ class ZonesTest : public ReplicaSetsTest {
     options.restart_grace = absl::Minutes(1);
     ReplicaSets sets(options);
     for (const uint32_t server : {1, 2, 3}) Up(sets, server);
-    sets.SetStopping(1, {0}, now_);
+    sets.SetStopping(1, {0});
     sets.Tick(now_);
     EXPECT_EQ(sets.sets()[0].primary, 2U);
     sets.ServerDown(Life(1), now_);
@@ -85,7 +85,7 @@ TEST_F(ZonesTest, TheShardIsCopiedWhenTheGraceEnds) {
 
 TEST_F(ZonesTest, TheShardIsCopiedWhenItsLastReplicaBeginsToStop) {
   ReplicaSets sets = AfterPlannedStop();
-  sets.SetStopping(2, {0}, now_);
+  sets.SetStopping(2, {0});
   sets.Tick(now_);
   EXPECT_EQ(sets.sets()[0].learners, std::vector{Life(3)});
 }
@@ -97,7 +97,7 @@ TEST_F(ZonesTest, AReadOnlyShardIsCopiedDuringTheGrace) {
   for (const uint32_t server : {1, 2, 3, 4, 5}) Up(sets, server);
   for (const uint32_t server : {2, 3}) {
     EXPECT_TRUE(sets.sets()[0].learners.empty());
-    sets.SetStopping(server, {0}, now_);
+    sets.SetStopping(server, {0});
     sets.ServerDown(Life(server), now_);
     sets.OnNews(News(sets, ReplicaNews::Kind::kDrop, 1, server), now_);
     sets.Tick(now_);

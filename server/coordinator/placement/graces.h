@@ -1,0 +1,66 @@
+// How long shards wait for a server that has their data, before they are copied
+// elsewhere (docs/internals/placement.md).
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <set>
+#include <vector>
+
+#include "absl/time/time.h"
+#include "server/coordinator/placement/cluster_facts.h"
+
+namespace paramo {
+
+// One server's grace, as the store has it.
+struct Grace {
+  std::set<ShardId> shards;  // that wait for the server
+  absl::Duration left;
+  uint32_t failures = 0;  // that have shared this grace
+};
+
+// A grace is a budget of time, which runs while shards wait for its server.
+//
+// Invariants
+//   1. A failure gets a new budget only after the server has been well for as
+//      long as the crash grace.
+//   2. An election can shorten a grace, and never lengthens it.
+class Graces {
+ public:
+  Graces(absl::Duration restart, absl::Duration crash)
+      : restart_(restart), crash_(crash) {}
+
+  void Load(uint32_t server, Grace grace);
+  // Returns what to store. The time is rounded down, so that it changes rarely.
+  std::optional<Grace> Save(uint32_t server) const;
+  void Forget(uint32_t server) { entries_.erase(server); }
+
+  // The server was told to stop. Its grace runs once it is down.
+  void OnStopping(uint32_t server, const std::set<ShardId>& shards);
+  // The server is down or out of reach.
+  void OnDown(uint32_t server, const ClusterFacts& facts, absl::Duration now);
+  // The shard has gone on without the server, which did not keep up.
+  void OnDropped(uint32_t server, ShardId shard, const ClusterFacts& facts);
+  // No time passes while `is_paused`, as during a restart of the cluster.
+  void Tick(const ClusterFacts& facts, bool is_paused, absl::Duration now);
+
+  bool IsAwaited(uint32_t server) const;
+  bool IsAwaited(uint32_t server, ShardId shard) const;
+  std::vector<uint32_t> ListAwaited(ShardId shard) const;
+  // Whether the server has used up its grace in several failures.
+  bool IsUnstable(uint32_t server) const;
+
+ private:
+  struct Entry {
+    Grace grace;
+    absl::Duration well_for;
+    std::optional<absl::Duration> counted_at;
+  };
+
+  absl::Duration restart_;
+  absl::Duration crash_;
+  std::map<uint32_t, Entry> entries_;  // by server
+};
+
+}  // namespace paramo

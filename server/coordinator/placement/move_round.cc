@@ -1,0 +1,222 @@
+#include "server/coordinator/placement/move_round.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+namespace paramo {
+
+MoveRound::MoveRound(const RoundFacts& facts, absl::Duration lead_after,
+                     RoomLedger& ledger, std::vector<MoveStage>& stages)
+    : facts_(facts),
+      cluster_(facts.cluster),
+      lead_after_(lead_after),
+      ledger_(ledger),
+      stages_(stages) {
+  for (ShardId shard = 0; shard < stages.size(); ++shard) {
+    const ReplicaSet& set = ledger.set(shard);
+    for (const ServerLife& life : set.learners) {
+      copies_.Take(set.primary, life.server);
+    }
+    if (set.learners.empty() && cluster_.IsWhole(shard, set) &&
+        !facts.planner.ServersOf(shard).empty()) {
+      idle_.insert(idle_.end(), shard);
+      stages[shard] = MoveStage::kSettled;
+    }
+  }
+  for (const ReplicaAction& action : ledger.actions()) {
+    idle_.erase(action.shard);
+  }
+}
+
+// A drain that was called off also leaves more replicas than wanted.
+void MoveRound::TransferAndDrop(bool follows_plan) {
+  using enum ReplicaAction::Kind;
+  MoveBudget transfers;
+  std::erase_if(idle_, [&](ShardId shard) {
+    const ReplicaSet& set = ledger_.set(shard);
+    const bool has_surplus = set.in_sync.size() > cluster_.replicas;
+    if (!follows_plan && set.leaving == 0) return has_surplus;
+    const ServerLife leaving =
+        has_surplus ? ChooseLeaving(shard, /*added=*/0) : ServerLife();
+    const std::optional<ServerLife> successor =
+        ChooseSuccessor(shard, leaving.server);
+    if (successor || leaving.server == set.primary) {
+      stages_[shard] = MoveStage::kTransferring;
+      if (successor && transfers.TryTake(set.primary, successor->server)) {
+        ledger_.Apply({kTransfer, shard, *successor});
+      }
+      return true;
+    }
+    if (!has_surplus) return false;
+    stages_[shard] = MoveStage::kDropping;
+    // The remaining replicas must not depend on one that awaits its repair.
+    if (std::ranges::all_of(set.in_sync, [&](const ServerLife& life) {
+          return life == leaving || cluster_.CanTakeOver(shard, life);
+        })) {
+      ledger_.Apply({kDrop, shard, leaving});
+    }
+    return true;
+  });
+}
+
+bool MoveRound::CanLead(ShardId shard, const ServerLife& life) const {
+  return cluster_.CanTakeOver(shard, life) &&
+         !cluster_.Of(life.server).IsFull() &&
+         !cluster_.progress.IsSick(life.server) &&
+         cluster_.CountWorkingLinks(ledger_.set(shard), life.server) + 1 ==
+             std::ssize(ledger_.set(shard).in_sync);
+}
+
+// A server that failed may soon fail again, and each failure of a primary
+// pauses its shards.
+bool MoveRound::IsRested(uint32_t server) const {
+  return !cluster_.progress.IsOnProbation(server) &&
+         facts_.now - cluster_.Of(server).flapped_at >= lead_after_;
+}
+
+// The planned primary, or any fit backup if the primary is leaving. A full
+// primary does not wait until its successor is rested.
+std::optional<ServerLife> MoveRound::ChooseSuccessor(ShardId shard,
+                                                     uint32_t leaving) const {
+  const ReplicaSet& set = ledger_.set(shard);
+  const uint32_t planned = facts_.planner.ServersOf(shard)[0];
+  std::optional<ServerLife> best;
+  for (const ServerLife& life : set.in_sync) {
+    const uint32_t id = life.server;
+    if (id == set.primary || id == leaving ||
+        (id != planned && leaving != set.primary) || !CanLead(shard, life) ||
+        !(IsRested(id) || cluster_.Of(set.primary).IsFull())) {
+      continue;
+    }
+    if (id == planned) return life;
+    if (!best || cluster_.counts.Led(id) < cluster_.counts.Led(best->server)) {
+      best = life;
+    }
+  }
+  return best;
+}
+
+// The zones that the shard would use. Either server may be 0 for none.
+size_t MoveRound::CountZones(ShardId shard, uint32_t added,
+                             uint32_t removed) const {
+  std::vector<uint32_t> servers =
+      cluster_.UsefulServers(shard, ledger_.set(shard));
+  if (added != 0) servers.push_back(added);
+  std::erase(servers, removed);
+  return std::min(facts_.planner.zones().ComputeSizes(servers).size(),
+                  cluster_.replicas);
+}
+
+// The shard never loses a zone. Apart from that, an unplanned replica leaves.
+ServerLife MoveRound::ChooseLeaving(ShardId shard, uint32_t added) const {
+  const ReplicaSet& set = ledger_.set(shard);
+  const Planner& planner = facts_.planner;
+  // The replica that has joined last is the new one.
+  const size_t zones_before = CountZones(shard, 0, set.in_sync.back().server);
+  return std::ranges::max(set.in_sync, {}, [&](const ServerLife& life) {
+    const uint32_t id = life.server;
+    const size_t zones = CountZones(shard, added, id);
+    return std::tuple(id == set.leaving && zones >= zones_before, zones,
+                      !planner.IsPlanned(shard, id),
+                      id != set.primary || added == planner.ServersOf(shard)[0],
+                      cluster_.progress.IsOnProbation(id),
+                      ledger_.UseOf(id).replicas - ledger_.UseOf(id).leaving -
+                          planner.ShareOf(id));
+  });
+}
+
+bool MoveRound::CanCopy(ShardId shard, uint32_t server) const {
+  return cluster_.CanReceive(shard, ledger_.set(shard), server) &&
+         facts_.now >= cluster_.Of(server).held_down_until &&
+         !cluster_.progress.IsOnProbation(server) &&
+         !facts_.graces.IsUnstable(server);
+}
+
+bool MoveRound::Relieve() {
+  std::vector<uint32_t> servers;
+  for (const auto& [id, server] : cluster_.servers) {
+    if (server.TakesShards() && ledger_.NeedsRelief(id)) servers.push_back(id);
+  }
+  bool is_possible = false;
+  while (!servers.empty()) {
+    const auto fullest = std::ranges::max_element(
+        servers, {}, [this](uint32_t id) { return ledger_.FillOf(id); });
+    if (!ledger_.NeedsRelief(*fullest) || !TryRelieve(*fullest, is_possible)) {
+      servers.erase(fullest);
+    }
+  }
+  return is_possible;
+}
+
+// Prefers a move that the plan has anyway, and then the emptiest server.
+bool MoveRound::TryRelieve(uint32_t server, bool& is_possible) {
+  const Planner& planner = facts_.planner;
+  std::vector<std::tuple<bool, bool, bool, double, ShardId, uint32_t>> moves;
+  for (const ShardId shard : idle_) {
+    if (!MemberOf(ledger_.set(shard), server) || ledger_.SizeOf(shard) == 0) {
+      continue;
+    }
+    for (const auto& [id, target] : cluster_.servers) {
+      if (!ledger_.MayHaveRoom(id) || !CanCopy(shard, id) ||
+          !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits ||
+          CountZones(shard, id, server) < CountZones(shard, 0, 0)) {
+        continue;
+      }
+      moves.emplace_back(
+          !planner.IsPlanned(shard, id), planner.IsPlanned(shard, server),
+          !planner.IsInCopysetOf(shard, id), ledger_.FillOf(id), shard, id);
+    }
+  }
+  is_possible |= !moves.empty();
+  std::ranges::sort(moves);
+  return std::ranges::any_of(moves, [&](const auto& move) {
+    return TryStartMove(std::get<4>(move), std::get<5>(move), server);
+  });
+}
+
+void MoveRound::FollowPlan() {
+  const Planner& planner = facts_.planner;
+  // Planned primaries are copied first, because they take over requests.
+  std::vector<std::pair<ShardId, uint32_t>> wanted;
+  for (size_t rank = 0; rank < cluster_.replicas; ++rank) {
+    for (const ShardId shard : idle_) {
+      const ShardServers& planned = planner.ServersOf(shard);
+      if (rank >= planned.size()) continue;
+      if (MemberOf(ledger_.set(shard), planned[rank])) continue;
+      if (ledger_.Admit(shard, planned[rank], CopyClaim::kOrdinary).fits) {
+        wanted.emplace_back(shard, planned[rank]);
+      } else {
+        stages_[shard] = MoveStage::kAwaitingRoom;
+      }
+    }
+  }
+  const bool lacks_room =
+      std::ranges::count(stages_, MoveStage::kAwaitingRoom) > 0;
+  for (const auto& [shard, id] : wanted) {
+    if (!idle_.contains(shard)) continue;
+    stages_[shard] = MoveStage::kQueued;
+    // A server that exchanges replicas holds only a few more than its share.
+    // Some server is always below that limit, unless copies lack room.
+    const bool is_crowded =
+        ledger_.UseOf(id).replicas >= planner.ShareOf(id) + kMovesPerServer;
+    if ((is_crowded && !lacks_room) || !CanCopy(shard, id) ||
+        !copies_.Allows(ledger_.set(shard).primary, id) ||
+        !ledger_.Admit(shard, id, CopyClaim::kOrdinary).fits) {
+      continue;
+    }
+    const uint32_t leaving = ChooseLeaving(shard, id).server;
+    if (!planner.IsPlanned(shard, leaving)) TryStartMove(shard, id, leaving);
+  }
+}
+
+bool MoveRound::TryStartMove(ShardId shard, uint32_t server, uint32_t leaving) {
+  if (!copies_.TryTake(ledger_.set(shard).primary, server)) return false;
+  ledger_.Apply({ReplicaAction::Kind::kStartCopy, shard,
+                 cluster_.LifeOf(server), leaving});
+  stages_[shard] = MoveStage::kCopying;
+  idle_.erase(shard);
+  return true;
+}
+
+}  // namespace paramo
