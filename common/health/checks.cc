@@ -15,6 +15,7 @@
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
 #include "common/health/quota_check.h"
+#include "common/health/room_check.h"
 #include "common/health/server_traffic.h"
 #include "common/health/shard_count.h"
 #include "common/health/shard_health.h"
@@ -215,13 +216,20 @@ Result Replicas(const Observation& seen) {
       std::ranges::count(all, v1::SHARD_HEALTH_READ_ONLY);
   const uint32_t wanted = seen.state.replicas();
   if (lacking > 0) {
+    const std::string found =
+        absl::StrCat(lacking, " of ", all.size(), " shards have fewer than ",
+                     wanted, " replicas");
+    if (const std::string waits = DescribeGraces(seen.state); !waits.empty()) {
+      return Finding{"", Verdict::kCare, absl::StrCat(found, "; ", waits),
+                     "start the server again; if it will not return, `paramo "
+                     "server drain` ends the wait"};
+    }
     const bool is_limited = seen.state.rebuild_bytes_per_second() > 0;
     return Finding{
         "", Verdict::kCare,
         absl::StrCat(
-            lacking, " of ", all.size(), " shards have fewer than ", wanted,
-            " replicas",
-            is_limited ? ", and `paramo cluster rebuild-limit` limits rebuilds"
+            found, is_limited
+                       ? ", and `paramo cluster rebuild-limit` limits rebuilds"
                        : ""),
         absl::StrCat(RemedyOf(seen.state, "start or add a server"),
                      ", unless `paramo shard list` shows replicas catching "
@@ -323,10 +331,10 @@ Result StorageFault(const Observation& seen, const std::string& metric,
 }
 
 Result Disks(const Observation& seen) {
-  return StorageFault(
-      seen, "paramo_disk_full", "none is full", "full, so pushes are refused",
-      "drop a table, delete rows or other files, or enlarge the "
-      "disk or its quota");
+  return StorageFault(seen, "paramo_disk_full", "none is full",
+                      "full, so pushes are refused",
+                      "drop a table, delete rows or other files, enlarge the "
+                      "disk or its quota, or add a server");
 }
 
 Result LargestTables(const Observation& seen) {
@@ -495,6 +503,7 @@ std::vector<Check> AllChecks() {
       {"servers", {"ParamoProcessDown", "ParamoServerOutOfReach"}, Servers},
       {"shards", {"ParamoShardsOffline", "ParamoShardsReadOnly"}, Shards},
       {"replicas", {"ParamoShardsUnderReplicated"}, Replicas},
+      {"room", {"ParamoReplicasLackRoom", "ParamoNoRoomForRepair"}, CheckRoom},
       {"server progress", {"ParamoServerSick"}, ServerProgress},
       {"links", {"ParamoLinkBroken"}, BrokenLinks},
       {"zones", {"ParamoZoneCritical"}, Zones},

@@ -166,6 +166,32 @@ tests:
       - expr: *firing
         eval_time: 22m
         exp_samples: [{labels: '{alertname="ParamoLinkBroken"}', value: 1}]
+  - name: Replicas fit on no disk
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_lacking_bytes{job="paramo",server="3"}', values: _x20 2147483648x20}
+    alert_rule_test:
+      - {alertname: ParamoReplicasLackRoom, eval_time: 24m}
+      - alertname: ParamoReplicasLackRoom
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: paramo, server: "3", severity: warning}
+            exp_annotations:
+              summary: Replicas fit on no disk. Server 3 lacks 2GiB.
+              runbook: docs/operate/runbook.md#paramoreplicaslackroom
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="ParamoReplicasLackRoom"}', value: 1}]
+  - name: The disks could not absorb the loss of a server
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_loss_lacking_bytes{job="paramo"}', values: 0x19 1000x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 49m, exp_samples: []}
+      - expr: *firing
+        eval_time: 50m
+        exp_samples: [{labels: '{alertname="ParamoNoRoomForRepair"}', value: 1}]
   - name: A zone is critical
     interval: 1m
     input_series:

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "absl/strings/str_cat.h"
+#include "common/health/room_check.h"
 #include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -93,6 +94,10 @@ Drain LookAtDrain(const v1::ClusterState& state, uint32_t id) {
     } else if (!HasTaker(state, shard)) {
       ++drain.stranded;
     }
+  }
+  if (const auto lacking = health::ListLackingRoom(state); !lacking.empty()) {
+    drain.lacks_room = true;
+    drain.obstacle = "replicas fit on no disk: " + health::JoinNames(lacking);
   }
   return drain;
 }

@@ -68,7 +68,8 @@ std::string HowToGoOn(uint32_t server) {
 
 std::string ProgressText(uint32_t server, const Drain& drain) {
   return absl::StrCat("server ", server, " leads ", drain.leads,
-                      " shards and holds ", drain.holds, " replicas\n");
+                      " shards and holds ", drain.holds, " replicas",
+                      drain.lacks_room ? "; " + drain.obstacle : "", "\n");
 }
 
 std::string DoneText(uint32_t server, const Drain& drain) {

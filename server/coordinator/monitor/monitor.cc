@@ -30,6 +30,25 @@ bool IsHeldUp(const v1::JobReport& job) {
   return job.holdup().kind() != v1::JobHoldup::NONE && !job.holdup().expected();
 }
 
+std::map<MetricLabels, double> ListLackingBytes(const v1::ClusterState* state) {
+  std::map<MetricLabels, double> lacking;
+  if (state == nullptr) return lacking;
+  for (const v1::Server& server : state->servers()) {
+    if (server.room().lacking_bytes() == 0) continue;
+    lacking[{{"server", absl::StrCat(server.id())}}] =
+        static_cast<double>(server.room().lacking_bytes());
+  }
+  return lacking;
+}
+
+uint64_t FindWorstLoss(const v1::ClusterState& state) {
+  uint64_t bytes = 0;
+  for (const v1::Server& server : state.servers()) {
+    bytes = std::max(bytes, server.room().loss_lacking_bytes());
+  }
+  return bytes;
+}
+
 class SamplingMonitor final : public Monitor {
  public:
   explicit SamplingMonitor(const Options& options);
@@ -53,6 +72,10 @@ class SamplingMonitor final : public Monitor {
 
   const Options options_;
   QuotaGauges quota_gauges_{options_.metrics};  // used by thread_
+  health::GaugeFamily lacking_room_{
+      // likewise
+      options_.metrics, "paramo_coordinator_lacking_bytes",
+      "Disk space that a server lacks for replicas that fit on no server."};
 
   // Set by FetchSample. Relaxed: each is a number on its own.
   std::atomic<size_t> duplicates_{0};
@@ -76,6 +99,7 @@ SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
   thread_.Start("monitor", [this] {
     v1::Overview sample = FetchSample();
     quota_gauges_.Set(sample);
+    lacking_room_.Set(ListLackingBytes(options_.watch.state().get()));
     MutexLock lock(mu_);
     sample_ = std::move(sample);
     if (sample_.now() > 0) TrackJobs();
@@ -124,6 +148,9 @@ void SamplingMonitor::AddServerGauges() {
       "Zones whose loss would stop training.", [](const auto& state) {
         return health::FindCriticalZones(state).size();
       });
+  add("paramo_coordinator_loss_lacking_bytes",
+      "Disk space that the cluster lacks to absorb the loss of any one server.",
+      FindWorstLoss);
   add("paramo_coordinator_servers_unheard",
       "Servers that count as up but have sent this leader no heartbeat yet.",
       [this](const auto& state) { return CountUnheard(state); });

@@ -41,6 +41,20 @@ groups:
         annotations:
           summary: Shards lack a replica.
           runbook: docs/operate/runbook.md#paramoshardsunderreplicated
+      - alert: ParamoReplicasLackRoom
+        expr: paramo_coordinator_lacking_bytes > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Replicas fit on no disk. Server {{ $labels.server }} lacks {{ $value | humanize1024 }}B.
+          runbook: docs/operate/runbook.md#paramoreplicaslackroom
+      - alert: ParamoNoRoomForRepair
+        expr: paramo_coordinator_loss_lacking_bytes > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The disks lack {{ $value | humanize1024 }}B to absorb the loss of a server.
+          runbook: docs/operate/runbook.md#paramonoroomforrepair
       - alert: ParamoServerSick
         expr: paramo_coordinator_servers_sick > 0
         for: 2m

@@ -97,7 +97,7 @@ function shardMap(state) {
 }
 
 function movesText(moves) {
-  if (!moves) return '';
+  if (!moves || !(moves.replicas || moves.primaries)) return '';
   return `Moves remaining: replicas ${moves.replicas} (${moves.copying} being copied), ` +
     `primaries ${moves.primaries}.` +
     (moves.waiting ? ' Rebalancing waits until the cluster has been healthy for a while.' : '');

@@ -164,6 +164,19 @@ std::map<std::string, Fault> FaultsByAlert() {
           c.server(3).add_broken_links(2);
         },
         "no replication between: server 2 (s2) and server 3 (s3)"}},
+      {"ParamoReplicasLackRoom",
+       {[](Cluster& c) {
+          c.server(2).mutable_room()->set_lacking_bytes(3 << 19);
+        },
+        "replicas fit on no disk: server 2 (s2) lacks 2 MiB"}},
+      {"ParamoNoRoomForRepair",
+       {[](Cluster& c) {
+          c.server(1).mutable_room()->set_loss_lacking_bytes(1);
+          c.server(3).mutable_room()->set_loss_lacking_bytes(uint64_t{40}
+                                                             << 30);
+        },
+        "the cluster could not absorb the loss of a server: without server 3 "
+        "(s3), the other disks would together lack 40 GiB"}},
       {"ParamoZoneCritical",
        {[](Cluster& c) { c.server(2).set_zone("z1"); },
         "losing zone z1 would stop training: it has 2 of 3 servers, and "
