@@ -6,7 +6,7 @@ add_library(paramo_tests_chaos STATIC
   replay.cc report.cc request_checks.cc run.cc scalar_rule.cc scene.cc
   shard_logs.cc socket_owner.cc storage_faults.cc storage_watch.cc
   counting_job.cc job_faults.cc
-  gray_faults.cc progress_watch.cc slow_disk.cc)
+  gray_faults.cc progress_watch.cc slow_disk.cc small_disks.cc)
 target_include_directories(paramo_tests_chaos PUBLIC ${PROJECT_SOURCE_DIR})
 target_link_libraries(paramo_tests_chaos
   PUBLIC paramo::client_cli paramo::client_core paramo::client_include
@@ -34,7 +34,7 @@ paramo_binary(paramo-chaos SOURCES chaos_main.cc DEPS paramo_tests_chaos)
 add_dependencies(paramo-chaos paramo paramo-coordinator paramo-server
   paramo-worker)
 
-# The five default runs inject 60 faults together. Few of them kill etcd or a
+# The six default runs inject 66 faults together. Few of them kill etcd or a
 # coordinator, because those faults last three times as long as the others.
 # Their clients slow down while the tool only waits.
 set(light --shards 8 --idle-pace 50ms)
@@ -55,10 +55,18 @@ add_test(NAME chaos.Storage
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 5 --seed 1
     ${light} --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
-# They use the default failure timeout and keep a core busy, so few other tests
+set(small_run paramo-chaos --small-disks --clients 2 --idle-pace 50ms)
+add_test(NAME chaos.SmallDisks
+  COMMAND ${small_run} --faults 6 --seed 1 --kinds kill9,stop,partition)
+add_test(NAME soak.storage_small_disks CONFIGURATIONS soak
+  COMMAND ${small_run} --servers 4 --store etcd --faults 60 --seed 2
+    --kinds kill9,stop,partition,disk_full,coordinator_kill,lost_files)
+set_tests_properties(soak.storage_small_disks
+  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2)
+# They use a failure timeout of 300 ms and keep a core busy, so few other tests
 # may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
-  chaos.Storage
+  chaos.Storage chaos.SmallDisks
   PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100
     RESOURCE_LOCK chaos)
 

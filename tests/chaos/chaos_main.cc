@@ -67,6 +67,9 @@ void DeclareRun(Config& config, Options& options) {
   config.Switch("evict", run.evict,
                 "give the tables a tiny memory budget; fail unless rows were "
                 "flushed, evicted, fetched and merged");
+  config.Switch("small-disks", run.small_disks,
+                "leave the disks too little room to replace a server; fail if "
+                "a copy fills one");
   config.Duration("failure-timeout", run.failure_timeout,
                   {absl::ZeroDuration(), absl::Minutes(1)},
                   "of the coordinator; 0 = 300ms");

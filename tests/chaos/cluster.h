@@ -102,6 +102,7 @@ class ChaosCluster {
   ~ChaosCluster();
 
   int servers() const { return options_.servers; }
+  int coordinators() const { return static_cast<int>(coordinators_.size()); }
   uint32_t shards() const { return static_cast<uint32_t>(options_.shards); }
   // Where clients find the cluster.
   std::string address() const;

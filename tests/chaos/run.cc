@@ -21,6 +21,7 @@
 #include "tests/chaos/progress_watch.h"
 #include "tests/chaos/request_checks.h"
 #include "tests/chaos/scene.h"
+#include "tests/chaos/small_disks.h"
 #include "tests/chaos/storage_watch.h"
 
 namespace paramo::chaos {
@@ -44,6 +45,7 @@ constexpr absl::Duration kFullPaceFor = absl::Milliseconds(500);
 // Moments of a lasting fault at which it is asked what is in flight.
 constexpr int kLooks = 32;
 constexpr uint64_t kLingerOneIn = 10;
+constexpr const char* kDiskFullMessage = "refusing pushes";
 
 int64_t Before(int64_t now_ns, absl::Duration duration) {
   return now_ns - absl::ToInt64Nanoseconds(duration);
@@ -108,6 +110,7 @@ class Run {
   std::unique_ptr<Clients> clients_;  // stopped before the cluster
   std::unique_ptr<BulkLoad> bulk_;    // null without storage faults
   std::unique_ptr<HealthWatch> health_;
+  uint64_t refusals_before_ = 0;  // of a full disk, before the first fault
   int64_t health_judged_ns_ = 0;  // earlier samples are in the summary
 };
 
@@ -141,12 +144,17 @@ absl::Status Run::Start(Summary& summary) {
   cluster.slow_disks = absl::c_any_of(kinds_, DelaysDisk);
   cluster.disk_bytes =
       DiskBytesFor(kinds_, cluster.keep_log ? options_.faults : 0);
+  if (options_.small_disks) cluster.disk_bytes = kSmallDiskBytes;
   PARAMO_ASSIGN_OR_RETURN(
       cluster_,
       ChaosCluster::Start(cluster, workplace_, isolation_, interrupt_));
   PARAMO_ASSIGN_OR_RETURN(
       layout_, MakeTables(cluster_->address(), options_.durability, rule_,
                           options_.evict));
+  if (options_.small_disks) {
+    PARAMO_RETURN_IF_ERROR(AddBallast(*cluster_, options_.replicas));
+    refusals_before_ = cluster_->CountLogLines(kDiskFullMessage);
+  }
   clients_ = std::make_unique<Clients>(workplace_, cluster_->address(),
                                        rule_.name(), random_.Next(), pacing_);
   for (int i = 0; i < options_.clients; ++i) {
@@ -432,6 +440,13 @@ absl::Status Run::Judge(Summary& summary) {
     summary.bulk_requests = bulk_->history().size();
     status.Update(bulk_->PullAll());
     status.Update(bulk_->status());
+  }
+  if (options_.small_disks) {
+    status.Update(CheckSmallDisks(*cluster_, options_.replicas));
+    if (DiskBytesFor(kinds_, 0) == 0 &&
+        cluster_->CountLogLines(kDiskFullMessage) > refusals_before_) {
+      status.Update(absl::InternalError("a copy has filled a small disk"));
+    }
   }
   // What cannot be read is not there.
   auto evidence = Gather(*cluster_, layout_, rule_);

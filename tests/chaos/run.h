@@ -34,6 +34,7 @@ struct RunOptions {
   std::string store = "embedded";
   std::string rule = "sgd";
   bool evict = false;      // tables do not fit into memory
+  bool small_disks = false;  // see small_disks.h
   std::string old_server;  // see ClusterOptions
   absl::Duration failure_timeout;
   Pacing pacing;  // the run chooses the file

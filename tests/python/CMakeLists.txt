@@ -85,6 +85,7 @@ paramo_soak_test(snapshot_chaos ENVIRONMENT PARAMO_CHAOS_SEEDS=2-21
 paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(scale COMMAND ${soak} coordinator/scale_soak.py)
+paramo_soak_test(repairs COMMAND ${soak} coordinator/repairs_soak.py)
 paramo_soak_test(install COMMAND ${soak} deploy/install_test.py)
 paramo_soak_test(model_life COMMAND ${soak} pytorch/life/torch_life_test.py)
 paramo_soak_test(torch_resuming COMMAND ${soak} pytorch/runs/torch_resuming_test.py)

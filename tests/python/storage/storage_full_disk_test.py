@@ -334,9 +334,8 @@ def test_a_server_with_a_full_disk_takes_on_no_shard(
     free = shutil.disk_usage(filler.parent).free
     filler.write_bytes(bytes(free - (12 << 20)))
     nodes.start()
-    # The server lacks no rows, so it would join after one message per shard.
-    ignored = 'paramo_peer_refused_total{reason="gap"}'
-    wait_until(lambda: nodes.metric("server-2", ignored) >= 4 * nodes.shards)
+    wait_until(lambda: "replicas fit on no disk"
+               in str(nodes.cli("status")["problems"]), CLI_PERIOD)
     assert in_sync_counts() == {1}
     filler.unlink()
     expect_recovery(nodes, blocks)
