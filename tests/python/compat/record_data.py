@@ -15,6 +15,8 @@ from pathlib import Path
 import released_external
 import released_history
 import released_limits
+import released_marks
+import released_members
 import released_positions
 import released_runs
 import released_versions
@@ -34,6 +36,8 @@ def main(commit):
         "external": released_external.write,
         "history": released_history.write,
         "limits": released_limits.write,
+        "marks": released_marks.write,
+        "members": released_members.write,
         "job": shares_test.write_unfinished_job,
     }
     for name, write in writers.items():

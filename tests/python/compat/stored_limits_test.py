@@ -1,27 +1,24 @@
 """Quotas and session leases that releases since 0.6.0 stored."""
 
-import fcntl
 import json
 
 import numpy as np
 import pytest
 import released_limits as limits
-from archives import DIRECTORY, unpack
+from archives import unpacked_cluster
 from support.jobs import add_one
 from support.quotas import is_refused
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
-RELEASES = ["236a64cd"]
+RELEASES = ["236a64cd", "eea50de8"]
 
 
 @pytest.fixture(params=RELEASES)
 def root(request, tmp_path):
-    with open(DIRECTORY / f"{request.param}-limits.tar.xz") as archive:
-        # The archive fixes the ports, so concurrent test runs take turns.
-        fcntl.flock(archive, fcntl.LOCK_EX)
-        yield unpack(request.param, "limits", tmp_path)
+    with unpacked_cluster(request.param, "limits", tmp_path):
+        yield tmp_path
 
 
 def test_stored_quotas_apply_and_can_be_changed(root):

@@ -3,7 +3,7 @@
 import contextlib
 
 import pytest
-from archives import unpack
+from archives import unpack, unpacked_cluster
 from support.local_cluster import PatientCluster
 from support.rank_pool import RankPool
 
@@ -13,13 +13,15 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import released_external as external  # noqa: E402
 import released_history as history  # noqa: E402
+import released_marks as marks  # noqa: E402
 import released_runs as runs  # noqa: E402
 from released_runs import RUN_STEPS, STORED_STEPS  # noqa: E402
 
 from paramo.torch import RunFinished, attach  # noqa: E402
 
-RELEASES = ["c5e0233e", "236a64cd"]
+RELEASES = ["c5e0233e", "236a64cd", "eea50de8"]
 HISTORY_RELEASES = RELEASES[1:]
+MARKS_RELEASES = RELEASES[2:]
 REMAINING_STEPS = RUN_STEPS - STORED_STEPS
 
 
@@ -185,3 +187,23 @@ def test_archived_runs_and_versions_stay_in_use(since, tmp_path):
         model = history.build()
         with attach(model, history.NAME, store=store, version=version):
             assert (model(history.IDS) == day).all()
+
+
+@pytest.mark.parametrize("since", MARKS_RELEASES)
+def test_interrupted_writes_must_be_repeated(since, tmp_path):
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(unpacked_cluster(since, "marks", tmp_path))
+        nodes = stack.enter_context(marks.cluster_in(tmp_path))
+        nodes.start()
+        cluster = stack.enter_context(paramo.connect(nodes.address))
+        with marks.start(model := marks.build(5), cluster, "uploaded"):
+            assert (model(marks.IDS) == 5).all()
+        with pytest.warns(UserWarning, match="is incomplete"):
+            optimizer = marks.start(model := marks.build(5), cluster, "loaded")
+        with optimizer:
+            with pytest.raises(paramo.FailedPrecondition, match="incomplete"):
+                marks.add_one(model, optimizer)
+            model.load_state_dict(marks.build(7).state_dict())
+            marks.add_one(model, optimizer)
+            assert (model(marks.IDS) == 8).all()
+        assert marks.count_marks(cluster) == 0
