@@ -12,7 +12,9 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "paramo/v1/cluster.pb.h"
 #include "server/service/peers/replica_io.h"
+#include "server/service/startup/stored_rows.h"
 
 namespace paramo {
 namespace {
@@ -73,6 +75,12 @@ absl::Status StartupDamage::Load() {
     PARAMO_ASSIGN_OR_RETURN(noted_[i], ReadDamage(meta_, kDamageKeys[i]));
   }
   PARAMO_ASSIGN_OR_RETURN(stopped_.shards, ReplicaIo::EndedShards(meta_));
+  // A server that lost both stores has noted every possible shard as lost, and
+  // no repair removes the notes of those that the cluster does not have.
+  PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(meta_));
+  if (const uint32_t count = last.shard_count(); count > 0) {
+    std::erase_if(stopped_.shards, [&](ShardId id) { return id >= count; });
+  }
   stopped_.cause = "a replica had stopped or was being deleted";
   return absl::OkStatus();
 }
