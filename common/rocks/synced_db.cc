@@ -8,6 +8,7 @@
 
 #include "common/base/reserved_space.h"
 #include "common/base/status.h"
+#include "common/rocks/file_format.h"
 #include "common/rocks/opened_db.h"
 #include "common/rocks/out_of_space.h"
 
@@ -44,7 +45,11 @@ rocksdb::Status SyncedDb::Open() {
   return rocksdb::Status::OK();
 }
 
-rocksdb::Status SyncedDb::Attach() { return mark_.Attach(*db_); }
+rocksdb::Status SyncedDb::Attach() {
+  PARAMO_RETURN_IF_ERROR(mark_.Attach(*db_));
+  ConvertRocksFormat(*db_, *db_->DefaultColumnFamily());
+  return rocksdb::Status::OK();
+}
 
 rocksdb::Status SyncedDb::Write(rocksdb::WriteBatch& batch) {
   rocksdb::Status status;
@@ -74,7 +79,7 @@ rocksdb::Status SyncedDb::Reopen() {
     return rocksdb::Status::IOError(
         dir_, "a failed write reached the disk; restart the process");
   }
-  PARAMO_RETURN_IF_ERROR(Attach());
+  PARAMO_RETURN_IF_ERROR(mark_.Attach(*db_));
   failed_at_.reset();
   return rocksdb::Status::OK();
 }

@@ -32,7 +32,8 @@ class SyncedDb {
   // Errors: of HighWaterMark::Verify and DB::Open.
   rocksdb::Status Open();
 
-  // Starts to maintain the mark. Errors: of HighWaterMark::Attach.
+  // Starts to maintain the mark, and converts files of other table formats.
+  // Errors: of HighWaterMark::Attach.
   rocksdb::Status Attach();
 
   // Writes and syncs `batch`; see HighWaterMark::Write.

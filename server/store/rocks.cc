@@ -14,7 +14,7 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "common/rocks/logger.h"
+#include "common/rocks/common_options.h"
 #include "common/rocks/out_of_space.h"
 
 namespace paramo {
@@ -91,19 +91,13 @@ rocksdb::Options BaseRocksOptions(const BlockOptions& blocks) {
   } else {
     table.no_block_cache = true;
   }
-  // The distribution builds RocksDB's CRC32C without the instruction; XXH3 is
-  // several times faster and as good against decay.
-  table.checksum = rocksdb::kXXH3;
 
   rocksdb::Options options;
-  options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
-  options.compression = rocksdb::kNoCompression;  // floats do not compress
-  options.paranoid_checks = true;
+  SetCommonRocksOptions(table, options);
   options.max_background_jobs = 2;
   // Files are on their way to the disk while they are written: a burst at
   // their end would make the log's syncs wait.
   options.bytes_per_sync = uint64_t{1} << 20;
-  options.info_log = MakeRocksLogger();
   return options;
 }
 

@@ -7,9 +7,12 @@
 
 #include <filesystem>
 
+#include <rocksdb/table.h>
+
 #include "absl/strings/match.h"
 #include "common/base/status.h"
-#include "common/rocks/logger.h"
+#include "common/rocks/common_options.h"
+#include "common/rocks/file_format.h"
 #include "server/coordinator/kv/embedded_kv_internal.h"
 
 namespace paramo {
@@ -231,13 +234,12 @@ absl::Status EmbeddedKv::Compact(int64_t revision) {
 
 absl::StatusOr<std::unique_ptr<KvStore>> OpenEmbeddedKv(
     const EmbeddedKvOptions& options) {
+  PARAMO_RETURN_IF_ERROR(CheckRocksFormat(options.path));
   rocksdb::Options rocks;
+  SetCommonRocksOptions({}, rocks);
   rocks.create_if_missing = true;
-  rocks.paranoid_checks = true;
-  rocks.compression = rocksdb::kNoCompression;
   rocks.write_buffer_size = 4 << 20;  // the content is a few MiB at most
   rocks.max_background_jobs = 1;
-  rocks.info_log = MakeRocksLogger();
   // A torn last write is a transaction nobody was answered; a bad record
   // before the end is corruption, and refuses to open.
   rocks.wal_recovery_mode =

@@ -18,6 +18,7 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/rocks/file_format.h"
 
 namespace paramo {
 namespace {
@@ -176,6 +177,10 @@ DataDir::~DataDir() { close(lock_fd_); }
 
 absl::StatusOr<std::unique_ptr<DataDir>> DataDir::Open(
     const DataDirOptions& options) {
+  // Before the first write, so that a refusal keeps the proof of a clean stop.
+  for (const char* database : {"/meta", "/meta.new", "/rows", "/rows.new"}) {
+    PARAMO_RETURN_IF_ERROR(CheckRocksFormat(options.path + database));
+  }
   PARAMO_RETURN_IF_ERROR(MakeDirectory(options.path));
   PARAMO_ASSIGN_OR_RETURN(const int lock_fd, Lock(options.path));
   std::unique_ptr<DataDir> dir(new DataDir(options.path, lock_fd));

@@ -60,7 +60,8 @@ class DataDir {
   //
   // Errors: FAILED_PRECONDITION  in use by another process (named); another
   //                              format version, cluster or server; not a
-  //                              Paramo directory and not empty
+  //                              Paramo directory and not empty; a database in
+  //                              a format that this build cannot read
   //         DATA_LOSS            PARAMO is damaged
   //         PERMISSION_DENIED, NOT_FOUND, RESOURCE_EXHAUSTED  the disk
   static absl::StatusOr<std::unique_ptr<DataDir>> Open(

@@ -17,6 +17,8 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/rocks/common_options.h"
+#include "common/rocks/file_format.h"
 #include "common/rocks/opened_db.h"
 #include "server/store/disk/marks.h"
 #include "server/store/huge_writes_internal.h"
@@ -46,15 +48,14 @@ rocksdb::Options MakeEntryOptions(bool create) {
 
 // Every file is ingested into level 1 and stays there.
 rocksdb::Options MakePageOptions(rocksdb::Options rocks, bool aligned) {
+  static_assert(sst::kFormatVersion == kRocksTableFormat);
   rocksdb::BlockBasedTableOptions table;
-  table.format_version = sst::kFormatVersion;
   // Either way, a full page gets a block of its own.
   table.block_size = aligned ? kDiskBlockBytes : kDiskBlockBytes / 2;
   table.block_align = aligned;
   table.index_block_restart_interval = 64;  // 5 bytes per page; 10 if aligned
   table.no_block_cache = true;
-  table.checksum = rocksdb::kXXH3;
-  rocks.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
+  SetCommonRocksOptions(table, rocks);
   rocks.compaction_style = rocksdb::kCompactionStyleLevel;
   rocks.level_compaction_dynamic_level_bytes = false;
   rocks.num_levels = 2;
@@ -176,6 +177,7 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
   }));
   PARAMO_RETURN_IF_ERROR(CheckIsRowStore(*impl->db, dir));
   PARAMO_RETURN_IF_ERROR(FromRocks(impl->mark.Attach(*impl->db), dir));
+  ConvertRocksFormat(*impl->db, *impl->entries_cf);
   // RocksDB's lock now shows that no other process is writing there.
   PARAMO_RETURN_IF_ERROR(EmptyDirectory(impl->sst_dir));
   impl->sst_env = MakeHugeWritesEnv();

@@ -1,6 +1,7 @@
 // Every write of a RowStore fails cleanly on a full disk and succeeds once
 // space is free, without a restart.
 #include <fcntl.h>
+#include <rocksdb/convenience.h>
 #include <sys/mount.h>
 
 #include <functional>
@@ -8,6 +9,8 @@
 
 #include "absl/strings/match.h"
 #include "common/base/descriptor.h"
+#include "common/rocks/opened_db.h"
+#include "server/store/rocks_internal.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {
@@ -169,12 +172,52 @@ TEST_F(RowStoreFullDisk, ReleasedFilesAreDeleted) {
     }
   }
   EXPECT_TRUE(failed);
+  // Each retry fails to write a new MANIFEST, and must not leave another file.
+  std::vector<Descriptor> kept = KeepDiskFull();
+  for (int retry = 0; retry < 5; ++retry) {
+    EXPECT_EQ(MergeUntilDone(*store_), absl::OkStatus());
+  }
+  int manifests = 0;
+  for (const auto& file :
+       std::filesystem::directory_iterator(dir_.path() + "/rows")) {
+    if (file.path().filename().string().starts_with("MANIFEST")) ++manifests;
+  }
+  EXPECT_LE(manifests, 2);
+  kept.clear();
   std::filesystem::remove(disk_.ballast());
   abandoned.clear();
   EXPECT_EQ(MergeUntilDone(*store_), absl::OkStatus());
   EXPECT_TRUE(ShrinksTo(dir_.path(), 40'000));  // 100 rows
   EXPECT_EQ(AddRuns(1), absl::OkStatus());
   ExpectSameAfterReopen();
+}
+
+// Uses RocksDB directly, to get its six-hourly scan for obsolete files at once.
+TEST_F(RowStoreFullDisk, TheManifestOutlastsFailedReplacements) {
+  store_.reset();
+  const std::string rows = dir_.path() + "/rows";
+  std::filesystem::remove_all(rows);
+  rocksdb::Options options = BaseRocksOptions({});
+  options.create_if_missing = true;
+  options.allow_fallocate = false;
+  options.delete_obsolete_files_period_micros = 0;
+  options.max_manifest_file_size = 0;  // each change starts a new MANIFEST
+  OpenedDb<rocksdb::DB, ROCKSDB_MAJOR> opened;
+  ASSERT_TRUE(rocksdb::DB::Open(options, rows, &opened.db).ok());
+  auto db = opened.Take();
+  ASSERT_TRUE(db->Put({}, "key", "value").ok());
+  ASSERT_TRUE(db->CompactRange({}, nullptr, nullptr).ok());
+  const std::vector<Descriptor> kept = KeepDiskFull();
+  for (int attempt = 0; attempt < 3; ++attempt) {
+    EXPECT_TRUE(rocksdb::DeleteFilesInRange(db.get(), db->DefaultColumnFamily(),
+                                            nullptr, nullptr)
+                    .IsNoSpace());
+  }
+  db.reset();
+  std::filesystem::remove(disk_.ballast());
+  ASSERT_EQ(rocksdb::DB::Open(options, rows, &opened.db).ToString(), "OK");
+  std::string value;
+  EXPECT_TRUE(opened.Take()->Get({}, "key", &value).ok());
 }
 
 }  // namespace
