@@ -86,6 +86,9 @@ class LogDisk {
   virtual absl::StatusOr<LogMemory> MapShared(const std::string& dir,
                                               const std::string& name,
                                               size_t size) = 0;
+  // Whether overwriting a file in `dir` needs free space. On a full disk, a
+  // write to the memory of MapShared then ends the process.
+  virtual bool CopiesOnWrite(const std::string& /*dir*/) { return false; }
   virtual absl::Status Rename(const std::string& dir, const std::string& from,
                               const std::string& to) = 0;
   virtual absl::Status Remove(const std::string& dir,

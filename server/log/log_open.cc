@@ -107,8 +107,18 @@ absl::StatusOr<std::unique_ptr<Log>> Log::Open(LogOptions options) {
   std::unique_ptr<Log> log(new Log(std::move(options)));
   PARAMO_RETURN_IF_ERROR(log->CheckOptions());
   PARAMO_RETURN_IF_ERROR(log->Recover());
+  const std::string& dir = log->options_.path;
+  const bool drops_buffer = log->buffer_ && log->disk_.CopiesOnWrite(dir);
+  if (drops_buffer) log->buffer_.reset();
+  if (log->buffer_ != nullptr) {
+    log->pool_.Add(*log->buffer_, log->options_.kept_bytes / kLogBlockBytes);
+  }
   log->FindSpares();
   PARAMO_RETURN_IF_ERROR(log->OpenSegment());
+  // Recovery needs the file until the newest segment says that it has none.
+  if (drops_buffer) {
+    PARAMO_RETURN_IF_ERROR(log->disk_.Remove(dir, kLogBufferName));
+  }
   MutexLock lock(log->mu_);
   log->file_begin_ = log->segment_.first_position;
   log->file_end_ = sizeof(SegmentHeader);
@@ -316,11 +326,16 @@ absl::Status Log::ReadSegment(const SegmentName& name, const SegmentName* next,
 // acknowledged records that no segment has, so nothing begins without it.
 absl::Status Log::OpenBuffer() {
   if (options_.kept_bytes < kLogBlockBytes) return absl::OkStatus();
+  if (disk_.CopiesOnWrite(options_.path)) {
+    LogInfo("%s is on a copy-on-write file system, so the log maps no buffer",
+            options_.path);
+    const auto file = disk_.Open(options_.path, kLogBufferName);
+    if (absl::IsNotFound(file.status())) return absl::OkStatus();
+  }
   auto opened = LogBuffer::Open(disk_, options_.path, options_.kept_bytes,
                                 options_.boot_id);
   if (opened.ok()) {
     buffer_ = *std::move(opened);
-    pool_.Add(*buffer_, options_.kept_bytes / kLogBlockBytes);
     return absl::OkStatus();
   }
   PARAMO_ASSIGN_OR_RETURN(const auto names, disk_.List(options_.path));

@@ -1,6 +1,8 @@
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -272,6 +274,13 @@ class PosixLogDiskImpl final : public LogDisk {
     }
     close(fd);
     return memory;
+  }
+
+  // FS_NOCOW_FL is no remedy. A snapshot overrides it, and page faults ignore
+  // it in kernels without Linux commit 6599716de2d6, of July 2025.
+  bool CopiesOnWrite(const std::string& dir) override {
+    struct statfs disk = {};
+    return statfs(dir.c_str(), &disk) == 0 && disk.f_type == BTRFS_SUPER_MAGIC;
   }
 
   absl::Status Rename(const std::string& dir, const std::string& from,

@@ -6,6 +6,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <climits>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
@@ -54,6 +55,19 @@ std::shared_ptr<uint8_t[]> RoundFile::Allocate(size_t bytes) {
   return {at, [this, chunk](uint8_t*) { Release(chunk); }};
 }
 
+bool RoundFile::Write(const uint8_t* at, absl::Span<const iovec> pieces) const {
+  for (size_t first = 0; first < pieces.size(); first += IOV_MAX) {
+    const absl::Span<const iovec> some = pieces.subspan(first, IOV_MAX);
+    size_t bytes = 0;
+    for (const iovec& piece : some) bytes += piece.iov_len;
+    const ssize_t written =
+        pwritev(fd_, some.data(), static_cast<int>(some.size()), at - memory_);
+    if (written != static_cast<ssize_t>(bytes)) return false;
+    at += bytes;
+  }
+  return true;
+}
+
 bool RoundFile::HasRoom(size_t bytes) {
   MutexLock lock(mu_);
   return bytes <= kChunkBytes - used_ || FreeChunk() < held_.size() || Grow();
@@ -77,8 +91,7 @@ bool RoundFile::MayGrow() const {
          LeavesAsMuch(fd_, held_.size() * kChunkBytes, kChunkBytes);
 }
 
-// Blocks of the disk are taken now: a page that finds none later would end the
-// process.
+// Blocks of the disk are taken now, so that HasRoom sees a full disk.
 bool RoundFile::Grow() {
   if (!MayGrow()) return false;
   const auto end = static_cast<off_t>(held_.size() * kChunkBytes);

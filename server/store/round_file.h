@@ -10,6 +10,8 @@
 // process.
 #pragma once
 
+#include <sys/uio.h>
+
 #include <cstddef>
 #include <cstdint>
 #include <memory>
@@ -18,6 +20,7 @@
 
 #include "absl/base/thread_annotations.h"
 #include "absl/status/statusor.h"
+#include "absl/types/span.h"
 #include "common/base/mutex.h"
 
 namespace paramo {
@@ -39,6 +42,11 @@ class RoundFile {
   // `bytes` of memory, kChunkBytes at most, aligned to 8. Null: there is no
   // room. May wait for the disk, as may reading it.
   std::shared_ptr<uint8_t[]> Allocate(size_t bytes);
+
+  // Fills allocated memory from `at` with `pieces`. Returns false if the disk
+  // refuses, as a full btrfs does although the space is allocated. Writing to
+  // the memory directly would then end the process with SIGBUS.
+  bool Write(const uint8_t* at, absl::Span<const iovec> pieces) const;
 
   // Whether Allocate would find room, if nobody else asked meanwhile. Grows
   // the file if necessary, because only an allocation shows a quota.

@@ -1,7 +1,7 @@
 #include "server/shard/rounds/round_memory.h"
 
-#include <cstring>
 #include <utility>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "common/hash/crc32c.h"
@@ -16,6 +16,25 @@ bool IsWhole(const Contribution& part) {
   if (!part.crc32c.has_value()) return true;  // it never left memory
   const Piece bytes = part.data->rope.pieces()[0];
   return Crc32c(bytes.data, bytes.size) == *part.crc32c;
+}
+
+// All keys come first, which keeps them aligned. Adjacent rows form one piece.
+std::vector<iovec> ListSpilledPieces(const Contribution& contribution) {
+  std::vector<iovec> pieces;
+  const void* end = nullptr;
+  const auto add = [&](const void* data, size_t bytes) {
+    if (bytes == 0) return;
+    if (data != end) pieces.push_back({const_cast<void*>(data), 0});
+    pieces.back().iov_len += bytes;
+    end = static_cast<const char*>(data) + bytes;
+  };
+  for (const ContributedRows& part : contribution.parts) {
+    add(part.keys.data(), part.keys.size() * sizeof(Key));
+  }
+  for (const ContributedRows& part : contribution.parts) {
+    for (const float* row : part.rows) add(row, part.row_bytes);
+  }
+  return pieces;
 }
 
 }  // namespace
@@ -39,11 +58,11 @@ void RoundMemory::Keep(Contribution& contribution) {
   }
 }
 
-// All keys come first, which keeps them aligned.
 void RoundMemory::Spill(Contribution& contribution) {
   if (file_ == nullptr) return;
   const std::shared_ptr<uint8_t[]> memory = file_->Allocate(contribution.bytes);
   if (memory == nullptr) return;
+  if (!file_->Write(memory.get(), ListSpilledPieces(contribution))) return;
   const size_t count = contribution.CountKeys();
   auto moved = std::make_shared<RequestData>();
   moved->rows.reserve(count);
@@ -51,9 +70,7 @@ void RoundMemory::Spill(Contribution& contribution) {
   for (ContributedRows& part : contribution.parts) {
     const size_t first = moved->rows.size();
     Key* keys = reinterpret_cast<Key*>(memory.get()) + first;
-    std::memcpy(keys, part.keys.data(), part.keys.size() * sizeof(Key));
-    for (const float* row : part.rows) {
-      std::memcpy(next, row, part.row_bytes);
+    for (size_t row = 0; row < part.rows.size(); ++row) {
       moved->rows.push_back(reinterpret_cast<const float*>(next));
       next += part.row_bytes;
     }

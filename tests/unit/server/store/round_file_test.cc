@@ -45,6 +45,20 @@ TEST_F(RoundFileTest, AChunkIsFilledAgainOnceNothingInItIsHeld) {
   }
 }
 
+TEST_F(RoundFileTest, WritesMorePiecesThanOneSystemCallTakes) {
+  const auto before = file_->Allocate(13);
+  std::vector<uint32_t> numbers(2500);
+  std::vector<iovec> pieces;
+  for (uint32_t& number : numbers) {
+    number = static_cast<uint32_t>(pieces.size());
+    pieces.push_back({&number, sizeof(number)});
+  }
+  const size_t bytes = numbers.size() * sizeof(uint32_t);
+  const auto memory = file_->Allocate(bytes);
+  ASSERT_TRUE(file_->Write(memory.get(), pieces));
+  EXPECT_EQ(std::memcmp(memory.get(), numbers.data(), bytes), 0);
+}
+
 TEST_F(RoundFileTest, ItsFileHasNoName) {
   ASSERT_TRUE(file_->Allocate(1));
   EXPECT_TRUE(std::filesystem::is_empty(dir_.path()));
