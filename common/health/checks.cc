@@ -165,6 +165,12 @@ constexpr char kLossAdvice[] =
 
 // Another server is the wrong advice while one is sick or a link is broken.
 std::string RemedyOf(const v1::ClusterState& state, const char* usual) {
+  for (const v1::Server& server : state.servers()) {
+    if (server.room().disk_full() && !server.drained()) {
+      return "make room on the full disks or add a server, and start any "
+             "server that is down";
+    }
+  }
   const char* repair = CountBrokenLinks(state) > 0   ? "the broken links"
                        : CountSickServers(state) > 0 ? "the stalled servers"
                                                      : nullptr;

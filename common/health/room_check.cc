@@ -1,7 +1,5 @@
 #include "common/health/room_check.h"
 
-#include <algorithm>
-
 #include "absl/strings/str_cat.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -14,17 +12,22 @@ std::string RoundedUpSize(uint64_t bytes) {
                       shift == 30 ? " GiB" : " MiB");
 }
 
+Names ListLacks(const v1::ClusterState& state,
+                uint64_t (v1::ServerRoom::*field)() const, const char* verb) {
+  Names names;
+  for (const v1::Server& server : state.servers()) {
+    const uint64_t bytes = (server.room().*field)();
+    if (bytes == 0) continue;
+    names.push_back(
+        absl::StrCat(NameServer(server), verb, RoundedUpSize(bytes)));
+  }
+  return names;
+}
+
 }  // namespace
 
 Names ListLackingRoom(const v1::ClusterState& state) {
-  Names names;
-  for (const v1::Server& server : state.servers()) {
-    const uint64_t bytes = server.room().lacking_bytes();
-    if (bytes == 0) continue;
-    names.push_back(
-        absl::StrCat(NameServer(server), " lacks ", RoundedUpSize(bytes)));
-  }
-  return names;
+  return ListLacks(state, &v1::ServerRoom::lacking_bytes, " lacks ");
 }
 
 std::string DescribeGraces(const v1::ClusterState& state) {
@@ -48,19 +51,12 @@ Result CheckRoom(const Observation& seen) {
              ListLackingRoom(seen.state),
              "start any server that is down, add a server, enlarge these disks "
              "or delete rows; the copies then start by themselves");
-  const auto loss_of = [](const v1::Server& server) {
-    return server.room().loss_lacking_bytes();
-  };
-  const auto& servers = seen.state.servers();
-  const auto worst = std::ranges::max_element(servers, {}, loss_of);
-  if (finding.verdict == Verdict::kGood && worst != servers.end() &&
-      loss_of(*worst) > 0) {
+  if (finding.verdict == Verdict::kGood) {
     AddProblem(finding, Verdict::kCare,
                "the cluster could not absorb the loss of a server",
-               {absl::StrCat("without ", NameServer(*worst),
-                             ", the other disks would together lack ",
-                             RoundedUpSize(loss_of(*worst)))},
-               "add a server, enlarge the disks or delete rows; otherwise a "
+               ListLacks(seen.state, &v1::ServerRoom::loss_lacking_bytes,
+                         " would lack "),
+               "add a server, enlarge these disks or delete rows; otherwise a "
                "failure leaves shards short of a replica");
   }
   if (finding.verdict == Verdict::kGood &&

@@ -157,6 +157,14 @@ class RowStore {
   // While this is set, merges tolerate less obsolete data in the files.
   void SetShortOfSpace(bool is_short) { directory_.SetShortOfSpace(is_short); }
 
+  // The multiple of their size that the disk can give to the stored rows.
+  void SetRoomRatio(double ratio) {
+    room_ratio_.store(ratio, std::memory_order_relaxed);
+  }
+  double room_ratio() const {
+    return room_ratio_.load(std::memory_order_relaxed);
+  }
+
   // From 0 while merging keeps up, to 1.
   double merge_debt() const { return directory_.merge_debt(); }
 
@@ -238,6 +246,7 @@ class RowStore {
   uint64_t next_sequence_ ABSL_GUARDED_BY(commit_mu_) = 1;
 
   std::atomic<bool> disk_full_{false};  // relaxed: it orders nothing
+  std::atomic<double> room_ratio_{2};   // likewise
   std::atomic<uint64_t> ingests_{0};    // statistics: relaxed
   std::atomic<uint64_t> rows_ingested_{0};
   std::atomic<uint64_t> bytes_ingested_{0};

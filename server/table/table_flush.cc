@@ -13,6 +13,8 @@ namespace {
 // multiple of their size. With a tenth of the rows dirty in each sweep, that
 // writes 2.3 times the dirty rows; with most of them dirty, at most 1.7 times.
 constexpr double kRewriteRatio = 1.6;
+// On a crowded disk, sweeps write up to six times the dirty rows instead.
+constexpr double kRewriteRatioMin = 1.2;
 
 constexpr size_t kLooksPerCollectedRow = 64;
 
@@ -46,8 +48,10 @@ void TableShard::BeginSweep() {
   const std::shared_ptr<const RunSet> runs = stored_runs();
   const uint64_t bytes = runs->bytes() + rows_.dirty() * rows_.record_bytes() +
                          stubs_.dirty() * stubs_.record_bytes();
+  const double ratio =
+      std::clamp(store_->room_ratio(), kRewriteRatioMin, kRewriteRatio);
   const bool wasteful = static_cast<double>(bytes) >
-                        kRewriteRatio * static_cast<double>(use().live_bytes);
+                        ratio * static_cast<double>(use().live_bytes);
   if (runs->runs.empty() || !(damaged || wasteful)) return;
   sweep_replaces_up_to_ = runs->newest_sequence();
   rows_.SetAllDirty();

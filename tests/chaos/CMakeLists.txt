@@ -62,7 +62,7 @@ add_test(NAME soak.storage_small_disks CONFIGURATIONS soak
   COMMAND ${small_run} --servers 4 --store etcd --faults 60 --seed 2
     --kinds kill9,stop,partition,disk_full,coordinator_kill,lost_files)
 set_tests_properties(soak.storage_small_disks
-  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2)
+  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2 ENVIRONMENT PARAMO_CRASH_GRACE=700ms)
 # They use a failure timeout of 300 ms and keep a core busy, so few other tests
 # may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay

@@ -41,10 +41,10 @@ std::map<MetricLabels, double> ListLackingBytes(const v1::ClusterState* state) {
   return lacking;
 }
 
-uint64_t FindWorstLoss(const v1::ClusterState& state) {
+uint64_t SumLossLacking(const v1::ClusterState& state) {
   uint64_t bytes = 0;
   for (const v1::Server& server : state.servers()) {
-    bytes = std::max(bytes, server.room().loss_lacking_bytes());
+    bytes += server.room().loss_lacking_bytes();
   }
   return bytes;
 }
@@ -150,7 +150,7 @@ void SamplingMonitor::AddServerGauges() {
       });
   add("paramo_coordinator_loss_lacking_bytes",
       "Disk space that the cluster lacks to absorb the loss of any one server.",
-      FindWorstLoss);
+      SumLossLacking);
   add("paramo_coordinator_servers_unheard",
       "Servers that count as up but have sent this leader no heartbeat yet.",
       [this](const auto& state) { return CountUnheard(state); });

@@ -136,9 +136,13 @@ MoveStage RepairRound::Replenish(ShardId shard) {
         is_unsettled) {
       return MoveStage::kAwaitingServer;
     }
-    const std::optional<uint32_t> next = ChooseServer(shard);
     const bool waits = missing <= CountAwaited(shard) ||
                        (facts_.awaits_reports && !IsBlocked(shard));
+    const bool has_returned = std::ranges::any_of(
+        facts_.graces.ListAwaited(shard),
+        [this](uint32_t id) { return cluster_.Of(id).TakesShards(); });
+    if (waits && !has_returned) return MoveStage::kAwaitingServer;
+    const std::optional<uint32_t> next = ChooseServer(shard);
     if (next && (!waits || facts_.graces.IsAwaited(*next, shard))) {
       ledger_.Apply({Action::kStartCopy, shard, cluster_.LifeOf(*next)});
       continue;

@@ -6,7 +6,7 @@ namespace paramo {
 namespace {
 
 // The fraction of a server's capacity that copies may fill. Rows that are being
-// trained take up to 1.5 times their size before they are rewritten.
+// trained take more than their size until they are rewritten.
 constexpr double kCopyFill = 2.0 / 3;
 constexpr double kCrowdedCopyFillMax = 0.95;
 // Above this fraction, a server gives replicas to servers that have room. The
@@ -286,14 +286,27 @@ std::map<uint32_t, int64_t> RoomLedger::ForecastLosses() const {
   for (const auto& [id, server] : facts_.servers) {
     if (server.TakesShards()) rooms.emplace_back(RoomOf(id), id);
   }
+  std::sort(rooms.rbegin(), rooms.rend());
   std::map<uint32_t, std::vector<ShardId>> held;
   for (ShardId shard = 0; shard < sizes_.size(); ++shard) {
     for (const uint32_t id : facts_.UsefulServers(shard, set(shard))) {
       if (id != set(shard).leaving) held[id].push_back(shard);
     }
+    // The loss may have happened already, and its repair awaits the grace.
+    if (facts_.UsefulServers(shard, set(shard)).size() < facts_.replicas &&
+        std::ranges::none_of(holders_[shard], [&](uint32_t id) {
+          return facts_.Of(id).IsUp() && !MemberOf(set(shard), id);
+        })) {
+      held[0].push_back(shard);
+    }
   }
   std::map<uint32_t, int64_t> losses;
   for (const auto& [lost, shards] : held) {
+    // Usually, each shard has one server that could take everything.
+    if (rooms.size() > facts_.replicas + 1 &&
+        rooms[facts_.replicas + 1].first >= size_max_ * std::ssize(shards)) {
+      continue;
+    }
     auto left = rooms;
     for (const ShardId shard : shards) {
       int64_t* most = nullptr;
@@ -305,7 +318,9 @@ std::map<uint32_t, int64_t> RoomLedger::ForecastLosses() const {
     }
     for (size_t i = 0; i < left.size(); ++i) {
       if (left[i].first >= 0 || left[i] == rooms[i]) continue;
-      losses[lost] += Scaled(-left[i].first, kDiskPerCapacity / kCopyFill);
+      int64_t& lacking = losses[left[i].second];
+      lacking = std::max(lacking, Scaled(size_max_ - left[i].first,
+                                         kDiskPerCapacity / kCopyFill));
     }
   }
   return losses;

@@ -91,7 +91,7 @@ class RoomLedger {
   }
   // Whether the largest shard would not fit.
   bool IsTight(uint32_t server) const;
-  // By server, the disk space that the others lack to replace it, if any.
+  // By server, the disk space that it lacks after the worst loss of another.
   std::map<uint32_t, int64_t> ForecastLosses() const;
 
  private:

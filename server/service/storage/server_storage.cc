@@ -163,7 +163,12 @@ absl::Status ServerStorage::StartWatching() {
                                                   .on_change = on_change}));
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
-      *rows_, [this](uint64_t bytes) { return disk_->MayMerge(bytes); },
+      *rows_,
+      // A flush or the other merge may be writing a file at the same time.
+      [this](uint64_t bytes) {
+        const uint64_t beside = std::min(bytes, StoreBatchBytes(options_));
+        return disk_->MayMerge(bytes + (disk_->full() ? 0 : beside));
+      },
       // Successes are not noted, because they may be of other shards.
       [this](const absl::Status& status) {
         context_.troubles.NoteFailure({health::Activity::kMerge},

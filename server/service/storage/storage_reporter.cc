@@ -76,6 +76,19 @@ void AddCatchUp(const Log& log, const CopyMeter& meter,
   }
 }
 
+// A rewrite needs a second copy of one shard, and a fifth of the files may be
+// obsolete.
+double ComputeRoomRatio(const v1::StorageReport& report) {
+  uint64_t rows = 1;
+  uint64_t largest = 0;
+  for (const v1::StorageReport::Copy& copy : report.copies()) {
+    rows += copy.bytes();
+    largest = std::max(largest, copy.bytes());
+  }
+  return 0.8 * static_cast<double>(Less(report.capacity_bytes(), largest)) /
+         static_cast<double>(rows);
+}
+
 }  // namespace
 
 uint64_t MeasureRowCapacity(const std::string& data_dir,
@@ -124,6 +137,7 @@ bool StorageReporter::TryMeasure() {
   report->set_disk_full(context_.disk.full());
   report->set_memory_bytes(context_.memory_bytes);
 
+  context_.rows.SetRoomRatio(ComputeRoomRatio(*report));
   bool is_short = report->free_bytes() < report->capacity_bytes() / 4;
   {
     MutexLock lock(mu_);

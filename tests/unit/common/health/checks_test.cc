@@ -175,8 +175,8 @@ std::map<std::string, Fault> FaultsByAlert() {
           c.server(3).mutable_room()->set_loss_lacking_bytes(uint64_t{40}
                                                              << 30);
         },
-        "the cluster could not absorb the loss of a server: without server 3 "
-        "(s3), the other disks would together lack 40 GiB"}},
+        "the cluster could not absorb the loss of a server: server 1 (s1) "
+        "would lack 1 MiB, server 3 (s3) would lack 40 GiB"}},
       {"ParamoZoneCritical",
        {[](Cluster& c) { c.server(2).set_zone("z1"); },
         "losing zone z1 would stop training: it has 2 of 3 servers, and "
