@@ -102,6 +102,7 @@ Result Servers(const Observation& seen) {
   Names unreachable;
   Names silent;
   Names down;
+  Names unstable;
   int up = 0;
   for (const v1::Server& server : seen.state.servers()) {
     if (server.status() != v1::SERVER_STATUS_UP) {
@@ -109,6 +110,10 @@ Result Servers(const Observation& seen) {
       continue;
     }
     ++up;
+    if (server.recent_failures() >= kUnstableFailures &&
+        server.grace_left_ms() == 0) {
+      unstable.push_back(server.address());
+    }
     // A stall explains the silence, and ServerProgress reports it.
     if (IsStalled(server)) continue;
     const Process* asked = FindServer(seen.processes, server);
@@ -134,6 +139,9 @@ Result Servers(const Observation& seen) {
   AddProblem(finding, Verdict::kCare, "down", down,
              "restart them, or retire them with `paramo server drain`; if they "
              "are only busy, raise the coordinator's --failure-timeout");
+  AddProblem(finding, Verdict::kCare, "failed repeatedly", unstable,
+             "read their logs; they regain their share once they have stayed "
+             "up for the coordinator's --crash-grace");
   AddProblem(finding, Verdict::kCare, "sent no metrics", silent,
              "their disks, memory and certificates were not checked; if this "
              "persists, read their logs");
@@ -226,9 +234,11 @@ Result Replicas(const Observation& seen) {
         absl::StrCat(lacking, " of ", all.size(), " shards have fewer than ",
                      wanted, " replicas");
     if (const std::string waits = DescribeGraces(seen.state); !waits.empty()) {
-      return Finding{"", Verdict::kCare, absl::StrCat(found, "; ", waits),
-                     "start the server again; if it will not return, `paramo "
-                     "server drain` ends the wait"};
+      return Finding{
+          "", Verdict::kCare, absl::StrCat(found, "; ", waits),
+          absl::StrCat(
+              RemedyOf(seen.state, "start the server again"),
+              "; if it will not recover, `paramo server drain` ends the wait")};
     }
     const bool is_limited = seen.state.rebuild_bytes_per_second() > 0;
     return Finding{

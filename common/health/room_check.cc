@@ -1,6 +1,8 @@
 #include "common/health/room_check.h"
 
 #include "absl/strings/str_cat.h"
+#include "common/health/shard_health.h"
+#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::health {
@@ -33,8 +35,11 @@ Names ListLackingRoom(const v1::ClusterState& state) {
 std::string DescribeGraces(const v1::ClusterState& state) {
   Names names;
   for (const v1::Server& server : state.servers()) {
+    const bool is_back = IsUpAndReachable(server) &&
+                         !server.room().disk_full() &&
+                         server.sickness() == v1::SICKNESS_NONE;
     if (server.reserved_shards().empty() || !server.has_grace_left_ms() ||
-        server.status() == v1::SERVER_STATUS_UP) {
+        is_back) {
       continue;
     }
     names.push_back(absl::StrCat(NameServer(server), " for at least ",
@@ -47,6 +52,12 @@ std::string DescribeGraces(const v1::ClusterState& state) {
 Result CheckRoom(const Observation& seen) {
   Finding finding =
       Good("no replica would lack disk space after a server's loss");
+  for (const v1::Server& server : seen.state.servers()) {
+    if (IsUpAndReachable(server) &&
+        !HasCapability(server, Capability::kStorageReport)) {
+      finding.found = "not checked on the servers of an earlier release";
+    }
+  }
   AddProblem(finding, Verdict::kCare, "replicas fit on no disk",
              ListLackingRoom(seen.state),
              "start any server that is down, add a server, enlarge these disks "

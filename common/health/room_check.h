@@ -1,11 +1,16 @@
 // Whether the disks have room for all replicas, also after losing a server.
 #pragma once
 
+#include <cstdint>
 #include <string>
 
 #include "common/health/findings.h"
 
 namespace paramo::health {
+
+// A server is unstable once it has used up its grace in this many failures. One
+// crash can count twice, if a primary notices it before the coordinator.
+inline constexpr uint32_t kUnstableFailures = 3;
 
 // Lists the servers that lack disk space for replicas, with the amounts.
 Names ListLackingRoom(const v1::ClusterState& state);

@@ -57,9 +57,11 @@ Result ServerProgress(const Observation& seen) {
     return std::nullopt;
   }
   Names sick;
+  bool are_full = true;
   for (const v1::Server& server : seen.state.servers()) {
     const char* sickness = SicknessName(server);
     if (sickness == nullptr) continue;
+    are_full &= server.room().disk_full();
     sick.push_back(absl::StrCat(NameServer(server), " is ", sickness));
     if (server.sickness_cause().empty()) continue;
     absl::StrAppend(&sick.back(), " (",
@@ -67,8 +69,10 @@ Result ServerProgress(const Observation& seen) {
   }
   Finding finding = Good("none is stalled");
   AddProblem(finding, Verdict::kCare, "up but without progress", sick,
-             "healthy backups take over its shards; check its disk and "
-             "network, and restart or drain it");
+             are_full
+                 ? "its disk is full; make room or add a server"
+                 : "healthy backups take over its shards; check its disk and "
+                   "network, and restart or drain it");
   return finding;
 }
 

@@ -74,7 +74,11 @@ Result Zones(const Observation& seen) {
         finding, Verdict::kCare,
         absl::StrCat("losing zone ", Printable(zone), " would stop training"),
         {why},
-        "give the zones equally many servers; three replicas need three zones");
+        seen.state.moves().without_room() > 0
+            ? "add disk space or servers in the other zones, until each zone "
+              "has room for one replica of every shard"
+            : "give the zones equally many servers; three replicas need three "
+              "zones");
   }
   return finding;
 }

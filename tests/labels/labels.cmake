@@ -14,7 +14,7 @@ area(compat)
 area(coordinator common_etcd common_routing coordinators etcd_kv
   server_defaults server_operations server_quotas server_session_leases
   cluster.ControlPlane chaos.Etcd fuzz.cluster_state
-  fuzz.state_delta soak.scale)
+  fuzz.state_delta soak.repairs soak.scale)
 area(data common_tensor_file worker_job fuzz.path_pattern
   "fuzz.(csv|debgraph|gzip|idx|libsvm|parquet|survey|tensor_file)")
 area(deploy soak.install "[a-z0-9_.]*debian")

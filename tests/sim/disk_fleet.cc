@@ -176,7 +176,7 @@ int64_t DiskFleet::RecentGrowth() const {
 }
 
 // A new replica must leave room to train, unless pushes need that replica or
-// another server has been as full.
+// the cluster has been crowded.
 void DiskFleet::CheckAdmission(ShardId shard, uint32_t server) {
   const auto is_exempt = [&](ShardId id) {
     return disk(server).copies.contains(id) ||
@@ -192,7 +192,7 @@ void DiskFleet::CheckAdmission(ShardId shard, uint32_t server) {
       bytes += SizeOf(id);
     }
   }
-  const int64_t percent = std::clamp<int64_t>(fullest_percent_ + 2, 67, 95);
+  const int64_t percent = fullest_percent_ < 65 ? 67 : 95;
   if (bytes <= disk(server).capacity * percent / 100 + RecentGrowth()) return;
   violations_.push_back(absl::StrCat("shard ", shard, " overfills server ",
                                      server, " at ",

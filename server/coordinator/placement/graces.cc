@@ -3,13 +3,13 @@
 #include <algorithm>
 #include <utility>
 
+#include "common/health/room_check.h"
+
 namespace paramo {
 namespace {
 
 // A grace is stored this many times while it runs.
 constexpr int kGraceSteps = 12;
-// One crash can count twice, if a primary notices it before the coordinator.
-constexpr uint32_t kUnstableFailures = 3;
 
 bool IsWaitOver(const ClusterFacts& facts, uint32_t server, ShardId shard) {
   if (shard >= facts.sets.size()) return true;
@@ -115,7 +115,7 @@ std::vector<uint32_t> Graces::ListAwaited(ShardId shard) const {
 bool Graces::IsUnstable(uint32_t server) const {
   const auto found = entries_.find(server);
   return found != entries_.end() &&
-         found->second.grace.failures >= kUnstableFailures &&
+         found->second.grace.failures >= health::kUnstableFailures &&
          found->second.grace.left == absl::ZeroDuration();
 }
 

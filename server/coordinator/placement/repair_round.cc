@@ -40,6 +40,13 @@ std::map<uint32_t, int64_t> RepairRound::Run(std::vector<ShardId> shards,
     if (stages[shard] == MoveStage::kAwaitingRoom) AddLack(shard, lacking);
   }
   ledger_.ForgetRefused();
+  if (lacking.empty()) return lacking;
+  // With only the space for the missing replicas, crowded disks would fill
+  // next.
+  for (const auto& [id, server] : cluster_.servers) {
+    if (!server.TakesShards()) continue;
+    lacking[id] = std::max(lacking[id], ledger_.ComputeShortfall(id));
+  }
   return lacking;
 }
 
@@ -140,7 +147,7 @@ MoveStage RepairRound::Replenish(ShardId shard) {
                        (facts_.awaits_reports && !IsBlocked(shard));
     const bool has_returned = std::ranges::any_of(
         facts_.graces.ListAwaited(shard),
-        [this](uint32_t id) { return cluster_.Of(id).TakesShards(); });
+        [&](uint32_t id) { return IsCandidate(shard, id); });
     if (waits && !has_returned) return MoveStage::kAwaitingServer;
     const std::optional<uint32_t> next = ChooseServer(shard);
     if (next && (!waits || facts_.graces.IsAwaited(*next, shard))) {
@@ -149,8 +156,9 @@ MoveStage RepairRound::Replenish(ShardId shard) {
     }
     if (!waits && TryCancelMove(shard)) continue;
     if (!next && !facts_.awaits_reports) DiscardOutdatedCopies(shard);
-    return waits || ListCandidates(shard).empty() ? MoveStage::kAwaitingServer
-                                                  : MoveStage::kAwaitingRoom;
+    const bool lacks_room =
+        !next && !facts_.awaits_reports && !ListCandidates(shard).empty();
+    return lacks_room ? MoveStage::kAwaitingRoom : MoveStage::kAwaitingServer;
   }
   return ledger_.set(shard).learners.empty() ? MoveStage::kSettled
                                              : MoveStage::kCopying;
@@ -196,23 +204,26 @@ CopyAdmission RepairRound::Admit(ShardId shard, uint32_t server) const {
   CopyClaim claim = CopyClaim::kOrdinary;
   if (IsBlocked(shard)) {
     claim = CopyClaim::kBlocked;
-  } else if (had_replica && cluster_.CountLive(shard, ledger_.set(shard)) <
-                                cluster_.replicas) {
-    claim = CopyClaim::kReturning;
+  } else if (cluster_.CountLive(shard, ledger_.set(shard)) <
+             cluster_.replicas) {
+    if (ledger_.HasIdleCopy(shard)) claim = CopyClaim::kRelocated;
+    if (had_replica) claim = CopyClaim::kReturning;
   }
   return ledger_.Admit(shard, server, claim);
 }
 
 // Pushes must not wait for the end of a hold-down.
+bool RepairRound::IsCandidate(ShardId shard, uint32_t server) const {
+  return cluster_.CanReceive(shard, ledger_.set(shard), server) &&
+         !cluster_.Of(server).unreported_since &&
+         (facts_.now >= cluster_.Of(server).held_down_until ||
+          IsBlocked(shard));
+}
+
 std::vector<uint32_t> RepairRound::ListCandidates(ShardId shard) const {
-  const bool is_blocked = IsBlocked(shard);
   std::vector<uint32_t> servers;
   for (const auto& [id, server] : cluster_.servers) {
-    if (cluster_.CanReceive(shard, ledger_.set(shard), id) &&
-        !server.unreported_since &&
-        (is_blocked || facts_.now >= server.held_down_until)) {
-      servers.push_back(id);
-    }
+    if (IsCandidate(shard, id)) servers.push_back(id);
   }
   return servers;
 }

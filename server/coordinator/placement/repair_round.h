@@ -45,6 +45,7 @@ class RepairRound {
 
   CopyAdmission Admit(ShardId shard, uint32_t server) const;
   bool IsDoubtful(const ReplicaSet& set, uint32_t server) const;
+  bool IsCandidate(ShardId shard, uint32_t server) const;
   std::vector<uint32_t> ListCandidates(ShardId shard) const;
   std::optional<uint32_t> ChooseServer(ShardId shard) const;
   bool TryCancelMove(ShardId shard);

@@ -129,12 +129,15 @@ CopyAdmission RoomLedger::Admit(ShardId shard, uint32_t server,
   const Use& use = UseOf(server);
   const int64_t growth = GrowthOf(shard, server);
   const int64_t writes = EstimateWrites(shard, server);
-  const bool is_ordinary = claim == CopyClaim::kOrdinary;
+  const bool is_ordinary = claim <= CopyClaim::kRelocated;
+  const double fill = claim == CopyClaim::kRelocated && copy_fill_ > kCopyFill
+                          ? kCrowdedCopyFillMax
+                          : copy_fill_;
 
   // The rows must fit for good, and the copy must fit now.
   int64_t lacking = 0;
   const int64_t stored = use.stored + use.refused + growth;
-  if (is_ordinary && stored > Scaled(disk.capacity_bytes, copy_fill_)) {
+  if (is_ordinary && stored > Scaled(disk.capacity_bytes, fill)) {
     lacking = 1 + Scaled(stored, 1 / kCopyFill) - disk.capacity_bytes;
   } else if (growth > sizes_[shard] / kSlightGrowthDivisor) {
     lacking = stored - disk.capacity_bytes;
@@ -217,6 +220,16 @@ const StorageNews::Copy* RoomLedger::FindCopy(ShardId shard,
   return is_intact ? copy : nullptr;
 }
 
+bool RoomLedger::HasIdleCopy(ShardId shard) const {
+  const auto is_idle = [&](uint32_t id) {
+    return facts_.CanReceive(shard, set(shard), id) && !facts_.Of(id).IsFull();
+  };
+  return std::ranges::any_of(holders_[shard], is_idle) ||
+         std::any_of(discarded_.lower_bound({shard, 0}),
+                     discarded_.lower_bound({shard + 1, 0}),
+                     [&](const auto& copy) { return is_idle(copy.second); });
+}
+
 std::optional<int64_t> RoomLedger::EstimateCatchUp(ShardId shard,
                                                    uint32_t server) const {
   const StorageNews::Copy* copy = FindCopy(shard, server);
@@ -265,6 +278,11 @@ int64_t RoomLedger::RoomOf(uint32_t server) const {
   if (!entry.storage || entry.unreported_since) return kAmpleRoom;
   return Scaled(entry.storage->capacity_bytes, kCopyFill) -
          UseOf(server).staying;
+}
+
+int64_t RoomLedger::ComputeShortfall(uint32_t server) const {
+  return Scaled(std::max<int64_t>(-RoomOf(server), 0),
+                kDiskPerCapacity / kCopyFill);
 }
 
 bool RoomLedger::IsTight(uint32_t server) const {

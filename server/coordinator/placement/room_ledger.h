@@ -16,6 +16,10 @@ namespace paramo {
 
 enum class CopyClaim {
   kOrdinary,
+  // It replaces an old copy on a running server, and so adds nothing to the
+  // cluster. In a crowded cluster, it may make a server fuller than the
+  // average.
+  kRelocated,
   // These may use the whole capacity.
   kReturning,  // the server gets back a replica that its shard lacks
   kBlocked,    // the shard accepts no pushes without the copy
@@ -74,6 +78,9 @@ class RoomLedger {
   int64_t SizeOf(ShardId shard) const { return sizes_[shard]; }
   // Null unless the server has reported an intact copy of this history.
   const StorageNews::Copy* FindCopy(ShardId shard, uint32_t server) const;
+  // Whether a running server that is not full has an old copy of the shard, or
+  // has discarded one.
+  bool HasIdleCopy(ShardId shard) const;
   // The bytes of log that the server needs; empty if it needs a checkpoint.
   std::optional<int64_t> EstimateCatchUp(ShardId shard, uint32_t server) const;
   // The bytes that a copy to the server has yet to add to its disk.
@@ -89,6 +96,8 @@ class RoomLedger {
   bool NeedsRelief(uint32_t server) const {
     return FillOf(server) > relief_fill_;
   }
+  // The disk space that would bring the server within the limit of copies.
+  int64_t ComputeShortfall(uint32_t server) const;
   // Whether the largest shard would not fit.
   bool IsTight(uint32_t server) const;
   // By server, the disk space that it lacks after the worst loss of another.

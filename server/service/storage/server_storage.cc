@@ -164,10 +164,12 @@ absl::Status ServerStorage::StartWatching() {
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
       *rows_,
-      // A flush or the other merge may be writing a file at the same time.
+      // A flush may be writing a file at the same time.
       [this](uint64_t bytes) {
+        const bool is_alone =
+            disk_->full() || write_behind_->Stats().dirty_rows == 0;
         const uint64_t beside = std::min(bytes, StoreBatchBytes(options_));
-        return disk_->MayMerge(bytes + (disk_->full() ? 0 : beside));
+        return disk_->MayMerge(bytes + (is_alone ? 0 : beside));
       },
       // Successes are not noted, because they may be of other shards.
       [this](const absl::Status& status) {

@@ -50,6 +50,7 @@ struct Cluster {
          .address = "c",
          .metrics = {{"paramo_coordinator_state_version", 1},
                      {"paramo_coordinator_servers_sick", 0},
+                     {"paramo_coordinator_loss_lacking_bytes", 0},
                      {"paramo_coordinator_links_broken", 0},
                      {ProbeMetric(1), 0},
                      {ProbeMetric(2), 0.02},
@@ -443,6 +444,15 @@ TEST(HealthChecks, ATableWithAHiddenNameIsStillReported) {
       .metrics[R"(paramo_table_crowding{resource="traffic",table=""})"] = 0.7;
   EXPECT_THAT(cluster.Report(),
               ElementsAre(EndsWith("a table outside your prefix (70% on s1)")));
+}
+
+TEST(HealthChecks, AServerThatHasUsedUpItsGraceInCrashesIsAProblem) {
+  Cluster cluster;
+  cluster.server(2).set_recent_failures(3);
+  cluster.server(2).set_grace_left_ms(5000);
+  EXPECT_THAT(cluster.Report(), ElementsAre());
+  cluster.server(2).set_grace_left_ms(0);
+  EXPECT_THAT(cluster.Report(), ElementsAre("care failed repeatedly: s2"));
 }
 
 TEST(HealthChecks, ARefusedDuplicateIsAProblem) {

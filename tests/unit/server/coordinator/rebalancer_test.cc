@@ -59,7 +59,7 @@ class RebalancerTest : public ::testing::Test {
 // Each server holds 12 shards, and copies may bring it to 14.
 TEST_F(RebalancerTest, ReplicasThatFitNowhereWaitForTheReportedSpace) {
   sim::DiskFleet& fleet = Start({22, 22, 22, 22}, "aabb");
-  EXPECT_GT(fleet.RoomOf(1).loss_lacking_bytes, 0);
+  EXPECT_GT(fleet.RoomOf(2).loss_lacking_bytes, 0);
   fleet.Crash(1);
   ASSERT_TRUE(fleet.Settle());
   EXPECT_EQ(fleet.CountMissing(), 12 - 3 * 2);
@@ -67,6 +67,21 @@ TEST_F(RebalancerTest, ReplicasThatFitNowhereWaitForTheReportedSpace) {
     fleet.disk(id).capacity += fleet.RoomOf(id).lacking_bytes * 3 / 4;
   }
   ExpectWhole();
+}
+
+TEST_F(RebalancerTest, TheReportedSpaceLetsAFullClusterGrowAgain) {
+  sim::DiskFleet& fleet = Start({18, 19, 20});
+  fleet.load().growth = kShard / 100;
+  fleet.Run(60);  // the graces have not ended yet
+  fleet.load().growth = 0;
+  ASSERT_GT(fleet.CountMissing(), 0);
+  for (const uint32_t id : {1, 2, 3}) {
+    fleet.disk(id).capacity += fleet.RoomOf(id).lacking_bytes * 3 / 4;
+  }
+  ExpectWhole();
+  for (const auto& [id, disk] : fleet.disks()) {
+    EXPECT_LT(disk.Used(), disk.capacity * 4 / 5);
+  }
 }
 
 TEST_F(RebalancerTest, AClusterWithoutAWarningAbsorbsALoss) {
