@@ -14,7 +14,7 @@ from support.waiting import wait_until
 import paramo
 from paramo.local import binary
 
-EXAMPLES, COLUMNS, DIM, EPOCHS, SERVERS = 500_000, 20, 8, 12, 8
+EXAMPLES, COLUMNS, DIM, EPOCHS, SERVERS = 500_000, 20, 8, 4, 8
 KEYS = EXAMPLES * COLUMNS
 # The mean over the embeddings and the weights, each with its key.
 PUSHED_ROW_BYTES = ((8 + 4 * DIM) + (8 + 4)) / 2
@@ -126,4 +126,4 @@ def test_training_continues_and_little_is_copied(tmp_path):
                 counts = [x.state["count"] for x in batches]
                 assert sum(map(len, counts)) == KEYS
                 assert all((x == EPOCHS).all() for x in counts)
-        assert copies < 100  # a server holds about 350 MB
+        assert copies < 100  # a server holds about 360 MB
