@@ -140,6 +140,8 @@ class ChaosCluster {
   std::vector<std::string> log_dirs() const;
 
   ClusterShape Shape();
+  // Null when no coordinator leads.
+  std::unique_ptr<v1::ClusterState> FetchState();
   // Whether every shard has an in-sync replica on another server.
   bool IsDispensable(int server);
   // Returns nothing unless the primary of every shard responds.

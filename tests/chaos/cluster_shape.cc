@@ -161,6 +161,10 @@ uint64_t ChaosCluster::CountLogLines(const char* text) {
   return count;
 }
 
+std::unique_ptr<v1::ClusterState> ChaosCluster::FetchState() {
+  return AskLeader();
+}
+
 uint64_t ChaosCluster::LogBytes(int server) const {
   return std::filesystem::file_size(At(server).process->log_file());
 }

@@ -7,8 +7,10 @@
 #include "absl/functional/function_ref.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "client/cli/commands/table_rows.h"
 #include "common/base/status.h"
+#include "paramo/v1/cluster.pb.h"
 #include "tests/chaos/client_load.h"
 
 namespace paramo::chaos {
@@ -44,13 +46,35 @@ absl::Status ForEachBallastBlock(ChaosCluster& cluster, int replicas,
   return absl::OkStatus();
 }
 
+// Sizes reach the coordinator up to 2 s late, and the ballast is written in
+// less. Its warning of a server's loss stops changing once it has them.
+absl::Status AwaitBallastReports(ChaosCluster& cluster) {
+  const absl::Time deadline = absl::Now() + absl::Minutes(2);
+  uint64_t shown = 0;
+  for (absl::Time since = absl::Now(); absl::Now() < deadline;
+       absl::SleepFor(absl::Milliseconds(100))) {
+    const auto state = cluster.FetchState();
+    if (state == nullptr) continue;
+    uint64_t lacking = 0;
+    for (const v1::Server& server : state->servers()) {
+      lacking += server.room().loss_lacking_bytes();
+    }
+    if (lacking != shown || lacking == 0) since = absl::Now();
+    shown = lacking;
+    if (absl::Now() - since > absl::Seconds(2)) return absl::OkStatus();
+  }
+  return absl::DeadlineExceededError(
+      "the coordinator warns of no lack of room");
+}
+
 }  // namespace
 
 absl::Status AddBallast(ChaosCluster& cluster, int replicas) {
-  return ForEachBallastBlock(
+  PARAMO_RETURN_IF_ERROR(ForEachBallastBlock(
       cluster, replicas, [](const Table& table, auto& keys, auto& rows) {
         return cli::FromClient(table.Assign(keys, rows).status());
-      });
+      }));
+  return AwaitBallastReports(cluster);
 }
 
 absl::Status CheckSmallDisks(ChaosCluster& cluster, int replicas) {

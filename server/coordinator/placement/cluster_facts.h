@@ -48,6 +48,8 @@ struct ServerFacts {
   std::optional<StorageNews> storage;
   // Set from a registration or an election until the next report.
   std::optional<absl::Duration> unreported_since;
+  // When its replicas joined, while its report may still be from before that.
+  std::map<ShardId, absl::Duration> joined_at;
 
   bool IsUp() const { return incarnation && !out_of_reach; }
   bool TakesShards() const { return IsUp() && !drained && !stopping; }

@@ -15,6 +15,9 @@ namespace {
 constexpr absl::Duration kHoldDownMin = absl::Milliseconds(100);
 constexpr absl::Duration kFlapMemory = absl::Seconds(60);
 
+// A server's sizes reach the coordinator within this time.
+constexpr absl::Duration kReportAgeMax = absl::Seconds(2);
+
 // A fence that only sick servers have answered waits this many times as long
 // for the others: 3 s by default.
 constexpr int kSickAnswerFactor = 30;
@@ -178,7 +181,7 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
     return Repair(news.shard, news.from);
   }
   if (PrimaryOf(set) != news.from) return;
-  if (news.kind == ReplicaNews::Kind::kJoin) Join(news.shard, news.peer);
+  if (news.kind == ReplicaNews::Kind::kJoin) Join(news.shard, news.peer, now);
   // Where nobody else is in sync another term moves nothing.
   if (news.kind == ReplicaNews::Kind::kTakeAgain &&
       (!safe_mode() || set.in_sync.size() == 1)) {
@@ -191,6 +194,11 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
 }
 
 void ReplicaSets::Tick(absl::Duration now) {
+  for (auto& [id, server] : facts_.servers) {
+    std::erase_if(server.joined_at, [now](const auto& join) {
+      return now - join.second > kReportAgeMax;
+    });
+  }
   NoteRetired();
   JudgeProgress(now);
   const std::map<ShardId, Fence> under_way = fences_;
@@ -383,9 +391,12 @@ ServerLife ReplicaSets::ChoosePrimary(const Fence& fence) const {
   return best->first;
 }
 
-void ReplicaSets::Join(ShardId shard, const ServerLife& learner) {
+void ReplicaSets::Join(ShardId shard, const ServerLife& learner,
+                       absl::Duration now) {
   ReplicaSet set = facts_.sets[shard];
   if (!Names(set.learners, learner)) return;
+  const auto server = facts_.servers.find(learner.server);
+  if (server != facts_.servers.end()) server->second.joined_at[shard] = now;
   Remove(set.learners, learner);
   set.in_sync.push_back(learner);
   Change(shard, std::move(set));

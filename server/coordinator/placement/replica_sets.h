@@ -224,7 +224,7 @@ class ReplicaSets {
   void StartFence(ShardId shard);
   void TryCompleteFence(ShardId shard, absl::Duration now);
   ServerLife ChoosePrimary(const Fence& fence) const;
-  void Join(ShardId shard, const ServerLife& learner);
+  void Join(ShardId shard, const ServerLife& learner, absl::Duration now);
   void Drop(ShardId shard, const ServerLife& peer);
   void Apply(const std::vector<ReplicaAction>& actions);
 

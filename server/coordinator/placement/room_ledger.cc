@@ -82,7 +82,9 @@ void RoomLedger::Count(ShardId shard, int sign) {
       const int64_t growth = GrowthOf(shard, life.server);
       const int64_t writes = EstimateWrites(shard, life.server);
       use.stored += sign * growth;
-      use.incoming += sign * (learns ? writes : std::min(growth, writes));
+      const bool is_new =
+          learns || facts_.Of(life.server).joined_at.contains(shard);
+      use.incoming += sign * (is_new ? writes : std::min(growth, writes));
       if (life.server != now.leaving) use.staying += sign * sizes_[shard];
     }
   }
