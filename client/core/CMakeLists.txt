@@ -1,7 +1,7 @@
 paramo_library(client/core
   SOURCES
     cluster.cc core.cc core_connect.cc feature_key.cc primary_call.cc rows.cc status.cc
-    table.cc topk.cc announcer.cc key_lister.cc overdraft.cc step_admission.cc
+    table.cc tensor_blocks.cc topk.cc announcer.cc key_lister.cc overdraft.cc step_admission.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
     calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/split.cc
     calls/wire_request.cc

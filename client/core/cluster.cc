@@ -2,6 +2,7 @@
 #include "paramo/cluster.h"
 
 #include <algorithm>
+#include <map>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -13,6 +14,7 @@
 #include "common/routing/table_error.h"
 #include "common/tls/credentials.h"
 #include "paramo/job.h"
+#include "paramo/tensor_blocks.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo {
@@ -47,6 +49,34 @@ Status CompleteTensorSpec(TableSpec& spec) {
         static_cast<uint32_t>(std::min<uint64_t>(elements, kTensorDimDefault));
   }
   return {};
+}
+
+// The coordinator compares widths like any other option. So a spec with
+// kTensorDimAuto asks for the derived width first, and after a conflict for the
+// stored one. That also settles a race between creators.
+Result<std::vector<CreatedTable>> CreateTensorTables(
+    Cluster& cluster, std::vector<TableSpec> specs) {
+  std::map<std::string, TableSpec*> derived;
+  for (TableSpec& spec : specs) {
+    if (spec.dim != kTensorDimAuto) continue;
+    spec.dim = DeriveTensorDim(spec, cluster.shard_count());
+    derived[spec.name] = &spec;
+  }
+  while (true) {  // each repetition shrinks `derived`
+    auto tables = cluster.CreateTables(specs);
+    const size_t count = derived.size();
+    if (tables.status().code() != Code::kAlreadyExists || count == 0) {
+      return tables;
+    }
+    const auto stored = cluster.ListTables();
+    if (!stored.ok()) return stored.status();
+    for (const TableInfo& table : *stored) {
+      if (const auto found = derived.extract(table.spec.name)) {
+        found.mapped()->dim = table.spec.dim;
+      }
+    }
+    if (derived.size() == count) return tables;
+  }
 }
 
 // Decides by what memory is laid out by, not by what the coordinator last said.
@@ -101,10 +131,9 @@ Result<Table> Cluster::OpenTable(const std::string& name) {
 }
 
 Result<Tensor> Cluster::CreateTensor(TableSpec spec) {
-  if (Status bad = CompleteTensorSpec(spec); !bad.ok()) return bad;
-  auto table = CreateTable(spec);
-  if (!table.ok()) return table.status();
-  return AsTensor(*core_, *table);
+  const auto tensors = CreateTensors({std::move(spec)});
+  if (!tensors.ok()) return tensors.status();
+  return tensors->front();
 }
 
 Result<Tensor> Cluster::OpenTensor(const std::string& name) {
@@ -149,7 +178,7 @@ Result<std::vector<Tensor>> Cluster::CreateTensors(
   for (TableSpec& spec : specs) {
     if (Status bad = CompleteTensorSpec(spec); !bad.ok()) return bad;
   }
-  const auto tables = CreateTables(specs);
+  const auto tables = CreateTensorTables(*this, std::move(specs));
   if (!tables.ok()) return tables.status();
   std::vector<Tensor> tensors;
   for (const CreatedTable& one : *tables) {
