@@ -5,10 +5,11 @@ paramo_library(server/service
     requests/data_service.cc requests/helpers.cc requests/plan.cc
     requests/push_pacer.cc requests/request.cc requests/request_health.cc
     requests/section_access.cc requests/hint_service.cc requests/directory.cc
+    requests/session_queues.cc
     quotas/quota_meter.cc quotas/quota_pacer.cc
     peers/checkpoint_sender.cc peers/checkpoint_taker.cc peers/peer_links.cc
     peers/peer_queue.cc peers/peer_service.cc peers/replica_io.cc
-    peers/rebuild_limiter.cc peers/replica_port.cc
+    peers/rebuild_limiter.cc peers/replica_port.cc peers/peer_outbox.cc
     storage/commit_hints.cc storage/log_budget.cc storage/memory_plan.cc
     storage/memory_governor.cc storage/process_memory.cc
     storage/row_damage.cc storage/server_log.cc storage/server_storage.cc storage/storage_monitor.cc

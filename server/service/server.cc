@@ -133,7 +133,9 @@ struct Server::Parts {
                   [this](const ReplicaId& from, const Rope& reply) {
                     peer_service->HandleReply(from, reply);
                   },
-                  options.tls};
+                  options.tls,
+                  PeerLinks::CountLinks(options.threads,
+                                        options.connections_per_peer_max)};
   ProgressReporter progress_reporter{clock, request_health, links};
   PushPacer pacer{clock, metrics};
   QuotaPacer quota_pacer{clock, options.held_bytes_max / 2};

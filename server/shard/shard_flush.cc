@@ -169,7 +169,7 @@ void Shard::UpdateDirty() {
   // Rounds change only with records, and most ticks and messages bring none.
   if (const Lsn progress = applied() + appended();
       std::exchange(hinted_progress_, progress) != progress) {
-    state_.hints().Update(jobs());
+    state_.hints().Update(jobs(), replica_->unapplied_bytes());
   }
   // Release when a peer has caught up or a copy has ended, because another
   // sweep may never come: a full log refuses pushes.

@@ -134,7 +134,7 @@ absl::Duration ChannelCore::Backoff() {
   return ReconnectDelay(failures, jitter_.Uniform());
 }
 
-void ChannelCore::Close() {
+std::vector<ChannelCore::Outcome> ChannelCore::EndStream() {
   std::vector<Outcome> outcomes;
   std::shared_ptr<ClientStream> stream;
   {
@@ -145,6 +145,11 @@ void ChannelCore::Close() {
     outcomes = TakeAll(closed, closed);
   }
   if (stream != nullptr) stream->Cancel();
+  return outcomes;
+}
+
+void ChannelCore::Close() {
+  std::vector<Outcome> outcomes = EndStream();
   if (loop_.OnThread()) return Call(std::move(outcomes));
 
   // Posted tasks run in order: when this one has, so have all before it.

@@ -52,6 +52,7 @@ class ChannelCore final : public ClientStreamEvents,
             DataChannel::Done done);
   void Cancel(uint64_t id);
   void Close();
+  void Abandon() { EndStream(); }
   size_t outstanding() const;
   Buffer MakeBlock(size_t bytes, size_t reply_bytes);
   DataChannel::ShmStats shm_stats() const;
@@ -107,6 +108,7 @@ class ChannelCore final : public ClientStreamEvents,
   Write NextWrite() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   // Removes the request from every index and gives its done.
   DataChannel::Done Take(uint64_t id) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  std::vector<Outcome> EndStream();  // for good
   std::vector<Outcome> TakeAll(const absl::Status& sent,
                                const absl::Status& unsent)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);

@@ -57,7 +57,13 @@ DataChannel::DataChannel(ClientExecutor& executor, Options options) {
   core_ = std::make_shared<ChannelCore>(*impl.loops[index], std::move(options));
 }
 
-DataChannel::~DataChannel() { Close(); }
+DataChannel::~DataChannel() {
+  if (core_ != nullptr) Close();
+}
+
+void DataChannel::Abandon(std::unique_ptr<DataChannel> channel) {
+  std::exchange(channel->core_, nullptr)->Abandon();
+}
 
 Buffer DataChannel::MakeBlock(size_t bytes, size_t reply_bytes) {
   return core_->MakeBlock(bytes, reply_bytes);

@@ -142,6 +142,9 @@ class DataChannel {
   // Fails everything with CANCELLED and refuses what comes after. Returns when
   // every done has been called, except when called from inside one.
   void Close();
+  // Destroys a channel without waiting for its thread, so any thread of the
+  // executor may call it. Unanswered requests get no call of their done.
+  static void Abandon(std::unique_ptr<DataChannel> channel);
 
   const std::string& address() const;
 

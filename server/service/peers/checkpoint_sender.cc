@@ -150,7 +150,7 @@ class Copy {
     const auto responded = std::make_shared<std::promise<absl::Status>>();
     response_ = responded->get_future();
     links_.SendCheckpoint(
-        learner_, std::move(bytes), kPartTimeout,
+        learner_, shard_.id(), std::move(bytes), kPartTimeout,
         [responded](const absl::Status& sent) { responded->set_value(sent); });
     return absl::OkStatus();
   }

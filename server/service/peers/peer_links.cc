@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <optional>
 #include <utility>
 
 #include "common/base/build.h"
@@ -13,6 +14,7 @@
 #include "common/wire/layout.h"
 #include "common/wire/reply.h"
 #include "common/wire/request.h"
+#include "server/service/peers/peer_outbox.h"
 
 namespace paramo {
 namespace {
@@ -23,6 +25,13 @@ constexpr char kMethod[] = "/paramo.v1.Data/Replicate";
 // fails with its stream, which ends if it is silent for the sum of these times.
 constexpr absl::Duration kLinkProbeAfter = absl::Milliseconds(500);
 constexpr absl::Duration kLinkProbeTimeout = absl::Milliseconds(1500);
+
+// Every link that a request's shards use costs a wire message, so there are
+// only as many as the threads at their ends need to keep up.
+constexpr int kThreadsPerLink = 8;
+// Servers and workers may share an address, and so a limit on connections. The
+// default of 512 allows for 8 links.
+constexpr size_t kAllowedConnectionsPerLink = 64;
 
 // Fields of PeerRequest.
 constexpr int kIdField = 1;
@@ -68,21 +77,70 @@ Message WritePeerRequest(const ServerIdentity& from, const ReplicaId& to,
 
 }  // namespace
 
-PeerLinks::PeerLinks(int threads, OnReply on_reply, tls::CredentialsPtr tls)
-    : on_reply_(std::move(on_reply)),
+// The links to one life of a server. The vectors are indexed by link.
+struct PeerLinks::Remote {
+  struct Link {
+    bool pumping = false;  // a thread is sending batches
+    // The ids of the newest request that needs a prompt response and of the
+    // newest one that got it.
+    uint64_t asked = 0;
+    uint64_t answered = 0;
+    uint64_t last_response = 0;  // its number among the responses of all links
+
+    bool owes() const { return asked > answered; }
+  };
+
+  Remote(const ReplicaId& id, size_t count)
+      : to(id), outbox(count), links(count) {}
+  // This may run on one link's thread, which must not wait for another's.
+  ~Remote() {
+    for (auto& channel : channels) DataChannel::Abandon(std::move(channel));
+  }
+
+  uint64_t Ask(size_t link) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu) {
+    return links[link].asked = channels[link]->NextId();
+  }
+  // `id` is 0 for a request that needs no prompt response.
+  void NoteResponse(size_t link, uint64_t id) ABSL_LOCKS_EXCLUDED(mu) {
+    MutexLock lock(mu);
+    links[link].answered = std::max(links[link].answered, id);
+    links[link].last_response = ++responses;
+  }
+
+  const ReplicaId to;
+  std::vector<std::unique_ptr<DataChannel>> channels;  // fixed before any use
+
+  Mutex mu;
+  PeerOutbox outbox ABSL_GUARDED_BY(mu);
+  std::vector<Link> links ABSL_GUARDED_BY(mu);
+  uint64_t responses ABSL_GUARDED_BY(mu) = 0;
+};
+
+size_t PeerLinks::CountLinks(int threads, size_t connections_per_peer_max) {
+  const size_t wanted = (threads + kThreadsPerLink - 1) / kThreadsPerLink;
+  const size_t allowed = connections_per_peer_max / kAllowedConnectionsPerLink;
+  return std::max<size_t>(1, std::min(wanted, allowed));
+}
+
+PeerLinks::PeerLinks(int threads, OnReply on_reply, tls::CredentialsPtr tls,
+                     size_t links_per_peer)
+    : links_per_peer_(links_per_peer),
+      on_reply_(std::move(on_reply)),
       tls_(std::move(tls)),
       executor_(threads) {}
 
 PeerLinks::~PeerLinks() { Stop(); }
 
 void PeerLinks::Stop() {
-  std::map<uint32_t, std::shared_ptr<Link>> links;
+  std::map<uint32_t, RemotePtr> remotes;
   {
     MutexLock lock(mu_);
     stopped_ = true;
-    links = std::exchange(links_, {});
+    remotes = std::exchange(remotes_, {});
   }
-  for (auto& [server, link] : links) link->channel->Close();
+  for (const auto& [server, remote] : remotes) {
+    for (const auto& channel : remote->channels) channel->Close();
+  }
 }
 
 void PeerLinks::SetIdentity(const ServerIdentity& identity) {
@@ -95,22 +153,29 @@ void PeerLinks::SetAddresses(const std::map<uint32_t, std::string>& addresses) {
   addresses_ = addresses;
 }
 
-// A server that came back, elsewhere or in another life, gets a new link.
-std::shared_ptr<PeerLinks::Link> PeerLinks::LinkTo(const ReplicaId& to) {
-  std::shared_ptr<Link> old;  // closed without mu_, which its answers take
+// A server that came back, elsewhere or in another life, gets new links.
+PeerLinks::RemotePtr PeerLinks::RemoteOf(const ReplicaId& to) {
+  RemotePtr old;  // closed without mu_, which its answers take
   MutexLock lock(mu_);
   auto address = addresses_.find(to.server);
   if (stopped_ || address == addresses_.end()) return nullptr;
-  std::shared_ptr<Link>& link = links_[to.server];
-  if (link != nullptr && link->to == to &&
-      link->channel->address() == address->second) {
-    return link;
+  RemotePtr& remote = remotes_[to.server];
+  if (remote != nullptr && remote->to == to &&
+      remote->channels.front()->address() == address->second) {
+    return remote;
   }
-  old = std::move(link);
-  link = std::make_shared<Link>();
-  link->to = to;
+  old = std::exchange(remote, std::make_shared<Remote>(to, links_per_peer_));
+  for (size_t link = 0; link < links_per_peer_; ++link) {
+    remote->channels.push_back(std::make_unique<DataChannel>(
+        executor_, ChannelOptions(to, address->second)));
+  }
+  return remote;
+}
+
+DataChannel::Options PeerLinks::ChannelOptions(const ReplicaId& to,
+                                               const std::string& address) {
   DataChannel::Options options;
-  options.address = address->second;
+  options.address = address;
   options.lane = "replication";
   options.method = kMethod;
   options.tls = tls_;
@@ -136,136 +201,145 @@ std::shared_ptr<PeerLinks::Link> PeerLinks::LinkTo(const ReplicaId& to) {
   };
   options.probe_after = kLinkProbeAfter;
   options.probe_timeout = kLinkProbeTimeout;
-  link->channel = std::make_unique<DataChannel>(executor_, std::move(options));
-  return link;
+  return options;
 }
 
 void PeerLinks::Send(const ReplicaId& to, PeerMessage message) {
-  std::shared_ptr<Link> link = LinkTo(to);
-  if (link == nullptr) return;
+  const RemotePtr remote = RemoteOf(to);
+  if (remote == nullptr) return;
+  std::optional<size_t> link;
   {
-    MutexLock lock(link->mu);
-    const bool is_ack = message.kind == PeerMessage::Kind::kAck;
-    link->queue.Add(std::move(message));
-    if (is_ack && link->replying > 0) return;
+    MutexLock lock(remote->mu);
+    link = remote->outbox.Add(std::move(message));
   }
-  if (!Together::Leave(link.get(), [this, link] { Pump(link); })) Pump(link);
+  if (!link.has_value()) return;
+  const auto pump = [this, remote, link] { Pump(remote, *link); };
+  if (!Together::Leave(remote->channels[*link].get(), pump)) pump();
 }
 
 std::vector<PeerMessage> PeerLinks::AcksDuring(
     const ReplicaId& from, absl::FunctionRef<void()> deliver) {
-  const std::shared_ptr<Link> link = LinkTo(from);
-  if (link == nullptr) {
+  const RemotePtr remote = RemoteOf(from);
+  if (remote == nullptr) {
     deliver();
     return {};
   }
   {
-    MutexLock lock(link->mu);
-    ++link->replying;
+    MutexLock lock(remote->mu);
+    remote->outbox.OpenReply();
   }
   deliver();
   std::vector<PeerMessage> acks;
   {
-    MutexLock lock(link->mu);
-    --link->replying;
-    acks = link->queue.TakeAcks();
+    MutexLock lock(remote->mu);
+    acks = remote->outbox.CloseReply();
   }
-  if (acks.size() == kPeerMessagesMax) Pump(link);  // more may be waiting
+  if (acks.size() <= kPeerMessagesMax) return acks;
+  const Together together;
+  for (size_t i = kPeerMessagesMax; i < acks.size(); ++i) Send(from, acks[i]);
+  acks.resize(kPeerMessagesMax);
   return acks;
 }
 
 // One thread at a time sends, and also takes what others add meanwhile. Batches
 // that overtook each other would make the peer ask for its records again.
-void PeerLinks::Pump(const std::shared_ptr<Link>& link) {
+void PeerLinks::Pump(const RemotePtr& remote, size_t link) {
   for (bool is_sender = false;; is_sender = true) {
     PeerQueue::Batch batch;
+    uint64_t id = 0;
+    size_t in_flight = 0;
     {
-      MutexLock lock(link->mu);
-      if (link->pumping && !is_sender) return;
-      batch = link->queue.TakeDue();
-      link->pumping = !batch.messages.empty();
-      if (!link->pumping) return;
+      MutexLock lock(remote->mu);
+      bool& pumping = remote->links[link].pumping;
+      if (pumping && !is_sender) return;
+      batch = remote->outbox.queue(link).TakeDue();
+      pumping = !batch.messages.empty();
+      if (!pumping) return;
+      id = remote->Ask(link);
+      in_flight = remote->outbox.CountRecordBytesInFlight();
     }
-    SendBatch(link, batch);
+    const absl::Duration sent_at = SteadyClock().Now();
+    const size_t bytes = batch.record_bytes;
+    auto done = [this, remote, link, id, in_flight, bytes,
+                 sent_at](const absl::StatusOr<Rope>& reply) {
+      if (absl::IsCancelled(reply.status())) return;
+      if (reply.ok()) remote->NoteResponse(link, id);
+      if (reply.ok() && on_round_trip_) {
+        on_round_trip_(remote->to.server, SteadyClock().Now() - sent_at,
+                       in_flight);
+      }
+      {
+        MutexLock lock(remote->mu);
+        remote->outbox.queue(link).OnAnswered(bytes);
+        // What waited is repeated when the peer answers.
+        if (!reply.ok()) remote->outbox.queue(link).Clear();
+      }
+      Pump(remote, link);
+      if (reply.ok()) on_reply_(remote->to, *reply);
+    };
+    const Rope body = EncodePeerMessages(batch.messages);
+    remote->channels[link]->Send(
+        id, Encode(remote->to, id, kMessagesField, body),
+        absl::InfiniteDuration(), std::move(done));
   }
-}
-
-void PeerLinks::SendBatch(const std::shared_ptr<Link>& link,
-                          const PeerQueue::Batch& batch) {
-  const uint64_t id = link->Ask();
-  link->channel->Send(
-      id, Encode(*link, id, kMessagesField, EncodePeerMessages(batch.messages)),
-      absl::InfiniteDuration(),
-      [this, link, id, sent_at = SteadyClock().Now(),
-       in_flight = batch.record_bytes_in_flight,
-       bytes = batch.record_bytes](const absl::StatusOr<Rope>& reply) {
-        if (absl::IsCancelled(reply.status())) return;
-        if (reply.ok()) link->NoteResponse(id);
-        if (reply.ok() && on_round_trip_) {
-          on_round_trip_(link->to.server, SteadyClock().Now() - sent_at,
-                         in_flight);
-        }
-        {
-          MutexLock lock(link->mu);
-          link->queue.OnAnswered(bytes);
-          // What waited is repeated when the peer answers.
-          if (!reply.ok()) link->queue.Clear();
-        }
-        Pump(link);
-        if (reply.ok()) on_reply_(link->to, *reply);
-      });
 }
 
 void PeerLinks::Probe(const ReplicaId& to) {
-  const std::shared_ptr<Link> link = LinkTo(to);
-  if (link == nullptr) return;
-  const uint64_t id = link->Ask();
-  link->channel->Send(
-      id, Encode(*link, id, kMessagesField, EncodePeerMessages({})),
-      absl::InfiniteDuration(), [this, link, id](const absl::StatusOr<Rope>& reply) {
-        if (!reply.ok()) return;
-        link->NoteResponse(id);
-        on_reply_(link->to, *reply);  // it may carry acknowledgements
-      });
+  const RemotePtr remote = RemoteOf(to);
+  if (remote == nullptr) return;
+  for (size_t link = 0; link < links_per_peer_; ++link) {
+    uint64_t id = 0;
+    {
+      MutexLock lock(remote->mu);
+      if (link > 0 && !remote->links[link].owes()) continue;
+      id = remote->Ask(link);
+    }
+    remote->channels[link]->Send(
+        id, Encode(to, id, kMessagesField, EncodePeerMessages({})),
+        absl::InfiniteDuration(),
+        [this, remote, link, id](const absl::StatusOr<Rope>& reply) {
+          if (!reply.ok()) return;
+          remote->NoteResponse(link, id);
+          on_reply_(remote->to, *reply);  // it may carry acknowledgements
+        });
+  }
 }
 
-uint64_t PeerLinks::Link::Ask() {
-  const uint64_t id = channel->NextId();
-  asked.store(id, std::memory_order_relaxed);
-  return id;
-}
-
-// A channel's callbacks run one at a time.
-void PeerLinks::Link::NoteResponse(uint64_t id) {
-  answered.store(std::max(id, answered.load(std::memory_order_relaxed)),
-                 std::memory_order_relaxed);
-  responses.fetch_add(1, std::memory_order_relaxed);
-}
-
+// One silent link stops its shards, so the others must not hide it.
 PeerLinks::Progress PeerLinks::ProgressOf(const ReplicaId& peer) const {
   MutexLock lock(mu_);
-  const auto found = links_.find(peer.server);
-  if (found == links_.end() || found->second->to != peer) return {};
-  const Link& link = *found->second;
-  return {link.asked.load(std::memory_order_relaxed) >
-              link.answered.load(std::memory_order_relaxed),
-          link.responses.load(std::memory_order_relaxed)};
+  const auto found = remotes_.find(peer.server);
+  if (found == remotes_.end() || found->second->to != peer) return {};
+  Remote& remote = *found->second;
+  MutexLock remote_lock(remote.mu);
+  Progress progress = {.responses = remote.responses};
+  for (const Remote::Link& link : remote.links) {
+    if (!link.owes()) continue;
+    progress.owes = true;
+    progress.responses = std::min(progress.responses, link.last_response);
+  }
+  return progress;
 }
 
-void PeerLinks::SendCheckpoint(const ReplicaId& to, std::string part,
-                               absl::Duration timeout,
+void PeerLinks::SendCheckpoint(const ReplicaId& to, ShardId shard,
+                               std::string part, absl::Duration timeout,
                                std::function<void(absl::Status)> done) {
-  std::shared_ptr<Link> link = LinkTo(to);
-  if (link == nullptr) {
+  const RemotePtr remote = RemoteOf(to);
+  if (remote == nullptr) {
     return done(absl::UnavailableError("the server's address is not known"));
   }
-  const uint64_t id = link->channel->NextId();
-  link->channel->Send(
-      id,
-      Encode(*link, id, kCheckpointField, Rope::FromString(std::move(part))),
-      timeout, [link, done](const absl::StatusOr<Rope>& bytes) {
+  size_t link = 0;
+  {
+    MutexLock lock(remote->mu);
+    link = remote->outbox.LinkOf(shard);
+  }
+  DataChannel& channel = *remote->channels[link];
+  const uint64_t id = channel.NextId();
+  channel.Send(
+      id, Encode(to, id, kCheckpointField, Rope::FromString(std::move(part))),
+      timeout, [remote, link, done](const absl::StatusOr<Rope>& bytes) {
         if (!bytes.ok()) return done(bytes.status());
-        link->responses.fetch_add(1, std::memory_order_relaxed);
+        remote->NoteResponse(link, /*id=*/0);
         absl::StatusOr<wire::ReplyView> reply = wire::ParseReply(*bytes);
         if (!reply.ok()) return done(reply.status());
         done(absl::Status(static_cast<absl::StatusCode>(reply->code),
@@ -273,14 +347,14 @@ void PeerLinks::SendCheckpoint(const ReplicaId& to, std::string part,
       });
 }
 
-Message PeerLinks::Encode(const Link& link, uint64_t id, int field,
+Message PeerLinks::Encode(const ReplicaId& to, uint64_t id, int field,
                           const Rope& body) const {
   ServerIdentity me;
   {
     MutexLock lock(mu_);
     me = identity_;
   }
-  return WritePeerRequest(me, link.to, id, field, body);
+  return WritePeerRequest(me, to, id, field, body);
 }
 
 absl::StatusOr<PeerRequestView> ParsePeerRequest(const Rope& rope) {

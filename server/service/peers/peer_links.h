@@ -1,9 +1,10 @@
-// This server's streams to the other servers, for replication: messages of all
-// shards for one server go together, several wire messages at a time. What a
-// replica there answers at once comes back with the reply.
+// This server's streams to the other servers, for replication. A link is one
+// stream with its own connection, and a large server has several to each peer.
+// The messages of a link's shards go together, several wire messages at a time.
+// What a replica there answers at once comes back with the reply.
 #pragma once
 
-#include <atomic>
+#include <cstddef>
 #include <cstdint>
 #include <functional>
 #include <map>
@@ -17,7 +18,6 @@
 #include "common/base/mutex.h"
 #include "common/transport/client/data_client.h"
 #include "server/replication/message.h"
-#include "server/service/peers/peer_queue.h"
 #include "server/service/requests/data_service.h"
 
 namespace paramo {
@@ -27,13 +27,16 @@ struct ClusterView;
 // Owned by the server; stopped before the shards go. Threads: any. Nothing is
 // kept for a server that cannot be reached: replicas repeat what matters.
 class PeerLinks {
-  struct Link;
-
  public:
   // Takes the reply to messages for `from`. Must not block.
   using OnReply = std::function<void(const ReplicaId& from, const Rope& reply)>;
 
-  PeerLinks(int threads, OnReply on_reply, tls::CredentialsPtr tls = nullptr);
+  // The links to each peer for a server with these settings.
+  static size_t CountLinks(int threads, size_t connections_per_peer_max);
+
+  // A link connects when a shard first uses it.
+  PeerLinks(int threads, OnReply on_reply, tls::CredentialsPtr tls = nullptr,
+            size_t links_per_peer = 1);
   ~PeerLinks();
   PeerLinks(const PeerLinks&) = delete;
   PeerLinks& operator=(const PeerLinks&) = delete;
@@ -53,7 +56,7 @@ class PeerLinks {
   // Lengthens the timeouts of all links; see FailureSlack.
   void SetSlack(absl::Duration slack) { executor_.SetSlack(slack); }
 
-  // Within a Together scope (common/base/together.h) what goes to one server
+  // Within a Together scope (common/base/together.h) what goes on one link
   // makes one message.
   void Send(const ReplicaId& to, PeerMessage message);
 
@@ -64,16 +67,17 @@ class PeerLinks {
 
   // Sends a CheckpointPart; `done` is called once, when it is stored there or
   // when it is not.
-  void SendCheckpoint(const ReplicaId& to, std::string part,
+  void SendCheckpoint(const ReplicaId& to, ShardId shard, std::string part,
                       absl::Duration timeout,
                       std::function<void(absl::Status)> done);
 
-  // Sends a request without messages, to see whether the link works.
+  // Sends requests without messages, to see whether the links work.
   void Probe(const ReplicaId& to);
 
   struct Progress {
-    bool owes = false;       // the newest request has had no response
-    uint64_t responses = 0;  // so far, to any request
+    bool owes = false;  // the newest request of a link has had no response
+    // Stays the same while one such link gets no response to any request.
+    uint64_t responses = 0;
   };
   Progress ProgressOf(const ReplicaId& peer) const;
 
@@ -81,32 +85,19 @@ class PeerLinks {
   void Stop();
 
  private:
-  // To one life of a server.
-  struct Link {
-    ReplicaId to;
-    std::unique_ptr<DataChannel> channel;
-    Mutex mu;
-    PeerQueue queue ABSL_GUARDED_BY(mu);
-    bool pumping ABSL_GUARDED_BY(mu) = false;  // a thread is sending batches
-    int replying ABSL_GUARDED_BY(mu) = 0;  // replies that will take all acks
-    // The ids of the newest request that needs a prompt response and of the
-    // newest one that got it. Relaxed: all three are only sampled.
-    std::atomic<uint64_t> asked{0};
-    std::atomic<uint64_t> answered{0};
-    std::atomic<uint64_t> responses{0};
+  struct Remote;
+  using RemotePtr = std::shared_ptr<Remote>;  // shared with answers under way
 
-    uint64_t Ask();
-    void NoteResponse(uint64_t id);
-  };
-
-  std::shared_ptr<Link> LinkTo(const ReplicaId& to);
-  void Pump(const std::shared_ptr<Link>& link);
-  void SendBatch(const std::shared_ptr<Link>& link,
-                 const PeerQueue::Batch& batch);
+  RemotePtr RemoteOf(const ReplicaId& to);
+  DataChannel::Options ChannelOptions(const ReplicaId& to,
+                                      const std::string& address)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Pump(const RemotePtr& remote, size_t link);
   // A PeerRequest whose field `field` is `body`.
-  Message Encode(const Link& link, uint64_t id, int field,
+  Message Encode(const ReplicaId& to, uint64_t id, int field,
                  const Rope& body) const;
 
+  const size_t links_per_peer_;
   const OnReply on_reply_;
   OnRoundTrip on_round_trip_;  // may be null
   const tls::CredentialsPtr tls_;
@@ -115,8 +106,7 @@ class PeerLinks {
   mutable Mutex mu_;
   ServerIdentity identity_ ABSL_GUARDED_BY(mu_);
   std::map<uint32_t, std::string> addresses_ ABSL_GUARDED_BY(mu_);
-  // Shared with answers under way.
-  std::map<uint32_t, std::shared_ptr<Link>> links_ ABSL_GUARDED_BY(mu_);
+  std::map<uint32_t, RemotePtr> remotes_ ABSL_GUARDED_BY(mu_);
   bool stopped_ ABSL_GUARDED_BY(mu_) = false;
 };
 

@@ -106,7 +106,6 @@ PeerQueue::Batch PeerQueue::TakeDue() {
   ++batches_in_flight_;
   if (batch.record_bytes > 0) ++record_batches_in_flight_;
   record_bytes_in_flight_ += batch.record_bytes;
-  batch.record_bytes_in_flight = record_bytes_in_flight_;
   return batch;
 }
 

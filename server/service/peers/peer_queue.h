@@ -1,4 +1,4 @@
-// What waits to be sent to one other server, and when it may leave.
+// What waits to be sent on one link, and when it may leave.
 #pragma once
 
 #include <cstddef>
@@ -26,7 +26,6 @@ class PeerQueue {
   struct Batch {
     std::vector<PeerMessage> messages;
     size_t record_bytes = 0;
-    size_t record_bytes_in_flight = 0;  // of this batch and those before it
   };
 
   // Drops an append if kClientQueueBytesMax are waiting. Its replica sends it
@@ -38,6 +37,7 @@ class PeerQueue {
   Batch TakeDue();
   // The batch with these `record_bytes` has been answered or has failed.
   void OnAnswered(size_t record_bytes);
+  size_t record_bytes_in_flight() const { return record_bytes_in_flight_; }
 
   // Returns as many acknowledgements as fit a reply.
   std::vector<PeerMessage> TakeAcks();

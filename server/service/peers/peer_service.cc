@@ -1,6 +1,7 @@
 #include "server/service/peers/peer_service.h"
 
 #include <algorithm>
+#include <functional>
 #include <optional>
 #include <utility>
 
@@ -17,6 +18,38 @@ namespace {
 
 // Waking a thread costs more than the records of fewer shards.
 constexpr size_t kHelpedShardsMin = 8;
+
+// Applying this much, about 100 rows, takes longer than waking a thread.
+constexpr size_t kHandedBytesMin = size_t{8} << 10;
+// A helper takes the commits of further shards until it has this much.
+constexpr size_t kHelperBytes = size_t{64} << 10;
+
+// Calls `apply` for each item, on helpers as far as that pays, so that a link's
+// thread can read the next message. The items of a shard keep their order.
+template <typename Item, typename ShardOf, typename Apply>
+void HandOver(Helpers& helpers, std::vector<Item> items, ShardOf shard_of,
+              Apply apply) {
+  std::ranges::stable_sort(items, {}, shard_of);
+  for (auto end = items.begin(); end != items.end();) {
+    const auto begin = end;
+    size_t bytes = 0;
+    while (end != items.end() && bytes < kHelperBytes) {
+      Shard* shard = shard_of(*end);
+      bytes += shard->round_hints().commit_bytes();
+      while (end != items.end() && shard_of(*end) == shard) ++end;
+    }
+    const auto run = [apply, part = std::vector<Item>(begin, end)] {
+      const Together together;
+      for (const Item& item : part) apply(item);
+    };
+    if (bytes < kHandedBytesMin || !helpers.Call(run)) run();
+  }
+}
+
+void PostApplyDeferred(Shard* shard) {
+  shard->PostToReplica(
+      [](Replica& replica, absl::Duration) { replica.ApplyDeferred(); });
+}
 
 Counter& Refused(MetricsRegistry& metrics, const char* reason) {
   return metrics.AddCounter("paramo_peer_refused_total",
@@ -90,12 +123,15 @@ void PeerService::Handle(std::unique_ptr<IncomingCall> call) {
 // next message.
 void PeerService::ApplyDeferred(std::vector<Shard*> shards) {
   if (shards.empty()) return;
+  if (helpers_.are_many()) {
+    return HandOver(helpers_, std::move(shards), std::identity(),
+                    PostApplyDeferred);
+  }
   const bool is_large = shards.size() >= kHelpedShardsMin;
   const size_t count = shards.size();
   const auto apply = [shards = std::move(shards)](size_t i) {
     if (i + 1 < shards.size()) shards[i + 1]->PrefetchFields();
-    shards[i]->PostToReplica(
-        [](Replica& replica, absl::Duration) { replica.ApplyDeferred(); });
+    PostApplyDeferred(shards[i]);
   };
   if (is_large && helpers_.Call([&helpers = helpers_, count, apply] {
         helpers.Spread(count, apply);
@@ -118,7 +154,7 @@ void PeerService::CountUnread(const absl::Status& status) {
 std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
                                          std::vector<PeerMessage> messages) {
   std::vector<Shard*> deferred;
-  std::vector<std::pair<Shard*, PeerMessage>> closes;
+  std::vector<PeerMessage> commits;
   std::optional<Together> together(std::in_place);
   const std::vector<Shard*>& all = shards_.shards();
   uint64_t pressure = 0;
@@ -138,8 +174,8 @@ std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
     Shard* shard = all[message.shard];
     if (message.kind == PeerMessage::Kind::kAppend) deferred.push_back(shard);
     if (message.kind == PeerMessage::Kind::kAck &&
-        shard->round_hints().closing()) {
-      closes.emplace_back(shard, std::move(message));
+        (helpers_.are_many() || shard->round_hints().closing())) {
+      commits.push_back(std::move(message));
     } else {
       DeliverTo(*shard, from, std::move(message));
     }
@@ -150,14 +186,27 @@ std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
   if (urgency > 0) {
     rebuilds_.NotePeerUrgency(from.server, static_cast<double>(urgency) / 1e6);
   }
-  // Each of these may apply a round and answer all its pulls.
-  if (const size_t count = closes.size(); count > 0) {
-    helpers_.Spread(count, [this, from, closes = std::move(closes)](size_t i) {
-      if (i + 1 < closes.size()) closes[i + 1].first->PrefetchFields();
-      DeliverTo(*closes[i].first, from, closes[i].second);
-    });
-  }
+  if (!commits.empty()) Commit(from, std::move(commits));
   return deferred;
+}
+
+// Each acknowledgement may apply records or a round, and answer their requests.
+// It is cumulative, so that of a later message may overtake it.
+void PeerService::Commit(const ReplicaId& from, std::vector<PeerMessage> acks) {
+  const auto shard_of = [this](const PeerMessage& ack) {
+    return shards_.shards()[ack.shard];
+  };
+  const auto deliver = [this, from, shard_of](const PeerMessage& ack) {
+    DeliverTo(*shard_of(ack), from, ack);
+  };
+  if (helpers_.are_many()) {
+    return HandOver(helpers_, std::move(acks), shard_of, deliver);
+  }
+  const size_t count = acks.size();
+  helpers_.Spread(count, [shard_of, deliver, acks = std::move(acks)](size_t i) {
+    if (i + 1 < acks.size()) shard_of(acks[i + 1])->PrefetchFields();
+    deliver(acks[i]);
+  });
 }
 
 void PeerService::DeliverTo(Shard& shard, const ReplicaId& from,

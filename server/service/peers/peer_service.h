@@ -52,6 +52,7 @@ class PeerService {
   std::vector<Shard*> Deliver(const ReplicaId& from,
                               std::vector<PeerMessage> messages);
   void DeliverTo(Shard& shard, const ReplicaId& from, PeerMessage message);
+  void Commit(const ReplicaId& from, std::vector<PeerMessage> acks);
   void ApplyDeferred(std::vector<Shard*> shards);
   void CountUnread(const absl::Status& status);
   void TakeCheckpoint(std::unique_ptr<IncomingCall> call,

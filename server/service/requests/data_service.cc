@@ -177,10 +177,13 @@ void DataService::AdmitAndRun(std::shared_ptr<ServedRequest> served,
   if (pacer_ == nullptr || request.push.empty() || pacer_->TryAdmit(bytes)) {
     return Dispatch(std::move(served), routing, std::move(data));
   }
-  pacer_->Delay(bytes, [this, served = std::move(served), routing,
-                        data = std::move(data),
-                        since = clock_.Now()]() mutable {
+  const SessionId session = request.push.front().header.session;
+  auto resume = [this, served = std::move(served), routing,
+                 data = std::move(data), since = clock_.Now()]() mutable {
     Dispatch(std::move(served), routing, std::move(data), clock_.Now() - since);
+  };
+  pacer_->Delay(bytes, [this, session, resume = std::move(resume)]() mutable {
+    paced_.Run(session, std::move(resume));
   });
 }
 

@@ -21,6 +21,7 @@
 #include "server/service/requests/push_pacer.h"
 #include "server/service/requests/queue_age.h"
 #include "server/service/requests/request.h"
+#include "server/service/requests/session_queues.h"
 #include "server/service/startup/startup_progress.h"
 #include "server/shard/cluster_view.h"
 #include "server/shard/counters.h"
@@ -139,6 +140,7 @@ class DataService {
   Pool<RequestData> kept_data_;
   tls::DenialLog denials_;
   QueueAge queue_age_;
+  SessionQueues paced_{helpers_};
   std::atomic<uint64_t> progress_{0};  // relaxed: a number on its own
 
   mutable Mutex mu_;

@@ -27,11 +27,13 @@ void Helpers::Stop() {
 }
 
 bool Helpers::Call(std::function<void()> help, const void* caller) {
-  MutexLock lock(mu_);
-  if (stopping_ || idle_ == 0) return false;
-  --idle_;
-  calls_.push_back({std::move(help), caller});
-  wake_.NotifyOne();
+  {
+    MutexLock lock(mu_);
+    if (stopping_ || idle_ == 0) return false;
+    --idle_;
+    calls_.push_back({std::move(help), caller});
+  }
+  wake_.NotifyOne();  // a system call, for which other callers must not wait
   return true;
 }
 
@@ -65,10 +67,12 @@ void Helpers::Spread(size_t count, std::function<void(size_t)> work) {
 
 bool Helpers::Later(std::function<void()> work) {
   constexpr size_t kQueuedMax = 4096;
-  MutexLock lock(mu_);
-  if (stopping_ || threads_.empty() || later_.size() >= kQueuedMax)
-    return false;
-  later_.push_back(std::move(work));
+  {
+    MutexLock lock(mu_);
+    if (stopping_ || threads_.empty() || later_.size() >= kQueuedMax)
+      return false;
+    later_.push_back(std::move(work));
+  }
   wake_.NotifyOne();
   return true;
 }

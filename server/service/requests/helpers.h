@@ -23,6 +23,10 @@ class Helpers {
   // Waits for all accepted work, and accepts no more. One caller at a time.
   void Stop();
 
+  // Whether a thread that many requests pass through should hand its work over.
+  // It has up to a quarter of a server's work, so it can keep four cores busy.
+  bool are_many() const { return threads_.size() >= 4; }
+
   size_t idle() {
     MutexLock lock(mu_);
     return idle_;

@@ -13,6 +13,7 @@
 #include "common/routing/routing.h"
 #include "common/wire/reply.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/service/requests/session_queues.h"
 #include "tests/unit/server/service/served_shards.h"
 #include "tests/unit/server/shard/instant_port.h"
 
@@ -53,6 +54,25 @@ TEST(HelpersTest, ACallIsEitherWithdrawnOrMade) {
     }
   }
   EXPECT_EQ(made + withdrawn, asked);
+}
+
+TEST(SessionQueuesTest, SessionsRunInParallelAndEachInItsOrder) {
+  Helpers helpers(4);
+  while (helpers.idle() < 4) std::this_thread::yield();
+  SessionQueues queues(&helpers);
+  absl::Notification other_ran;
+  std::string order;
+  queues.Run(/*session=*/1, [&] {
+    other_ran.WaitForNotification();
+    order += 'a';
+  });
+  for (const char next : {'b', 'c'}) {
+    queues.Run(/*session=*/1, [&, next] { order += next; });
+  }
+  queues.Run(/*session=*/2, [&] { other_ran.Notify(); });
+  helpers.Stop();
+  queues.Run(/*session=*/1, [&] { order += 'd'; });
+  EXPECT_EQ(order, "abcd");
 }
 
 constexpr uint32_t kShards = 16;

@@ -4,6 +4,8 @@
 #include <gtest/gtest.h>
 
 #include <map>
+#include <numeric>
+#include <set>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
@@ -22,6 +24,7 @@ using ::testing::SizeIs;
 constexpr uint64_t kCluster = 99;
 constexpr ReplicaId kHere = {1, 11};
 constexpr ReplicaId kThere = {2, 22};
+constexpr ShardId kRefusedShard = 1000;
 
 PeerMessage Of(PeerMessage::Kind kind, ShardId shard) {
   PeerMessage message;
@@ -57,17 +60,19 @@ class PeerLinksTest : public ::testing::Test {
     Mutex busy;  // while a test holds it, nothing is taken
   };
 
-  PeerLinksTest() {
+  explicit PeerLinksTest(int threads_here = 2, int threads_there = 2) {
     for (Server* server : {&here_, &there_}) {
       server->id = server == &here_ ? kHere : kThere;
       server->data = Listen(*server);
+      const int threads = server == &here_ ? threads_here : threads_there;
       server->links = std::make_unique<PeerLinks>(
-          1, [this](const ReplicaId&, const Rope& reply) {
+          2, [this](const ReplicaId&, const Rope& reply) {
             auto messages = ParsePeerReply(reply);
             ASSERT_TRUE(messages.ok()) << messages.status();
             MutexLock lock(mu_);
             came_back_.push_back(*std::move(messages));
-          });
+          },
+          nullptr, PeerLinks::CountLinks(threads, kConnectionsPerPeerMax));
       ServerIdentity identity;
       identity.cluster_id = kCluster;
       identity.server_id = server->id.server;
@@ -105,6 +110,11 @@ class PeerLinksTest : public ::testing::Test {
         const MutexLock busy(server.busy);
         MutexLock lock(mu_);
         last_request_ = call->request().Flatten();
+        for (const PeerMessage& message : request->messages) {
+          if (message.shard == kRefusedShard) return;  // ends the stream
+          connections_[message.shard].insert(call->peer());
+          positions_[message.shard].push_back(message.position);
+        }
       }
       const auto acks = server.links->AcksDuring(request->from, [&] {
         for (const PeerMessage& message : request->messages) {
@@ -137,7 +147,18 @@ class PeerLinksTest : public ::testing::Test {
     return request;
   }
 
+  bool AwaitAcks(size_t wanted) {
+    return WaitUntil([&] {
+      MutexLock lock(mu_);
+      size_t count = 0;
+      for (const auto& messages : came_back_) count += messages.size();
+      return count == wanted;
+    });
+  }
+
   Mutex mu_;
+  std::map<ShardId, std::set<std::string>> connections_ ABSL_GUARDED_BY(mu_);
+  std::map<ShardId, std::vector<Lsn>> positions_ ABSL_GUARDED_BY(mu_);
   std::string last_request_ ABSL_GUARDED_BY(mu_);
   std::map<uint32_t, std::vector<std::vector<ShardId>>> received_
       ABSL_GUARDED_BY(mu_);
@@ -164,18 +185,12 @@ TEST_F(PeerLinksTest, WhatOneThreadSendsTogetherIsOneMessage) {
 
 TEST_F(PeerLinksTest, AcknowledgementsComeBackWithTheReply) {
   constexpr size_t kMessages = 50;
-  const auto acks = [this] {
-    MutexLock lock(mu_);
-    size_t count = 0;
-    for (const auto& messages : came_back_) count += messages.size();
-    return count;
-  };
   for (size_t i = 0; i < kMessages; ++i) {
     PeerMessage message = Of(PeerMessage::Kind::kAppend, 3);
     message.position = i;  // equal heartbeats would be merged
     here_.links->Send(kThere, std::move(message));
   }
-  ASSERT_TRUE(WaitUntil([&] { return acks() == kMessages; }));
+  ASSERT_TRUE(AwaitAcks(kMessages));
   MutexLock lock(mu_);
   for (const auto& messages : came_back_) {
     for (const PeerMessage& message : messages) {
@@ -227,9 +242,94 @@ TEST_F(PeerLinksTest, GeneratedCodeReadsAndWritesTheSameBytes) {
   EXPECT_EQ(request.from_incarnation(), kHere.incarnation);
   EXPECT_EQ(request.to_incarnation(), kThere.incarnation);
   EXPECT_EQ(request.messages(), EncodePeerMessages({&message, 1}).Flatten());
-  here_.links->SendCheckpoint(kThere, "a part", kPatience,
+  here_.links->SendCheckpoint(kThere, /*shard=*/3, "a part", kPatience,
                               [](const absl::Status&) {});
   EXPECT_EQ(TakeRequest().checkpoint(), "a part");
+}
+
+TEST_F(PeerLinksTest, TwoCoresSendOneMessageForAStepOfAllShards) {
+  for (size_t step = 1; step <= 10; ++step) {
+    {
+      const Together together;
+      for (ShardId shard = 0; shard < 64; ++shard) {
+        here_.links->Send(kThere, Of(PeerMessage::Kind::kAppend, shard));
+      }
+    }
+    ASSERT_TRUE(AwaitAcks(64 * step));
+  }
+  EXPECT_EQ(there_.data->streams(), 1u);
+  EXPECT_EQ(here_.data->streams(), 0u);
+  MutexLock lock(mu_);
+  std::erase_if(came_back_, [](const auto& probe) { return probe.empty(); });
+  EXPECT_THAT(came_back_, SizeIs(10));
+}
+
+TEST(LinkCountTest, FollowsTheThreadsWithinTheConnectionLimit) {
+  EXPECT_EQ(PeerLinks::CountLinks(8, kConnectionsPerPeerMax), 1u);
+  EXPECT_EQ(PeerLinks::CountLinks(32, kConnectionsPerPeerMax), 4u);
+  EXPECT_EQ(PeerLinks::CountLinks(256, kConnectionsPerPeerMax), 8u);
+  EXPECT_EQ(PeerLinks::CountLinks(256, /*connections_per_peer_max=*/20), 1u);
+}
+
+// Four links to a server that would use three.
+class SeveralLinksTest : public PeerLinksTest {
+ protected:
+  SeveralLinksTest() : PeerLinksTest(32, 24) {}
+};
+
+TEST_F(SeveralLinksTest, ShardsAreSpreadEvenlyAndKeepTheirOrder) {
+  std::vector<Lsn> sent(50);
+  std::iota(sent.begin(), sent.end(), 0);
+  for (const Lsn position : sent) {
+    for (ShardId shard = 0; shard < 8 * 64; shard += 64) {
+      PeerMessage message = Of(PeerMessage::Kind::kAppend, shard);
+      message.position = position;
+      here_.links->Send(kThere, std::move(message));
+    }
+  }
+  ASSERT_TRUE(AwaitAcks(8 * sent.size()));
+  EXPECT_EQ(here_.data->streams(), 0u) << "an acknowledgement went by itself";
+  MutexLock lock(mu_);
+  std::map<std::string, int> shards;
+  for (const auto& [shard, connections] : connections_) {
+    EXPECT_EQ(positions_[shard], sent);
+    for (const std::string& connection : connections) ++shards[connection];
+  }
+  EXPECT_THAT(shards, ::testing::Each(::testing::Pair(::testing::_, 2)));
+  EXPECT_THAT(shards, SizeIs(4));
+}
+
+TEST_F(SeveralLinksTest, ABrokenLinkIsSilentUntilAProbeGetsThrough) {
+  PeerLinks& links = *here_.links;
+  links.Send(kThere, Of(PeerMessage::Kind::kAppend, 0));
+  links.Send(kThere, Of(PeerMessage::Kind::kAppend, kRefusedShard));
+  ASSERT_TRUE(AwaitAcks(1));
+  const uint64_t responses = links.ProgressOf(kThere).responses;
+  links.Send(kThere, Of(PeerMessage::Kind::kAppend, 0));
+  ASSERT_TRUE(AwaitAcks(2));
+  EXPECT_TRUE(links.ProgressOf(kThere).owes);
+  EXPECT_EQ(links.ProgressOf(kThere).responses, responses);
+  EXPECT_TRUE(WaitUntil([&] {
+    if (links.ProgressOf(kThere).responses != responses) return true;
+    links.Probe(kThere);
+    return false;
+  }));
+  EXPECT_TRUE(WaitUntil([&] { return !links.ProgressOf(kThere).owes; }));
+}
+
+// The last response ends them, on the thread of any of them.
+TEST_F(SeveralLinksTest, TheLinksToEarlierLivesOfAServerEnd) {
+  {
+    const MutexLock busy(there_.busy);
+    for (uint64_t life = 1; life <= 5; ++life) {
+      for (ShardId shard = 0; shard < 4; ++shard) {
+        here_.links->Send({kThere.server, life},
+                          Of(PeerMessage::Kind::kAppend, shard));
+      }
+    }
+  }
+  ASSERT_TRUE(AwaitAcks(20));
+  EXPECT_TRUE(WaitUntil([&] { return there_.data->streams() == 4; }));
 }
 
 TEST(PeerReplyTest, IsReadAsItWasWritten) {
