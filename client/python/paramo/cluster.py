@@ -265,7 +265,8 @@ class Cluster(GroupMethods, SnapshotMethods):
 
     def dense(self, name: str, values: Mapping[str, Any], *,
               rule: Rule | None = None, durability: str = "logged",
-              codec: str = "f32", compress: str | None = None) -> Dense:
+              codec: str = "f32", compress: str | None = None,
+              block: int | str | None = None) -> Dense:
         """Creates tensors `name`.key with these first values, or opens them.
 
         Whoever comes first decides the values; those of later comers are left
@@ -278,21 +279,25 @@ class Cluster(GroupMethods, SnapshotMethods):
             durability, codec: as of `table`; first values are exact whatever it is.
             compress: "topk:RATIO" or "sign". The returned object compresses
                 its pushes, and keeps what they leave out for later ones.
+            block: the values in each row of a tensor; at most 4,096 by default.
+                "auto" spreads a new tensor evenly over the servers, and opens
+                an existing one with the blocks that it has.
 
         Raises:
-            SchemaMismatch: a tensor is there with another shape or rule.
+            SchemaMismatch: a tensor is there with another shape, rule or block.
         """
         if not values:
             raise InvalidArgument(f"dense {name!r} has no tensors",
                                   action=f"create dense {name}",
                                   hint='values={"w0": w0, ...}')
         return self._dense_groups([(name, values, rule)], durability, codec,
-                                  compress)[0]
+                                  compress, block)[0]
 
     def _dense_groups(
             self, groups: list[tuple[str, Mapping[str, Any], Rule | None]],
             durability: str = "logged", codec: str = "f32",
-            compress: str | None = None) -> list[Dense]:
+            compress: str | None = None,
+            block: int | str | None = None) -> list[Dense]:
         """Does what `dense` does for each name, values and rule, with one
         request to the coordinator and one push."""
         specs, firsts = [], []
@@ -307,7 +312,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                     compressors[-1][key] = _core.PushCompressor(str(compress),
                                                                 first.size)
                 spec = tensor_spec(f"{name}.{key}", first.shape, rule,
-                                   durability, codec)
+                                   durability, codec, block)
                 specs.append(spec)
                 firsts.append(first)
         tensors = self._core.create_tensors(specs)

@@ -12,6 +12,8 @@ from paramo.rules import SGD, Initializer, Rule, Schedule, Zeros
 _NON_FINITE = {"reject": 0, "skip-row": 1, "clip": 2}
 _SCHEDULES = {"constant": 0, "step": 1, "cosine": 2}
 _DURABILITY = {"logged": 0, "replicated": 1, "synced": 2}
+_DIM_AUTO = 2**32 - 1  # kTensorDimAuto
+_DIM_MAX = 65536
 
 
 def table_spec(name: str, dim: int, *, rule: Rule | None,
@@ -45,9 +47,11 @@ def table_spec(name: str, dim: int, *, rule: Rule | None,
 
 
 def tensor_spec(name: str, shape: tuple[int, ...], rule: Rule | None,
-                durability: str, codec: str) -> dict[str, Any]:
+                durability: str, codec: str,
+                block: int | str | None) -> dict[str, Any]:
     return _spec(name, rule, None) | {
         "shape": list(shape) or [1], "seed": 1, "codec": codec,
+        "dim": _block_dim(block),
         "durability": _choice(durability, "durability", _DURABILITY)}
 
 
@@ -60,6 +64,17 @@ def checked_limits(**limits: Any) -> dict[str, int]:
     return {key: _count(value, key, least=int(key == "admit_after"),
                         below=ends.get(key, 2**31))
             for key, value in limits.items()}
+
+
+def _block_dim(block: int | str | None) -> int:
+    if block is None:
+        return 0
+    if block == "auto":
+        return _DIM_AUTO
+    if type(block) is not int or not 1 <= block <= _DIM_MAX:
+        raise InvalidArgument(f"block is {block!r}",
+                              hint=f'pass "auto" or an int, 1 to {_DIM_MAX}')
+    return block
 
 
 def _spec(name: str, rule: Rule | None,

@@ -15,6 +15,8 @@ from paramo.torch.data.receipts import Keys, shards_of
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.table.rows import Rows
 
+_BLOCK = 4096  # of the tensors for which a layout names none
+
 
 class Piece(NamedTuple):
     """One shard of one optimizer's tables, under a layout in JSON."""
@@ -40,6 +42,15 @@ def table_ids(pipeline: Pipeline, part: int) -> dict[str, int]:
     return {name: info["id"] for name, info, _ in _targets(pipeline, part)}
 
 
+def tensor_blocks(pipeline: Pipeline, part: int) -> dict[str, int]:
+    """Returns the block widths that differ from the default."""
+    return {
+        name: info["dim"]
+        for name, info, x in _targets(pipeline, part)
+        if isinstance(x, Tensor) and info["dim"] != min(x.numel(), _BLOCK)
+    }
+
+
 def apply(mask: Mask, pipeline: Pipeline, part: int) -> None:
     for text in {piece.layout for piece in mask if piece.part == part}:
         shards = [x.shard for x in mask if (x.part, x.layout) == (part, text)]
@@ -61,7 +72,8 @@ def _remove(
                 kept = ~is_covered(name, info["id"], keys)
                 target.gradient.set((held[0][kept], held[1][kept]))
         elif target.grad is not None:
-            size, width = target.numel(), info["dim"]
+            size = target.numel()
+            width = layout.get("blocks", {}).get(name, _BLOCK)
             blocks = np.arange(-(-size // width), dtype=np.uint64)
             covered = is_covered(name, info["id"], blocks)
             elements = covered.repeat_interleave(width)[:size].view(

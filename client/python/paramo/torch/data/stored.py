@@ -269,15 +269,17 @@ class StoredKeeper(Keeper):
 
     def _layout(self) -> dict[str, Any]:
         tables: dict[str, int] = {}
+        blocks: dict[str, int] = {}
         for pipeline in registry(self._cluster).pipelines:
             tables |= masks.table_ids(pipeline, self.part_of(pipeline))
+            blocks |= masks.tensor_blocks(pipeline, self.part_of(pipeline))
         return {
             "shards": self._cluster.shards,
             "receipts": self.receipts.id,
             "main": self.part_of(self._pipeline),
             "parts": len(self._parts),
             "tables": tables,
-        }
+        } | ({"blocks": blocks} if blocks else {})
 
     def _finished(self) -> set[int]:
         found = (

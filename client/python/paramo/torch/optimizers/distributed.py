@@ -82,11 +82,11 @@ class DistributedOptimizer(RunOptimizer):
         scheduler, scaler, state: a learning-rate scheduler, a `GradScaler` and
             further objects with a `state_dict`. They are saved with `model`,
             and loaded when it resumes.
-        options: `durability` and `codec`, as for `Cluster.dense`.
+        options: `block`, `durability` and `codec`, as for `Cluster.dense`.
 
     Raises:
         InvalidArgument: the servers have no rule for the optimizer.
-        SchemaMismatch: existing weights have another shape or rule.
+        SchemaMismatch: existing weights have another shape, rule or block.
         RunFinished: the run of this label has finished.
         FailedPrecondition: another run is alive, or has replaced this one.
     """

@@ -111,6 +111,8 @@ class Startup:
                 parameter, states = self._moments.popitem()
                 if remote := self._dense.remotes.get(parameter):
                     tensor = link.open_tensor(remote.name)
+                    for key in "step", "count", "last_use":  # blocks may differ
+                        states[""][key] = states[""][key].max()
                     tensor.assign(tensor.pull(codec="f32"), states)
 
     def load_values(self, plan: StartPlan) -> None:
