@@ -4,7 +4,7 @@
 #include "common/base/status.h"
 #include "worker/parallel/parallel_trainer.h"
 #include "worker/step/client_status.h"
-#include "worker/step/step_work.h"
+#include "worker/step/dense_tensors.h"
 #include "worker/step/trace.h"
 #include "worker/worker.h"
 
@@ -16,8 +16,10 @@ absl::StatusOr<std::vector<Table>> CreateBlockTables(Cluster& cluster,
                                                      const Workload& work) {
   std::vector<Table> tables;
   for (const TensorInfo& tensor : work.model->tensors()) {
-    Result<Table> table =
-        cluster.CreateTable(TensorSpecOf(work.job, tensor, tables.size()));
+    PARAMO_ASSIGN_OR_RETURN(
+        const Tensor created,
+        CreateModelTensor(cluster, work.job, tensor, tables.size()));
+    Result<Table> table = cluster.OpenTable(created.name());
     PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
     tables.push_back(*std::move(table));
   }

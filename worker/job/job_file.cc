@@ -118,6 +118,13 @@ void ReadModel(YamlMap& model, JobFile& job) {
   }
 }
 
+void ReadBlock(YamlMap& tables, JobFile& job) {
+  const YamlNode* node = tables.Find("block");
+  job.derives_blocks = node != nullptr && node->text == "auto";
+  if (job.derives_blocks) return;
+  tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
+}
+
 void ReadTables(YamlMap& tables, JobFile& job) {
   tables.Text("prefix", job.table_prefix);
   CheckName(tables, "prefix", job.table_prefix, kPrefixBytesMax);
@@ -130,7 +137,7 @@ void ReadTables(YamlMap& tables, JobFile& job) {
         absl::StrCat("applies to embeddings, and model ", job.model_kind,
                      " has none; remove it, or use the model deepfm or link"));
   }
-  if (job.dense()) tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
+  if (job.dense()) ReadBlock(tables, job);
 }
 
 }  // namespace

@@ -89,6 +89,7 @@ struct JobFile {
   std::string push_codec = "f32";
   std::string table_storage = "f32";  // of embeddings
   size_t table_block = 4096;          // elements of one row of a dense tensor
+  bool derives_blocks = false;        // overrides table_block in a cluster
 
   std::string text;  // the file itself
 

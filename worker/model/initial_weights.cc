@@ -20,7 +20,13 @@ void UniformRow(float width, uint64_t seed, uint64_t key,
 
 std::vector<float> InitialWeights(const TensorInfo& tensor, uint64_t seed,
                                   size_t block) {
-  std::vector<float> values(tensor.elements());
+  return InitialWeightRange(tensor, seed, block, 0, tensor.elements());
+}
+
+std::vector<float> InitialWeightRange(const TensorInfo& tensor, uint64_t seed,
+                                      size_t block, size_t first,
+                                      size_t count) {
+  std::vector<float> values(count);
   if (tensor.init == TensorInfo::Init::kZeros) return values;
   // Glorot, Bengio 2010, eq. 16: uniform within +-sqrt(6 / (in + out)).
   const double fans =
@@ -28,7 +34,7 @@ std::vector<float> InitialWeights(const TensorInfo& tensor, uint64_t seed,
   const float width = static_cast<float>(std::sqrt(6.0 / fans));
   for (size_t begin = 0; begin < values.size(); begin += block) {
     const size_t size = std::min(block, values.size() - begin);
-    UniformRow(width, seed, /*key=*/begin / block,
+    UniformRow(width, seed, /*key=*/(first + begin) / block,
                absl::MakeSpan(values).subspan(begin, size));
   }
   return values;

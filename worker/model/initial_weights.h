@@ -19,4 +19,8 @@ std::vector<float> InitialWeights(const TensorInfo& tensor, uint64_t seed,
 void UniformRow(float width, uint64_t seed, uint64_t key,
                 absl::Span<float> row);
 
+// `count` of those values from `first` on, which is a multiple of `block`.
+std::vector<float> InitialWeightRange(const TensorInfo& tensor, uint64_t seed,
+                                      size_t block, size_t first, size_t count);
+
 }  // namespace paramo

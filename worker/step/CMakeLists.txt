@@ -1,6 +1,6 @@
 paramo_library(worker/step
   SOURCES
-    client_status.cc cluster_tables.cc dense_work.cc early_stopping.cc
+    client_status.cc cluster_tables.cc dense_tensors.cc dense_work.cc early_stopping.cc
     evaluate.cc job_identity.cc job_tables.cc membership.cc push_compression.cc
     peer_wait_log.cc sparse_work.cc step_meter.cc trace.cc trainer.cc trainer_finish.cc
     read_ahead.cc step_pull.cc whole_step.cc workload.cc

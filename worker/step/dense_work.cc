@@ -3,6 +3,7 @@
 #include "common/base/status.h"
 #include "worker/model/local_steps.h"
 #include "worker/step/client_status.h"
+#include "worker/step/dense_tensors.h"
 #include "worker/step/evaluate.h"
 #include "worker/step/step_pull.h"
 #include "worker/step/step_work.h"
@@ -26,9 +27,8 @@ class DenseWork final : public StepWork {
   absl::Status Open(Cluster& cluster) override {
     const std::vector<TensorInfo>& infos = work_.model->tensors();
     for (size_t t = 0; t < infos.size(); ++t) {
-      Result<Tensor> tensor =
-          cluster.CreateTensor(TensorSpecOf(work_.job, infos[t], t));
-      if (!tensor.ok()) return FromClient(tensor.status());
+      const auto tensor = CreateModelTensor(cluster, work_.job, infos[t], t);
+      if (!tensor.ok()) return tensor.status();
       tensors_.push_back(*tensor);
       for (int side = 0; side < 2; ++side) {
         std::vector<float>& values = values_[side % values_.size()][t];
@@ -90,19 +90,6 @@ class DenseWork final : public StepWork {
 };
 
 }  // namespace
-
-TableSpec TensorSpecOf(const JobFile& file, const TensorInfo& tensor,
-                       size_t index) {
-  TableSpec spec = file.SpecOf(tensor.name, index);
-  spec.dim = static_cast<uint32_t>(file.table_block);
-  spec.shape = tensor.shape;
-  if (tensor.init == TensorInfo::Init::kXavier) {
-    spec.initializer.kind = Initializer::Kind::kXavier;
-    spec.initializer.fan_in = tensor.fan_in;
-    spec.initializer.fan_out = tensor.fan_out;
-  }
-  return spec;
-}
 
 std::unique_ptr<StepWork> MakeDenseWork(Workload& work) {
   return std::make_unique<DenseWork>(work);

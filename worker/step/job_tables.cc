@@ -15,8 +15,8 @@
 #include "paramo/records.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/dense_tensors.h"
 #include "worker/step/job_identity.h"
-#include "worker/step/step_work.h"
 
 namespace paramo {
 namespace {
@@ -166,7 +166,10 @@ absl::Status CheckLoadsFinished(Cluster& cluster, const std::string& prefix) {
 
 void LogIfModelContinues(Cluster& cluster, const Workload& work) {
   if (work.start_fingerprint != 0) return;
-  const Result<Table> table = cluster.OpenTable(ModelSpecs(work).front().name);
+  // With derived blocks, only the biases have no rows before the first step.
+  const std::vector<TableSpec> specs = ModelSpecs(work);
+  const Result<Table> table = cluster.OpenTable(
+      (work.job.derives_blocks ? specs.back() : specs.front()).name);
   if (!table.ok()) return;
   RowBatch batch;
   const Result<bool> has_rows = table->Scan({.batch_rows = 1}).Next(batch);

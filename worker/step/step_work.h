@@ -75,10 +75,6 @@ class StepWork {
   virtual absl::Status Save(const std::string& file) = 0;
 };
 
-// The table of a dense model's tensor number `index`.
-TableSpec TensorSpecOf(const JobFile& file, const TensorInfo& tensor,
-                       size_t index);
-
 // For either kind. Borrows `work`.
 std::unique_ptr<StepWork> MakeStepWork(Workload& work);
 std::unique_ptr<StepWork> MakeDenseWork(Workload& work);

@@ -228,6 +228,43 @@ def test_weights_match_the_reference(job, options):
     job.check(job.start())
 
 
+@pytest.mark.parametrize("strategy", ["ps", "allreduce", "pipeline", "tensor"])
+def test_derived_blocks_match_the_reference(job, cluster, strategy):
+    job.write(
+        strategy,
+        workers=2,
+        epochs=1,
+        batch=256,
+        layers=(16, 300, 3),
+        rule="rule: adam, lr: 0.001",
+        extra="tables: {block: auto}",
+    )
+    job.check(workers := job.start())
+    assert cluster.table(f"{job.name}.w0").dim <= 256
+    assert not any("continuing" in job.log(worker) for worker in workers)
+
+
+@pytest.mark.parametrize("first", ["auto", 4096])
+def test_derived_blocks_continue_a_stored_model(job, name, first):
+    results = []
+    for prefix, blocks in ("a", [4096, 4096]), ("b", [first, "auto"]):
+        for index, block in enumerate(blocks):
+            job.name = f"{name}-{prefix}-{index}"
+            tables = f"tables: {{prefix: {name}-{prefix}, block: {block}}}"
+            job.write(
+                "ps",
+                workers=1,
+                epochs=1,
+                batch=512,
+                layers=(16, 30),
+                extra=tables,
+            )
+            weights = job.finish(job.start())
+        assert "continuing" in job.log(job.workers[-1])
+        results.append(weights)
+    np.testing.assert_equal(*results)
+
+
 @pytest.mark.parametrize("rule", ["adam", "ftrl", "rowwise_adagrad"])
 def test_saved_optimizer_state_equals_that_of_the_servers(job, name, rule):
     """Three jobs continue from each other's tables."""
