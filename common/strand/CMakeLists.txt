@@ -1,1 +1,2 @@
-paramo_library(common/strand SOURCES strand.cc DEPS paramo::common_base)
+paramo_library(common/strand SOURCES strand.cc task_timer.cc
+  DEPS paramo::common_base absl::time)

@@ -1,10 +1,15 @@
 #include "common/strand/strand.h"
 
+#include "absl/time/clock.h"
 #include "common/base/check.h"
 
 namespace paramo {
 
 Strand::~Strand() { PARAMO_CHECK(head_.load(std::memory_order_acquire) == 0); }
+
+void Strand::LetRunnerLeave() const {
+  for (int i = 0; i < 16 && busy(); ++i) absl::SleepFor(absl::Microseconds(50));
+}
 
 void Strand::Post(StrandTask* task) {
   uintptr_t head = head_.load(std::memory_order_relaxed);
@@ -25,11 +30,23 @@ void Strand::Post(StrandTask* task) {
     }
   }
 
-  const auto run = [this](StrandTask* one) {
-    one->run_(one);
-    tasks_run_.store(tasks_run() + 1, std::memory_order_relaxed);
-  };
-  run(task);
+  RunOne(task);
+  Drain();
+}
+
+bool Strand::TryClaim() {
+  uintptr_t idle = 0;
+  return head_.compare_exchange_strong(idle, kRunning,
+                                       std::memory_order_acquire);
+}
+
+void Strand::RunOne(StrandTask* task) {
+  const TaskTimer timer(task->name_);
+  task->run_(task);
+  tasks_run_.store(tasks_run() + 1, std::memory_order_relaxed);
+}
+
+void Strand::Drain() {
   for (;;) {
     uintptr_t expected = kRunning;
     if (head_.compare_exchange_strong(expected, 0, std::memory_order_release,
@@ -47,7 +64,7 @@ void Strand::Post(StrandTask* task) {
     }
     while (first != nullptr) {
       StrandTask* next = first->next_;  // the task may delete itself
-      run(first);
+      RunOne(first);
       first = next;
     }
   }

@@ -14,6 +14,8 @@
 #include <cstdint>
 #include <utility>
 
+#include "common/strand/task_timer.h"
+
 namespace paramo {
 
 // A unit of work, embedded in whatever it works on: posting allocates nothing.
@@ -21,11 +23,13 @@ namespace paramo {
 class StrandTask {
  public:
   using Run = void (*)(StrandTask*);
-  explicit StrandTask(Run run) : run_(run) {}
+  explicit StrandTask(Run run, TaskName name = "a pull or push")
+      : run_(run), name_(name) {}
 
  private:
   friend class Strand;
   Run run_;
+  TaskName name_;
   StrandTask* next_ = nullptr;
 };
 
@@ -44,9 +48,9 @@ class Strand {
 
   // Post for rare work: allocates.
   template <typename F>
-  void PostFunction(F function) {
+  void PostFunction(F function, TaskName name = {}) {
     struct Owned : StrandTask {
-      explicit Owned(F f) : StrandTask(&Invoke), function(std::move(f)) {}
+      Owned(F f, TaskName n) : StrandTask(&Invoke, n), function(std::move(f)) {}
       static void Invoke(StrandTask* task) {
         Owned* self = static_cast<Owned*>(task);
         self->function();
@@ -54,8 +58,19 @@ class Strand {
       }
       F function;
     };
-    Post(new Owned(std::move(function)));
+    Post(new Owned(std::move(function), name));
   }
+
+  // Makes an idle strand busy, so that posts are only queued. If it returns
+  // true, one thread must then call Drain, which runs them. In this way a long
+  // task goes to another thread, and keeps its place in the order.
+  bool TryClaim();
+  void Drain();
+
+  // Waits up to about 2 ms for the strand to become idle. A background thread
+  // calls this between slices of its work. Otherwise an event loop that runs
+  // one slice could find the next one queued, and never leave.
+  void LetRunnerLeave() const;
 
   // For finding a task that never ends. Relaxed: both are only samples.
   bool busy() const { return head_.load(std::memory_order_relaxed) != 0; }
@@ -64,6 +79,8 @@ class Strand {
   }
 
  private:
+  void RunOne(StrandTask* task);
+
   // head_ is one of: 0, idle; kRunning, a runner works and nothing is queued;
   // else the newest queued task (a stack through next_), a runner works.
   // Protocol: Post pushes with release, so that the runner, which takes the

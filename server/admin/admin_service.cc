@@ -37,6 +37,17 @@ std::string HideForeignTable(std::string labels, const std::string& prefix) {
   return labels;
 }
 
+// Hashes a slice of the rows. Returns the checksum once it covers all of them.
+std::optional<uint64_t> ContinueChecksum(const Shard& shard,
+                                         TableShard& table) {
+  const size_t slice = 4 * table.ChecksumSliceRows();
+  if (table.pool(RecordPart::kRows).slots() <= slice) return table.Checksum();
+  const std::optional<uint64_t> sum = table.RollingChecksum(slice);
+  // Only a replica that has peers needs to keep the checksum up to date.
+  if (sum && !shard.tables().summed()) table.StopRollingChecksum();
+  return sum;
+}
+
 }  // namespace
 
 AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each,
@@ -107,15 +118,24 @@ absl::Status AdminService::Checksum(const v1::ChecksumRequest& request,
   absl::Status found = NoTableError(request.table());
   uint64_t rows = 0;
   uint64_t sum = 0;
-  for_each_(std::nullopt, [&](Shard& shard) {
-    if (!shard.Report().serving) return;  // its primary tells
-    const TableShard* table = shard.table(request.table());
+  std::vector<ShardId> unfinished;
+  const auto add_slice = [&](Shard& shard) {
+    if (!shard.serving()) return;  // its primary tells
+    TableShard* table = shard.mutable_table(request.table());
     if (table == nullptr) return;
     found = caller.CheckName(table->config().name);
     if (!found.ok()) return;
+    const std::optional<uint64_t> part = ContinueChecksum(shard, *table);
+    if (!part) return unfinished.push_back(shard.id());
     rows += table->rows();
-    sum += table->Checksum();
-  });
+    sum += *part;
+  };
+  for_each_(std::nullopt, add_slice);
+  while (!unfinished.empty()) {
+    for (const ShardId id : std::exchange(unfinished, {})) {
+      for_each_(id, add_slice);
+    }
+  }
   PARAMO_RETURN_IF_ERROR(denials_.Record(caller, "Checksum", found));
   reply.set_rows(rows);
   reply.set_sum(sum);

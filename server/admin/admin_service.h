@@ -33,8 +33,6 @@ using ForEachShard = std::function<void(
 
 // `metrics` and what `for_each` reaches must outlive it. An answer waits for
 // the strands, so it has a thread while it is made; kAdminCallsMax at once.
-// Reading the checksum of a table holds one strand at a time, for about 1 s per
-// GB.
 class AdminService {
  public:
   AdminService(MetricsRegistry& metrics, ForEachShard for_each,

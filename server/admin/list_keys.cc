@@ -19,6 +19,22 @@ namespace {
 // over the rows in memory and up to 4 MiB of read-ahead.
 constexpr absl::Duration kReadTimeMax = absl::Milliseconds(500);
 
+// Returns false if the table is dropped or the shard's term ends meanwhile.
+bool FinishWalk(const ForEachShard& for_each, ShardId id, Epoch term,
+                TableId table_id, KeyListing& listing) {
+  bool is_served = true;
+  while (is_served && !listing.walked()) {
+    listing.Prepare();
+    for_each(id, [&](Shard& shard) {
+      const TableShard* table = shard.table(table_id);
+      is_served = table != nullptr && shard.serving() &&
+                  shard.replica().config().term == term;
+      if (is_served) listing.Continue(*table);
+    });
+  }
+  return is_served;
+}
+
 // Adds whole shards for as long as they fit and need no disk.
 absl::Status AddFurtherShards(const ForEachShard& for_each,
                               const v1::ListKeysRequest& request,
@@ -29,7 +45,9 @@ absl::Status AddFurtherShards(const ForEachShard& for_each,
   for (const ShardId id : request.further_shards()) {
     if (total > limit || reply.further_keys_size() == int{kShardsMax}) break;
     std::optional<KeyListing> listing;
+    Epoch term = 0;
     for_each(id, [&](Shard& shard) {
+      term = shard.replica().config().term;
       const TableShard* table = shard.table(request.table());
       if (shard.serving() && table != nullptr && !table->has_cold() &&
           total + table->rows() <= limit &&
@@ -37,8 +55,12 @@ absl::Status AddFurtherShards(const ForEachShard& for_each,
         listing.emplace(*table, /*from=*/0, limit + 1);
       }
     });
-    if (!listing) break;
+    if (!listing ||
+        !FinishWalk(for_each, id, term, request.table(), *listing)) {
+      break;
+    }
     PARAMO_ASSIGN_OR_RETURN(const std::vector<Key> keys, listing->Finish());
+    if (total + keys.size() > limit) break;  // it has grown meanwhile
     reply.add_further_keys(keys.data(), keys.size() * sizeof(Key));
     total += keys.size();
   }
@@ -54,9 +76,11 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
   uint32_t limit = request.limit() == 0
                        ? kListedKeysMax
                        : std::min(request.limit(), kListedKeysMax);
-  absl::Status found = absl::NotFoundError(absl::StrCat(
+  absl::Status not_served = absl::NotFoundError(absl::StrCat(
       "shard ", request.shard(), " is not served here; ask its primary"));
   std::optional<KeyListing> listing;
+  absl::Status found = not_served;
+  Epoch term = 0;
   bool has_shards = false;
   for_each(request.shard(), [&](Shard& shard) {
     has_shards = true;
@@ -66,6 +90,7 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
     found = table == nullptr ? NoTableError(request.table())
                              : caller.CheckName(table->config().name);
     if (!found.ok()) return;
+    term = shard.replica().config().term;
     listing.emplace(*table, request.from(), size_t{limit} + 1);
   });
   if (!has_shards) for_each(ShardId{0}, [&](Shard&) { has_shards = true; });
@@ -73,6 +98,9 @@ absl::Status ListShardKeys(const ForEachShard& for_each,
     return absl::UnavailableError("the server is starting; try again");
   }
   PARAMO_RETURN_IF_ERROR(found);
+  if (!FinishWalk(for_each, request.shard(), term, request.table(), *listing)) {
+    return not_served;
+  }
   // The time counts from the first record, so that a disk that needs all of it
   // for the read-ahead still yields those rows.
   const SteadyClock clock;

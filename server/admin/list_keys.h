@@ -9,8 +9,7 @@
 
 namespace paramo {
 
-// Holds each shard's strand for one pass over its rows in memory, then blocks
-// on the disk.
+// Passes over each shard's rows in memory in slices, then blocks on the disk.
 // Errors: NOT_FOUND          no such table, or the shard is not served here
 //         PERMISSION_DENIED  `caller` may not read the table
 //         and those of KeyListing::Finish

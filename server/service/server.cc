@@ -220,7 +220,8 @@ void Server::Parts::ReportStartup() {
       [this](std::optional<ShardId> only, const auto& read) {
         for (Shard* shard : storage.shards().shards()) {
           if (only.value_or(shard->id()) != shard->id()) continue;
-          RunOn(*shard, [&] { read(*shard); });
+          if (only) shard->strand().LetRunnerLeave();
+          RunOn(*shard, [&] { read(*shard); }, "an admin request");
         }
       },
       &troubles, &table_usage);

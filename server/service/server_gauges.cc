@@ -3,6 +3,8 @@
 #include <functional>
 #include <utility>
 
+#include "common/strand/task_timer.h"
+
 namespace paramo {
 
 std::vector<MetricsRegistry::Token> ExportServerGauges(
@@ -80,6 +82,12 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
                ? 0.0
                : static_cast<double>(storage.log()->Stats().buffered_bytes);
   });
+  gauge("paramo_longest_task_seconds",
+        "Longest time that one task held a shard in the last minute or two",
+        [] { return absl::ToDoubleSeconds(LongestTaskTimes().elapsed); });
+  gauge("paramo_longest_task_cpu_seconds",
+        "Most processor time of one task in the last minute or two",
+        [] { return absl::ToDoubleSeconds(LongestTaskTimes().processor); });
   // Dashboards and alerts for release 0.3.0 name these two.
   metrics.AddCounter("paramo_key_lists_expanded_total",
                      "Always 0: servers do not offer key-list hashing");

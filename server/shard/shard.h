@@ -116,21 +116,23 @@ class Shard final : public ReplicaListener, public FlushSource {
 
   // Runs `function` on the strand.
   template <typename F>
-  void Post(F function) {
-    strand_.PostFunction([this, function = std::move(function)]() mutable {
+  void Post(F function, TaskName name = {}) {
+    auto task = [this, function = std::move(function)]() mutable {
       state_.FinishRound();
       function();
-    });
+    };
+    strand_.PostFunction(std::move(task), name);
   }
   // Posts WithReplica(event), which does not wait for an unfinished round. So
   // the event may use the replica, Expire and ExpireRows, but read no rows.
   template <typename Event>
-  void PostToReplica(Event event) {
-    strand_.PostFunction([this, event = std::move(event)]() mutable {
+  void PostToReplica(Event event, TaskName name = {}) {
+    auto task = [this, event = std::move(event)]() mutable {
       deferral_ = Deferral::kIfPullsWait;
       WithReplica(std::move(event));
       deferral_ = Deferral::kNever;
-    });
+    };
+    strand_.PostFunction(std::move(task), name);
   }
 
   // Starts to load the fields of the shard and its replica. A loop over shards
@@ -181,6 +183,7 @@ class Shard final : public ReplicaListener, public FlushSource {
   const ColdRowLoader& loader() const { return residency_.loader(); }
   bool is_held_for_cut() const { return hold_ != nullptr; }
   const Strand& strand() const { return strand_; }  // any thread
+  Strand& strand() { return strand_; }
 
   // Version of the newest view whose tables and members are applied here, if
   // this server is the shard's primary. Any thread.

@@ -3,6 +3,7 @@
 //   begin   the non-row state is saved, as of lsn L
 //   collect every row that is dirty now, a thousand at a time, each as it
 //           is by then: at L or later
+//   rewrite some rows of the oldest runs (table/rewrite/rewrite_pace.h)
 //   end     the state goes with the last rows
 //
 // So the store, once it has the state of L, has every change of rows up to L,
@@ -185,8 +186,8 @@ void Shard::UpdateDirty() {
       IsInForce()) {
     in_force_.store(view_->version, std::memory_order_release);
   }
-  const bool due = applied() > flush_.stored_lsn() || TailIsDue() ||
-                   RepairIsDue(options_.store, tables());
+  const bool due = applied() > flush_.stored_lsn() || flush_.sweeping() ||
+                   TailIsDue() || RepairIsDue(options_.store, tables());
   const size_t state = due ? 1 : 0;
   // A stop need not wait for what is not given out while a copy comes in: the
   // copy takes its place, or the log has it.

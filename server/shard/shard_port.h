@@ -4,6 +4,7 @@
 
 #include <cstddef>
 #include <functional>
+#include <utility>
 #include <vector>
 
 #include "common/base/ids.h"
@@ -31,6 +32,10 @@ class ShardPort : public ReplicaEffects {
   // Runs `read` on a thread that may wait for the disk; never when the server
   // stops.
   virtual void ReadStore(std::function<void()> read) = 0;
+  // The same for long work that does not read the disk.
+  void RunInBackground(std::function<void()> work) {
+    ReadStore(std::move(work));
+  }
   // What is here of the shard is not to be used again: it is made anew at the
   // next start, from another replica.
   virtual void NoteStopped() = 0;

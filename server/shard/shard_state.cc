@@ -44,9 +44,13 @@ std::optional<uint64_t> Shard::Checksum() {
   const std::optional<uint64_t> sum = state_.Checksum();
   if (sum || state_.rows_are_ahead()) return sum;
   if (!std::exchange(summing_, true)) {
-    Post([this] {
+    const auto next_slice = [this] {
       summing_ = false;
       Checksum();
+    };
+    options_.port->RunInBackground([this, next_slice] {
+      strand_.LetRunnerLeave();
+      Post(next_slice, "a checksum");
     });
   }
   return std::nullopt;

@@ -60,6 +60,7 @@ void ShardTables::Drop(TableId id, Lsn lsn) {
   if (const TableShard* table = Find(id)) {
     dirty_rows_ -= table->dirty_rows();
     RemoveLevel(table->config().durability);
+    Free(std::move(tables_[id]));
   }
   tables_.erase(id);
   by_id_.erase(id);
@@ -69,6 +70,7 @@ void ShardTables::Drop(TableId id, Lsn lsn) {
 
 void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
   FinishRound();
+  for (auto& [id, table] : tables_) Free(std::move(table));
   tables_.clear();
   by_id_.clear();
   ++generation_;
@@ -138,18 +140,26 @@ uint64_t ShardTables::live_bytes() const {
 }
 
 std::optional<uint64_t> ShardTables::Checksum() {
-  constexpr size_t kRowsAtOnce = 4096;  // 0.3 ms of the strand
   FinishRound();
   if (checksum_.has_value()) return checksum_;
   uint64_t sum = 0;
   for (const auto& [id, table] : tables_) {
-    const std::optional<uint64_t> rows = table->RollingChecksum(kRowsAtOnce);
+    const std::optional<uint64_t> rows =
+        table->RollingChecksum(table->ChecksumSliceRows());
     if (!rows) return std::nullopt;
     sum += Mix64(id) + *rows;
   }
   summed_ = true;
   checksum_ = sum;
   return sum;
+}
+
+// The observer belongs to the strand, and snapshots notice the drop by its end.
+void ShardTables::Free(std::unique_ptr<TableShard> table) {
+  constexpr size_t kFreedAtOnceBytes = size_t{4} << 20;
+  if (!run_in_background_ || table->bytes() <= kFreedAtOnceBytes) return;
+  table->SetObserver(nullptr);
+  run_in_background_([owned = std::shared_ptr(std::move(table))] {});
 }
 
 void ShardTables::RemoveLevel(Durability level) {

@@ -80,6 +80,11 @@ class ShardTables {
     finish_round_ = std::move(finish);
   }
 
+  // Freeing a large table takes long, so `run` gets a job that does it.
+  void FreeLargeTablesWith(std::function<void(std::function<void()>)> run) {
+    run_in_background_ = std::move(run);
+  }
+
   // Creates the table, or alters it if `config` is a newer version.
   void Put(const TableConfig& config, Lsn lsn);
   // Returns the last record that altered a table since this process started.
@@ -151,6 +156,7 @@ class ShardTables {
   }
   void SetEntry(TableShard& table);
   void RemoveLevel(Durability level);
+  void Free(std::unique_ptr<TableShard> table);
 
   const ShardId shard_;
   ShardCounters& counters_;
@@ -169,6 +175,7 @@ class ShardTables {
   bool may_expire_ = false;
   // Mutable, because finishing does not change what any reader of rows sees.
   mutable std::function<void()> finish_round_;
+  std::function<void(std::function<void()>)> run_in_background_;  // or null
 };
 
 }  // namespace paramo

@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "absl/functional/function_ref.h"
+#include "server/snapshot/deletion_log.h"
 #include "server/snapshot/table_capture.h"
 
 namespace paramo {
@@ -17,7 +18,7 @@ struct CapturedTable {
   LsnRange range;
   size_t record_bytes = 0;
   uint64_t rows = 0;  // including keys that await admission
-  std::vector<Key> deleted;
+  DeletionLog deletions;                // empty in a full snapshot
   std::weak_ptr<TableCapture> capture;  // locked on the strand only
 };
 

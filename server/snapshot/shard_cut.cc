@@ -176,8 +176,7 @@ CapturedTable ShardCut::Capture(TableShard& table, LsnRange range,
           .record_bytes = table.format().wide().record_bytes(),
           .rows = table.rows() +
                   (table.config().admit_after > 1 ? table.pending_keys() : 0),
-          .deleted = range.since == 0 ? std::vector<Key>()
-                                      : tracker->DeletedKeys(range),
+          .deletions = range.since == 0 ? DeletionLog() : tracker->deletions(),
           .capture = tracker->Capture(range, spool)};
 }
 

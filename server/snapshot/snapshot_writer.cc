@@ -160,9 +160,10 @@ absl::Status SnapshotWriter::WriteTables(BlobStore& store) {
       return out.Append(records);
     };
     for (; next != nullptr && next->table == id; next = TakeNext()) {
-      PARAMO_RETURN_IF_ERROR(append(
-          deletions, {reinterpret_cast<const char*>(next->deleted.data()),
-                      next->deleted.size() * sizeof(Key)}));
+      const std::vector<Key> deleted = next->deletions.ListKeys(next->range);
+      PARAMO_RETURN_IF_ERROR(
+          append(deletions, {reinterpret_cast<const char*>(deleted.data()),
+                             deleted.size() * sizeof(Key)}));
       absl::Status read = ReadRows(*next, [&](absl::string_view records) {
         return append(rows, records);
       });
@@ -227,7 +228,7 @@ absl::Status SnapshotWriter::RunStep(const CapturedTable& table,
                                      CaptureStep step) {
   const Source& source = options_.shards.at(table.shard);
   absl::Status status;
-  RunOn(*source.shard, [&] {
+  RunSliceOn(*source.shard, [&] {
     const Replica& replica = source.shard->replica();
     if (replica.serving() == Serving::kNothing ||
         replica.config().term != source.term) {

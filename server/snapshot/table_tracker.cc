@@ -22,17 +22,6 @@ uint64_t DeletionsMax(const TableShard& table) {
 
 }  // namespace
 
-std::vector<Key> TableTracker::DeletedKeys(LsnRange range) const {
-  std::vector<Key> keys;
-  for (size_t i = 0; i < deletions_.size(); ++i) {
-    const Deletion& deletion = deletions_[i];
-    if (range.Contains(deletion.lsn)) keys.push_back(deletion.key);
-  }
-  std::sort(keys.begin(), keys.end());
-  keys.erase(std::unique(keys.begin(), keys.end()), keys.end());
-  return keys;
-}
-
 std::weak_ptr<TableCapture> TableTracker::Capture(
     LsnRange range, std::shared_ptr<Spool> spool) {
   std::erase_if(captures_, [](const auto& old) { return old->finished(); });
@@ -69,10 +58,9 @@ void TableTracker::BeforeDelete(absl::string_view record, Lsn lsn) {
   RowHeader header;
   std::memcpy(&header, record.data(), sizeof(header));
   while (deletions_.size() >= DeletionsMax(table_)) {
-    tracked_since_ = deletions_.front().lsn;
-    deletions_.pop_front();
+    tracked_since_ = deletions_.ForgetOldest();
   }
-  deletions_.push_back({header.key, lsn});
+  deletions_.Add(header.key, lsn);
 }
 
 }  // namespace paramo

@@ -5,7 +5,7 @@
 #include <memory>
 #include <vector>
 
-#include "common/base/ring.h"
+#include "server/snapshot/deletion_log.h"
 #include "server/snapshot/table_capture.h"
 #include "server/table/row_observer.h"
 
@@ -23,8 +23,7 @@ class TableTracker final : public RowObserver {
 
   // Whether all deletions after `lsn` are known.
   bool Tracks(Lsn lsn) const { return tracked_since_ <= lsn; }
-  // Sorted and distinct. A key may have been created again.
-  std::vector<Key> DeletedKeys(LsnRange range) const;
+  const DeletionLog& deletions() const { return deletions_; }
 
   // Adds a capture and drops the finished ones. `range.cut` is the last applied
   // record.
@@ -36,18 +35,13 @@ class TableTracker final : public RowObserver {
   void BeforeDelete(absl::string_view record, Lsn lsn) override;
 
  private:
-  struct Deletion {
-    Key key;
-    Lsn lsn;
-  };
-
   void MarkStoredRuns(Lsn cut);
   // Returns a sequence up to which no stored run has a record above `since`.
   uint64_t RunsUpTo(Lsn since) const;
 
   const TableShard& table_;
   Lsn tracked_since_;
-  Ring<Deletion> deletions_;           // in order of lsn
+  DeletionLog deletions_;
   std::map<Lsn, uint64_t> run_marks_;  // the newest stored run at recent cuts
   // More than one only while a snapshot waits for its store.
   std::vector<std::shared_ptr<TableCapture>> captures_;

@@ -14,11 +14,13 @@
 namespace paramo {
 namespace {
 
-absl::Status VisitRows(RunCursor& cursor, RowStore::Visit visit) {
+absl::Status VisitRows(const RunSet& set, RunCursor& cursor,
+                       RowStore::VisitLoaded visit) {
   for (;;) {
     PARAMO_ASSIGN_OR_RETURN(const absl::string_view record, cursor.Next());
     if (record.empty()) return absl::OkStatus();
-    if (!IsTombstone(record)) PARAMO_RETURN_IF_ERROR(visit(record));
+    if (IsTombstone(record)) continue;
+    PARAMO_RETURN_IF_ERROR(visit(record, set.runs[cursor.last_run()].sequence));
   }
 }
 
@@ -95,11 +97,17 @@ absl::Status RowStore::ScanShard(TableId table, ShardId shard,
 }
 
 absl::Status RowStore::ScanRuns(const RunSet& set, Visit visit) const {
-  RunCursor cursor(*pages_, set.runs);
-  return VisitRows(cursor, visit);
+  return LoadRuns(
+      set, [&](absl::string_view record, uint64_t) { return visit(record); });
 }
 
-absl::Status RowStore::LoadTable(TableId table, ShardId shard, Visit visit) {
+absl::Status RowStore::LoadRuns(const RunSet& set, VisitLoaded visit) const {
+  RunCursor cursor(*pages_, set.runs);
+  return VisitRows(set, cursor, visit);
+}
+
+absl::Status RowStore::LoadTable(TableId table, ShardId shard,
+                                 VisitLoaded visit) {
   RunSet set = *Runs(table, shard);
   if (set.runs.empty()) return absl::OkStatus();
   const uint64_t records = set.records();
@@ -123,7 +131,7 @@ absl::Status RowStore::LoadTable(TableId table, ShardId shard, Visit visit) {
                        widest = std::max(widest, page[i].size());
                      }
                    });
-  PARAMO_RETURN_IF_ERROR(VisitRows(cursor, visit));
+  PARAMO_RETURN_IF_ERROR(VisitRows(set, cursor, visit));
   MutexLock lock(commit_mu_);
   directory_.Set({shard, table}, std::move(set));
   directory_.FitIndexes();

@@ -2,7 +2,7 @@
 // of the data path, always off the path of a push.
 //
 // Each flush adds one sorted run to each table shard that it has rows of. Runs
-// become obsolete when a sweep has written all rows again, or by a merge. See
+// become obsolete when sweeps have written their rows again, or by a merge. See
 // docs/adr/0022-rows-are-stored-in-runs-of-pages.md.
 #pragma once
 
@@ -22,6 +22,7 @@
 #include "absl/strings/string_view.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
+#include "server/store/disk/space_claims.h"
 #include "server/store/pages/page_store.h"
 #include "server/store/runs/run.h"
 #include "server/store/runs/run_directory.h"
@@ -99,6 +100,9 @@ class RowStore {
   using Staged = std::map<TableId, RunSet>;
   absl::Status Stage(const ShardFlush& rows, Staged& staged);
 
+  // Flushes and merges claim their space here. So should a caller of Stage.
+  SpaceClaims& space_claims() { return space_claims_; }
+
   // Replaces all rows and the state of the shard, atomically.
   absl::Status ReplaceShard(ShardId shard, const Staged& staged,
                             absl::string_view state);
@@ -139,7 +143,7 @@ class RowStore {
 
   // Moves the chosen runs into a new file, and merges those that are
   // neighbours. Returns false, having done nothing, while another merge has one
-  // of their table shards. Errors: as MergeSome
+  // of their table shards or the disk's room. Errors: as MergeSome
   absl::StatusOr<bool> Rewrite(RunDirectory::RunChoice chosen,
                                const MergeLimits& limits);
 
@@ -147,8 +151,8 @@ class RowStore {
   // open rounds.
   absl::Status CompactStates() { return pages_->CompactEntries(); }
 
-  // While this is set, only Reclaim rewrites runs, and sweeps do not write a
-  // second copy of a table in order to replace its runs.
+  // While this is set, only Reclaim rewrites runs, and sweeps write only
+  // the rows that have changed.
   void SetDiskFull(bool full) {
     disk_full_.store(full, std::memory_order_relaxed);
   }
@@ -183,9 +187,14 @@ class RowStore {
   absl::Status ScanShard(TableId table, ShardId shard, Visit visit) const;
   absl::Status ScanRuns(const RunSet& set, Visit visit) const;
 
-  // ScanShard that also builds the indexes that lookups need. Call it once for
+  // ScanRuns that also gives the sequence number of each record's run.
+  using VisitLoaded = absl::FunctionRef<absl::Status(absl::string_view record,
+                                                     uint64_t sequence)>;
+  absl::Status LoadRuns(const RunSet& set, VisitLoaded visit) const;
+
+  // LoadRuns that also builds the indexes that lookups need. Call it once for
   // each table shard after Open, before writing to that.
-  absl::Status LoadTable(TableId table, ShardId shard, Visit visit);
+  absl::Status LoadTable(TableId table, ShardId shard, VisitLoaded visit);
 
   // The shard's non-row state as last ingested; nullopt if there is none.
   absl::StatusOr<std::optional<std::string>> LoadState(ShardId shard) const;
@@ -233,11 +242,12 @@ class RowStore {
   absl::Status RunClaimed(std::vector<MergeTask>& tasks,
                           absl::FunctionRef<absl::Status()> merge);
   absl::Status Merge(const std::vector<MergeTask>& tasks,
-                     const MergeLimits& limits);
+                     const MergeLimits& limits, SpaceClaims::Claim& space);
   absl::Status OnReadError(const RunExtent& run, const absl::Status& cause);
 
   const std::unique_ptr<PageStore> pages_;
   RunDirectory directory_;
+  SpaceClaims space_claims_;
   absl::Status damage_;      // fixed at open
   DamageHandler on_damage_;  // fixed before the store is shared
 

@@ -15,10 +15,12 @@ namespace {
 
 // Small merges share a file and a commit.
 constexpr uint64_t kMergedTogetherBytes = uint64_t{64} << 20;
+constexpr uint64_t kReleasedTogetherBytes = uint64_t{1} << 20;
 
 // On a nearly full disk the smaller merges still run.
 absl::StatusOr<std::vector<MergeTask>> ClaimMergesThatFit(
-    RunDirectory& directory, const RowStore::MergeLimits& limits) {
+    RunDirectory& directory, const RowStore::MergeLimits& limits,
+    SpaceClaims::Claim& space) {
   uint64_t refused_bytes = 0;
   for (uint64_t room_bytes = UINT64_MAX;; room_bytes = refused_bytes / 2) {
     std::vector<MergeTask> tasks = directory.ClaimMerges(
@@ -29,9 +31,7 @@ absl::StatusOr<std::vector<MergeTask>> ClaimMergesThatFit(
     }
     uint64_t bytes = 0;
     for (const MergeTask& task : tasks) bytes += task.input_bytes();
-    if (tasks.empty() || !limits.may_write || limits.may_write(bytes)) {
-      return tasks;
-    }
+    if (tasks.empty() || space.TryAdd(bytes, limits.may_write)) return tasks;
     for (const MergeTask& task : tasks) directory.ReleaseMerge(task);
     refused_bytes = bytes;
   }
@@ -92,12 +92,17 @@ bool ShouldAlign(const std::vector<MergeTask>& tasks) {
 // False if a sweep, a drop or a checkpoint has removed one of the inputs.
 bool ReplaceInputs(const MergeTask& task, std::optional<Run> merged,
                    RunSet& set) {
+  absl::Span<const Run> inputs = task.inputs;
+  // Newer runs override whatever the merge has kept of the removed inputs.
+  while (task.outlasts_sweeps && inputs.size() > 1 && !set.runs.empty() &&
+         inputs.front().sequence < set.runs.front().sequence) {
+    inputs.remove_prefix(1);
+  }
   const auto first = absl::c_search(
-      set.runs, task.inputs,
+      set.runs, inputs,
       [](const Run& a, const Run& b) { return a.extent == b.extent; });
   if (first == set.runs.end()) return false;
-  const auto after =
-      set.runs.erase(first, first + static_cast<ptrdiff_t>(task.inputs.size()));
+  const auto after = set.runs.erase(first, first + std::ssize(inputs));
   if (!merged) return true;
   merged->sequence = task.inputs.back().sequence;
   set.runs.insert(after, *std::move(merged));
@@ -110,11 +115,13 @@ absl::StatusOr<bool> RowStore::MergeSome(const MergeLimits& limits) {
   PARAMO_RETURN_IF_ERROR(damage_);
   pages_->DeleteReleasedFiles();
   if (disk_full()) return false;
+  SpaceClaims::Claim space(space_claims_);
   PARAMO_ASSIGN_OR_RETURN(std::vector<MergeTask> tasks,
-                          ClaimMergesThatFit(directory_, limits));
+                          ClaimMergesThatFit(directory_, limits, space));
   const bool due = !tasks.empty() && !IsFaultPointHeld("server.merge.step");
-  PARAMO_RETURN_IF_ERROR(RunClaimed(
-      tasks, [&] { return due ? Merge(tasks, limits) : absl::OkStatus(); }));
+  PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, [&] {
+    return due ? Merge(tasks, limits, space) : absl::OkStatus();
+  }));
   return due;
 }
 
@@ -131,7 +138,8 @@ absl::StatusOr<bool> RowStore::Reclaim(const MergeLimits& limits) {
         return absl::OkStatus();
       }
       rewritten = true;
-      return Merge(tasks, limits);
+      SpaceClaims::Claim none(space_claims_);  // no other merge runs
+      return Merge(tasks, limits, none);
     };
     PARAMO_RETURN_IF_ERROR(RunClaimed(tasks, prune));
   }
@@ -143,17 +151,21 @@ absl::StatusOr<bool> RowStore::Rewrite(RunDirectory::RunChoice chosen,
   PARAMO_RETURN_IF_ERROR(damage_);
   std::optional<std::vector<MergeTask>> tasks = directory_.ClaimRuns(chosen);
   if (!tasks) return false;
+  bool is_blocked = false;
   const auto rewrite = [&]() -> absl::Status {
     uint64_t bytes = 0;
     for (const MergeTask& task : *tasks) bytes += task.input_bytes();
-    if (!limits.may_write || limits.may_write(bytes)) {
-      return Merge(*tasks, limits);
+    SpaceClaims::Claim space(space_claims_);
+    if (space.TryAdd(bytes, limits.may_write)) {
+      return Merge(*tasks, limits, space);
     }
+    is_blocked = limits.may_write(bytes);  // only by the claims of others
+    if (is_blocked) return absl::OkStatus();
     return absl::ResourceExhaustedError(absl::StrCat(
         "the disk has no room to rewrite ", bytes, " bytes of rows"));
   };
   PARAMO_RETURN_IF_ERROR(RunClaimed(*tasks, rewrite));
-  return true;
+  return !is_blocked;
 }
 
 absl::Status RowStore::RunClaimed(std::vector<MergeTask>& tasks,
@@ -166,7 +178,8 @@ absl::Status RowStore::RunClaimed(std::vector<MergeTask>& tasks,
 }
 
 absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
-                             const MergeLimits& limits) {
+                             const MergeLimits& limits,
+                             SpaceClaims::Claim& space) {
   const bool cached = absl::c_any_of(
       tasks, [](const MergeTask& task) { return !task.resident; });
   const bool aligned = ShouldAlign(tasks);
@@ -182,16 +195,21 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
   RunWriter writer(*file);
   std::vector<std::optional<Run>> merged;
   uint64_t bytes = 0;
+  uint64_t unreleased = 0;
+  const auto add = [&](absl::string_view record) {
+    PARAMO_RETURN_IF_ERROR(check_room());
+    unreleased += record.size();
+    if (unreleased >= kReleasedTogetherBytes) {
+      space.Release(std::exchange(unreleased, 0));
+    }
+    return writer.Add(record);
+  };
   for (const MergeTask& task : tasks) {
     uint64_t records = 0;
     for (const Run& run : task.inputs) records += run.extent.records;
     writer.Begin(
         directory_.DensityFor(records, directory_.Get(task.id)->records()));
-    PARAMO_RETURN_IF_ERROR(ForEachKept(*pages_, task, limits.cancelled,
-                                       [&](absl::string_view record) {
-                                         PARAMO_RETURN_IF_ERROR(check_room());
-                                         return writer.Add(record);
-                                       }));
+    PARAMO_RETURN_IF_ERROR(ForEachKept(*pages_, task, limits.cancelled, add));
     PARAMO_ASSIGN_OR_RETURN(merged.emplace_back(), writer.End());
     if (merged.back()) bytes += merged.back()->extent.bytes;
   }

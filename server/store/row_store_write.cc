@@ -12,6 +12,7 @@
 #include "server/store/row_store.h"
 #include "server/store/runs/record.h"
 #include "server/store/runs/run_writer.h"
+#include "server/store/runs/sort_by_key.h"
 
 namespace paramo {
 namespace {
@@ -70,16 +71,17 @@ bool ShouldAlign(const TableBatches& tables, bool resident) {
 
 // Keeps the record with the highest lsn of each key (invariant 2).
 void SortRecords(std::vector<SortedRecord>& records) {
-  const auto before = [](const SortedRecord& a, const SortedRecord& b) {
-    if (a.key != b.key) return a.key < b.key;
-    return RecordLsn(a.record) > RecordLsn(b.record);
-  };
-  if (!absl::c_is_sorted(records, before)) absl::c_sort(records, before);
-  const auto same_key = [](const SortedRecord& a, const SortedRecord& b) {
-    return a.key == b.key;
-  };
-  records.erase(std::unique(records.begin(), records.end(), same_key),
-                records.end());
+  SortByKey(absl::MakeSpan(records),
+            [](const SortedRecord& sorted) { return sorted.key; });
+  size_t kept = 0;
+  for (const SortedRecord& next : records) {
+    if (kept == 0 || records[kept - 1].key != next.key) {
+      records[kept++] = next;
+    } else if (RecordLsn(next.record) > RecordLsn(records[kept - 1].record)) {
+      records[kept - 1] = next;
+    }
+  }
+  records.resize(kept);
 }
 
 absl::Status WriteRun(RunWriter& writer, RunDensity density,
@@ -109,7 +111,9 @@ absl::Status WriteRun(RunWriter& writer, RunDensity density,
 absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
   TableBatches tables = GroupByTable(batch);
   PageStore::Entries states;
+  SpaceClaims::Claim space(space_claims_);
   for (const ShardFlush& flush : batch) {
+    space.Add(flush.arena.size());
     if (!flush.state.empty()) states[StateEntryKey(flush.shard)] = flush.state;
   }
   if (tables.empty() && states.empty()) return absl::OkStatus();
@@ -130,6 +134,7 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
         writer, directory_.DensityFor(table.records.size(), old->records()),
         /*keep_tombstones=*/old->newest_sequence() > table.replaces_up_to,
         table));
+    space.Release(table.bytes);
     if (!table.run) continue;
     written.records += table.run->extent.records;
     written.bytes += table.run->extent.bytes;
@@ -179,9 +184,11 @@ absl::Status RowStore::Stage(const ShardFlush& rows, Staged& staged) {
   }
   PARAMO_RETURN_IF_ERROR(writing->Finish());
   PARAMO_ASSIGN_OR_RETURN(const auto file, pages_->Commit(writing.get(), {}));
+  MutexLock lock(commit_mu_);
   for (auto& [id, table] : tables) {
     if (!table.run) continue;
     table.run->file = file;
+    table.run->sequence = next_sequence_++;
     RunSet& set = staged[id.second];
     set.runs.push_back(*std::move(table.run));
     set.newest_lsn = std::max(set.newest_lsn, table.newest_lsn);
@@ -197,11 +204,7 @@ absl::Status RowStore::ReplaceShard(ShardId shard, const Staged& staged,
     for (const TableShardId& id : directory_.List()) {
       if (id.first == shard) changes[id] = std::nullopt;
     }
-    for (const auto& [table, set] : staged) {
-      for (Run& run : changes[{shard, table}].emplace(set).runs) {
-        run.sequence = next_sequence_++;
-      }
-    }
+    for (const auto& [table, set] : staged) changes[{shard, table}] = set;
     PageStore::Entries states = {{StateEntryKey(shard), std::nullopt}};
     if (!state.empty()) states.begin()->second = state;
     PARAMO_RETURN_IF_ERROR(

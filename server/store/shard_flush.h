@@ -31,8 +31,8 @@ struct TableUse {
 struct TableFlush {
   TableId table = 0;
   TableUse use;
-  // The sweep that ends here wrote every row, so the runs up to this sequence
-  // number are obsolete. 0: none is.
+  // With the sweep that ends here, newer runs have every row of the runs up to
+  // this sequence number, which are therefore obsolete. 0: none is.
   uint64_t replaces_up_to = 0;
 };
 
@@ -48,6 +48,7 @@ struct ShardFlush {
   // state_lsn. Empty: leave what is stored.
   std::string state;
   Lsn state_lsn = 0;
+  bool continues = false;  // the sweep has more, even if this flush is empty
 
   // Room for so many more rows, so that those there are not moved for them.
   void Reserve(size_t count, size_t record_bytes);
@@ -61,7 +62,9 @@ struct ShardFlush {
   Lsn RecordLsn(const RowRecord& row) const;
   bool empty() const { return rows.empty() && state.empty(); }
   // Whether all that was dirty when the sweep began has been given.
-  bool EndsSweep() const { return rows.empty() || !state.empty(); }
+  bool EndsSweep() const {
+    return !continues && (rows.empty() || !state.empty());
+  }
 };
 
 // The unit of atomicity: all of a batch reaches the store, or none. A shard

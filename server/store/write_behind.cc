@@ -3,6 +3,7 @@
 #include <pthread.h>
 
 #include <algorithm>
+#include <atomic>
 #include <future>
 #include <memory>
 #include <utility>
@@ -10,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/fault_point.h"
+#include "common/base/in_parallel.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -22,6 +24,9 @@ constexpr absl::Duration kLookInterval = absl::Milliseconds(50);
 
 // A disk with less room than this takes no batch.
 constexpr size_t kBatchBytesMin = size_t{64} << 10;
+
+// Without haste, fewer dirty rows share one ingest.
+constexpr size_t kParallelRowsMin = size_t{1} << 18;
 
 using Collecting = void (FlushSource::*)(size_t rows_max,
                                          std::function<void(ShardFlush)> done);
@@ -58,6 +63,32 @@ int CostFactor(const FlushBatch& batch) {
 }
 
 }  // namespace
+
+// Lane i begins with source i, and takes further ones until its batch is full.
+struct WriteBehind::RoundPlan {
+  std::vector<FlushSource*> sources;
+  Due due = Due::kNothing;
+  RowStore::Pace pace = RowStore::Pace::kPolite;
+  size_t parallel_sources = 1;  // only lane 0 takes later ones
+  size_t batch_bytes = 0;
+  bool takes_last_room = false;
+  std::atomic<size_t> next{0};  // hands out sources, and orders no data
+
+  FlushSource* TakeNext(size_t lane) {
+    const size_t end = lane == 0 ? sources.size() : parallel_sources;
+    for (size_t i = next; i < end;) {
+      if (next.compare_exchange_weak(i, i + 1)) return sources[i];
+    }
+    return nullptr;
+  }
+};
+
+struct WriteBehind::LaneResult {
+  std::vector<FlushSource*> swept;  // have given all that they were asked for
+  size_t rows = 0;
+  size_t bytes = 0;
+  int cost_factor = 1;
+};
 
 WriteBehind::WriteBehind(RowStore& store, const Clock& clock,
                          const WriteBehindOptions& options)
@@ -151,14 +182,12 @@ void WriteBehind::Run() {
   pthread_setname_np(pthread_self(), "write-behind");
   for (;;) {
     if (options_.between_rounds) options_.between_rounds();
-    std::vector<FlushSource*> sources;
-    Due due;
-    RowStore::Pace pace;
+    RoundPlan plan;
     {
       MutexLock lock(mu_);
       if (stopping_) return;
       const absl::Duration now = clock_.Now();
-      due = WhatIsDue(now);
+      Due due = WhatIsDue(now);
       if (IsFaultPointHeld("server.flush.turn") && due == Due::kNothing &&
           DirtyRows() > 0) {
         due = Due::kAll;
@@ -175,14 +204,16 @@ void WriteBehind::Run() {
         wake_.WaitFor(mu_, kLookInterval);
         continue;
       }
-      sources = NextSources(due);
-      if (sources.empty()) continue;  // told Flushed, they just became clean
-      last_due_ = due;
+      plan.sources = NextSources(due);
+      if (plan.sources.empty()) continue;  // they just became clean
+      plan.due = last_due_ = due;
+      plan.pace = NextPace();
+      plan.parallel_sources =
+          std::min(CountParallelSources(due), plan.sources.size());
       round_running_ = true;
-      pace = NextPace();
-      stats_.hurried += pace == RowStore::Pace::kPolite ? 0 : 1;
+      stats_.hurried += plan.pace == RowStore::Pace::kPolite ? 0 : 1;
     }
-    Round(sources, due, pace);
+    Round(plan);
   }
 }
 
@@ -255,6 +286,8 @@ std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
     for (FlushSource* source : sources_) {
       if (source->DirtyRows() > 0) pass_.push_back(source);
     }
+    pass_size_ = pass_.size();
+    sweeping_ = 0;
     return pass_;
   }
   std::vector<FlushSource*> leaving;
@@ -265,57 +298,97 @@ std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
   return leaving;
 }
 
-// One source after the other, so that each table shard gets few, large runs.
-void WriteBehind::Round(const std::vector<FlushSource*>& sources, Due due,
-                        RowStore::Pace pace) {
-  const Collecting collect =
-      due == Due::kAll ? &FlushSource::Collect : &FlushSource::CollectLeaving;
-  size_t bytes_max = BatchBytes();
+// A round begins the sweeps of a quarter of the shards at most. Sweeps then end
+// in turn, and the log is released in small steps.
+size_t WriteBehind::CountParallelSources(Due due) const {
+  if (backoff_ > absl::ZeroDuration() || store_.disk_full()) return 1;
+  if (due == Due::kLeaving || flush_all_waiters_ > 0) return sources_.size();
+  if (UnstoredLogBytes() < log_bytes_high_ && DirtyRows() < kParallelRowsMin) {
+    return 1;
+  }
+  return sweeping_ + (pass_size_ + 3) / 4;
+}
+
+void WriteBehind::Round(RoundPlan& plan) {
+  plan.batch_bytes = BatchBytes();
   // The last room of a full disk is for deletes and for the merges that they
   // make possible. Rows get it only if all dirty rows fit, because a single
   // one can keep the whole log.
-  bool takes_last_room = false;
-  if (due == Due::kAll && store_.disk_full()) {
-    bytes_max = LargestBatch(options_, options_.bytes_per_ingest / 2);
-    takes_last_room = bytes_max == 0;
-    if (takes_last_room) bytes_max = LargestBatch(options_, /*spare_bytes=*/0);
+  if (plan.due == Due::kAll && store_.disk_full()) {
+    plan.batch_bytes = LargestBatch(options_, options_.bytes_per_ingest / 2);
+    plan.takes_last_room = plan.batch_bytes == 0;
+    if (plan.takes_last_room) {
+      plan.batch_bytes = LargestBatch(options_, /*spare_bytes=*/0);
+    }
   }
-  if (bytes_max == 0) {
+  if (plan.batch_bytes == 0) {
     return NoteOutcome(0, 0, absl::ResourceExhaustedError("the disk is full"));
   }
+  // Each sweep takes space before it frees any.
+  size_t lanes = std::min(options_.lanes_max, plan.parallel_sources);
+  while (lanes > 1 && options_.may_write &&
+         !options_.may_write(store_.space_claims().total() +
+                             8 * lanes * options_.bytes_per_ingest)) {
+    lanes /= 2;
+  }
+  plan.next = lanes;
   const absl::Duration began = clock_.Now();
+  std::vector<LaneResult> results(lanes);
+  const std::vector<absl::Status> outcomes = InParallel(
+      lanes, [&](size_t lane) { return RunLane(plan, lane, results[lane]); },
+      lanes);
+  const absl::Duration took = clock_.Now() - began;
+
+  absl::Status status;
+  LaneResult all;
+  for (size_t lane = 0; lane < lanes; ++lane) {
+    status.Update(outcomes[lane]);
+    if (!outcomes[lane].ok()) continue;
+    const LaneResult& result = results[lane];
+    all.swept.insert(all.swept.end(), result.swept.begin(), result.swept.end());
+    all.rows += result.rows;
+    all.bytes += result.bytes;
+    all.cost_factor = std::max(all.cost_factor, result.cost_factor);
+  }
+  NoteSwept(all.swept, plan.due, plan.next - all.swept.size(),
+            status.ok() ? took * all.cost_factor : absl::ZeroDuration());
+  NoteOutcome(all.rows, all.bytes, status);
+}
+
+// One source after the other, so that each table shard gets few, large runs.
+absl::Status WriteBehind::RunLane(RoundPlan& plan, size_t lane,
+                                  LaneResult& result) {
+  const bool sweeps = plan.due == Due::kAll;
+  const Collecting collect =
+      sweeps ? &FlushSource::Collect : &FlushSource::CollectLeaving;
   FlushBatch batch;
   std::vector<FlushSource*> given_by;  // each of the batch
-  size_t rows = 0;
-  size_t bytes = 0;
-  size_t swept = 0;  // sources that have given all they are asked for
-  while (swept < sources.size() && bytes < bytes_max) {
-    FlushSource* source = sources[swept];
-    ShardFlush flush = CollectFrom(*source, collect, options_.rows_per_collect);
-    rows += flush.rows.size();
-    bytes += flush.arena.size() + flush.state.size();
-    const bool gave_all = due == Due::kAll
+  for (FlushSource* source = plan.sources[lane]; source != nullptr;) {
+    const ShardFlush& flush = batch.emplace_back(
+        CollectFrom(*source, collect, options_.rows_per_collect));
+    given_by.push_back(source);
+    result.rows += flush.rows.size();
+    result.bytes += flush.arena.size() + flush.state.size();
+    const bool gave_all = sweeps
                               ? flush.EndsSweep()
                               : flush.rows.size() < options_.rows_per_collect;
-    if (gave_all) ++swept;
-    batch.push_back(std::move(flush));
-    given_by.push_back(source);
+    if (gave_all) result.swept.push_back(source);
+    if (result.bytes >= plan.batch_bytes) break;
+    if (gave_all) source = plan.TakeNext(lane);
   }
+  result.cost_factor = CostFactor(batch);
   absl::Status status;
-  if (takes_last_room && (swept < sources.size() || !AllFits(rows, bytes))) {
+  if (plan.takes_last_room && (result.swept.size() < plan.sources.size() ||
+                               !AllFits(result.rows, result.bytes))) {
     status = absl::ResourceExhaustedError("the disk is full");
   }
   FaultPoint("server.flush.collected");
   if (status.ok() && options_.before_ingest) status = options_.before_ingest();
-  if (status.ok()) status = store_.Ingest(batch, pace);
+  if (status.ok()) status = store_.Ingest(batch, plan.pace);
   for (size_t i = 0; i < batch.size(); ++i) {
     given_by[i]->Flushed(batch[i], status);
   }
-  if (status.ok()) {
-    NoteSwept(absl::MakeConstSpan(sources).first(swept), due,
-              (clock_.Now() - began) * CostFactor(batch));
-  }
-  NoteOutcome(rows, bytes, status);
+  return status;
 }
 
 // Whether the disk has room for a collected batch and for the rows that became
@@ -334,9 +407,12 @@ bool WriteBehind::AllFits(size_t batch_rows, size_t batch_bytes) const {
 }
 
 void WriteBehind::NoteSwept(absl::Span<FlushSource* const> swept, Due due,
-                            absl::Duration took) {
+                            size_t unfinished, absl::Duration took) {
   MutexLock lock(mu_);
-  if (due == Due::kAll) pass_time_ += took;
+  if (due == Due::kAll) {
+    pass_time_ += took;
+    sweeping_ = unfinished;
+  }
   if (swept.empty()) return;
   if (due == Due::kLeaving) {
     const auto last = std::find(sources_.begin(), sources_.end(), swept.back());
@@ -359,8 +435,8 @@ void WriteBehind::NoteOutcome(uint64_t rows, size_t bytes,
   MutexLock lock(mu_);
   ++stats_.rounds;
   stats_.last_error = status;
+  stats_.rows += rows;
   if (status.ok()) {
-    stats_.rows += rows;
     backoff_ = absl::ZeroDuration();
     // Dirty rows that nobody would give: ask again later, do not spin.
     not_before_ =

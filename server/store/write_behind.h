@@ -41,7 +41,7 @@ class FlushSource {
                               std::function<void(ShardFlush)> done) = 0;
 
   // The outcome of what one of the two gave: stored, or failed, and then the
-  // rows are dirty again. Called on the write-behind thread; must not block.
+  // rows are dirty again. Called on a write-behind thread; must not block.
   virtual void Flushed(const ShardFlush& flush, const absl::Status& status) = 0;
 
   // Rows that the store does not have yet, those collected included; at least
@@ -86,6 +86,10 @@ struct WriteBehindOptions {
   // One ingest's worth: collecting stops at this.
   size_t bytes_per_ingest = size_t{64} << 20;
 
+  // The most ingests that a round makes in parallel, each of other shards.
+  // before_ingest and may_write are called from all their threads.
+  size_t lanes_max = 1;
+
   // Called before every ingest, may block: what the rows were made of must be
   // on disk before they are, or a crash leaves rows that no log explains.
   std::function<absl::Status()> before_ingest;
@@ -104,7 +108,7 @@ struct WriteBehindOptions {
 };
 
 struct WriteBehindStats {
-  uint64_t rounds = 0;   // ingests tried
+  uint64_t rounds = 0;   // tried
   uint64_t hurried = 0;  // of them, those that did not let pushes go first
   uint64_t failures = 0;
   uint64_t rows = 0;  // stored
@@ -119,15 +123,16 @@ struct WriteBehindStats {
 // and the store go. The store and the clock are borrowed.
 //
 // Invariants
-//   1. A pass sweeps each source that is dirty when it begins, one after the
-//      other, in as many rounds as that takes: no shard waits for more than one
+//   1. A pass sweeps each source that is dirty when it begins, in their
+//      order, in as many rounds as that takes: no shard waits for more than one
 //      sweep of each other one. Rounds of rows only that are to leave memory
 //      take turns with those.
-//   2. Ingests are serial; sources are told the outcome of one before they are
-//      asked for the next.
+//   2. A source is in one ingest at a time, and is told the outcome before it
+//      is asked for the next.
 //   3. A failed round loses nothing and is tried again until it succeeds.
 //
-// Threads: any may call; one internal thread, "write-behind".
+// Threads: any may call; one internal thread, "write-behind", which starts
+// another for each further lane of a round.
 class WriteBehind {
  public:
   WriteBehind(RowStore& store, const Clock& clock,
@@ -171,10 +176,13 @@ class WriteBehind {
   RowStore::Pace NextPace() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   size_t BatchBytes() const;
   bool AllFits(size_t batch_rows, size_t batch_bytes) const;
-  void Round(const std::vector<FlushSource*>& sources, Due due,
-             RowStore::Pace pace);
+  struct RoundPlan;
+  struct LaneResult;
+  size_t CountParallelSources(Due due) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Round(RoundPlan& plan);
+  absl::Status RunLane(RoundPlan& plan, size_t lane, LaneResult& result);
   void NoteSwept(absl::Span<FlushSource* const> swept, Due due,
-                 absl::Duration took);
+                 size_t unfinished, absl::Duration took);
   void NoteOutcome(uint64_t rows, size_t bytes, const absl::Status& status);
 
   RowStore& store_;
@@ -186,6 +194,8 @@ class WriteBehind {
   CondVar settled_;  // the callers': a round has ended
   std::vector<FlushSource*> sources_ ABSL_GUARDED_BY(mu_);
   std::vector<FlushSource*> pass_ ABSL_GUARDED_BY(mu_);  // yet to be swept
+  size_t pass_size_ ABSL_GUARDED_BY(mu_) = 0;            // when it began
+  size_t sweeping_ ABSL_GUARDED_BY(mu_) = 0;  // the first ones of pass_
   absl::Duration pass_began_ ABSL_GUARDED_BY(mu_);
   // Every change from before then is stored.
   absl::Duration stored_until_ ABSL_GUARDED_BY(mu_);

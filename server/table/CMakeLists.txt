@@ -3,7 +3,9 @@ paramo_library(server/table
           table_edit.cc table_evict.cc table_gather.cc table_shard.cc
           row_format.cc row_pool.cc table_flush.cc table_scan.cc value_format.cc
           admission.cc cold_keys.cc row_age.cc value_scan.cc
+          memory/page_holes.cc
           memory/pool_budget.cc memory/row_arena.cc memory/row_memory.cc
+          memory/zeroed_array.cc rewrite/generations.cc rewrite/rewrite_pace.cc
   DEPS paramo::server_rule paramo::server_store paramo::common_codec paramo::common_mem paramo::common_base absl::flat_hash_map absl::flat_hash_set absl::span
     absl::status
   PRIVATE_DEPS paramo::common_hash absl::strings)

@@ -7,10 +7,12 @@
 #include <utility>
 #include <vector>
 
+#include "server/table/memory/zeroed_array.h"
+
 namespace paramo {
 
 // How many hold each row, by row number. Outlives the table if pins do.
-using PinCounts = std::vector<uint32_t>;
+using PinCounts = ZeroedArray<uint32_t>;
 
 // Made by TableShard::Pin. Threads: the shard's strand.
 class RowPins {

@@ -20,26 +20,17 @@ constexpr int kSparedMax = 32;
 // Their cache misses overlap.
 constexpr size_t kEvictedTogether = 32;
 
-// Grows by an eighth, because doubling would waste much of a memory budget.
-template <typename T>
-void GrowTo(std::vector<T>& values, size_t size) {
-  if (values.size() >= size) return;
-  if (values.capacity() < size) values.reserve(size + size / 8);
-  values.resize(size);
-}
-
 }  // namespace
 
 size_t RowPool::bytes() const {
-  return arena_.bytes() + index_.bytes() +
-         3 * live_.capacity() * sizeof(uint64_t) + uses_.capacity() +
-         pins_->capacity() * sizeof(uint32_t);
+  return arena_.bytes() + index_.bytes() + 3 * live_.bytes() + uses_.bytes() +
+         pins_->bytes();
 }
 
 uint32_t RowPool::Allocate() {
   const uint32_t row = arena_.Take();
   if (row / 64 == live_.size()) {
-    for (Bits* bits : {&live_, &dirty_, &flushing_}) bits->push_back(0);
+    for (Bits* bits : {&live_, &dirty_, &flushing_}) bits->Cover(row / 64 + 1);
   }
   if (row < uses_.size()) uses_[row] = {};
   // These misses overlap with filling the record. New keys come in groups, and
@@ -68,18 +59,15 @@ void RowPool::SetClean(uint32_t row) {
   dirty_[row / 64] &= ~BitOf(row);
 }
 
-void RowPool::SetAllDirty() {
-  dirty_ = live_;
-  dirty_count_ = size_;
-}
-
-uint32_t RowPool::NextToSweep() {
-  while (sweep_cursor_ < sweep_end_) {
+uint32_t RowPool::NextToSweep(size_t& looks) {
+  if (dirty_count_ == 0) sweep_cursor_ = sweep_end_;
+  while (sweep_cursor_ < sweep_end_ && looks > 0) {
     const size_t word = sweep_cursor_ / 64;
     const uint64_t ahead =
         dirty_[word] & (~uint64_t{0} << (sweep_cursor_ % 64));
     if (ahead == 0) {
       sweep_cursor_ = (word + 1) * 64;
+      looks -= std::min(looks, sizeof(ahead));
       continue;
     }
     const size_t row = word * 64 + __builtin_ctzll(ahead);
@@ -135,12 +123,12 @@ void RowPool::EndFlush(uint32_t row, bool stored) {
 }
 
 void RowPool::CountUse(uint32_t row, RowUse use) const {
-  if (row >= uses_.size()) GrowTo(uses_, slots());
+  if (row >= uses_.size()) uses_.Cover(slots());
   uses_[row].Add(use);
 }
 
 RowPins::Set RowPool::NewPins() {
-  GrowTo(*pins_, slots());
+  pins_->Cover(slots());
   return RowPins::Set(pins_);
 }
 

@@ -13,6 +13,7 @@
 #include "server/table/index.h"
 #include "server/table/memory/row_arena.h"
 #include "server/table/memory/use_credit.h"
+#include "server/table/memory/zeroed_array.h"
 #include "server/table/protected_keys.h"
 #include "server/table/row.h"
 #include "server/table/row_finder.h"
@@ -32,8 +33,9 @@ namespace paramo {
 //      flushed or removed first.
 class RowPool {
  public:
-  // Memory per record besides its stride: the index, bits, pins and use count.
-  static constexpr size_t kOverheadBytes = 14;
+  // Memory per record besides its stride: the index, bits, pins, use count and
+  // generation.
+  static constexpr size_t kOverheadBytes = 15;
 
   RowPool(size_t record_bytes, size_t stride)
       : record_bytes_(record_bytes), stride_(stride), arena_(stride) {}
@@ -113,7 +115,6 @@ class RowPool {
     dirty_count_ += IsDirty(row) ? 0 : 1;
     dirty_[row / 64] |= BitOf(row);
   }
-  void SetAllDirty();
 
   void BeginSweep() {
     sweep_cursor_ = 0;
@@ -123,8 +124,9 @@ class RowPool {
   bool SweepAwaits(uint32_t row) const {
     return IsDirty(row) && sweep_cursor_ <= row && row < sweep_end_;
   }
-  // The sweep's next dirty record, or kNoRow at its end.
-  uint32_t NextToSweep();
+  // The sweep's next dirty record, or kNoRow at its end or after `looks` bytes
+  // of dirty bits. Counts `looks` down.
+  uint32_t NextToSweep(size_t& looks);
 
   // The next dirty record that was not used lately, or kNoRow once `looks`
   // records have been passed. Counts `looks` down.
@@ -158,7 +160,7 @@ class RowPool {
                 absl::FunctionRef<void(uint32_t from, uint32_t to)> moved);
 
  private:
-  using Bits = std::vector<uint64_t>;
+  using Bits = ZeroedArray<uint64_t>;
   struct Hand {
     size_t at = 0;
     int spared = 0;  // records since it last took one
@@ -176,7 +178,7 @@ class RowPool {
   uint64_t size_ = 0;
   size_t dirty_count_ = 0;
   Bits dirty_;
-  mutable std::vector<UseCredit> uses_;  // by number; none beyond its end
+  mutable ZeroedArray<UseCredit> uses_;  // by number; none beyond its end
   RowIndex index_;
   RowArena arena_;  // PrefetchFields ends within it
 

@@ -81,7 +81,7 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
   if (is_pending) {
     const RowHeader pending{key, stamp.lsn, given.last_use, given.count, 0, 0};
     if (row != kNoRow) {
-      if (rows_.SweepAwaits(row)) owed_.push_back(pending);
+      BeforePoolChange({Part::kRows, row}, pending);
       RemoveRow(row, stamp.lsn);
     }
     return ChangeStub(pending);
@@ -116,6 +116,7 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
 void TableShard::RemoveRow(uint32_t row, Lsn lsn) {
   newest_deletion_ = lsn;
   if (IsSummed(row)) checksum_ -= HashOf(rows_.Row(row));
+  generations_.NoteRemoved({Part::kRows, row});
   rows_.Remove(row);
   row_budget_.NoteChange();
 }
@@ -158,10 +159,36 @@ uint32_t TableShard::AddStub(const RowHeader& header) {
 
 // The caller puts a dirty row in its place.
 void TableShard::RemoveStub(uint32_t stub) {
-  if (stubs_.SweepAwaits(stub)) owed_.push_back(stubs_.Header(stub));
+  BeforePoolChange({Part::kStubs, stub}, stubs_.Header(stub));
   CountPending(stubs_.Header(stub), -1);
+  generations_.NoteRemoved({Part::kStubs, stub});
   stubs_.Remove(stub);
   stub_budget_.NoteChange();
+}
+
+// The sweep may miss the key's new record. It therefore stores `stub`, or keeps
+// the runs that have the old record.
+void TableShard::BeforePoolChange(RecordSlot slot, const RowHeader& stub) {
+  if (pool(slot.part).SweepAwaits(slot.number)) {
+    owed_.push_back(stub);
+  } else {
+    sweep_.keeps_after =
+        std::min(sweep_.keeps_after, generations_.SequenceBefore(slot));
+  }
+  NoteMove(stub.key);
+}
+
+std::shared_ptr<std::vector<Key>> TableShard::WatchMoves() const {
+  std::erase_if(move_lists_, [](const auto& list) { return list.expired(); });
+  auto list = std::make_shared<std::vector<Key>>();
+  move_lists_.push_back(list);
+  return list;
+}
+
+void TableShard::NoteMove(Key key) {
+  for (const auto& list : move_lists_) {
+    if (const auto keys = list.lock()) keys->push_back(key);
+  }
 }
 
 void TableShard::CountPending(const RowHeader& stub, int sign) {
@@ -171,10 +198,8 @@ void TableShard::CountPending(const RowHeader& stub, int sign) {
       sign * Mix64(Mix64(Mix64(stub.key) ^ stub.lsn) ^ stub.count);
 }
 
-void TableShard::ForEachExpired(size_t slice, uint32_t now,
+void TableShard::ForEachExpired(uint64_t first, uint64_t end, uint32_t now,
                                 absl::FunctionRef<void(Key)> visit) const {
-  // Slices take turns in runs, so that they do not shift as the table grows.
-  constexpr uint64_t kRun = 256;
   for (const RowPool* pool : {&rows_, &stubs_}) {
     const auto check = [&](uint32_t row) {
       const RowHeader& header = pool->Header(row);
@@ -183,10 +208,7 @@ void TableShard::ForEachExpired(size_t slice, uint32_t now,
         visit(header.key);
       }
     };
-    for (uint64_t first = slice * kRun; first < pool->slots();
-         first += kSlices * kRun) {
-      pool->ForEach(check, first, first + kRun);
-    }
+    pool->ForEach(check, first, end);
   }
 }
 

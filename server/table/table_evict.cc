@@ -20,12 +20,13 @@ void TableShard::ExpectRecords(const RunSet* runs) {
     return stub_budget_.Expect(0);
   }
   newest_lsn_ = std::max(newest_lsn_, runs->newest_lsn);
+  generations_.Load(*runs);
   const uint64_t rows = runs->bytes() / rows_.record_bytes();
   row_budget_.Expect(rows);
   if (config_->admit_after > 1) stub_budget_.Expect(runs->records());
 }
 
-absl::Status TableShard::Restore(absl::string_view record) {
+absl::Status TableShard::Restore(absl::string_view record, uint64_t sequence) {
   PARAMO_RETURN_IF_ERROR(CheckRecord(record));
   const RowHeader header = CopyHeader(record);
   const Part part = IsPendingRecord(record) ? Part::kStubs : Part::kRows;
@@ -44,9 +45,9 @@ absl::Status TableShard::Restore(absl::string_view record) {
   newest_lsn_ = std::max(newest_lsn_, header.lsn);
   if (part == Part::kStubs) {
     CountPending(header, +1);
-    if (fits) AddStub(header);
+    if (fits) generations_.NoteRead({part, AddStub(header)}, sequence);
   } else if (fits) {
-    const uint32_t row = AddRow(record);
+    const uint32_t row = AddRow(record, sequence);
     if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
   } else {
     other_checksum_ += HashOf(record);
@@ -70,10 +71,11 @@ absl::Status TableShard::CheckRecord(absl::string_view record) const {
 }
 
 // The caller adds the row to the checksum.
-uint32_t TableShard::AddRow(absl::string_view record) {
+uint32_t TableShard::AddRow(absl::string_view record, uint64_t sequence) {
   const uint32_t row = AllocateRow();
   std::memcpy(rows_.Row(row), record.data(), record.size());
   rows_.Link(row);
+  generations_.NoteRead({Part::kRows, row}, sequence);
   return row;
 }
 
@@ -113,6 +115,7 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max, Part part) {
   const size_t evicted = pool.Evict(
       std::min<uint64_t>(rows_max, pool.size() - wanted),
       [&](uint32_t row) {
+        generations_.NoteRemoved({part, row});
         if (part == Part::kStubs) {
           now_cold += pool.Header(row).count > 0 ? 1 : 0;
           return;
@@ -131,6 +134,7 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max, Part part) {
 size_t TableShard::Shrink(uint64_t bytes, size_t rows_max, Part part) {
   const size_t released = mutable_pool(part).Shrink(
       bytes, rows_max, [&](uint32_t from, uint32_t to) {
+        generations_.NoteMoved({part, from}, to);
         if (part == Part::kRows && IsSummed(to) && !IsSummed(from)) {
           checksum_ += HashOf(rows_.Row(to));
         }
@@ -223,10 +227,11 @@ absl::Status TableShard::FetchBack(absl::string_view record) {
   }
   budget_of(part).SetEvicted(cold(part) - 1);
   hits_.AddRead();
+  NoteMove(header.key);
   if (part == Part::kStubs) {
-    AddStub(header);
+    generations_.NoteRead({part, AddStub(header)}, /*sequence=*/0);
   } else {
-    const uint32_t row = AddRow(record);
+    const uint32_t row = AddRow(record, /*sequence=*/0);
     const uint64_t hash = HashOf(rows_.Row(row));
     other_checksum_ -= hash;
     if (IsSummed(row)) checksum_ += hash;

@@ -5,10 +5,12 @@
 #include <utility>
 
 #include "absl/algorithm/container.h"
+#include "common/base/check.h"
 #include "common/base/status.h"
 #include "server/store/row_store.h"
 #include "server/store/runs/record.h"
 #include "server/store/runs/run_reader.h"
+#include "server/store/runs/sort_by_key.h"
 
 namespace paramo {
 namespace {
@@ -29,16 +31,22 @@ void TableScan::Begin(const TableShard& table, uint64_t old_runs) {
   store_ = table.store();
   record_bytes_ = table.format().wide().record_bytes();
   if (since_ == 0) {
-    listed_.reserve(table.pool(Part::kRows).size() +
-                    table.pool(Part::kStubs).size());
+    expected_keys_ =
+        table.pool(Part::kRows).size() + table.pool(Part::kStubs).size();
   }
-  for (const Part part : {Part::kRows, Part::kStubs}) {
-    const RowPool& pool = table.pool(part);
-    pool.ForEach([&](uint32_t row) {
-      const RowHeader& header = pool.Header(row);
-      if (since_ == 0 || header.lsn > since_) listed_.push_back(header.key);
-    });
-  }
+  walk_.emplace();
+  ListSlice(table);
+}
+
+// The records that the walk has missed are evicted, so the runs have them.
+void TableScan::ListSlice(const TableShard& table) {
+  const size_t slots =
+      std::min(batch_bytes_ / sizeof(Key) + 1, RecordWalk::kSliceSlots);
+  walk_->Continue(table, slots, [&](Part, const RowHeader& header) {
+    if (since_ == 0 || header.lsn > since_) slice_.push_back(header.key);
+  });
+  if (!walk_->done()) return;
+  walk_.reset();
   RefreshRuns(table);
 }
 
@@ -65,8 +73,13 @@ bool TableScan::RefreshRuns(const TableShard& table) {
 }
 
 absl::Status TableScan::Prepare() {
-  if (!std::exchange(sorted_, true) && !absl::c_is_sorted(listed_)) {
-    absl::c_sort(listed_);
+  if (!sorted_) {
+    listed_.reserve(expected_keys_ + expected_keys_ / 16);
+    listed_.insert(listed_.end(), slice_.begin(), slice_.end());
+    slice_.clear();
+    if (walk_) return absl::OkStatus();
+    SortDistinct(listed_);
+    sorted_ = true;
   }
   if (runs_ == nullptr) return absl::OkStatus();
   if (std::exchange(reseek_, false)) {
@@ -101,6 +114,10 @@ Key TableScan::EndOfBatch() const {
 
 std::optional<Key> TableScan::Take(
     const TableShard& table, absl::FunctionRef<void(absl::string_view)> visit) {
+  if (walk_) {
+    ListSlice(table);
+    return std::nullopt;
+  }
   if (RefreshRuns(table)) return std::nullopt;
   const Key last = EndOfBatch();
   std::vector<Key> keys;
@@ -135,31 +152,47 @@ std::optional<Key> TableScan::Take(
   return last;
 }
 
-KeyListing::KeyListing(const TableShard& table, Key from, size_t limit)
-    : from_(from), limit_(limit), store_(table.store()) {
-  Key bound = kLastKey;
-  const RowPool& rows = table.pool(Part::kRows);
-  rows.ForEach([&](uint32_t row) {
-    const Key key = rows.Header(row).key;
-    if (key < from || key > bound) return;
-    keys_.push_back(key);
-    if (keys_.size() / 2 <= limit) return;
-    const auto nth = keys_.begin() + static_cast<ptrdiff_t>(limit);
-    absl::c_nth_element(keys_, nth);
-    bound = *nth;
-    keys_.resize(limit);
-  });
-  if (table.cold(Part::kRows) == 0) return;
-  runs_ = table.stored_runs();
+KeyListing::KeyListing(const TableShard& table, Key from, size_t limit,
+                       size_t slice_slots)
+    : from_(from),
+      limit_(limit),
+      slice_slots_(slice_slots),
+      store_(table.store()) {
+  Continue(table);
+}
+
+// Selects and allocates here, so that the strand only appends.
+void KeyListing::Prepare() {
+  if (keys_.size() / 2 > limit_) {
+    SortDistinct(keys_);
+    if (keys_.size() > limit_) bound_ = keys_[limit_];
+    keys_.resize(std::min(keys_.size(), limit_));
+  }
+  for (std::vector<Key>* keys : {&keys_, &stubs_}) {
+    if (keys->capacity() < keys->size() + slice_slots_) {
+      keys->reserve(2 * keys->size() + slice_slots_);
+    }
+  }
+}
+
+void KeyListing::Continue(const TableShard& table) {
+  // A stub matters only if the store still has a row of its key.
   const RowPool& stubs = table.pool(Part::kStubs);
-  stubs.ForEach([&](uint32_t stub) {
-    const Key key = stubs.Header(stub).key;
-    if (from <= key && key <= bound) stubs_.push_back(key);
+  const bool needs_stubs = stubs.dirty() + stubs.in_flush() > 0;
+  walk_.Continue(table, slice_slots_, [&](Part part, const RowHeader& header) {
+    if (header.key < from_ || header.key > bound_) return;
+    if (part == Part::kRows) {
+      keys_.push_back(header.key);
+    } else if (needs_stubs) {
+      stubs_.push_back(header.key);
+    }
   });
+  if (walked() && table.cold(Part::kRows) > 0) runs_ = table.stored_runs();
 }
 
 absl::StatusOr<std::vector<Key>> KeyListing::Finish(
     absl::FunctionRef<bool()> stop) {
+  PARAMO_CHECK(walked());
   if (runs_ != nullptr) {
     absl::c_sort(stubs_);
     RunCursor cursor(store_->pages(), runs_->runs, from_);
@@ -179,8 +212,7 @@ absl::StatusOr<std::vector<Key>> KeyListing::Finish(
       ++found;
     }
   }
-  absl::c_sort(keys_);
-  keys_.erase(std::unique(keys_.begin(), keys_.end()), keys_.end());
+  SortDistinct(keys_);
   keys_.resize(std::min(keys_.size(), limit_));
   return std::move(keys_);
 }

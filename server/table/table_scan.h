@@ -12,6 +12,7 @@
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
 #include "server/store/shard_flush.h"
+#include "server/table/record_walk.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {
@@ -34,7 +35,7 @@ class TableScan {
 
   // It does not read the stored runs with a sequence up to `old_runs`, which
   // must have no record above `since`.
-  // Cost: one pass over the headers in memory.
+  // Begin and the first calls of Take each list a slice of the keys in memory.
   void Begin(const TableShard& table, uint64_t old_runs = 0);
   // Instead of Begin: passes only over the keys that the store has, from `from`
   // on. Cost: constant.
@@ -53,6 +54,7 @@ class TableScan {
   void set_batch_bytes(size_t bytes) { batch_bytes_ = bytes; }
 
  private:
+  void ListSlice(const TableShard& table);
   bool RefreshRuns(const TableShard& table);
   Key EndOfBatch() const;
 
@@ -62,7 +64,10 @@ class TableScan {
   Key from_ = 0;
   bool done_ = false;
 
-  std::vector<Key> listed_;  // in memory at Begin
+  std::optional<RecordWalk> walk_;  // until the keys in memory are listed
+  std::vector<Key> slice_;          // which Prepare moves to listed_
+  size_t expected_keys_ = 0;
+  std::vector<Key> listed_;
   bool sorted_ = false;
   size_t next_listed_ = 0;
 
@@ -77,11 +82,19 @@ class TableScan {
   bool stored_all_ = false;
 };
 
-// The smallest keys of a table shard's rows, from some key on.
+// The smallest keys of a table shard's rows, from some key on. Rows that are
+// created or deleted before walked() may be listed or not.
+//
+//   until walked(): Prepare      on a thread that may block
+//                   Continue     on the strand
 class KeyListing {
  public:
-  // On the strand. Cost: one pass over the headers in memory.
-  KeyListing(const TableShard& table, Key from, size_t limit);
+  // On the strand. It and each Continue read the headers of `slice_slots`.
+  KeyListing(const TableShard& table, Key from, size_t limit,
+             size_t slice_slots = RecordWalk::kSliceSlots);
+  bool walked() const { return walk_.done(); }
+  void Prepare();
+  void Continue(const TableShard& table);
 
   // At most `limit` keys, ascending. Blocks on the disk. Call once. `stop` is
   // asked between stored records, and ends the listing early at next().
@@ -98,7 +111,10 @@ class KeyListing {
  private:
   const Key from_;
   const size_t limit_;
+  const size_t slice_slots_;
   const RowStore* const store_;
+  RecordWalk walk_;
+  Key bound_ = ~Key{0};                 // larger keys are beyond the limit
   std::shared_ptr<const RunSet> runs_;  // null: no row is cold
   std::vector<Key> keys_;
   std::vector<Key> stubs_;  // these override stored rows

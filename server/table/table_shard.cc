@@ -116,7 +116,7 @@ uint64_t TableShard::HashOf(absl::string_view record) const {
 
 size_t TableShard::bytes() const {
   return rows_.bytes() + stubs_.bytes() + distinct_.bytes() +
-         hashed_.capacity() +
+         generations_.bytes() + hashed_.capacity() +
          (decoded_.capacity() + prepared_.capacity()) * sizeof(float);
 }
 

@@ -23,6 +23,8 @@
 #include "server/table/hit_counts.h"
 #include "server/table/memory/pool_budget.h"
 #include "server/table/memory/row_memory.h"
+#include "server/table/rewrite/generations.h"
+#include "server/table/rewrite/rewrite_pace.h"
 #include "server/table/row.h"
 #include "server/table/row_format.h"
 #include "server/table/row_observer.h"
@@ -201,10 +203,9 @@ class TableShard {
            uint64_t{last_use} + config_->expire_after_seconds < now;
   }
 
-  // Calls visit(key) for the expired rows and pending keys in memory, of one of
-  // kSlices slices.
-  static constexpr size_t kSlices = 64;
-  void ForEachExpired(size_t slice, uint32_t now,
+  // Calls visit(key) for the expired rows and pending keys in memory whose
+  // numbers are in [first, end).
+  void ForEachExpired(uint64_t first, uint64_t end, uint32_t now,
                       absl::FunctionRef<void(Key)> visit) const;
 
   // The last record that removed a row or pending key; 0 if none has. Row
@@ -217,8 +218,11 @@ class TableShard {
   }
   const std::shared_ptr<RowObserver>& observer() const { return observer_; }
 
-  // The two kinds of record in memory.
-  enum class Part { kRows, kStubs };
+  // While the caller holds the list, it gets the keys of the records that are
+  // fetched back or that move between the two pools.
+  std::shared_ptr<std::vector<Key>> WatchMoves() const;
+
+  using Part = RecordPart;
   static constexpr Part kParts[] = {Part::kRows, Part::kStubs};
   const RowPool& pool(Part part) const {
     return part == Part::kRows ? rows_ : stubs_;
@@ -236,17 +240,26 @@ class TableShard {
 
   // A sweep goes once over the records that are there when it begins, so that
   // none stays dirty for ever. No record may be in flush. If all rows are in
-  // memory and the store holds many outdated ones, all rows become dirty.
+  // memory, the sweep then rewrites some rows of the oldest runs.
   void BeginSweep();
   bool SweepDone() const {
-    return rows_.SweepDone() && stubs_.SweepDone() && owed_.empty();
+    return sweep_.stage == Sweep::Stage::kDone && owed_.empty();
+  }
+
+  // About how many rows the next calls can collect, for sizing a buffer.
+  size_t rows_to_collect() const {
+    return sweep_.stage == Sweep::Stage::kOldest
+               ? std::min(sweep_.rewrite_bytes / rows_.record_bytes(),
+                          rows_.size())
+               : rows_.dirty();
   }
 
   // Copies a record: a row, the bare header of a pending key, or a tombstone.
   using Take = absl::FunctionRef<void(absl::string_view record)>;
 
-  // Hands up to `rows_max` dirty records of the sweep to `take`, marks them
-  // clean and returns how many: fewer only when the sweep is done.
+  // Hands up to `rows_max` records of the sweep to `take`, marks them clean
+  // and returns how many. That is fewer when the sweep is done, or when it has
+  // searched millions of rows for them.
   size_t CollectDirty(size_t rows_max, Take take);
 
   // The same, of rows that are to make room: it goes round as Evict does, past
@@ -264,9 +277,9 @@ class TableShard {
 
   TableUse use() const;
 
-  // If the last sweep made all rows dirty, the newest run that it replaces;
-  // else 0.
-  uint64_t sweep_replaces_up_to() const { return sweep_replaces_up_to_; }
+  // The newest run that is obsolete once the sweep, which must be done, is
+  // stored; 0 if none is.
+  uint64_t sweep_replaces_up_to() const;
 
   // ---- Loading and eviction (table_evict.cc) --------------------------------
 
@@ -275,10 +288,11 @@ class TableShard {
   void ExpectRecords(const RunSet* runs);
 
   // Takes a stored record whose key the table does not have yet. It is clean,
-  // and is cold if the budget has no room for it.
+  // and is cold if the budget has no room for it. `sequence` is that of its
+  // run, or 0 if it is unknown.
   // Errors: DATA_LOSS           wrong size, or not finite, or in memory already
   //         RESOURCE_EXHAUSTED  no room
-  absl::Status Restore(absl::string_view record);
+  absl::Status Restore(absl::string_view record, uint64_t sequence = 0);
 
   // Of a record from the store or from a peer.
   // Errors: DATA_LOSS  wrong size, or not finite
@@ -368,6 +382,15 @@ class TableShard {
   // for it: that costs a push two hashes of each row. Each call adds up to
   // `rows_max` of the rows that were there before; nothing until it has all.
   std::optional<uint64_t> RollingChecksum(size_t rows_max);
+  // A `rows_max` that holds the strand for less than a millisecond.
+  size_t ChecksumSliceRows() const {
+    return std::min<size_t>(4096, (size_t{2} << 20) / rows_.stride() + 1);
+  }
+  // Saves the pushes their hashes, until the next RollingChecksum.
+  void StopRollingChecksum() {
+    sums_ = false;
+    checksum_ = summed_ = 0;
+  }
 
   // The highest lsn that has changed or removed a stored record or one here.
   Lsn newest_lsn() const { return newest_lsn_; }
@@ -390,6 +413,16 @@ class TableShard {
   struct InFlush {
     uint32_t row;
     Part part;
+  };
+
+  struct Sweep {
+    enum class Stage { kChanged, kOldest, kDone };
+    Stage stage = Stage::kDone;
+    bool repairs = false;        // it replaces all runs, since one is damaged
+    size_t generations = 0;      // that it may still retire
+    uint64_t changed_bytes = 0;  // collected so far
+    uint64_t rewrite_bytes = 0;  // still to be collected
+    uint64_t keeps_after = UINT64_MAX;  // newer runs must outlast the sweep
   };
 
   // table_apply.cc
@@ -417,6 +450,8 @@ class TableShard {
   void ChangeStub(const RowHeader& header);
   uint32_t AddStub(const RowHeader& header);
   void RemoveStub(uint32_t stub);
+  void BeforePoolChange(RecordSlot slot, const RowHeader& stub);
+  void NoteMove(Key key);
   void CountPending(const RowHeader& stub, int sign);
 
   // table_gather.cc
@@ -425,10 +460,14 @@ class TableShard {
 
   // table_flush.cc
   size_t CollectOwed(size_t rows_max, Take take);
-  void Collect(Part part, uint32_t row, Take take);
+  size_t CollectChanged(size_t rows_max, Take take);
+  uint64_t PlanRewrite();
+  size_t CollectOldest(size_t rows_max, Take take);
+  void StartFlush(RecordSlot slot);
+  void TakeNewest(size_t count, Take take) const;
 
   // table_evict.cc
-  uint32_t AddRow(absl::string_view record);
+  uint32_t AddRow(absl::string_view record, uint64_t sequence);
 
   // table_shard.cc
   uint32_t AllocateRow();
@@ -476,10 +515,13 @@ class TableShard {
   // The sweep may miss the new record. Replay would then start from an outdated
   // one, and runs that replace all others would lack the key.
   std::vector<RowHeader> owed_;
-  uint64_t sweep_replaces_up_to_ = 0;
+  Sweep sweep_;
+  Generations generations_{rows_.record_bytes(), stubs_.record_bytes()};
+  RewritePace rewrite_pace_{config_->id, shard_};
   uint64_t flushes_settled_ = 0;
   std::vector<Key> fetching_;  // ascending
   std::weak_ptr<ProtectedKeys> protected_;
+  mutable std::vector<std::weak_ptr<std::vector<Key>>> move_lists_;
 
   // Scratch of Apply.
   DistinctKeys distinct_;

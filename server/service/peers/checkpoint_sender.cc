@@ -102,7 +102,7 @@ class Copy {
   // Runs `work` on the strand if the checkpoint is still wanted.
   absl::Status Step(absl::FunctionRef<void()> work) {
     bool wanted = !stopping_.load(std::memory_order_relaxed);
-    RunOn(shard_, [&] {
+    RunSliceOn(shard_, [&] {
       const Replica& replica = shard_.replica();
       wanted = wanted && replica.config().term == term_ &&
                replica.AwaitsCheckpoint(learner_);

@@ -3,7 +3,9 @@
 #include <utility>
 #include <vector>
 
+#include "absl/time/clock.h"
 #include "common/base/fault_point.h"
+#include "common/base/in_parallel.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
@@ -19,6 +21,10 @@ namespace {
 // A sender may pause to list and sort the keys of a large table.
 constexpr int kIdleTicksMax = 60;
 
+// Flushes and merges free space, and a failed copy must start again.
+constexpr absl::Duration kRoomPoll = absl::Milliseconds(50);
+constexpr int kRoomPollsMax = 200;
+
 }  // namespace
 
 // Shared between the map and a writer, which alone uses it while `writing`.
@@ -32,7 +38,7 @@ struct CheckpointTaker::Incoming {
   size_t buffered_bytes = 0;  // of `rows`, as the taker's thread sees it
   v1::ShardState state;
   std::map<TableId, std::unique_ptr<TableShard>> tables;
-  ShardFlush rows;
+  std::vector<std::pair<TableId, std::string>> rows;  // as they were sent
   RowStore::Staged staged;
 };
 
@@ -47,7 +53,7 @@ void CheckpointTaker::Stop() {
   incoming_.clear();
 }
 
-void CheckpointTaker::Take(Shard& shard, const v1::CheckpointPart& part,
+void CheckpointTaker::Take(Shard& shard, v1::CheckpointPart part,
                            const Done& done) {
   if (part.index() == 0) {
     const absl::Status begun = Begin(shard, part);
@@ -130,7 +136,6 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
   auto incoming = std::make_shared<Incoming>();
   incoming->shard = &shard;
   incoming->id = part.id();
-  incoming->rows.shard = shard.id();
   if (!incoming->state.ParseFromString(part.state())) {
     return absl::InvalidArgumentError("the checkpoint's state cannot be read");
   }
@@ -156,7 +161,7 @@ absl::Status CheckpointTaker::Begin(Shard& shard,
 }
 
 absl::Status CheckpointTaker::AddRows(Incoming& incoming,
-                                      const v1::CheckpointPart& part) {
+                                      v1::CheckpointPart& part) {
   if (part.rows().empty()) return absl::OkStatus();
   const auto found = incoming.tables.find(part.table());
   if (found == incoming.tables.end()) {
@@ -167,58 +172,98 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
   if (part.rows().size() % record_bytes != 0) {
     return absl::InvalidArgumentError("rows of impossible length");
   }
-  std::string scratch;
-  for (size_t at = 0; at < part.rows().size(); at += record_bytes) {
-    const absl::string_view record =
-        FromCheckpoint({part.rows().data() + at, record_bytes},
-                       table.config().admit_after, scratch);
-    PARAMO_RETURN_IF_ERROR(table.CheckRecord(record));
-    incoming.rows.AddRow(part.table(), record);
-  }
-  incoming.buffered_bytes = incoming.rows.arena.size() +
-                            incoming.rows.rows.size() * sizeof(RowRecord);
+  incoming.buffered_bytes +=
+      part.rows().size() / record_bytes * (record_bytes + sizeof(RowRecord));
+  incoming.rows.emplace_back(part.table(), std::move(*part.mutable_rows()));
   return absl::OkStatus();
 }
 
-// Four copies share the buffer evenly. A server of release 0.2.0 sends all its
+// The writers share the buffer evenly. A server of release 0.2.0 sends all its
 // shards at once.
 bool CheckpointTaker::ShouldWrite(const Incoming& incoming) const {
+  const size_t bytes_max = options_.lanes * options_.buffer_bytes;
   size_t bytes = 0;
   for (const auto& [shard, other] : incoming_) bytes += other->buffered_bytes;
-  return bytes >= options_.buffer_bytes ||
-         incoming.buffered_bytes >= options_.buffer_bytes / 4;
+  return bytes >= bytes_max ||
+         incoming.buffered_bytes >= bytes_max / writers_max_;
 }
 
-// On a writer's thread. The tables are loaded from the files, because a server
-// of release 0.2.0 may send a key twice.
+// On a writer's thread, as are the next three.
 absl::Status CheckpointTaker::Write(Shard& shard, Incoming& incoming,
                                     bool last) {
-  PARAMO_RETURN_IF_ERROR(options_.check_disk());
-  {
-    const ShardFlush rows = std::exchange(incoming.rows, {});
-    incoming.rows.shard = rows.shard;
-    PARAMO_RETURN_IF_ERROR(options_.rows->Stage(rows, incoming.staged));
-  }
+  PARAMO_RETURN_IF_ERROR(Stage(incoming));
   uint64_t staged = 0;
   for (const auto& [id, runs] : incoming.staged) staged += runs.bytes();
   RunOn(shard, [&] { shard.checkpoints().SetStagedBytes(staged); });
-  if (!last) return absl::OkStatus();
+  return last ? Load(shard, incoming) : absl::OkStatus();
+}
+
+absl::Status CheckpointTaker::Stage(Incoming& incoming) {
+  size_t bytes = 0;
+  for (const auto& [id, sent] : incoming.rows) bytes += sent.size();
+  SpaceClaims::Claim space(options_.rows->space_claims());
+  PARAMO_RETURN_IF_ERROR(AwaitRoom(bytes, space));
+  ShardFlush rows;
+  rows.shard = incoming.shard->id();
+  rows.arena.reserve(bytes);
+  std::string scratch;
+  for (auto& [id, buffered] : std::exchange(incoming.rows, {})) {
+    const std::string sent = std::move(buffered);  // freed before the next
+    const TableShard& table = *incoming.tables.at(id);
+    const size_t record_bytes = table.layout().record_bytes();
+    for (size_t at = 0; at < sent.size(); at += record_bytes) {
+      const absl::string_view record =
+          FromCheckpoint({sent.data() + at, record_bytes},
+                         table.config().admit_after, scratch);
+      PARAMO_RETURN_IF_ERROR(table.CheckRecord(record));
+      rows.AddRow(id, record);
+    }
+  }
+  return options_.rows->Stage(rows, incoming.staged);
+}
+
+// The coordinator admits a copy by sizes that are a few seconds old.
+absl::Status CheckpointTaker::AwaitRoom(uint64_t bytes,
+                                        SpaceClaims::Claim& space) const {
+  for (int polls = 0; polls < kRoomPollsMax && !stopping_; ++polls) {
+    PARAMO_RETURN_IF_ERROR(options_.check_disk());
+    if (bytes == 0 || space.TryAdd(bytes, options_.may_copy)) {
+      return absl::OkStatus();
+    }
+    absl::SleepFor(kRoomPoll);
+  }
+  return absl::ResourceExhaustedError("the copy would fill the disk");
+}
+
+// The tables are loaded from the files, because a server of release 0.2.0 may
+// send a key twice.
+absl::Status CheckpointTaker::Load(const Shard& shard, Incoming& incoming) {
+  std::vector<std::pair<TableShard*, const RunSet*>> tables;
   for (const auto& [id, runs] : incoming.staged) {
-    incoming.tables.at(id)->ExpectRecords(&runs);
+    TableShard* table = incoming.tables.at(id).get();
+    table->ExpectRecords(&runs);
+    table->RollingChecksum(0);  // hashes each row while it is in the cache
+    tables.emplace_back(table, &runs);
   }
-  for (const auto& entry : incoming.staged) {
-    PARAMO_RETURN_IF_ERROR(LoadRecords(
-        *incoming.tables.at(entry.first), shard.shard_count(),
-        shard.row_memory(), [&](RowStore::Visit restore) {
-          return options_.rows->ScanRuns(
-              entry.second, [&](absl::string_view record) {
-                return stopping_.load(std::memory_order_relaxed)
-                           ? absl::CancelledError("the server is stopping")
-                           : restore(record);
-              });
-        }));
+  const auto load = [&](size_t i) {
+    const auto scan = [&](RowStore::VisitLoaded restore) {
+      return options_.rows->LoadRuns(
+          *tables[i].second, [&](absl::string_view record, uint64_t sequence) {
+            return stopping_.load(std::memory_order_relaxed)
+                       ? absl::CancelledError("the server is stopping")
+                       : restore(record, sequence);
+          });
+    };
+    return LoadRecords(*tables[i].first, shard.shard_count(),
+                       shard.row_memory(), scan);
+  };
+  absl::Status status;
+  for (const absl::Status& loaded :
+       InParallel(tables.size(), load, options_.lanes / ++loading_)) {
+    status.Update(loaded);
   }
-  return absl::OkStatus();
+  --loading_;
+  return status;
 }
 
 absl::Status CheckpointTaker::Install(Shard& shard, Incoming& incoming) {

@@ -1,6 +1,7 @@
 // Takes checkpoints of shards from their primaries, part by part.
 #pragma once
 
+#include <algorithm>
 #include <atomic>
 #include <cstddef>
 #include <functional>
@@ -33,7 +34,7 @@ class CheckpointTaker {
 
   struct Options {
     RowStore* rows = nullptr;
-    // Rows that wait in memory, of all checkpoints.
+    // Rows that wait in memory, of all checkpoints, for each lane.
     size_t buffer_bytes = size_t{64} << 20;
     // Runs its argument on the caller's thread, later.
     std::function<void(std::function<void()>)> post;
@@ -41,6 +42,10 @@ class CheckpointTaker {
     std::function<absl::Status()> check_disk;
     // Precedes the write that replaces the shard.
     std::function<absl::Status()> before_install;
+    // Checkpoints written at once (at least four), and tables loaded at once.
+    int lanes = 1;
+    // A checkpoint waits for this, and fails rather than fill the disk.
+    HasDiskRoom may_copy = nullptr;
   };
 
   explicit CheckpointTaker(Options options);
@@ -48,7 +53,7 @@ class CheckpointTaker {
 
   // Calls `done` once, unless the server stops. After an error the sender must
   // start again.
-  void Take(Shard& shard, const v1::CheckpointPart& part, const Done& done);
+  void Take(Shard& shard, v1::CheckpointPart part, const Done& done);
 
   // Discards the shard's incoming checkpoint.
   void Forget(ShardId shard);
@@ -69,10 +74,12 @@ class CheckpointTaker {
   struct Incoming;
 
   absl::Status Begin(Shard& shard, const v1::CheckpointPart& part);
-  static absl::Status AddRows(Incoming& incoming,
-                              const v1::CheckpointPart& part);
+  static absl::Status AddRows(Incoming& incoming, v1::CheckpointPart& part);
   bool ShouldWrite(const Incoming& incoming) const;
   absl::Status Write(Shard& shard, Incoming& incoming, bool last);
+  absl::Status Stage(Incoming& incoming);
+  absl::Status AwaitRoom(uint64_t bytes, SpaceClaims::Claim& space) const;
+  absl::Status Load(const Shard& shard, Incoming& incoming);
   absl::Status Install(Shard& shard, Incoming& incoming);
   void Abandon(Shard& shard);
   absl::Status Abort(Shard& shard, absl::Status why);
@@ -80,7 +87,9 @@ class CheckpointTaker {
   const Options options_;
   std::map<ShardId, std::shared_ptr<Incoming>> incoming_;
   std::atomic<bool> stopping_{false};  // relaxed: a load only polls it
-  WorkerPool writers_{"checkpoint-take", 4};
+  std::atomic<int> loading_{0};        // checkpoints; sequentially consistent
+  const size_t writers_max_ = std::max(4, options_.lanes);
+  WorkerPool writers_{"checkpoint-take", writers_max_};
 };
 
 }  // namespace paramo

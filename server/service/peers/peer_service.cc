@@ -46,6 +46,15 @@ void HandOver(Helpers& helpers, std::vector<Item> items, ShardOf shard_of,
   }
 }
 
+// A replica that catches up applies the records as soon as it takes them.
+bool IsLargeCatchUp(const PeerMessage& message) {
+  size_t bytes = 0;
+  for (const SentRecord& sent : message.records) {
+    if (sent.record.lsn() <= message.committed) bytes += sent.record.bytes();
+  }
+  return bytes >= kHelperBytes;
+}
+
 void PostApplyDeferred(Shard* shard) {
   shard->PostToReplica(
       [](Replica& replica, absl::Duration) { replica.ApplyDeferred(); });
@@ -176,6 +185,10 @@ std::vector<Shard*> PeerService::Deliver(const ReplicaId& from,
     if (message.kind == PeerMessage::Kind::kAck &&
         (helpers_.are_many() || shard->round_hints().closing())) {
       commits.push_back(std::move(message));
+    } else if (IsLargeCatchUp(message) && shard->strand().TryClaim()) {
+      DeliverTo(*shard, from, std::move(message));
+      const auto drain = [shard] { shard->strand().Drain(); };
+      if (!helpers_.Call(drain)) drain();
     } else {
       DeliverTo(*shard, from, std::move(message));
     }

@@ -104,7 +104,9 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
               .check_disk = std::move(options.check_disk),
               // The state that is replaced may have records with it, which the
               // log has again, but perhaps not on the disk.
-              .before_install = [&log] { return log.Sync(); }}),
+              .before_install = [&log] { return log.Sync(); },
+              .lanes = options.checkpoint_lanes,
+              .may_copy = std::move(options.may_copy)}),
       on_failed_(std::move(on_failed)),
       // Each thread waits for one shard's batch of reads, which may be small.
       readers_("row-fetch", std::clamp(4 * AvailableCpus(), 8, 32)),
@@ -270,7 +272,8 @@ void ReplicaIo::TakeCheckpoint(std::string bytes,
     if (!part.ParseFromString(bytes) || part.shard() >= shards_.size()) {
       return done(absl::InvalidArgumentError("not a part of a checkpoint"));
     }
-    taker_.Take(*shards_[part.shard()], part, done);
+    Shard& shard = *shards_[part.shard()];
+    taker_.Take(shard, std::move(part), done);
   });
   wake_.NotifyAll();
 }

@@ -37,7 +37,9 @@ class ReplicaIo {
     RebuildLimiter* rebuilds = nullptr;    // may be null
     CopyMeter* copies = nullptr;           // may be null
     size_t checkpoint_buffer_bytes = size_t{64} << 20;
+    int checkpoint_lanes = 1;
     std::function<absl::Status()> check_disk = absl::OkStatus;
+    HasDiskRoom may_copy = nullptr;
   };
 
   // `on_failed`: a promise could not be stored, or a shard not be wiped; the

@@ -12,7 +12,6 @@
 #include "common/base/in_parallel.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
-#include "common/base/resources.h"
 #include "common/base/status.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
@@ -82,51 +81,58 @@ absl::Status LoadTable(RowStore& rows, TableShard& table, uint32_t shard_count,
   const TableId id = table.config().id;
   uint64_t unreported = rows.Runs(id, table.shard())->bytes();
   uint64_t bytes = 0;
-  const absl::Status loaded =
-      LoadRecords(table, shard_count, &memory, [&](RowStore::Visit restore) {
-        return rows.LoadTable(id, table.shard(), [&](absl::string_view record) {
-          bytes += record.size();
-          if (bytes >= kReportedBytes) {
-            unreported -= bytes;
-            meter.Add(std::exchange(bytes, 0));
-          }
-          return restore(record);
-        });
-      });
+  const auto scan = [&](RowStore::VisitLoaded restore) {
+    return rows.LoadTable(id, table.shard(),
+                          [&](absl::string_view record, uint64_t sequence) {
+                            bytes += record.size();
+                            if (bytes >= kReportedBytes) {
+                              unreported -= bytes;
+                              meter.Add(std::exchange(bytes, 0));
+                            }
+                            return restore(record, sequence);
+                          });
+  };
+  const absl::Status loaded = LoadRecords(table, shard_count, &memory, scan);
   if (unreported > 0) meter.Add(unreported);
   return Annotate(loaded, "loading table " + table.config().name);
 }
 
+struct LoadStyle {
+  size_t threads = 1;
+  bool hashes = false;  // for comparing the rows with those of other replicas
+};
+
 // All tables and the store's indexes claim their memory first, so that those
 // loaded early leave room for the others.
 Reading ReadAll(RowStore& rows, const RowStoreOptions& options, uint32_t count,
-                RowMemory& memory, StartupProgress& progress) {
+                RowMemory& memory, StartupProgress& progress, LoadStyle style) {
   Reading reading = ReadStates(rows, count);
   const RowStoreStats stats = rows.Stats();
   RowMemory::Account indexes(memory);
   indexes.Set(
       {.overhead = std::min(options.index_bytes_max,
                             stats.index_bytes + stats.records * 3 / 2)});
+  std::vector<std::pair<uint64_t, TableShard*>> tables;  // with their bytes
   for (const StoredShard& shard : reading.shards) {
     for (const auto& table : shard.tables) {
+      if (!reading.outcomes[table->shard()].ok()) break;
       table->SetStore(&rows);
       table->UpdateBudget(count, &memory);
       table->ExpectRecords(table->stored_runs().get());
+      if (style.hashes) table->RollingChecksum(0);
+      tables.emplace_back(table->stored_runs()->bytes(), table.get());
     }
   }
   Meter meter(progress, "loading rows", stats.run_bytes);
-  // Twice the CPUs, because each thread also waits for its reads.
-  reading.outcomes = InParallel(
-      count,
-      [&](size_t i) {
-        absl::Status outcome = reading.outcomes[i];
-        for (const auto& table : reading.shards[i].tables) {
-          if (!outcome.ok()) break;
-          outcome = LoadTable(rows, *table, count, memory, meter);
-        }
-        return outcome;
-      },
-      /*threads_max=*/std::min(2 * AvailableCpus(), 16));
+  std::sort(tables.rbegin(), tables.rend());  // the longest loads begin first
+  const auto load = [&](size_t i) {
+    return LoadTable(rows, *tables[i].second, count, memory, meter);
+  };
+  const std::vector<absl::Status> loaded =
+      InParallel(tables.size(), load, style.threads);
+  for (size_t i = 0; i < tables.size(); ++i) {
+    reading.outcomes[tables[i].second->shard()].Update(loaded[i]);
+  }
   return reading;
 }
 
@@ -327,7 +333,8 @@ absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta) {
 absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
                                           const RowStoreOptions& options,
                                           MetaStore& meta, RowMemory& memory,
-                                          StartupProgress& progress) {
+                                          StartupProgress& progress,
+                                          size_t threads) {
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last, LastClusterState(meta));
   uint32_t count = last.shard_count();
   // Older rows may need a migration, and that may be followed by a repair.
@@ -355,7 +362,8 @@ absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
       if (!rows->damage().ok()) LogError("%s", ToString(rows->damage()));
       reading = ReadStates(*rows, count);
     } else {
-      reading = ReadAll(*rows, options, count, memory, progress);
+      reading = ReadAll(*rows, options, count, memory, progress,
+                        {.threads = threads, .hashes = last.replicas() > 1});
       PARAMO_ASSIGN_OR_RETURN(const auto lost, LostShards(reading));
       if (lost.empty()) {
         PARAMO_RETURN_IF_ERROR(NoteReturnedRows(reading.shards, meta));

@@ -39,6 +39,7 @@ inline constexpr char kLastStateKey[] = "cluster_state";
 // As this server last saw it; empty for a new server.
 absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta);
 
+// Each of `threads` loads one table of one shard at a time.
 // Shards that were lost or are out of date are noted in `meta` (StartupDamage,
 // ReplicaIo::HowEnded).
 // Errors: of RowStore::Open and of reading; DATA_LOSS only where other files
@@ -46,6 +47,7 @@ absl::StatusOr<v1::ClusterState> LastClusterState(const MetaStore& meta);
 absl::StatusOr<StoredRows> OpenStoredRows(const std::string& data_dir,
                                           const RowStoreOptions& options,
                                           MetaStore& meta, RowMemory& memory,
-                                          StartupProgress& progress);
+                                          StartupProgress& progress,
+                                          size_t threads);
 
 }  // namespace paramo

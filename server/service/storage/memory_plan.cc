@@ -50,6 +50,13 @@ uint64_t StoreBatchBytes(const ServerOptions& options) {
   return std::min(64 * kMiB, options.memory_limit / 32);
 }
 
+// Together the batches take a 32nd of the memory at most.
+int StoreLanes(const ServerOptions& options) {
+  const uint64_t fitting = options.memory_limit / 32 / StoreBatchBytes(options);
+  return static_cast<int>(
+      std::clamp<uint64_t>(options.threads / 2, 1, fitting));
+}
+
 uint64_t RowMemoryBytes(uint64_t memory_limit) {
   const uint64_t usable = memory_limit / 5 * 4;
   return std::max(usable - std::min(usable, kBaseBytes), memory_limit / 8);

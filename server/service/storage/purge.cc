@@ -99,7 +99,7 @@ absl::Status Purge::PurgeLog() {
 }
 
 // The merge of all runs drops the deleted rows and their tombstones. It is
-// discarded if a sweep replaces some of its inputs meanwhile.
+// discarded if sweeps replace all its inputs meanwhile.
 absl::Status Purge::MergeTable() {
   const TableId table = context_.request.table();
   for (const Shard* shard : context_.storage.shards().shards()) {

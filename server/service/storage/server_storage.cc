@@ -57,9 +57,13 @@ absl::Status ServerStorage::Open() {
   store.reads.direct = options_.direct_reads;
   store.create = fresh;
   store.index_bytes_max = row_memory_.capacity_max() / 5 * 2;
-  PARAMO_ASSIGN_OR_RETURN(
-      StoredRows stored,
-      OpenStoredRows(options_.data_dir, store, *meta_, row_memory_, progress_));
+  // Twice the threads, because each also waits for its reads. Each has 4 MiB of
+  // buffers.
+  const size_t loaders =
+      std::min<uint64_t>(2 * options_.threads, options_.memory_limit >> 26);
+  PARAMO_ASSIGN_OR_RETURN(StoredRows stored,
+                          OpenStoredRows(options_.data_dir, store, *meta_,
+                                         row_memory_, progress_, loaders));
   rows_ = std::move(stored.store);
   row_damage_ =
       std::make_unique<RowDamage>(*rows_, [this](const absl::Status& cause) {
@@ -114,6 +118,7 @@ void ServerStorage::OpenRoundFile() {
 void ServerStorage::StartWriteBehind() {
   WriteBehindOptions flush;
   flush.bytes_per_ingest = StoreBatchBytes(options_);
+  flush.lanes_max = StoreLanes(options_);
   flush.interval = options_.flush_interval;
   flush.may_stretch_interval = [this] {
     return !options_.flush_interval_is_fixed && !shards_->has_unlogged_table();
@@ -164,7 +169,7 @@ absl::Status ServerStorage::StartWatching() {
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
       *rows_,
-      // A flush may be writing a file at the same time.
+      // A flush may begin meanwhile, and does not wait for room.
       [this](uint64_t bytes) {
         const bool is_alone =
             disk_->full() || write_behind_->Stats().dirty_rows == 0;
@@ -176,7 +181,8 @@ absl::Status ServerStorage::StartWatching() {
         context_.troubles.NoteFailure({health::Activity::kMerge},
                                       status.message(), health::kRetryPatience);
       },
-      [this] { return write_behind_->Stats().dirty_rows > 0; });
+      [this] { return write_behind_->Stats().dirty_rows > 0; },
+      /*threads=*/std::max(2, StoreLanes(options_)));
   if (options_.scrub_interval > absl::ZeroDuration()) {
     scrubber_ = std::make_unique<RowScrubber>(
         *rows_, RowScrubber::Options{options_.scrub_interval,
@@ -251,12 +257,15 @@ absl::Status ServerStorage::OpenLog() {
   PARAMO_RETURN_IF_ERROR(StartWatching());
   replica_io_ = std::make_unique<ReplicaIo>(
       *meta_, *rows_, *log_, context_.links, context_.on_fatal,
-      ReplicaIo::Options{.counters = &context_.counters,
-                         .troubles = &context_.troubles,
-                         .rebuilds = &rebuilds_,
-                         .copies = &context_.copies,
-                         .checkpoint_buffer_bytes = StoreBatchBytes(options_),
-                         .check_disk = [this] { return disk_->Check(); }});
+      ReplicaIo::Options{
+          .counters = &context_.counters,
+          .troubles = &context_.troubles,
+          .rebuilds = &rebuilds_,
+          .copies = &context_.copies,
+          .checkpoint_buffer_bytes = StoreBatchBytes(options_),
+          .checkpoint_lanes = StoreLanes(options_),
+          .check_disk = [this] { return disk_->Check(); },
+          .may_copy = std::bind_front(&DiskGuard::MayCopy, disk_.get())});
   shards_->SetWorld(*log_,
                     {.log = &log_->log(),
                      .links = &context_.links,

@@ -76,13 +76,13 @@ void AddCatchUp(const Log& log, const CopyMeter& meter,
   }
 }
 
-// A rewrite needs a second copy of one shard, and a fifth of the files may be
-// obsolete.
+// A rewrite may need a second copy of one shard, and a fifth of the files may
+// be obsolete.
 double ComputeRoomRatio(const v1::StorageReport& report) {
   uint64_t rows = 1;
   uint64_t largest = 0;
   for (const v1::StorageReport::Copy& copy : report.copies()) {
-    rows += copy.bytes();
+    rows += copy.bytes() + copy.staged_bytes();
     largest = std::max(largest, copy.bytes());
   }
   return 0.8 * static_cast<double>(Less(report.capacity_bytes(), largest)) /

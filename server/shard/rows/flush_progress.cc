@@ -22,8 +22,7 @@ size_t CollectInto(ShardFlush& flush, ShardTables& tables, TableShard& table,
   const size_t record_bytes = table.layout().record_bytes();
   const size_t most = std::min(rows_max, room / record_bytes + 1);
   const size_t dirty = table.dirty_rows();
-  flush.Reserve(std::min(most, table.pool(TableShard::Part::kRows).dirty()),
-                record_bytes);
+  flush.Reserve(std::min(most, table.rows_to_collect()), record_bytes);
   const size_t taken = collect(
       most, [&](absl::string_view record) { flush.AddRow(id, record); });
   tables.RemoveDirtyRows(dirty - table.dirty_rows());
@@ -46,9 +45,7 @@ void FlushProgress::BeginSweep(Lsn lsn, std::string state,
   sweeping_ = true;
   sweep_ = {lsn, log_bytes_, tail, std::move(state), {}};
   for (const auto& [id, table] : tables_) {
-    const size_t dirty = table->dirty_rows();
     table->BeginSweep();
-    tables_.AddDirtyRows(table->dirty_rows() - dirty);
     sweep_.tables.push_back(id);
   }
 }
@@ -67,9 +64,11 @@ void FlushProgress::CollectSweep(size_t rows_max, ShardFlush& flush) {
                         [&](size_t most, TableShard::Take take) {
                           return table->CollectDirty(most, take);
                         });
-    if (table->SweepDone()) sweep_.tables.pop_back();
+    if (!table->SweepDone()) break;
+    sweep_.tables.pop_back();
   }
-  if (sweep_.tables.empty()) EndSweep(flush);
+  flush.continues = !sweep_.tables.empty();
+  if (!flush.continues) EndSweep(flush);
 }
 
 // A row that was deleted during the sweep may be missing from the new runs with
@@ -77,8 +76,8 @@ void FlushProgress::CollectSweep(size_t rows_max, ShardFlush& flush) {
 // together with the state.
 void FlushProgress::EndSweep(ShardFlush& flush) {
   for (const auto& [id, table] : tables_) {
-    if (table->sweep_replaces_up_to() == 0) continue;
-    flush.tables.push_back({id, table->use(), table->sweep_replaces_up_to()});
+    const uint64_t up_to = table->sweep_replaces_up_to();
+    if (up_to > 0) flush.tables.push_back({id, table->use(), up_to});
   }
   flush.state = std::move(sweep_.state);
   v1::ShardState addition;

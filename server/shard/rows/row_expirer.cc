@@ -94,24 +94,21 @@ RowExpirer::Batch RowExpirer::NextResident(const ShardTables& tables,
   Batch batch{.table = due_.back(), .keys = {}};
   if (const TableShard* table = tables.Find(batch.table)) {
     const size_t most = DeletionBatchRows(*table);
-    const uint64_t slice_rows =
-        (table->pool(TableShard::Part::kRows).slots() +
-         table->pool(TableShard::Part::kStubs).slots()) /
-        TableShard::kSlices;
     std::optional<KeySet> spared;
-    for (uint64_t scanned = 0; slice_ < TableShard::kSlices; ++slice_) {
-      if (scanned >= kRowsScannedAtOnce) return batch;
-      scanned += slice_rows;
-      table->ForEachExpired(slice_, now, [&](Key key) {
-        if (batch.keys.size() == most) return;
-        if (!spared) spared = in_use(batch.table);
-        if (!spared->contains(key)) batch.keys.push_back(key);
-      });
-      if (batch.keys.size() == most) return batch;  // the slice may have more
+    const uint64_t end = next_slot_ + kRowsScannedAtOnce;
+    table->ForEachExpired(next_slot_, end, now, [&](Key key) {
+      if (batch.keys.size() == most) return;
+      if (!spared) spared = in_use(batch.table);
+      if (!spared->contains(key)) batch.keys.push_back(key);
+    });
+    if (batch.keys.size() == most) return batch;  // the slots may have more
+    next_slot_ = end;
+    for (const TableShard::Part part : TableShard::kParts) {
+      if (end < table->pool(part).slots()) return batch;
     }
   }
   due_.pop_back();
-  slice_ = 0;
+  next_slot_ = 0;
   return batch;
 }
 

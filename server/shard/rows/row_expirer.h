@@ -63,7 +63,7 @@ class RowExpirer {
   uint32_t checked_ = 0;  // `now` of the last FindDueTables
 
   std::vector<TableId> due_;  // the last one is being scanned in memory
-  size_t slice_ = 0;
+  uint64_t next_slot_ = 0;
 
   std::vector<TableId> cold_due_;  // the first one is being scanned on disk
   Key cold_from_ = 0;

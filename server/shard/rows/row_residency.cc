@@ -30,7 +30,10 @@ RowResidency::RowResidency(ReplicatedState& state, Options options)
                options_.counters),
       expirer_(loader_, std::bind_front(&ShardPort::ReadStore, &options_.port)),
       limiter_(tables_, options_.shard_count, loader_,
-               std::bind_front(&ShardPort::ReadStore, &options_.port)) {}
+               std::bind_front(&ShardPort::ReadStore, &options_.port)) {
+  tables_.FreeLargeTablesWith(
+      std::bind_front(&ShardPort::RunInBackground, &options_.port));
+}
 
 Refusal RowResidency::HoldPushedRows(SectionTask& task) {
   const bool waited = std::exchange(task.fetch, 0) != 0;
@@ -213,7 +216,8 @@ void RowResidency::Post(F function) {
       [this, function = std::move(function)]() mutable {
         state_.FinishRound();
         function();
-      });
+      },
+      "loading or evicting rows");
 }
 
 void RowResidency::StartFetch(uint64_t fetch, const ColdTables& rows) {
@@ -272,10 +276,25 @@ void RowResidency::KeepBudgets() {
                                : HasDirtyStubs(tables_);
   wants_flush_.store(needs_flush && may_flush, std::memory_order_relaxed);
   pressure_.store(may_flush ? result.pressure : 0, std::memory_order_relaxed);
-  if (!result.more || std::exchange(evicting_, true)) return;
-  Post([this] {
+  if (!result.more) {
+    eviction_slices_ = 0;
+  } else if (!std::exchange(evicting_, true)) {
+    ContinueEvicting();
+  }
+}
+
+// A long eviction moves to a background thread, because the current thread may
+// be an event loop.
+void RowResidency::ContinueEvicting() {
+  constexpr size_t kSlicesPerThread = 64;
+  const auto next_slice = [this] {
     evicting_ = false;
     KeepBudgets();
+  };
+  if (++eviction_slices_ % kSlicesPerThread != 0) return Post(next_slice);
+  options_.port.RunInBackground([this, next_slice] {
+    options_.strand.LetRunnerLeave();
+    Post(next_slice);
   });
 }
 

@@ -109,6 +109,7 @@ class RowResidency {
   TableShard* FindBudgeted(TableId id) const;
   template <typename F>
   void Post(F function);
+  void ContinueEvicting();
   void StartFetch(uint64_t fetch, const ColdTables& rows);
   void OnFetched(uint64_t fetch, FetchedRows fetched);
   void Resume(absl::FunctionRef<bool(const SectionTask&)> may_resume);
@@ -122,6 +123,7 @@ class RowResidency {
   RowEvictor evictor_;
   RowExpirer expirer_;
   RowLimiter limiter_;
+  size_t eviction_slices_ = 0;  // of the current eviction
   bool evicting_ = false;      // a task that continues eviction is posted
   bool awaits_store_ = false;  // the next record waits for memory
   std::atomic<bool> wants_flush_{false};

@@ -118,6 +118,11 @@ bool DiskGuard::MayMerge(uint64_t bytes) const {
       full() ? marks.control / 2 : std::max(marks.low, marks.control), bytes);
 }
 
+bool DiskGuard::MayCopy(uint64_t bytes) const {
+  const Space space = Measure();
+  return space.Leaves(space.marks.high, bytes);
+}
+
 bool DiskGuard::AdmitDelete(uint64_t key_bytes) {
   const uint64_t bytes = kDiskBytesPerKeyByte * key_bytes + kDeleteHeaderBytes;
   uint64_t before = delete_bytes_.load(std::memory_order_relaxed);

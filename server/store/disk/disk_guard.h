@@ -79,6 +79,10 @@ class DiskGuard {
   // replaces files with smaller ones, which borrow half of the control space.
   bool MayMerge(uint64_t bytes) const;
 
+  // The same for a part of an incoming copy, which also leaves the log room to
+  // grow meanwhile.
+  bool MayCopy(uint64_t bytes) const;
+
   // Whether a delete with `key_bytes` of keys may be logged on a full disk.
   // True while the deletes of the last half second, this one included, and
   // their tombstones fit as in MayWrite. Cost: one system call.

@@ -7,6 +7,7 @@ namespace paramo {
 namespace {
 
 constexpr double kMergeAllRatio = 1.5;
+constexpr double kCrowdedMergeAllRatio = 1.2;
 constexpr size_t kFanIn = 6;
 // Very uneven flushes leave this many runs with no similar neighbours.
 constexpr size_t kRunsMany = 20;
@@ -32,11 +33,14 @@ MergeRange CheapestNeighbours(absl::Span<const uint64_t> run_bytes) {
 
 }  // namespace
 
-MergeRange ChooseMerge(absl::Span<const uint64_t> run_bytes, TableUse use) {
+MergeRange ChooseMerge(absl::Span<const uint64_t> run_bytes, TableUse use,
+                       bool is_short_of_space) {
+  const double ratio =
+      is_short_of_space ? kCrowdedMergeAllRatio : kMergeAllRatio;
   const size_t count = run_bytes.size();
   if (!use.resident && count > 1 &&
       static_cast<double>(Sum(run_bytes)) >
-          kMergeAllRatio * static_cast<double>(use.live_bytes) + kRunBytesMin) {
+          ratio * static_cast<double>(use.live_bytes) + kRunBytesMin) {
     return {0, count};
   }
   const size_t fan_in = use.resident ? kResidentFanIn : kFanIn;

@@ -19,14 +19,16 @@ struct MergeRange {
 
 // `run_bytes` are the sizes of the runs, oldest first.
 //
-// All runs are merged when they take 1.5 times the size of the rows. Otherwise
-// six or more neighbours are merged if that at least triples the largest, so a
-// row is rewritten about log3(table size / flush size) times. From 20 runs on,
-// the smallest six neighbours are merged regardless.
+// All runs are merged when they take 1.5 times the size of the rows, or 1.2
+// times on a disk that is short of space. Otherwise six or more neighbours are
+// merged if that at least triples the largest, so a row is rewritten about
+// log3(table size / flush size) times. From 20 runs on, the smallest six
+// neighbours are merged regardless.
 //
-// A resident table is never read, and its sweeps replace all its runs from time
-// to time. Only its small runs are merged.
-MergeRange ChooseMerge(absl::Span<const uint64_t> run_bytes, TableUse use);
+// A resident table is never read, and its sweeps replace its oldest runs.
+// Only its small runs are merged.
+MergeRange ChooseMerge(absl::Span<const uint64_t> run_bytes, TableUse use,
+                       bool is_short_of_space = false);
 
 // How far merging is behind for a table shard: 0 while it keeps up, and 1 at 40
 // runs or when the runs take 2.5 times the size of the rows.

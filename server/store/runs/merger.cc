@@ -13,7 +13,6 @@
 namespace paramo {
 namespace {
 
-constexpr int kThreads = 2;
 constexpr absl::Duration kPollInterval = absl::Milliseconds(100);
 constexpr absl::Duration kRetryInterval = absl::Seconds(1);
 
@@ -27,12 +26,12 @@ constexpr int kPollsUntilIdle = 20;
 
 Merger::Merger(RowStore& store, std::function<bool(uint64_t)> may_write,
                std::function<void(const absl::Status&)> on_failure,
-               std::function<bool()> expects_flush)
+               std::function<bool()> expects_flush, int threads)
     : store_(store),
       may_write_(std::move(may_write)),
       on_failure_(std::move(on_failure)),
       expects_flush_(std::move(expects_flush)) {
-  for (int i = 0; i < kThreads; ++i) {
+  for (int i = 0; i < threads; ++i) {
     threads_.emplace_back([this, i] { Run(/*reclaims=*/i == 0); });
   }
 }

@@ -13,8 +13,8 @@
 namespace paramo {
 
 // Owned by the server and destroyed before the store; that cancels the merges
-// in progress. There are two threads, so that short merges continue during a
-// long one. On a full disk, one of them only reclaims space.
+// in progress. There are at least two threads, so that short merges continue
+// during a long one. On a full disk, one of them only reclaims space.
 class Merger {
  public:
   // `may_write` tells whether the disk has room for a file. `on_failure` gets
@@ -22,7 +22,7 @@ class Merger {
   // rows are waiting to be stored. All may be null.
   Merger(RowStore& store, std::function<bool(uint64_t bytes)> may_write,
          std::function<void(const absl::Status&)> on_failure = nullptr,
-         std::function<bool()> expects_flush = nullptr);
+         std::function<bool()> expects_flush = nullptr, int threads = 2);
   ~Merger();
   Merger(const Merger&) = delete;
   Merger& operator=(const Merger&) = delete;

@@ -116,7 +116,7 @@ void RunDirectory::Review(TableShardId id, const Entry& entry) {
   if (!entry.use) return;
   const std::vector<uint64_t> sizes =
       SizesOf(NewerThan(entry.damaged_up_to, entry.set->runs));
-  if (!ChooseMerge(sizes, *entry.use).empty()) {
+  if (!ChooseMerge(sizes, *entry.use, is_short_of_space_).empty()) {
     due_[id] = MergeDebt(sizes, *entry.use);
   }
 }
@@ -198,7 +198,7 @@ std::optional<MergeTask> RunDirectory::PlanMerge(TableShardId id) const {
        claim != claimed_.end() && claim->first == id; ++claim) {
     runs = NewerThan(claim->second, runs);
   }
-  const MergeRange range = ChooseMerge(SizesOf(runs), use);
+  const MergeRange range = ChooseMerge(SizesOf(runs), use, is_short_of_space_);
   if (range.empty()) return std::nullopt;
   return MergeTask{
       .id = id,
@@ -250,7 +250,8 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
 
 void RunDirectory::SetShortOfSpace(bool is_short) {
   MutexLock lock(mu_);
-  is_short_of_space_ = is_short;
+  if (std::exchange(is_short_of_space_, is_short) == is_short) return;
+  for (const auto& [id, entry] : entries_) Review(id, entry);
 }
 
 std::vector<uint64_t> RunDirectory::FilesToPrune() const {
@@ -311,7 +312,8 @@ std::optional<std::vector<MergeTask>> RunDirectory::ClaimRuns(
         tasks.push_back({.id = id,
                          .inputs = {},
                          .includes_oldest = &run == entry.set->runs.data(),
-                         .resident = entry.use && entry.use->resident});
+                         .resident = entry.use && entry.use->resident,
+                         .outlasts_sweeps = true});
       }
       tasks.back().inputs.push_back(run);
     }

@@ -40,6 +40,9 @@ struct MergeTask {
   // If set, all runs of the table shard. Records that they make obsolete are
   // left out of the one input.
   std::shared_ptr<const RunSet> pruned_by = nullptr;
+  // The result is kept although sweeps remove the oldest inputs meanwhile.
+  // During training they do so too often for a long merge to end in between.
+  bool outlasts_sweeps = false;
 
   uint64_t input_bytes() const;
 };

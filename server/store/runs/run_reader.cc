@@ -68,9 +68,12 @@ absl::Status RunCursor::Start() {
     }
     // Enough for the padding, so that a small run takes one read.
     const size_t run_bytes = extent.bytes / 4 * 5 + kDiskBlockBytes;
-    const size_t buffer_bytes =
-        std::min({kCursorBufferBytes / sources_.size(), kRunBufferBytesMax,
-                  extent.pages > 1 ? run_bytes : 0});
+    // A large table has hundreds of runs, which must not get tiny reads.
+    const size_t share_bytes =
+        std::max(kCursorBufferBytes / sources_.size(),
+                 std::min(run_bytes / 512, kRunBufferBytesMax / 8));
+    const size_t buffer_bytes = std::min(
+        {share_bytes, kRunBufferBytesMax, extent.pages > 1 ? run_bytes : 0});
     source.reader =
         pages_.ReadPages(extent.file, extent.first_page + source.pages_read,
                          extent.pages - source.pages_read, buffer_bytes);

@@ -30,6 +30,8 @@ class RunCursor {
   // The next record, valid until the next call; empty at the end.
   // Errors: DATA_LOSS  a page is missing or damaged; do not call again
   absl::StatusOr<absl::string_view> Next();
+  // The position in `runs` of the run that had the last record.
+  size_t last_run() const { return consumed_.front(); }
 
  private:
   struct Source;

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include <atomic>
+#include <ctime>
 #include <thread>
 #include <vector>
 
@@ -79,6 +80,33 @@ TEST(StrandTest, OneAtATimeAndInOrderUnderManyPosters) {
     EXPECT_EQ(count, kThreads * kPosts);
     EXPECT_TRUE(in_order);
   });
+}
+
+TEST(StrandTest, AClaimLeavesTheTasksToTheThreadThatDrains) {
+  Strand strand;
+  ASSERT_TRUE(strand.TryClaim());
+  EXPECT_FALSE(strand.TryClaim());
+  std::vector<int> order;
+  for (const int i : {1, 2})
+    strand.PostFunction([&, i] { order.push_back(i); });
+  EXPECT_TRUE(order.empty());
+  std::thread([&] { strand.Drain(); }).join();
+  EXPECT_THAT(order, ElementsAre(1, 2));
+  EXPECT_FALSE(strand.busy());
+}
+
+TEST(StrandTest, MeasuresALongTaskAndLogsItsName) {
+  const auto compute = [] {
+    const std::clock_t end = std::clock() + CLOCKS_PER_SEC / 6;
+    while (std::clock() < end) {
+    }
+  };
+  testing::internal::CaptureStderr();
+  Strand().PostFunction(compute, "a busy loop");
+  EXPECT_THAT(testing::internal::GetCapturedStderr(),
+              testing::HasSubstr("long task: a busy loop (strand_test.cc)"));
+  EXPECT_GE(LongestTaskTimes().processor, absl::Milliseconds(100));
+  EXPECT_GE(LongestTaskTimes().elapsed, absl::Milliseconds(100));
 }
 
 }  // namespace

@@ -168,6 +168,7 @@ class CheckpointTakerTest : public ::testing::Test {
   uint64_t id_ = 1;
   Inbox<std::function<void()>> posted_;
   std::atomic<bool> disk_full_{false};
+  std::atomic<int> refusals_{0};  // of room on the disk
   // With so small a buffer, every part becomes a file.
   CheckpointTaker taker_{
       {.rows = learner_.store.get(),
@@ -178,7 +179,8 @@ class CheckpointTakerTest : public ::testing::Test {
              return disk_full_ ? absl::ResourceExhaustedError("full")
                                : absl::OkStatus();
            },
-       .before_install = absl::OkStatus}};
+       .before_install = absl::OkStatus,
+       .may_copy = [this](uint64_t) { return --refusals_ < 0; }}};
 };
 
 // Release 0.2.0 sends rows in this way.
@@ -287,6 +289,14 @@ TEST_F(CheckpointTakerTest, AFullDiskEndsIt) {
   disk_full_ = true;
   EXPECT_TRUE(absl::IsResourceExhausted(Take(Part(2, "", true))));
   ExpectUnchanged();
+}
+
+TEST_F(CheckpointTakerTest, APartWaitsForRoomOnTheDisk) {
+  refusals_ = 2;
+  TakeHalf();
+  EXPECT_LT(refusals_, 0);
+  EXPECT_EQ(Take(Part(2, "", true)), absl::OkStatus());
+  ExpectCopied();
 }
 
 TEST_F(CheckpointTakerTest, OneThatIsNotNewerDeletesNoStoredRow) {

@@ -31,7 +31,10 @@ class InstantPort : public ShardPort {
     fetches_.push_back({std::move(rows), std::move(done)});
     if (!fetches_held_) GoFetches();
   }
-  void ReadStore(std::function<void()> read) override { read(); }
+  void ReadStore(std::function<void()> read) override {
+    if (jobs_ == nullptr) return read();
+    jobs_->push_back(std::move(read));
+  }
   bool WriteLog(const Record& record, Durability level) override {
     // A copy: a log does not keep the request that a push came with.
     log_.push_back({record.header, Rope::FromString(record.payload.Flatten())});
@@ -58,6 +61,8 @@ class InstantPort : public ShardPort {
   }
 
   void SetShard(Shard* shard) { shard_ = shard; }
+  // Background work is added to `jobs` instead of running at once.
+  void DeferJobsTo(std::vector<std::function<void()>>* jobs) { jobs_ = jobs; }
   void FillDisk() { disk_full_ = true; }
   void SetShortOfLog(bool is_short) { short_of_log_ = is_short; }
   void SetCheckpointSender(std::function<void(const ReplicaId&)> send) {
@@ -107,6 +112,7 @@ class InstantPort : public ShardPort {
   }
 
   Shard* shard_ = nullptr;
+  std::vector<std::function<void()>>* jobs_ = nullptr;
   bool held_ = false;
   bool buffered_ = false;
   bool short_of_log_ = false;

@@ -359,10 +359,10 @@ class ShardHarness {
     }
     tables.push_back(std::make_unique<TableShard>(*options, ShardId{2}));
     tables[0]->SetStore(store_);
-    const auto scan = [this](RowStore::Visit restore) {
+    const auto scan = [this](RowStore::VisitLoaded restore) {
       absl::Status status;
       for (const auto& [key, record] : stored_rows()) {
-        status.Update(restore(record));
+        status.Update(restore(record, /*sequence=*/0));
       }
       return status;
     };

@@ -96,7 +96,8 @@ TEST_P(CaptureTest, LayersAddUpToTheTableAtEachCut) {
   for (int snapshot = 0; snapshot < 4; ++snapshot) {
     const Rows expected = Expected();
     const LsnRange range = {since, history_.lsn()};
-    for (const Key key : tracker_->DeletedKeys(range)) restored.erase(key);
+    for (const Key key : tracker_->deletions().ListKeys(range))
+      restored.erase(key);
     const absl::StatusOr<Rows> layer = Capture(since);
     ASSERT_TRUE(layer.ok()) << layer.status();
     for (const auto& [key, record] : *layer) {
@@ -159,6 +160,22 @@ TEST_P(CaptureLimitTest, TheOldestDeletionsAreForgotten) {
 }
 
 INSTANTIATE_TEST_SUITE_P(Seeds, CaptureLimitTest, testing::Values(1));
+
+TEST(DeletionLog, ACopyKeepsItsKeysWhileTheLogMovesOn) {
+  DeletionLog log;
+  DeletionLog copy;
+  for (Lsn lsn = 1; lsn <= 9000; ++lsn) {
+    log.Add(/*key=*/9000 - lsn, lsn);
+    if (log.size() > 2500) {
+      ASSERT_EQ(log.ForgetOldest(), lsn - 2500);
+    }
+    if (lsn == 5000) copy = log;
+  }
+  const std::vector<Key> keys = copy.ListKeys({.since = 2600, .cut = 4999});
+  ASSERT_EQ(keys.size(), 2399U);
+  EXPECT_EQ(keys.front(), 4001U);
+  EXPECT_EQ(keys.back(), 6399U);
+}
 
 }  // namespace
 }  // namespace paramo

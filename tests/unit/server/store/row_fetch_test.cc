@@ -95,7 +95,7 @@ class RowFetch : public testing::TestWithParam<bool> {
     store_.reset();
     store_ = MustOpen(dir_.path(), options);
     for (const auto& [table, bytes] : live_bytes_) {
-      ASSERT_TRUE(store_->LoadTable(table, 0, IgnoreRecord).ok());
+      ASSERT_TRUE(store_->LoadTable(table, 0, IgnoreLoaded).ok());
     }
   }
 

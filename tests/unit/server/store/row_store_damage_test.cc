@@ -83,12 +83,12 @@ TEST_F(RowStoreDamage, FlippedBitInARowIsDataLossForItsReaders) {
   FlipABitInTheRows();
   auto store = MustOpen(dir_.path());
   EXPECT_TRUE(absl::IsDataLoss(store->ScanShard(1, 0, IgnoreRecord)));
-  EXPECT_TRUE(absl::IsDataLoss(store->LoadTable(1, 0, IgnoreRecord)));
+  EXPECT_TRUE(absl::IsDataLoss(store->LoadTable(1, 0, IgnoreLoaded)));
 }
 
 TEST_F(RowStoreDamage, AFlippedBitCostsAFetchTheRowsOfItsPage) {
   auto store = MustOpen(dir_.path());
-  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreLoaded).ok());
   FlipABitInTheRows();
   ColdTables asked;
   for (Key key = 0; key < 2000; ++key) asked[1].push_back(key);
@@ -107,7 +107,7 @@ TEST_F(RowStoreDamage, AFlippedBitCostsAFetchTheRowsOfItsPage) {
 
 TEST_F(RowStoreDamage, MissingPagesAreDataLossAndNotAbsentRows) {
   auto store = MustOpen(dir_.path());
-  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreLoaded).ok());
   // A copy of the run list that does not keep the file alive.
   auto set = std::make_shared<RunSet>(*store->Runs(1, 0));
   set->runs[0].file = nullptr;
@@ -259,7 +259,7 @@ TEST_F(RowStoreDamage, AnotherProgramsDatabaseIsRefusedAtOpen) {
 // Invariant 3: the checksums are right, but the page is not the expected one.
 TEST_F(RowStoreDamage, APageOfAnotherRunIsDataLoss) {
   auto store = MustOpen(dir_.path());
-  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+  ASSERT_TRUE(store->LoadTable(1, 0, IgnoreLoaded).ok());
   auto shifted = std::make_shared<RunSet>(*store->Runs(1, 0));
   ++shifted->runs[0].extent.first_page;
   --shifted->runs[0].extent.pages;

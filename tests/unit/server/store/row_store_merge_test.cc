@@ -255,7 +255,7 @@ TEST(RowStoreIndex, StaysWithinItsBudgetAndFindsEveryRow) {
     if (reopens) {
       store.reset();
       store = MustOpen(dir.path(), kOptions);
-      ASSERT_TRUE(store->LoadTable(1, 0, IgnoreRecord).ok());
+      ASSERT_TRUE(store->LoadTable(1, 0, IgnoreLoaded).ok());
     }
     EXPECT_LE(store->Stats().index_bytes, kOptions.index_bytes_max);
     std::vector<Key> keys(2 * kKeys);
@@ -265,6 +265,33 @@ TEST(RowStoreIndex, StaysWithinItsBudgetAndFindsEveryRow) {
       ASSERT_EQ(records[key], key % 2 == 0 ? MakeRecord(key, 1, 32) : "");
     }
   }
+}
+
+TEST_F(RowStoreMerge, DoesNotRelyOnSpaceThatAnotherWriterHasClaimed) {
+  Overwrite(0, kMergeRows, 3);
+  const RowStore::MergeLimits limits = {
+      .may_write = [](uint64_t bytes) { return bytes <= 4 * kMergeBytes; }};
+  SpaceClaims::Claim other(store_->space_claims());
+  other.Add(2 * kMergeBytes);
+  EXPECT_TRUE(absl::IsResourceExhausted(store_->MergeSome(limits).status()));
+  other.Release(kMergeBytes);
+  EXPECT_TRUE(store_->MergeSome(limits).value());
+  EXPECT_EQ(store_->space_claims().total(), kMergeBytes);
+}
+
+// Erasing rows would otherwise never end during training.
+TEST_F(RowStoreMerge, ARewriteOutlastsASweepThatReplacesTheOldestRun) {
+  Overwrite(0, 100, 3);
+  const auto sweep = [&](uint64_t) {
+    ShardFlush flush = MakeFlush(1, 0, 7, 1, 50);
+    flush.tables.push_back({1, {}, store_->Runs(1, 0)->runs[0].sequence});
+    return store_->Ingest({flush}).ok();
+  };
+  const auto all = [](TableShardId, const paramo::Run&) { return true; };
+  ASSERT_TRUE(store_->Rewrite(all, {.may_write = sweep}).value());
+  EXPECT_EQ(RunsOf(0), 2U);
+  EXPECT_EQ(ReadShard(*store_, 1, 0)[6], MakeRecord(6, 3));
+  EXPECT_EQ(ReadShard(*store_, 1, 0)[7], MakeRecord(7, 50));
 }
 
 }  // namespace

@@ -49,7 +49,7 @@ class RowStoreModel : public testing::TestWithParam<ModelCase> {
     for (const TableShardId& id : AllIds()) {
       ModelRows loaded;
       ASSERT_EQ(store_->LoadTable(id.second, id.first,
-                                  [&](absl::string_view record) {
+                                  [&](absl::string_view record, uint64_t) {
                                     loaded.emplace(RecordKey(record), record);
                                     return absl::OkStatus();
                                   }),

@@ -55,6 +55,9 @@ inline absl::Status MergeUntilDone(RowStore& store,
 }
 
 inline absl::Status IgnoreRecord(absl::string_view) { return absl::OkStatus(); }
+inline absl::Status IgnoreLoaded(absl::string_view, uint64_t) {
+  return absl::OkStatus();
+}
 
 // The record of each key; empty if it is not stored.
 inline absl::StatusOr<std::vector<std::string>> LookUpRows(

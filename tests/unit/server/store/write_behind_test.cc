@@ -566,5 +566,56 @@ TEST_F(WriteBehindTest, FullDiskLosesNoRowsAndIsRecoveredFrom) {
   ExpectStored(*MustOpen(dir_.path()));
 }
 
+TEST_F(WriteBehindTest, SweepsRunInParallelAndBeginInTurn) {
+  MakeShards(8);
+  for (auto& shard : shards_) {
+    for (Key key = 0; key < 3; ++key) shard->Write(key, 1);
+  }
+  auto store = MustOpen(dir_.path());
+  WriteBehindOptions options;
+  options.rows_per_collect = 1;
+  options.bytes_per_ingest = 1;  // a lane ends after one row
+  options.lanes_max = 5;
+  std::atomic<int> lanes = 0;
+  std::vector<int> rounds;
+  options.before_ingest = [&] {
+    ++lanes;
+    EXPECT_TRUE(!rounds.empty() || WaitUntil([&] { return lanes == 2; }));
+    return absl::OkStatus();
+  };
+  options.between_rounds = [&] {
+    if (lanes > 0) rounds.push_back(lanes.exchange(0));
+  };
+  auto behind = Start(*store, clock_, options);
+  behind->SetLogBytes(1, 1);
+  ASSERT_TRUE(WaitUntil([&] { return behind->Stats().dirty_rows == 0; }));
+  behind->Stop();
+  EXPECT_EQ(rounds, (std::vector<int>{2, 4, 5, 5, 4, 3, 1}));
+  ExpectStored(*store);
+}
+
+TEST_F(WriteBehindTest, LanesThatFailBesideOthersLoseNothing) {
+  MakeShards(16);
+  auto store = MustOpen(dir_.path());
+  WriteBehindOptions options;
+  options.rows_per_collect = 8;
+  options.lanes_max = 4;
+  options.log_bytes_high = 1;
+  options.backoff_min = options.backoff_max = absl::Milliseconds(1);
+  std::atomic<int> ingests = 0;
+  options.before_ingest = [&] {
+    return ++ingests % 3 == 0 ? absl::UnavailableError("no sync")
+                              : absl::OkStatus();
+  };
+  const SteadyClock clock;
+  auto behind = Start(*store, clock, options);
+  for (Lsn lsn = 1; ingests < 20; ++lsn) {
+    for (auto& shard : shards_) shard->Write(lsn % 50, lsn);
+  }
+  EXPECT_TRUE(behind->FlushAll(kPatience).ok());
+  behind->Stop();
+  ExpectStored(*store);
+}
+
 }  // namespace
 }  // namespace paramo

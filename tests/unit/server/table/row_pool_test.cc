@@ -89,10 +89,11 @@ TEST_F(RowPoolTest, ShrinkDoesNotHideARecordFromTheSweep) {
   pool_.SetDirty(64);
   pool_.SetDirty(129);
   pool_.BeginSweep();
-  EXPECT_EQ(pool_.NextToSweep(), 64u);
+  size_t looks = SIZE_MAX;
+  EXPECT_EQ(pool_.NextToSweep(looks), 64u);
   pool_.Remove(0);
   EXPECT_EQ(Shrink(), 0u);
-  EXPECT_EQ(pool_.NextToSweep(), 129u);
+  EXPECT_EQ(pool_.NextToSweep(looks), 129u);
   EXPECT_TRUE(pool_.SweepDone());
   EXPECT_EQ(Shrink(), 1u);
   EXPECT_EQ(pool_.Find(129), 0u);
@@ -136,6 +137,18 @@ TEST_F(RowPoolTest, ShrinkStopsAtAPinnedRecord) {
   pins.Release();
   EXPECT_EQ(Shrink(), 1u);
   EXPECT_EQ(pool_.slots(), 2u);
+}
+
+TEST(ZeroedArray, KeepsItsElementsAndAddsZerosAsItGrows) {
+  ZeroedArray<uint64_t> array;
+  constexpr uint64_t kCount = 400'000;  // several mappings
+  uint64_t wrong = 0;
+  for (uint64_t i = 0; i < kCount; ++i) {
+    array.Cover(i + 1);
+    wrong |= std::exchange(array[i], ~i);
+  }
+  for (uint64_t i = 0; i < kCount; ++i) wrong |= array[i] ^ ~i;
+  EXPECT_EQ(wrong, 0U);
 }
 
 }  // namespace

@@ -21,7 +21,7 @@ namespace paramo {
 // A record of the log.
 struct TableChange {
   TestPush push;
-  PushStamp stamp;
+  PushStamp stamp = {};
 
   // As ShardTables::Update does.
   ApplyResult ApplyTo(TableShard& table, Lsn newest_stored = 0) const {
@@ -86,9 +86,10 @@ class StoredTable {
     table_->SetStore(store_.get());
     table_->UpdateBudget(/*shard_count=*/1, memory());
     table_->ExpectRecords(table_->stored_runs().get());
-    CheckOk(LoadRecords(*table_, 1, memory(), [&](RowStore::Visit restore) {
-      return store_->LoadTable(config_.id, 0, restore);
-    }));
+    CheckOk(
+        LoadRecords(*table_, 1, memory(), [&](RowStore::VisitLoaded restore) {
+          return store_->LoadTable(config_.id, 0, restore);
+        }));
     store_->SetUse(config_.id, 0, table_->use());
     applied_ = state.value_or(State()).lsn;
     newest_deletion_ = state.value_or(State()).newest_deletion;

@@ -74,6 +74,7 @@ void RunHistory(uint64_t seed, Coverage& coverage) {
   const TableConfig config = RandomTableConfig(random);
   TableHistory history(config, random.Next(), /*keys=*/8 + random.Below(40));
   StoredTable& stored = history.stored();
+  if (seed % 2 == 1) stored.SetLimited(false);  // so that sweeps rewrite rows
   for (int step = 0; step < 600 && !testing::Test::HasFailure(); ++step) {
     SCOPED_TRACE(absl::StrCat("seed ", seed, ", step ", step));
     if (history.Step()) ExpectReplayGivesTwin(history);

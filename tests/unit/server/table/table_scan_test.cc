@@ -1,6 +1,8 @@
 // Reading a whole table while it changes, flushes and evicts.
 #include "server/table/table_scan.h"
 
+#include <numeric>
+
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
@@ -87,6 +89,59 @@ TEST_P(TableScanTest, AListingHasTheRowsOfTheMomentItBegan) {
     Disturb(40);
     ASSERT_EQ(listing.Finish().value(), expected) << "round " << round;
   }
+}
+
+TEST_P(TableScanTest, AListingInSlicesHasEveryLastingRow) {
+  for (int round = 0; round < 12; ++round) {
+    Disturb(100);
+    std::set<Key> always, ever;
+    for (const auto& [key, record] : Records(history_.twin()))
+      always.insert(key);
+    ever = always;
+    const size_t limit = 1 + random_.Below(40);
+    KeyListing listing(table_, 0, limit, /*slice_slots=*/2);
+    while (!listing.walked()) {
+      for (uint64_t n = random_.Below(8); n > 0; --n) {
+        history_.Step();
+        const auto rows = Records(history_.twin());
+        std::erase_if(always, [&](Key key) { return !rows.contains(key); });
+        for (const auto& [key, record] : rows) ever.insert(key);
+      }
+      listing.Prepare();
+      listing.Continue(table_);
+    }
+    const std::vector<Key> keys = listing.Finish().value();
+    if (keys.size() == limit) {
+      always.erase(always.upper_bound(keys.back()), always.end());
+    }
+    ASSERT_TRUE(std::ranges::includes(keys, always)) << "round " << round;
+    ASSERT_TRUE(std::ranges::includes(ever, keys)) << "round " << round;
+  }
+}
+
+// The counts stand for the length of a task on the strand.
+TEST(TableScan, NoStepCoversMoreThanASliceOfALargeTable) {
+  constexpr size_t kSlices = 5;
+  TableShard table(MakeConfig(1), 0);
+  TestPush push = {std::vector<Key>(RecordWalk::kSliceSlots),
+                   {RecordWalk::kSliceSlots, {1.0F}}};
+  for (Lsn lsn = 1; lsn <= kSlices; ++lsn) {
+    std::iota(push.keys.begin(), push.keys.end(), lsn << 32);
+    Apply(table, push, lsn);
+  }
+  size_t steps = 1;
+  KeyListing listing(table, 0, /*limit=*/1);
+  for (; !listing.walked(); ++steps) listing.Continue(table);
+  EXPECT_EQ(steps, kSlices);
+  for (const Lsn since : {Lsn{0}, kSlices}) {
+    TableScan scan(/*batch_bytes=*/4 << 20, since);
+    scan.Begin(table);
+    steps = 1;
+    while (scan.Prepare().ok() && !scan.Take(table, [](auto) {})) ++steps;
+    EXPECT_EQ(steps, kSlices);
+  }
+  for (steps = 1; !table.RollingChecksum(table.ChecksumSliceRows());) ++steps;
+  EXPECT_EQ(table.rows() / steps, 4096U);
 }
 
 TEST_P(TableScanTest, ListingsThatStopEarlyAddUpToAllRows) {
