@@ -1,7 +1,6 @@
 // Tells ThreadSanitizer how the distribution's gRPC and Abseil, which are not
 // instrumented, hand our objects from one thread to another. Each function here
 // replaces the library's function of the same name and then calls it.
-#include <dlfcn.h>
 #include <grpc/grpc.h>
 #include <grpc/slice.h>
 #include <sanitizer/tsan_interface.h>
@@ -12,19 +11,11 @@
 #include <mutex>
 
 #include "absl/status/status.h"
-#include "common/base/check.h"
+#include "tests/sanitize/find_original.h"
 
 namespace {
 
-// Returns the library's version of a function that this file replaces.
-template <typename Function>
-Function* FindOriginal(Function* replacement) {
-  Dl_info info{};
-  PARAMO_CHECK(dladdr(reinterpret_cast<void*>(replacement), &info) != 0);
-  void* original = dlsym(RTLD_NEXT, info.dli_sname);
-  PARAMO_CHECK(original != nullptr);
-  return reinterpret_cast<Function*>(original);
-}
+using paramo::FindOriginal;
 
 grpc_event Acquire(grpc_event event) {
   if (event.type == GRPC_OP_COMPLETE) __tsan_acquire(event.tag);
@@ -67,6 +58,24 @@ grpc_slice grpc_slice_new_with_user_data(void* p, size_t len,
   auto* owner = new SliceOwner{destroy, user_data};
   __tsan_release(owner);
   return original(p, len, DestroySlice, owner);
+}
+
+struct grpc_closure;
+struct grpc_fd;
+[[gnu::weak]] int grpc_fd_wrapped_fd(grpc_fd* fd);  // Not all tests link gRPC.
+extern "C" void __tsan_ignore_thread_begin();
+extern "C" void __tsan_ignore_thread_end();
+extern "C" void __sanitizer_syscall_pre_impl_close(long fd);
+
+// gRPC closes the sockets that we accept, which tsan.supp hides. The next file
+// with the same number would then race with accept4.
+void grpc_fd_orphan(grpc_fd* fd, grpc_closure* on_done, int* release_fd,
+                    const char* reason) {
+  static const auto original = FindOriginal(grpc_fd_orphan);
+  __tsan_ignore_thread_begin();
+  __sanitizer_syscall_pre_impl_close(grpc_fd_wrapped_fd(fd));
+  __tsan_ignore_thread_end();
+  original(fd, on_done, release_fd, reason);
 }
 
 // All uses of a shared status happen before its last reference is dropped. The

@@ -1,59 +1,129 @@
 """Prints the sanitizer reports in a directory, and fails if there are any.
 
 ThreadSanitizer cannot see the atomics in the distribution's libraries, so it
-reports races between two accesses that both come from inside them. Those are
-left out. A suppression cannot express this: it matches any frame of either
-stack, and so would also hide our code that calls a library or that one calls.
+reports some races that do not exist. accepted_races.py lists those by the
+functions of both accesses, and this program only counts them. A suppression
+cannot express a pair: it matches any frame of either stack.
 """
 
 import re
 import sys
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 
-UNINSTRUMENTED = re.compile(r"\(lib(rocksdb|grpc|gpr|upb|absl_\w+)\.so"
-                            r"|^grpc::internal::")
-# Frames that act for their caller. The libraries also use our executable's
-# instances of standard templates.
-HELPER = re.compile(r"\(lib(tsan|stdc\+\+)\.so| /usr/include/c\+\+/"
-                    r"|^(\w+ )?std::.* <null> ")
+from accepted_races import ACCEPTED, Accepted
+
+Pair = tuple[str, str]
+
+FRAME = re.compile(
+    r"#\d+ (?P<function>.*) (?P<file>\S+) \((?P<module>\S+)\+0x\w+\)"
+)
 
 
-def is_library_access(stack: str) -> bool:
-    for frame in re.findall(r"#\d+ (.*)", stack):
-        if UNINSTRUMENTED.search(frame):
-            return True
-        if not HELPER.search(frame):
-            break
-    return False
+def read_reports(path: Path) -> Iterator[str]:
+    text = path.read_text(errors="replace")
+    text = re.sub(r"ThreadSanitizer: reported \d+ warnings\n", "", text)
+    return filter(str.strip, re.split(r"(?m)^={18}\n", text))
 
 
-def is_library_race(report: str) -> bool:
-    if "ThreadSanitizer: data race" not in report:
-        return False
-    # The sanitizer may have forgotten the stack of the earlier access.
-    sides = [is_library_access(stack) or "#0 " not in stack
-             for stack in report.split("\n\n")[:2]]
-    if "Location is file descriptor" not in report:
-        return all(sides)
-    # It sees neither gRPC close descriptors (tsan.supp) nor memfd_create and
-    # openat open them, so a reused number looks like the same file.
-    return any(sides) or "paramo::SharedMemory::Make(" in report or (
-        "#0 accept4 " in report
-        and ("directory_store.cc" in report or "#0 closedir " in report))
+def function_name(frame: re.Match[str]) -> str:
+    """Returns the function without its types and Abseil's version."""
+    name = re.sub(
+        r"\(anonymous namespace\)::|\[abi:\w+]|(?<=absl::)(debian|lts_)\d+::",
+        "",
+        frame["function"],
+    )
+    count = 1
+    while count:
+        name, count = re.subn(r"<[^<>]*>", "", name)
+    name = name.partition("(")[0].strip()
+    return re.split(r"(?<!operator) ", name)[-1] or "?"
+
+
+def is_helper(frame: re.Match[str]) -> bool:
+    """Tells whether the frame only acts for its caller.
+
+    The libraries also call our program's instances of standard templates.
+    """
+    if frame["module"].startswith("lib"):
+        return frame["module"].startswith(("libtsan.", "libstdc++."))
+    return frame["file"].startswith("/usr/include/c++/") or (
+        frame["file"] == "<null>" and function_name(frame).startswith("std::")
+    )
+
+
+def describe_stack(stack: str) -> str:
+    """Names an access in the notation of accepted_races.py."""
+    frames = list(FRAME.finditer(stack))
+    frame = next((frame for frame in frames if not is_helper(frame)), None)
+    if frame is None:
+        return "unknown"
+    name = function_name(frame)
+    if frame["module"].startswith("lib"):
+        name = f"{frame['module'].partition('.so')[0]}:{name}"
+    if frames[0]["module"].startswith("libtsan."):
+        return f"{function_name(frames[0]).removesuffix('[]')} in {name}"
+    return f"access in {name}"
+
+
+def find_pair(report: str) -> Pair | None:
+    """Names the two accesses, if the report is about a data race."""
+    stacks = report.split("\n\n")
+    # A use after free has another title, and is never accepted.
+    if not report.startswith("WARNING: ThreadSanitizer: data race (pid="):
+        return None
+    if len(stacks) < 2:
+        return None
+    later, earlier = map(describe_stack, stacks[:2])
+    if "[failed to restore the stack]" in stacks[1]:
+        for stack in stacks[2:]:
+            if stack.lstrip().startswith("Location is heap block"):
+                earlier = f"lost, after {describe_stack(stack)}"
+    return later, earlier
+
+
+def find_accepted(pair: Pair) -> Accepted | None:
+    def matches(access: str, patterns: list[str]) -> bool:
+        return any(
+            fnmatchcase(access, pattern.replace("?", "[?]"))
+            for pattern in patterns
+        )
+
+    for entry in ACCEPTED:
+        if matches(pair[0], entry.later) and matches(pair[1], entry.earlier):
+            return entry
+    return None
+
+
+def print_counts(title: str, counts: Counter[Pair]) -> None:
+    print(title)
+    for (later, earlier), count in counts.most_common():
+        print(f"{count:7}  {later} | {earlier}")
 
 
 def main(directory: Path) -> int:
-    found = ignored = 0
+    accepted: dict[str, Counter[Pair]] = defaultdict(Counter)
+    races: Counter[Pair] = Counter()
+    found = 0
     for path in sorted(directory.iterdir()):
-        text = path.read_text(errors="replace")
-        text = re.sub(r"ThreadSanitizer: reported \d+ warnings\n", "", text)
-        for report in re.split(r"(?m)^={18}\n", text):
-            if is_library_race(report):
-                ignored += 1
-            elif report.strip():
-                found += 1
+        for report in read_reports(path):
+            pair = find_pair(report)
+            if pair and (entry := find_accepted(pair)):
+                accepted[entry.reason][pair] += 1
+                continue
+            found += 1
+            if pair not in races:
                 print(f"--- {path}\n{report}")
-    print(f"{found} sanitizer reports; {ignored} ignored inside libraries")
+            if pair:
+                races[pair] += 1
+    for reason, counts in accepted.items():
+        print_counts(f"Accepted: {reason}", counts)
+    if races:
+        print_counts("Data races, of which the first reports are above:", races)
+    total = sum(counts.total() for counts in accepted.values())
+    print(f"{found} sanitizer reports, and {total} accepted ones")
     return 1 if found else 0
 
 

@@ -5,6 +5,3 @@ paramo_test(server_serving
   DEPS paramo::server_serving paramo::client_serving paramo::client_records paramo::proto
        PkgConfig::NGHTTP2 ZLIB::ZLIB
   LABELS unit)
-if(PARAMO_SANITIZE STREQUAL thread)
-  target_sources(server_serving_test PRIVATE ${PROJECT_SOURCE_DIR}/tests/sanitize/tsan_hooks.cc)
-endif()
