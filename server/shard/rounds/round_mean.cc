@@ -13,6 +13,8 @@ namespace {
 // Floats summed at a time: 64 KiB, which stay in L2 until the rule reads them.
 constexpr uint32_t kFloatsPerBatch = 16384;
 constexpr size_t kRowsPerBatchMax = 256;
+// Smaller sums use the stack, which is in the cache, unlike allocated memory.
+constexpr size_t kStackFloats = 4096;
 
 template <typename T>
 [[gnu::always_inline]] inline void PrefetchStart(const T* items, size_t size) {
@@ -47,6 +49,13 @@ RoundMean::RoundMean(Round round,
   // Lists grow at the front, so the last contribution comes first.
   uint32_t term_count = 0;
   for (size_t share = shares_.size(); share-- > 0;) {
+    // A share has too few rows for the processor to prefetch them by itself.
+    if (constexpr size_t kAhead = 2; share >= kAhead) {
+      const Share& coming = shares_[share - kAhead];
+      const auto rows = coming.part->rows;
+      Prefetch(rows.data(), rows.size() * sizeof(const float*));
+      Prefetch(coming.numbers, rows.size() * sizeof(uint32_t));
+    }
     PrependTerms(share, term_count);
   }
 }
@@ -194,6 +203,7 @@ void RoundMean::SumSelection(
       std::clamp<size_t>(kFloatsPerBatch / dim, 1, kRowsPerBatchMax);
   const auto keys = selection.keys;
   const float* rows[kRowsPerBatchMax];
+  alignas(64) float stack[kStackFloats];
   for (size_t at = 0; at < keys.size();) {
     const uint32_t* terms = &selected_terms_[selection.first_place + at];
     const size_t most = std::min(batch_rows, keys.size() - at);
@@ -205,6 +215,9 @@ void RoundMean::SumSelection(
       if (!table.lr_scale && n > 0 && MeanLrScale(term) != lr_scale) break;
       rows[n] = term.row;
       Prefetch(term.row, prefetched);
+      for (uint32_t i = term.next; i != kNone; i = terms_[i].next) {
+        Prefetch(terms_[i].row, prefetched);
+      }
     }
     for (size_t i = 0; i < n; ++i) {
       const Term& term = terms_[terms[i]];
@@ -212,7 +225,8 @@ void RoundMean::SumSelection(
       if (term.next == kNone && share.weight == 1 && share.codec->in_place) {
         continue;
       }
-      float* decoded = Scratch((most + 1) * dim);
+      const size_t floats = (most + 1) * dim;
+      float* decoded = floats <= kStackFloats ? stack : Scratch(floats);
       float* sum = decoded + (i + 1) * dim;
       SumTerms(term, dim, decoded, sum);
       rows[i] = sum;
