@@ -2,8 +2,8 @@
 
 #include <pthread.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
-#include <bit>
 #include <cstdint>
 #include <cstdlib>
 #include <map>
@@ -13,17 +13,13 @@
 
 #include "common/base/check.h"
 #include "common/base/mutex.h"
+#include "server/table/memory/page_holes.h"
 
 namespace paramo {
 namespace {
 
-constexpr size_t kPageBytes = size_t{2} << 20;
+constexpr size_t kPageBytes = kBlockPageBytes;
 constexpr uint64_t kAllFree = ~uint64_t{0};
-static_assert(kPageBytes == 64 * kBlockUnitBytes, "a bit for each unit");
-
-constexpr uint64_t Units(size_t first, size_t count) {
-  return (kAllFree >> (64 - count)) << first;
-}
 
 // The first of `count` units in a row that are free; 64 if there are none.
 size_t FindUnits(uint64_t free, size_t count) {
@@ -39,7 +35,7 @@ size_t FindUnits(uint64_t free, size_t count) {
 // memory. No push is to wait for it.
 class HugePages {
  public:
-  HugePages() {
+  HugePages() : holes_(sysconf(_SC_PAGESIZE)) {
     std::thread([this] { KeepOneReady(); }).detach();
   }
 
@@ -52,6 +48,7 @@ class HugePages {
     std::byte* page = std::exchange(ready_, nullptr);
     if (page == nullptr) page = MapPage();
     taken_.NotifyOne();
+    holes_.Add(page);
     return TakeFrom(page, open_[page] = kAllFree, 0, count);
   }
 
@@ -60,13 +57,14 @@ class HugePages {
     std::byte* page = block - offset;
     MutexLock lock(mu_);
     uint64_t& free = open_[page];  // none if the page was full
-    free |= Units(offset / kBlockUnitBytes, count);
+    free |= UnitMask(offset / kBlockUnitBytes, count);
     if (free != kAllFree) {
       unreleased_.insert(page);
       return;
     }
     open_.erase(page);
     unreleased_.erase(page);
+    holes_.Remove(page);
     munmap(page, kPageBytes);
   }
 
@@ -76,20 +74,15 @@ class HugePages {
     if (unreleased_.empty()) return false;
     std::byte* page = unreleased_.extract(unreleased_.begin()).value();
     const auto open = open_.find(page);
-    for (uint64_t free = open == open_.end() ? 0 : open->second; free != 0;) {
-      const size_t first = std::countr_zero(free);
-      const size_t count = std::countr_one(free >> first);
-      (void)madvise(page + first * kBlockUnitBytes, count * kBlockUnitBytes,
-                    MADV_DONTNEED);
-      free &= ~Units(first, count);
-    }
+    if (open != open_.end()) holes_.Release(page, open->second);
     return true;
   }
 
  private:
   std::byte* TakeFrom(std::byte* page, uint64_t& free, size_t first,
                       size_t count) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_) {
-    free &= ~Units(first, count);
+    free &= ~UnitMask(first, count);
+    holes_.Fill(page, UnitMask(first, count));
     if (free == 0) open_.erase(page);
     return page + first * kBlockUnitBytes;
   }
@@ -142,6 +135,7 @@ class HugePages {
   std::map<std::byte*, uint64_t> open_ ABSL_GUARDED_BY(mu_);
   // Pages in which units were freed since their last release.
   std::set<std::byte*> unreleased_ ABSL_GUARDED_BY(mu_);
+  PageHoles holes_ ABSL_GUARDED_BY(mu_);
 };
 
 // One for the process, as malloc's heap is, and like that never destroyed.
