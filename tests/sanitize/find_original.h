@@ -4,6 +4,7 @@
 #include <dlfcn.h>
 
 #include <cstdlib>
+#include <cstring>
 
 namespace paramo {
 
@@ -16,6 +17,15 @@ Function* FindOriginal(Function* replacement) {
   void* original = dlsym(RTLD_NEXT, info.dli_sname);
   if (original == nullptr) std::abort();
   return reinterpret_cast<Function*>(original);
+}
+
+// Likewise for a method that is not virtual, whose pointer starts with its
+// address. `Function` takes the object as its first argument.
+template <typename Function, typename Method>
+Function* FindOriginalMethod(Method method) {
+  Function* function = nullptr;
+  std::memcpy(&function, &method, sizeof(function));
+  return FindOriginal(function);
 }
 
 }  // namespace paramo

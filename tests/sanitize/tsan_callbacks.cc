@@ -3,7 +3,6 @@
 #include <grpcpp/support/server_callback.h>
 #include <sanitizer/tsan_interface.h>
 
-#include <cstring>
 #include <thread>
 
 #include "absl/synchronization/mutex.h"
@@ -14,15 +13,10 @@ extern "C" char __executable_start[], etext[];
 
 namespace {
 
+using paramo::FindOriginalMethod;
+
 bool IsInProgram(const void* code) {
   return code >= __executable_start && code < etext;
-}
-
-// A pointer to a method that is not virtual starts with the function's address.
-auto FindOriginalMethod(void (absl::Mutex::*method)()) {
-  void (*function)(absl::Mutex*) = nullptr;
-  std::memcpy(&function, &method, sizeof(function));
-  return paramo::FindOriginal(function);
 }
 
 }  // namespace
@@ -30,13 +24,13 @@ auto FindOriginalMethod(void (absl::Mutex::*method)()) {
 // A reactor's inline code uses this lock. The library's own locks stay
 // invisible, because they would order unrelated threads and so hide races.
 void absl::Mutex::Lock() ABSL_NO_THREAD_SAFETY_ANALYSIS {
-  static const auto original = FindOriginalMethod(&Mutex::Lock);
+  static const auto original = FindOriginalMethod<void(Mutex*)>(&Mutex::Lock);
   original(this);
   if (IsInProgram(__builtin_return_address(0))) __tsan_acquire(this);
 }
 
 void absl::Mutex::Unlock() ABSL_NO_THREAD_SAFETY_ANALYSIS {
-  static const auto original = FindOriginalMethod(&Mutex::Unlock);
+  static const auto original = FindOriginalMethod<void(Mutex*)>(&Mutex::Unlock);
   if (IsInProgram(__builtin_return_address(0))) __tsan_release(this);
   original(this);
 }

@@ -11,11 +11,13 @@
 #include <mutex>
 
 #include "absl/status/status.h"
+#include "absl/synchronization/notification.h"
 #include "tests/sanitize/find_original.h"
 
 namespace {
 
 using paramo::FindOriginal;
+using paramo::FindOriginalMethod;
 
 grpc_event Acquire(grpc_event event) {
   if (event.type == GRPC_OP_COMPLETE) __tsan_acquire(event.tag);
@@ -76,6 +78,29 @@ void grpc_fd_orphan(grpc_fd* fd, grpc_closure* on_done, int* release_fd,
   __sanitizer_syscall_pre_impl_close(grpc_fd_wrapped_fd(fd));
   __tsan_ignore_thread_end();
   original(fd, on_done, release_fd, reason);
+}
+
+// Unit tests wait for notifications.
+void absl::Notification::Notify() {
+  static const auto original =
+      FindOriginalMethod<void(Notification*)>(&Notification::Notify);
+  __tsan_release(&notified_yet_);
+  original(this);
+}
+
+void absl::Notification::WaitForNotification() const {
+  static const auto original = FindOriginalMethod<void(const Notification*)>(
+      &Notification::WaitForNotification);
+  original(this);
+  static_cast<void>(HasBeenNotified());  // An instrumented acquire load.
+}
+
+bool absl::Notification::WaitForNotificationWithTimeout(
+    Duration timeout) const {
+  static const auto original =
+      FindOriginalMethod<bool(const Notification*, Duration)>(
+          &Notification::WaitForNotificationWithTimeout);
+  return original(this, timeout) && HasBeenNotified();
 }
 
 // All uses of a shared status happen before its last reference is dropped. The

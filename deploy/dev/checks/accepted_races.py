@@ -54,6 +54,11 @@ ACCEPTED = [
         earlier=["access in grpc::internal::*Impl::ServerCallback*Impl"],
     ),
     Accepted(
+        "Abseil's pools of random numbers use call_once and spin locks",
+        later=["memcpy in libabsl_random_internal_pool_urbg:?"],
+        earlier=["*operator new in libabsl_random_internal_pool_urbg:?"],
+    ),
+    Accepted(
         "Abseil's time zone lock is a local static, whose guard is atomic",
         later=["pthread_mutex_lock in libabsl_time_zone:*::LoadTimeZone"],
         earlier=["*operator new in libabsl_time_zone:?"],
