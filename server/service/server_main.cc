@@ -49,7 +49,8 @@ void DeclareResources(Config& config, ServerOptions& server) {
   };
   server.threads = WithDerivedSizes({}).threads;
   config.Int("threads", server.threads, {1, 256},
-             "threads that handle requests; the default is the number of CPUs");
+             "threads that handle requests, which also sizes the other pools; "
+             "the default is the number of CPUs, up to 32");
   size("memory-limit", server.memory_limit, {kMemoryLimitMin},
        "memory to use; rows that do not fit are evicted to disk")
       .Default("from cgroup, rlimits and RAM");

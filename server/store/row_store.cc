@@ -127,6 +127,10 @@ absl::Status RowStore::LoadTable(TableId table, ShardId shard,
                      first_keys[run]->push_back(RecordKey(page[0]));
                      size_t& widest = set.runs[run].record_bytes_max;
                      for (size_t i = 0; i < page.size(); ++i) {
+                       filters[run]->Prefetch(
+                           KeyFilter::HashOf(RecordKey(page[i])));
+                     }
+                     for (size_t i = 0; i < page.size(); ++i) {
                        filters[run]->Add(KeyFilter::HashOf(RecordKey(page[i])));
                        widest = std::max(widest, page[i].size());
                      }

@@ -298,15 +298,16 @@ std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
   return leaving;
 }
 
-// A round begins the sweeps of a quarter of the shards at most. Sweeps then end
-// in turn, and the log is released in small steps.
+// A round begins the sweeps of a quarter of the shards, or of half while pushes
+// wait. Sweeps then end in turn, and the log is released in small steps.
 size_t WriteBehind::CountParallelSources(Due due) const {
   if (backoff_ > absl::ZeroDuration() || store_.disk_full()) return 1;
   if (due == Due::kLeaving || flush_all_waiters_ > 0) return sources_.size();
   if (UnstoredLogBytes() < log_bytes_high_ && DirtyRows() < kParallelRowsMin) {
     return 1;
   }
-  return sweeping_ + (pass_size_ + 3) / 4;
+  const size_t turns = NextPace() == RowStore::Pace::kHurried ? 2 : 4;
+  return sweeping_ + (pass_size_ + turns - 1) / turns;
 }
 
 void WriteBehind::Round(RoundPlan& plan) {

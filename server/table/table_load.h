@@ -17,20 +17,7 @@ using ScanRecords = absl::FunctionRef<absl::Status(RowStore::VisitLoaded)>;
 // Restores the records into `table`, which keeps within its budget meanwhile.
 // `memory` may be null. Blocks on the disk.
 // Errors: those of `scan` and of TableShard::Restore
-inline absl::Status LoadRecords(TableShard& table, uint32_t shard_count,
-                                RowMemory* memory, ScanRecords scan) {
-  uint64_t generation = memory == nullptr ? 0 : memory->generation();
-  table.UpdateBudget(shard_count, memory);
-  absl::Status status = scan([&](absl::string_view record, uint64_t sequence) {
-    if (memory != nullptr && generation != memory->generation()) {
-      generation = memory->generation();
-      table.FitBudget(shard_count, memory);
-    }
-    return table.Restore(record, sequence);
-  });
-  table.ExpectRecords(nullptr);
-  table.FitBudget(shard_count, memory);
-  return status;
-}
+absl::Status LoadRecords(TableShard& table, uint32_t shard_count,
+                         RowMemory* memory, ScanRecords scan);
 
 }  // namespace paramo

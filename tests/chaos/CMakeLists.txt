@@ -56,11 +56,11 @@ add_test(NAME chaos.Storage
     ${light} --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
 set(small_run paramo-chaos --small-disks --clients 2 --idle-pace 50ms)
-add_test(NAME soak.storage_small_disks_short CONFIGURATIONS soak
+add_test(NAME chaos.SmallDisks
   COMMAND ${small_run} --faults 6 --seed 1 --kinds kill9,stop,partition)
 # With a grace, as by default, the servers keep log for one that returns.
-set_tests_properties(soak.storage_small_disks_short
-  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2 ENVIRONMENT PARAMO_CRASH_GRACE=300ms)
+set_tests_properties(chaos.SmallDisks
+  PROPERTIES ENVIRONMENT PARAMO_CRASH_GRACE=300ms)
 add_test(NAME soak.storage_small_disks CONFIGURATIONS soak
   COMMAND ${small_run} --servers 4 --store etcd --faults 60 --seed 2
     --kinds kill9,stop,partition,disk_full,coordinator_kill,lost_files)
@@ -69,7 +69,7 @@ set_tests_properties(soak.storage_small_disks
 # They use a failure timeout of 300 ms and keep a core busy, so few other tests
 # may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
-  chaos.Storage
+  chaos.Storage chaos.SmallDisks
   PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} PROCESSORS 2 COST 100
     RESOURCE_LOCK chaos)
 

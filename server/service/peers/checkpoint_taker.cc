@@ -181,7 +181,7 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
 // The writers share the buffer evenly. A server of release 0.2.0 sends all its
 // shards at once.
 bool CheckpointTaker::ShouldWrite(const Incoming& incoming) const {
-  const size_t bytes_max = options_.lanes * options_.buffer_bytes;
+  const size_t bytes_max = options_.buffer_bytes / 4 * writers_max_;
   size_t bytes = 0;
   for (const auto& [shard, other] : incoming_) bytes += other->buffered_bytes;
   return bytes >= bytes_max ||

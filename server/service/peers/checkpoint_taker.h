@@ -34,7 +34,7 @@ class CheckpointTaker {
 
   struct Options {
     RowStore* rows = nullptr;
-    // Rows that wait in memory, of all checkpoints, for each lane.
+    // Rows that wait in memory, of every four checkpoints.
     size_t buffer_bytes = size_t{64} << 20;
     // Runs its argument on the caller's thread, later.
     std::function<void(std::function<void()>)> post;

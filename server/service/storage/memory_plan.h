@@ -17,8 +17,7 @@ ServerOptions WithDerivedSizes(ServerOptions options);
 // Returns the bytes of rows that are written to the store at a time.
 uint64_t StoreBatchBytes(const ServerOptions& options);
 
-// Returns how many such batches flushes write in parallel. Incoming copies get
-// as many again.
+// Returns how many such batches flushes write in parallel.
 int StoreLanes(const ServerOptions& options);
 
 // Returns the most bytes that rows and their indexes get.

@@ -587,7 +587,7 @@ TEST_F(WriteBehindTest, SweepsRunInParallelAndBeginInTurn) {
     if (lanes > 0) rounds.push_back(lanes.exchange(0));
   };
   auto behind = Start(*store, clock_, options);
-  behind->SetLogBytes(1, 1);
+  behind->SetLogBytes(1, UINT64_MAX);
   ASSERT_TRUE(WaitUntil([&] { return behind->Stats().dirty_rows == 0; }));
   behind->Stop();
   EXPECT_EQ(rounds, (std::vector<int>{2, 4, 5, 5, 4, 3, 1}));
