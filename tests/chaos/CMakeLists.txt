@@ -55,17 +55,15 @@ add_test(NAME chaos.Storage
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 5 --seed 1
     ${light} --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
-set(small_run paramo-chaos --small-disks --clients 2 --idle-pace 50ms)
+# With a grace, as by default, the servers keep log for one that returns.
+set(small_run paramo-chaos --small-disks --clients 2 --idle-pace 50ms --crash-grace 300ms)
 add_test(NAME chaos.SmallDisks
   COMMAND ${small_run} --faults 6 --seed 1 --kinds kill9,stop,partition)
-# With a grace, as by default, the servers keep log for one that returns.
-set_tests_properties(chaos.SmallDisks
-  PROPERTIES ENVIRONMENT PARAMO_CRASH_GRACE=300ms)
 add_test(NAME soak.storage_small_disks CONFIGURATIONS soak
   COMMAND ${small_run} --servers 4 --store etcd --faults 60 --seed 2
     --kinds kill9,stop,partition,disk_full,coordinator_kill,lost_files)
 set_tests_properties(soak.storage_small_disks
-  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2 ENVIRONMENT PARAMO_CRASH_GRACE=700ms)
+  PROPERTIES LABELS soak TIMEOUT 7200 PROCESSORS 2)
 # They use a failure timeout of 300 ms and keep a core busy, so few other tests
 # may run beside them.
 set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay

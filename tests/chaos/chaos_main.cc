@@ -67,6 +67,12 @@ void DeclareRun(Config& config, Options& options) {
   config.Switch("evict", run.evict,
                 "give the tables a tiny memory budget; fail unless rows were "
                 "flushed, evicted, fetched and merged");
+  config.Duration("crash-grace", run.crash_grace,
+                  {absl::ZeroDuration(), absl::Minutes(1)},
+                  "how long a repair waits for a crashed server");
+  config.Int(
+      "server-threads", run.server_threads, {0, 256},
+      "the servers' --threads, which sizes their pools; 0 for the default");
   config.Switch("small-disks", run.small_disks,
                 "leave the disks too little room to replace a server; fail if "
                 "a copy fills one");

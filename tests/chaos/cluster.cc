@@ -142,11 +142,13 @@ absl::Status ChaosCluster::PrepareCoordinator(int node) {
              : std::vector<std::string>{"--store", etcd_->url(),
                                         "--cluster-name", "chaos"});
   // Faults last for seconds, so the defaults would sit most of them out.
-  Append(coordinator.args, {"--failure-timeout",
-                            options_.failure_timeout > absl::ZeroDuration()
-                                ? absl::FormatDuration(options_.failure_timeout)
-                                : "300ms",
-                            "--restart-grace=0s", "--worker-lease=3s"});
+  Append(coordinator.args,
+         {"--failure-timeout",
+          options_.failure_timeout > absl::ZeroDuration()
+              ? absl::FormatDuration(options_.failure_timeout)
+              : "300ms",
+          "--restart-grace=0s", "--worker-lease=3s", "--crash-grace",
+          absl::FormatDuration(options_.crash_grace)});
   PARAMO_ASSIGN_OR_RETURN(
       coordinator.front,
       Proxy::Start({Ip(3, host), Ip(4, host), options_.seed}));
@@ -187,6 +189,9 @@ absl::Status ChaosCluster::PrepareServer(int server, Isolation& isolation) {
                "--flush-log-bytes", "8MiB", "--log-segment-bytes",
                options_.short_log ? "128KiB" : "2MiB"};
   if (options_.keep_log) made.args.push_back("--keep-log");
+  if (options_.server_threads > 0) {
+    Append(made.args, {"--threads", absl::StrCat(options_.server_threads)});
+  }
   if (options_.scrub_often) {
     Append(made.args,
            {"--scrub-interval", absl::FormatDuration(kScrubInterval)});

@@ -60,6 +60,8 @@ struct ClusterOptions {
   bool scrub_often = false;  // every kScrubInterval
   bool slow_disks = false;   // each server gets a SlowDisk
   absl::Duration failure_timeout;  // zero: 300 ms
+  absl::Duration crash_grace;
+  int server_threads = 0;  // 0: the default
   // The absolute path of a released server. Every second server runs it, and is
   // upgraded at its third restart.
   std::string old_server;

@@ -139,6 +139,8 @@ absl::Status Run::Start(Summary& summary) {
   cluster.old_server = options_.old_server;
   cluster.etcd = options_.store == "etcd";
   cluster.failure_timeout = options_.failure_timeout;
+  cluster.crash_grace = options_.crash_grace;
+  cluster.server_threads = options_.server_threads;
   kinds_ = Usable(cluster, summary);
   cluster.scrub_often = absl::c_linear_search(kinds_, FaultKind::kBitRot);
   cluster.slow_disks = absl::c_any_of(kinds_, DelaysDisk);

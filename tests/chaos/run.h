@@ -37,6 +37,8 @@ struct RunOptions {
   bool small_disks = false;  // see small_disks.h
   std::string old_server;  // see ClusterOptions
   absl::Duration failure_timeout;
+  absl::Duration crash_grace;
+  int server_threads = 0;  // 0: the default
   Pacing pacing;  // the run chooses the file
   // One gray failure in ten lasts this much longer, and the cluster is watched
   // for as long after it.

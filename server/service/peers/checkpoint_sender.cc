@@ -20,7 +20,7 @@
 namespace paramo {
 namespace {
 
-constexpr size_t kCopiesPerServer = 4;
+constexpr int kCopiesPerServerMin = 4;
 
 // Replication shares the link and waits behind one part of each copy.
 constexpr size_t kPartBytes = size_t{1} << 20;
@@ -196,7 +196,8 @@ void CheckpointSender::Send(Shard& shard, const ReplicaId& learner) {
   shard.checkpoints().Queue();
   std::unique_ptr<WorkerPool>& pool = pools_[learner.server];
   if (pool == nullptr) {
-    pool = std::make_unique<WorkerPool>("checkpoint-send", kCopiesPerServer);
+    pool = std::make_unique<WorkerPool>("checkpoint-send",
+                                        std::max(lanes_, kCopiesPerServerMin));
   }
   pool->Run([this, &shard, learner] { Run(shard, learner); });
 }

@@ -20,18 +20,23 @@ namespace paramo {
 
 class Shard;
 
-// Copies up to four shards at a time to each server. A checkpoint starts from
+// Copies several shards at a time to each server. A checkpoint starts from
 // the shard's state when its turn comes, so the primary keeps only the log of
 // that one copy. Threads: any.
 class CheckpointSender {
  public:
   // `troubles` is told of copies that keep failing, `limiter` sets their pace,
-  // and `meter` counts their bytes. All may be null.
+  // and `meter` counts their bytes. All may be null. A server gets `lanes`
+  // copies at a time, and at least four.
   explicit CheckpointSender(PeerLinks& links,
                             health::Troubles* troubles = nullptr,
                             RebuildLimiter* limiter = nullptr,
-                            CopyMeter* meter = nullptr)
-      : links_(links), troubles_(troubles), limiter_(limiter), meter_(meter) {}
+                            CopyMeter* meter = nullptr, int lanes = 1)
+      : links_(links),
+        troubles_(troubles),
+        limiter_(limiter),
+        meter_(meter),
+        lanes_(lanes) {}
   ~CheckpointSender() { Stop(); }
 
   // On the shard's strand. The replica's OnCheckpointSent or OnCheckpointFailed
@@ -50,6 +55,7 @@ class CheckpointSender {
   health::Troubles* const troubles_;
   RebuildLimiter* const limiter_;
   CopyMeter* const meter_;
+  const int lanes_;
   std::atomic<bool> stopping_{false};  // written under mu_; copies poll it
 
   Mutex mu_;

@@ -6,6 +6,7 @@
 
 #include <gtest/gtest.h>
 
+#include "common/base/check.h"
 #include "tests/unit/server/shard/shard_harness.h"
 
 namespace paramo {
