@@ -5,6 +5,7 @@ disk. Run pytest with -s to see the waits and the longest tasks.
 """
 
 import concurrent.futures
+import re
 import shutil
 import time
 
@@ -73,8 +74,10 @@ def test_training_continues_without_a_failover(tmp_path):
             nodes.start()
             train_during("a new replica", lambda: await_replicas(nodes))
             assert nodes.output("server-2").count("installed a checkpoint") == 4
-            assert nodes.output("coordinator").count(" is down: ") == 1
+            output = nodes.output("coordinator")
+            [lost] = re.findall(r"server (\d+) is down: ", output)
 
+            nodes.cli("server", "drain", lost)
             nodes.kill("server-1")
             for numbers in np.split(np.arange(0, ROWS, 10), 500):
                 rows = table.pull(numbers.astype(np.uint64) * SPREAD)
