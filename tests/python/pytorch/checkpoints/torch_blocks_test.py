@@ -102,6 +102,8 @@ def test_a_model_continues_with_other_shards(
     expected = train(*oracle)
 
     cluster.restore("saved", tmp_path)
+    with pytest.raises(paramo.SchemaMismatch, match='pass block="auto"'):
+        start(cluster, name, block=None)
     model, optimizer = start(cluster, name, seed=1)
     with optimizer:
         torch.testing.assert_close(train(model, optimizer), expected)

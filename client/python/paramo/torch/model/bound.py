@@ -304,6 +304,10 @@ class BoundModel:
             if isinstance(error, SchemaMismatch):
                 error.message = error.message.partition("; open it as")[0]
                 error.hint = ADAPT
+                if names[table] not in self.parts.tables and re.search(
+                    r"^(?!.*shape: ).*\bdim: ", error.message
+                ):
+                    error.hint = 'pass block="auto" to keep the stored blocks'
 
     def _table_of(self, name: str, rows: Rows) -> str:
         if name in self._own_tables:
