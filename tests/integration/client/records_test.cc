@@ -141,14 +141,14 @@ TEST_F(RecordsTest, AReaderWhoseChunksAreDeletedReadsTheNewerCommit) {
 
 TEST_F(RecordsTest, TheHintMakesTheSearchOfAnOldStoreAsShortAsOfANewOne) {
   const auto count_requests = [&] {
-    const test::Peer& server = servers_->server(0);
-    const double before = server.Metric("paramo_requests_total");
+    // The server would also count the probes of a stream that is slow.
+    const uint64_t before = cluster_->stats().requests;
     EXPECT_EQ(Records(*cluster_, name_).List()->size(), 1U);
-    return server.Metric("paramo_requests_total") - before;
+    return cluster_->stats().requests - before;
   };
   CommitOften(kEpochCommits + 1);
-  const double young = count_requests();
-  ASSERT_GT(young, 0);
+  const uint64_t young = count_requests();
+  ASSERT_GT(young, 0U);
   CommitOften(7 * kEpochCommits);
   EXPECT_EQ(count_requests(), young);
 }

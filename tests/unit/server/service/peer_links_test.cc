@@ -63,7 +63,6 @@ class PeerLinksTest : public ::testing::Test {
   explicit PeerLinksTest(int threads_here = 2, int threads_there = 2) {
     for (Server* server : {&here_, &there_}) {
       server->id = server == &here_ ? kHere : kThere;
-      server->data = Listen(*server);
       const int threads = server == &here_ ? threads_here : threads_there;
       server->links = std::make_unique<PeerLinks>(
           2, [this](const ReplicaId&, const Rope& reply) {
@@ -78,6 +77,7 @@ class PeerLinksTest : public ::testing::Test {
       identity.server_id = server->id.server;
       identity.incarnation = server->id.incarnation;
       server->links->SetIdentity(identity);
+      server->data = Listen(*server);
     }
     for (Server* server : {&here_, &there_}) {
       server->links->SetAddresses(
