@@ -17,7 +17,7 @@ struct CapturedTable {
   ShardId shard = 0;
   LsnRange range;
   size_t record_bytes = 0;
-  uint64_t rows = 0;  // including keys that await admission
+  uint64_t rows = 0;                    // including keys that await admission
   DeletionLog deletions;                // empty in a full snapshot
   std::weak_ptr<TableCapture> capture;  // locked on the strand only
 };

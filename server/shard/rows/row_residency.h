@@ -124,8 +124,8 @@ class RowResidency {
   RowExpirer expirer_;
   RowLimiter limiter_;
   size_t eviction_slices_ = 0;  // of the current eviction
-  bool evicting_ = false;      // a task that continues eviction is posted
-  bool awaits_store_ = false;  // the next record waits for memory
+  bool evicting_ = false;       // a task that continues eviction is posted
+  bool awaits_store_ = false;   // the next record waits for memory
   std::atomic<bool> wants_flush_{false};
   std::atomic<double> pressure_{0};
 };

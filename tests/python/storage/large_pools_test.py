@@ -8,6 +8,7 @@ import paramo
 
 SEED, ROWS, BATCH = 1, 600_000, 20_000  # over 65,536 rows on each shard
 SPREAD = np.uint64(0x9E3779B97F4A7C15)
+DIRTY = "paramo_dirty_rows"
 FLAGS = [
     "--threads=16",
     "--memory-limit=16GiB",
@@ -36,9 +37,7 @@ def test_rows_survive_crashes_while_old_runs_are_replaced(tmp_path):
                     nodes.kill("server-1")
                     nodes.start()
                 elif step % 4 == 0:
-                    wait_until(
-                        lambda: not nodes.metric("server-1", "paramo_dirty_rows")
-                    )
+                    wait_until(lambda: nodes.metric("server-1", DIRTY) == 0)
             listed = np.concatenate([batch.keys for batch in table.scan()])
             assert np.array_equal(np.sort(listed), keys[counts > 0])
             assert np.array_equal(table.pull(keys)[:, 0], counts)
