@@ -14,7 +14,7 @@ jobs:
     container:
       image: buildpack-deps:bookworm-scm
       # The fault tests create network and mount namespaces.
-      options: --privileged --init --shm-size=4g
+      options: --privileged --init --shm-size=12g
     steps:
       - uses: actions/checkout@v4
         with:

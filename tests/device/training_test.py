@@ -120,7 +120,7 @@ def test_hostonly_worker_loads_no_nvidia_library():
     )
 
 
-def test_hostonly_real_module_needs_no_memory_pool():
+def test_real_module_needs_no_memory_pool_like_the_emulated_one():
     """The emulator refuses pools, but does not run the code that nvcc built."""
     module = Path(WORKER).with_name("libparamo_cuda.so")
     if not module.exists():
