@@ -1,7 +1,7 @@
-"""Checks what the package assumes of PyTorch, before it first relies on that.
+"""Checks what the package assumes of PyTorch.
 
-These assumptions would otherwise fail silently. Each check runs once. It raises
-`FailedPrecondition`, unless its caller has a slower path.
+These assumptions would otherwise fail silently. The first start warns of those
+that fail, and the code that relies on one raises `FailedPrecondition`.
 """
 
 from __future__ import annotations
@@ -12,15 +12,76 @@ import importlib.util
 import inspect
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from paramo.torch import callers, private
+from paramo.torch.messages import warn
 
+NEWEST_TESTED = 2, 14
 # The operators with which PyTorch's clipping computes a norm.
 NORMS = "linalg_vector_norm", "_foreach_norm"
+# Names that the package only sets or compares, by the file that defines them.
+_WORDS = {
+    "_dynamo/eval_frame.py": [private.COMPILED],
+    "_subclasses/fake_tensor.py": ["FakeTensor"],
+    "distributed/optim/apply_optimizer_in_backward.py": [private.IN_BACKWARD],
+    "distributed/utils.py": ["named_parameters"],
+    "nn/parallel/distributed.py": [private.DDP_IGNORED, "named_parameters"],
+    "optim/lr_scheduler.py": [private.STEP_REPORTS, private.HAS_STEPPED],
+}
+
+
+@functools.cache
+def check_release() -> None:
+    """Warns of an untested release, and of each assumption that fails."""
+    if tuple(map(int, torch.__version__.split(".")[:2])) > NEWEST_TESTED:
+        warn(
+            f"PyTorch {torch.__version__} is newer than the releases that "
+            "Paramo was tested with. Upgrade Paramo, or install PyTorch "
+            + ".".join(map(str, NEWEST_TESTED))
+        )
+    probes = check_loading, check_clipping, check_scaler, check_compiler
+    for check in private.check_names, check_words, *probes:
+        try:
+            check()
+        except Exception as error:
+            warn(f"{check.__name__} has failed: {error}")
+
+
+@functools.cache
+def check_words() -> None:
+    """Skips an installation without source files."""
+    root = Path(torch.__file__).parent
+    for name, words in _WORDS.items() if (root / "hub.py").exists() else ():
+        text = (root / name).read_text("utf-8")
+        if gone := [word for word in words if word not in text]:
+            raise private.unsupported(f"{name} does not use {gone[0]}")
+
+
+@functools.cache
+def check_loading() -> None:
+    """Checks that a module can find its parent's load and that load's errors.
+    Otherwise a rejected load would drop its marks."""
+
+    def look(*arguments: Any) -> None:
+        call = callers.loading_module(is_under_way=True)
+        if call.get("self") is parent and call.keys() > {
+            "state_dict",
+            "strict",
+        }:
+            arguments[-1].append("found")
+
+    parent = nn.Sequential(nn.Module())
+    private.add_load_hook(parent[0], look)
+    try:
+        parent.load_state_dict({}, strict=False)
+    except RuntimeError:
+        return
+    raise private.unsupported("Paramo cannot recognize load_state_dict")
 
 
 @functools.cache

@@ -81,7 +81,8 @@ class _StandIn:
     def __call__(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
         model, holder = self._model, self._holder
         yield from type(model).named_modules(model, *args, **kwargs)
-        if not callers.ddp_wraps(model):
+        ddp = DistributedDataParallel.__module__
+        if callers.arguments_of(ddp, "__init__").get("module") is not model:
             return
         modules = type(model).named_modules(model)
         held = [x for _, y in modules for x in private.saved_tensors(y)]

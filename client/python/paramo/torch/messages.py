@@ -41,6 +41,10 @@ class DenseTrafficWarning(UserWarning):
     """The dense layers of a BSP job would train faster on the workers."""
 
 
+def say(notice: str) -> None:
+    print(f"paramo: {notice}", file=sys.stderr)
+
+
 def warn(message: str) -> None:
     warnings.warn(message, DifferenceWarning, stacklevel=2)
 

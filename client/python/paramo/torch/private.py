@@ -47,6 +47,14 @@ def exists(found: Any) -> bool:
     return not isinstance(found, _Missing)
 
 
+def check_names() -> None:
+    """Raises if PyTorch lacks a name for which there is no fallback."""
+    optional = _forbid, _allow, _foreach_types, _run_backward, data_address
+    for found in list(globals().values()):
+        if not (exists(found) or found in (*optional, lazy_clone)):
+            found()
+
+
 def _find(module: str, path: str) -> Any:
     try:
         found = importlib.import_module(module)
@@ -79,8 +87,7 @@ EXPORT_INPUTS = (
     _find("torch._subclasses.functional_tensor", "FunctionalTensor"),
 )
 
-# It has the attributes that subclasses override.
-TensorBase = _find("torch._C", "TensorBase")
+PlainTensor: Any = Tensor  # has the `grad` and `data` that subclasses override
 no_torch_function = _find("torch._C", "_disabled_torch_function_impl")
 without_functions = _find("torch._C", "DisableTorchFunctionSubclass")
 without_dispatch = _find("torch._C", "_DisableTorchDispatch")
@@ -98,9 +105,7 @@ data_address = _find("torch._C", "_data_address")  # unlike `data_ptr`, no write
 foreach_add = _find("torch", "_foreach_add")
 foreach_copy = _find("torch", "_foreach_copy_")
 foreach_mul = _find("torch", "_foreach_mul_")
-foreach_neg = _find("torch", "_foreach_neg")
 foreach_norm = _find("torch", "_foreach_norm")
-foreach_sub = _find("torch", "_foreach_sub")
 _foreach_types = _find("torch.utils._foreach_utils", "_foreach_supported_types")
 custom_backend = _find("torch._C", "_get_privateuse1_backend_name")
 is_profiling = _find("torch._C", "_autograd._profiler_enabled")
@@ -158,6 +163,12 @@ HANDLES_SCALING = "_step_supports_amp_scaling"
 STEP_REPORTS, HAS_STEPPED = "_wrapped_by_lr_sched", "_opt_called"
 PRE_HOOKS = "_optimizer_step_pre_hooks"
 POST_HOOKS = "_optimizer_step_post_hooks"
+_KNOWN_LOADERS = (
+    "paramo.",
+    "torch.distributed.fsdp._fully_shard.",
+    "torch.nn.modules.batchnorm",
+    "torch.nn.modules.module",
+)
 
 
 def version(tensor: Tensor) -> int:
@@ -325,15 +336,28 @@ def mark_overflow(scaler: Any, optimizer: Any) -> None:
         found.fill_(1)
 
 
-def add_state_hooks(module: nn.Module, saved: Any, loading: Any) -> list[Any]:
-    """Registers hooks after `state_dict` and before `load_state_dict`, which
-    get the module and its metadata. Returns their handles."""
+def add_save_hook(module: nn.Module, hook: Any) -> Any:
+    """Registers a hook after `state_dict`, whose last argument is the module's
+    metadata. Returns its handle."""
     own: Any = nn.Module  # a scripted module blocks these methods
     public = getattr(own, "register_state_dict_post_hook", None)  # since 2.5
-    return [
-        (public or own._register_state_dict_hook)(module, saved),
-        own._register_load_state_dict_pre_hook(module, loading, True),
-    ]
+    return (public or own._register_state_dict_hook)(module, hook)
+
+
+def customizes_load(module: Any) -> tuple[bool, bool]:
+    """Returns whether unknown code may change the state that a module loads,
+    and whether such code may change the lists of incompatible keys."""
+
+    def are_known(*functions: Any) -> bool:
+        names = (str(getattr(x, "__module__", "")) for x in functions)
+        return all(x.startswith(_KNOWN_LOADERS) for x in names)
+
+    methods = module._load_from_state_dict, type(module).set_extra_state
+    is_plain = are_known(*methods, *module._load_state_dict_pre_hooks.values())
+    return (
+        not is_plain or None in module._modules.values(),
+        not are_known(*module._load_state_dict_post_hooks.values()),
+    )
 
 
 def add_load_hook(module: nn.Module, hook: Any) -> Any:

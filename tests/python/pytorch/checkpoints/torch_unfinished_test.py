@@ -340,6 +340,83 @@ def test_no_step_follows_a_kill_between_two_tables(connect, name, is_frozen):
     assert not marks(cluster, name)
 
 
+MISFITS = {
+    "missing table": lambda x: x.pop("b.0.weight"),
+    "missing layer": lambda x: x.pop("b.1.bias"),
+    "unexpected key": lambda x: x.update({"b.2.weight": torch.ones(1)}),
+    "layer's shape": lambda x: x.update({"b.1.bias": torch.ones(3)}),
+}
+CALLERS = {
+    "model": lambda model, state: model.load_state_dict(state),
+    "parent": lambda model, state: nn.Sequential(model).load_state_dict(
+        {f"0.{key}": x for key, x in state.items()}
+    ),
+    "dcp": dcp.set_model_state_dict,
+}
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce", "external"])
+def test_a_rejected_load_changes_nothing(connect, name, dense):
+    cluster, model = connect(), TwoTables(0)
+    with start(model, cluster, name, dense=dense) as optimizer:
+        for load, spoil in itertools.product(CALLERS.values(), MISFITS):
+            MISFITS[spoil](state := TwoTables(1).state_dict())
+            with pytest.raises(RuntimeError) as expected:
+                load(TwoTables(0), state)
+            with pytest.raises(RuntimeError) as found:
+                load(model, state)
+            assert str(found.value) == str(expected.value)
+        state = TwoTables(1).state_dict() | {"b.0.weight": torch.ones(3, 2)}
+        with pytest.raises(paramo.InvalidArgument, match="has 3 rows"):
+            model.load_state_dict(state)
+        untouched = TwoTables(0).state_dict()
+        torch.testing.assert_close(model.state_dict(), untouched)
+        step(model, optimizer)
+    assert not marks(cluster, name) and "load_state_dict" not in vars(model)
+
+
+@covering(caller=list(CALLERS), misfit=list(MISFITS))
+def test_a_load_that_is_rejected_after_a_hook_keeps_its_marks(
+    connect, name, caller, misfit
+):
+    def spoil(state, prefix, *_):
+        own = {"b." + x.removeprefix(prefix): state.pop(x) for x in [*state]}
+        MISFITS[misfit](own)
+        state.update({prefix + key[2:]: x for key, x in own.items()})
+
+    cluster, model = connect(), TwoTables(0)
+    with start(model, cluster, name) as optimizer:
+        with model.b._register_load_state_dict_pre_hook(spoil):
+            with pytest.raises(RuntimeError, match="in loading state_dict"):
+                CALLERS[caller](model, TwoTables(1).state_dict())
+        nn.Sequential(model).load_state_dict({}, strict=False)
+        with pytest.raises(paramo.FailedPrecondition, match=INCOMPLETE):
+            step(model, optimizer)
+        CALLERS[caller](model, TwoTables(1).state_dict())
+        assert not marks(cluster, name)
+
+
+@pytest.mark.parametrize("caller", ["model", "parent"])
+def test_hooks_may_repair_a_state_or_forgive_its_keys(connect, name, caller):
+    def rename(state, prefix, *_):
+        state[f"{prefix}0.weight"] = state.pop(f"{prefix}old")
+
+    def forgive(_, keys):
+        keys.missing_keys.clear()
+
+    cluster, model, state = connect(), TwoTables(0), TwoTables(1).state_dict()
+    state["b.old"] = state.pop("b.0.weight")
+    model.b._register_load_state_dict_pre_hook(rename)
+    with start(model, cluster, name):
+        CALLERS[caller](model, state)
+        del state["a.1.bias"]
+        model.register_load_state_dict_post_hook(forgive)
+        CALLERS[caller](model, state)
+        expected = TwoTables(1).state_dict()
+        torch.testing.assert_close(model.state_dict(), expected)
+        assert not marks(cluster, name)
+
+
 WRITES = {
     "copy": lambda weight, rows: weight.detach().copy_(rows),
     "data": lambda weight, rows: setattr(weight, "data", rows),

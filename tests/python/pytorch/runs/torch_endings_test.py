@@ -63,7 +63,7 @@ def test_an_interrupted_run_keeps_exactly_its_whole_steps(start):
             signal.raise_signal(signal.SIGINT)
             return reduce(step)
 
-        placed = run.optimizer._paramo_run.placement
+        placed = run.optimizer._paramo_run.phases
         reduce, placed.reduce = placed.reduce, interrupt
         run.train([ids])
 

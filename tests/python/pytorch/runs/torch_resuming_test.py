@@ -243,13 +243,18 @@ def check(bench, capsys, case):
 
 
 def covering_cases():
-    """Has every pair of facts in a start that trains, and every result."""
+    """Has every pair of facts in a start that trains, every refusal, and each
+    result that torch_plan_test.py does not check."""
     chosen = choose_pairs(x for x in CASES if not start_cases.refusal(x))
+    ordered = sorted(CASES, key=lambda x: x.stored != "untrained")
     results = {
         start_cases.refusal(x) or start_cases.sources(x): x
-        for x in [*CASES, *chosen]
+        for x in [*ordered, *chosen]
     }
-    return list(dict.fromkeys([*chosen, *results.values()]))
+    for case in results.values():
+        if case.stored == "untrained" or start_cases.refusal(case):
+            chosen.append(case)
+    return list(dict.fromkeys(chosen))
 
 
 @pytest.mark.parametrize("case", covering_cases(), ids=name_of)
@@ -349,6 +354,17 @@ def test_the_notice_explains_a_load_that_loses_training(
     assert ("does not repeat those batches" in said) != loads_optimizer
     assert ("a rate of 0" in said) == loads_optimizer
     assert ("load the scheduler's state too" in said) == loads_optimizer
+
+
+def test_the_notice_does_not_ask_for_a_scheduler_that_is_loaded(bench, capsys):
+    name, saved = bench.prepare(CASES[0]._replace(stored="unfinished"))
+    script = Script(SCRIPT_RATE)
+    scheduler = torch.optim.lr_scheduler.StepLR(script.optimizer, 1)
+    with script.start("servers", bench.used, name, scheduler=scheduler):
+        script.load(saved)
+        scheduler.load_state_dict(copy.deepcopy(scheduler.state_dict()))
+    said = capsys.readouterr().err
+    assert "from the checkpoint" in said and "scheduler" not in said
 
 
 def test_a_plain_resume_prints_one_line(bench, capsys):

@@ -373,16 +373,16 @@ PLACEMENTS = {
 
 @pytest.mark.filterwarnings("ignore:.*running statistics")
 @pytest.mark.parametrize("placement", PLACEMENTS)
-def test_the_main_path_inspects_only_in_a_write_and_hooks_nothing(
+def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
         address, name, placement, global_hooks, process_group, monkeypatch):
     uses = []
     # Another test's import; see `callers.in_distributed_checkpoint`.
     monkeypatch.delitem(sys.modules, "torch.distributed.checkpoint", False)
 
     def record_inspection():
-        """ADR 25 allows one: a write outside a step looks for its load."""
+        """ADR 25 allows one: the load of a model without tables."""
         names = [frame.name for frame in traceback.extract_stack()]
-        if "loading_module" not in names or "take_step" in names:
+        if "loading_module" not in names or placement != "replicate":
             uses.append(names)
         return iter(())
 
@@ -391,6 +391,7 @@ def test_the_main_path_inspects_only_in_a_write_and_hooks_nothing(
         model(BATCHES).square().sum().backward()
         optimizer.step()
 
+    remote.assumptions.check_release()  # probes once in a process
     monkeypatch.setattr("paramo.torch.callers._stack", record_inspection)
     monkeypatch.setattr(gc, "get_referrers",
                         lambda *_: uses.append("heap") or [])

@@ -54,7 +54,7 @@ for module, name in names:
 for name in [x for x in sys.modules if x.startswith("paramo.torch")]:
     del sys.modules[name]
 private = importlib.import_module("paramo.torch.private")
-for use in private.swap_impl, lambda: private.TensorBase.grad:
+for use in private.swap_impl, lambda: private.without_functions.x:
     try:
         use()
     except paramo.FailedPrecondition as error:
@@ -71,7 +71,7 @@ def test_the_import_changes_nothing_and_needs_no_private_name():
     )
     assert done.stdout.splitlines() == [
         f"in PyTorch {torch.__version__}, torch._C.{name} is missing"
-        for name in ("_swap_tensor_impl", "TensorBase")
+        for name in ("_swap_tensor_impl", "DisableTorchFunctionSubclass")
     ], done.stderr
 
 
@@ -83,6 +83,8 @@ def test_the_import_changes_nothing_and_needs_no_private_name():
         ("check_scaler", callers, "scaler_in_step", lambda: None),
         ("check_scaler", private, "HANDLES_SCALING", "renamed"),
         ("check_scaler", private, "mark_overflow", lambda x, _: x.renamed),
+        ("check_loading", callers, "_stack", tuple),
+        ("check_words", assumptions, "_WORDS", {"hub.py": ["_renamed_"]}),
         ("check_compiler", private, "COMPILED_RUNTIME", "torch.moved"),
     ],
 )
@@ -95,6 +97,17 @@ def test_a_broken_assumption_names_the_release(
     with pytest.raises(paramo.FailedPrecondition) as error:
         run()
     assert torch.__version__ in error.value.message
+
+
+def test_a_start_warns_of_a_newer_release_and_a_missing_name(monkeypatch):
+    check = assumptions.check_release.__wrapped__
+    check()  # a warning is an error, so NEWEST_TESTED must be up to date
+    monkeypatch.setattr(torch, "__version__", "3.0.0a0+git1")
+    monkeypatch.setattr(private, "swap_impl", private._find("torch", "_gone"))
+    with pytest.warns(paramo.torch.DifferenceWarning) as seen:
+        check()
+    newer, missing = (str(x.message) for x in seen)
+    assert "3.0.0a0+git1 is newer" in newer and "_gone is missing" in missing
 
 
 def test_state_functions_that_have_moved_are_refused():

@@ -94,7 +94,7 @@ def test_a_subclass_shares_memory_and_sees_each_operator():
 def test_a_wrapper_has_a_shape_but_no_memory():
     tensor = private.make_wrapper_subclass(Refusing, (2**40, 4))
     assert tensor.shape == (2**40, 4)
-    assert private.TensorBase.grad.__get__(tensor) is None
+    assert private.PlainTensor.grad.__get__(tensor) is None
 
 
 def test_a_swap_keeps_both_objects():
@@ -130,11 +130,11 @@ def test_export_passes_fake_tensors():
 
 def test_lists_of_tensors_take_one_call():
     ones, targets = [torch.ones(2)], [torch.zeros(2)]
-    assert private.foreach_norm(private.foreach_sub(ones, targets), 1)[0] == 2
+    assert private.foreach_norm(private.foreach_add(ones, targets), 1)[0] == 2
     private.foreach_copy(targets, ones)
     assert targets[0].equal(ones[0])
     private.foreach_mul(targets, 3)
-    assert private.foreach_add(targets, private.foreach_neg(ones))[0][0] == 2
+    assert private.foreach_add(targets, ones, alpha=-1)[0][0] == 2
 
 
 def test_clipping_can_take_a_subclass_in_one_call():
@@ -500,10 +500,11 @@ def test_state_hooks_share_the_metadata_of_a_module():
     def saved(module, state, prefix, metadata):
         metadata["mark"] = prefix
 
-    def loading(module, state, prefix, metadata, *_):
+    def loading(state, prefix, metadata, *_):
         seen.append((sorted(state), metadata["mark"]))
 
-    handles = private.add_state_hooks(model[0], saved, loading)
+    handles = [private.add_save_hook(model[0], saved)]
+    handles.append(private.add_load_hook(model[0], loading))
     model.load_state_dict(model.state_dict())
     for handle in handles:
         handle.remove()
@@ -517,3 +518,19 @@ def test_a_load_hook_gets_the_state_and_the_prefix():
         model.load_state_dict(model.state_dict())
     model.load_state_dict(model.state_dict())
     assert [(list(x), prefix) for x, prefix in seen] == [(["0.weight"], "0.")]
+
+
+def test_code_that_customizes_a_load_is_found():
+    assert private.customizes_load(norm := nn.BatchNorm1d(1)) == (False, False)
+    private.add_load_hook(norm, lambda *_: None)
+    assert private.customizes_load(norm) == (True, False)
+    norm.register_load_state_dict_post_hook(lambda *_: None)
+    assert private.customizes_load(norm) == (True, True)
+
+
+def test_only_a_name_without_a_fallback_must_exist(monkeypatch):
+    monkeypatch.setattr(private, "lazy_clone", private._find("torch", "_a"))
+    private.check_names()
+    monkeypatch.setattr(private, "swap_impl", private._find("torch", "_b"))
+    with pytest.raises(Exception, match="torch._b is missing"):
+        private.check_names()

@@ -11,12 +11,11 @@ from typing import Any
 import torch
 from torch import nn
 from torch.optim import Optimizer
-from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paramo.torch import private
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.data.position import Position
-from paramo.torch.model.extras import is_scheduler
+from paramo.torch.model.extras import can_step, is_scheduler, rates_of
 
 
 class Iteration:
@@ -56,11 +55,7 @@ class Iteration:
             return not self._is_torn
         changed = self._changed()
         behind = [x for x in self._trailing if x not in changed]
-        schedulers = [
-            x
-            for x in behind
-            if is_scheduler(x) and not isinstance(x, ReduceLROnPlateau)
-        ]
+        schedulers = list(filter(can_step, behind))
         if needs_extras and len(schedulers) < len(behind):
             return False
         for scheduler in schedulers if self._has_pattern else ():
@@ -105,21 +100,25 @@ class Iteration:
         self._before_epoch_end = None
         self._replica.earlier_buffers.clear()
 
-    def end_epoch(self) -> None:
+    def end_epoch(self, is_complete: bool) -> None:
         progress = self._replica.progress
-        marks = list(map(self._mark, self._replica.extras))
-        self._before_epoch_end = replace(progress), marks
+        if is_complete:
+            self.begin()  # later changes belong to the epoch, not to its step
+        if not (is_complete and self._replica.epochs.is_predictable()):
+            self._before_epoch_end = replace(progress), self._schedule()
         progress.epoch, progress.batch = progress.epoch + 1, 0
 
     def reopen_epoch(self) -> None:
-        """Undoes `end_epoch` after an exception, which looks like a `break`.
-
-        An epoch stays ended once the loop has stepped its scheduler.
-        """
+        """Undoes `end_epoch` after an exception, which looks like a `break`, or
+        which has skipped a change of the rate that only the script can make."""
         if self._before_epoch_end:
-            progress, marks = self._before_epoch_end
-            if marks == list(map(self._mark, self._replica.extras)):
+            progress, schedule = self._before_epoch_end
+            if schedule == self._schedule():
                 self._replica.progress.assign(progress)
+
+    def _schedule(self) -> list[Any]:
+        rates = rates_of(self._replica.optimizer.param_groups)
+        return [rates, *map(self._mark, self._replica.extras)]
 
     def _versions(self) -> list[int]:
         return list(map(private.version, self._replica.parameters))

@@ -21,6 +21,7 @@ from paramo.torch.allreduce.shared_buffers import SharedBuffers
 from paramo.torch.allreduce.siblings import Seat
 from paramo.torch.allreduce.tally import Tally
 from paramo.torch.messages import invalid, warn
+from paramo.torch.model.extras import rates_of
 from paramo.torch.model.values import decode
 from paramo.torch.run import preemption
 
@@ -220,8 +221,7 @@ class Member:
             if self.tally.offered.is_void or self.tally.offered.is_replay:
                 weight = 0.0
             flags = self.buckets.trained() + self._buffers.changed()
-            groups = self.replica.optimizer.param_groups
-            rates = [float(group.get("lr") or 0) for group in groups]
+            rates = rates_of(self.replica.optimizer.param_groups)
             checksum = zlib.crc32(repr(rates).encode())
             weights = self.replica.checksum() if self._checks_weights else 0
         elif kind == Kind.STEP:

@@ -101,8 +101,12 @@ class GroupPace(Pace):
 
     def end_epoch(self, epoch: int, is_complete: bool) -> None:
         if is_complete or self._team.is_open:
-            self._iteration.end_epoch()
+            self._iteration.end_epoch(is_complete)
             self.counted.unstepped = 0
+        if is_complete:
+            self._member.saves.end_epoch()
+            if not self._checks.steps:  # no update has chosen a leader
+                self._member.is_leader = self._member.group.rank == 0
 
     @explaining_deadlock()
     def wait(self, epoch: int, is_unfinished: bool) -> Waited:

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
@@ -27,17 +26,12 @@ from paramo.torch.allreduce.team import GroupTeam, join_group, own_rank
 from paramo.torch.allreduce.update import Update
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
-from paramo.torch.names import positional_tensors, table_name
+from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
 from paramo.torch.run.ending import Purpose
-from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement
-from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
-from paramo.torch.run.step import Order, Step, Verdict
-from paramo.torch.step.pending import PendingStep
-from paramo.torch.step.pipeline import Push
 
 
 @dataclass(frozen=True)
@@ -85,48 +79,17 @@ class OnWorkers(Placement):
         if member.job:
             registry(state.cluster).team = self._team
             cleanup.callback(setattr, registry(state.cluster), "team", None)
-        self.update = Update(state, self._team)
+        self.update = self.stepping = Update(state, self._team)
         self._saves.schedule(None if local else self._can_draft)
-        parts = self._model, replica, self._saves, member.job
-        self._startup = Startup(state, *parts)
+        self.startup = Startup(state, self._model, self._team)
         self._own_steps = state.progress.steps
 
     def make_pace(self, model: BoundModel) -> GroupPace:
         group, checks = self._options.group, self.update.checks
         given = group["size"], own_rank(group)
-        self._pace = GroupPace(self._state, model, self._team, checks, *given)
-        return self._pace
-
-    def survey(self) -> Survey:
-        return self._startup.survey()
-
-    def is_trained(self) -> bool:
-        return self._startup.is_trained()
-
-    def has_dense_layers(self) -> bool:
-        return self._startup.has_save
-
-    def reset(self, plan: StartPlan) -> None:
-        model = self._model
-        tensors = positional_tensors(model.cluster, model.name)
-        Link(model.cluster).drop_tables(tensors)
-        model.reset(list(model.entries), with_state=True)
-
-    def before_new_rules(self, plan: StartPlan) -> None:
-        if not plan.adapts:
-            self._startup.check(plan, self._saves.read())
-
-    def can_load(self, plan: StartPlan, training: Any) -> bool:
-        return not self._startup.difference(plan, training)
-
-    def find_saved(self, plan: StartPlan) -> Saved:
-        return self._startup.find_saved(plan)
-
-    def load(self, plan: StartPlan) -> None:
-        self._startup.load(plan)
-
-    def renew(self) -> None:
-        self._saves.save(left_at=self._state.progress.steps)
+        pace = GroupPace(self._state, model, self._team, checks, *given)
+        self.update.pace = pace
+        return pace
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state, member, steps = (
@@ -154,44 +117,6 @@ class OnWorkers(Placement):
             member.is_leader = member.group.rank == 0
         self.update.watch_optimizers(cleanup)
         cleanup.callback(setattr, self._team, "is_open", False)
-
-    def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
-        return self.update.reduce(step)
-
-    def review(self, pending: PendingStep) -> Verdict:
-        return self.update.review(pending)
-
-    def can_update_first(self) -> bool:
-        return not self._member.has_released_peer
-
-    def agree(self, step: Step, order: Order, has_gradients: bool) -> Verdict:
-        return self.update.agree(step, order, has_gradients)
-
-    def confirm(self, is_taken: bool, has_gradients: bool) -> Verdict:
-        return self.update.confirm(is_taken, has_gradients)
-
-    def apply(self, step: Step) -> Any:
-        return self.update.apply(step)
-
-    def count(self) -> None:
-        member, backward = self._member, self._team.backward
-        weight = backward.weight if self.update.has_batch else 0.0
-        if member.is_current:
-            super().count()
-            member.tally.note_step()
-        self._pace.after_step()
-        backward.after_step()
-        self._saves.end_step()
-        self._team.takes_loads = True
-        self.update.checks.after_step(self._pace.is_in_loop)
-        if self._local:
-            self._local.after_step(member, weight)
-
-    def after_undo(self) -> None:
-        self._saves.iteration.undo_update()
-
-    def skip(self) -> None:
-        self._team.backward.after_step()
 
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
@@ -248,17 +173,11 @@ class OnWorkers(Placement):
         is_alone = (group["max_size"] or group["size"]) == 1
         return is_alone or cluster is self._state.cluster
 
-    def mean(self, values: Tensor, weight: float) -> Tensor:
-        return self.update.mean(values, weight)
-
     def state_dict(self) -> dict[str, Any]:
         return self.replica.save_own()
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         self.replica.load_own(saved, takes_residuals=not self._team.rank)
-
-    def cancel_backward(self) -> None:
-        self._team.backward.cancel()
 
     def flush(self, is_stopping: bool) -> None:
         if is_stopping:

@@ -47,7 +47,7 @@ class Replica:
         self.tensors = DenseTensors(model)
         self.state = ModelState(self.tensors, kinds)
         self.optimizer, self.progress = run.optimizer, run.progress
-        self.extras = list(run.extras.values())
+        self.extras, self.epochs = list(run.extras.values()), run.epochs
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self._positions = {p: i for i, p in enumerate(model.parameters())}
@@ -122,13 +122,14 @@ class Replica:
             for entry in self.state.entries
         }
         with hiding_tables(self.optimizer) as optimizer:
-            training = {
+            training: dict[str, Any] = {
                 "signature": self.signature(),
                 "groups": self.groups(),
                 "optimizer": optimizer.state_dict(),
                 "extras": [extra.state_dict() for extra in self.extras],
                 "trained": [p.requires_grad for p in self.parameters],
                 "progress": asdict(self.progress),
+                "epoch_start": self.epochs.start,
             }
         if self.buckets and (factors := self.buckets.factors()):
             training["factors"] = factors
@@ -169,6 +170,7 @@ class Replica:
         for index, trained in enumerate(training["trained"]):
             self.parameters[index].requires_grad_(trained)
         self._load_extras(training["extras"])
+        self.epochs.start = training.get("epoch_start")
         if self.buckets is not None and moments and "factors" in training:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
@@ -201,6 +203,7 @@ class Replica:
             "optimizer": options,
             dormant.KEY: dormant.beyond(training, len(options["param_groups"])),
             "extras": extras,
+            "epoch_start": None,
             "trained": [p.requires_grad for p in self.parameters],
             "progress": asdict(Position(**training["progress"]).renewed()),
         }

@@ -51,7 +51,7 @@ class Saves:
     def __init__(
         self, model: BoundModel, replica: Replica, state: RunState
     ) -> None:
-        store, self._writer = model.store, model.writer
+        store, self._writer, self._model = model.store, model.writer, model
         self._store, self._replica, self._guard = store, replica, state.guard
         self._periodic, self._label = state.periodic, state.label
         self._has_tables = state.policy.has_tables
@@ -62,6 +62,7 @@ class Saves:
         self.clock: Callable[[], int] = lambda: replica.progress.steps
         self.owner = ""
         self._step_clock = 0  # before this step's pushes
+        self._epoch_clock = -1  # at the end of the last epoch
 
     def schedule(self, can_draft: Callable[[], bool] | None) -> None:
         """Starts the periodic saves; see `StateBeforeStep`."""
@@ -95,6 +96,11 @@ class Saves:
         self._step_clock = max(
             self.clock(), self._step_clock + self._has_tables
         )
+
+    def end_epoch(self) -> None:
+        """Lets the last save replace a save of the epoch's last step."""
+        self._epoch_clock = max(self.clock(), self._step_clock)
+        self._step_clock = self._epoch_clock
 
     def note_empty_step(self) -> None:
         """Records the job's clock after a step that has changed no table."""
@@ -160,7 +166,8 @@ class Saves:
             return
         replica.buffers.update(replica.earlier_buffers)
         try:
-            if self._store.run().get("clock", 0) < self._step_clock:
+            stored = self._store.run().get("clock", 0)
+            if stored < self._step_clock or stored == self._epoch_clock:
                 is_spare = not (preemption.is_exiting() or self._is_expected())
                 parts = replica.parts(shares_buffers)
                 self._write(parts, self._step_clock, is_spare)
@@ -180,7 +187,8 @@ class Saves:
             if self._is_expected() or store.versions():
                 raise
             warn(f"step {steps} was not saved: {error}")
-        store.write(run={"phase": Phase.FINISHED.value, "step": steps})
+        if self._model.may_finish:
+            store.write(run={"phase": Phase.FINISHED.value, "step": steps})
 
     def check_owner(self, run: Mapping[str, Any]) -> None:
         """Refuses the save of a worker that others have replaced meanwhile."""

@@ -2,46 +2,43 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
+from paramo.internal import Link
 from paramo.model_state import difference
-from paramo.torch.allreduce.group_job import GroupJob
-from paramo.torch.allreduce.replica import Replica
-from paramo.torch.allreduce.saves import Save, Saves
+from paramo.torch.allreduce.saves import Save
+from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.data.position import PLACEMENT, Position
 from paramo.torch.data.stored import RECORD, StoredKeeper
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid, say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import REPLICA, Phase
+from paramo.torch.names import positional_tensors
 from paramo.torch.run.facts import Saved, Survey
+from paramo.torch.run.placement import StartPlacement
 from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.table import combined
 
 
-class Startup:
+class Startup(StartPlacement):
     """Loads the last save, or keeps the worker's own state, as planned."""
 
-    def __init__(
-        self,
-        state: RunState,
-        model: BoundModel,
-        replica: Replica,
-        saves: Saves,
-        job: GroupJob | None,
-    ) -> None:
-        self._model, self._replica, self._saves = model, replica, saves
+    def __init__(self, state: RunState, model: BoundModel, team: GroupTeam):
+        super().__init__(state)
+        self._model, self._team, self._job = model, team, team.member.job
+        self._replica, self._saves = team.member.replica, team.member.saves
         self._pipeline, self._progress = state.pipeline, state.progress
-        self._job = job
         # From a checkpoint that the program has loaded into its optimizer.
         self._loaded = state.optimizer.param_groups[0].pop(PLACEMENT, None)
         self._saved: Save | None = None  # from `survey` to `load`
         self._reset_run = f"paramo.torch.reset_run({model.name!r})"
 
     @property
-    def has_save(self) -> bool:
-        """Whether `survey` has found one."""
+    def team(self) -> GroupTeam:
+        return self._team
+
+    def has_dense_layers(self) -> bool:
         return self._saved is not None
 
     def survey(self) -> Survey:
@@ -62,6 +59,22 @@ class Startup:
         return not self._model.store.phase() or bool(
             saved and (saved.steps or has_clock) and not self._is_spare()
         )
+
+    def reset(self, plan: StartPlan) -> None:
+        model = self._model
+        tensors = positional_tensors(model.cluster, model.name)
+        Link(model.cluster).drop_tables(tensors)
+        model.reset(list(model.entries), with_state=True)
+
+    def before_new_rules(self, plan: StartPlan) -> None:
+        if not plan.adapts:
+            self.check(plan, self._saves.read())
+
+    def can_load(self, plan: StartPlan, training: Any) -> bool:
+        return not self.difference(plan, training)
+
+    def renew(self) -> None:
+        self._saves.save(left_at=self._state.progress.steps)
 
     def difference(self, plan: StartPlan, training: Any) -> str | None:
         """Returns why the replica cannot load this part of a save."""
@@ -144,11 +157,10 @@ class Startup:
 
     def _discard_spare(self, saved: Save) -> None:
         """A program that never asked for a save starts as it would without."""
-        print(
-            f"paramo: {self._model.name!r} starts from this program's values, "
+        say(
+            f"{self._model.name!r} starts from this program's values, "
             f"although its last run ended at step {saved.steps}. To continue "
-            'an interrupted run, pass run= or existing="resume"',
-            file=sys.stderr,
+            'an interrupted run, pass run= or existing="resume"'
         )
         fields = dict.fromkeys(["spare", "clock", "step"])
         self._model.store.write(dict.fromkeys([*REPLICA, RECORD]), run=fields)

@@ -16,50 +16,49 @@ from paramo._core import fault_point
 from paramo.torch.allreduce.agenda import Agenda, Kind
 from paramo.torch.allreduce.loop_checks import LoopChecks
 from paramo.torch.allreduce.member import Request
+from paramo.torch.allreduce.pace import GroupPace
 from paramo.torch.allreduce.team import GroupTeam
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model import finite
 from paramo.torch.run import interrupts
-from paramo.torch.run.moves import Moves
-from paramo.torch.run.placement import average, weighted_mean
+from paramo.torch.run.dense_optimizer import DenseOptimizer
+from paramo.torch.run.placement import StepPlacement, average, weighted_mean
 from paramo.torch.run.state import RunState
-from paramo.torch.run.step import PROCEED, SKIP, Order, Step, Verdict, rejection
-from paramo.torch.step import accelerated, optimizer_state, table_set
+from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
+from paramo.torch.step import accelerated
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table import combined
 from paramo.torch.tensor import samples
 
 
-class Update:
+class Update(StepPlacement):
     """Averages the dense gradients, and steps the wrapped optimizer.
 
     Attributes:
         has_batch: this worker's batch is a part of the current step.
     """
 
+    pace: GroupPace
+
     def __init__(self, state: RunState, team: GroupTeam) -> None:
         self._state, self._team = state, team
         self._member, self._backward = team.member, team.backward
         self._replica = team.member.replica
-        self._moves = Moves(state.optimizer, self._replica.parameters)
+        self.dense = DenseOptimizer(state.optimizer, self._replica.parameters)
         self._iteration = team.member.saves.iteration
         self.checks = LoopChecks()
-        self.has_batch, self._is_applying = True, False
+        self.has_batch = True
         self._round: tuple[Request, Agenda | None] | None = None  # of `agree`
 
     def watch_optimizers(self, cleanup: contextlib.ExitStack) -> None:
         """Tracks the steps of the wrapped optimizer and those in `state=`."""
-        members = combined.members_of(self._state.optimizer)
-        hooks = [x.register_step_pre_hook(self._refuse) for x in members]
+        self.dense.refuse_own_steps("is not counted", cleanup)
         for name, other in self._state.extras.items():
             if isinstance(other, Optimizer) and not self._team.local:
                 before = self._iteration.begin_other_update
                 after = functools.partial(self._after_other_step, name)
-                hooks.append(other.register_step_pre_hook(before))
-                hooks.append(other.register_step_post_hook(after))
-        for hook in hooks:
-            cleanup.enter_context(hook)
+                cleanup.enter_context(other.register_step_pre_hook(before))
+                cleanup.enter_context(other.register_step_post_hook(after))
 
     def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         member, backward, job = self._member, self._backward, self._member.job
@@ -102,7 +101,7 @@ class Update:
             warning=f"{message}, so the tables lack this worker's batch"
         )
 
-    def agree(self, step: Step, order: Order, has_gradients: bool) -> Verdict:
+    def agree(self, step: Step, unsent: bool, has_gradients: bool) -> Verdict:
         """Exchanges the header of the step's round, which shows whether the
         dense gradients are equal. Before an update, it repairs them first."""
         member, verdict = self._member, PROCEED
@@ -110,14 +109,11 @@ class Update:
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
         ratio = step.examples / weight if step.examples and weight else 0.0
-        is_unsent = order is Order.UPDATE_FIRST
-        request = Request(
-            Kind.STEP, False, ratio, checksum, is_unsent=is_unsent
-        )
+        request = Request(Kind.STEP, False, ratio, checksum, is_unsent=unsent)
         self._team.check_open()
         self._backward.cancel()
         while agenda := member.begin_round(request):
-            if agenda.is_agreed_step or not is_unsent:
+            if agenda.is_agreed_step or not unsent:
                 break
             if member.end_round(request, agenda):
                 verdict = self._average_again(has_gradients)
@@ -146,36 +142,43 @@ class Update:
 
     def apply(self, step: Step) -> Any:
         fault_point("run.step.updating")
-        self._moves.follow()
+        self.dense.follow_moves()
         self._replica.dormant.wake()
         closure = step.closure if self._state.policy.repeats_closure else None
         if closure:
             closure = functools.partial(self._evaluate, closure)
-        self._is_applying = True
         self._iteration.begin_update(has_closure=bool(closure))
-        try:
-            with table_set.hiding_tables(self._state.optimizer) as optimizer:
-                if closure:
-                    return optimizer.step(closure)
-                with interrupts.protected():
-                    return optimizer.step()
-        finally:
-            self._is_applying = False
+        with self.dense.stepping() as optimizer:
+            if closure:
+                return optimizer.step(closure)
+            with interrupts.protected():
+                return optimizer.step()
 
-    def create_moments(self) -> None:
-        """Takes the step at rate 0 with which PyTorch prepares a checkpoint.
+    def can_update_first(self) -> bool:
+        return not self._member.has_released_peer
 
-        It is not a step of the run, and needs no peer.
-        """
-        members = combined.members_of(self._state.optimizer)
-        self._is_applying = True
-        try:
-            with table_set.hiding_tables(self._state.optimizer):
-                for member in members:
-                    member.step()
-        finally:
-            self._is_applying = False
-        optimizer_state.zero_moments(members)
+    def count(self) -> None:
+        member, backward = self._member, self._backward
+        weight = backward.weight if self.has_batch else 0.0
+        if member.is_current:
+            super().count()
+            member.tally.note_step()
+        self.pace.after_step()
+        backward.after_step()
+        member.saves.end_step()
+        self._team.takes_loads = True
+        self.checks.after_step(self.pace.is_in_loop)
+        if self._team.local:
+            self._team.local.after_step(member, weight)
+
+    def after_undo(self) -> None:
+        self._iteration.undo_update()
+
+    def skip(self) -> None:
+        self._backward.after_step()
+
+    def cancel_backward(self) -> None:
+        self._backward.cancel()
 
     def mean(self, values: Tensor, weight: float) -> Tensor:
         self._team.check_open()
@@ -231,13 +234,6 @@ class Update:
     def _after_other_step(self, name: str, other: Optimizer, *_: Any) -> None:
         self._iteration.begin_other_update(other)  # after a closure
         self.checks.after_other_step(other, name, not self._backward.is_first)
-
-    def _refuse(self, *_: Any) -> None:
-        if not self._is_applying:
-            raise invalid(
-                "this optimizer was wrapped, and its own step() is not counted",
-                "call step() on the optimizer that Paramo returned",
-            )
 
 
 def _check_weights(agenda: Agenda) -> Verdict:

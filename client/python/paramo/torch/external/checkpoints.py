@@ -24,7 +24,7 @@ from paramo.torch.run.loads import SavedState, load_state
 from paramo.torch.run.plan import Source, StatePlan
 from paramo.torch.run.run import Run
 from paramo.torch.step.optimizer_state import states_by_key
-from paramo.torch.table import held_marks, moments, planners, templates
+from paramo.torch.table import moments, planners, templates
 from paramo.torch.table.rows import Rows, by_handle
 from paramo.torch.table.saved_table import SavedTable
 
@@ -49,8 +49,9 @@ class Checkpoints:
         # The moments that were last given to `torch.distributed.checkpoint`.
         self._templates = weakref.WeakValueDictionary[Rows, Tensor]()
         # With `flatten_optimizer_state_dict`, PyTorch loads only present keys.
-        run.state.optimizer.param_groups[0][PLACEMENT] = None
-        run.cleanup.callback(self._remove_key)
+        plain = run.state.optimizer
+        plain.param_groups[0][PLACEMENT] = None
+        run.cleanup.callback(lambda: plain.param_groups[0].pop(PLACEMENT, None))
 
     def save(self) -> dict[str, Any]:
         state = self._state
@@ -74,6 +75,7 @@ class Checkpoints:
         own = {
             **(state.pipeline.tables.role.origin() or {}),
             "epoch": state.progress.epoch,
+            "epoch_start": state.epochs.start,
             "ledger": self._run.batches.feed.current().encode(),
             "extras": sharded_state.gather(objects) if is_template else objects,
         }
@@ -94,9 +96,6 @@ class Checkpoints:
         if rows in snapshots.stores and rows.source().slots:
             return moments.pack(moments.reference_to(snapshots.moments(rows)))
         return moments.pack(moments.save(rows))
-
-    def _remove_key(self) -> None:
-        self._state.optimizer.param_groups[0].pop(PLACEMENT, None)
 
 
 class _ExternalState(SavedState):
@@ -131,7 +130,7 @@ class _ExternalState(SavedState):
             steps=own["steps"],
             epoch=max(own["epoch"], ledger.epoch),
             data=ledger.kind,
-            checkpoint=self._run.weight_loads.admit(own),
+            checkpoint=self._place.role.look_up(own),
         )
 
     def load_moments(self, plan: StatePlan) -> None:
@@ -141,10 +140,8 @@ class _ExternalState(SavedState):
         self._load_dense(without_position(saved), plan.options)
         keys = [x for group in saved["param_groups"] for x in group["params"]]
         tables = _tables_of(state.optimizer) if plan.table_moments else {}
-        with held_marks.one_load():
-            for index, rows in tables.items():
-                entry = saved["state"].get(keys[index], {})
-                self._load_table(rows, entry, present)
+        for index, rows in tables.items():
+            self._load_table(rows, saved["state"].get(keys[index], {}), present)
         if own:
             self._load_extras(own["extras"], plan.options)
         if not plan.options:
@@ -160,8 +157,11 @@ class _ExternalState(SavedState):
         taken = own["run_steps"] if self._state.label else 0
         if source is not Source.CHECKPOINT:
             ledger, epoch, taken = ledger.renewed(), 0, 0
-        if taken:
-            recorder.note_restart(team.is_leader)
+        if taken and recorder.label and team.is_leader:
+            recorder.label.note_step(is_leader=True)
+        if source is Source.CHECKPOINT and self._state.decision.is_open:
+            self._state.epochs.start = own.get("epoch_start")
+            self._state.epochs.catch_up(epoch, taken)
         self._place.move_to(own["steps"], epoch, ledger)
         recorder.move_start(own["steps"] - taken, team.is_leader)
         team.ranks.barrier()

@@ -13,7 +13,6 @@ from paramo.torch.messages import invalid
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import Parts
-from paramo.torch.model.store import VALUE
 from paramo.torch.tensor import samples, sharded
 
 
@@ -58,17 +57,10 @@ class DenseValues:
             if ranks.rank == layout.stage[0]:
                 copies[name] = values.Copy(whole.detach().cpu().clone(), (0, 0))
         _check(ranks.gather(sums))
+        write = functools.partial(self._model.values.write, copies, True)
         for stage in layout.stages:
             done = step if stage is layout.stages[-1] else None
-            ranks.run_on(stage[0], functools.partial(self._write, copies, done))
-
-    def _write(self, copies: dict[str, values.Copy], step: int | None) -> None:
-        model = self._model
-        changed = model.values.changed(copies.items())
-        records = {VALUE + name: data for name, (data, _) in changed.items()}
-        model.store.write(records, run={"step": step})
-        for name, stored in changed.items():
-            model.values.mark_stored(name, *stored)
+            ranks.run_on(stage[0], functools.partial(write, run={"step": done}))
 
     def _tensors(self) -> dict[str, Tensor]:
         found = Parts(self._model.module).dense()

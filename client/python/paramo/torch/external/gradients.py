@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.nn.utils import clip_grad
 
 from paramo.torch import assumptions, callers, private
 from paramo.torch.external.team import RankTeam
@@ -105,7 +106,8 @@ class Norms:
         }
         tables = [x for x in self._tables if holders[x] == holders[asked]]
         is_shared = len(holders[asked]) > len(layout.sharers)
-        if is_shared and not callers.only_measures_norm():
+        call = callers.arguments_of(clip_grad.__name__, "clip_grad_norm_")
+        if is_shared and call.get("max_norm") != math.inf:  # inf only measures
             warn(_DIFFERENCE)
         power = 1.0 if order == math.inf else order
         clipping.check_order(order)

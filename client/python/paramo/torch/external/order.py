@@ -13,6 +13,7 @@ from paramo.torch import ddp, private
 from paramo.torch.data.position import PLACEMENT
 from paramo.torch.external.ranks import Ranks
 from paramo.torch.messages import invalid
+from paramo.torch.run.process import parameters_of
 from paramo.torch.step.module import TableModule
 from paramo.torch.table import selection
 from paramo.torch.table.selection import Tables
@@ -78,10 +79,10 @@ def check_before(
         is_named = any(_matches(x, {module: name}) for x in items)
         if is_named or is_needed or module.sparse:
             raise invalid(f"PyTorch has already sharded {name!r}", ORDER)
-    if lost := _held(optimizer) - set(model.parameters()):
+    if lost := parameters_of(optimizer) - set(model.parameters()):
         if any(
             x.requires_grad and sharded.is_sharded(x)
-            for x in set(model.parameters()) - _held(optimizer)
+            for x in set(model.parameters()) - parameters_of(optimizer)
         ):
             raise invalid(
                 f"the optimizer has {len(lost)} parameter(s) that sharding "
@@ -102,7 +103,7 @@ def check_first_step(
     model: nn.Module, optimizer: Optimizer, names: Mapping[Tensor, str]
 ) -> None:
     """`names` are the dense parameters that `distribute` has found."""
-    for parameter in _held(optimizer) - set(model.parameters()):
+    for parameter in parameters_of(optimizer) - set(model.parameters()):
         if parameter in names and parameter.grad is None:
             if parameter.requires_grad and not sharded.is_sharded(parameter):
                 raise invalid(
@@ -121,10 +122,6 @@ def _refuse_join() -> bool:
             "evens out the ranks' batches",
         )
     return False
-
-
-def _held(optimizer: Optimizer) -> set[Tensor]:
-    return {p for group in optimizer.param_groups for p in group["params"]}
 
 
 def _matches(item: Any, names: Mapping[Any, str]) -> bool:

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from torch import Tensor
 from torch.optim import SGD
 
 from paramo._core import resumed_step
@@ -40,14 +39,13 @@ from paramo.torch.registry import registry
 from paramo.torch.run import launch
 from paramo.torch.run.ending import Purpose
 from paramo.torch.run.facts import Saved, Survey
-from paramo.torch.run.placement import Placement, weighted_mean
+from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.table_role import RunRole
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table import combined
 
 # `close` stores dense layers of at most this size without being asked to.
 CLOSE_BYTES_MAX = 1 << 30
@@ -108,7 +106,7 @@ class External(Placement):
         return self._team
 
     @property
-    def _role(self) -> RunRole:
+    def role(self) -> RunRole:
         role = self._state.pipeline.tables.role
         assert isinstance(role, RunRole)
         return role
@@ -170,9 +168,6 @@ class External(Placement):
             run = {"step": state.progress.steps, "phase": None}
         self._model.record(run=run)
 
-    def renew(self) -> None:
-        pass
-
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state, team, options = self._state, self._team, self._options
         tables, ranks = state.pipeline.tables, team.ranks
@@ -200,7 +195,7 @@ class External(Placement):
         state.progress.steps, state.progress.epoch, self._has_dense, token = (
             found
         )
-        self._role.history.join(token)
+        self.role.history.join(token)
         team.keeps_rows = options.keep_tables and state.progress.steps > 0
         saved = self._stopped.find() if self._has_dense else Saved(False, False)
         plan = state.decision.learn(saved=saved, keeps_tables=team.keeps_rows)
@@ -215,9 +210,9 @@ class External(Placement):
         )
         self._norms = Norms(team, tables.groups())
         cleanup.callback(self._norms.close)
-        for member in combined.members_of(state.optimizer):
-            hook = member.register_step_pre_hook(self.update.refuse_own_step)
-            cleanup.enter_context(hook)
+        self.update.dense.refuse_own_steps(
+            "would leave out the tables", cleanup
+        )
 
     def _time_waits(self, cleanup: contextlib.ExitStack) -> None:
         timing, ranks = self._state.timing, self._team.ranks
@@ -302,10 +297,6 @@ class External(Placement):
     def blocks(self, cluster: Cluster) -> bool:
         return self._team.ranks.size == 1 or cluster is self._state.cluster
 
-    def mean(self, values: Tensor, weight: float) -> Tensor:
-        """Averages over the ranks. A stage without a value passes weight 0."""
-        return weighted_mean(self._team.gather((values, weight)), values)
-
     def settle(self) -> None:
         """Waits until all shards have applied the steps so far."""
         Link(self._state.cluster).settle()
@@ -355,8 +346,8 @@ class External(Placement):
         rounds."""
         steps, epoch = self._stored_steps(), self._pace.keeper.read().epoch
         has_dense = self._model.store.run().get("step") == steps
-        self._role.history.list_start()
-        return steps, epoch, has_dense, self._role.history.start
+        self.role.history.list_start()
+        return steps, epoch, has_dense, self.role.history.start
 
     def _warn_of_missing_checkpoint(self) -> None:
         state, steps = self._state, self._state.progress.steps

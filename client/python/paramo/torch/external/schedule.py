@@ -6,9 +6,9 @@ from collections.abc import Collection
 from typing import Any
 
 from torch.optim import Optimizer
-from torch.optim.lr_scheduler import LRScheduler
 
-from paramo.torch import callers
+from paramo.torch.callers import schedulers_of
+from paramo.torch.model.extras import rates_of
 
 
 class OwnSchedule:
@@ -32,20 +32,20 @@ class OwnSchedule:
         is_unfinished: bool,
     ) -> None:
         self._groups = optimizer.param_groups
-        self._own, self._saved = _rates(self._groups), _rates(saved)
+        self._own, self._saved = rates_of(self._groups), rates_of(saved)
         if is_unfinished and self._own != self._saved:
-            if any(x not in passed for x in self._schedulers()):
+            if any(x not in passed for x in schedulers_of(self._groups[0])):
                 self._set(self._saved)
-        self._guess = _rates(self._groups)
+        self._guess = rates_of(self._groups)
 
     def settle(self) -> bool:
         """Sets the rates, unless the program has changed them since the load.
 
         Returns whether the rates now follow the checkpoint's schedule.
         """
-        if self._own == self._saved or _rates(self._groups) != self._guess:
+        if self._own == self._saved or rates_of(self._groups) != self._guess:
             return False
-        continues = any(map(self._was_loaded, self._schedulers()))
+        continues = any(map(self._was_loaded, schedulers_of(self._groups[0])))
         self._set(self._saved if continues else self._own)
         return continues
 
@@ -54,16 +54,9 @@ class OwnSchedule:
             return False
         return list(map(float, scheduler.get_last_lr())) == self._saved
 
-    def _schedulers(self) -> list[LRScheduler]:
-        return callers.schedulers_of(self._groups[0])
-
     def _set(self, rates: list[float]) -> None:
         for group, rate in zip(self._groups, rates, strict=True):
             if hasattr(group.get("lr"), "fill_"):
                 group["lr"].fill_(rate)
             elif "lr" in group:
                 group["lr"] = rate
-
-
-def _rates(groups: list[dict[str, Any]]) -> list[float]:
-    return [float(group.get("lr") or 0) for group in groups]

@@ -38,7 +38,7 @@ class StoppedState:
         self, state: RunState, model: BoundModel, team: RankTeam
     ) -> None:
         self._state, self._model, self._team = state, model, team
-        self._extras = Extras(state.optimizer, state.extras)
+        self._extras = Extras(state)
         self._is_stored = False
         self._found: bytes | None = None  # the extras, from `find` to `load`
 

@@ -63,13 +63,9 @@ class RankTeam(Team):
 
     def start(self, begin: Task) -> None:
         """One rank of each stage that has tables begins, the leader first."""
-
-        def run() -> None:
-            begin()
-
         stages = self.layout.stages[1 : self.layout.pushing_stages]
         for rank in (self.layout.leader, *(stage[0] for stage in stages)):
-            self.ranks.run_on(rank, run)
+            self.ranks.run_on(rank, begin)
 
     def gather(self, value: Any) -> list[Any]:
         return self.ranks.gather(value)

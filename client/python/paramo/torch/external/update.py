@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import math
 import zlib
-from typing import Any
 
-from torch.optim import Optimizer
 
 from paramo._core import fault_point
 from paramo.errors import Aborted, ParamoError
@@ -19,13 +17,13 @@ from paramo.torch.messages import invalid, rejected_gradient, warn
 from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.run import stopping
-from paramo.torch.run.moves import Moves
+from paramo.torch.run.dense_optimizer import DenseOptimizer
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, SKIP, Step, Verdict, rejection
 from paramo.torch.run.stop_request import Cause
-from paramo.torch.step import accelerated, clipping, optimizer_state, table_set
+from paramo.torch.step import accelerated, clipping
 from paramo.torch.step.pipeline import Push
-from paramo.torch.table import combined, gradient
+from paramo.torch.table import gradient
 from paramo.torch.tensor import samples, sharded
 
 _NORM_TOLERANCE = 0.01  # 16-bit sums of one batch may differ by this much
@@ -43,8 +41,8 @@ class Update:
     ) -> None:
         self._state, self._model, self._team = state, model, team
         self._names = dict(model.parts.names)
-        self._moves = Moves(state.optimizer, self._names)
-        self._is_checked = self._is_applying = False
+        self.dense = DenseOptimizer(state.optimizer, self._names)
+        self._is_checked = False
         self.rejection: ParamoError | None = None
 
     def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
@@ -55,7 +53,7 @@ class Update:
             order.check_first_step(module, state.optimizer, self._names)
             if ranks.size > 1:
                 assumptions.check_scaler()
-        self._moves.follow()
+        self.dense.follow_moves()
         state.pipeline.tables.bind()
         overflows = not step.unscale(state.optimizer)
         error = None if overflows else self._check_gradients()
@@ -78,7 +76,9 @@ class Update:
             self._is_checked = True
         has_rows = verdict.updates and layout.pushes
         if has_rows and layout.pushing_stages > 1:
-            self._scale_rows(layout.pushing_stages)
+            # The stages must add up, but a round averages over all pushes.
+            grads = state.pipeline.tables.all_gradients()
+            gradient.scale(grads, layout.pushing_stages)
         return Push(int(layout.pushes), has_rows), verdict
 
     def apply(self) -> None:
@@ -88,7 +88,8 @@ class Update:
         try:
             if self.rejection:
                 raise self.rejection
-            self._step_dense([self._state.optimizer])
+            with self.dense.stepping() as optimizer:
+                optimizer.step()
         except Exception as failed:
             error = failed
         own = Ballot(steps=1, failed_rank=(ranks.rank + 1) * bool(error))
@@ -100,32 +101,6 @@ class Update:
                 hint="see the log of that rank",
             )
 
-    def create_moments(self) -> None:
-        """Takes the step at rate 0 with which PyTorch prepares a checkpoint.
-
-        It leaves out TorchRec's wrappers, whose warm-up would advance.
-        """
-        members = combined.members_of(self._state.optimizer)
-        self._step_dense(members)
-        optimizer_state.zero_moments(members)
-
-    def refuse_own_step(self, *_: Any) -> None:
-        if not self._is_applying:
-            raise invalid(
-                "this optimizer was wrapped, and its own step() would leave "
-                "out the tables",
-                "call step() on the optimizer that Paramo returned",
-            )
-
-    def _step_dense(self, optimizers: list[Optimizer]) -> None:
-        self._is_applying = True
-        try:
-            with table_set.hiding_tables(self._state.optimizer):
-                for optimizer in optimizers:
-                    optimizer.step()
-        finally:
-            self._is_applying = False
-
     def _check_gradients(self) -> ParamoError | None:
         tables = self._state.pipeline.tables
         grads = tables.all_gradients()
@@ -136,11 +111,6 @@ class Update:
         found = zip(tables.groups(), gradient.get_all(grads), strict=True)
         held = {tables.names.get(k, k.name): x[1] for k, x in found if x}
         return finite.check_gradients(self._model, held)
-
-    def _scale_rows(self, factor: int) -> None:
-        """Scales the gradients so that stages add up, although a round averages
-        over all ranks that push."""
-        gradient.scale(self._state.pipeline.tables.all_gradients(), factor)
 
     def _compare_ranks(self) -> None:
         """Notices a missing wrapper and a wrong mesh, in the first update."""

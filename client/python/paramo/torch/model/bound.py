@@ -6,7 +6,6 @@ import contextlib
 import dataclasses
 import difflib
 import re
-import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, cast
 
@@ -16,7 +15,7 @@ from torch import Tensor, nn
 from paramo.cluster import Cluster
 from paramo.errors import ParamoError, SchemaMismatch
 from paramo.internal import Link
-from paramo.torch.messages import ADAPT, warn
+from paramo.torch.messages import ADAPT, say, warn
 from paramo.torch.model import numbered, values
 from paramo.torch.model.manifest import Entry, Manifest, retire
 from paramo.torch.model.parts import Parts, fits, shape_of
@@ -38,7 +37,10 @@ class BoundModel:
         stored: the manifest as last read or written.
         trained: the parameters that open optimizers keep on the servers.
         foreign: the names of the entries that other pipeline stages have.
+        may_finish: an optimizer has closed at what may be the run's end.
     """
+
+    may_finish = False
 
     def __init__(
         self, cluster: Cluster, name: str, module: nn.Module, dense: str
@@ -103,12 +105,11 @@ class BoundModel:
         )
         names = [x[:-6] for x in tables if x.endswith(".model")]
         similar = difflib.get_close_matches(self.name, set(names) - {self.name})
-        print(
-            f"paramo: there is no model {self.name!r} to resume, so it starts "
+        say(
+            f"there is no model {self.name!r} to resume, so it starts "
             "anew"
             + (f", but trains the existing table(s) {shared}" if shared else "")
-            + (f"; the cluster has {', '.join(similar)}" if similar else ""),
-            file=sys.stderr,
+            + (f"; the cluster has {', '.join(similar)}" if similar else "")
         )
 
     @property
@@ -229,16 +230,8 @@ class BoundModel:
         copies = dict(self.values.copy(self.parts, self.trained, False))
         held = [k for k, x in self.entries.items() if x.table and k in copies]
         self._store_values([(k, copies.pop(k)) for k in held], {}, True)
-
-        def write() -> None:
-            changed = self.values.changed(copies.items())
-            if changed or not if_changed:
-                records = {VALUE + k: data for k, (data, _) in changed.items()}
-                self.store.write(records, run=run, check=check)
-            for name, stored in changed.items():
-                self.values.mark_stored(name, *stored)
-
-        return write
+        write = self.values.write
+        return lambda: write(copies, not if_changed, run=run, check=check)
 
     def reset(self, names: Collection[str], with_state: bool) -> None:
         """Drops the tables of these entries, except the module's own tables.

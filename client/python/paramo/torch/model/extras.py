@@ -8,11 +8,11 @@ import pickle
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
-from torch.optim.lr_scheduler import LRScheduler
+from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from paramo.torch.messages import invalid
 from paramo.torch.model.values import decode, encode
-from paramo.torch.private import STEP_REPORTS
+from paramo.torch.private import HAS_STEPPED, STEP_REPORTS
 from paramo.torch.step.accelerated import plain_scheduler
 
 Step = TypeVar("Step", bound=Callable[..., Any])
@@ -53,6 +53,23 @@ def _check(extra: Any) -> None:
 
 def is_scheduler(extra: Any) -> bool:
     return isinstance(extra, LRScheduler) or hasattr(extra, "last_epoch")
+
+
+def can_step(extra: Any) -> bool:
+    """Whether it is a scheduler whose `step` needs no metric."""
+    return is_scheduler(extra) and not isinstance(extra, ReduceLROnPlateau)
+
+
+def step_to(scheduler: Any, count: int) -> None:
+    """Steps a scheduler in place of the script, up to this `last_epoch`."""
+    if hasattr(scheduler, "optimizer"):  # or the scheduler warns
+        vars(scheduler.optimizer)[HAS_STEPPED] = True
+    for _ in range(count - scheduler.last_epoch):
+        scheduler.step()
+
+
+def rates_of(groups: Iterable[dict[str, Any]]) -> list[float]:
+    return [float(group.get("lr") or 0) for group in groups]
 
 
 def with_own_options(own: Any, saved: Any) -> Any:

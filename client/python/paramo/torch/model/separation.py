@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import sys
 
 from paramo.internal import Link
 from paramo.rules import Normal
+from paramo.torch.messages import say
 from paramo.torch.model.adapt import copy_rows
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import step_count_name, table_name
@@ -75,8 +75,7 @@ def _own_name(model: BoundModel, key: str) -> str:
 
 def _say(model: BoundModel, key: str, user: str, shared: str) -> None:
     own = model.parts.tables[key].name
-    print(
-        f"paramo: model {user!r} keeps table {shared!r}, and {key} of model "
-        f"{model.name!r} now has its own table {own!r}",
-        file=sys.stderr,
+    say(
+        f"model {user!r} keeps table {shared!r}, and {key} of model "
+        f"{model.name!r} now has its own table {own!r}"
     )

@@ -18,7 +18,7 @@ from paramo.torch import private
 from paramo.torch.messages import warn
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
-from paramo.torch.model.store import ModelStore
+from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.names import find_table
 
 
@@ -161,6 +161,16 @@ class Values:
             ):
                 if (plain := _copy_tensor(tensor)) is not None:
                     yield name, Copy(plain, _version(tensor))
+
+    def write(
+        self, copies: Mapping[str, Copy], always: bool, **more: Any
+    ) -> None:
+        """Stores the changed ones, with the arguments of `ModelStore.write`."""
+        if (changed := self.changed(copies.items())) or always:
+            records = {VALUE + k: data for k, (data, _) in changed.items()}
+            self._store.write(records, **more)
+        for name, stored in changed.items():
+            self.mark_stored(name, *stored)
 
     def changed(
         self, copies: Iterable[tuple[str, Copy]]

@@ -54,7 +54,8 @@ class RunOptimizer(torch.optim.Optimizer):
 
         Without a label, it counts the steps since this worker's start.
         """
-        recorder = self._paramo_run.recorder
+        if recorder := self._paramo_run.recorder:
+            recorder.script.reads_run_steps = True
         return recorder.steps if recorder else self.steps
 
     @property
@@ -84,7 +85,7 @@ class RunOptimizer(torch.optim.Optimizer):
         gets its own value until its first step. Under a policy other than BSP,
         it waits for all live workers, so call it between epochs.
         """
-        return average(self._paramo_run.placement.mean, value, examples)
+        return average(self._paramo_run.phases.mean, value, examples)
 
     def batches(self, loader: Iterable[Any], *,
                 accumulate: int | None = None) -> Iterator[Any]:
@@ -174,7 +175,7 @@ class RunOptimizer(torch.optim.Optimizer):
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def zero_grad(self, set_to_none: bool = True) -> None:
-        self._paramo_run.placement.cancel_backward()
+        self._paramo_run.phases.cancel_backward()
         self._paramo_run.pipeline.zero_grad(set_to_none)
 
     def state_dict(self) -> dict[str, Any]:

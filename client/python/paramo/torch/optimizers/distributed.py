@@ -144,8 +144,6 @@ class DistributedOptimizer(RunOptimizer):
             given, Position(data=loaded.data if loaded else None), existing,
             checkpoint_steps, label, timeout))
         wrapped.link(self, made.pipeline.tables)
-        if model is not None and made.pipeline.tables.names:
-            wrapped.follow_loads(model, made.placement.follow_load)
 
     @property
     def job(self) -> Job | None:

@@ -27,6 +27,7 @@ from paramo.torch.run.state import Policy
 from paramo.torch.step.prefetcher import unwrap
 from paramo.torch.step.table_set import hiding_tables
 
+_ACCELERATE_PREPARES = "accelerate.optimizer", "__init__"  # it moves the state
 _POLICY = Policy(
     returns_ack=False,
     saves_together=True,
@@ -155,7 +156,7 @@ class ExternalOptimizer(RunOptimizer):
             Aborted: the wrapped optimizer has raised an error on another rank.
         """
         if callers.in_distributed_checkpoint():  # it creates the dense moments
-            return self._paramo_run.placement.update.create_moments()
+            return self._paramo_run.placement.update.dense.create_moments()
         if not self._paramo_run.is_open:
             raise invalid("the optimizer is closed", "call distribute again")
         return self._paramo_step(closure, None, loss)
@@ -184,7 +185,7 @@ class ExternalOptimizer(RunOptimizer):
     def state_dict(self) -> dict[str, Any]:
         """Returns the wrapped optimizer's state, the tables' moments, the step
         and the position in the data. It needs no other rank."""
-        if callers.accelerate_prepares():
+        if callers.arguments_of(*_ACCELERATE_PREPARES):
             with hiding_tables(self.optimizer) as dense:
                 return dense.state_dict()
         return self._paramo_checkpoints.save()
@@ -199,7 +200,7 @@ class ExternalOptimizer(RunOptimizer):
             InvalidArgument: the groups have other sizes, a loop over `batches`
                 is under way, or `keep_tables` would keep older tables.
         """
-        if callers.accelerate_prepares():
+        if callers.arguments_of(*_ACCELERATE_PREPARES):
             with hiding_tables(self.optimizer) as dense:
                 dense.load_state_dict(state_dict)
         else:

@@ -195,7 +195,7 @@ class ReplicatedOptimizer(RunOptimizer):
 
     def _paramo_step(self, *args: Any, **kwargs: Any) -> Any:
         if callers.in_distributed_checkpoint():
-            return self._paramo_run.placement.update.create_moments()
+            return self._paramo_run.placement.update.dense.create_moments()
         return super()._paramo_step(*args, **kwargs)
 
     @property

@@ -5,14 +5,12 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from torch import nn
 from torch.optim import Optimizer
 
 from paramo.torch.legacy import plain_step
 from paramo.torch.messages import warn
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import selection
 
 
 def link(wrapper: Any, tables: TableSet) -> None:
@@ -68,29 +66,6 @@ def with_hooks(step: Callable[..., Any]) -> Callable[..., Any]:
             return results[0]
 
     return hooked
-
-
-class _AfterLoad:
-    """A module's hook, which does nothing in a copy of the module."""
-
-    def __init__(self, method: Callable[[], None] | None = None) -> None:
-        self._method = weakref.WeakMethod(method) if method else lambda: None
-
-    def __call__(self, *_: Any) -> None:
-        if method := self._method():
-            method()
-
-    def __reduce__(self) -> Any:
-        return _AfterLoad, ()
-
-
-def follow_loads(model: nn.Module, method: Callable[[], None]) -> None:
-    """Calls `method` after each `load_state_dict` of the model."""
-    for path, name in selection.plain_names(model).items():
-        if not name:
-            # A scripted module blocks both methods.
-            nn.Module.register_load_state_dict_post_hook(
-                nn.Module.get_submodule(model, path), _AfterLoad(method))
 
 
 def _before_local_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:

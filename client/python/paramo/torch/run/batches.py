@@ -15,7 +15,7 @@ from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Pace
 from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
-from paramo.torch.messages import NEW_RUN, warn
+from paramo.torch.messages import NEW_RUN, say, warn
 from paramo.torch.run import preemption, stopping
 from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import RunStopped
@@ -26,11 +26,7 @@ class Batches:
     """Yields the batches of the run `watched`, which SIGTERM saves."""
 
     def __init__(
-        self,
-        state: RunState,
-        pace: Pace,
-        adapts: bool,
-        watched: stopping.Stoppable,
+        self, state: RunState, pace: Pace, adapts: bool, watched: Any
     ) -> None:
         self._state, self._progress = state, state.progress
         self.pace, self._watched = pace, watched
@@ -77,6 +73,7 @@ class Batches:
         open_runs.note_training(self._watched)
         if self._state.policy.handles_sigterm:
             preemption.install()
+        self._state.epochs.begin(epoch)
         batches = pace.begin(loop, epoch) or self.feed.run(loop, epoch)
         batches = pace.around(loop, batches)
         pace.is_in_loop, steps = True, None
@@ -95,6 +92,12 @@ class Batches:
             raise
         finally:
             pace.is_in_loop = False
+        decision = self._state.decision
+        if steps is None and decision.is_open and decision.plan.keeps:
+            say(
+                f"epoch {epoch} has no batches left for this worker, "
+                "so the code after the loop must allow for an empty epoch"
+            )
         if steps == progress.steps:
             warn(
                 "a loop over optimizer.batches took no step, but counts as "

@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 from paramo.torch.data.position import Position
 from paramo.torch.run import notice
 from paramo.torch.run.facts import Early, Facts
-from paramo.torch.run.plan import StartPlan, decide
+from paramo.torch.run.plan import Source, StartPlan, decide
 
 _ROUNDING = 1.01  # covers an initial sum in bfloat16
 
@@ -34,6 +34,8 @@ class Decision:
         self._optimizer, self._progress = optimizer, progress
         self.plan = decide(facts)
         self.speaks, self.is_open = False, True
+        self._scheduler: Any = None
+        self._rates_at_start = object()
         self._planned_rates = self._rates()
 
     def consider(self, **facts: Any) -> StartPlan:
@@ -45,8 +47,16 @@ class Decision:
         self.plan = self.consider(**facts)
         return self.plan
 
+    def note_start(self, scheduler: Any) -> None:
+        """Remembers the scheduler's list of rates, which a load replaces."""
+        self._scheduler = scheduler
+        is_loaded = getattr(scheduler, "last_epoch", 0) > 0
+        if self.plan.rate is Source.CLUSTER or not is_loaded:
+            self._rates_at_start = self._scheduled_rates()
+        self.note_rates()
+
     def note_rates(self) -> None:
-        """Call this after the start or a load has set the planned rates."""
+        """Call this after a load has set the planned rates."""
         self._planned_rates = self._rates()
 
     def close(self) -> None:
@@ -54,9 +64,19 @@ class Decision:
         was_open, self.is_open = self.is_open, False
         if was_open and self.speaks:
             rates = self._rates()
-            plan = self.learn(has_set_rate=rates != self._planned_rates)
+            scheduled = self._scheduled_rates()
+            plan = self.learn(
+                has_set_rate=rates not in (self._planned_rates, scheduled),
+                lacks_schedule=scheduled is self._rates_at_start,
+            )
             if text := notice.describe(plan, self._progress.steps, rates):
                 print(text, file=sys.stderr, flush=True)
+
+    def _scheduled_rates(self) -> Any:
+        try:
+            return self._scheduler.get_last_lr()
+        except AttributeError:
+            return self._scheduler or []
 
     def _rates(self) -> list[float]:
         rates = (group.get("lr") for group in self._optimizer.param_groups)

@@ -45,7 +45,6 @@ class Ending(NamedTuple):
             finished. If a stop has cut the loop short, ERROR applies instead.
         goes_back: the worker abandons the steps that are under way. After an
             error, the worker returns to the state of its last step.
-        finds_error: the caller cannot know whether the program has failed.
     """
 
     save: Save
@@ -53,7 +52,6 @@ class Ending(NamedTuple):
     release: Release = Release.EVERYTHING
     finishes: bool = False
     goes_back: bool = False
-    finds_error: bool = False
 
 
 # A STOP that ends the program is followed by an ERROR, with the exception that
@@ -65,11 +63,7 @@ ENDINGS = {
     Reason.OUTAGE: Ending(Save.NOTHING, goes_back=True),
     Reason.LEAVE: Ending(Save.NOTHING),
     Reason.DISCONNECT: Ending(
-        Save.ALONE,
-        Purpose.CHECKPOINT,
-        Release.PROCESS,
-        goes_back=True,
-        finds_error=True,
+        Save.ALONE, Purpose.CHECKPOINT, Release.PROCESS, goes_back=True
     ),
 }
 

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from torch.optim import Optimizer
-from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paramo.torch.messages import invalid
-from paramo.torch.model import sharded_state
-from paramo.torch.model.extras import is_scheduler, with_own_options
-from paramo.torch.model.values import decode, encode
-from paramo.torch.private import HAS_STEPPED
+from paramo.torch.model import extras, sharded_state
+from paramo.torch.model.values import decode
+from paramo.torch.run.state import RunState
 
 
 class Course(NamedTuple):
@@ -33,9 +30,10 @@ class Extras:
         objects: by the name of their argument.
     """
 
-    def __init__(self, optimizer: Optimizer, objects: dict[str, Any]) -> None:
-        self._optimizer, self.objects = optimizer, objects
-        self._scheduler: Any = objects.get("scheduler")
+    def __init__(self, state: RunState) -> None:
+        self._optimizer, self.objects = state.optimizer, state.extras
+        self._scheduler: Any = state.extras.get("scheduler")
+        self._epochs, self._observed_start = state.epochs, state.epochs.start
         self._line: tuple[int, int] | None = None  # base and rate
         self._counts: list[int] = []  # before the last three steps
 
@@ -43,12 +41,10 @@ class Extras:
         """Called before each step. Returns whether the last save is wrong."""
         count = getattr(self._scheduler, "last_epoch", 0)
         counts = self._counts = [*self._counts[-2:], count]
+        start, self._observed_start = self._observed_start, self._epochs.start
         if self._line and count == self._line[0] + self._line[1] * steps:
-            return False
-        rate = int(
-            len(set(counts)) == len(counts) > 1
-            and not isinstance(self._scheduler, ReduceLROnPlateau)
-        )
+            return start != self._epochs.start and not self._line[1]
+        rate = int(len(set(counts)) == len(counts) > 1 and self._can_step())
         self._line = count - rate * steps, rate
         return True
 
@@ -61,11 +57,8 @@ class Extras:
         is_count = isinstance(epoch, int) and epoch >= 0
         return Course(steps, epoch, rate) if is_count else None
 
-    def save(self, steps: int) -> bytes:
-        return encode(self.state(steps))
-
     def state(self, steps: int) -> dict[str, Any]:
-        """Returns what `save` encodes, without a copy."""
+        """Returns what a save encodes, without a copy."""
         return {
             "objects": {
                 key: (type(extra).__name__, extra.state_dict())
@@ -73,6 +66,7 @@ class Extras:
             },
             "rates": [group["lr"] for group in self._optimizer.param_groups],
             "line": self._line,
+            "epoch_start": self._epochs.start,
             "steps": steps,
         }
 
@@ -89,8 +83,12 @@ class Extras:
         """
         saved = decode(data) if data else {}
         if not saved or self._restore(saved, adapts):
-            if not self._take(noted, saved.get("steps", 0), steps):
-                self._catch_up(saved.get("line"), steps)
+            since = saved.get("steps", 0)
+            self._advance(saved.get("line"), noted, since, steps)
+            if self._can_step() and steps > 1 and not (self._line or (0, 0))[1]:
+                # One step at the end of an epoch must not look like a rate.
+                self._counts = [self._scheduler.last_epoch] * 2
+        self._epochs.start = saved.get("epoch_start")
 
     def has_schedule(self, data: bytes | None) -> bool:
         """Returns whether `load` would take the scheduler and its rates."""
@@ -104,9 +102,9 @@ class Extras:
         for key, (kind, state) in decode(data)["objects"].items():
             own = self.objects.get(key)
             if own is not None and kind == type(own).__name__:
-                if not is_scheduler(own):
+                if not extras.is_scheduler(own):
                     own.load_state_dict(
-                        with_own_options(own.state_dict(), state)
+                        extras.with_own_options(own.state_dict(), state)
                     )
 
     def follow(
@@ -118,21 +116,23 @@ class Extras:
             self._restore(saved, adapts=True)
             self._line, since = saved["line"], saved["steps"]
         if since < steps and self._scheduler is not None:
-            if not self._take(noted, since, steps):
-                self._catch_up(self._line, steps)
+            self._advance(self._line, noted, since, steps)
 
     def _can_step(self) -> bool:
-        is_plateau = isinstance(self._scheduler, ReduceLROnPlateau)
-        return hasattr(self._scheduler, "last_epoch") and not is_plateau
+        has_count = hasattr(self._scheduler, "last_epoch")
+        return has_count and extras.can_step(self._scheduler)
 
-    def _take(self, noted: Course | None, since: int, steps: int) -> bool:
-        """Steps the scheduler along the noted course, unless the saved state of
-        step `since` is more recent."""
-        if not (noted and since <= noted.steps <= steps and self._can_step()):
-            return False
-        base = noted.epoch - noted.rate * noted.steps
-        self._step_to((base, noted.rate), steps)
-        return True
+    def _advance(
+        self, line: Any, noted: Course | None, since: int, steps: int
+    ) -> None:
+        """Steps the scheduler along the noted course, or along the `line` of
+        step `since` if that is more recent."""
+        if noted and since <= noted.steps <= steps and self._can_step():
+            line = noted.epoch - noted.rate * noted.steps, noted.rate
+        elif not (line and line[1]):
+            return
+        self._line = line
+        extras.step_to(self._scheduler, line[0] + line[1] * steps)
 
     def _restore(self, saved: dict[str, Any], adapts: bool) -> bool:
         """Returns whether the save has the scheduler."""
@@ -153,13 +153,3 @@ class Extras:
             for group, rate in zip(groups, saved["rates"], strict=False):
                 group["lr"] = rate
         return "scheduler" in states
-
-    def _catch_up(self, line: tuple[int, int] | None, steps: int) -> None:
-        if line and line[1]:
-            self._step_to(line, steps)
-
-    def _step_to(self, line: tuple[int, int], steps: int) -> None:
-        self._line = line
-        vars(self._optimizer)[HAS_STEPPED] = True  # or the scheduler warns
-        for _ in range(line[0] + line[1] * steps - self._scheduler.last_epoch):
-            self._scheduler.step()

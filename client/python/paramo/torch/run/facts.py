@@ -145,7 +145,7 @@ class Facts(NamedTuple):
         loaded_tables, loaded_parameters: the numbers of tables and dense
             parameters that have taken loaded weights.
         has_ignored_rows: the team has not accepted a load into a table.
-        has_scheduler: the script has passed `scheduler=`.
+        lacks_schedule: the script has not loaded its `scheduler=`.
         continues_schedule: the script has loaded its own scheduler.
         has_set_rate: the script has set the rate since the start or its load.
     """
@@ -171,6 +171,6 @@ class Facts(NamedTuple):
     loaded_parameters: int = 0
     has_ignored_rows: bool = False
     states: tuple[LateState, ...] = ()
-    has_scheduler: bool = False
+    lacks_schedule: bool = False
     continues_schedule: bool = False
     has_set_rate: bool = False

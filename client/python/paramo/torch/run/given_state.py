@@ -19,7 +19,8 @@ _RUN_KEYS = POSITION, PLACEMENT
 
 def add_expected_keys(state_dict: dict[str, Any]) -> None:
     """PyTorch copies a full state into the optimizer's present state."""
-    if groups := callers.given_optimizer_state().get("param_groups"):
+    given = callers.state_setter().get("optim_state_dict") or {}
+    if groups := given.get("param_groups"):
         own = state_dict["param_groups"][0]
         for key in _RUN_KEYS:
             own.pop(key, None)
@@ -29,7 +30,7 @@ def add_expected_keys(state_dict: dict[str, Any]) -> None:
 def to_one_device(state_dict: dict[str, Any]) -> None:
     """PyTorch loads a full state only into one whose tensors share a device,
     so the tables' moments follow those of the dense layers."""
-    if not callers.sets_optimizer_state():
+    if not callers.state_setter():
         return
     leaves = private.tree_leaves(state_dict)
     devices = {x.device for x in leaves if isinstance(x, Tensor) and x.dim()}
@@ -45,7 +46,7 @@ def to_one_device(state_dict: dict[str, Any]) -> None:
 
 def add_flattened_entries(state_dict: dict[str, Any]) -> None:
     """Completes the state that PyTorch has rebuilt from a flattened one."""
-    flat = callers.given_optimizer_state()
+    flat = callers.state_setter().get("optim_state_dict")
     if not flat or "state" in flat:
         return
     states, group = state_dict["state"], state_dict["param_groups"][0]

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
+from collections.abc import Callable
 from typing import Any
 
 from paramo._core import fault_point
 from paramo.errors import FailedPrecondition
 from paramo.internal import Link
-from paramo.torch.messages import invalid
+from paramo.torch.messages import invalid, say, warn
 from paramo.torch.model import runs
 from paramo.torch.model.store import ModelStore, Phase
 from paramo.torch.run.heartbeat import RunHeartbeat
@@ -100,11 +100,10 @@ class Label:
             if entry["finished"]:
                 self.finish(run["step"], waits_for_peers=False)
         if entry["finished"]:
-            print(
-                f"paramo: run {self.text!r} of model {name!r} has finished, so "
+            say(
+                f"run {self.text!r} of model {name!r} has finished, so "
                 "nothing is trained. Pass another run= to train again, or "
-                "catch paramo.torch.RunFinished to go on",
-                file=sys.stderr,
+                "catch paramo.torch.RunFinished to go on"
             )
             raise RunFinished(0)
         if entry is not listed[-1]:
@@ -125,10 +124,9 @@ class Label:
         """Lists the run, once `existing=` has been applied."""
         for last in runs.read(self._store)[-1:]:
             if last["name"] != self.text and _is_interrupted(last):
-                print(
-                    f"paramo: run {last['name']!r} did not finish, and cannot "
-                    f"continue after run {self.text!r}",
-                    file=sys.stderr,
+                say(
+                    f"run {last['name']!r} did not finish, and cannot "
+                    f"continue after run {self.text!r}"
                 )
 
         def add(listed: list[runs.Entry]) -> None:
@@ -159,34 +157,30 @@ class Label:
                 return
             self._store.records.forget()
 
-        def mark(listed: list[runs.Entry]) -> None:
-            if entry := self._find(listed):
-                entry["optimizers"] = sorted(
-                    {*entry["optimizers"], self._optimizer}
-                )
+        def mark(entry: runs.Entry) -> None:
+            names = {*entry["optimizers"], self._optimizer}
+            entry["optimizers"] = sorted(names)
 
-        runs.update(self._store, mark)
+        self._edit(mark)
 
     def await_version(self, steps: int) -> None:
         """Keeps the peers from finishing the run at this step, because only
         this worker learns whether the version gets written."""
-
-        def mark(listed: list[runs.Entry]) -> None:
-            if entry := self._find(listed):
-                entry |= {"publishing": steps, "finished": False}
-
         self.published_step = steps
-        runs.update(self._store, mark)
+        self._edit(lambda entry: entry.update(publishing=steps, finished=False))
 
-    def finish(self, steps: int, waits_for_peers: bool) -> None:
+    def finish(
+        self, steps: int, waits_for_peers: bool, ends: bool = True
+    ) -> None:
         """Marks the run as finished. With `waits_for_peers`, only the job's
-        last worker does so."""
+        last worker does so, provided that some worker has passed `ends`."""
         member = Link(self._store.cluster).shared if waits_for_peers else None
 
-        def end(listed: list[runs.Entry]) -> None:
-            if (entry := self._find(listed)) is None or entry["finished"]:
+        def end(entry: runs.Entry) -> None:
+            if entry["finished"]:
                 return
-            entry["last_step"] = max(entry.get("last_step", 0), steps)
+            if ends:
+                entry["last_step"] = max(entry.get("last_step", 0), steps)
             if entry.get("publishing", -1) == self.published_step:
                 del entry["publishing"]
             closed, live = set(entry.pop("closed", ())), set()
@@ -196,7 +190,7 @@ class Label:
                 live = {x.id for x in sessions}
             if live - closed:
                 entry["closed"] = sorted(closed & live)
-            else:
+            elif "last_step" in entry:
                 entry["finished"] = _is_complete(entry, entry["last_step"])
 
         fault_point("run.close.finishing")
@@ -204,8 +198,27 @@ class Label:
             # The worker that this one replaces stays live until its lease
             # expires, but will never end the run.
             member.await_heartbeats(self._started_at)
-        runs.update(self._store, end)
+        self._edit(end)
         self._heartbeat.note_finish()
+
+    def warn_of_skipped_runs(self, run: str | None) -> None:
+        """Warns if the load goes back behind a later run that has finished."""
+        if run == self.text:
+            return
+        listed = runs.read(self._store, since=run)
+        labels = [x["name"] for x in listed]
+        later = listed[labels.index(run) + 1 :] if run in labels else []
+        kept: list[runs.Entry] = []
+        for entry in later:  # a reset has gone back to an earlier step
+            kept = [x for x in kept if x["first_step"] < entry["first_step"]]
+            kept.append(entry)
+        if skipped := [repr(x["name"]) for x in kept if x["finished"]]:
+            warn(
+                f"the checkpoint is of run {run!r}, so the load discards the "
+                f"training of the later run(s) {', '.join(skipped[-5:])}, "
+                "which stay listed as finished. To train those again, undo "
+                "them with `paramo model resume`"
+            )
 
     def _prepare(self) -> None:
         """Runs on one worker, while the others wait for its claim."""
@@ -216,11 +229,10 @@ class Label:
         self.check_open()
         if self._store.phase() is Phase.FINISHED:
             self._store.write(run={"phase": Phase.CONTINUED.value})
+        self._edit(lambda entry: entry.pop("publishing", None))
 
-        def forget_version(listed: list[runs.Entry]) -> None:
-            (self._find(listed) or {}).pop("publishing", None)
-
-        runs.update(self._store, forget_version)
+    def _edit(self, edit: Callable[[runs.Entry], object]) -> None:
+        runs.update(self._store, lambda x: (own := self._find(x)) and edit(own))
 
     def _is_marked(self) -> bool:
         entry = self._find(runs.read(self._store))

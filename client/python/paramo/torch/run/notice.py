@@ -60,6 +60,8 @@ def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
     hint = ""
     if plan.keeps and not (plan.is_requested or has_loaded):
         hint = ' To start anew, pass existing="reset".'
+    elif plan.renews and Source.CLUSTER in plan.weights and not has_loaded:
+        hint = ' To start from weights you loaded, pass existing="reset".'
     sources = {*_used(facts, plan.weights), *_used(facts, plan.moments)}
     if sources == {Source.CLUSTER} and not (has_loaded or notes):
         taken = f"weights and moments at step {steps}, and starts at {position}"
@@ -163,7 +165,11 @@ def _rate_notes(plan: StartPlan, rates: Sequence[float]) -> Iterator[str]:
     facts = plan.facts
     if plan.rate in _LOADED and rates and not any(rates):
         yield "a rate of 0 trains nothing, so set the rate after the load"
-    if facts.has_scheduler and facts.states and facts.kind is not Kind.EXTERNAL:
+    if (
+        facts.lacks_schedule
+        and facts.states
+        and facts.kind is not Kind.EXTERNAL
+    ):
         yield (
             "the optimizer's state does not include scheduler=, so the script "
             "must load the scheduler's state too"

@@ -24,9 +24,10 @@ from paramo.torch.run.ending import Purpose
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
-from paramo.torch.run.step import PROCEED, Order, Step, Verdict, rejection
+from paramo.torch.run.step import PROCEED, Step, Verdict, rejection
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.pipeline import Push
+from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.team import Team, has_process_group, team_of
 
 
@@ -124,10 +125,11 @@ class StepPlacement(_Part):
         """Returns False if a peer expects the push before the update."""
         return True
 
-    def agree(self, step: Step, order: Order, has_gradients: bool) -> Verdict:
+    def agree(self, step: Step, unsent: bool, has_gradients: bool) -> Verdict:
         """Waits until the peers have reached the same point of the step.
 
         Args:
+            unsent: the push has not been sent, because the update comes first.
             has_gradients: no earlier phase has rejected the dense gradients.
         """
         return PROCEED
@@ -214,12 +216,19 @@ class SavePlacement(_Part):
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         """Loads the result of `state_dict`, on every worker."""
 
+    def join_load(self, load: ModelLoad) -> None:
+        """Takes part in the load of a model that has tables."""
+
     def before_load(self) -> None:
         """Prepares for the moments that the program loads into the tables."""
 
 
 class Placement(StartPlacement, StepPlacement, SavePlacement):
-    """Combines the three parts. A new placement subclasses it."""
+    """Combines the three parts. A new placement subclasses it. In `join`, it
+    may leave `survey` to `renew`, and the phases of a step, to helpers."""
+
+    startup: StartPlacement | None = None
+    stepping: StepPlacement | None = None
 
     def renew(self) -> None:
         self.save()

@@ -62,7 +62,7 @@ def make_room(
                 or run.placement.blocks(cluster)
             )
         ):
-            given, held = _parameters(optimizer), _parameters(state.optimizer)
+            given, held = map(parameters_of, (optimizer, state.optimizer))
             module = set(state.model.module.parameters() if state.model else ())
             if given.isdisjoint(held) and not given.isdisjoint(module):
                 raise invalid(
@@ -74,6 +74,6 @@ def make_room(
             run.end(open_runs.Reason.ERROR, error)
 
 
-def _parameters(optimizer: Optimizer) -> set[Tensor]:
+def parameters_of(optimizer: Optimizer) -> set[Tensor]:
     groups = placeholder.complete(optimizer).param_groups
     return {p for group in groups for p in group["params"]}

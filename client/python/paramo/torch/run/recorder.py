@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 
-from paramo.errors import Aborted
+from paramo.errors import Aborted, Cancelled
 from paramo.internal import Link
 from paramo.torch import foreign
+from paramo.torch.messages import say
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.checks import check_shareable
+from paramo.torch.model.store import Phase
 from paramo.torch.registry import is_default_model_name
 from paramo.torch.run import launch, notice
+from paramo.torch.run.batches import Batches
 from paramo.torch.run.facts import Kind, Occasion
 from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.label import FIRST, Label
@@ -30,6 +32,7 @@ class RunRecorder:
 
     Attributes:
         label: None for a run without one.
+        left_unfinished: the error with which an idle process leaves its job.
     """
 
     def __init__(self, state: RunState, model: BoundModel) -> None:
@@ -47,6 +50,7 @@ class RunRecorder:
         self._is_announced = self._is_marked = self._has_stepped = False
         self._plan: StartPlan | None = None  # on the workers that have loaded
         self._resumed_options: dict[str, str] = {}
+        self.left_unfinished: Cancelled | None = None
         self._publisher = model.publisher
 
     @property
@@ -101,14 +105,6 @@ class RunRecorder:
         if plan.keeps and not plan.renews and self._is_first:
             self._resumed_options = self._store.run().get("script", {})
 
-    def compare_options(self) -> None:
-        """Call this once the placement has loaded all its state."""
-        plan = self._state.decision.plan
-        keeps_options = plan.facts.kind in (Kind.SERVERS, Kind.EXTERNAL)
-        if self._resumed_options:
-            takes_rate = keeps_options and plan.rate is Source.CLUSTER
-            self.script.compare(self._resumed_options, takes_rate)
-
     def record(self) -> None:
         """Names this run in the model's records, once. The leader calls it."""
         if self._is_first and not self._is_recorded:
@@ -118,6 +114,10 @@ class RunRecorder:
             self._store.write(self._heartbeat.record(), run=run)
 
     def after_start(self, team: Team) -> None:
+        plan = self._state.decision.plan
+        keeps_options = plan.facts.kind in (Kind.SERVERS, Kind.EXTERNAL)
+        takes_rate = keeps_options and plan.rate is Source.CLUSTER
+        self.script.compare(self._resumed_options, takes_rate)
         self._first_step = self._state.progress.steps
         if self.label:
             self.label.load()
@@ -131,11 +131,6 @@ class RunRecorder:
         self._first_step = first_step
         if self.label and is_leader:
             self.label.begin(first_step)
-
-    def note_restart(self, is_leader: bool) -> None:
-        """Marks the run as begun, because its checkpoint has steps."""
-        if self.label and is_leader:
-            self.label.note_step(is_leader)
 
     def before_step(self, team: Callable[[], Team]) -> None:
         """Records the run before its first step, and not earlier, so that a
@@ -155,17 +150,26 @@ class RunRecorder:
 
     def note_abandoned(self, has_looped: bool) -> None:
         if self.label and self.steps:
-            print(
-                f"paramo: run {self.label.text!r} stays unfinished until the "
-                "program calls optimizer.close()",
-                file=sys.stderr,
+            say(
+                f"run {self.label.text!r} stays unfinished until the "
+                "program calls optimizer.close()"
             )
         self._check_progress(has_looped)
 
-    def before_publish(self) -> None:
-        """Records that this worker is about to write a version."""
+    def before_finish(self, batches: Batches) -> None:
+        """Decides whether `close` ends the run, before the last save."""
+        state, facts = self._state, self._state.decision.plan.facts
+        assert state.model is not None
+        if batches.has_looped:
+            state.epochs.begin(state.progress.epoch)
         if self.label:
-            self.label.await_version(self._state.progress.steps)
+            is_restart = self.steps > 0 or facts.occasion is Occasion.RESTART
+        else:
+            is_unfinished = facts.survey.phase is Phase.UNFINISHED
+            is_restart = is_unfinished and state.progress.steps > 0
+        has_trained = self._has_stepped or batches.has_looped
+        if has_trained or not is_restart or self._has_found_end(batches):
+            state.model.may_finish = True
 
     def finish(self, has_looped: bool) -> None:
         """Finishes the run, after the last save of a worker that has closed.
@@ -173,11 +177,16 @@ class RunRecorder:
         Raises:
             Aborted: the version of a labelled run's last step is missing.
         """
+        ends = bool(self._state.model and self._state.model.may_finish)
+        if not ends:
+            text = "this process took no step, so it does not finish the run"
+            self.left_unfinished = Cancelled(text)
+            say(text)
         if self.label:
             self._check_last_version(self.label)
             waits = not self._state.policy.saves_together
-            self.label.finish(self._state.progress.steps, waits)
-        elif self._is_marked:
+            self.label.finish(self._state.progress.steps, waits, ends)
+        elif self._is_marked and ends:
             keeps_mark = self._state.policy.saves_together
             mark = launch.finished(launch.mark()) if keeps_mark else None
             self._store.write(run={"launch": mark})
@@ -186,6 +195,19 @@ class RunRecorder:
     def leave(self, has_ended: bool) -> None:
         self._state.decision.close()
         self._heartbeat.stop(has_ended and not self._state.cluster.closed)
+
+    def _has_found_end(self, batches: Batches) -> bool:
+        """Whether a script that has trained nothing may have skipped its loop,
+        because the last start failed after the run's last step."""
+        script, progress = self.script, self._state.progress
+        if script.reads_run_steps or self._state.cluster.closed:
+            return True
+        ledger = batches.pace.keeper.read()
+        if progress.batch or (ledger.kind == "dataset" and ledger.cursor):
+            return False
+        if ledger.data or progress.epoch:
+            return script.reads_epoch and progress.epoch > 0
+        return script.reads_steps
 
     def _check_last_version(self, label: Label) -> None:
         is_last = label.published_step == self._state.progress.steps
@@ -215,8 +237,7 @@ class RunRecorder:
         if not (self.steps or has_looped):
             self.script.note_idle(self._state.label, cause)
         elif cause:
-            text = f"paramo: this worker had nothing to train. {cause}"
-            print(text, file=sys.stderr)
+            say(f"this worker had nothing to train. {cause}")
 
     def _announce(self, team: Team) -> None:
         was_announced, self._is_announced = self._is_announced, True

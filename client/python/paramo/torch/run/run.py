@@ -15,7 +15,7 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, ParamoError, PermissionDenied
 from paramo.internal import Link
 from paramo.job import Job
-from paramo.torch import open_runs
+from paramo.torch import assumptions, open_runs
 from paramo.torch.data.position import (
     PLACEMENT,
     POSITION,
@@ -39,15 +39,11 @@ from paramo.torch.run.ending import (
     Save,
     reason_of,
 )
+from paramo.torch.run.epochs import EpochSchedule
 from paramo.torch.run.interrupts import DeferredInterrupt, protected
 from paramo.torch.run.job_listing import JobListing
-from paramo.torch.run.load_check import check_loads
-from paramo.torch.run.loads import (
-    DenseWatch,
-    PlainState,
-    WeightLoads,
-    load_state,
-)
+from paramo.torch.run.loads import PlainState, load_state
+from paramo.torch.run.module_hooks import ModuleHooks
 from paramo.torch.run.periodic import PeriodicSaves
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.recorder import RunRecorder
@@ -58,6 +54,7 @@ from paramo.torch.run.stepper import Stepper
 from paramo.torch.run.stop_request import RunStopped, StopRequest
 from paramo.torch.run.table_role import RunRole
 from paramo.torch.run.timing import Timing
+from paramo.torch.step import accelerated, optimizer_state
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.table import planners
 from paramo.torch.table.role import Role
@@ -94,6 +91,7 @@ class Run(Generic[P]):
         label: str | None = None,
         timeout: float = 1800.0,
     ) -> None:
+        assumptions.check_release()
         for other in registry(cluster).runs:
             if model and other.state.model is model:  # it has begun the run
                 label = other.state.label
@@ -102,6 +100,7 @@ class Run(Generic[P]):
         tables = Parts(model.module).tables if model else {}
         names = {rows: key for key, rows in tables.items()}
         self.pipeline = Pipeline(cluster, optimizer, names)
+        self._round_trip = accelerated.RoundTrip(self.pipeline.steps)
         self._defers_errors = bool(label) or policy.defers_errors
         self.pipeline.steps.timeout = timeout if self._defers_errors else None
         guard = SaveGuard(model, optimizer, extras)
@@ -117,14 +116,12 @@ class Run(Generic[P]):
             timing, progress, periodic, guard, label,
             JobListing(cluster, name, policy.has_tables),
             StopRequest(), Decision(facts, optimizer, progress),
+            EpochSchedule(optimizer, extras.values()),
         )  # fmt: skip
         self.recorder = RunRecorder(self.state, model) if model else None
         self.role: RunRole | None = None
         if model and self.recorder:
-            loads = WeightLoads(self.state, model, self.recorder.label)
-            self.role = RunRole(self.state, model, self.recorder, loads)
-            self.weight_loads = loads
-        self._watch: DenseWatch | None = None
+            self.role = RunRole(self.state, model, self.recorder)
         self.pipeline.tables.take_role(self.role or Role(cluster, name))
         self.cleanup, self.is_open = contextlib.ExitStack(), True
         self._batches: Batches | None = None
@@ -160,6 +157,7 @@ class Run(Generic[P]):
 
     @property
     def is_in_loop(self) -> bool:
+        """Returns whether a loop over `batches` marks the iterations."""
         state = self.state
         pushes = state.policy.has_tables and registry(state.cluster).pushes
         loops = pushes, self._batches and self._batches.pace
@@ -178,7 +176,7 @@ class Run(Generic[P]):
         self.pipeline.steps.catch_up()
         self.placement.before_step()
         if state.decision.is_open:
-            self._end_start()
+            state.decision.close()
         if self.recorder:
             self.recorder.before_step(lambda: self.placement.team)
         with self._naming_errors(), DeferredInterrupt():
@@ -209,13 +207,15 @@ class Run(Generic[P]):
         if isinstance(error, KeyboardInterrupt) or preemption.is_exiting():
             Link(self.state.cluster).await_coordinator(0)
         ending = ENDINGS[reason]
-        if ending.finds_error:
+        if reason is Reason.DISCONNECT:  # the program may have failed
             error = self._error_at_disconnect()
         if ending.finishes:
             self._await_last_step()
         try:
             if ending.finishes and stopping.was_cut_short(self):
                 ending, error = ENDINGS[Reason.ERROR], RunStopped()
+            if ending.finishes and self.recorder:
+                self.recorder.before_finish(self.batches)
             if ending.save is Save.TOGETHER:
                 self._save_together(ending)
             if ending.goes_back:
@@ -240,7 +240,8 @@ class Run(Generic[P]):
     def state_dict(self) -> dict[str, Any]:
         policy, progress = self.state.policy, self.state.progress
         if policy.has_tables:
-            saved = self.pipeline.save_moments()
+            saved = optimizer_state.save(self.pipeline)
+            self._round_trip.after_save(saved)
         else:
             saved = self.state.optimizer.state_dict()
         ledger = self._batches and self._batches.feed.current()
@@ -257,7 +258,7 @@ class Run(Generic[P]):
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         given_state.add_flattened_entries(saved)
-        if not self.pipeline.is_just_saved(without_position(saved)):
+        if not self._round_trip.is_completed_by(without_position(saved)):
             given = PlainState(self.state, self.placement, self._batches, saved)
             load_state(self.state.decision, given)
 
@@ -281,11 +282,11 @@ class Run(Generic[P]):
             pace.between_steps = functools.partial(stopping.between_steps, self)
             self._batches = Batches(state, pace, existing == "adapt", self)
             feed = self._batches.feed
-        self.saver = Saver(state, placement, feed, recorder)
+        label = recorder.label if recorder else None
+        self.saver = Saver(state, placement, feed, label)
         with self._naming_errors():
-            placement.team.start(
-                lambda: start.begin(state, placement, recorder)
-            )
+            startup = placement.startup or placement
+            placement.team.start(lambda: start.begin(state, startup, recorder))
             placement.begin(cleanup)
         cleanup.callback(state.stop.remove_hooks)
         if state.model:
@@ -301,31 +302,21 @@ class Run(Generic[P]):
             if member and state.policy.has_tables:
                 member.feed_with(self._batches.shards)
                 cleanup.callback(member.feed_with, None)
-        if recorder:
-            recorder.compare_options()
-        self._stepper = Stepper(state, placement, self._defers_errors)
+        self.phases = placement.stepping or placement
+        self._stepper = Stepper(state, self.phases, self._defers_errors)
         self._is_started = True
         state.timing.note_start()  # the placement may have joined only now
         if recorder:
             recorder.after_start(placement.team)
         if self.role:
-            self.weight_loads.steps_at_start = state.progress.steps
             self.role.begin(has_peers=placement.team.size > 1)
             cleanup.callback(self.role.end)
-        if self.role and state.model and state.records_origin:
-            check_loads(state.model, self.role, cleanup)
-        if state.model:
-            self._watch = DenseWatch(state.model, state.decision)
-            cleanup.callback(self._watch.close)
-        state.decision.note_rates()
+            self._hooks = ModuleHooks(state, placement, cleanup)
+        if recorder and state.epochs.start:
+            state.epochs.catch_up(self.batches.epoch, recorder.steps)
+        state.decision.note_start(state.extras.get("scheduler"))
         holds = bool(state.label) or state.policy.saves_together
         open_runs.add(self, shared, process.place_of(state.cluster), holds)
-
-    def _end_start(self) -> None:
-        """Prints the notice, now that the program has made its loads."""
-        self.state.decision.close()
-        if self._watch:
-            self._watch.close()
 
     def _await_last_step(self) -> None:
         """Raises a deferred error, which then ends the run unfinished."""
@@ -364,10 +355,8 @@ class Run(Generic[P]):
 
     def _finish(self) -> None:
         """Marks the run as finished, if this is the model's last optimizer."""
-        model, others = self.state.model, registry(self.state.cluster).runs
-        if not self.recorder or self.state.cluster.closed:
-            return
-        if not any(x.state.model is model and x is not self for x in others):
+        is_last = self.state.model_runs() == [self]
+        if self.recorder and is_last and not self.state.cluster.closed:
             self.recorder.finish(self.batches.has_looped)
 
     def _release(self, error: BaseException | None) -> None:
@@ -382,9 +371,10 @@ class Run(Generic[P]):
             if self._is_started and self.recorder:
                 is_alone = error is None or self.placement.team.size == 1
                 self.recorder.leave(is_alone and not isinstance(error, OUTAGES))
-            kind = None if error is None else type(error)
-            trace = None if error is None else error.__traceback__
-            self.cleanup.__exit__(kind, error, trace)
+            idle = self.recorder.left_unfinished if self.recorder else None
+            left = error or idle
+            trace = None if left is None else left.__traceback__
+            self.cleanup.__exit__(type(left) if left else None, left, trace)
             if error is None and self.state.model:
                 self.state.model.publisher.wait()
         finally:

@@ -16,8 +16,8 @@ from paramo.torch.model.statistics import overflowed
 from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
 from paramo.torch.run.ending import Purpose
+from paramo.torch.run.label import Label
 from paramo.torch.run.placement import SavePlacement
-from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
 from paramo.versions import PublishRequest
 
@@ -30,9 +30,9 @@ class Saver:
         state: RunState,
         placement: SavePlacement,
         feed: Feed | None,
-        recorder: RunRecorder | None,
+        label: Label | None,
     ) -> None:
-        self._recorder = recorder
+        self._label = label
         self._state, self.placement, self._feed = state, placement, feed
         self._thread = threading.get_ident()
 
@@ -103,8 +103,8 @@ class Saver:
                 return left_to_peer()
             for saver in savers:
                 saver.placement.save()
-                if saver._recorder:
-                    saver._recorder.before_publish()
+                if saver._label:
+                    saver._label.await_version(saver._state.progress.steps)
             with self.placement.paused():
                 return model.publisher.start(request, timeout)
 

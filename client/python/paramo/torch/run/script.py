@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import numbers
-import sys
 from collections.abc import Mapping
 from typing import Any
 
-from paramo.torch.messages import NEW_RUN, warn
+from paramo.torch.messages import NEW_RUN, say, warn
 from paramo.torch.run.state import RunState
 
 _LENGTHS = "T_max", "total_iters", "total_steps"  # of PyTorch's schedulers
@@ -17,7 +16,7 @@ class Script:
     """Construct it before the run loads a save.
 
     Attributes:
-        reads_steps, reads_epoch: the program may use them to end its loop.
+        reads_steps, reads_run_steps, reads_epoch: they may end the loop.
     """
 
     def __init__(self, state: RunState) -> None:
@@ -25,7 +24,7 @@ class Script:
         # The options of a checkpoint that it has loaded are not the script's.
         self._given = {} if state.progress.steps else self._options()
         self._stored: dict[str, str] = {}
-        self.reads_steps = self.reads_epoch = False
+        self.reads_steps = self.reads_run_steps = self.reads_epoch = False
 
     def compare(self, stored: Mapping[str, str], takes_rate: bool) -> None:
         """Takes the options with which the resumed state began.
@@ -89,10 +88,7 @@ class Script:
             )
         elif self.reads_steps and progress.steps:
             notice = f"{name!r} resumed at step {progress.steps}"
-            print(
-                f"paramo: {notice}, and nothing was trained. {NEW_RUN}",
-                file=sys.stderr,
-            )
+            say(f"{notice}, and nothing was trained. {NEW_RUN}")
 
     def _options(self) -> dict[str, str]:
         groups = self._state.optimizer.param_groups

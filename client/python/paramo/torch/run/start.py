@@ -122,7 +122,6 @@ def _survey(
     early = facts.early._replace(tables=len(loaded), has_whole_tables=is_whole)
     plan = decision.learn(
         early=early,
-        has_scheduler="scheduler" in state.extras,
         occasion=occasion,
         is_listed=is_listed and label is not None and label.is_first,
         survey=survey,
@@ -243,12 +242,31 @@ def _fit_stored_model(
             if not (survey.is_stored or survey.is_unrecorded):
                 model.note_start()
         return
+
+    def adapt() -> None:
+        """A table's rule is fixed, so a new run with other betas adapts too."""
+        rules = placement.server_rules(), state.pipeline.tables.rules()
+        if plan.adapts or changes_only_options(model, *rules):
+            if plan.renews:
+                placement.before_new_rules(plan)
+            adaptation = Adaptation(model, keeps_moments=plan.renews)
+            adaptation.run(*rules, functools.partial(placement.can_load, plan))
+
     if plan.adapts and plan.action is not Action.REJOIN:
-        team.once(lambda: _adapt(state, placement, model, plan))
+        team.once(adapt)
         placement.reload()
-    _check(state, placement, model, plan)
+    held = placement.server_rules().keys()
+    try:
+        checks.check_fit(model.stored, model.parts, model.dense, held)
+    except ParamoError as error:
+        if plan.action is Action.REJOIN:
+            error.hint += f"; but {survey.unfinished}"
+        raise
+    if plan.existing == "resume" and state.policy.resumes_all:
+        present = {table["name"] for table in state.cluster.tables()}
+        checks.check_complete(model.stored, model.parts, held, present)
     if plan.renews and not plan.adapts:
-        team.once(lambda: _adapt(state, placement, model, plan))
+        team.once(adapt)
         placement.reload()
     model.resume_tables()
 
@@ -262,23 +280,6 @@ def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:
     )
     placement.reset(plan)
     state.pipeline.tables.reset_moments()
-
-
-def _adapt(
-    state: RunState,
-    placement: StartPlacement,
-    model: BoundModel,
-    plan: StartPlan,
-) -> None:
-    """Adapts the model. A table's rule is fixed, so a new run with other betas
-    needs that too."""
-    rules = placement.server_rules(), state.pipeline.tables.rules()
-    if not (plan.adapts or changes_only_options(model, *rules)):
-        return
-    if plan.renews:
-        placement.before_new_rules(plan)
-    adaptation = Adaptation(model, keeps_moments=plan.renews)
-    adaptation.run(*rules, functools.partial(placement.can_load, plan))
 
 
 def _renew(
@@ -296,22 +297,3 @@ def _renew(
         placement.renew()
         recorder.label.begin(state.progress.steps)
         recorder.record()
-
-
-def _check(
-    state: RunState,
-    placement: StartPlacement,
-    model: BoundModel,
-    plan: StartPlan,
-) -> None:
-    assert model.stored is not None
-    held = placement.server_rules().keys()
-    try:
-        checks.check_fit(model.stored, model.parts, model.dense, held)
-    except ParamoError as error:
-        if plan.action is Action.REJOIN:
-            error.hint += f"; but {plan.facts.survey.unfinished}"
-        raise
-    if plan.existing == "resume" and state.policy.resumes_all:
-        present = {table["name"] for table in state.cluster.tables()}
-        checks.check_complete(model.stored, model.parts, held, present)

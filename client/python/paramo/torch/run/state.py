@@ -11,7 +11,9 @@ from paramo.cluster import Cluster
 from paramo.torch.data.position import Position
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
+from paramo.torch.registry import registry
 from paramo.torch.run.decision import Decision
+from paramo.torch.run.epochs import EpochSchedule
 from paramo.torch.run.job_listing import JobListing
 from paramo.torch.run.periodic import PeriodicSaves
 from paramo.torch.run.stop_request import StopRequest
@@ -79,6 +81,12 @@ class RunState:
     listing: JobListing
     stop: StopRequest
     decision: Decision
+    epochs: EpochSchedule
+
+    def model_runs(self) -> list[Any]:
+        """Returns the model's open runs, one for each optimizer."""
+        found = registry(self.cluster).runs
+        return [run for run in found if run.state.model is self.model]
 
     @property
     def records_origin(self) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -34,15 +33,6 @@ class Step(NamedTuple):
             grads = [grad for grad in own if grad is not None]
             foreach.scale(grads, 1 / float(self.grad_scale))
         return True
-
-
-class Order(enum.Enum):
-    """Orders the two effects of a step. Only the update can be undone."""
-
-    UPDATE_ONLY = enum.auto()  # there is nothing to push
-    PUSH_ONLY = enum.auto()  # the servers update the dense layers
-    UPDATE_FIRST = enum.auto()
-    PUSH_FIRST = enum.auto()
 
 
 class Verdict(NamedTuple):

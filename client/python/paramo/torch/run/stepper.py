@@ -14,7 +14,7 @@ from paramo.torch.run import interrupts
 from paramo.torch.run.backup import Backup
 from paramo.torch.run.placement import StepPlacement
 from paramo.torch.run.state import RunState
-from paramo.torch.run.step import PROCEED, Order, Step, Verdict
+from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.step.pending import PendingStep
 
 
@@ -72,12 +72,11 @@ class Stepper:
         outcome = Outcome()
         try:
             pending = self._prepare(step, outcome)
-            order = self._choose_order(pending)
             if pending is None:
                 self._update(step, outcome)
-            elif order is Order.PUSH_ONLY:
+            elif self._backup is None:  # the servers update the dense layers
                 self._push_only(pending, outcome)
-            elif order is Order.UPDATE_FIRST:
+            elif self._updates_first(self._backup):
                 self._update_first(step, pending, outcome)
             else:
                 self._push_first(step, pending, outcome)
@@ -111,19 +110,12 @@ class Stepper:
         outcome.record(self._placement.review(pending))
         return pending
 
-    def _choose_order(self, pending: PendingStep | None) -> Order:
+    def _updates_first(self, backup: Backup) -> bool:
         """Updates first, unless a refused push could not undo the update. A
         run that defers errors accepts that risk, so that a failed update never
         changes the tables."""
-        if pending is None:
-            return Order.UPDATE_ONLY
-        if self._backup is None:
-            return Order.PUSH_ONLY
-        if self._placement.can_update_first() and (
-            self._defers_errors or self._backup.fits()
-        ):
-            return Order.UPDATE_FIRST
-        return Order.PUSH_FIRST
+        is_allowed = self._placement.can_update_first()
+        return is_allowed and (self._defers_errors or backup.fits())
 
     def _push_only(self, pending: PendingStep, outcome: Outcome) -> None:
         with self._once_sent(pending, outcome), interrupts.protected():
@@ -135,7 +127,7 @@ class Stepper:
         """Pushes even after a failed update, because the peers wait for the
         push. That push has no gradients."""
         earlier_error = outcome.error
-        self._agree(step, Order.UPDATE_FIRST, outcome)
+        self._agree(step, outcome, is_unsent=True)
         with self._once_sent(pending, outcome):
             with interrupts.protected():
                 try:
@@ -157,16 +149,16 @@ class Stepper:
         with self._once_sent(pending, outcome):
             with interrupts.protected():
                 self._steps.send(pending)
-            self._agree(step, Order.PUSH_FIRST, outcome)
+            self._agree(step, outcome, is_unsent=False)
             outcome.is_refused |= not pending.acknowledge()
             self._confirm(outcome)
         if not outcome.is_refused:
             self._update(step, outcome)
 
-    def _agree(self, step: Step, order: Order, outcome: Outcome) -> None:
+    def _agree(self, step: Step, outcome: Outcome, is_unsent: bool) -> None:
         # A worker whose push is refused still has its peers' dense gradients.
         has_gradients = outcome.updates or outcome.is_refused
-        outcome.record(self._placement.agree(step, order, has_gradients))
+        outcome.record(self._placement.agree(step, is_unsent, has_gradients))
 
     def _confirm(self, outcome: Outcome) -> None:
         is_taken = not outcome.is_refused

@@ -7,22 +7,22 @@ from __future__ import annotations
 
 import contextlib
 import math
-import sys
 import threading
 import time
 from collections.abc import Iterator
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import torch
 
 from paramo.internal import Link, Membership
-from paramo.job import Job
 from paramo.torch import open_runs
+from paramo.torch.messages import say
 from paramo.torch.open_runs import Reason
 from paramo.torch.run import preemption
-from paramo.torch.run.placement import SavePlacement
-from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import Cause, RunStopped
+
+if TYPE_CHECKING:
+    from paramo.torch.run.run import Run
 
 # A worker without batches waits this long for the step at which its peers stop.
 _IDLE_SECONDS = 1.0
@@ -30,24 +30,7 @@ _IDLE_SECONDS = 1.0
 _STEPS_ALONE_MAX = 100
 
 
-class Stoppable(Protocol):
-    state: RunState
-
-    @property
-    def placement(self) -> SavePlacement: ...
-
-    @property
-    def job(self) -> Job | None: ...
-
-    @property
-    def is_in_loop(self) -> bool:
-        """Returns whether a loop over `batches` marks the iterations."""
-
-    def end(self, reason: Reason, error: BaseException | None = None) -> None:
-        """Saves and releases what `ENDINGS` lists for the reason."""
-
-
-def after_step(run: Stoppable) -> None:
+def after_step(run: Run[Any]) -> None:
     """Stops if the step has ended an iteration of a loop without `batches`."""
     runs, request = _thread_runs(), run.state.stop
     if run not in runs:
@@ -70,7 +53,7 @@ def after_step(run: Stoppable) -> None:
         stop(request.cause)
 
 
-def between_steps(run: Stoppable, is_idle: bool) -> None:
+def between_steps(run: Run[Any], is_idle: bool) -> None:
     """Stops between two iterations of a loop over `batches`."""
     runs, request, now = _thread_runs(), run.state.stop, time.monotonic()
     if is_idle and is_job_stopped():
@@ -86,7 +69,7 @@ def between_steps(run: Stoppable, is_idle: bool) -> None:
 
 
 @contextlib.contextmanager
-def stopping_on_error(run: Stoppable) -> Iterator[None]:
+def stopping_on_error(run: Run[Any]) -> Iterator[None]:
     """Treats a loop's error as part of a pending SIGTERM, because a signal to
     the process group also kills a DataLoader's workers."""
     try:
@@ -119,7 +102,7 @@ def is_job_stopped() -> bool:
     return any(x.is_stopped for x in _members(_thread_runs()))
 
 
-def was_cut_short(run: Stoppable) -> bool:
+def was_cut_short(run: Run[Any]) -> bool:
     """Returns whether `paramo job stop` has ended the run's loop, and saves
     if a loop over the job's leased data has noticed that by itself."""
     state = run.state
@@ -131,23 +114,23 @@ def was_cut_short(run: Stoppable) -> bool:
     return state.stop.has_saved
 
 
-def _thread_runs() -> list[Stoppable]:
+def _thread_runs() -> list[Run[Any]]:
     return open_runs.trained_by(threading.current_thread())
 
 
-def _is_plain_loop_stopped(runs: list[Stoppable]) -> bool:
+def _is_plain_loop_stopped(runs: list[Run[Any]]) -> bool:
     if any(x.is_in_loop for x in runs):
         return False
     causes = [x.state.stop.cause for x in runs]
     return Cause.JOB_STOP in causes or _have_agreed(runs)
 
 
-def _is_plain_loop_preempted(run: Stoppable) -> bool:
+def _is_plain_loop_preempted(run: Run[Any]) -> bool:
     is_last = preemption.watched()[-1:] == [run] and not run.is_in_loop
     return is_last and run.placement.agrees_to_stop(is_idle=False)
 
 
-def _have_agreed(runs: list[Stoppable]) -> bool:
+def _have_agreed(runs: list[Run[Any]]) -> bool:
     """Returns whether all workers of a stopped job stop at this step."""
     members = _members(runs)
     # A loop over leased data ends by itself; see `was_cut_short`.
@@ -161,7 +144,7 @@ def _have_agreed(runs: list[Stoppable]) -> bool:
     return any(x.is_stopped for x in members)
 
 
-def _stop_at_next_forward(run: Stoppable) -> None:
+def _stop_at_next_forward(run: Run[Any]) -> None:
     """Waits until the loop has stepped its scheduler and its other objects."""
     request, model = run.state.stop, run.state.model
     assert model is not None
@@ -180,7 +163,7 @@ def _stop_at_next_forward(run: Stoppable) -> None:
         request.hooks.enter_context(hook)
 
 
-def _save(runs: list[Stoppable]) -> None:
+def _save(runs: list[Run[Any]]) -> None:
     for run in runs:
         run.state.stop.remove_hooks()
     for run in runs:
@@ -188,21 +171,20 @@ def _save(runs: list[Stoppable]) -> None:
         run.state.stop.cause = None
 
 
-def _save_stopped_job(runs: list[Stoppable]) -> None:
+def _save_stopped_job(runs: list[Run[Any]]) -> None:
     _save(runs)
     for run in runs:
         run.state.stop.has_saved = True
     for member in _members(runs):
         member.keep_progress()
         if member.is_stopped:
-            print(
-                f"paramo: job {member.job.name!r} was stopped, and the run is "
-                "saved. Start it again to continue",
-                file=sys.stderr,
+            say(
+                f"job {member.job.name!r} was stopped, and the run is "
+                "saved. Start it again to continue"
             )
 
 
-def _members(runs: list[Stoppable]) -> list[Membership]:
+def _members(runs: list[Run[Any]]) -> list[Membership]:
     """Returns the runs' memberships, and lists the workers that have no job."""
     jobs = dict.fromkeys(run.job for run in runs)
     return [Membership(job) for job in jobs if job]

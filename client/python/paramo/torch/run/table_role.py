@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import weakref
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
 from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.torch.model import separation
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.run.loads import WeightLoads
+from paramo.torch.model.history import History
+from paramo.torch.run.facts import Checkpoint
 from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
-from paramo.torch.table import checkpoint, sharing
+from paramo.torch.table import sharing
 from paramo.torch.table.role import Origin, Role
 from paramo.torch.table.rows import Rows
 from paramo.torch.team import team_of
@@ -30,22 +30,19 @@ class RunRole(Role):
     the run has ended, so the role refers to the module only weakly."""
 
     def __init__(
-        self,
-        state: RunState,
-        model: BoundModel,
-        recorder: RunRecorder,
-        loads: WeightLoads,
+        self, state: RunState, model: BoundModel, recorder: RunRecorder
     ):
         super().__init__(state.cluster, model.name)
         self.sharing = model.sharing
-        self.history = loads.history
+        self.history = History(model.store, state.label)
         self._cluster, self._label = state.cluster, state.label
-        self._progress, self._loads = state.progress, weakref.ref(loads)
+        self._progress, self._state = state.progress, weakref.ref(state)
         self._model, self._recorder = weakref.ref(model), weakref.ref(recorder)
         self._has_dense = any(True for _ in model.parts.dense())
         self._steps_at_start = self._run_steps = 0
         self._has_peers = self._is_open = self._has_ended = False
-        self._has_loaded = False
+        self._known: tuple[object, Checkpoint] | None = None
+        self._loaded: set[int] = set()  # the numbers of tables
 
     @property
     def steps(self) -> int:
@@ -93,12 +90,59 @@ class RunRole(Role):
         self.history.note_store(url)
 
     def admit(self, origin: Origin | None) -> None:
-        if origin and not self._has_ended and (loads := self._loads()):
-            loads.before_rows(origin)
+        """Lets even a restarted hybrid load its model's own checkpoint."""
+        if origin and not self._has_ended and self._recorder():
+            self.look_up(origin)
+            if origin.get("model") == self.model:
+                team_of(self._cluster).allow_loads()
+
+    def look_up(self, origin: Origin) -> Checkpoint:
+        """Relates a checkpoint to the model's history. Releases up to 0.5.0
+        recorded only the label and the steps.
+
+        Raises:
+            FailedPrecondition: the checkpoint's training has been undone.
+        """
+        start, run, steps = origin.get("start"), origin["run"], origin["steps"]
+        if self._known and self._known[0] == (start, run, steps):
+            return self._known[1]
+        state, recorder = self._state(), self._recorder()
+        assert state and recorder
+        cluster = f"{Link(self._cluster).native.id:x}"
+        is_forgotten = bool(
+            recorder.label
+            and run == self._label
+            and origin["run_steps"]
+            and origin.get("cluster", cluster) == cluster
+            and self._steps_at_start
+            and recorder.label.is_new()
+        )
+        model = origin.get("model", self.model)
+        last = self.history.last_step(start)
+        checkpoint = Checkpoint(model, run, steps, last, is_forgotten)
+        state.decision.consider(checkpoint=checkpoint)
+        if recorder.label and origin.get("model") == self.model:
+            recorder.label.warn_of_skipped_runs(run)
+        self._known = (start, run, steps), checkpoint
+        return checkpoint
 
     def after_rows(self, rows: Rows, is_taken: bool) -> None:
-        if not self._has_ended and (loads := self._loads()):
-            loads.after_rows(rows, is_taken)
+        """Reports a table's load to the plans of all the model's optimizers."""
+        state = self._state()
+        if self._has_ended or not (state and self._recorder()):
+            return
+        origin, checkpoint = rows.loaded_origin, None
+        # `dcp.load` fills a state of this start, and leaves that origin.
+        if origin and origin.get("start") != self.history.start:
+            checkpoint = self.look_up(origin)
+        for run in state.model_runs():
+            if rows in run.pipeline.tables.names:
+                run.role._loaded |= {rows.number} if is_taken else set()
+                run.state.decision.learn(
+                    checkpoint=checkpoint,
+                    loaded_tables=len(run.role._loaded),
+                    has_ignored_rows=not is_taken,
+                )
 
     def claim(self, rows: Rows, differs: Callable[[], bool]) -> bool:
         model, team = self._model(), team_of(self._cluster)
@@ -129,22 +173,6 @@ class RunRole(Role):
         team.write_once(declared, separate)
         separation.follow(model, keys[rows])
         return rows.name != shared
-
-    def begin_load(self, state: Mapping[str, Any], prefix: str) -> None:
-        """Raises if a full quota would refuse one of the tables in `state`, so
-        that the load changes no table."""
-        model = self._model()
-        if model and Link(self._cluster).native.has_full_quota():
-            for key, rows in model.parts.tables.items():
-                name = prefix + key
-                own = name.removesuffix("weight")
-                entries = checkpoint.take_entries(dict(state), own, name)
-                checkpoint.check_quota(rows, entries)
-        self._has_loaded = True
-
-    def take_load(self) -> bool:
-        has_loaded, self._has_loaded = self._has_loaded, False
-        return has_loaded
 
     def before_load(self) -> None:
         if model := self._model():

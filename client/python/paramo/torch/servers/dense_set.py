@@ -52,8 +52,8 @@ class DenseSet:
         link = self._link = Link(state.cluster)
         self.gradients = GradientWatch(lambda: link.shared)
         self._pulls = DensePulls()
-        self._tables = state.pipeline.tables
         self.write_check = WriteCheck(state.cluster)
+        self.was_loaded = False  # the model, since the last upload
         self.after_upload: list[Callable[[], None]] = []
 
     def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
@@ -279,7 +279,7 @@ class DenseSet:
                 state = None
             if state or remote in modified:
                 changed.append((remote, state))
-        is_load = self._tables.role.take_load()
+        is_load, self.was_loaded = self.was_loaded, False
         if changed:
             self._steps.drain()
             if not team_of(self._cluster).prepare_assign():
@@ -296,7 +296,7 @@ class DenseSet:
 
     def upload_moments(self, loaded: Changed) -> None:
         """Uploads loaded moments together with the present weights."""
-        has_weights = self._tables.role.take_load()
+        has_weights, self.was_loaded = self.was_loaded, False
         self._upload_load(loaded, LOAD_SEED if has_weights else MOMENTS_SEED)
         self._report_upload()
 
@@ -349,7 +349,7 @@ def _effective_gradients(
     and their gradients."""
     grads = [grad for _, grad in held]
     if group.get("maximize"):
-        grads = foreach.apply(private.foreach_neg, grads)
+        foreach.scale(grads := foreach.clone(grads), -1)
     if factor := decay.coupled(rule.name, group):
         add = functools.partial(private.foreach_add, alpha=factor)
         grads = foreach.apply(add, grads, [p.detach() for p, _ in held])

@@ -140,8 +140,8 @@ def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:
         elif (remote.local().numpy() != remote.base.numpy()).any():
             found.add(remote)
     for own in by_device.values():
-        distances = private.foreach_norm(private.foreach_sub(
-            [x.local() for x in own], [x.base for x in own]), 1)
+        distances = private.foreach_norm(private.foreach_add(
+            [x.local() for x in own], [x.base for x in own], alpha=-1), 1)
         flags = transfer.download(torch.stack(distances)).tolist()
         found.update(x for x, flag in zip(own, flags, strict=True) if flag)
     return found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -15,6 +16,7 @@ from paramo.job import Job
 from paramo.rules import Rule, Sync
 from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.model.store import Phase
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
@@ -35,6 +37,7 @@ from paramo.torch.servers.startup import Startup
 from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step import clipping
 from paramo.torch.step.pipeline import Push
+from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.team import await_process_group, labelled_jobs
 from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual
@@ -110,9 +113,23 @@ class OnServers(Placement):
         return self._pace
 
     def survey(self) -> Survey:
+        """Only the job tells whether such a run is unfinished."""
         if self.team.is_rejoining:
             self._meeting.excuse()
-        return self._startup.survey(has_own_job=self._job is not None)
+        model, cluster = self._state.model, self._state.cluster
+        self.dense.naming.load()
+        is_stored = bool(model and model.stored)
+        phase = model and self.dense.naming.is_first and model.store.phase()
+        name = member.job.name if (member := Link(cluster).member) else ""
+        return Survey(
+            is_stored,
+            phase if phase is Phase.RESET else None,
+            self.team.is_rejoining,
+            f"job {name!r} is unfinished. To start again, pass a new run=, or "
+            f"stop all workers and call cluster.delete_job({name!r})",
+            resets_untrained=self._job is not None,
+            is_unrecorded=not is_stored and self.dense.was_trained(),
+        )
 
     def is_trained(self) -> bool:
         return not self._startup.is_untrained()
@@ -130,8 +147,16 @@ class OnServers(Placement):
         self.dense.naming.load()
 
     def find_saved(self, plan: StartPlan) -> Saved | None:
-        has_rate = plan.keeps and not plan.renews and self._saves.has_schedule()
-        return self._startup.find_saved(plan, has_rate)
+        if plan.action is Action.GIVE_WAY:  # only rank 0 outside a job uploads
+            is_shared = Link(self._state.cluster).shared is not None
+            return Saved(is_shared or os.getenv("RANK", "0") != "0", False)
+        if not plan.keeps:
+            return None
+        # Dense layers that have never trained take the script's moments.
+        early = plan.facts.early
+        has_moments = not early.has_moments or self.dense.was_trained()
+        has_rate = not plan.renews and self._saves.has_schedule()
+        return Saved(has_moments=has_moments, has_rate=has_rate)
 
     def load(self, plan: StartPlan) -> None:
         dense, startup = self.dense, self._startup
@@ -233,6 +258,10 @@ class OnServers(Placement):
         with self._state.timing.waiting():
             parts = self._meeting.gather((values, weight))
         return weighted_mean(parts, values)
+
+    def join_load(self, load: ModelLoad) -> None:
+        self.dense.was_loaded = True
+        load.uploads.append(self.follow_load)
 
     def before_load(self) -> None:
         self._state.pipeline.steps.drain()

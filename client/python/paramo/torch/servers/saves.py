@@ -45,7 +45,7 @@ class Saves:
         self._progress, self._periodic = state.progress, state.periodic
         self._guard, self._pipeline = state.guard, state.pipeline
         self._leader = model and SaveLeader(model, state.periodic.every)
-        self._extras = Extras(state.optimizer, state.extras)
+        self._extras = Extras(state)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
         self.note = ScheduleNote(self._cluster, self._extras_record)
         self.statistics = FiniteStatistics(model.parts.tensors if model else {})
@@ -105,10 +105,9 @@ class Saves:
     def renew(self) -> None:
         """Replaces the last run's schedule, and its job's clock."""
         assert self._model is not None
-        data = self._extras.objects and self._extras.save(self._progress.steps)
-        self._model.store.write(
-            {self._extras_record: data or None}, run=self._run()
-        )
+        state = self._extras.state(self._progress.steps)
+        data = encode(state) if self._extras.objects else None
+        self._model.store.write({self._extras_record: data}, run=self._run())
         self._record_leader()
 
     def before_step(self) -> None:
@@ -172,7 +171,7 @@ class Saves:
         """Stores the extras ahead of the writer's tasks, because the peers read
         them after the next round. Those tasks then store the run's step."""
         if self._model and self._extras.objects and self._guard.allows():
-            data = self._extras.save(self._progress.steps)
+            data = encode(self._extras.state(self._progress.steps))
             run = None if self._model.writer.is_busy() else self._run()
             with self._extras_lock:
                 self._extras_saves += 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 
 from torch import Tensor
 
@@ -12,13 +11,13 @@ from paramo.torch import private
 from paramo.torch.data.stored import RECORD
 from paramo.torch.messages import warn, warn_resumed
 from paramo.torch.model.adapt import has_rule
-from paramo.torch.model.store import Phase
-from paramo.torch.run.facts import Saved, Survey
+from paramo.torch.run.facts import Saved
 from paramo.torch.run.plan import Action, Source, StartPlan
 from paramo.torch.run.start import warn_of_untrained
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
-from paramo.torch.table import checkpoint, held_marks, translate
+from paramo.torch.table import checkpoint, translate
+from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import Winner
 from paramo.torch.team import team_of
@@ -42,34 +41,6 @@ class Startup:
         self._has_stepped = False
         self._replaced_at: int | None = None  # see `_writes`
         self._moments: dict[Tensor, dict[str, State]] = {}
-
-    def survey(self, has_own_job: bool) -> Survey:
-        """Only the job tells whether such a run is unfinished."""
-        model, dense, cluster = self._model, self._dense, self._state.cluster
-        dense.naming.load()
-        is_stored = bool(model and model.stored)
-        phase = model.store.phase() if model and dense.naming.is_first else None
-        name = member.job.name if (member := Link(cluster).member) else ""
-        return Survey(
-            is_stored,
-            phase if phase is Phase.RESET else None,
-            team_of(cluster).is_rejoining,
-            f"job {name!r} is unfinished. To start again, pass a new run=, or "
-            f"stop all workers and call cluster.delete_job({name!r})",
-            resets_untrained=has_own_job,
-            is_unrecorded=not is_stored and dense.was_trained(),
-        )
-
-    def find_saved(self, plan: StartPlan, has_rate: bool) -> Saved | None:
-        if plan.action is Action.GIVE_WAY:  # only rank 0 outside a job uploads
-            is_shared = Link(self._state.cluster).shared is not None
-            return Saved(is_shared or os.getenv("RANK", "0") != "0", False)
-        if not plan.keeps:
-            return None
-        # Dense layers that have never trained take the script's moments.
-        early = plan.facts.early
-        has_moments = not early.has_moments or self._dense.was_trained()
-        return Saved(has_moments=has_moments, has_rate=has_rate)
 
     def share_early_state(self) -> None:
         """Gives a new model the moments and the position that the leader has
@@ -176,7 +147,7 @@ class Startup:
         self.holds_own = False
         self._loaded.update(x for x in self._tables.groups() if x.was_loaded)
         wins = self.is_untrained()  # another process may have begun since
-        with held_marks.one_load(self._dense.remotes):
+        with ModelLoad(self._dense.remotes):
             for rows in self._tables.groups():
                 if (staged := rows.local.take()) is not None and wins:
                     checkpoint.replace_rows(rows, *staged)

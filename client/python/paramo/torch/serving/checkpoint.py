@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-import torch
-from torch import Tensor, nn
+from torch import nn
 
 from paramo.cluster import Cluster, connect
 from paramo.local import LocalCluster
@@ -19,7 +18,7 @@ from paramo.torch.model.parts import Parts
 from paramo.torch.model.store import VALUE, ModelStore
 from paramo.torch.serving.source import refusal
 from paramo.torch.table import checkpoint_files, selection
-from paramo.torch.table.checkpoint import ENTRIES
+from paramo.torch.table.checkpoint import ENTRIES, inline_rows
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.saved_table import SavedTable
 from paramo.torch.table.translate import array, key_array
@@ -173,8 +172,7 @@ def _store_table(
     if saved := SavedTable.decode(entries.get("snapshot", ())):
         saved.restore(cluster, name)
         return
-    weight: Tensor = entries.get("weight", entries.get("values"))
-    keys = entries.get("keys", torch.arange(len(weight), device="cpu"))
+    keys, weight = inline_rows(dict(entries))
     default: Mapping[str, Any] = {"init": Normal(1), "seed": 0}
     options = rows.target.options if rows else default
     seed = int(entries.get("seed", options["seed"]))

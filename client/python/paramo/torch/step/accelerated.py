@@ -86,16 +86,19 @@ class RoundTrip:
     steps that other workers took in between, and take a step of the job.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, steps: Any) -> None:
+        self._steps = steps
         self._digest: list[Any] | None = None
 
-    def after_save(self, state: Any, has_stepped: bool) -> None:
-        is_possible = "accelerate" in sys.modules and not has_stepped
+    def after_save(self, state: Any) -> None:
+        is_possible = "accelerate" in sys.modules and not self._steps.count
         self._digest = _digest(state) if is_possible else None
 
-    def is_completed_by(self, state: Any, has_stepped: bool) -> bool:
+    def is_completed_by(self, state: Any) -> bool:
         digest, self._digest = self._digest, None
-        return bool(digest) and not has_stepped and digest == _digest(state)
+        return bool(digest and not self._steps.count) and digest == _digest(
+            state
+        )
 
 
 class _Forwarding:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 import weakref
 
-from paramo.torch.messages import warn
+from paramo.torch.messages import say, warn
 from paramo.torch.table.rows import Rows
 
 _MISSES_MAX = 4  # batches in a row
@@ -55,7 +54,7 @@ class Misses:
             waits = 0 if served[rows] else self._waits.get(rows, 0) + 1
             self._waits[rows] = waits
             if waits > _MISSES_MAX and rows not in _reported:
-                print(f"paramo: {self._report(rows)}", file=sys.stderr)
+                say(f"{self._report(rows)}")
 
     def _report(self, rows: Rows) -> str:
         _reported.add(rows)

@@ -11,15 +11,17 @@ import torch
 from torch import nn
 
 from paramo.cluster import Cluster
-from paramo.torch import callers, foreign, private
-from paramo.torch.messages import invalid, warn
+from paramo.torch import assumptions, callers, foreign, private
+from paramo.torch.messages import warn
 from paramo.torch.registry import registry
 from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
-from paramo.torch.table import checkpoint, held_marks, planners
+from paramo.torch.table import checkpoint, planners
+from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.templates import ORDER_HINT
 from paramo.torch.table.weight import TableWeight
+from paramo.torch.team import has_process_group
 from paramo.torch.tensor import data_setter, raw_access
 from paramo.torch.tensor.resizable import Resizable
 from paramo.torch.tensor.virtual import Virtual
@@ -35,6 +37,7 @@ class TableModule(nn.Module):
 
     def __init__(self, cluster: Cluster) -> None:
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
+        assumptions.check_release()
         data_setter.register()
         ddp_outputs.watch(_tables_in)
         raw_access.wrap_to_dlpack()
@@ -57,14 +60,16 @@ class TableModule(nn.Module):
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
         if not self._hides_from_ddp:
             foreign.check_not_sharding()
-        if not (self._hides_from_ddp and callers.ddp_broadcasts_parameters()):
+        if not (self._hides_from_ddp and has_process_group()
+                and callers.lister() == callers.BROADCASTER):
             yield from super().named_modules(*args, **kwargs)
 
     def _hides_from_caller(self) -> bool:
         """A late `fully_shard` would fail obscurely on a converted table. If it
         is hidden, the next step reports the right order of calls."""
         if self._hides_from_ddp:
-            return callers.reducer_lists_parameters()
+            return ((lister := callers.lister()).startswith(callers.REDUCERS)
+                    and not lister.startswith(callers.CHECKPOINT))
         team = registry(self.cluster).team
         return bool(team and team.is_exclusive) and callers.lister().startswith(
             "torch.distributed.fsdp.")
@@ -143,34 +148,37 @@ class TableModule(nn.Module):
                 destination[prefix + name + ORDER_HINT] = torch.ones(
                     1, dtype=torch.bool, device="cpu")
 
-    @held_marks.one_load()
+    def _check_loaded_tables(self, state: dict[str, Any], prefix: str,
+                             is_final: bool) -> Iterator[str]:
+        """Takes the tables' entries out of `state`, and yields missing keys."""
+        for index, (name, rows) in enumerate(self._rows.items()):
+            packed = prefix + _parameter_name(name, index)
+            if entries := checkpoint.take_entries(state, prefix + name, packed):
+                if is_final:
+                    checkpoint.check_rows(rows, entries, self.training)
+                checkpoint.check_source(rows, entries)
+            elif not rows.spec.pushes_in_backward:
+                yield f"{prefix}{name}weight"
+
     def _load_from_state_dict(self, state_dict: Any, prefix: str,
                               *results: Any, **_: Any) -> None:
-        metadata, missing = results[0], results[2]
+        metadata, missing, errors = results[0], results[2], results[4]
         self._settle()
         left = {key[len(prefix):]: value for key, value in state_dict.items()
                 if key.startswith(prefix)}
-        for index, (name, rows) in enumerate(self._rows.items()):
-            packed = _parameter_name(name, index)
-            entries = checkpoint.take_entries(left, name, packed)
-            if entries and (rows.was_resumed and not self.training
-                            and not rows.is_closed
-                            and rows.table is not None):
-                raise invalid(
-                    f"loading would overwrite the trained rows of {rows.name}",
-                    "evaluate with paramo.torch.attach(model, checkpoint=...); "
-                    "to roll training back, call model.train() first")
-            if entries:
-                rows.checks.watch(None)
-                rows.checks.saved_rows.note_load()
-                with rows.loading():
-                    own = metadata.get(packed, {})
-                    checkpoint.load_rows(rows, entries, own)
-            elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
-                warn(f"the state_dict has no rows for {rows.name}; the table "
-                     "is unchanged")
-            else:
-                missing.append(f"{prefix}{name}weight")
+        with ModelLoad.join(errors):
+            for index, (name, rows) in enumerate(self._rows.items()):
+                key = _parameter_name(name, index)
+                if entries := checkpoint.take_entries(left, name, key):
+                    checkpoint.check_rows(rows, entries, self.training)
+                    own = metadata.get(key, {})
+                    with rows.loading():
+                        checkpoint.load_rows(rows, entries, own)
+                elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
+                    warn(f"the state_dict has no rows for {rows.name}; the "
+                         "table is unchanged")
+                else:
+                    missing.append(f"{prefix}{name}weight")
         with self._without_tables():
             nn.Module._load_from_state_dict(
                 self, {prefix + key: x for key, x in left.items()}, prefix,

@@ -6,18 +6,14 @@ from collections import defaultdict
 from typing import Any
 
 import torch
-from torch import optim
 
-from paramo.cluster import Cluster
-from paramo.torch import callers, private
+from paramo.torch import callers
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
-from paramo.torch.step.table_set import TableSet
-from paramo.torch.table import held_marks, templates, translate
+from paramo.torch.step.pipeline import Pipeline
+from paramo.torch.table import templates, translate
 from paramo.torch.table import moments as table_moments
 from paramo.torch.table.rows import by_handle
 from paramo.torch.team import team_of
-
-_START_AT_ZERO = optim.Adam, optim.AdamW, optim.RMSprop, optim.SGD
 
 
 class AbsentState(defaultdict[Any, Any]):
@@ -32,7 +28,7 @@ class AbsentState(defaultdict[Any, Any]):
         self._optimizer = optimizer
 
     def _report(self) -> None:
-        if not callers.given_optimizer_state() and any(
+        if not callers.state_setter().get("optim_state_dict") and any(
             translate.rule_of(self._optimizer, group).name != "sgd"
             for group in self._optimizer.param_groups
         ):
@@ -64,28 +60,17 @@ class AbsentState(defaultdict[Any, Any]):
         return iter(())
 
 
-def zero_moments(optimizers: list[optim.Optimizer]) -> None:
-    """Undoes the step with which PyTorch creates moments for a checkpoint."""
-    for optimizer in optimizers:
-        if type(optimizer) in _START_AT_ZERO:
-            for value in private.tree_leaves(list(optimizer.state.values())):
-                if isinstance(value, torch.Tensor):
-                    value.zero_()
-
-
-def save(
-    cluster: Cluster,
-    optimizer: torch.optim.Optimizer,
-    dense: Any,
-    tables: TableSet,
-) -> dict[str, Any]:
+def save(pipeline: Pipeline) -> dict[str, Any]:
     """Returns PyTorch's format, with further keys where that has no place."""
+    dense, tables = pipeline.dense, pipeline.tables
+    pipeline.steps.drain()
+    tables.bind()
     # torch.distributed.checkpoint drops those keys.
     plain = callers.in_distributed_checkpoint()
     saved: dict[str, Any] = {"state": {}, "param_groups": []}
     moments = dense.moments() if dense else {}
     first, table_numbers = 0, []
-    for group in optimizer.param_groups:
+    for group in pipeline.optimizer.param_groups:
         listed = group["params"] if plain else tables.given(group)
         for index, parameter in enumerate(listed, first):
             if rows := by_handle.get(id(parameter)):
@@ -98,7 +83,7 @@ def save(
             elif parameter in moments:
                 state = moments[parameter]
             else:
-                state = optimizer.state.get(parameter, {})
+                state = pipeline.optimizer.state.get(parameter, {})
                 if plain:
                     state = dict(state)
                     templates.mark_optional(state.values())
@@ -118,7 +103,7 @@ def save(
         }
     if compressed := dense.compressed() if dense else {}:
         saved["residuals"] = {
-            "rank": team_of(cluster).rank,
+            "rank": team_of(pipeline.cluster).rank,
             "values": {
                 index: remote.residual() for index, remote in compressed.items()
             },
@@ -141,17 +126,10 @@ def states_by_key(state_dict: dict[str, Any]) -> dict[Any, dict[str, Any]]:
     return states
 
 
-@held_marks.one_load()
-def load(
-    cluster: Cluster,
-    optimizer: torch.optim.Optimizer,
-    dense: Any,
-    tables: TableSet,
-    state_dict: dict[str, Any],
-    takes_moments: bool,
-) -> None:
+def load(pipeline: Pipeline, state_dict: Any, takes_moments: bool) -> None:
     """Accepts both forms of `save`, and the wrapped optimizer's own."""
-    groups, saved = optimizer.param_groups, state_dict["param_groups"]
+    dense, tables = pipeline.dense, pipeline.tables
+    groups, saved = pipeline.optimizer.param_groups, state_dict["param_groups"]
     sizes = [len(group["params"]) for group in saved]
     listed = [group["params"] for group in groups]
     if sizes != list(map(len, listed)):
@@ -174,7 +152,7 @@ def load(
             elif dense and (remote := dense.remotes.get(parameter)):
                 dense_states.append((remote, state))
             else:
-                optimizer.state[parameter] = state
+                pipeline.optimizer.state[parameter] = state
     if dense_states:
         dense.upload_moments(dense_states)
     others = state_dict.get("tables", {})
@@ -188,6 +166,6 @@ def load(
         warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
     # If all workers load one checkpoint, its residuals must count once.
     residuals = state_dict.get("residuals", {"rank": None, "values": {}})
-    own = team_of(cluster).rank in (None, residuals["rank"] or 0)
+    own = team_of(pipeline.cluster).rank in (None, residuals["rank"] or 0)
     for index, remote in dense.compressed().items() if dense else ():
         remote.set_residual(residuals["values"].get(index) if own else None)

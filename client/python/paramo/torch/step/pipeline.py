@@ -15,8 +15,6 @@ from paramo.internal import Link
 from paramo.torch import foreign
 from paramo.torch.messages import rejected_gradient
 from paramo.torch.registry import registry
-from paramo.torch.step import optimizer_state
-from paramo.torch.step.accelerated import RoundTrip
 from paramo.torch.step.pending import PendingStep
 from paramo.torch.step.steps import Steps
 from paramo.torch.step.table_set import TableSet, hiding_tables
@@ -58,13 +56,12 @@ class Pipeline:
     def __init__(
         self, cluster: Cluster, optimizer: Optimizer, names: Mapping[Rows, str]
     ) -> None:
-        self.cluster, self._optimizer = cluster, optimizer
+        self.cluster, self.optimizer = cluster, optimizer
         self._shared = registry(cluster)
         self.tables = TableSet(cluster, optimizer, names)
         self.steps = Steps(cluster)
         self.dense: Any = None
         self.is_sending = False
-        self._round_trip = RoundTrip()
 
     def open(self, name: str) -> None:
         """Makes it known to its connection's modules."""
@@ -90,10 +87,10 @@ class Pipeline:
         self.steps.catch_up()
         self.tables.zero_grad(set_to_none)
         if set_to_none:
-            with hiding_tables(self._optimizer, with_state=False):
-                self._optimizer.zero_grad(set_to_none)
+            with hiding_tables(self.optimizer, with_state=False):
+                self.optimizer.zero_grad(set_to_none)
         else:
-            self._optimizer.zero_grad(set_to_none)
+            self.optimizer.zero_grad(set_to_none)
 
     def share(self) -> Share:
         """Returns the row gradients, before they are mixed with those of
@@ -144,25 +141,6 @@ class Pipeline:
     def mark_sent(self) -> None:
         for rows in self.tables.adopted:  # the program may never zero them
             rows.gradient.handle.mark_sent()
-
-    def save_moments(self) -> dict[str, Any]:
-        self.steps.drain()
-        self.tables.bind()
-        state = optimizer_state.save(
-            self.cluster, self._optimizer, self.dense, self.tables
-        )
-        self._round_trip.after_save(state, bool(self.steps.count))
-        return state
-
-    def is_just_saved(self, state: dict[str, Any]) -> bool:
-        """Returns whether Accelerate hands back the moments that it has
-        read."""
-        return self._round_trip.is_completed_by(state, bool(self.steps.count))
-
-    def load_moments(self, state: dict[str, Any], is_accepted: bool) -> None:
-        """Takes only the options unless `Team.prepare_assign` has accepted."""
-        parts = self.cluster, self._optimizer, self.dense, self.tables
-        optimizer_state.load(*parts, state, is_accepted)
 
     def _forget_step_counts(self) -> None:
         for rows in self.tables.groups():

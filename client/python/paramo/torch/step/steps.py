@@ -314,7 +314,8 @@ class Steps:
             error.hint = "; ".join(filter(None, hints))
         if self._pending:
             return  # a later step ends this one too, and pulls
-        if isinstance(error, (InvalidArgument, NotFound, ResourceExhausted)):
+        refusals = InvalidArgument, NotFound, ResourceExhausted
+        if isinstance(error, refusals) or error.reason == "clock_passed":
             with contextlib.suppress(ParamoError):  # keep the first error
                 self._complete(pending)
         elif pending.member and pending.call and not pending.is_acknowledged:

@@ -106,11 +106,13 @@ def load_rows(
     rows: Rows, entries: dict[str, Any], metadata: dict[str, Any]
 ) -> None:
     """Makes the saved rows the only ones. Existing rows keep their moments."""
-    rows.check_writable()
+    rows.checks.watch(None)
+    rows.checks.saved_rows.note_load()
     if team_of(rows.cluster).keeps_rows:
         return
     rows.loaded_origin = metadata.get("origin")
     rows.role.admit(rows.loaded_origin)
+    rows.checks.watch_data(None)
     if "snapshot" not in entries:
         _load_inline(rows, entries, metadata.get("stored_keys"))
     elif saved := SavedTable.decode(entries["snapshot"]):
@@ -124,17 +126,52 @@ def load_rows(
     rows.role.after_rows(rows, rows.was_loaded or not rows.loads_in_place)
 
 
-def check_quota(rows: Rows, entries: dict[str, Any]) -> None:
-    """Raises ResourceExhausted if a full quota would refuse `load_rows`."""
-    if not rows.loads_in_place or team_of(rows.cluster).keeps_rows:
+def check_rows(rows: Rows, entries: dict[str, Any], is_training: bool) -> None:
+    """Raises InvalidArgument unless `load_rows` can take these entries."""
+    is_open = rows.table is not None and not rows.is_closed
+    if is_open and rows.was_resumed and not is_training:
+        raise invalid(
+            f"loading would overwrite the trained rows of {rows.name}",
+            "evaluate with paramo.torch.attach(model, checkpoint=...); to roll "
+            "training back, call model.train() first",
+        )
+    rows.check_writable()
+    if team_of(rows.cluster).keeps_rows:
         return
+    if "snapshot" not in entries:
+        keys, values = inline_rows(entries)
+        count, shape = len(keys), values.shape
+        fits = "weight" not in entries or count == rows.count
+    elif saved := SavedTable.decode(entries["snapshot"]):
+        found = saved.describe()
+        count, shape = found.rows, torch.Size([found.rows, found.dim])
+        fits = count <= (rows.count or 0)
+    else:
+        return
+    if shape != (count, rows.dim):
+        raise invalid(
+            f"the rows for {rows.name} have shape {shape}",
+            f"load rows of shape [{count}, {rows.dim}]",
+        )
+    if rows.spec.is_bounded and not fits:
+        raise invalid(
+            f"the checkpoint has {count} rows for {rows.name}, which has "
+            f"{rows.count}",
+            "build the model with the checkpoint's size",
+        )
+
+
+def check_source(rows: Rows, entries: dict[str, Any]) -> None:
+    """Raises if the snapshot is gone, or a full quota would refuse the rows."""
     if saved := SavedTable.decode(entries.get("snapshot", ())):
+        saved.describe()
+    writes = rows.loads_in_place and not team_of(rows.cluster).keeps_rows
+    if not (writes and Link(rows.cluster).native.has_full_quota()):
+        return
+    if saved:
         saved.load(rows.source(), Part.VALUES, dry_run=True)
-    elif "keys" in entries:
-        check_quota_takes(rows.cluster, rows.source(), entries["keys"].cpu())
-    elif "weight" in entries:
-        keys = torch.arange(len(entries["weight"]), device="cpu")
-        check_quota_takes(rows.cluster, rows.source(), keys)
+    elif len(keys := inline_rows(entries)[0]):
+        check_quota_takes(rows.cluster, rows.source(), keys.cpu())
 
 
 def load_from_snapshot(rows: Rows, saved: SavedTable, part: Part) -> None:
@@ -187,18 +224,15 @@ def replace_rows(
             rows.note_change()
 
 
+def inline_rows(entries: dict[str, Any]) -> tuple[Tensor, Tensor]:
+    values = entries.get("weight", entries.get("values", torch.empty(0)))
+    return entries.get("keys", torch.arange(len(values), device="cpu")), values
+
+
 def _load_inline(
     rows: Rows, entries: dict[str, Any], saved_keys: Tensor | None
 ) -> None:
-    values = entries.get("weight", entries.get("values", torch.empty(0)))
-    keys = entries.get("keys", torch.arange(len(values), device="cpu"))
-    _check_shape(rows, values.shape, len(keys))
-    if rows.spec.is_bounded and "weight" in entries and len(keys) != rows.count:
-        raise invalid(
-            f"the checkpoint has {len(keys)} rows for {rows.name}, which has "
-            f"{rows.count}",
-            "build the model with the checkpoint's size",
-        )
+    keys, values = inline_rows(entries)
     if "seed" in entries:
         _check_seed(rows, int(entries["seed"]))
     if "weight" in entries:
@@ -207,23 +241,14 @@ def _load_inline(
             rows.local.note_write(keys, values.detach().cpu().float())
         keys, values = chosen
     _check_limit(rows, len(keys))
-    rows.checks.watch_data(None)
     replace_rows(rows, keys, values, saved_keys)
 
 
 def _load_reference(rows: Rows, saved: SavedTable) -> None:
     shape = saved.describe()
-    _check_shape(rows, torch.Size([shape.rows, shape.dim]), shape.rows)
-    if rows.spec.is_bounded and shape.rows > (rows.count or 0):
-        raise invalid(
-            f"the checkpoint has {shape.rows} rows for {rows.name}, which has "
-            f"{rows.count}",
-            "build the model with the checkpoint's size",
-        )
     if shape.rows != rows.count:
         _check_seed(rows, shape.seed % 2**63)
     _check_limit(rows, shape.rows)
-    rows.checks.watch_data(None)
     if not rows.loads_in_place:
         rows.stage(saved)
     elif team_of(rows.cluster).prepare_assign():
@@ -240,14 +265,6 @@ def _keeps_later_moments(rows: Rows) -> bool:
     is_unlimited = loaded_rows.limits_of(rows) == RowLimits()
     has_room = is_unlimited and not Link(rows.cluster).native.has_full_quota()
     return bool(rows.count and rows.source().slots and has_room)
-
-
-def _check_shape(rows: Rows, shape: torch.Size, count: int) -> None:
-    if shape != (count, rows.dim):
-        raise invalid(
-            f"the rows for {rows.name} have shape {shape}",
-            f"load rows of shape [{count}, {rows.dim}]",
-        )
 
 
 def _check_seed(rows: Rows, seed: int) -> None:

@@ -101,7 +101,7 @@ def _outside_groups(gradients: Sequence[RowGradient]) -> list[int]:
     """Returns the positions of those that the program has read or set, or that
     autograd has given a gradient."""
     weights = [x.handle for x in gradients]
-    dense = list(map(private.TensorBase.grad.__get__, weights))
+    dense = list(map(private.PlainTensor.grad.__get__, weights))
     return [i for i, x in enumerate(weights) if x.held is not None
             or x.shown is not None or dense[i] is not None]
 

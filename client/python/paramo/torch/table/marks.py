@@ -15,10 +15,9 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, ResourceExhausted, SchemaMismatch
 from paramo.internal import Link
 from paramo.table import Table
-from paramo.torch import callers
 from paramo.torch.messages import warn
 from paramo.torch.names import find_table
-from paramo.torch.table import held_marks
+from paramo.torch.table import model_load
 
 LOAD_SEED, MOMENTS_SEED = 1, 2
 
@@ -147,12 +146,14 @@ class WriteCheck:
 
     @contextlib.contextmanager
     def loading(self, table: str, seed: int = LOAD_SEED) -> Iterator[Load]:
-        """Passes the marks to `held_marks` if the block ends without an error.
+        """Passes the marks to the `ModelLoad`, or else drops them, if the block
+        ends without an error.
 
         A load of the weights completes every write. Another write completes
         only a write with the same `seed`.
         """
-        if seed == MOMENTS_SEED and callers.loading_module() is not None:
+        whole = model_load.running.get()
+        if seed == MOMENTS_SEED and whole and whole.has_weights:
             seed = LOAD_SEED  # the weights belong to the same load
         load = Load(self.cluster, table, seed)
         earlier, self._finished = self._finished, set()
@@ -165,8 +166,8 @@ class WriteCheck:
                 self._finished = earlier
         completed = self._completed_by(seed)
         self._finished = earlier | completed
-        if completed:
-            held_marks.hold(self)
+        if completed and not (whole and whole.hold(self)):
+            self.drop_finished()
 
     def note_team_load(self, seed: int = LOAD_SEED) -> None:
         """Allows steps after a load that a peer may have written for the team.

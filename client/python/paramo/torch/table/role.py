@@ -62,9 +62,5 @@ class Role:
             raise sharing.refusal(rows.name, user, "the load", OWN_TABLE)
         return user is None
 
-    def take_load(self) -> bool:
-        """Returns whether the model has loaded a state since the last call."""
-        return False
-
     def before_load(self) -> None:
         """Records that the saved dense layers may no longer fit the rows."""

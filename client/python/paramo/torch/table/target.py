@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import re
-import sys
 import uuid
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -23,7 +22,7 @@ from paramo.rules import Initializer, Normal, Rule, UncorrectedAdam
 from paramo.table import RowLimits, Table
 from paramo.calls.table_spec import checked_limits
 from paramo.table_batch import count_updates
-from paramo.torch.messages import warn
+from paramo.torch.messages import say, warn
 from paramo.torch.names import derived_name, digest, find_table
 from paramo.torch.table import decay, translate
 from paramo.torch.table.pusher import Pusher
@@ -297,5 +296,5 @@ def _alter(
         )
     altered = Link(cluster).native.alter_table(table.name, changes)
     text = ", ".join(f"{k} from {info[k]} to {x}" for k, x in changes.items())
-    print(f"paramo: altered table {table.name}: {text}", file=sys.stderr)
+    say(f"altered table {table.name}: {text}")
     return Table(cluster, altered)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paramo.cluster import Cluster
 from paramo.table import Table
 from paramo.table_batch import Edits
+from paramo.torch.messages import say
 from paramo.torch.table import marks as write_marks
-from paramo.torch.table.held_marks import MARKS_MAX
 from paramo.torch.table.marks import Marks
+from paramo.torch.table.model_load import MARKS_MAX
 from paramo.torch.table.spec import Winner
 from paramo.torch.table.translate import is_started
 
@@ -100,12 +100,11 @@ def complete(
             own = {"step": 0, **own, "count": admitted}
             table.assign(keys[chosen], values[chosen], own)
     if replaced:
-        print(
-            f"paramo: the first upload of table {table.name} had not finished, "
+        say(
+            f"the first upload of table {table.name} had not finished, "
             "so the table now has this module's rows instead of the "
             f"{replaced:,} other rows of that upload. If those were "
-            'pretrained, load them again, and start with existing="reset".',
-            file=sys.stderr,
+            'pretrained, load them again, and start with existing="reset".'
         )
 
 

@@ -75,7 +75,7 @@ class TableWeight(Virtual, nn.Parameter):
     @grad.setter
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def grad(self, value: Tensor | None) -> None:
-        private.TensorBase.grad.__set__(self, None)
+        private.PlainTensor.grad.__set__(self, None)
         if value is None:
             self.share = self.sent_share = None
         self._leave_group()
@@ -117,14 +117,14 @@ class TableWeight(Virtual, nn.Parameter):
     def register_post_accumulate_grad_hook(self, hook: Any) -> Any:
         def if_used(weight: TableWeight) -> Any:
             is_used = weight._last_pass == private.backward_pass_id()
-            dense = private.TensorBase.grad.__get__(weight)
+            dense = private.PlainTensor.grad.__get__(weight)
             return hook(weight) if is_used or dense is not None else None
 
         register: Any = super().register_post_accumulate_grad_hook
         return register(if_used)
 
     def clear_gradient(self) -> None:
-        private.TensorBase.grad.__set__(self, None)
+        private.PlainTensor.grad.__set__(self, None)
         self.held = self.shown = self.share = self.sent_share = None
         self.graph_inputs = ()
 
@@ -162,8 +162,8 @@ class TableWeight(Virtual, nn.Parameter):
 
     def gradient(self) -> SparseRows | None:
         """Includes the gradient that operators on the weight have left."""
-        if (dense := private.TensorBase.grad.__get__(self)) is not None:
-            private.TensorBase.grad.__set__(self, None)
+        if (dense := private.PlainTensor.grad.__get__(self)) is not None:
+            private.PlainTensor.grad.__set__(self, None)
             if self.source.is_exact:
                 if dense.requires_grad:
                     self.expect_graph([dense])
@@ -245,7 +245,7 @@ class TableWeight(Virtual, nn.Parameter):
 
     def move(self, dtype: torch.dtype, device: torch.device) -> None:
         if (dtype, device) != (self.dtype, self.device):
-            private.TensorBase.data.__set__(
+            private.PlainTensor.data.__set__(
                 self, Virtual.of(self.source, dtype, device)
             )
 

@@ -157,12 +157,12 @@ class Deferred(Tensor):
     def grad(self) -> Any:
         """PyTorch would warn that an output in `retained` gets no gradient."""
         if self.is_leaf or super().retains_grad:
-            return private.TensorBase.grad.__get__(self)
+            return private.PlainTensor.grad.__get__(self)
         return self._retained_grad
 
     @grad.setter
     def grad(self, value: Tensor | None) -> None:
-        private.TensorBase.grad.__set__(self, value)
+        private.PlainTensor.grad.__set__(self, value)
         self._retained_grad = value
 
     @grad.deleter

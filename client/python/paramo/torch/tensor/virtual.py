@@ -128,7 +128,7 @@ class Virtual(Tensor):
 
     @property
     def data(self) -> Tensor:
-        data: Tensor = private.TensorBase.data.__get__(self)
+        data: Tensor = private.PlainTensor.data.__get__(self)
         return data
 
     @data.setter

@@ -1,0 +1,88 @@
+"""Tells a run when the program saves or loads the state of its module."""
+
+from __future__ import annotations
+
+import weakref
+from contextlib import ExitStack
+from typing import Any
+
+import torch
+from torch import nn
+
+from paramo.torch import private
+from paramo.torch.messages import warn
+from paramo.torch.run.placement import SavePlacement
+from paramo.torch.run.state import RunState
+from paramo.torch.table import selection
+from paramo.torch.table.model_load import ModelLoad
+
+_ORIGIN = "paramo_origin"  # in the metadata of the model's own module
+
+
+class ModuleHooks:
+    """Hooks every submodule until `cleanup`, because a program may load a
+    single submodule."""
+
+    def __init__(
+        self, state: RunState, placement: SavePlacement, cleanup: ExitStack
+    ) -> None:
+        assert state.model is not None
+        self._state, self._placement = state, placement
+        self._names, self._loaded = state.model.parts.names, set[str]()
+        self._tables, model = state.pipeline.tables, state.model.module
+        plain_names = selection.plain_names(model)
+        for path, module in model.named_modules():
+            if not plain_names[path]:  # the model, or a wrapper of the model
+                hook = _Hook(self._before_load)
+                cleanup.enter_context(private.add_load_hook(module, hook))
+            own = nn.Module.named_parameters(module, recurse=False)
+            if keys := {k: self._names[x] for k, x in own if x in self._names}:
+                hook = _Hook(self._count_parameters, keys)
+                cleanup.enter_context(private.add_load_hook(module, hook))
+        if state.records_origin:
+            hook = _Hook(self._after_save)
+            cleanup.enter_context(private.add_save_hook(model, hook))
+        if self._tables.names:
+            ModelLoad.wrap(model, cleanup)
+
+    def _after_save(self, *arguments: Any) -> None:
+        arguments[-1][_ORIGIN] = self._tables.role.origin()
+
+    def _before_load(self, _: Any, __: str, metadata: Any, *rest: Any) -> None:
+        self._tables.role.admit(metadata.get(_ORIGIN))
+        with ModelLoad.join(errors=rest[-1]) as load:
+            if not self._tables.names:
+                return
+            self._placement.join_load(load)
+        swaps = torch.__future__.get_swap_module_params_on_conversion()
+        plain = (x for x in self._names if type(x) is nn.Parameter)
+        trains = any(x.requires_grad for x in plain)
+        if metadata.get("assign_to_params_buffers") and trains and not swaps:
+            warn(
+                "load_state_dict(assign=True) replaces the dense parameters, "
+                "so the optimizer now trains only the tables. Leave out "
+                "assign=, or load before you create the optimizer"
+            )
+
+    def _count_parameters(
+        self, keys: dict[str, str], state: Any, prefix: str, *_: Any
+    ) -> None:
+        if self._state.decision.is_open:
+            self._loaded.update(keys[x] for x in keys if prefix + x in state)
+            self._state.decision.learn(loaded_parameters=len(self._loaded))
+
+
+class _Hook:
+    """Refers to a method weakly, because the module outlives its run."""
+
+    def __init__(self, method: Any, *first: Any) -> None:
+        self._method, self._first = weakref.WeakMethod(method), first
+
+    def __call__(self, *arguments: Any) -> None:
+        if method := self._method():
+            method(*self._first, *arguments)
+
+    def __reduce__(self) -> Any:
+        """Gives a built-in function that ignores its arguments and returns
+        None, so that a copy of the module can be unpickled without Paramo."""
+        return getattr, ("", "__init__")

@@ -1,0 +1,182 @@
+"""A restart at any statement of the loop over epochs keeps the schedule."""
+
+import signal
+
+import pytest
+from support import young_cluster
+from support.combinations import covering
+from support.processes import fork_context
+from support.waiting import TIMEOUT
+
+import paramo
+
+torch = pytest.importorskip("torch", minversion="2.5")
+from pytorch.runs import epoch_script  # noqa: E402
+from pytorch.runs.epoch_script import (  # noqa: E402
+    IN_LOOP,
+    OPTIONS,
+    OUTSIDE,
+    BatchSchedule,
+    Failure,
+    Script,
+)
+
+from paramo.torch import DifferenceWarning  # noqa: E402
+
+young_clusters, address, cluster = young_cluster.FIXTURES
+context = fork_context("paramo.torch")
+KINDS = "exception", "kill", "sigterm", "sigterm in a long statement"
+each_placement = pytest.mark.parametrize("placement", OPTIONS)
+# After an empty epoch, the script steps its scheduler before its optimizer.
+pytestmark = pytest.mark.filterwarnings("ignore:Detected call of")
+
+
+def interrupt(failure, *arguments, kind=Script):
+    if failure.kind == "exception":
+        with pytest.raises(MemoryError):
+            kind(failure).run(*arguments)
+        return
+    arguments = kind, failure, *arguments
+    process = context.Process(target=epoch_script.main, args=arguments)
+    process.start()
+    process.join(TIMEOUT)
+    process.kill()
+    number = signal.SIGKILL if failure.kind == "kill" else signal.SIGTERM
+    assert process.exitcode in (-number, 128 + number), failure
+
+
+@pytest.fixture
+def check(placement, address, cluster, name, tmp_path, recwarn, capsys):
+    """Interrupts all runs first, so that their leases expire together."""
+
+    def restart(failure, file, kind):
+        recwarn.clear(), capsys.readouterr()
+        found = (script := kind()).run(placement, address, file)
+        torch.testing.assert_close(found, (plain := kind()).run_plain())
+        assert script.scheduler.last_epoch == plain.scheduler.last_epoch
+        assert cluster.models.show(file.name)["runs"][0]["finished"]
+        notices = capsys.readouterr().err
+        assert (0 in script.sizes) == ("no batches left" in notices)
+        if failure.kind == "exception" and failure.batch is None:
+            assert 0 not in script.sizes
+        if failure.epoch:
+            assert ", from the script" not in notices
+        # Only the step after the first epoch is a guess.
+        for warning in recwarn:
+            if warning.category is DifferenceWarning:
+                assert "StepLR after epoch 0" in str(warning.message)
+
+    def check(failures, kind=Script):
+        files = {x: tmp_path / f"{name}-{i}" for i, x in enumerate(failures)}
+        for failure, file in files.items():
+            interrupt(failure, placement, address, file, kind=kind)
+        for failure, file in files.items():
+            restart(failure, file, kind)
+
+    return check
+
+
+@covering(placement=list(OPTIONS), epoch=[1, 2, 0])
+def test_a_failed_validation_keeps_the_schedule(check, epoch):
+    check([Failure("exception", "validate", epoch)])
+
+
+@pytest.mark.parametrize(
+    ("placement", "kind"), [("servers", "kill"), ("hybrid", KINDS[-1])]
+)
+def test_a_signal_between_two_epochs_keeps_the_schedule(check, kind):
+    check([Failure(kind, "schedule", 1)])
+
+
+@pytest.mark.soak
+@pytest.mark.leases_expire
+@pytest.mark.parametrize("kind", KINDS)
+@each_placement
+def test_a_failure_at_each_statement(check, kind):
+    places = [(x, epoch) for x in OUTSIDE for epoch in (0, 1)]
+    places += [(x, 1, batch) for x in IN_LOOP for batch in (0, 2)]
+    check(Failure(kind, *place) for place in places)
+
+
+@pytest.mark.soak
+@pytest.mark.leases_expire
+@pytest.mark.parametrize("kind", KINDS[:3])
+@each_placement
+def test_a_failure_with_a_scheduler_in_the_loop(check, placement, kind):
+    places = [("step", 1, 0), ("validate", 0)]
+    # The dense layers of a killed hybrid lack a step whose iteration is open.
+    if (placement, kind) != ("hybrid", "kill"):
+        places += [("schedule", 1, 2), ("next batch", 1, 2)]
+    check((Failure(kind, *place) for place in places), BatchSchedule)
+
+
+def test_a_failure_in_the_first_iteration_warns(address, name, tmp_path):
+    arguments = "servers", address, tmp_path / name
+    interrupt(
+        Failure("exception", "schedule", 0, 0), *arguments, kind=BatchSchedule
+    )
+    with pytest.warns(DifferenceWarning, match="StepLR has none"):
+        BatchSchedule().run(*arguments)
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid"])
+def test_a_restart_at_the_last_batch_learns_no_wrong_pattern(
+    placement, address, name, tmp_path
+):
+    arguments = placement, address, tmp_path / name
+    interrupt(Failure("exception", "step", 0, 2), *arguments)
+    interrupt(Failure("exception", "next batch", 1, 0), *arguments)
+    torch.testing.assert_close(Script().run(*arguments), Script().run_plain())
+
+
+class Plateau(Script):
+    def __init__(self, *failure):
+        super().__init__(*failure)
+        kind = torch.optim.lr_scheduler.ReduceLROnPlateau
+        self.scheduler = kind(self.optimizer, patience=0)
+
+    def start(self, *arguments):
+        optimizer = super().start(*arguments)
+        if self.scheduler.last_epoch < optimizer.epoch:  # the warning's remedy
+            self.end_epoch()
+        return optimizer
+
+    def end_epoch(self):
+        self.scheduler.step(1.0)
+
+
+class OwnDecay(Script):
+    def __init__(self, *failure):
+        super().__init__(*failure)
+        self.scheduler = None
+
+    def end_epoch(self):
+        self.optimizer.param_groups[0]["lr"] /= 2
+
+
+@pytest.mark.parametrize(
+    ("placement", "kind"),
+    [("servers", Plateau), ("hybrid", Plateau), ("hybrid", OwnDecay)],
+)
+def test_a_step_that_only_the_script_can_take_is_left_to_the_script(
+    placement, kind, address, name, tmp_path, recwarn
+):
+    arguments = placement, address, tmp_path / name
+    with pytest.raises(MemoryError):
+        kind(Failure("exception", "validate", 1)).run(*arguments)
+    torch.testing.assert_close(kind().run(*arguments), kind().run_plain())
+    has_warned = any("may lag" in str(x.message) for x in recwarn)
+    assert has_warned == (placement == "servers")
+
+
+@each_placement
+def test_a_process_that_trains_nothing_does_not_finish_the_run(
+    placement, address, name, tmp_path, capsys
+):
+    arguments = placement, address, tmp_path / name
+    interrupt(Failure("exception", "step", 2, 1), *arguments)
+    with paramo.connect(address) as cluster:
+        with Script().start(placement, cluster, name) as optimizer:
+            assert (optimizer.epoch, optimizer.steps) == (2, 7)
+    assert "does not finish the run" in capsys.readouterr().err
+    torch.testing.assert_close(Script().run(*arguments), Script().run_plain())
