@@ -2,7 +2,7 @@
 #include "paramo/group.h"
 
 #include <atomic>
-#include <optional>
+#include <memory>
 #include <string>
 #include <utility>
 #include <vector>
@@ -11,6 +11,7 @@
 #include "client/collective/rendezvous_internal.h"
 #include "client/collective/ring.h"
 #include "client/core/core.h"
+#include "client/core/lifetime/caller.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/transport/server/advertise.h"
@@ -70,6 +71,13 @@ struct Member {
 template <typename Interface>
 class RingCalls : public Interface {
  public:
+  // A forked child must neither close its parent's links nor join its thread.
+  ~RingCalls() override {
+    if (!client::IsForked()) return;
+    (void)ring_.release();
+    new std::shared_ptr<Member>(member_);
+  }
+
   Status AllReduce(ConstElements input, Elements output, ReduceOp op) override {
     return Run(Operation::Of(Kind::kAllReduce, input, output, op), input.data,
                output.data);
@@ -107,7 +115,7 @@ class RingCalls : public Interface {
                 [this] { return Check(); }) {}
 
   void Attach(Mesh mesh) {
-    ring_.emplace(std::move(mesh), waiter_, call_bytes_);
+    ring_ = std::make_unique<Ring>(std::move(mesh), waiter_, call_bytes_);
   }
 
   absl::Status Check() const {
@@ -123,6 +131,7 @@ class RingCalls : public Interface {
   }
 
   Status Run(const Operation& call, const void* input, void* output) {
+    PARAMO_RETURN_IF_ERROR(client::CheckMayBlock());
     absl::Status status = rendezvous_.status();
     if (status.ok() && !ring_)
       status =
@@ -138,7 +147,7 @@ class RingCalls : public Interface {
   Rendezvous& rendezvous_ = member_->rendezvous;
   link::Waiter waiter_;
   uint64_t call_bytes_ = 0;
-  std::optional<Ring> ring_;  // absent after a failure
+  std::unique_ptr<Ring> ring_;  // null after a failure
 };
 
 class Subgroup final : public RingCalls<Collective> {
@@ -164,6 +173,7 @@ class RingGroup final : public RingCalls<Group> {
       : RingCalls(std::move(member)), endpoint_(std::move(endpoint)) {}
   // Peers that wait in NCCL would not notice the closed links.
   ~RingGroup() override {
+    if (client::IsForked()) return;
     if (agreed()) rendezvous_.End("this member left between agreed calls");
   }
 
@@ -204,6 +214,7 @@ class RingGroup final : public RingCalls<Group> {
   }
 
   Status Reform(uint64_t step) override {
+    PARAMO_RETURN_IF_ERROR(client::CheckMayBlock());
     Disconnect(absl::AbortedError("this member is re-forming the group"));
     const absl::Status status = Connect(step);
     if (!status.ok()) Disconnect(status);
@@ -280,6 +291,7 @@ absl::StatusOr<std::unique_ptr<Group>> Listen(client::Core& core,
 
 Result<std::unique_ptr<Group>> Group::Join(Cluster& cluster,
                                            GroupOptions options) {
+  PARAMO_RETURN_IF_ERROR(client::CheckMayBlock());
   auto group = collective::Listen(cluster.core(), options);
   if (!group.ok()) return collective::ToStatus(group.status(), options.name);
   PARAMO_RETURN_IF_ERROR((*group)->Reform(options.step));

@@ -2,6 +2,8 @@ paramo_library(client/core
   SOURCES
     cluster.cc core.cc core_connect.cc feature_key.cc primary_call.cc rows.cc status.cc
     table.cc tensor_blocks.cc topk.cc announcer.cc key_lister.cc overdraft.cc step_admission.cc
+    core_close.cc owned_pull.cc
+    lifetime/call_arrays.cc lifetime/caller.cc lifetime/client_log.cc
     calls/call.cc calls/errors.cc calls/key_plan.cc calls/parcels.cc calls/part_form.cc
     calls/pooling.cc calls/recent_splits.cc calls/refresh.cc calls/split.cc
     calls/wire_request.cc
@@ -13,7 +15,7 @@ paramo_library(client/core
     control/reach_reporter.cc
     control/session_keeper.cc
     job/batch_feed.cc job/job.cc job/job_core.cc job/peer_wait.cc job/sync.cc
-    job/activity.cc job/takeover.cc
+    job/activity.cc job/ended_steps.cc job/takeover.cc
     compression/compression.cc compression/error_feedback.cc
     compression/step_residuals.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec

@@ -11,6 +11,7 @@
 #include "client/core/control/convert.h"
 #include "client/core/control/outage_wait.h"
 #include "client/core/core.h"
+#include "client/core/lifetime/caller.h"
 #include "common/routing/table_error.h"
 #include "common/tls/credentials.h"
 #include "paramo/job.h"
@@ -92,8 +93,11 @@ Result<Tensor> AsTensor(Core& core, const Table& table) {
 
 inline namespace sdk {
 
-Cluster::Cluster(std::unique_ptr<Core> core) : core_(std::move(core)) {}
-Cluster::~Cluster() = default;
+Cluster::Cluster(std::shared_ptr<Core> core) : core_(std::move(core)) {}
+
+Cluster::~Cluster() {
+  client::RunTeardown([core = core_] { core->Close(); });
+}
 
 Result<std::unique_ptr<Cluster>> Cluster::Connect(ConnectOptions options) {
   auto core = Core::Connect(std::move(options));
@@ -118,6 +122,7 @@ Result<Table> Cluster::CreateTable(const TableSpec& spec) {
 }
 
 Result<Table> Cluster::OpenTable(const std::string& name) {
+  if (Status bad = client::CheckMayBlock(); !bad.ok()) return bad;
   auto known = core_->view().FindTable(name);
   if (known.ok()) return Core::MakeTable(*std::move(known));
   if (!absl::IsNotFound(known.status())) {
@@ -242,20 +247,20 @@ void Cluster::AwaitCoordinator(std::chrono::milliseconds timeout,
 // ---- About ------------------------------------------------------------------
 
 void Cluster::Announce(std::span<const AnnouncedKeys> parts, uint32_t keep) {
-  core_->announcer().Announce(parts, keep);
+  if (core_->CheckOpen().ok()) core_->announcer().Announce(parts, keep);
 }
 
-bool Cluster::AnnouncingHelps() const { return core_->announcer().Helps(); }
+bool Cluster::AnnouncingHelps() const {
+  return core_->CheckOpen().ok() && core_->announcer().Helps();
+}
 
 Status Cluster::Flush(std::chrono::milliseconds deadline) {
   return core_->Flush(deadline);
 }
 
-uint64_t Cluster::id() const { return core_->view().map()->cluster_id(); }
+uint64_t Cluster::id() const { return core_->cluster_id(); }
 
-uint32_t Cluster::shard_count() const {
-  return core_->view().map()->shard_count();
-}
+uint32_t Cluster::shard_count() const { return core_->shard_count(); }
 
 std::string Cluster::name_prefix() const {
   const tls::CredentialsPtr& tls = core_->control().tls();

@@ -1,19 +1,24 @@
 // Core: making calls, and the state machine's lock, timer and effects.
-// Connecting and connections: core_connect.cc.
+// Connecting and connections: core_connect.cc. Closing: core_close.cc.
 #include "client/core/core.h"
 
 #include <algorithm>
 #include <utility>
 
+#include "absl/cleanup/cleanup.h"
 #include "absl/strings/str_cat.h"
 #include "client/core/calls/errors.h"
-#include "client/core/control/outage_wait.h"
 #include "client/core/calls/part_form.h"
 #include "client/core/calls/planned_keys.h"
 #include "client/core/calls/wire_request.h"
 #include "client/core/compression/error_feedback.h"
 #include "client/core/compression/step_residuals.h"
+#include "client/core/control/outage_wait.h"
 #include "client/core/control/reach_reporter.h"
+#include "client/core/job/ended_steps.h"
+#include "client/core/lifetime/call_arrays.h"
+#include "client/core/lifetime/caller.h"
+#include "client/core/lifetime/client_log.h"
 #include "common/base/fault_point.h"
 #include "common/base/kept_push.h"
 #include "common/base/limits.h"
@@ -42,6 +47,14 @@ Status BadPart(const TableHandle& handle, const std::string& message) {
   details.applied = Applied::kNo;
   details.hint = HintFor(Code::kInvalidArgument, 0);
   return Status(Code::kInvalidArgument, std::move(details));
+}
+
+Status CheckTagShape(const TableHandle& handle, bool whole, size_t keys,
+                     size_t tags) {
+  if (whole) return BadPart(handle, "a tensor has no tags");
+  if (tags == keys && keys <= UINT32_MAX) return Status();
+  return BadPart(handle, absl::StrCat(tags, " tags for ", keys,
+                                      " keys; give one per key"));
 }
 
 // Shapes of one part: `floats` are n x dim, or all elements of a tensor.
@@ -84,13 +97,6 @@ absl::StatusOr<wire::ReplyView> Parse(absl::StatusOr<Rope> reply) {
                                           ToString(view.status())));
 }
 
-template <typename T>
-Future<T> Ready(T value) {
-  Promise<T> promise;
-  promise.Set(std::move(value));
-  return promise.future();
-}
-
 // Returns the likely cause of a long wait, to append to its line, or "".
 std::string DescribeDownServers(View& view) {
   std::string text;
@@ -110,7 +116,7 @@ std::string DescribeDownServers(View& view) {
 
 Split Core::Route(const TableHandle& handle, std::span<const uint64_t> keys) {
   keys_routed_.fetch_add(keys.size(), std::memory_order_relaxed);
-  return SplitKeys(handle.info.id, keys, view_->map()->shard_count());
+  return SplitKeys(handle.info.id, keys, shard_count_);
 }
 
 void Core::SplitPart(bool whole, const std::shared_ptr<const PlannedKeys>& plan,
@@ -123,6 +129,7 @@ void Core::SplitPart(bool whole, const std::shared_ptr<const PlannedKeys>& plan,
              plan->keys.data() == part.keys.data() &&
              plan->keys.size() == part.keys.size()) {
     part.shared_split = {plan, &plan->split};
+    part.keys_owner = plan;
   } else if (!RecentSplits::IsKept(part.keys.size())) {
     part.key_split = Route(handle, part.keys);
   } else if (part.is_pull) {
@@ -137,13 +144,17 @@ void Core::SplitPart(bool whole, const std::shared_ptr<const PlannedKeys>& plan,
 Status Core::AddPart(const PullPart& in, const std::string& codec, Call& call) {
   const TableHandle& handle = *in.handle;
   Status shape =
-      CheckShape(handle, in.whole, in.keys.size(), in.rows.size(), "rows");
+      in.tags ? CheckTagShape(handle, in.whole, in.keys.size(), in.rows.size())
+              : CheckShape(handle, in.whole, in.keys.size(), in.rows.size(),
+                           "rows");
   if (!shape.ok()) return shape;
-  if (handle.core != this) return BadPart(handle, "it is of another Cluster");
+  if (handle.core.get() != this)
+    return BadPart(handle, "it is of another Cluster");
   Part& part = call.parts.emplace_back();
   part.is_pull = true;
   part.handle = in.handle;
   part.keys = in.keys;
+  part.keys_owner = OwnerOf(in.keys, in.given_keys);
   part.rows = in.rows;
   SplitPart(in.whole, in.plan, part);
   if (const absl::Status bad = SetForm(in, part); !bad.ok()) {
@@ -158,22 +169,30 @@ Status Core::AddPart(const PullPart& in, const std::string& codec, Call& call) {
 Status Core::AddPart(const PushPart& in, const std::string& codec, Call& call) {
   const TableHandle& handle = *in.handle;
   const bool deletes = in.kind == PushPart::Kind::kDelete;
-  Status shape = CheckShape(
-      handle, in.whole, in.keys.size(),
-      deletes ? in.keys.size() * handle.info.spec.dim : in.grads.size(),
-      in.kind == PushPart::Kind::kGradient ? "grads" : "values");
+  Status shape =
+      in.kind == PushPart::Kind::kTags
+          ? CheckTagShape(handle, in.whole, in.keys.size(), in.grads.size())
+          : CheckShape(
+                handle, in.whole, in.keys.size(),
+                deletes ? in.keys.size() * handle.info.spec.dim
+                        : in.grads.size(),
+                in.kind == PushPart::Kind::kGradient ? "grads" : "values");
   if (!shape.ok()) return shape;
   if (!in.pulled.empty() && in.pulled.size() != in.grads.size()) {
     return BadPart(handle,
                    absl::StrCat("pulled has ", in.pulled.size(),
                                 " floats, grads has ", in.grads.size()));
   }
-  if (handle.core != this) return BadPart(handle, "it is of another Cluster");
+  if (handle.core.get() != this)
+    return BadPart(handle, "it is of another Cluster");
   Part& part = call.parts.emplace_back();
   part.handle = in.handle;
   part.keys = in.keys;
+  part.keys_owner = OwnerOf(in.keys, in.given_keys);
   part.grads = in.grads;
+  part.grads_owner = OwnerOf(in.grads, in.given_grads);
   part.pulled = in.pulled;
+  part.pulled_owner = OwnerOf(in.pulled, in.given_pulled);
   part.initial = in.initial;
   SplitPart(in.whole, in.plan, part);
   if (in.initial && !part.split().starts.empty()) {
@@ -215,17 +234,23 @@ std::shared_ptr<Call> Core::NewCall(std::shared_ptr<Session> session,
 Future<Status> Core::Pull(std::span<const PullPart> parts,
                           std::shared_ptr<Session> session,
                           const CallOptions& options) {
+  if (Status bad = CheckOpen(); !bad.ok()) {
+    return MakeReady(bad);
+  }
   std::shared_ptr<Call> call = NewCall(std::move(session), options);
   for (const PullPart& part : parts) {
     if (Status bad = AddPart(part, options.codec, *call); !bad.ok()) {
-      return Ready(bad);
+      return MakeReady(bad);
     }
   }
   pulls_.fetch_add(1, std::memory_order_relaxed);
-  Promise<Status> promise(arrivals());
+  auto promise = MakePromise<Status>();
   Future<Status> future = promise.future();
   call->promise = std::move(promise);
-  Start(std::move(call), /*end_of_clock=*/false);
+  const uint64_t number = Start(std::move(call), /*end_of_clock=*/false);
+  DropHookOf(future) = [this, number](bool frees_arrays) {
+    OnDrop(number, Half::kAll, frees_arrays);
+  };
   return future;
 }
 
@@ -262,14 +287,20 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
                                    std::span<const PullPart> pulls,
                                    std::shared_ptr<Session> session,
                                    const CallOptions& options) {
+  if (Status bad = CheckOpen(); !bad.ok()) {
+    return MakeReady<Result<PushAck>>(NotApplied(bad));
+  }
   std::shared_ptr<Call> call = NewCall(std::move(session), options);
   if (Status bad = PreparePush(pushes, pulls, options, *call); !bad.ok()) {
-    return Ready<Result<PushAck>>(bad);
+    return MakeReady<Result<PushAck>>(bad);
   }
-  Promise<Result<PushAck>> promise(arrivals());
+  auto promise = MakePromise<Result<PushAck>>();
   Future<Result<PushAck>> future = promise.future();
   call->promise = std::move(promise);
-  Start(std::move(call), options.end_of_clock);
+  const uint64_t number = Start(std::move(call), options.end_of_clock);
+  DropHookOf(future) = [this, number](bool frees_arrays) {
+    OnDrop(number, Half::kAll, frees_arrays);
+  };
   return future;
 }
 
@@ -278,17 +309,27 @@ PushPullFutures Core::PushPull(std::span<const PushPart> pushes,
                                std::shared_ptr<Session> session,
                                const CallOptions& options, uint64_t pull_clock,
                                absl::Duration hold) {
+  if (Status bad = CheckOpen(); !bad.ok()) {
+    return {MakeReady<Result<PushAck>>(NotApplied(bad)), MakeReady(bad)};
+  }
   std::shared_ptr<Call> call = NewCall(std::move(session), options);
   if (Status bad = PreparePush(pushes, pulls, options, *call); !bad.ok()) {
-    return {Ready<Result<PushAck>>(bad), Ready(bad)};
+    return {MakeReady<Result<PushAck>>(bad), MakeReady(bad)};
   }
   call->pull_clock = pull_clock;
   call->hold = hold;
-  Promise<Result<PushAck>> promise(arrivals());
-  PushPullFutures futures{promise.future(),
-                          call->pull_promise.emplace(arrivals()).future()};
+  auto promise = MakePromise<Result<PushAck>>();
+  PushPullFutures futures{
+      promise.future(),
+      call->pull_promise.emplace(MakePromise<Status>()).future()};
   call->promise = std::move(promise);
-  Start(std::move(call), options.end_of_clock);
+  const uint64_t number = Start(std::move(call), options.end_of_clock);
+  DropHookOf(futures.push) = [this, number](bool frees_arrays) {
+    OnDrop(number, Half::kPushes, frees_arrays);
+  };
+  DropHookOf(futures.pull) = [this, number](bool frees_arrays) {
+    OnDrop(number, Half::kAll, frees_arrays);
+  };
   return futures;
 }
 
@@ -298,9 +339,12 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
   if (auto session = OpenedSession()) {
     return Push(pushes, pulls, std::move(session), options);
   }
+  if (Status bad = CheckOpen(); !bad.ok()) {
+    return MakeReady<Result<PushAck>>(NotApplied(bad));
+  }
   const absl::Duration until = clock_.Now() + Deadline(options.deadline);
   auto session = DefaultSession(until);
-  if (!session.ok()) return Ready<Result<PushAck>>(session.status());
+  if (!session.ok()) return MakeReady<Result<PushAck>>(session.status());
   // What opening it has left of the time; 0 would be the default.
   CallOptions rest = options;
   if (options.deadline != kUntilAnswered &&
@@ -311,23 +355,41 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
   return Push(pushes, pulls, *std::move(session), rest);
 }
 
-void Core::Start(std::shared_ptr<Call> call, bool end_of_clock) {
+uint64_t Core::Start(std::shared_ptr<Call> call, bool end_of_clock) {
   const std::shared_ptr<const ShardMap> map = view_->map();
   MakeParcels({map->shard_count(), end_of_clock, map->takes_bundles()}, *call);
+  // If it is closed, the Delivery cancels the call and sends nothing.
+  const UseCount::Use use(callers_);
+  uint64_t number = 0;
   Step([&](absl::Duration now, Effects& effects) {
     mu_.AssertHeld();
+    if (call->is_push && call->session && call->session->ended_steps()) {
+      call->repeats_step =
+          call->session->ended_steps()->OnSend(call->clock, end_of_clock);
+    }
+    ++unfinished_;
+    number = delivery_.newest() + 1;
     delivery_.Start(std::move(call), now, effects);
   });
+  return number;
 }
 
 bool Core::ReadUntil(const std::function<bool()>& ready,
                      std::chrono::milliseconds timeout) {
+  const UseCount::Use use(callers_);
+  if (!use.is_open()) return ready();  // Close has finished every call
   return executor_->RunUntil(ready, absl::FromChrono(timeout));
 }
 
-void Core::Announce() { executor_->Announce(); }
+void Core::Announce() {
+  const UseCount::Use use(callers_);
+  if (use.is_open()) executor_->Announce();
+}
 
 Status Core::Flush(std::chrono::milliseconds deadline) {
+  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
+  const UseCount::Use use(callers_);
+  const absl::Cleanup report = [this] { log_->WriteUnreadTotal(); };
   const absl::Duration until = clock_.Now() + Deadline(deadline);
   MutexLock lock(mu_);
   const uint64_t newest = delivery_.newest();
@@ -357,6 +419,8 @@ ClusterStats Core::stats() {
   stats.bytes_received = bytes_received_.load(std::memory_order_relaxed);
   stats.parked =
       std::chrono::microseconds(parked_us_.load(std::memory_order_relaxed));
+  stats.unread_push_failures = log_->unread_pushes();
+  if (IsForked()) return stats;
   {
     MutexLock lock(channels_mu_);
     for (const auto& [address, lanes] : channels_) {
@@ -396,28 +460,34 @@ void Core::Collect(Effects& effects) {
 // Lets go of calls under the lock alone, as CallPool wants it.
 void Core::Perform(Effects& effects) {
   for (const std::string& line : effects.log) {
-    options_.log(line + DescribeDownServers(*view_));
+    Log(line + DescribeDownServers(*view_));
   }
   if (effects.refresh) view_->Refresh();
   if (effects.ask_servers) AskStartingServers();
   if (!effects.unreachable.empty()) reach_->NoteFailure(effects.unreachable);
+  // Callbacks run after all requests are written, because one may wait for
+  // that.
   for (Outgoing& out : effects.send) {
-    Send(out);
-    Step([&](absl::Duration, Effects& more) {
-      mu_.AssertHeld();
-      delivery_.OnWritten(std::move(out), more);
-    });
+    if (!is_closing_ || !CancelIfUnsafe(out)) Send(out);
+    MutexLock lock(mu_);
+    const size_t done = effects.done.size();
+    delivery_.OnWritten(std::move(out), effects);
+    if (effects.done.size() > done) Collect(effects);
   }
   if (effects.done.empty()) return;
+  const CallbackScope scope;  // also for the destructors of their captures
   for (const std::shared_ptr<Call>& call : effects.done) {
     parked_us_.fetch_add(absl::ToInt64Microseconds(call->parked),
                          std::memory_order_relaxed);
     overdraft_.Note(*call);
     KeepPromise(*call, clock_.Now());
+    FreeOwnedArrays(*call);
   }
   MutexLock lock(mu_);
   for (std::shared_ptr<Call>& call : effects.done) {
     reporting_.erase(call->number);
+    if (!call->filler) --unfinished_;
+    copied_bytes_ -= call->copied_bytes;
     calls_.Give(std::move(call));
   }
   reported_.NotifyAll();

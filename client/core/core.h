@@ -9,6 +9,7 @@
 #include <atomic>
 #include <chrono>
 #include <cstdint>
+#include <exception>
 #include <functional>
 #include <map>
 #include <memory>
@@ -16,6 +17,8 @@
 #include <string>
 #include <string_view>
 #include <thread>
+#include <type_traits>
+#include <utility>
 
 #include "absl/container/flat_hash_set.h"
 #include "absl/functional/function_ref.h"
@@ -27,6 +30,7 @@
 #include "client/core/control/startup_notes.h"
 #include "client/core/control/view.h"
 #include "client/core/delivery/delivery.h"
+#include "client/core/lifetime/use_count.h"
 #include "client/core/overdraft.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
@@ -42,6 +46,7 @@ class DataChannel;
 namespace client {
 
 class Announcer;
+class ClientLog;
 class ReachReporter;
 class SessionKeeper;
 
@@ -58,13 +63,54 @@ struct CallOptions {
   std::chrono::milliseconds deadline{0};
 };
 
+// Tells a pending call that its future is gone. With `frees_arrays`, the call
+// does not touch the caller's arrays once this has returned.
+using DropHook = std::function<void(bool frees_arrays)>;
+
+// Life: shared by the Cluster and its tables, jobs and futures. The Cluster
+// closes it, which ends its threads and connections.
 // Lock order: `mu_` (the state machine) and `channels_mu_` are never held
 // together, and neither while a message is written, read or sent.
 // Threads: all public methods from any.
-class Core final : private Arrivals {
+class Core final : public internal::CallOwner,
+                   public std::enable_shared_from_this<Core>,
+                   private Arrivals {
  public:
-  static Result<std::unique_ptr<Core>> Connect(ConnectOptions options);
+  static Result<std::shared_ptr<Core>> Connect(ConnectOptions options);
   ~Core();
+  // Call it once; see ~Cluster.
+  void Close();
+
+  // Fails after Close or a fork. Takes no lock.
+  Status CheckOpen() const;
+  bool IsInherited() const override;
+  Status CheckMayWait() const override;
+  void RunCallback(const std::function<void()>& run) const override;
+  void ReportUnreadPush(const Status& failure) override;
+
+  // Returns the promise of a call of this connection.
+  template <typename T>
+  Promise<T> MakePromise() {
+    Promise<T> promise(arrivals());
+    promise.state_->owner = shared_from_this();
+    promise.state_->exceptions = std::uncaught_exceptions();
+    promise.state_->is_push = std::is_same_v<T, Result<PushAck>>;
+    return promise;
+  }
+  template <typename T>
+  Future<T> MakeReady(T value) {
+    Promise<T> promise = MakePromise<T>();
+    promise.Set(std::move(value));
+    return promise.future();
+  }
+  template <typename T>
+  static DropHook& DropHookOf(Future<T>& future) {
+    return future.state_->on_drop;
+  }
+
+  // Fixed by Connect.
+  uint64_t cluster_id() const { return cluster_id_; }
+  uint32_t shard_count() const { return shard_count_; }
 
   Control& control() { return *control_; }
   View& view() { return *view_; }
@@ -109,7 +155,7 @@ class Core final : private Arrivals {
     return absl::Microseconds(parked_us_.load(std::memory_order_relaxed));
   }
   Clock& clock() { return clock_; }
-  void Log(const std::string& line) const { options_.log(line); }
+  void Log(const std::string& line) const;
   // Where callers read their answers; null where several threads do it for
   // them.
   Arrivals* arrivals() { return options_.threads == 1 ? this : nullptr; }
@@ -143,7 +189,17 @@ class Core final : private Arrivals {
                      const CallOptions& options, Call& call);
   Status AddPart(const PullPart& in, const std::string& codec, Call& call);
   Status AddPart(const PushPart& in, const std::string& codec, Call& call);
-  void Start(std::shared_ptr<Call> call, bool end_of_clock);
+  // Returns the call's number.
+  uint64_t Start(std::shared_ptr<Call> call, bool end_of_clock);
+
+  // Which half of a call a future stands for.
+  enum class Half { kPushes, kAll };
+  void OnDrop(uint64_t number, Half half, bool frees_arrays);
+  // Waits, without the lock, until no thread is in the call's arrays. Returns
+  // false if the call is over by then.
+  bool AwaitIdle(const Call& call) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void FinishPushes();
+  bool CancelIfUnsafe(const Outgoing& out);
 
   // Runs `step` of the state machine under the lock, then what it asks for.
   void Step(absl::FunctionRef<void(absl::Duration now, Effects&)> step);
@@ -164,6 +220,11 @@ class Core final : private Arrivals {
 
   const ConnectOptions options_;
   SteadyClock clock_;
+  const std::unique_ptr<ClientLog> log_;
+  uint64_t cluster_id_ = 0;
+  uint32_t shard_count_ = 0;
+  std::atomic<bool> is_closing_ = false;  // sequentially consistent
+  UseCount callers_;                      // of the executor and the channels
   std::unique_ptr<ClientExecutor> executor_;
   std::unique_ptr<Control> control_;
   std::unique_ptr<View> view_;
@@ -183,6 +244,9 @@ class Core final : private Arrivals {
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   // Calls that are over, but whose futures are not ready yet.
   absl::flat_hash_set<uint64_t> reporting_ ABSL_GUARDED_BY(mu_);
+  // Started calls whose futures are not ready yet.
+  int64_t unfinished_ ABSL_GUARDED_BY(mu_) = 0;
+  size_t copied_bytes_ ABSL_GUARDED_BY(mu_) = 0;  // the sum over those calls
   CallPool calls_ ABSL_GUARDED_BY(mu_);
 
   Mutex channels_mu_;

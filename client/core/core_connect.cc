@@ -1,6 +1,5 @@
-// Core: connecting, connections, the default session, the end.
+// Core: connecting, connections, the default session.
 #include <algorithm>
-#include <cstdio>
 #include <cstdlib>
 #include <string_view>
 #include <utility>
@@ -13,6 +12,8 @@
 #include "client/core/control/reach_reporter.h"
 #include "client/core/control/session_keeper.h"
 #include "client/core/core.h"
+#include "client/core/lifetime/caller.h"
+#include "client/core/lifetime/client_log.h"
 #include "common/base/build.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -78,21 +79,26 @@ absl::Status CheckHello(const Rope& reply, uint64_t cluster_id) {
 
 // What a push fails with that got no session, and so was never sent.
 Status NoSession(const absl::Status& why) {
-  const Status status = FromAbsl(why, "open session");
-  ErrorDetails details = status.details();
-  details.applied = Applied::kNo;
-  return Status(status.code(), std::move(details));
+  return NotApplied(FromAbsl(why, "open session"));
+}
+
+// Only the ClientLog keeps the sink, so that closing the log releases it.
+ConnectOptions WithoutLog(ConnectOptions options) {
+  options.log = nullptr;
+  return options;
 }
 
 }  // namespace
 
 Core::Core(ConnectOptions options)
-    : options_(std::move(options)),
+    : options_(WithoutLog(options)),
+      log_(std::make_unique<ClientLog>(std::move(options.log))),
       executor_(std::make_unique<ClientExecutor>(options_.threads)),
       delivery_(MakeRandomId()),
       timer_until_(absl::InfiniteDuration()) {}
 
-Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
+Result<std::shared_ptr<Core>> Core::Connect(ConnectOptions options) {
+  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
   if (options.addresses.empty()) {
     const char* environment = std::getenv("PARAMO_ADDRESS");
     if (environment != nullptr) options.addresses = environment;
@@ -117,22 +123,19 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
   const char* shm = std::getenv("PARAMO_SHM");
   if (shm != nullptr && std::string_view(shm) == "off") options.shm = false;
   if (options.keep_memory) KeepMemory();
-  if (options.log == nullptr) {
-    options.log = [](const std::string& line) {
-      std::fprintf(stderr, "paramo: %s\n", line.c_str());
-    };
-  }
   std::vector<std::string> seeds;
   for (const Address& address : *addresses) seeds.push_back(address.ToString());
 
-  std::unique_ptr<Core> core(new Core(std::move(options)));
+  WatchForForks();
+  std::shared_ptr<Core> core(new Core(std::move(options)));
   Core* self = core.get();
+  const auto log = [self](const std::string& line) { self->Log(line); };
   core->control_ =
       std::make_unique<Control>(std::move(seeds), *credentials, core->clock_);
   core->control_->set_outage_wait(
-      std::make_shared<OutageWait>(core->clock_, core->options_.log));
+      std::make_shared<OutageWait>(core->clock_, log));
   View::Options view;
-  view.log = core->options_.log;
+  view.log = log;
   view.on_map = [self](std::shared_ptr<const ShardMap> map) {
     const absl::Duration slack = FailureSlack(map->failure_timeout_ms());
     self->executor_->SetSlack(slack);
@@ -162,43 +165,16 @@ Result<std::unique_ptr<Core>> Core::Connect(ConnectOptions options) {
   core->view_->Start();
   core->timer_ = std::thread([self] { self->RunTimer(); });
   const absl::Status ready = core->WaitForShards();
-  if (!ready.ok()) return FromAbsl(ready, "connect");
+  if (!ready.ok()) {
+    core->Close();
+    return FromAbsl(ready, "connect");
+  }
+  core->cluster_id_ = core->view_->map()->cluster_id();
+  core->shard_count_ = core->view_->map()->shard_count();
   return core;
 }
 
-// No thread may find something destroyed: first the view and the timer stop
-// asking for sends, then every call is failed, then the channels call every
-// `done` that is left and go.
-Core::~Core() {
-  session_keeper_->Stop();
-  reach_->Stop();
-  view_->Stop();
-  {
-    MutexLock lock(mu_);
-    stopping_ = true;
-    timer_wake_.NotifyAll();
-  }
-  timer_.join();
-  const auto session = OpenedSession();
-  bool settled = false;
-  Step([&](absl::Duration, Effects& effects) {
-    mu_.AssertHeld();
-    settled = session != nullptr && session->IsSettled();
-    delivery_.Shutdown(effects);
-  });
-  std::map<std::string, Lanes, std::less<>> channels;
-  {
-    MutexLock lock(channels_mu_);
-    channels.swap(channels_);
-  }
-  for (auto& entry : channels) {
-    entry.second.small->Close();
-    entry.second.bulk->Close();
-  }
-  // A snapshot warns of a half-applied push only while shards keep the
-  // session's responses.
-  if (settled) control_->CloseSession(session->id());
-}
+Core::~Core() { log_->WriteUnreadTotal(); }
 
 Result<std::shared_ptr<Session>> Core::DefaultSession(absl::Duration until) {
   const absl::Duration allowed = until - clock_.Now();
@@ -218,6 +194,8 @@ Result<std::shared_ptr<Session>> Core::DefaultSession(absl::Duration until) {
     if (session_ != nullptr) return session_;
     opening_ = true;
   }
+  // A callback may make the first asynchronous push.
+  const CallbackScope may_block(/*is_inside=*/false);
   auto reply = control_->OpenSession(
       control_->outage_wait()->is_set() ? allowed : until - clock_.Now());
   MutexLock lock(session_mu_);
@@ -225,6 +203,7 @@ Result<std::shared_ptr<Session>> Core::DefaultSession(absl::Duration until) {
   opened_.NotifyAll();
   if (session_ != nullptr) return session_;
   if (!reply.ok()) return NoSession(reply.status());
+  if (is_closing_) return NotApplied(ClosedError());
   session_ =
       std::make_shared<Session>((*reply)->session(), (*reply)->session_epoch(),
                                 view_->map()->shard_count());
@@ -234,6 +213,7 @@ Result<std::shared_ptr<Session>> Core::DefaultSession(absl::Duration until) {
 }
 
 std::shared_ptr<Session> Core::OpenedSession() {
+  if (IsForked()) return nullptr;
   MutexLock lock(session_mu_);
   return session_;
 }
@@ -254,7 +234,7 @@ absl::Status Core::WaitForShards() {
           absl::StrCat(ready.message(), startup_notes_.Text()));
     }
     if (reminder.TakeDue()) {
-      options_.log(absl::StrCat(
+      Log(absl::StrCat(
           "still connecting: ", ready.message(), startup_notes_.Text(),
           view_->map() != nullptr ? ""
                                   : "; check the address, and that "

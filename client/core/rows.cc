@@ -8,6 +8,7 @@
 
 #include "client/core/core.h"
 #include "client/core/key_lister.h"
+#include "client/core/lifetime/caller.h"
 #include "common/routing/routing.h"
 #include "paramo/tensor.h"
 
@@ -17,7 +18,9 @@ namespace {
 Result<PushAck> Send(const PushPart& part, const PushOptions& options) {
   client::CallOptions call;
   call.deadline = options.deadline;
-  return part.handle->core->Push({&part, 1}, {}, call).get();
+  return client::RunBlocking([&] {
+    return part.handle->core->Push({&part, 1}, {}, call);
+  });
 }
 
 // Reads `part`, and the state of its rows, batch.keys, into `batch`.
@@ -33,8 +36,9 @@ Status Fetch(PullPart part, bool with_slots, std::chrono::milliseconds deadline,
   part.WithState(batch.slots, batch.counters);
   client::CallOptions call;
   call.deadline = deadline;
-  return handle.core->Pull({&part, 1}, handle.core->OpenedSession(), call)
-      .get();
+  return client::RunBlocking([&] {
+    return handle.core->Pull({&part, 1}, handle.core->OpenedSession(), call);
+  });
 }
 
 // Drops the rows that were deleted between listing and reading. One that awaits
@@ -115,7 +119,7 @@ RowScanner Table::Scan(const ScanOptions& options) const {
 }
 
 std::vector<uint64_t> Table::KeyPerShard() const {
-  const uint32_t shards = handle_->core->view().map()->shard_count();
+  const uint32_t shards = handle_->core->shard_count();
   std::vector<uint64_t> keys(shards, 0);
   for (uint64_t key = 1, found = 0; found < shards; ++key) {
     if (std::exchange(keys[ShardOf(info().id, key, shards)], key) == 0) ++found;
@@ -156,6 +160,8 @@ RowScanner::RowScanner(std::shared_ptr<const client::TableHandle> handle,
 }
 
 Result<bool> RowScanner::Next(RowBatch& batch) {
+  if (Status bad = client::CheckMayBlock(); !bad.ok()) return bad;
+  if (Status bad = handle_->core->CheckOpen(); !bad.ok()) return bad;
   const Table table = client::Core::MakeTable(handle_);
   while (next_ < listed_.size() || !lister_->done()) {
     // One read serves many small shards.

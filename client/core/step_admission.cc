@@ -34,6 +34,7 @@ std::vector<KeyCheck> PlanKeyChecks(client::View& view,
     const v1::Quota* quota = FindQuota(quotas, spec.name);
     if (quota == nullptr || part.keys.empty() ||
         part.kind == PushPart::Kind::kDelete ||
+        part.kind == PushPart::Kind::kTags ||
         !IsFull(*quota,
                 IsBookkeepingTable(spec.dim, spec.seed, spec.rule.name))) {
       continue;
@@ -69,7 +70,8 @@ bool Cluster::HasFullQuota() const {
 }
 
 Future<Status> Cluster::CheckQuotasAsync(std::span<const PushPart> parts) {
-  Promise<Status> promise(core_->arrivals());
+  if (Status bad = core_->CheckOpen(); !bad.ok()) return core_->MakeReady(bad);
+  auto promise = core_->MakePromise<Status>();
   // Shared with the callback, so that the buffers outlive the pull.
   const auto checks = std::make_shared<std::vector<KeyCheck>>(
       PlanKeyChecks(core_->view(), parts));
@@ -97,7 +99,8 @@ bool Cluster::MayRefuseStep() const {
 }
 
 Future<Status> Cluster::AdmitStepAsync(std::span<const PushPart> parts) {
-  Promise<Status> promise(core_->arrivals());
+  if (Status bad = core_->CheckOpen(); !bad.ok()) return core_->MakeReady(bad);
+  auto promise = core_->MakePromise<Status>();
   if (Status overdrawn = core_->overdraft().Take(); !overdrawn.ok()) {
     promise.Set(std::move(overdrawn));
     return promise.future();

@@ -16,7 +16,7 @@ class Core;
 // Immutable but for the version. Shared by handles, by calls in flight, and by
 // the catalogue.
 struct TableHandle {
-  Core* core = nullptr;  // outlives every handle
+  std::shared_ptr<Core> core;  // shared with the Cluster, which closes it
   TableInfo info;        // when it was opened
   size_t stored_row_bytes = 0;  // on a server in f32, with optimizer state
   // Dense tensors: the number of elements, and their blocks by shard. A

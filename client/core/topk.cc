@@ -13,6 +13,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/core/calls/errors.h"
 #include "client/core/core.h"
+#include "client/core/lifetime/caller.h"
 #include "client/core/primary_call.h"
 #include "common/base/in_parallel.h"
 #include "common/base/mutex.h"
@@ -228,6 +229,8 @@ Result<TopKRows> Table::TopK(std::span<const float> queries, size_t k,
                            queries.size() / dim());
   if (!filter.ok()) return client::FromAbsl(filter.status(), "topk", name());
   client::Core& core = *handle_->core;
+  if (Status bad = client::CheckMayBlock(); !bad.ok()) return bad;
+  if (Status bad = core.CheckOpen(); !bad.ok()) return bad;
   TopKSearch search(core, *this, queries, k, options, *filter);
   if (queries.empty()) return search.Finish();
   const auto groups = GroupByServer(*core.view().map());

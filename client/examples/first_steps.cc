@@ -39,14 +39,12 @@ int main() {
 
   // Key 99 was never pushed: its row is the initial value.
   const std::vector<uint64_t> wanted = {7, 42, 99};
-  std::vector<float> rows(wanted.size() * table->dim());
-  if (auto status = table->Pull(wanted, rows); !status.ok()) {
-    return Fail(status);
-  }
+  const auto rows = table->PullRows(wanted);
+  if (!rows.ok()) return Fail(rows.status());
   for (size_t i = 0; i < wanted.size(); ++i) {
     std::printf("row %llu:", static_cast<unsigned long long>(wanted[i]));
     for (uint32_t d = 0; d < table->dim(); ++d) {
-      std::printf(" %g", rows[i * table->dim() + d]);
+      std::printf(" %g", (*rows)[i * table->dim() + d]);
     }
     std::printf("\n");
   }

@@ -116,6 +116,7 @@ py::dict DictOf(const ClusterStats& stats) {
   out["push_sections"] = stats.push_sections;
   out["pull_sections"] = stats.pull_sections;
   out["keys_routed"] = stats.keys_routed;
+  out["unread_push_failures"] = stats.unread_push_failures;
   out["parked_us"] = stats.parked.count();
   return out;
 }

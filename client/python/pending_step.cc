@@ -15,7 +15,8 @@ namespace paramo::python {
 PendingStep::~PendingStep() {
   const auto keep_until = [this](auto& future) {
     if (future.ready()) return;
-    future.then([arrays = std::move(arrays_)](const auto&) mutable {
+    future.then([arrays = std::move(arrays_)](const auto& outcome) mutable {
+      if constexpr (requires { outcome.status(); }) LogUnreadPush(outcome);
       PostCallback([arrays = std::move(arrays)] {});
     });
   };

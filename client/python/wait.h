@@ -4,17 +4,27 @@
 #include <pybind11/pybind11.h>
 
 #include <chrono>
+#include <cstdio>
 #include <memory>
 #include <thread>
+#include <type_traits>
 #include <utility>
 
 #include "client/python/callbacks.h"
 #include "paramo/future.h"
+#include "paramo/options.h"
 
 namespace paramo::python {
 
 // How long a Ctrl-C may go unnoticed; the promise is 100 ms.
 inline constexpr std::chrono::milliseconds kSignalsEvery{30};
+
+// Reports the failure of a push that its caller no longer waits for.
+inline void LogUnreadPush(const Result<PushAck>& ack) {
+  if (ack.ok()) return;
+  std::fprintf(stderr, "paramo: an interrupted push has failed: %s\n",
+               ack.status().message().c_str());
+}
 
 // Calls `start`, without the GIL, and waits for the future that it returns.
 // Throws what a signal handler raises. The call then goes on by itself, and
@@ -33,7 +43,8 @@ T Await(Start start, std::shared_ptr<Held> held) {
     if (future.wait_for(kSignalsEvery)) return future.get();
   }
   py::error_already_set interrupted;
-  future.then([held = std::move(held)](const T&) mutable {
+  future.then([held = std::move(held)](const T& outcome) mutable {
+    if constexpr (std::is_same_v<T, Result<PushAck>>) LogUnreadPush(outcome);
     if (held != nullptr) PostCallback([held = std::move(held)] {});
   });
   throw interrupted;

@@ -194,6 +194,8 @@ inline constexpr size_t kShmRequestBytesMin = size_t{32} << 10;
 
 // Requests that wait in a client for their turn on one stream.
 inline constexpr size_t kClientQueueBytesMax = size_t{256} << 20;
+// A client's copies of the arrays of queued pushes whose futures were dropped.
+inline constexpr size_t kDroppedCopyBytesMax = size_t{64} << 20;
 
 // What one server may have from a client before it has answered, of pushes and
 // as much again of pulls; later calls wait in the client.

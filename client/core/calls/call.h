@@ -58,6 +58,11 @@ struct Part {
   double lr_scale = 1;
   size_t slot_floats = 0;  // per row; 0 unless the slots travel
   RowState assigned;
+  // Of keys, grads and pulled; null where they are borrowed.
+  std::shared_ptr<const void> keys_owner;
+  std::shared_ptr<const void> grads_owner;
+  std::shared_ptr<const void> pulled_owner;
+  std::shared_ptr<const void> rows_owner;  // likewise of rows, slots, counters
   std::span<float> slots;           // pulls
   std::span<RowCounters> counters;  // pulls
 
@@ -72,7 +77,10 @@ struct Part {
   const Split& split() const {
     return shared_split ? *shared_split : key_split;
   }
-  uint32_t dim() const { return handle->info.spec.dim; }
+  // Floats per key in `grads` and `rows`.
+  uint32_t dim() const {
+    return form.has(wire::Form::kTags) ? 1 : handle->info.spec.dim;
+  }
   // Bytes of a row on the wire.
   size_t value_bytes() const {
     if (feedback != nullptr) return encoded_row_bytes;
@@ -169,6 +177,7 @@ struct Call {
   absl::Duration deadline;
   bool is_push = false;  // has at least one push parcel
   bool is_admitted = false;  // as in PushOptions
+  bool repeats_step = false;  // see EndedSteps
   // As in StepOptions.
   bool pulled_ahead = false;
   bool filler = false;   // settles numbers of a call that gave up
@@ -180,6 +189,11 @@ struct Call {
   // that waits for other workers never makes the pushes time out.
   std::optional<Promise<Status>> pull_promise;
   absl::Duration hold = absl::InfiniteDuration();
+
+  // Guarded by the Core's lock.
+  bool is_dropped = false;        // the future of its pushes is gone
+  bool are_rows_dropped = false;  // the future of its pulls is gone
+  size_t copied_bytes = 0;        // of borrowed arrays, when it was dropped
 
   // Owned by Delivery.
   uint64_t number = 0;

@@ -7,9 +7,12 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
+#include "absl/strings/str_replace.h"
 #include "client/core/compression/error_feedback.h"
 #include "client/core/compression/step_residuals.h"
 #include "client/core/control/tried.h"
+#include "client/core/delivery/session.h"
+#include "client/core/job/ended_steps.h"
 #include "common/base/status.h"
 #include "common/routing/quotas.h"
 
@@ -163,6 +166,66 @@ std::string JoinFirst(const std::set<T>& items) {
   return text;
 }
 
+EndedSteps* EndedStepsOf(const Call& call) {
+  return call.session == nullptr ? nullptr : call.session->ended_steps().get();
+}
+
+// The gradients of a push that shards have answered in this way.
+std::vector<EndedSteps::Section> GradientsWith(Outcome outcome,
+                                               const Call& call) {
+  std::vector<EndedSteps::Section> sections;
+  ForEachPushedSlice(
+      call, [&](const Slice& slice, const Progress& progress, size_t index) {
+        if (slice.part == Slice::kNoPart || !IsTaken(progress, index)) return;
+        const Part& part = call.parts[slice.part];
+        if (part.form.edits() || progress.OutcomeAt(index) != outcome) return;
+        sections.emplace_back(part.handle->info.id, progress.answer.shard);
+      });
+  return sections;
+}
+
+// Fails an acknowledged push whose gradients came after the end of their step.
+Status CheckRepeatedStep(const Call& call, EndedSteps& steps) {
+  const auto dropped = GradientsWith(Outcome::kDropped, call);
+  if (std::ranges::all_of(dropped, [&](const EndedSteps::Section& section) {
+        return steps.WasTaken(call.clock, section);
+      })) {
+    return {};
+  }
+  const bool is_partial = MakeAck(call).applied > 0 ||
+                          !GradientsWith(Outcome::kAccumulated, call).empty();
+  return {Code::kFailedPrecondition,
+          ErrorDetails{
+              .message = absl::StrCat("gradients were dropped, because this "
+                                      "worker has already passed their clock ",
+                                      call.clock, "; its next step has clock ",
+                                      steps.next_clock()),
+              .action = What(call),
+              .applied = is_partial ? Applied::kPartly : Applied::kNo,
+              .hint = "count the clock from first_clock() through all epochs, "
+                      "and end each step only once",
+              .reason = "clock_passed"}};
+}
+
+// Records the result of a member's push, and returns what its caller gets.
+Status JudgeStep(const Call& call, const Status& status, EndedSteps& steps) {
+  Status judged = status.ok() && call.repeats_step
+                      ? CheckRepeatedStep(call, steps)
+                      : status;
+  if (std::ranges::none_of(call.parcels, &Parcel::end_of_clock)) return judged;
+  if (status.ok()) {
+    steps.OnEndAcknowledged(call.clock);
+  } else {
+    // After a timeout, a loop may go on with another batch at the same clock.
+    // Its caller already knows that the step is torn.
+    const bool is_torn = status.code() == Code::kDeadlineExceeded &&
+                         status.applied() != Applied::kNo;
+    steps.OnEndFailed(call.clock, GradientsWith(Outcome::kAccumulated, call),
+                      is_torn || status.applied() == Applied::kUnknown);
+  }
+  return judged;
+}
+
 }  // namespace
 
 const absl::Status* CauseOf(const Call& call) {
@@ -264,6 +327,15 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
     details.applied = AppliedOf(tally);
     details.sections_taken = tally.taken;
     details.sections = tally.taken + tally.refused + tally.unknown;
+    if (details.applied !=
+        Applied::kNo) {  // a server speaks only for its shard
+      absl::StrReplaceAll(
+          {{"nothing was applied", "its shard refused that table's rows"}},
+          &details.message);
+    }
+  } else if (code == Code::kDeadlineExceeded && EndedStepsOf(call) != nullptr) {
+    std::string own = EndedStepsOf(call)->ExplainOwnWait(call.pull_clock);
+    if (!own.empty()) details.hint = std::move(own);
   }
   return Status(code, std::move(details));
 }
@@ -297,6 +369,9 @@ void KeepPromise(Call& call, absl::Duration now) {
   } else if (auto* push = std::get_if<Promise<Result<PushAck>>>(&promise)) {
     SettleResiduals(call);
     Status status = MakeStatus(call, now);
+    if (EndedSteps* steps = EndedStepsOf(call)) {
+      status = JudgeStep(call, status, *steps);
+    }
     if (status.ok()) {
       push->Set(MakeAck(call));
     } else {

@@ -70,11 +70,12 @@ PullPart& PullPart::Recording(const RowVersions& row_versions) {
   return *this;
 }
 
-PushPart::PushPart(const KeyPlan& plan, std::span<const float> grads)
+PushPart::PushPart(const KeyPlan& plan, InputSpan<float> grads)
     : handle(plan.planned_->handle),
       keys(plan.keys()),
       grads(grads),
-      plan(plan.planned_) {}
+      plan(plan.planned_),
+      given_grads(std::move(grads)) {}
 
 }  // namespace sdk
 }  // namespace paramo

@@ -65,6 +65,12 @@ absl::Status CheckDistinct(const Part& part) {
 }  // namespace
 
 absl::Status SetForm(const PullPart& in, Part& part) {
+  if (in.tags) {
+    part.form = Form(Form::kTags);
+    return in.slots.empty() && in.counters.empty()
+               ? absl::OkStatus()
+               : absl::InvalidArgumentError("AsTags cannot use WithState");
+  }
   part.slots = in.slots;
   part.counters = in.counters;
   return SetStateForm(0, {in.slots, in.counters}, part);
@@ -92,6 +98,10 @@ absl::Status SetForm(const PushPart& in, Part& part) {
     return in.grads.empty()
                ? absl::OkStatus()
                : absl::InvalidArgumentError("a delete has no values");
+  }
+  if (in.kind == PushPart::Kind::kTags) {
+    part.form = Form(Form::kTags);
+    return CheckDistinct(part);
   }
   part.assigned = in.state;
   PARAMO_RETURN_IF_ERROR(SetStateForm(Form::kAssign, in.state, part));

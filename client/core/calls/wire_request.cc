@@ -304,8 +304,12 @@ SectionResult ReadSection(const wire::ReplyView& reply,
     result.header.code =
         static_cast<uint32_t>(absl::StatusCode::kFailedPrecondition);
     result.message =
-        "the server runs release 0.1.0, which lacks assign, delete, read, "
-        "scan, compression and lr_scale; upgrade every server first";
+        call.parts[parcel.part].form.has(wire::Form::kTags)
+            ? "the server runs a release before 0.8.0, which lacks the tags of "
+              "rows; upgrade every server first"
+            : "the server runs release 0.1.0, which lacks assign, delete, "
+              "read, scan, compression and lr_scale; upgrade every server "
+              "first";
   }
   if (section.header.code != 0) return result;
   if (section.header.shard != parcel.shard) {

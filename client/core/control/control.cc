@@ -49,6 +49,12 @@ Control::Control(std::vector<std::string> addresses, tls::CredentialsPtr tls)
 
 Control::~Control() = default;
 
+void Control::Close() {
+  requests_.Close();
+  MutexLock lock(mu_);
+  if (requests_.is_idle()) channels_.clear();
+}
+
 ControlChannel& Control::ChannelTo(const std::string& address) {
   MutexLock lock(mu_);
   return channels_.try_emplace(address, address, tls_).first->second;
@@ -72,6 +78,8 @@ std::unique_ptr<StateStream> Control::Watch(ClientExecutor& executor,
 }
 
 Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
+  const UseCount::Use use(requests_);
+  PARAMO_RETURN_IF_ERROR(CheckMayRequest(use));
   const Deadline deadline(clock_, timeout);
   ClientExecutor executor(/*threads=*/1);
   v1::WatchRequest request;

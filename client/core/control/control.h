@@ -14,6 +14,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/time/time.h"
+#include "client/core/lifetime/use_count.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "common/transport/client/control_channel.h"
@@ -106,6 +107,9 @@ class Control {
   explicit Control(std::vector<std::string> addresses,
                    tls::CredentialsPtr tls = nullptr);
   ~Control();
+
+  // Fails later requests, and closes the connections unless one is in use.
+  void Close();
 
   const std::vector<std::string>& addresses() const { return addresses_; }
   const tls::CredentialsPtr& tls() const { return tls_; }
@@ -314,6 +318,7 @@ class Control {
   std::atomic<int64_t> slack_ms_{0};  // relaxed: a number on its own
   std::shared_ptr<OutageWait> outage_wait_;  // shared so that it is opaque
   std::function<void(const absl::Status&)> retry_log_;  // may be empty
+  UseCount requests_;
   Mutex mu_;
   // Entries are never removed, so references to them stay valid.
   std::map<std::string, ControlChannel> channels_ ABSL_GUARDED_BY(mu_);

@@ -11,6 +11,8 @@
 #include "client/core/control/control.h"
 #include "client/core/control/outage_wait.h"
 #include "client/core/control/tried.h"
+#include "client/core/lifetime/caller.h"
+#include "common/base/status.h"
 #include "common/clock/deadline.h"
 #include "common/clock/reminder.h"
 #include "common/transport/grpc_time.h"
@@ -138,6 +140,8 @@ template <typename Reply, typename Request, typename Method>
 Answer<Reply> Control::AskInTurn(Method method, const Request& request,
                                  const Deadline& deadline, Repeat repeat,
                                  Tried& tried) {
+  const UseCount::Use use(requests_);
+  PARAMO_RETURN_IF_ERROR(CheckMayRequest(use));
   using Stub = decltype(StubOf(method));
   // One that waits for others, or that may not be sent twice, has all the time.
   const bool waits = std::is_same_v<Reply, v1::BarrierReply> ||
@@ -234,6 +238,8 @@ template <typename Reply, typename Request, typename Method>
 Answer<Reply> Control::AskAdmin(const std::string& address, Method method,
                                 const Request& request,
                                 absl::Duration timeout) {
+  const UseCount::Use use(requests_);
+  PARAMO_RETURN_IF_ERROR(CheckMayRequest(use));
   grpc::ClientContext context;
   context.set_deadline(GrpcDeadline(timeout));
   auto reply = std::make_unique<Reply>();
@@ -248,6 +254,8 @@ template <typename Reply, typename Request, typename Method>
 Answer<Reply> Control::AskWhile(const std::string& address, Method method,
                                 const Request& request, absl::Duration timeout,
                                 const KeepWaiting& keep_waiting) {
+  const UseCount::Use use(requests_);
+  PARAMO_RETURN_IF_ERROR(CheckMayRequest(use));
   constexpr absl::Duration kCheckPeriod = absl::Milliseconds(100);
   grpc::CompletionQueue queue;
   grpc::ClientContext context;

@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "client/core/control/convert.h"
 #include "client/core/control/tried.h"
+#include "client/core/core.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -55,6 +56,8 @@ void View::Stop() {
   for (std::thread& thread : threads) {
     if (thread.joinable()) thread.join();
   }
+  MutexLock lock(mu_);
+  tables_.clear();  // the handles keep the Core alive
 }
 
 void View::Run(Watcher& me) {
@@ -230,7 +233,7 @@ std::shared_ptr<const TableHandle> View::AddTableLocked(TableInfo info) {
   std::shared_ptr<const TableHandle>& newest = tables_[info.id];
   if (newest != nullptr && newest->info.version >= info.version) return newest;
   auto handle = std::make_shared<TableHandle>();
-  handle->core = core_;
+  handle->core = core_->shared_from_this();
   constexpr size_t kRowHeaderBytes = 32;  // docs/formats/row.md
   handle->stored_row_bytes =
       kRowHeaderBytes + sizeof(float) * (info.spec.dim + SlotFloats(info.spec));

@@ -211,18 +211,40 @@ void Delivery::Fill(const Call& call, const std::vector<uint32_t>& parcels,
   Start(std::move(filler), now, effects);
 }
 
+std::shared_ptr<Call> Delivery::Find(uint64_t number) const {
+  const auto found = live_.find(number);
+  return found == live_.end() ? nullptr : found->second;
+}
+
+std::vector<std::shared_ptr<Call>> Delivery::ListCalls() const {
+  std::vector<std::shared_ptr<Call>> calls;
+  calls.reserve(live_.size());
+  for (const auto& [number, call] : live_) calls.push_back(call);
+  return calls;
+}
+
+void Delivery::Cancel(const std::shared_ptr<Call>& call,
+                      const absl::Status& why, absl::Duration now,
+                      Effects& effects) {
+  if (call->open > 0) GiveUp(call, why, now, effects);
+}
+
 void Delivery::Shutdown(Effects& effects) {
   shut_down_ = true;
   const absl::Status why =
       absl::CancelledError("the cluster handle is being destroyed");
-  for (auto* calls : {&fillers_, &live_}) {
-    while (!calls->empty()) {
-      const std::shared_ptr<Call> call = calls->begin()->second;
-      if (call->session != nullptr) call->session->End(why);
-      GiveUp(call, why, absl::ZeroDuration(), effects);
-      // Somebody is still in its memory: Release will finish it.
-      calls->erase(call->number);
-    }
+  std::vector<std::shared_ptr<Call>> calls = ListCalls();
+  for (const auto& [number, call] : fillers_) calls.push_back(call);
+  for (const std::shared_ptr<Call>& call : calls) {
+    if (call->session != nullptr) call->session->End(why);
+    // If a thread is still in the call's memory, Release will finish it.
+    GiveUp(call, why, absl::ZeroDuration(), effects);
+  }
+  // Calls refer to the owner of this object through their tables.
+  flights_.clear();
+  moved_.clear();
+  for (auto& [address, loads] : loads_) {
+    for (Load& load : loads) load.waiting.clear();
   }
 }
 

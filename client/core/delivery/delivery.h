@@ -164,6 +164,14 @@ class Delivery {
   void Tick(absl::Duration now, Effects& effects);
   absl::Duration NextWake() const;
 
+  // The call of that number, or null if it is done.
+  std::shared_ptr<Call> Find(uint64_t number) const;
+  // The calls that are not done, without fillers.
+  std::vector<std::shared_ptr<Call>> ListCalls() const;
+  // Gives up what is still open of the call.
+  void Cancel(const std::shared_ptr<Call>& call, const absl::Status& why,
+              absl::Duration now, Effects& effects);
+
   // Fails every call with CANCELLED, and those that come after.
   void Shutdown(Effects& effects);
 

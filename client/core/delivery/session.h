@@ -26,6 +26,7 @@
 namespace paramo::client {
 
 struct Call;
+class EndedSteps;
 class StepResiduals;
 
 // One push waiting for those before it to go.
@@ -87,6 +88,9 @@ class Session {
   // Of the open step, once it has a compressed push. Shared with its calls.
   std::shared_ptr<StepResiduals>& step() { return step_; }
 
+  // Null except under plain bsp. Set before the first call.
+  std::shared_ptr<EndedSteps>& ended_steps() { return ended_steps_; }
+
   // Calls that found a window full, in order.
   std::deque<std::shared_ptr<Call>>& queue() { return queue_; }
 
@@ -129,6 +133,7 @@ class Session {
   std::vector<Shard> shards_;
   std::deque<std::shared_ptr<Call>> queue_;
   std::shared_ptr<StepResiduals> step_;
+  std::shared_ptr<EndedSteps> ended_steps_;  // shared so that it is opaque
   std::atomic<bool> bulk_{false};  // has made a big push
   std::atomic<bool> awaits_peers_{false};
 };

@@ -8,6 +8,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/job/peer_wait.h"
+#include "client/core/lifetime/caller.h"
 #include "common/base/limits.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
@@ -337,6 +338,7 @@ BatchFeed::~BatchFeed() = default;
 
 Result<BatchFeed::Item> BatchFeed::Next(uint64_t clock,
                                         std::chrono::milliseconds patience) {
+  if (Status bad = client::CheckMayBlock(); !bad.ok()) return bad;
   return impl_->Next(clock, absl::FromChrono(patience));
 }
 std::vector<BatchFeed::BatchRef> BatchFeed::Upcoming(size_t count) const {

@@ -6,6 +6,7 @@
 #include "client/core/calls/errors.h"
 #include "client/core/control/convert.h"
 #include "client/core/job/job_core.h"
+#include "client/core/lifetime/caller.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo {
@@ -13,11 +14,15 @@ namespace paramo {
 using client::CallOptions;
 using client::FromAbsl;
 using client::FromProto;
+using client::RunBlocking;
 
 inline namespace sdk {
 
 Job::Job(std::unique_ptr<client::JobCore> core) : core_(std::move(core)) {}
-Job::~Job() = default;
+
+Job::~Job() {
+  client::RunTeardown([core = core_.release()] { delete core; });
+}
 
 Result<std::unique_ptr<Job>> Job::Join(Cluster& cluster,
                                        const std::string& name) {
@@ -88,7 +93,7 @@ Future<Status> Job::PullAsync(std::span<const PullPart> parts, uint64_t clock,
 
 Status Job::Pull(std::span<const PullPart> parts, uint64_t clock,
                  std::chrono::milliseconds deadline, const std::string& codec) {
-  return PullAsync(parts, clock, deadline, codec).get();
+  return RunBlocking([&] { return PullAsync(parts, clock, deadline, codec); });
 }
 
 Future<Result<PushAck>> Job::PushAsync(std::span<const PushPart> parts,
@@ -98,7 +103,7 @@ Future<Result<PushAck>> Job::PushAsync(std::span<const PushPart> parts,
 
 Result<PushAck> Job::Push(std::span<const PushPart> parts,
                           const StepOptions& options) {
-  return PushAsync(parts, options).get();
+  return RunBlocking([&] { return PushAsync(parts, options); });
 }
 
 PushPullFutures Job::PushPullAsync(std::span<const PushPart> pushes,

@@ -10,6 +10,8 @@
 #include "client/core/calls/errors.h"
 #include "client/core/control/convert.h"
 #include "client/core/control/outage_wait.h"
+#include "client/core/job/ended_steps.h"
+#include "client/core/lifetime/caller.h"
 #include "common/base/kept_push.h"
 #include "common/base/random.h"
 #include "common/clock/deadline.h"
@@ -118,9 +120,13 @@ Result<std::unique_ptr<JobCore>> JobCore::Join(Core& core,
   job->first_clock_ = (*reply)->first_clock();
   job->spec_ = FromProto((*reply)->spec());
   if (job->spec_.lease.count() == 0) job->spec_.lease = kListingLease;
-  job->session_ =
-      std::make_shared<Session>((*reply)->session(), (*reply)->session_epoch(),
-                                core.view().map()->shard_count());
+  job->session_ = std::make_shared<Session>(
+      (*reply)->session(), (*reply)->session_epoch(), core.shard_count());
+  const Sync& sync = job->spec_.sync;
+  if (sync.kind == Sync::kBsp && sync.backup_workers == 0) {
+    job->session_->ended_steps() =
+        std::make_shared<EndedSteps>(job->first_clock_);
+  }
   job->ledger_ = std::make_shared<StepLedger>(job->first_clock_);
   job->pulls_ = std::make_shared<GatedPulls>(core, job->session_, name);
   if (job->first_clock_ > 0) {
@@ -145,8 +151,7 @@ std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
   job->spec_.sync = Sync::kAsync;
   job->spec_.lease = kListingLease;
   job->phase_ = JobPhase::kRunning;
-  job->session_ =
-      std::make_shared<Session>(0, 0, core.view().map()->shard_count());
+  job->session_ = std::make_shared<Session>(0, 0, core.shard_count());
   job->ledger_ = std::make_shared<StepLedger>(0);
   job->pulls_ = std::make_shared<GatedPulls>(core, job->session_, name);
   job->StartHeartbeats();
@@ -212,7 +217,8 @@ BatchFeed* JobCore::StartedFeed() {
 
 Future<Status> JobCore::Pull(std::span<const PullPart> parts,
                              const CallOptions& call) {
-  if (call.deadline.count() > 0 || spec_.sync.kind == Sync::kAsync) {
+  if (call.deadline.count() > 0 || spec_.sync.kind == Sync::kAsync ||
+      IsForked()) {
     return core_.Pull(parts, session_, call);
   }
   return pulls_->Pull(parts, call, absl::FromChrono(timeout_.load()));
@@ -220,6 +226,8 @@ Future<Status> JobCore::Pull(std::span<const PullPart> parts,
 
 Future<Result<PushAck>> JobCore::Push(std::span<const PushPart> parts,
                                       const StepOptions& step) {
+  // The Core refuses this, before any lock is taken.
+  if (!core_.CheckOpen().ok()) return core_.Push(parts, {}, session_, {});
   // Edits use the member's session, which fences them, but begin no step.
   if (!step.ends_step && !parts.empty() &&
       std::all_of(parts.begin(), parts.end(), [](const PushPart& part) {
@@ -233,6 +241,9 @@ Future<Result<PushAck>> JobCore::Push(std::span<const PushPart> parts,
 PushPullFutures JobCore::PushPull(std::span<const PushPart> pushes,
                                   std::span<const PullPart> pulls,
                                   const StepOptions& step) {
+  if (!core_.CheckOpen().ok()) {  // as in Push
+    return core_.PushPull(pushes, pulls, session_, {}, step.clock, {});
+  }
   const std::chrono::milliseconds timeout =
       step.deadline.count() > 0 ? step.deadline : timeout_.load();
   PushPullFutures futures = pulls_->PushPull(
@@ -259,12 +270,14 @@ CallOptions JobCore::BeginPush(const StepOptions& step) {
 
 Future<Result<PushAck>> JobCore::Track(Future<Result<PushAck>> push,
                                        const StepOptions& step) {
-  Promise<Result<PushAck>> promise(core_.arrivals());
+  auto promise = core_.MakePromise<Result<PushAck>>();
+  Future<Result<PushAck>> tracked = promise.future();
+  Core::DropHookOf(tracked) = Core::DropHookOf(push);
   push.then([ledger = ledger_, step, promise](Result<PushAck> ack) mutable {
     ledger->OnResponse(step, ack);
     promise.Set(std::move(ack));
   });
-  return promise.future();
+  return tracked;
 }
 
 Result<DataLeases> JobCore::LeaseData(std::span<const DataPosition> positions,
@@ -300,6 +313,7 @@ Result<DataLeases> JobCore::LeaseData(std::span<const DataPosition> positions,
 
 Status JobCore::Barrier(const std::string& name,
                         std::chrono::milliseconds deadline) {
+  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
   auto request = MemberRequest<v1::BarrierRequest>();
   request.set_name(name);
   const bool trained = ledger_->steps().trained;
@@ -399,6 +413,7 @@ Status JobCore::SettleSteps(bool failed) {
 }
 
 Status JobCore::Leave(const std::string& error) {
+  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
   {
     MutexLock lock(mu_);
     if (left_) return Status();

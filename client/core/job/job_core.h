@@ -34,7 +34,9 @@ class JobCore {
   uint32_t rank() const { return rank_; }
   uint64_t first_clock() const { return first_clock_; }
   JobPhase phase() const { return phase_.load(std::memory_order_relaxed); }
-  bool member() const { return member_.load(std::memory_order_relaxed); }
+  bool member() const {
+    return member_.load(std::memory_order_relaxed) && core_.CheckOpen().ok();
+  }
 
   // As the methods of Job.
   void set_timeout(std::chrono::milliseconds timeout) { timeout_ = timeout; }
@@ -78,6 +80,8 @@ class JobCore {
   void LogWait(const std::string& line);
 
   Core& core_;
+  // Shared with the Cluster, which this object may outlive.
+  const std::shared_ptr<Core> shared_core_ = core_.shared_from_this();
   std::shared_ptr<Session> session_;    // shared with calls in flight
   std::shared_ptr<StepLedger> ledger_;  // likewise
   std::shared_ptr<GatedPulls> pulls_;   // likewise

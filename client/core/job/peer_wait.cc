@@ -6,6 +6,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/core.h"
+#include "client/core/job/ended_steps.h"
 
 namespace paramo::client {
 
@@ -20,6 +21,8 @@ std::string WaitTimer::Continue(absl::Duration now, const std::string& job,
 }
 
 struct GatedPulls::Pending {
+  explicit Pending(Promise<Status> result) : promise(std::move(result)) {}
+
   std::vector<PullPart> parts;
   CallOptions options;
   Promise<Status> promise;
@@ -27,6 +30,10 @@ struct GatedPulls::Pending {
   absl::Duration sent_at;
   absl::Duration deadline;
   bool push_failed = false;  // of a PushPull
+
+  Mutex mu;  // held while an attempt starts, because that reads the keys
+  DropHook drop_attempt ABSL_GUARDED_BY(mu);
+  bool lacks_arrays ABSL_GUARDED_BY(mu) = false;
 };
 
 GatedPulls::GatedPulls(Core& core, std::shared_ptr<Session> session,
@@ -37,16 +44,33 @@ std::shared_ptr<GatedPulls::Pending> GatedPulls::Add(
     std::span<const PullPart> parts, const CallOptions& options,
     absl::Duration timeout) {
   const absl::Duration now = core_.clock().Now();
-  auto pull = std::make_shared<Pending>(
-      Pending{.parts = {parts.begin(), parts.end()},
-              .options = options,
-              .promise = Promise<Status>(core_.arrivals()),
-              .started_at = now,
-              .sent_at = now,
-              .deadline = now + timeout});
+  auto pull = std::make_shared<Pending>(core_.MakePromise<Status>());
+  pull->parts.assign(parts.begin(), parts.end());
+  pull->options = options;
+  pull->started_at = pull->sent_at = now;
+  pull->deadline = now + timeout;
   MutexLock lock(mu_);
   clocks_.insert(options.clock);
   return pull;
+}
+
+Future<Status> GatedPulls::FutureOf(const std::shared_ptr<Pending>& pull) {
+  Future<Status> future = pull->promise.future();
+  Core::DropHookOf(future) = [weak = std::weak_ptr(pull)](bool frees_arrays) {
+    DropHook drop;
+    if (const std::shared_ptr<Pending> pending = weak.lock()) {
+      MutexLock lock(pending->mu);
+      pending->lacks_arrays = frees_arrays;
+      drop = pending->drop_attempt;
+    }
+    if (drop) drop(frees_arrays);
+  };
+  return future;
+}
+
+std::string GatedPulls::ExplainOwnWait(uint64_t clock) const {
+  const std::shared_ptr<EndedSteps>& steps = session_->ended_steps();
+  return steps == nullptr ? "" : steps->ExplainOwnWait(clock);
 }
 
 void GatedPulls::Finish(Pending& pull, Status status) {
@@ -63,7 +87,7 @@ Future<Status> GatedPulls::Pull(std::span<const PullPart> parts,
                                 absl::Duration timeout) {
   const std::shared_ptr<Pending> pull = Add(parts, options, timeout);
   Send(pull);
-  return pull->promise.future();
+  return FutureOf(pull);
 }
 
 PushPullFutures GatedPulls::PushPull(std::span<const PushPart> pushes,
@@ -80,7 +104,13 @@ PushPullFutures GatedPulls::PushPull(std::span<const PushPart> pushes,
   PushPullFutures first =
       core_.PushPull(pushes, pulls, session_, options, pull_clock,
                      std::min(kHold, timeout / 2));
-  Promise<Result<PushAck>> pushed(core_.arrivals());
+  auto pushed = core_.MakePromise<Result<PushAck>>();
+  PushPullFutures futures{pushed.future(), FutureOf(pull)};
+  Core::DropHookOf(futures.push) = Core::DropHookOf(first.push);
+  {
+    MutexLock lock(pull->mu);
+    pull->drop_attempt = Core::DropHookOf(first.pull);
+  }
   first.push.then([pull, pushed](Result<PushAck> ack) mutable {
     pull->push_failed = !ack.ok();
     pushed.Set(std::move(ack));
@@ -93,7 +123,7 @@ PushPullFutures GatedPulls::PushPull(std::span<const PushPart> pushes,
     }
     again ? self->Send(pull) : self->Finish(*pull, std::move(status));
   });
-  return {pushed.future(), pull->promise.future()};
+  return futures;
 }
 
 void GatedPulls::Send(const std::shared_ptr<Pending>& pull) {
@@ -101,10 +131,18 @@ void GatedPulls::Send(const std::shared_ptr<Pending>& pull) {
   pull->options.deadline = absl::ToChronoMilliseconds(
       std::clamp(pull->deadline - pull->sent_at, absl::Milliseconds(1),
                  core_.Deadline({})));
-  core_.Pull(pull->parts, session_, pull->options)
-      .then([self = shared_from_this(), pull](Status status) {
-        self->OnResponse(pull, std::move(status));
-      });
+  Future<Status> attempt;
+  {
+    MutexLock lock(pull->mu);
+    attempt =
+        pull->lacks_arrays
+            ? core_.MakeReady(Status(Code::kCancelled, "its future is gone"))
+            : core_.Pull(pull->parts, session_, pull->options);
+    pull->drop_attempt = Core::DropHookOf(attempt);
+  }
+  attempt.then([self = shared_from_this(), pull](Status status) {
+    self->OnResponse(pull, std::move(status));
+  });
 }
 
 void GatedPulls::OnResponse(const std::shared_ptr<Pending>& pull,
@@ -131,11 +169,14 @@ void GatedPulls::OnResponse(const std::shared_ptr<Pending>& pull,
       }
       details.reason = "deadline";
       details.elapsed = absl::ToChronoMilliseconds(now - pull->started_at);
-      details.hint = kJobTimeoutHint;
+      details.hint = ExplainOwnWait(pull->options.clock);
+      if (details.hint.empty()) details.hint = kJobTimeoutHint;
       status = Status(Code::kDeadlineExceeded, std::move(details));
     }
   }
   if (retry) {
+    const std::string own = ExplainOwnWait(pull->options.clock);
+    if (!own.empty()) core_.Log(absl::StrCat("job ", job_, ": ", own));
     Send(pull);
   } else {
     Finish(*pull, std::move(status));

@@ -71,6 +71,9 @@ class GatedPulls : public std::enable_shared_from_this<GatedPulls> {
   std::shared_ptr<Pending> Add(std::span<const PullPart> parts,
                                const CallOptions& options,
                                absl::Duration timeout);
+  // Returns the caller's future, which tells the current attempt of its drop.
+  static Future<Status> FutureOf(const std::shared_ptr<Pending>& pull);
+  std::string ExplainOwnWait(uint64_t clock) const;
   void Finish(Pending& pull, Status status);
   void Send(const std::shared_ptr<Pending>& pull);
   void OnResponse(const std::shared_ptr<Pending>& pull, Status status);

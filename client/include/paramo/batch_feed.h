@@ -37,15 +37,15 @@ inline namespace sdk {
 class BatchFeed {
  public:
   struct Options {
-    JobSpec spec;
+    JobSpec spec = {};
     // As Job::LeaseData. UNAVAILABLE and DEADLINE_EXCEEDED are retried.
     std::function<Result<DataLeases>(std::span<const DataPosition> held,
                                      uint32_t want, uint64_t clock)>
-        lease;
+        lease = {};
     // How long Next may keep returning kNotYet.
     std::chrono::milliseconds timeout = kJobTimeoutDefault;
     // Receives a line every 10 s of such a wait. May be empty.
-    std::function<void(const std::string& line)> log;
+    std::function<void(const std::string& line)> log = {};
     // Whether a report that has had no response for so long is still awaited.
     // If this is empty, none is awaited for more than 1 s.
     std::function<bool(std::chrono::milliseconds waited)> awaits_report = {};

@@ -23,7 +23,7 @@ enum class RowPart {
 };
 
 struct LoadRowsOptions {
-  std::string table;  // its name in the snapshot
+  std::string table = {};  // its name in the snapshot
   RowPart part = RowPart::kAll;
   bool dry_run = false;  // only report whether a row would change
   // An unused snapshot name. If it is set, the call may take and delete an

@@ -30,7 +30,7 @@ struct JobSpec;
 struct ConnectOptions {
   // host:port of the coordinator, and of more seeds if there are any,
   // separated by commas. Empty: $PARAMO_ADDRESS.
-  std::string addresses;
+  std::string addresses = {};
   // How long Connect waits for a cluster that serves every shard.
   std::chrono::milliseconds timeout{10'000};
   // Deadline of every call that names none; 10 minutes at most.
@@ -46,12 +46,15 @@ struct ConnectOptions {
   // (glibc: mallopt). Large pulls that do not go through shared memory are a
   // tenth faster.
   bool keep_memory = true;
-  // Gets a line when a call has waited for more than 5 s, saying for what.
+  // Gets a line when a call has waited for more than 5 s, saying for what, and
+  // when a push has failed and its result was never read.
   // Called from any thread; must not call back. Empty: stderr.
-  std::function<void(const std::string& line)> log;
+  std::function<void(const std::string& line)> log = {};
   // The directory with ca.crt, tls.crt and tls.key (docs/operate/security.md).
   // Unset: $PARAMO_TLS_DIR. Empty: no TLS.
   std::optional<std::string> tls_dir = std::nullopt;
+  // How long the Cluster's destructor waits for pending pushes; 0 = not at all.
+  std::chrono::milliseconds close_timeout{5'000};
 };
 
 // Counters since Connect. Bytes are of messages, without gRPC's framing.
@@ -72,6 +75,8 @@ struct ClusterStats {
   uint64_t push_sections = 0;
   uint64_t pull_sections = 0;
   uint64_t keys_routed = 0;  // that were deduplicated and assigned to shards
+  // Pushes that failed or were cancelled, and whose future was dropped unread.
+  uint64_t unread_push_failures = 0;
 };
 
 // One table's part of Cluster::Announce.
@@ -87,9 +92,10 @@ struct CreatedTable {
   bool created = false;
 };
 
-// Owns the connections and threads. Destroy it after every future is ready
-// and every Job made from it is gone; handles it gave out are then invalid.
-// The destructor fails what is still in flight with CANCELLED.
+// Owns the connections and threads. The destructor waits for pending pushes, up
+// to ConnectOptions::close_timeout, and fails all other calls with CANCELLED.
+// Later calls of its tables and jobs fail with FAILED_PRECONDITION. So does
+// every call, including Connect, in a process that was forked after a Connect.
 //
 // Threads: all methods from any.
 class Cluster {
@@ -150,13 +156,18 @@ class Cluster {
   // ---- Several tables at once -----------------------------------------------
 
   // One request per server for all parts together. Errors, effects and the
-  // life of spans: as Table's methods of the same name.
+  // life of spans: as Table's methods of the same name. Two parts that push
+  // to one table are two updates.
   Status Pull(std::span<const PullPart> parts, const PullOptions& options = {});
   Result<PushAck> Push(std::span<const PushPart> parts,
                        const PushOptions& options = {});
   Result<PushAck> PushPull(std::span<const PushPart> pushes,
                            std::span<const PullPart> pulls,
                            const PushOptions& options = {});
+  Result<RowsByPart> PullRows(std::span<const RowsPart> parts,
+                              const PullOptions& options = {});
+  Future<Result<RowsByPart>> PullRowsAsync(std::span<const RowsPart> parts,
+                                           const PullOptions& options = {});
   Future<Status> PullAsync(std::span<const PullPart> parts,
                            const PullOptions& options = {});
   Future<Result<PushAck>> PushAsync(std::span<const PushPart> parts,
@@ -199,7 +210,8 @@ class Cluster {
   // Returns false if AdmitStepAsync would admit any step. Sends no request.
   bool MayRefuseStep() const;
 
-  // Waits until everything sent before has been answered or has failed.
+  // Waits until everything sent before has been answered or has failed. A
+  // failed push is no error here; see ClusterStats::unread_push_failures.
   // Errors: DEADLINE_EXCEEDED
   Status Flush(std::chrono::milliseconds deadline = std::chrono::seconds(30));
 
@@ -229,9 +241,9 @@ class Cluster {
   client::Core& core() { return *core_; }
 
  private:
-  explicit Cluster(std::unique_ptr<client::Core> core);
+  explicit Cluster(std::shared_ptr<client::Core> core);
 
-  std::unique_ptr<client::Core> core_;
+  std::shared_ptr<client::Core> core_;  // shared with tables, jobs and futures
 };
 
 }  // namespace sdk

@@ -26,16 +26,16 @@ inline namespace sdk {
 // Any call can fail with UNAVAILABLE after `timeout`, with CANCELLED, with
 // PERMISSION_DENIED, or with NOT_FOUND if there is no such federation.
 struct FederationOptions {
-  std::string name;  // [a-z0-9._-]{1,100}
+  std::string name = {};  // [a-z0-9._-]{1,100}
   // host:port of each coordinator, separated by commas. Empty: $PARAMO_ADDRESS.
-  std::string addresses;
-  std::optional<std::string> tls_dir;  // absent: $PARAMO_TLS_DIR
+  std::string addresses = {};
+  std::optional<std::string> tls_dir = {};  // absent: $PARAMO_TLS_DIR
   // How long a request is retried while the cluster is unavailable.
   std::chrono::milliseconds timeout{300'000};
   // Polled on the calling thread while it waits; true cancels the call.
-  std::function<bool()> interrupted;
+  std::function<bool()> interrupted = {};
   // Receives warnings on the calling thread. Empty: stderr.
-  std::function<void(const std::string& line)> log;
+  std::function<void(const std::string& line)> log = {};
 };
 
 // The mean is weighted. The percentiles count each site once.
@@ -101,9 +101,9 @@ struct FederationDetails {
 
 struct FederatedModel {
   uint64_t round = 0;  // that produced it; 0 for the initial model
-  std::string layout;
-  std::string description;
-  std::vector<float> values;
+  std::string layout = {};
+  std::string description = {};
+  std::vector<float> values = {};
 };
 
 // The owner's handle. Rounds run without it. Threads: any.
@@ -144,8 +144,8 @@ class Federation {
 };
 
 struct SiteOptions {
-  std::string name;  // unique; the name in a site certificate overrides it
-  std::string layout;
+  std::string name = {};  // unique; the name in a site certificate overrides it
+  std::string layout = {};
   // Usually the number of training examples. With 0, the only task is
   // kFinished.
   double weight = 1;

@@ -1,15 +1,25 @@
 // The answer of an asynchronous call: small, movable, with one callback.
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <condition_variable>
+#include <exception>
 #include <functional>
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <type_traits>
 #include <utility>
 
+#include "paramo/status.h"
+
 namespace paramo {
+
+namespace client {
+class Core;
+}  // namespace client
+
 inline namespace sdk {
 
 template <typename T>
@@ -29,24 +39,61 @@ class Arrivals {
   ~Arrivals() = default;
 };
 
+namespace internal {
+
+// What a future needs from the connection that makes its call.
+class CallOwner {
+ public:
+  // Whether this process is a fork of the one that connected.
+  virtual bool IsInherited() const = 0;
+  // Fails if this thread must not wait for a call.
+  virtual Status CheckMayWait() const = 0;
+  // Runs a future's callback, during which CheckMayWait fails.
+  virtual void RunCallback(const std::function<void()>& run) const = 0;
+  virtual void ReportUnreadPush(const Status& failure) = 0;
+
+ protected:
+  ~CallOwner() = default;
+};
+
+}  // namespace internal
+
 // Becomes ready exactly once, at the latest at the call's deadline. Dropping
-// it does not cancel the call.
+// it does not cancel the call, which goes on using its borrowed arrays. Only
+// a push that is still queued copies them then, so that a close can send it.
+//
+// If an exception destroys the future, the call stops using those arrays: a
+// pull is cancelled, and a push continues with a copy. So declare the arrays
+// before the future. A failed push whose result is never read is logged.
 //
 // Threads: a Future belongs to one thread at a time; it becomes ready on any.
 template <typename T>
-class [[nodiscard]] Future {
+class PARAMO_NODISCARD Future {
  public:
   Future() = default;
+  Future(const Future& other) : Future(other.state_) {}
+  Future(Future&& other) noexcept = default;
+  Future& operator=(Future other) noexcept {
+    state_.swap(other.state_);
+    return *this;
+  }
+  ~Future() {
+    if (state_ != nullptr && --state_->futures == 0) {
+      Drop(std::uncaught_exceptions() > state_->exceptions);
+    }
+  }
 
   bool valid() const { return state_ != nullptr; }
 
   bool ready() const {
+    if (IsInherited()) return true;
     std::lock_guard<std::mutex> lock(state_->mu);
     return state_->value.has_value() || state_->taken;
   }
 
   // False when `timeout` passed first.
   bool wait_for(std::chrono::milliseconds timeout) const {
+    if (IsInherited()) return true;
     if (state_->arrivals != nullptr && !ready()) {
       return state_->arrivals->ReadUntil([this] { return ready(); }, timeout);
     }
@@ -56,7 +103,17 @@ class [[nodiscard]] Future {
   }
 
   // Waits, then moves the answer out. Once only, and not after then().
+  // Errors: FAILED_PRECONDITION  after a fork, or if it would wait in a
+  // callback
   T get() {
+    if constexpr (kCanFail) {
+      Status refusal = state_->owner ? state_->owner->CheckMayWait() : Status();
+      if (!refusal.ok() && (IsInherited() || !ready())) {
+        Drop(/*frees_arrays=*/true);
+        state_.reset();
+        return refusal;
+      }
+    }
     while (!wait_for(std::chrono::hours(1))) continue;
     std::unique_lock<std::mutex> lock(state_->mu);
     T value = *std::move(state_->value);
@@ -69,10 +126,11 @@ class [[nodiscard]] Future {
 
   // Calls `callback` with the answer: at once if it is there, else on the
   // thread that brings it, which may be one that waits for another answer. It
-  // must be short, must not block, and must not destroy the Cluster. An
+  // must be short; blocking calls of the SDK fail in it. An
   // exception that leaves it ends the process (std::terminate): nobody there
   // could handle it. Takes the place of get().
   void then(std::function<void(T)> callback) {
+    if (IsInherited()) return callback(get());
     std::shared_ptr<State> state = std::move(state_);
     {
       std::lock_guard<std::mutex> lock(state->mu);
@@ -82,20 +140,59 @@ class [[nodiscard]] Future {
       }
       state->taken = true;
     }
-    [&]() noexcept { callback(*std::move(state->value)); }();
+    state->Run(callback, *state->value);
   }
 
  private:
   friend class Promise<T>;
+  friend class client::Core;
+
+  // Whether T is a Status or a Result.
+  template <typename U>
+  static std::true_type IsOutcome(const Result<U>*);
+  static std::is_same<T, Status> IsOutcome(const void*);
+  static constexpr bool kCanFail =
+      decltype(IsOutcome(static_cast<T*>(nullptr)))::value;
+
   struct State {
+    ~State() {
+      if constexpr (kCanFail && !std::is_same_v<T, Status>) {
+        if (is_push && !taken && value.has_value() && !value->ok()) {
+          owner->ReportUnreadPush(value->status());
+        }
+      }
+    }
+
+    void Run(std::function<void(T)>& function, T& result) const noexcept {
+      const auto run = [&] { function(std::move(result)); };
+      owner != nullptr ? owner->RunCallback(run) : run();
+    }
+
     mutable std::mutex mu;
     std::condition_variable cv;
     std::optional<T> value;
     std::function<void(T)> callback;
     bool taken = false;
     Arrivals* arrivals = nullptr;  // null: `cv` tells who waits
+    // Copies that were not dropped. One that was read still counts.
+    std::atomic<int> futures = 0;
+
+    // Only for the SDK's calls, and fixed before the caller gets the future.
+    std::shared_ptr<internal::CallOwner> owner;  // shared with the Cluster
+    std::function<void(bool frees_arrays)> on_drop;
+    int exceptions = 0;  // in flight when the call began
+    bool is_push = false;
   };
-  explicit Future(std::shared_ptr<State> state) : state_(std::move(state)) {}
+  explicit Future(std::shared_ptr<State> state) : state_(std::move(state)) {
+    if (state_ != nullptr) ++state_->futures;
+  }
+
+  bool IsInherited() const {
+    return state_->owner != nullptr && state_->owner->IsInherited();
+  }
+  void Drop(bool frees_arrays) {
+    if (state_->on_drop && !ready()) state_->on_drop(frees_arrays);
+  }
 
   std::shared_ptr<State> state_;  // shared with the Promise
 };
@@ -126,13 +223,15 @@ class Promise {
       }
     }
     if (callback) {
-      [&]() noexcept { callback(std::move(value)); }();
+      state_->Run(callback, value);
     } else if (state_->arrivals != nullptr) {
       state_->arrivals->Announce();
     }
   }
 
  private:
+  friend class client::Core;
+
   std::shared_ptr<typename Future<T>::State> state_;
 };
 

@@ -31,7 +31,7 @@ enum class GossipTopology {
 
 struct GossipOptions {
   // Peers refuse each other unless they agree on these.
-  std::string name;             // [a-z0-9][a-z0-9._-]{0,127}
+  std::string name = {};        // [a-z0-9][a-z0-9._-]{0,127}
   std::string definition = {};  // any text that identifies the model
   GossipTopology topology = GossipTopology::kExponential;
   bool asynchronous = false;  // push-sum instead of synchronous rounds

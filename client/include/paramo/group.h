@@ -23,7 +23,7 @@ inline namespace sdk {
 
 struct GroupOptions {
   // All members must agree on these. Sizes are at most 256.
-  std::string name;       // [a-z0-9][a-z0-9._-]{0,127}
+  std::string name = {};  // [a-z0-9][a-z0-9._-]{0,127}
   uint32_t size = 1;      // members that the first generation waits for
   uint32_t min_size = 1;  // members that later generations wait for
   uint32_t max_size = 0;  // further joiners wait as spares; 0 = size

@@ -73,8 +73,8 @@ struct Sync {
 // of each epoch's shuffled order, which are handed to workers as leases.
 // With `examples` and `batch` both 0 the data is unspecified; see Job::SetData.
 struct JobSpec {
-  std::string name;  // [a-z0-9][a-z0-9._-]{0,127}
-  Sync sync;
+  std::string name = {};  // [a-z0-9][a-z0-9._-]{0,127}
+  Sync sync = {};
   uint32_t workers = 1;  // members to wait for before a round closes
   uint32_t epochs = 1;
   uint64_t examples = 0;  // of one epoch
@@ -83,7 +83,8 @@ struct JobSpec {
   // Silence after which a worker is dead. 0 = the job's lease, which for a new
   // job is the coordinator's --worker-lease. Job::spec() has the result.
   std::chrono::milliseconds lease{0};
-  std::string definition;  // the job file, for people and for reproducing it
+  std::string definition =
+      {};  // the job file, for people and for reproducing it
 };
 
 enum class JobPhase {
@@ -105,7 +106,7 @@ struct WorkerProgress {
   uint64_t pull_bytes = 0;
   double step_ms_p50 = 0;  // of the last second
   double step_ms_p99 = 0;
-  std::string metric_name;  // set by the worker that evaluates
+  std::string metric_name = {};  // set by the worker that evaluates
   double metric = 0;        // on held-out data, after `metric_epoch` epochs
   double metric_epoch = 0;
   // Where a step's time goes, means of the last second: waiting for the batch,
@@ -150,7 +151,7 @@ struct DataPosition {
 };
 
 struct DataLeases {
-  std::vector<DataPosition> leases;  // new ones
+  std::vector<DataPosition> leases = {};  // new ones
   // Nothing is left to hand out, and nothing held by others may come back.
   bool exhausted = false;
   std::chrono::milliseconds retry_after{0};  // when neither: all are leased
@@ -226,7 +227,8 @@ struct JobReport {
 // long computation is not taken for death. The destructor leaves the job with
 // an error if Leave was not called.
 //
-// Threads: all methods from any. The Cluster must outlive it.
+// Once the Cluster is destroyed, calls fail with FAILED_PRECONDITION, and the
+// membership ends with its lease. Threads: all methods from any.
 class Job {
  public:
   // Returns once every server knows the member. If the job is full and one of
@@ -276,13 +278,22 @@ class Job {
   Future<Status> PullAsync(std::span<const PullPart> parts, uint64_t clock,
                            std::chrono::milliseconds deadline = {},
                            const std::string& codec = {});
+  // The same, but they return the rows and borrow nothing.
+  Result<RowsByPart> PullRows(std::span<const RowsPart> parts, uint64_t clock,
+                              std::chrono::milliseconds deadline = {},
+                              const std::string& codec = {});
+  Future<Result<RowsByPart>> PullRowsAsync(
+      std::span<const RowsPart> parts, uint64_t clock,
+      std::chrono::milliseconds deadline = {}, const std::string& codec = {});
 
   // All gradients of step `clock`, and its end: every shard of the cluster is
   // told, touched or not. Exactly once for each clock, in ascending order; what
   // is pushed before with `ends_step` false belongs to the step too.
   // After an error that is not kNo-applied the step may be half contributed:
   // leave (or let go of) this membership and join again.
-  // Errors: as Cluster::Push; FAILED_PRECONDITION  no longer a member
+  // Errors: as Cluster::Push; FAILED_PRECONDITION  no longer a member, or under
+  //         plain bsp, gradients were dropped because this member had passed
+  //         their clock
   Result<PushAck> Push(std::span<const PushPart> parts,
                        const StepOptions& options);
   Future<Result<PushAck>> PushAsync(std::span<const PushPart> parts,

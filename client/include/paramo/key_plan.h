@@ -51,8 +51,7 @@ struct OutputGradients {
   size_t stride = 0;  // in floats; 0 = the table's dim
 };
 
-// Immutable, cheap to copy, and valid as long as the table's Cluster.
-// Threads: any.
+// Immutable and cheap to copy. Threads: any.
 class KeyPlan {
  public:
   // Shapes: keys [n] u64 in any order, n < 2^32; they are copied.

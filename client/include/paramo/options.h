@@ -5,6 +5,8 @@
 #include <cstdint>
 #include <string>
 
+#include "paramo/compiler.h"
+
 namespace paramo {
 inline namespace sdk {
 

@@ -9,6 +9,7 @@
 #include <string>
 #include <vector>
 
+#include "paramo/input_span.h"
 #include "paramo/spec.h"
 #include "paramo/status.h"
 
@@ -43,15 +44,15 @@ struct RowCounters {
 // The state that Assign writes along with the values of n rows. An empty span
 // leaves that state unchanged; a new row starts with zeros.
 struct RowState {
-  std::span<const float> slots = {};           // [n, SlotFloats]
-  std::span<const RowCounters> counters = {};  // [n]
+  InputSpan<float> slots = {};           // [n, SlotFloats]
+  InputSpan<RowCounters> counters = {};  // [n]
 };
 
 struct RowBatch {
-  std::vector<uint64_t> keys;         // [n]
-  std::vector<float> values;          // [n, dim]; of a Tensor [size]
-  std::vector<float> slots;           // [n, SlotFloats], or empty
-  std::vector<RowCounters> counters;  // [n]
+  std::vector<uint64_t> keys = {};         // [n]
+  std::vector<float> values = {};          // [n, dim]; of a Tensor [size]
+  std::vector<float> slots = {};           // [n, SlotFloats], or empty
+  std::vector<RowCounters> counters = {};  // [n]
 
   RowState state() const { return {slots, counters}; }
 };
@@ -67,7 +68,7 @@ struct ScanOptions {
 // A row that exists during the whole scan is returned exactly once, also across
 // failovers. A scan is not a snapshot: each row is current when it is read.
 //
-// Valid as long as its Cluster. Threads: one at a time.
+// Fails once its Cluster is destroyed. Threads: one at a time.
 class RowScanner {
  public:
   // Replaces `batch` with at least one row, or returns false at the end.

@@ -26,8 +26,8 @@ class ReplicaSet;
 inline namespace sdk {
 
 struct ReplicasOptions {
-  std::string addresses;   // host:port,host:port; any of the replicas
-  std::string model = {};  // if set, replicas of another model are refused
+  std::string addresses = {};  // host:port,host:port; any of the replicas
+  std::string model = {};      // if set, replicas of another model are refused
   // Absent means $PARAMO_TLS_DIR, and empty means no TLS.
   std::optional<std::string> tls_dir = {};
   std::chrono::milliseconds deadline{10'000};
@@ -60,8 +60,8 @@ struct ServedVersion {
 };
 
 struct ServedKeys {
-  std::string table;               // or the name of an entry of the manifest
-  std::span<const uint64_t> keys;  // [n], in any order, with repeats
+  std::string table = {};  // or the name of an entry of the manifest
+  std::span<const uint64_t> keys = {};  // [n], in any order, with repeats
 };
 
 struct ServedRows {
@@ -77,9 +77,9 @@ struct ServedLookup {
 
 // It has the limits of Table::TopK.
 struct ServedSearch {
-  std::string table;
-  std::span<const float> queries;  // [q, dim]
-  uint32_t dim = 0;                // if set, it must be the table's
+  std::string table = {};
+  std::span<const float> queries = {};  // [q, dim]
+  uint32_t dim = 0;                     // if set, it must be the table's
   uint32_t k = 0;
   TopKOptions::Metric metric = TopKOptions::Metric::kDot;
   std::optional<std::span<const uint64_t>> allow = {};  // absent = all keys

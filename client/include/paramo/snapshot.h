@@ -187,7 +187,7 @@ Status PinSnapshot(const std::string& name, const std::string& url);
 Status UnpinSnapshot(const std::string& name, const std::string& url);
 
 struct CopySnapshotOptions {
-  std::string to;             // the URL of the destination store
+  std::string to = {};        // the URL of the destination store
   std::string new_name = {};  // empty keeps the name
   ProgressCallback progress = {};
 };
@@ -201,8 +201,8 @@ Result<uint64_t> CopySnapshot(const std::string& name, const std::string& url,
                               const CopySnapshotOptions& options);
 
 struct ExportOptions {
-  std::string table;
-  std::string file;        // ends in .safetensors or .npz
+  std::string table = {};
+  std::string file = {};   // ends in .safetensors or .npz
   std::string since = {};  // export only the changes since this snapshot
   ProgressCallback progress = {};
 };
@@ -223,8 +223,8 @@ Result<ExportedRows> ExportSnapshot(const std::string& name,
 
 // Its snapshots are named NAME-YYYYMMDD-HHMMSS, in UTC.
 struct SnapshotSchedule {
-  std::string name;
-  std::string url;
+  std::string name = {};
+  std::string url = {};
   std::vector<std::string> tables = {};  // empty means all
   // From the end of one snapshot to the start of the next, at least 1.
   // 0 adapts the interval to the measured cost and failure rate.

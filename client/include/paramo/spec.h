@@ -7,6 +7,8 @@
 #include <string>
 #include <vector>
 
+#include "paramo/compiler.h"
+
 namespace paramo {
 inline namespace sdk {
 
@@ -17,7 +19,7 @@ struct UpdateRule {
   std::string name = "sgd";
   // Hyper-parameters by name ("lr", ...); absent ones take their default.
   // Unknown names and values out of range are refused at creation.
-  std::map<std::string, double> params;
+  std::map<std::string, double> params = {};
 };
 
 // The value of a row that no push has touched: a pure function of the table's
@@ -81,17 +83,17 @@ enum class Durability {
 };
 
 struct TableSpec {
-  std::string name;  // [a-z0-9][a-z0-9._-]{0,127}
+  std::string name = {};  // [a-z0-9][a-z0-9._-]{0,127}
   uint32_t dim = 0;  // floats of one row, 1 to 65,536
   // Set for a dense tensor, row-major: its rows are blocks of `dim` elements,
   // key = block number; the last block may be partly unused. Empty: sparse.
-  std::vector<uint64_t> shape;
-  UpdateRule rule;
-  Initializer initializer;
-  NonFinite non_finite;
+  std::vector<uint64_t> shape = {};
+  UpdateRule rule = {};
+  Initializer initializer = {};
+  NonFinite non_finite = {};
   uint64_t seed = 0;  // of the initializer; 0 = chosen at creation
-  Clipping clipping;
-  Schedule schedule;
+  Clipping clipping = {};
+  Schedule schedule = {};
   // For async and ssp jobs. Divides a push's learning rate by 1 + the steps
   // that the fastest live worker is ahead of it.
   bool staleness_scaling = false;
@@ -123,13 +125,14 @@ struct TableSpec {
 
 // What an altered table gets; what is absent stays as it is.
 struct TableChanges {
-  std::optional<UpdateRule> rule;  // its slots must be those of the old one
-  std::optional<NonFinite> non_finite;
-  std::optional<Clipping> clipping;
-  std::optional<Schedule> schedule;
-  std::optional<bool> staleness_scaling;
-  std::optional<double> delay_compensation;
-  std::optional<uint64_t> memory_budget;
+  std::optional<UpdateRule> rule =
+      {};  // its slots must be those of the old one
+  std::optional<NonFinite> non_finite = {};
+  std::optional<Clipping> clipping = {};
+  std::optional<Schedule> schedule = {};
+  std::optional<bool> staleness_scaling = {};
+  std::optional<double> delay_compensation = {};
+  std::optional<uint64_t> memory_budget = {};
   // These need release 0.4.0 on the coordinator and on all servers.
   std::optional<uint32_t> admit_after = std::nullopt;
   std::optional<uint32_t> expire_after_seconds = std::nullopt;

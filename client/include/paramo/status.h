@@ -8,6 +8,8 @@
 #include <string>
 #include <utility>
 
+#include "paramo/compiler.h"
+
 // Public names live in an inline namespace, so that a program that also links
 // Paramo's own libraries never confuses them with names inside the servers.
 namespace paramo {
@@ -47,24 +49,24 @@ enum class Applied {
 
 // What an error knows besides its code. Empty and -1 where it does not apply.
 struct ErrorDetails {
-  std::string message;  // what is wrong
-  std::string action;   // "push", "pull", "create table", ...
-  std::string table;
+  std::string message = {};  // what is wrong
+  std::string action = {};   // "push", "pull", "create table", ...
+  std::string table = {};
   int64_t shard = -1;
-  std::string endpoint;  // host:port that was asked last
+  std::string endpoint = {};  // host:port that was asked last
   int attempts = 0;
   std::chrono::milliseconds elapsed{0};
-  std::optional<Applied> applied;  // pushes only
+  std::optional<Applied> applied = {};  // pushes only
   int sections = 0;                // of a push: one per table and shard
   int sections_taken = 0;          // that the servers have accepted
-  std::string hint;                // what to do about it
+  std::string hint = {};           // what to do about it
   // The server's own word for why it refused, "session_expired", ...
   // (Reason of data.proto); empty when no server did.
-  std::string reason;
+  std::string reason = {};
 };
 
 // The outcome of a call. OK costs nothing; copies share the details.
-class [[nodiscard]] Status {
+class PARAMO_NODISCARD Status {
  public:
   Status() = default;
   Status(Code code, std::string message, std::string hint = "");
@@ -94,7 +96,7 @@ class [[nodiscard]] Status {
 // A value, or why there is none. Reading the value of a failed Result prints
 // the status and aborts: look at ok() first.
 template <typename T>
-class [[nodiscard]] Result {
+class PARAMO_NODISCARD Result {
  public:
   Result(T value) : value_(std::move(value)) {}
   Result(Status status) : status_(std::move(status)) { CheckNotOk(status_); }

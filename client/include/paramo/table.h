@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "paramo/future.h"
+#include "paramo/input_span.h"
 #include "paramo/options.h"
 #include "paramo/rows.h"
 #include "paramo/spec.h"
@@ -24,7 +25,8 @@ struct TableHandle;
 
 inline namespace sdk {
 
-// A handle: cheap to copy, valid as long as its Cluster. Threads: any.
+// A handle: cheap to copy. Once its Cluster is destroyed, its calls fail with
+// FAILED_PRECONDITION. Threads: any.
 class Table {
  public:
   // As the catalogue had it when the table was opened.
@@ -45,6 +47,13 @@ class Table {
   // Cost:    one request per server (more above 4 MiB), one copy of the rows.
   Status Pull(std::span<const uint64_t> keys, std::span<float> rows,
               const PullOptions& options = {}) const;
+
+  // As Pull, but returns the rows, [n, dim]. It copies the keys, and so borrows
+  // nothing.
+  Result<std::vector<float>> PullRows(std::span<const uint64_t> keys,
+                                      const PullOptions& options = {}) const;
+  Future<Result<std::vector<float>>> PullRowsAsync(
+      std::span<const uint64_t> keys, const PullOptions& options = {}) const;
 
   // Applies one gradient per key.
   //
@@ -71,20 +80,20 @@ class Table {
                            std::span<float> rows,
                            const PushOptions& options = {}) const;
 
-  // The same without waiting. All spans must stay valid, and those that are
+  // The same without waiting. The call owns temporary and moved containers.
+  // Other arrays are borrowed: they must stay valid, and those that are
   // read unchanged, until the future is ready; it is at the latest at the
   // deadline. Pushes of one thread reach each shard in the order made; a pull
   // need not see a push that has not been answered. The first push of a
   // Cluster opens its session, and waits for the coordinator to do so.
-  Future<Status> PullAsync(std::span<const uint64_t> keys,
-                           std::span<float> rows,
+  Future<Status> PullAsync(InputSpan<uint64_t> keys, std::span<float> rows,
                            const PullOptions& options = {}) const;
-  Future<Result<PushAck>> PushAsync(std::span<const uint64_t> keys,
-                                    std::span<const float> grads,
+  Future<Result<PushAck>> PushAsync(InputSpan<uint64_t> keys,
+                                    InputSpan<float> grads,
                                     const PushOptions& options = {}) const;
-  Future<Result<PushAck>> PushPullAsync(std::span<const uint64_t> push_keys,
-                                        std::span<const float> grads,
-                                        std::span<const uint64_t> pull_keys,
+  Future<Result<PushAck>> PushPullAsync(InputSpan<uint64_t> push_keys,
+                                        InputSpan<float> grads,
+                                        InputSpan<uint64_t> pull_keys,
                                         std::span<float> rows,
                                         const PushOptions& options = {}) const;
 

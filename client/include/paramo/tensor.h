@@ -6,6 +6,7 @@
 #include <memory>
 #include <span>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "paramo/table.h"
@@ -29,7 +30,8 @@ class RowVersions;
 // ones would leave a layer of a megabyte unevenly spread over the servers.
 inline constexpr uint32_t kTensorDimDefault = 4096;
 
-// A handle: cheap to copy, valid as long as its Cluster. Threads: any.
+// A handle: cheap to copy. Once its Cluster is destroyed, its calls fail with
+// FAILED_PRECONDITION. Threads: any.
 class Tensor {
  public:
   const TableInfo& info() const;
@@ -44,9 +46,14 @@ class Tensor {
   Result<PushAck> Push(std::span<const float> grads,
                        const PushOptions& options = {}) const;
 
+  // As Pull, but returns the values, [size].
+  Result<std::vector<float>> PullRows(const PullOptions& options = {}) const;
+  Future<Result<std::vector<float>>> PullRowsAsync(
+      const PullOptions& options = {}) const;
+
   Future<Status> PullAsync(std::span<float> values,
                            const PullOptions& options = {}) const;
-  Future<Result<PushAck>> PushAsync(std::span<const float> grads,
+  Future<Result<PushAck>> PushAsync(InputSpan<float> grads,
                                     const PushOptions& options = {}) const;
 
   // As Table's. values is [size]. The state is per block: n is size / dim,
@@ -66,10 +73,10 @@ class Tensor {
   std::shared_ptr<const client::TableHandle> handle_;  // shared by copies
 };
 
-// One table's or tensor's part of a pull. Borrows its spans.
+// One table's or tensor's part of a pull. Owns temporary and moved keys,
+// and borrows other arrays.
 struct PullPart {
-  PullPart(const Table& table, std::span<const uint64_t> keys,
-           std::span<float> rows);
+  PullPart(const Table& table, InputSpan<uint64_t> keys, std::span<float> rows);
   PullPart(const Tensor& tensor, std::span<float> values);
   // rows: [u, dim], for plan.keys() (paramo/key_plan.h).
   PullPart(const KeyPlan& plan, std::span<float> rows);
@@ -80,6 +87,13 @@ struct PullPart {
                       std::span<RowCounters> counters_out) {
     slots = slots_out;
     counters = counters_out;
+    return *this;
+  }
+
+  // Fetches the rows' tags (PushPart::AsTags) instead of their values, into
+  // `rows` [n]. A key without a row has the tag 0.
+  PullPart& AsTags() {
+    tags = true;
     return *this;
   }
 
@@ -103,23 +117,40 @@ struct PullPart {
   std::shared_ptr<const client::PlannedKeys> plan;  // owns `keys`, or null
   std::shared_ptr<client::ShardVersions> versions;  // of `rows`, or null
   bool refreshes = false;
+  bool tags = false;
+  InputSpan<uint64_t> given_keys;  // keeps a temporary alive
 };
 
-// One table's or tensor's part of a push. Borrows its spans.
+// One table's or tensor's part of a pull that returns its rows.
+struct RowsPart {
+  RowsPart(const Table& table, InputSpan<uint64_t> keys)
+      : pull(table, std::move(keys), {}) {}
+  explicit RowsPart(const Tensor& tensor) : pull(tensor, {}) {}
+  explicit RowsPart(const KeyPlan& plan) : pull(plan, {}) {}
+
+  PullPart pull;  // without rows
+};
+
+// For each RowsPart, its rows in the shape that a PullPart has.
+using RowsByPart = std::vector<std::vector<float>>;
+
+// One table's or tensor's part of a push. Owns temporary and moved
+// containers, and borrows other arrays.
 struct PushPart {
-  PushPart(const Table& table, std::span<const uint64_t> keys,
-           std::span<const float> grads);
-  PushPart(const Tensor& tensor, std::span<const float> grads);
+  PushPart(const Table& table, InputSpan<uint64_t> keys,
+           InputSpan<float> grads);
+  PushPart(const Tensor& tensor, InputSpan<float> grads);
   // grads: [u, dim], for plan.keys() (paramo/key_plan.h).
-  PushPart(const KeyPlan& plan, std::span<const float> grads);
+  PushPart(const KeyPlan& plan, InputSpan<float> grads);
 
   // The same with the values that the gradients were computed at, for tables
   // with delay compensation; as large as `grads`. Of a key that occurs more
   // than once its first row counts.
   // Errors: INVALID_ARGUMENT  the table has no delay compensation, or the
   //                           job's contributions wait for a round
-  PushPart& WithPulled(std::span<const float> rows) {
+  PushPart& WithPulled(InputSpan<float> rows) {
     pulled = rows;
+    given_pulled = std::move(rows);
     return *this;
   }
 
@@ -160,7 +191,19 @@ struct PushPart {
     return *this;
   }
 
-  enum class Kind { kGradient, kAssign, kDelete };
+  // `grads` [n] are the rows' new tags. A tag is one number that is stored,
+  // copied and deleted with its row, and that no rule uses. It is 0 in a new
+  // row, and after an Assign that gives a count.
+  // Effects: skips keys without a row, and changes no row's counters.
+  // Errors:  INVALID_ARGUMENT     a duplicate key, or a tag that is negative or
+  //                               not finite
+  //          FAILED_PRECONDITION  a server of the shard is older than 0.8.0
+  PushPart& AsTags() {
+    kind = Kind::kTags;
+    return *this;
+  }
+
+  enum class Kind { kGradient, kAssign, kDelete, kTags };
 
   std::shared_ptr<const client::TableHandle> handle;
   bool whole = false;  // a tensor: every block, `keys` empty
@@ -173,6 +216,10 @@ struct PushPart {
   RowState state;
   std::shared_ptr<client::ErrorFeedback> feedback;  // the compressor's, or null
   std::shared_ptr<const client::PlannedKeys> plan;  // owns `keys`, or null
+  // These keep temporaries alive.
+  InputSpan<uint64_t> given_keys;
+  InputSpan<float> given_grads;
+  InputSpan<float> given_pulled;
 };
 
 }  // namespace sdk

@@ -8,6 +8,8 @@
 #include <optional>
 #include <vector>
 
+#include "paramo/compiler.h"
+
 namespace paramo {
 inline namespace sdk {
 

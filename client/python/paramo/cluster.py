@@ -19,6 +19,7 @@ import numpy as np
 from paramo import _core, gpu
 from paramo.arrays import Context, Rows, array_of, borrowable, keys_of
 from paramo.calls.arguments import _choice, _count, _milliseconds
+from paramo.calls.push_future import PushFuture, UnreadPushes
 from paramo.calls.table_spec import checked_limits, table_spec, tensor_spec
 from paramo.dense import Dense
 from paramo.errors import (
@@ -147,6 +148,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._listed_meters: list[StepMeter] = []  # time them without a job
         self._barriers = 0  # that its workers have come to
         self._awaited: set[Future[Ack]] = set()  # by close()
+        self._unread = UnreadPushes()
         self._sender = Sender()
         # Completes the reads that paramo.torch has put off or begun early.
         self._before_write: Callable[[], None] = lambda: None
@@ -274,7 +276,9 @@ class Cluster(GroupMethods, SnapshotMethods):
         created.
 
         Args:
-            values: float arrays by name, [a-z0-9._-]*.
+            values: float arrays by key, [A-Za-z0-9._/:-]*. The stored name is
+                in lower case, with "." for "/" and ":". A scalar is stored
+                and pulled with the shape (1,).
             rule: SGD(lr=0.01) if not given.
             durability, codec: as of `table`; first values are exact whatever it is.
             compress: "topk:RATIO" or "sign". The returned object compresses
@@ -291,13 +295,14 @@ class Cluster(GroupMethods, SnapshotMethods):
                                   action=f"create dense {name}",
                                   hint='values={"w0": w0, ...}')
         return self._dense_groups([(name, values, rule)], durability, codec,
-                                  compress, block)[0]
+                                  compress, block, _stored_key)[0]
 
     def _dense_groups(
             self, groups: list[tuple[str, Mapping[str, Any], Rule | None]],
             durability: str = "logged", codec: str = "f32",
             compress: str | None = None,
-            block: int | str | None = None) -> list[Dense]:
+            block: int | str | None = None,
+            stored_key: Callable[[str], str] = str) -> list[Dense]:
         """Does what `dense` does for each name, values and rule, with one
         request to the coordinator and one push."""
         specs, firsts = [], []
@@ -311,8 +316,8 @@ class Cluster(GroupMethods, SnapshotMethods):
                 if compress not in (None, "none"):
                     compressors[-1][key] = _core.PushCompressor(str(compress),
                                                                 first.size)
-                spec = tensor_spec(f"{name}.{key}", first.shape, rule,
-                                   durability, codec, block)
+                spec = tensor_spec(f"{name}.{stored_key(key)}", first.shape,
+                                   rule, durability, codec, block)
                 specs.append(spec)
                 firsts.append(first)
         tensors = self._core.create_tensors(specs)
@@ -414,15 +419,20 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._core.delete_job(name)
 
     def flush(self, deadline: float = 30.0) -> None:
-        """Waits until every call made before has been answered or failed."""
+        """Waits until every call made before has been answered or failed.
+
+        A failed push raises nothing here. If its future is dropped unread, the
+        failure is logged, and counted in `stats["unread_push_failures"]`.
+        """
         self._core.flush(_milliseconds(deadline, "deadline"))
+        self._unread.log_total()
 
     # ---- Life ---------------------------------------------------------------
 
     def close(self) -> None:
-        """Waits for calls that block, cancels the others, disconnects. Every
-        future is then ready, and its callbacks are over, unless one of them
-        calls this."""
+        """Waits for calls that block, and up to 5 s for pending pushes. Then
+        it cancels the other calls, and disconnects. Every future is then ready,
+        and its callbacks are over, unless one of them calls this."""
         pushes = [] if self._core.forked else list(self._awaited)
         concurrent.futures.wait(pushes)
         if not (self._core.forked or self.closed):
@@ -433,6 +443,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                     warnings.warn(f"a pending lookup or step failed: {failed}",
                                   RuntimeWarning, stacklevel=2)
         self._core.close()
+        self._unread.log_total()
         if self._local is not None and not self._core.forked:
             self._local.close()
         for push in pushes:
@@ -463,8 +474,11 @@ class Cluster(GroupMethods, SnapshotMethods):
         """Counters since `connect`: pushes, pulls, requests, retries,
         bytes_sent, bytes_received, shm_bytes (of both, through shared memory),
         shm_full (requests that found no room there), parked_us, calls (a push
-        with pulls counts once), push_sections, pull_sections, keys_routed."""
-        return self._core.stats
+        with pulls counts once), push_sections, pull_sections, keys_routed,
+        unread_push_failures (failed pushes whose future was dropped unread)."""
+        stats = self._core.stats
+        stats["unread_push_failures"] += self._unread.count
+        return stats
 
     def __repr__(self) -> str:
         if self._core.forked:
@@ -528,7 +542,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         return next(iter(self._listed_meters), None)
 
     def _push_before_close(self, parts: list[Any]) -> Future[Ack]:
-        """Starts a push that `close` waits for instead of cancelling it."""
+        """Starts a push that `close` waits for until its deadline."""
         future = self._push_async(parts, None)
         self._awaited.add(future)
         future.add_done_callback(self._awaited.discard)
@@ -576,7 +590,7 @@ class Cluster(GroupMethods, SnapshotMethods):
                     **more: Any) -> Future[Ack]:
         self._before_write()
         caller, options = self._caller(deadline, push=True, **more)
-        future: Future[Ack] = Future(self._meter(), "push")
+        future: Future[Ack] = PushFuture(self._meter(), self._unread)
 
         def settle(ack: Any, error: BaseException | None) -> None:
             future._settle(
@@ -610,3 +624,8 @@ def _close_all() -> None:
 
 
 atexit.register(_close_all)
+
+
+def _stored_key(key: str) -> str:
+    """Makes the names of JAX and Keras, such as "Dense_0/kernel", valid."""
+    return str(key).lower().replace("/", ".").replace(":", ".")

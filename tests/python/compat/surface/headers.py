@@ -101,4 +101,6 @@ def _calls(name, node):
 
 
 def _short(text):
-    return re.sub(r"\b(paramo|sdk|std)::", "", text)
+    text = re.sub(r"\b(paramo|sdk|std)::", "", text)
+    # An InputSpan is a span, and accepts every argument that a span accepts.
+    return re.sub(r"\bInputSpan<(\w+)>", r"span<const \1>", text)
