@@ -25,6 +25,24 @@ _UINT64 = np.dtype(np.uint64)
 _INT64 = np.dtype(np.int64)
 _FLOAT32 = np.dtype(np.float32)
 
+# Objects that are mistaken for arrays, by the name of a class or base class:
+# what each one is, and what to do.
+_TRACED = ("is being traced, and has no values yet",
+           "pull and push outside of jax.jit, jax.grad and tf.function")
+_NESTED = ("is a mapping; an array is needed",
+           'flatten nested parameters to one level: {"layer/kernel": array}')
+_NOT_ARRAYS = {
+    "Tracer": _TRACED,
+    "SymbolicTensor": _TRACED,
+    "KerasTensor": _TRACED,
+    "dict": _NESTED,
+    "Mapping": _NESTED,
+    "IndexedSlices": (
+        "is an IndexedSlices, which holds only some rows",
+        "tf.convert_to_tensor(grad); or, if its indices are the table's keys, "
+        "table.push(grad.indices, grad.values)"),
+}
+
 
 class Context:
     """What an error says of the call: "push" of a table."""
@@ -57,12 +75,22 @@ def array_of(value: Any, name: str, context: Context) -> npt.NDArray[Any]:
         return value
     if _is_bfloat16(value):
         value = value.float()
+    _check_has_values(value, name, context)
+    refusal = None
     if hasattr(value, "__dlpack__"):
-        return _from_dlpack(value, name, context)
+        try:
+            return _from_dlpack(value, name, context)
+        except InvalidArgument as error:
+            # DLPack cannot bring bfloat16 or an array on several devices to
+            # NumPy, but JAX and TensorFlow can copy them.
+            if not hasattr(value, "__array__"):
+                raise
+            if hasattr(value, "detach") or gpu.holds(value):
+                refusal = error  # has a better hint than the error below
     try:
         return np.asarray(value)
-    except (TypeError, ValueError, OverflowError) as error:
-        raise context.invalid(
+    except (TypeError, ValueError, OverflowError, RuntimeError) as error:
+        raise refusal or context.invalid(
             f"{name} cannot be made an array: {error}",
             f"pass a NumPy array as {name}") from error
 
@@ -122,6 +150,9 @@ def keys_of(value: Any, context: Context) -> Keys:
 def rows_of(value: Any, name: str, shape: tuple[int, ...],
             context: Context) -> Rows:
     """Checked gradients or values, float32 of that shape, contiguous."""
+    if value is None:
+        raise context.invalid(f"{name} is None", "pass an array, or leave out "
+                              "a tensor that has no gradient")
     rows = array_of(value, name, context)
     if rows.dtype != _FLOAT32:
         if not _fits_float32(rows.dtype) and (
@@ -129,7 +160,8 @@ def rows_of(value: Any, name: str, shape: tuple[int, ...],
             raise context.invalid(
                 f"{name} has type {rows.dtype}; float32 is needed",
                 f"{name}.astype(np.float32)")
-        rows = np.atleast_1d(rows)
+    if not rows.ndim:  # a dense scalar is stored with the shape (1,)
+        rows = rows.reshape(1)
     _check_shape(rows, name, shape, context)
     return borrowable(rows, _FLOAT32)
 
@@ -146,7 +178,10 @@ def out_of(value: Any, shape: tuple[int, ...], context: Context) -> Rows:
     else:
         if is_bfloat16 := _is_bfloat16(value) and not value.requires_grad:
             value = value.view(sys.modules["torch"].int16)
-        out = array_of(value, "out", context)
+        _check_has_values(value, "out", context)
+        # array_of might return a copy of an array that DLPack cannot share.
+        convert = _from_dlpack if hasattr(value, "__dlpack__") else array_of
+        out = convert(value, "out", context)
         writable = np.asarray(value)
         if writable.ctypes.data != out.ctypes.data:
             raise context.invalid(
@@ -207,17 +242,25 @@ def _from_dlpack(value: Any, name: str, context: Context) -> npt.NDArray[Any]:
     if gpu.holds(value):
         value = value.contiguous() if hasattr(value, "contiguous") else value
         return gpu.fetch(value, name, context)
-    kind = value.__dlpack_device__()[0]
-    if int(kind) not in (1, 3):  # kDLCPU, kDLCUDAHost
-        raise context.invalid(
-            f"{name} is neither in the memory of the CPU nor of an NVIDIA GPU",
-            f"{name}.cpu()")
     try:
-        return np.from_dlpack(value)
-    except (BufferError, RuntimeError, TypeError) as error:
+        if int(value.__dlpack_device__()[0]) in (1, 3):  # kDLCPU, kDLCUDAHost
+            return np.from_dlpack(value)
+    except Exception as error:  # TensorFlow has exception classes of its own
         raise context.invalid(
             f"{name} does not share its memory: {error}",
-            f"{name}.detach(), or a NumPy array of it") from error
+            f"{name}.detach(), or a NumPy array of it"
+            if hasattr(value, "detach") else f"pass a NumPy array as {name}"
+        ) from error
+    raise context.invalid(
+        f"{name} is neither in the memory of the CPU nor of an NVIDIA GPU",
+        f"{name}.cpu()")
+
+
+def _check_has_values(value: Any, name: str, context: Context) -> None:
+    for base in type(value).__mro__:
+        if base.__name__ in _NOT_ARRAYS:
+            problem, hint = _NOT_ARRAYS[base.__name__]
+            raise context.invalid(f"{name} {problem}", hint)
 
 
 def _refuse_negative(keys: npt.NDArray[Any], context: Context) -> None:
@@ -227,7 +270,8 @@ def _refuse_negative(keys: npt.NDArray[Any], context: Context) -> None:
     raise context.invalid(
         f"key {keys[at]} at position {at} is negative; keys are integers from "
         "0 to 2**64 - 1",
-        "drop padding (keys[keys >= 0]); a hash is keys.view(np.uint64)")
+        "drop padding (keys[keys >= 0]); for hashes, pass "
+        f"np.asarray(keys).astype(np.uint{8 * keys.itemsize})")
 
 
 def _exact(keys: list[int] | tuple[int, ...], context: Context) -> Keys:

@@ -26,7 +26,11 @@ _KINDS = (2, 13)  # of DLPack: kDLCUDA, kDLCUDAManaged
 
 def holds(value: Any) -> bool:
     """Whether this is an array of a GPU that can be staged."""
-    return int(value.__dlpack_device__()[0]) in _KINDS
+    try:
+        return int(value.__dlpack_device__()[0]) in _KINDS
+    except (AttributeError, BufferError, TypeError):
+        # An array of JAX is traced, on several devices, or deleted.
+        return False
 
 
 def fetch(value: Any, name: str, context: Context) -> npt.NDArray[Any]:

@@ -39,7 +39,7 @@ BAD_GRADS = {
     "another length": (np.ones((2, 4), np.float32), "shape (2, 4)", "each key"),
     "flat": (np.ones(4, np.float32), "shape (4,)", "reshape(1, 4)"),
     "text": ([["a"] * 4], "type <U1", "astype"),
-    "nothing": (None, "type object", "astype"),
+    "nothing": (None, "is None", "has no gradient"),
     "NaN": (np.array([[0, np.nan, 0, 0]], np.float32), "holds a NaN",
             "look for a NaN"),
     "infinite": (np.array([[np.inf, 0, 0, 0]], np.float32), "holds a NaN",
