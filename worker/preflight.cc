@@ -5,6 +5,7 @@
 
 #include "common/base/status.h"
 #include "common/config/paths.h"
+#include "common/versions/registry.h"
 #include "worker/data/files/byte_source.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/files/s3_location.h"
@@ -28,6 +29,15 @@ absl::Status PreflightWeights(const WorkerOptions& options) {
   return Annotate(IsS3Url(input) ? FindDataFiles(input).status()
                                  : LoadSavedSchema(input).status(),
                   "--load-weights");
+}
+
+absl::Status PreflightVersion(const WorkerOptions& options) {
+  if (options.store.empty()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto registry,
+      versions::Registry::Open(options.store, options.ModelToPredict()));
+  return Annotate(registry.Resolve(options.VersionToPredict()).status(),
+                  registry.store().url());
 }
 
 // Reading an example compares the file's columns with the job's.
@@ -66,6 +76,7 @@ absl::Status PreflightExamples(JobFile job) {
   PARAMO_RETURN_IF_ERROR(ReadFirstExample(job.data_file, job.example_format));
   if (job.test_file.empty()) return absl::OkStatus();
   job.example_format.detect_parquet = true;
+  job.example_format.weight_is_optional = true;
   return ReadFirstExample(job.test_file, job.example_format);
 }
 
@@ -97,6 +108,7 @@ absl::Status PreflightWorker(const WorkerOptions& options,
   PARAMO_RETURN_IF_ERROR(
       CheckCanWriteDirectory("--cache-dir", options.job.cache_dir));
   PARAMO_RETURN_IF_ERROR(PreflightWeights(options));
+  PARAMO_RETURN_IF_ERROR(PreflightVersion(options));
   PARAMO_RETURN_IF_ERROR(DeviceGroup::Open(options.device).status());
   return PreflightData(options);
 }

@@ -58,6 +58,7 @@ struct ExampleFormat {
   int key_version = 2;              // see common/text/feature_key.h
   bool absent_is_missing = false;   // a file may lack feature columns
   bool detect_parquet = false;      // instead of following `parquet`
+  bool weight_is_optional = false;  // a file without the column has weights 1
 
   // The rest comes from the model, not from the job file. The defaults are
   // those of a model that does not record them.

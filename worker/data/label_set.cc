@@ -5,6 +5,7 @@
 #include <limits>
 
 #include "absl/strings/ascii.h"
+#include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
@@ -33,7 +34,11 @@ absl::StatusOr<Label> LabelSet::Add(absl::string_view text,
   }
   return reader.Error(absl::StrCat(
       "the label is ", Quoted(text), ", but ",
-      format_.regression ? "regression" : "data.threshold", " needs a number"));
+      format_.regression ? "regression" : "data.threshold", " needs a number",
+      absl::StrContains(text, ',') && format_.csv() && !format_.parquet
+          ? "; remove thousands separators, and set data.decimal to the file's "
+            "decimal mark (point or comma)"
+          : ""));
 }
 
 absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,

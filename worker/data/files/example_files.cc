@@ -18,8 +18,9 @@ namespace {
 
 absl::Status AddTextBlocks(const DataFile& file, const ExampleFormat& format,
                            uint64_t target_bytes,
+                           const std::shared_ptr<ReportLimit>& limit,
                            std::vector<DataBlock>& blocks) {
-  const auto text = std::make_shared<TextExamples>(file);
+  const auto text = std::make_shared<TextExamples>(file, limit);
   uint64_t count = 1;
   if (file.bytes > target_bytes) {
     PARAMO_ASSIGN_OR_RETURN(const bool divisible, text->PrepareRanges(format));
@@ -195,12 +196,15 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     uint64_t target_bytes) {
   PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
   std::vector<DataBlock> blocks;
+  const auto limit = std::make_shared<ReportLimit>();
   for (const DataFile& file : files) {
     PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
     // As in Spark, a part of no bytes is no error. As text, it has no rows.
     const bool empty_part = file.bytes == 0 && files.size() > 1;
-    const auto add = parquet && !empty_part ? AddParquetBlocks : AddTextBlocks;
-    PARAMO_RETURN_IF_ERROR(add(file, format, target_bytes, blocks));
+    PARAMO_RETURN_IF_ERROR(
+        parquet && !empty_part
+            ? AddParquetBlocks(file, format, target_bytes, blocks)
+            : AddTextBlocks(file, format, target_bytes, limit, blocks));
   }
   return blocks;
 }
@@ -209,14 +213,20 @@ absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
     const std::string& pattern, ExampleFormat format, uint64_t target_bytes) {
   if (pattern.empty()) return std::vector<DataBlock>();
   format.detect_parquet = true;
-  return ListDataBlocks(pattern, format, target_bytes);
+  format.weight_is_optional = true;
+  PARAMO_ASSIGN_OR_RETURN(auto blocks,
+                          ListDataBlocks(pattern, format, target_bytes));
+  for (DataBlock& block : blocks) block.is_test = true;
+  return blocks;
 }
 
 absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
                                     const ExampleFormat& format,
                                     const PieceSink& sink) {
-  if (block.text == nullptr) return ReadParquetBlock(block, format, sink);
-  return block.text->Read(block.begin, block.end, format, sink);
+  ExampleFormat own = format;
+  own.weight_is_optional |= block.is_test;
+  if (block.text == nullptr) return ReadParquetBlock(block, own, sink);
+  return block.text->Read(block.begin, block.end, own, sink);
 }
 
 }  // namespace paramo

@@ -44,6 +44,7 @@ struct DataBlock {
   std::shared_ptr<S3Client> s3 = {};
   std::shared_ptr<TextExamples> text = {};
   std::shared_ptr<const ParquetFile> parquet = {};  // if it has several
+  bool is_test = false;                             // from ListTestBlocks
 };
 
 // Divides the files of `pattern` into blocks of about `target_bytes`, in the
@@ -53,8 +54,8 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes);
 
-// The same for test data, which may be Parquet or text whatever `format` says.
-// An empty `pattern` has no blocks.
+// The same for test data, which may be Parquet or text whatever `format` says,
+// and may lack the weight column. An empty `pattern` has no blocks.
 absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
     const std::string& pattern, ExampleFormat format, uint64_t target_bytes);
 

@@ -55,7 +55,10 @@ void LocateColumns(const ExampleFormat& format, const std::string& path,
   };
   if (format.needs_label) {
     layout.label = locate(format.label);
-    if (!format.weight.empty()) layout.weight = locate(format.weight);
+    const bool unweighted =
+        format.weight.empty() ||
+        (format.weight_is_optional && columns[Folded(format.weight)].empty());
+    if (!unweighted) layout.weight = locate(format.weight);
     if (!format.split_id.empty()) {
       const std::vector<size_t>& ids = columns[Folded(format.split_id)];
       if (!ids.empty()) layout.id = ids[0];
@@ -89,8 +92,9 @@ Candidate Match(const ExampleFormat& format, const std::string& path,
     for (const absl::string_view cell : row.cells()) names.emplace_back(cell);
   } else {
     names = format.columns;
-    if (!format.needs_label && cells < names.size()) {
-      std::erase(names, format.label);
+    if ((!format.needs_label || format.weight_is_optional) &&
+        cells < names.size()) {
+      if (!format.needs_label) std::erase(names, format.label);
       if (cells < names.size() && !format.weight.empty()) {
         std::erase(names, format.weight);
       }

@@ -83,8 +83,11 @@ class ParquetFile::RowBuilder final : public Position {
     if (!format_.split_id.empty() && Find(format_.split_id).size() == 1) {
       PARAMO_RETURN_IF_ERROR(Add(format_.split_id, kId));
     }
-    return format_.weight.empty() ? absl::OkStatus()
-                                  : Add(format_.weight, kWeight);
+    if (format_.weight.empty() ||
+        (format_.weight_is_optional && Find(format_.weight).empty())) {
+      return absl::OkStatus();
+    }
+    return Add(format_.weight, kWeight);
   }
 
   const std::vector<ParquetRequest>& requests() const { return requests_; }

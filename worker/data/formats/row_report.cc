@@ -36,7 +36,31 @@ constexpr struct {
 };
 static_assert(std::size(kOddityTexts) == static_cast<size_t>(Oddity::kCount));
 
+constexpr uint64_t kReportedFiles = 10;
+
+void LogOddity(size_t oddity, const std::string& text) {
+  if (static_cast<Oddity>(oddity) == Oddity::kBlankRow) {
+    LogInfo("%s", text);
+  } else {
+    LogWarning("%s", text);
+  }
+}
+
 }  // namespace
+
+bool ReportLimit::Admit(size_t oddity) {
+  uint64_t earlier = 0;
+  {
+    const MutexLock lock(mu_);
+    earlier = files_[oddity]++;
+  }
+  if (earlier == kReportedFiles) {
+    LogOddity(oddity, absl::StrCat("more than ", kReportedFiles, " files have ",
+                                   kOddityTexts[oddity].what,
+                                   "; the other files are not listed"));
+  }
+  return earlier < kReportedFiles;
+}
 
 RowReport::~RowReport() {
   const MutexLock lock(mu_);
@@ -53,7 +77,11 @@ void RowReport::Add(uint64_t block, const RowCounts& counts) {
       total_.entries[i].count += counts.entries[i].count;
     } else if (counts.entries[i].count > 0) {
       total_.entries[i] = counts.entries[i];
-      Log(i, "");
+      if (limit_->Admit(i)) {
+        Log(i, "");
+      } else {
+        logged_[i] = UINT64_MAX;  // also silences the destructor
+      }
     }
   }
 }
@@ -64,11 +92,7 @@ void RowReport::Log(size_t oddity, const char* scope) {
   const std::string text = absl::StrCat(
       path_, ": ", kOddityTexts[oddity].what, ": ", entry.count, scope,
       " (first at ", entry.first, ")", kOddityTexts[oddity].advice);
-  if (static_cast<Oddity>(oddity) == Oddity::kBlankRow) {
-    LogInfo("%s", text);
-  } else {
-    LogWarning("%s", text);
-  }
+  LogOddity(oddity, text);
 }
 
 }  // namespace paramo

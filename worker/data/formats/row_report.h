@@ -3,6 +3,7 @@
 
 #include <array>
 #include <cstdint>
+#include <memory>
 #include <set>
 #include <string>
 #include <utility>
@@ -53,11 +54,26 @@ struct RowCounts {
   std::array<Entry, static_cast<size_t>(Oddity::kCount)> entries;
 };
 
+// Limits the number of files that log each oddity, because a data set may have
+// thousands of similar files. Threads: any.
+class ReportLimit {
+ public:
+  // Counts a file with `oddity`, and returns whether that file may log it.
+  // The first refusal is logged.
+  bool Admit(size_t oddity);
+
+ private:
+  Mutex mu_;
+  std::array<uint64_t, static_cast<size_t>(Oddity::kCount)> files_
+      ABSL_GUARDED_BY(mu_) = {};
+};
+
 // Logs each oddity of a file after the first block that has it, and again on
 // destruction if its count has grown. Threads: any.
 class RowReport {
  public:
-  explicit RowReport(std::string path) : path_(std::move(path)) {}
+  RowReport(std::string path, std::shared_ptr<ReportLimit> limit)
+      : path_(std::move(path)), limit_(std::move(limit)) {}
   ~RowReport();
 
   // A block that is read again is not counted again.
@@ -67,6 +83,7 @@ class RowReport {
   void Log(size_t oddity, const char* scope) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const std::string path_;
+  const std::shared_ptr<ReportLimit> limit_;  // shared by a listing's files
   Mutex mu_;
   std::set<uint64_t> blocks_ ABSL_GUARDED_BY(mu_);
   RowCounts total_ ABSL_GUARDED_BY(mu_);

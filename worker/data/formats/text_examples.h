@@ -1,6 +1,7 @@
 // Reads the examples of one CSV or LIBSVM file, whole or in byte ranges.
 #pragma once
 
+#include <memory>
 #include <optional>
 #include <utility>
 
@@ -18,8 +19,8 @@ namespace paramo {
 // rows of the file. Threads: any, after PrepareRanges.
 class TextExamples {
  public:
-  explicit TextExamples(DataFile file)
-      : file_(std::move(file)), report_(file_.path) {}
+  TextExamples(DataFile file, std::shared_ptr<ReportLimit> limit)
+      : file_(std::move(file)), report_(file_.path, std::move(limit)) {}
 
   // Reads the header. Returns false if the file can only be read whole.
   // Errors: those of LineReader and FindCsvLayout.
