@@ -26,7 +26,8 @@ std::string KeyOf(absl::string_view table) {
 // An operator changes these settings while programs keep asking for the ones
 // that they created the table with. Neither the budget nor the choice between
 // REJECT and SKIP_ROW changes the result of a finite gradient. A program that
-// asks for no budget, as a job file does, accepts any.
+// asks for no budget, as a job file does, accepts any. A job file cannot ask
+// for the options for stale gradients either.
 void KeepOperationalSettings(const v1::Table& there, v1::TableSpec& wanted) {
   const bool altered = there.version() > 1;
   if (altered || wanted.memory_budget() == 0) {
@@ -36,6 +37,10 @@ void KeepOperationalSettings(const v1::Table& there, v1::TableSpec& wanted) {
     wanted.set_admit_after(there.spec().admit_after());
     wanted.set_expire_after_seconds(there.spec().expire_after_seconds());
     wanted.set_max_rows(there.spec().max_rows());
+    if (there.spec().staleness_scaling()) wanted.set_staleness_scaling(true);
+    if (wanted.delay_compensation() == 0) {
+      wanted.set_delay_compensation(there.spec().delay_compensation());
+    }
   }
   const v1::NonFinite& non_finite = there.spec().non_finite();
   if (altered && non_finite.policy() != v1::NonFinite::CLIP &&
