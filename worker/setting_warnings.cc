@@ -16,6 +16,26 @@ void WarnAboutFiles(const char* setting, const std::string& patterns) {
   }
 }
 
+void WarnAboutVersion(const WorkerOptions& options) {
+  const JobFile& job = options.job;
+  if (job.version >= 2 || job.strategy == Strategy::kFederated) return;
+  if (job.strategy == Strategy::kPs && !job.sync.has_rounds() &&
+      job.workers > 1 && !options.reference) {
+    LogWarning(
+        "version: under sync %s, each of the %d workers takes a full step "
+        "with a stale gradient, which can ruin the model; train a new model "
+        "with `version: 2` and the optimizer.lr that suits one worker",
+        job.sync.ToString(), job.workers);
+  }
+  if (job.rule == "ftrl" && job.global_batch > 1) {
+    LogWarning(
+        "version: ftrl gets the mean gradient of a batch, so optimizer.beta, "
+        "l1 and l2 are up to %d times stronger than in the FTRL paper; set "
+        "`version: 2` to give them their usual meaning",
+        job.global_batch);
+  }
+}
+
 }  // namespace
 
 void WarnAboutSettings(const WorkerOptions& options) {
@@ -29,8 +49,16 @@ void WarnAboutSettings(const WorkerOptions& options) {
     WarnAboutFiles("--predict", options.predict_file);
     return;
   }
+  if (!options.record_schema) WarnAboutVersion(options);
   WarnAboutFiles("data.file", options.job.data_file);
   WarnAboutFiles("data.test_file", options.job.test_file);
+  const TableChanges& limits = options.job.row_limits;
+  if (options.reference &&
+      (limits.admit_after || limits.expire_after_seconds || limits.max_rows)) {
+    LogWarning(
+        "--reference keeps every row, and ignores admit_after, expire_after "
+        "and max_rows under `tables`");
+  }
   if (options.job.keep_is_default && !options.record_schema) {
     LogWarning(
         "early_stopping.keep: the job keeps the model of the best epoch, but "

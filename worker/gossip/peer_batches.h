@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <optional>
 
-#include "worker/replicated/lanes.h"
+#include "worker/data/shares/lanes.h"
 #include "worker/step/workload.h"
 
 namespace paramo {

@@ -125,6 +125,32 @@ void ReadBlock(YamlMap& tables, JobFile& job) {
   tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
 }
 
+void ReadRowLimits(YamlMap& tables, JobFile& job) {
+  const auto has = [&](const char* key) {
+    if (tables.Find(key) == nullptr) return false;
+    if (!job.continues()) {
+      tables.Refuse(key,
+                    "applies to the models logistic and deepfm, outside a "
+                    "federation; remove it");
+    }
+    return true;
+  };
+  TableChanges& limits = job.row_limits;
+  if (has("admit_after")) {
+    tables.Int("admit_after", limits.admit_after.emplace(), {0, UINT32_MAX});
+  }
+  if (has("max_rows")) {
+    tables.Int("max_rows", limits.max_rows.emplace(), {0, INT64_MAX});
+  }
+  if (has("expire_after")) {
+    absl::Duration time;
+    tables.Duration("expire_after", time,
+                    {absl::ZeroDuration(), absl::Seconds(UINT32_MAX)});
+    limits.expire_after_seconds = static_cast<uint32_t>(
+        absl::ToInt64Seconds(absl::Ceil(time, absl::Seconds(1))));
+  }
+}
+
 void ReadTables(YamlMap& tables, JobFile& job) {
   tables.Text("prefix", job.table_prefix);
   CheckName(tables, "prefix", job.table_prefix, kPrefixBytesMax);
@@ -138,6 +164,7 @@ void ReadTables(YamlMap& tables, JobFile& job) {
                      " has none; remove it, or use the model deepfm or link"));
   }
   if (job.dense()) ReadBlock(tables, job);
+  ReadRowLimits(tables, job);
 }
 
 }  // namespace
@@ -164,6 +191,15 @@ float JobFile::LocalRate(uint64_t clock) const {
 }
 
 UpdateRule JobFile::TableRule() const {
+  if (version >= 2 && rule == "ftrl" && dense()) {
+    // The settings are for sums of gradients, and dense models push means.
+    UpdateRule for_means{rule, rule_params};
+    for_means.params.try_emplace("beta", 1);
+    for (const char* name : {"beta", "l1", "l2"}) {
+      for_means.params[name] /= static_cast<double>(global_batch);
+    }
+    return for_means;
+  }
   if (averaging.rule.empty()) return {rule, rule_params};
   UpdateRule outer{averaging.rule, averaging.rule_params};
   outer.params["lr"] *= rule_params.at("lr");
@@ -185,10 +221,9 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   PARAMO_ASSIGN_OR_RETURN(const YamlNode root, ParseYaml(text, file));
   JobFile job;
   job.text = std::string(text.data(), text.size());
-  int64_t version = 0;
   std::string sync = "bsp";
   YamlMap map(root);
-  map.Int("version", version, {1, 1}).Required();
+  map.Int("version", job.version, {1, 2}).Required();
   map.Text("job", job.job).Required();
   CheckName(map, "job", job.job, kTableNameBytesMax);
   map.Text("sync", sync);

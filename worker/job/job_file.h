@@ -43,6 +43,7 @@ enum class Strategy {
 };
 
 struct JobFile {
+  int version = 1;  // selects the arithmetic; see worker/job/step_scale.h
   std::string job;
   Sync sync;
   Strategy strategy = Strategy::kPs;
@@ -90,6 +91,8 @@ struct JobFile {
   std::string table_storage = "f32";  // of embeddings
   size_t table_block = 4096;          // elements of one row of a dense tensor
   bool derives_blocks = false;        // overrides table_block in a cluster
+  // Admission, expiry and max_rows of sparse tables, if the file sets them.
+  TableChanges row_limits;
 
   std::string text;  // the file itself
 

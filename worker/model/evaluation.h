@@ -16,6 +16,9 @@ struct Evaluation {
   std::vector<float> unseen = {};  // by field, the share of unseen values
   // The mean of weight times the second derivative of the loss by the output.
   double curvature = 0;
+  double constant_loss = 0;  // of always predicting the mean label
+  // Whether `loss` exceeds `constant_loss` by more than chance explains.
+  bool is_worse_than_constant = false;
 
   // Returns "NAME 0.1234" for each of `figures`, each preceded by `separator`.
   std::string FormatFigures(const char* separator) const;

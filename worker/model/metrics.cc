@@ -59,6 +59,7 @@ void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
       loss_ += weight * error * error;
       score_ += weight * output;
       label_ += weight * batch.targets[e];
+      label_squares_ += weight * batch.targets[e] * batch.targets[e];
     } else {
       const bool positive = batch.labels[e] != 0;
       loss_ += weight * Logistic(outputs[e], positive).loss;
@@ -80,7 +81,23 @@ Evaluation Metrics::Finish() {
   }
   result.figures.emplace_back("mean_score", score_ / weight_);
   result.figures.emplace_back("mean_label", label_ / weight_);
+  CompareWithConstant(result);
   return result;
+}
+
+// The margin is 5% plus about three standard errors. A log loss is only as
+// precise as the count of the rarer class.
+void Metrics::CompareWithConstant(Evaluation& result) const {
+  const double mean = label_ / weight_;
+  const double variance =
+      (regression_ ? label_squares_ / weight_ : mean) - mean * mean;
+  if (!(variance > 1e-12 * mean * mean)) return;  // the labels are all equal
+  result.constant_loss =
+      regression_ ? variance
+                  : -mean * std::log(mean) - (1 - mean) * std::log1p(-mean);
+  const double count = examples_ * (regression_ ? 1 : std::min(mean, 1 - mean));
+  result.is_worse_than_constant =
+      !(result.loss <= result.constant_loss * (1.05 + 3 / std::sqrt(count)));
 }
 
 }  // namespace paramo

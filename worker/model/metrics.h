@@ -15,13 +15,15 @@ class Metrics {
  public:
   explicit Metrics(bool regression) : regression_(regression) {}
 
-  // Shapes: outputs [batch.size], as Scorer::Score returns them.
+  // Shapes: outputs [batch.size], as ExampleScorer::Score returns them.
   void Add(const Batch& batch, absl::Span<const float> outputs);
 
   // The metric is NaN unless both classes occur with a weight above 0.
   Evaluation Finish();
 
  private:
+  void CompareWithConstant(Evaluation& result) const;
+
   const bool regression_;
   // Each logit with its weight, which is negated for the negative class.
   std::vector<std::pair<float, float>> scored_;
@@ -29,6 +31,7 @@ class Metrics {
   double loss_ = 0;  // weighted sums
   double score_ = 0;
   double label_ = 0;
+  double label_squares_ = 0;
   double curvature_ = 0;
   double examples_ = 0;
 };

@@ -7,9 +7,9 @@
 
 #include "absl/status/statusor.h"
 #include "common/clock/clock.h"
+#include "worker/data/shares/lanes.h"
 #include "worker/parallel/part.h"
 #include "worker/parallel/part_layers.h"
-#include "worker/replicated/lanes.h"
 #include "worker/step/read_ahead.h"
 #include "worker/step/slowdown.h"
 #include "worker/step/trainer.h"

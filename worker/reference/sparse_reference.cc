@@ -3,6 +3,8 @@
 #include <utility>
 
 #include "common/base/status.h"
+#include "worker/job/loss_warning.h"
+#include "worker/job/step_scale.h"
 #include "worker/reference/keyed_table.h"
 #include "worker/reference/reference.h"
 #include "worker/reference/reference_rounds.h"
@@ -12,9 +14,11 @@ namespace {
 
 class SparseReference final : public ReferenceModel {
  public:
-  SparseReference(const JobFile& job, SparseModel& model,
+  SparseReference(const JobFile& job, SparseModel& model, size_t examples,
                   std::vector<TableState> start)
-      : threads_(job.threads), model_(model) {
+      : threads_(job.threads),
+        model_(model),
+        scale_(job, Sync::kBsp, examples) {
     const std::vector<SparseTable>& tables = model.tables();
     start.resize(tables.size());
     for (size_t t = 0; t < tables.size(); ++t) {
@@ -84,11 +88,15 @@ class SparseReference final : public ReferenceModel {
       gradients_[t].resize(rows[t].size());
       gradients.push_back(absl::MakeSpan(gradients_[t]));
     }
-    return model_.Gradients(input.batch, input.keys, rows, gradients);
+    const double loss =
+        model_.Gradients(input.batch, input.keys, rows, gradients);
+    ScaleGradients(scale_.ComputeGradientFactor(input.batch), gradients);
+    return loss;
   }
 
   const Threads threads_;
   SparseModel& model_;
+  StepScale scale_;
   std::vector<KeyedTable> tables_;
   std::vector<KeyedTable> kept_;
   std::vector<std::vector<float>> gradients_;  // of one batch
@@ -101,9 +109,11 @@ absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
     const std::function<void(const ReferenceEpoch&)>& on_epoch,
     std::vector<TableState> start) {
-  SparseReference reference(job, model, std::move(start));
+  SparseReference reference(job, model, train.examples(), std::move(start));
   auto result = TrainRounds(job, train, reference, on_epoch);
-  if (result.ok()) result->tables = reference.TakeStates();
+  if (!result.ok()) return result;
+  result->tables = reference.TakeStates();
+  WarnIfWorseThanConstant(job, Sync::kBsp, result->held_out);
   return result;
 }
 

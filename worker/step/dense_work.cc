@@ -1,6 +1,7 @@
 #include <utility>
 
 #include "common/base/status.h"
+#include "worker/job/step_scale.h"
 #include "worker/model/local_steps.h"
 #include "worker/step/client_status.h"
 #include "worker/step/dense_tensors.h"
@@ -17,7 +18,8 @@ class DenseWork final : public StepWork {
   explicit DenseWork(Workload& work)
       : work_(work),
         steps_(*work.model, work.job.step_examples()),
-        values_(AllowsPullAhead(work.job.sync) ? 2 : 1) {
+        scale_(work.job, work.job.sync, work.train->examples()),
+        values_(AllowsPullAhead(work.job) ? 2 : 1) {
     for (const TensorInfo& tensor : work.model->tensors()) {
       for (Buffers& side : values_) side.emplace_back(tensor.elements());
       for (Buffers& side : gradients_) side.emplace_back(tensor.elements());
@@ -53,8 +55,15 @@ class DenseWork final : public StepWork {
     work_.model->Prefetch(input.batch);
   }
   double Gradients(const StepInput& input, uint64_t clock, int side) override {
-    return steps_.Run(parameters_[side], input.batch,
-                      work_.job.LocalRate(clock), gradient_spans_[side]);
+    const double loss =
+        steps_.Run(parameters_[side], input.batch, work_.job.LocalRate(clock),
+                   gradient_spans_[side]);
+    ScaleGradients(scale_.ComputeGradientFactor(input.batch),
+                   gradient_spans_[side]);
+    for (PushPart& part : push_parts_[side]) {
+      part.WithLrScale(scale_.ComputeRateFactor(clock));
+    }
+    return loss;
   }
   std::vector<PushPart> PushParts(const StepInput&, int side) override {
     return push_parts_[side];
@@ -78,6 +87,7 @@ class DenseWork final : public StepWork {
 
   Workload& work_;
   LocalSteps steps_;
+  StepScale scale_;
   std::vector<Tensor> tensors_;
   // By side. The sides share their values unless a pull overlaps with a step.
   std::vector<Buffers> values_;

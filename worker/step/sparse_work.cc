@@ -1,9 +1,13 @@
 #include <algorithm>
+#include <optional>
 #include <utility>
 
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/job/loss_warning.h"
+#include "worker/job/step_scale.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/pulled_uses.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/schema_table.h"
@@ -58,8 +62,17 @@ class SparseWork final : public StepWork {
   }
   void set_gradient_listener(std::function<void(size_t)> listener) override {
     model_.SetGradientListener([this, notify = std::move(listener)](size_t t) {
-      if (notify) notify(tables_.Tensors(t).size());
+      // A gradient that still needs its factor is not final.
+      if (notify && gradient_factor_ == 1) notify(tables_.Tensors(t).size());
     });
+  }
+
+  // A request of an earlier membership may still use the buffers.
+  void SetUsesTable(const Table& table) override {
+    const bool has_earlier = work_.files.mode == RunFiles::Mode::kIncrement;
+    if (!uses_ && (has_earlier || work_.divides_uses())) {
+      uses_.emplace(table, has_earlier);
+    }
   }
 
   bool is_dense() const override { return false; }
@@ -68,6 +81,7 @@ class SparseWork final : public StepWork {
     model_.Prepare(input.batch, input.keys);
     tables_.Announce(*cluster_, input.keys);
     input.plans = tables_.Plan(input.keys);
+    if (uses_) uses_->Prepare(input);
   }
 
   std::vector<PullPart> PullParts(const StepInput& input, int side) override {
@@ -76,10 +90,13 @@ class SparseWork final : public StepWork {
       tables_.AddPart(t, input.plans[t],
                       Fit(input, t, buffers_[t].pulled[side]), parts);
     }
+    if (uses_) uses_->AddParts(input, side, parts);
     return parts;
   }
 
-  double Gradients(const StepInput& input, uint64_t, int side) override {
+  double Gradients(const StepInput& input, uint64_t clock, int side) override {
+    rate_factor_ = scale_.ComputeRateFactor(clock);
+    gradient_factor_ = scale_.ComputeGradientFactor(input.batch);
     std::vector<absl::Span<const float>> rows;
     std::vector<absl::Span<float>> gradients;
     for (size_t t = 0; t < count_; ++t) {
@@ -88,8 +105,10 @@ class SparseWork final : public StepWork {
       gradients.push_back(
           Fit(input, t, input.plans[t] ? own.gradients : own.pushed[side]));
     }
+    if (uses_) model_.SetKeyUses(uses_->Collect(input, side));
     const double loss =
         model_.Gradients(input.batch, input.keys, rows, gradients);
+    ScaleGradients(gradient_factor_, gradients);
     for (size_t t = 0; t < count_; ++t) PutInPlanOrder(input, t, side);
     return loss;
   }
@@ -100,6 +119,7 @@ class SparseWork final : public StepWork {
       tables_.AddPart(t, input.plans[t],
                       Fit(input, t, buffers_[t].pushed[side]), parts);
     }
+    for (PushPart& part : parts) part.WithLrScale(rate_factor_);
     return parts;
   }
 
@@ -114,11 +134,13 @@ class SparseWork final : public StepWork {
   double held_out_loss() const override { return evaluation_.loss; }
 
   absl::Status Conclude() override {
+    WarnIfWorseThanConstant(job_, job_.sync, evaluation_);
     if (!job_.classifier()) return absl::OkStatus();
-    PARAMO_ASSIGN_OR_RETURN(
-        const std::string history,
-        ComputeHistory(work_, tables_.rows().fetch, evaluation_));
-    return StoreFinalHistory(*cluster_, job_, history);
+    PARAMO_ASSIGN_OR_RETURN(const std::string history,
+                            ComputeHistory(work_, tables_.rows().fetch,
+                                           evaluation_, HistoryKeys::kInRows));
+    PARAMO_RETURN_IF_ERROR(StoreFinalHistory(*cluster_, job_, history));
+    return StoreFinalFigures(*cluster_, work_, evaluation_);
   }
 
   absl::Status Save(const std::string& file) override {
@@ -176,7 +198,6 @@ class SparseWork final : public StepWork {
     ModelState state;
     PARAMO_ASSIGN_OR_RETURN(state.schema,
                             FetchSchema(*cluster_, job_.table_prefix));
-    PARAMO_ASSIGN_OR_RETURN(state.history, FetchFinalHistory(*cluster_, job_));
     for (size_t t = 0; t < count_; ++t) {
       SparseTable table = model_.tables()[t];
       if (!table.dense) {
@@ -184,9 +205,12 @@ class SparseWork final : public StepWork {
       }
       PARAMO_ASSIGN_OR_RETURN(
           state.tables.emplace_back(),
-          FetchTableRows(*cluster_, job_.SpecOf(table.name, t).name,
-                         std::move(table.keys)));
+          FetchTableRows(*cluster_, job_.SpecOf(table.name, t).name, table.keys,
+                         table.dense));
     }
+    PARAMO_ASSIGN_OR_RETURN(
+        state.history,
+        FetchFinalHistory(*cluster_, job_, state.tables[kWeightTable]));
     PARAMO_RETURN_IF_ERROR(
         SaveModelState(file, model_.tables(), job_.rule, std::move(state)));
     return MarkModelSaved(*cluster_, job_);
@@ -196,9 +220,13 @@ class SparseWork final : public StepWork {
   SparseModel& model_;
   const JobFile& job_;
   const size_t count_;  // of tables
+  StepScale scale_{job_, job_.sync, work_.train->examples()};
+  double rate_factor_ = 1;     // of the latest call of Gradients
+  float gradient_factor_ = 1;  // likewise
   Cluster* cluster_ = nullptr;
   ClusterTables tables_;
-  Evaluation evaluation_;  // the latest
+  std::optional<PulledUses> uses_;   // unless the scaler has all that l2 needs
+  Evaluation evaluation_;            // the latest
   std::vector<RowBuffers> buffers_;  // by table
 };
 

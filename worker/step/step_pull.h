@@ -8,13 +8,16 @@
 
 #include "absl/status/status.h"
 #include "paramo/key_plan.h"
+#include "worker/job/job_file.h"
 #include "worker/step/membership.h"
 
 namespace paramo {
 
-// Whether the policy lets a step use parameters that lack the worker's own
-// previous step.
-inline bool AllowsPullAhead(const Sync& sync) {
+// Whether a step may use parameters that lack the worker's own previous step.
+// Version 2 forbids that, because it doubles the staleness of every gradient.
+inline bool AllowsPullAhead(const JobFile& job) {
+  if (job.version >= 2) return false;
+  const Sync& sync = job.sync;
   return sync.kind == Sync::kAsync ||
          (sync.kind == Sync::kSsp && sync.staleness > 0);
 }

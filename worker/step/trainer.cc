@@ -184,7 +184,7 @@ absl::Status Trainer::EvaluateAtNewEpoch() {
 // The feed hands out leased batches in order, so `next` is certain to be the
 // input of this trainer's next step.
 void Trainer::PullAhead() {
-  const bool may_be_stale = AllowsPullAhead(file_.sync);
+  const bool may_be_stale = AllowsPullAhead(file_);
   if (work_.is_dense() && !may_be_stale) return;
   const absl::Duration reading = time_.Now();
   const StepInput* next = reader_.Peek();

@@ -54,7 +54,7 @@ absl::Status CheckImages(const std::string& dir) {
 // What both jobs have in common.
 std::string Head(const DemoJob& job) {
   return absl::StrFormat(
-      "version: 1\n"
+      "version: 2\n"
       "job: %s\n"
       "sync: %s\n"
       "epochs: %d\n"

@@ -4,7 +4,7 @@ server: {replicas: 2}
 snapshots: {claim: store}
 worker:
   job:
-    version: 1
+    version: 2
     job: clicks
     workers: 2
     epochs: 1000000

@@ -41,6 +41,19 @@ class Lanes {
     return batches;
   }
 
+  // The step that has batch `id`. Cost: as for At.
+  uint64_t StepOf(BatchId id) const {
+    auto [shard, first_step] = cursors_[id.data_shard % cursors_.size()];
+    while (shard > id.data_shard) {
+      shard -= cursors_.size();
+      first_step -= plan_.BatchesIn(shard);
+    }
+    for (; shard < id.data_shard; shard += cursors_.size()) {
+      first_step += plan_.BatchesIn(shard);
+    }
+    return first_step + id.batch;
+  }
+
   size_t CountExamples(const std::vector<BatchId>& batches) const {
     size_t examples = 0;
     for (const BatchId id : batches) examples += plan_.RangeOf(id).size;

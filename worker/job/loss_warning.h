@@ -1,0 +1,14 @@
+// Tells the user when training has produced a useless model.
+#pragma once
+
+#include "worker/job/job_file.h"
+#include "worker/model/evaluation.h"
+
+namespace paramo {
+
+// Logs a warning, with the settings that are likely at fault, if the final
+// model is clearly worse than a constant. `sync` is the policy in effect.
+void WarnIfWorseThanConstant(const JobFile& job, const Sync& sync,
+                             const Evaluation& held_out);
+
+}  // namespace paramo

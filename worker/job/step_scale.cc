@@ -1,0 +1,75 @@
+#include "worker/job/step_scale.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace paramo {
+namespace {
+
+// Adam's steps have a fixed size. W steps go W times as far as one step where
+// their gradients agree, and sqrt(W) times as far where they are noise. Both
+// constants come from the trials in docs/adr/0034-steps-scale-with-workers.md.
+constexpr double kShareExponent = 0.75;
+constexpr double kWarmupSteps = 30;
+
+// Whether a step is proportional to the gradient.
+bool IsLinearRule(const JobFile& job) {
+  return job.rule == "sgd" || job.rule == "momentum" || job.rule == "nesterov";
+}
+
+// Whether the rule divides by the root of the sum of all squared gradients.
+bool IsAccumulatingRule(const JobFile& job) {
+  return job.rule == "adagrad" || job.rule == "rowwise_adagrad" ||
+         job.rule == "ftrl";
+}
+
+bool HasCoupledDecay(const JobFile& job) {
+  const auto decay = job.rule_params.find("weight_decay");
+  return decay != job.rule_params.end() && decay->second > 0 &&
+         job.rule != "adamw" && job.rule != "partial_rowwise_adam";
+}
+
+}  // namespace
+
+StepScale::StepScale(const JobFile& job, const Sync& sync, size_t examples)
+    : job_(job),
+      has_rounds_(sync.has_rounds()),
+      lanes_(job.Plan(examples), job.replicas()) {}
+
+float StepScale::ComputeGradientFactor(const Batch& batch) {
+  // The rounds of a dense model stay equal to those of the other strategies.
+  if (job_.version < 2 || (has_rounds_ && job_.dense())) return 1;
+  size_t examples = batch.size;
+  if (has_rounds_) {
+    // The planned round, because clocks leave the plan when a worker fails.
+    const BatchId id = {batch.number >> 32,
+                        static_cast<uint32_t>(batch.number)};
+    examples = lanes_.CountExamples(lanes_.At(lanes_.StepOf(id)));
+  }
+  // JobFile::TableRule converts the settings of a dense model instead.
+  if (job_.rule == "ftrl" && !job_.dense()) return static_cast<float>(examples);
+  // A share of the global batch keeps the optimizer's state valid for any
+  // number of workers. But a linear rule gets its share through the rate, and
+  // the servers add a whole coupled decay to every push.
+  const bool keeps_mean =
+      !has_rounds_ && (IsLinearRule(job_) || HasCoupledDecay(job_));
+  const size_t unit = keeps_mean ? job_.worker_batch() : job_.global_batch;
+  return static_cast<float>(examples) / static_cast<float>(unit);
+}
+
+double StepScale::ComputeRateFactor(uint64_t clock) const {
+  if (job_.version < 2 || has_rounds_) return 1;
+  const double share = 1 / static_cast<double>(job_.workers);
+  if (IsLinearRule(job_)) return share;
+  if (!IsAccumulatingRule(job_)) return std::pow(share, kShareExponent);
+  // The sum of squares grows with the number of pushes, so only the first,
+  // large steps need damping. A short job warms up for a third of its steps.
+  const double steps =
+      share *
+      static_cast<double>(lanes_.plan().batches_per_epoch() * job_.epochs);
+  const double warmup = std::min(kWarmupSteps, steps / 3);
+  return std::lerp(share, 1.0,
+                   std::min(1.0, static_cast<double>(clock) / warmup));
+}
+
+}  // namespace paramo

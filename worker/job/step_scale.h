@@ -1,0 +1,43 @@
+// Scales the steps of a job file of version 2, so that the optimizer's settings
+// mean the same for any number of workers. In version 1, every factor is 1.
+// docs/reference/job_file.md#versions lists the factors.
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+
+#include "absl/types/span.h"
+#include "worker/data/dataset.h"
+#include "worker/data/shares/lanes.h"
+#include "worker/job/job_file.h"
+
+namespace paramo {
+
+// Borrows the job. Threads: one at a time.
+class StepScale {
+ public:
+  // `sync` is the policy in effect, and `examples` is the size of an epoch.
+  StepScale(const JobFile& job, const Sync& sync, size_t examples);
+
+  // Returns the factor of the batch's mean gradient. Every example then has the
+  // same weight, however many others share its update.
+  float ComputeGradientFactor(const Batch& batch);
+
+  // Returns the factor of the learning rate for a push at `clock`.
+  double ComputeRateFactor(uint64_t clock) const;
+
+ private:
+  const JobFile& job_;
+  const bool has_rounds_;
+  Lanes lanes_;
+};
+
+inline void ScaleGradients(float factor,
+                           absl::Span<const absl::Span<float>> tables) {
+  if (factor == 1) return;
+  for (const absl::Span<float> table : tables) {
+    for (float& gradient : table) gradient *= factor;
+  }
+}
+
+}  // namespace paramo
