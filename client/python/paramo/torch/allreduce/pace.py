@@ -103,7 +103,7 @@ class GroupPace(Pace):
         if is_complete or self._team.is_open:
             self._iteration.end_epoch(is_complete)
             self.counted.unstepped = 0
-        if is_complete:
+        if is_complete and self._team.is_open:
             self._member.saves.end_epoch()
             if not self._checks.steps:  # no update has chosen a leader
                 self._member.is_leader = self._member.group.rank == 0
