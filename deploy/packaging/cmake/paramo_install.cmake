@@ -23,6 +23,30 @@ set_target_properties(paramo_client PROPERTIES
   OUTPUT_NAME paramo EXPORT_NAME client LINKER_LANGUAGE CXX VERSION ${PROJECT_VERSION}
   SOVERSION ${PROJECT_VERSION_MAJOR}.${PROJECT_VERSION_MINOR})
 
+# A program may have its own protobuf, gRPC and Abseil, so the SDK loads renamed
+# copies of them from a folder beside it.
+if(NOT Python_EXECUTABLE)
+  message(FATAL_ERROR "Linking libparamo.so needs Python 3; install python3")
+endif()
+set(sdk_tools ${PROJECT_SOURCE_DIR}/deploy/packaging/sdk)
+set(private_dir paramo-${PROJECT_VERSION})
+target_link_options(paramo_client PRIVATE
+  -Wl,-z,nodelete  # threads of gRPC may outlive a dlclose
+  -Wl,--as-needed,--build-id,--hash-style=gnu -Wl,--version-script=${sdk_tools}/exports.map)
+set_property(TARGET paramo_client APPEND PROPERTY INSTALL_RPATH $ORIGIN/${private_dir})
+set_property(TARGET paramo_client PROPERTY LINK_DEPENDS
+  ${sdk_tools}/exports.map ${sdk_tools}/private_libraries.py ${sdk_tools}/shared_library.py)
+set_target_properties(paramo_client PROPERTIES
+  BUILD_WITH_INSTALL_RPATH ON INSTALL_RPATH_USE_LINK_PATH ON)
+add_custom_command(TARGET paramo_client POST_BUILD VERBATIM
+  COMMAND ${Python_EXECUTABLE} -B ${sdk_tools}/private_libraries.py
+    $<TARGET_FILE:paramo_client> $<TARGET_FILE_DIR:paramo_client>/${private_dir})
+install(DIRECTORY $<TARGET_FILE_DIR:paramo_client>/${private_dir} TYPE LIB COMPONENT sdk)
+foreach(library absl grpc protobuf re2)
+  install(FILES /usr/share/doc/lib${library}-dev/copyright
+    RENAME copyright.${library} TYPE DOC COMPONENT sdk OPTIONAL)
+endforeach()
+
 set(programs paramo paramo-coordinator paramo-serve paramo-server paramo-worker)
 install(TARGETS ${programs} COMPONENT runtime)
 install(TARGETS paramo-bench COMPONENT bench)
