@@ -8,6 +8,7 @@
 #include "client/core/core.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
+#include "common/base/row_tag.h"
 #include "common/base/status.h"
 
 namespace paramo::client {
@@ -47,6 +48,10 @@ absl::Status RowLoader::AddRow(const char* record) {
   if (options_.moments) {
     rows.slots.insert(rows.slots.end(), slots, slots + slot_floats_);
   }
+  if (const float tag = DecodeRowTag(header.tag); tag > 0) {
+    batches_[current_].tagged_keys.push_back(header.key);
+    batches_[current_].tags.push_back(tag);
+  }
   const uint32_t aged =
       std::min(header.last_use + options_.age_seconds, options_.now_seconds);
   rows.counters.push_back({.step = options_.moments ? header.step : 0,
@@ -67,17 +72,20 @@ absl::Status RowLoader::Flush() {
 }
 
 absl::Status RowLoader::Rotate() {
-  if (const RowBatch& rows = batches_[current_].rows; !rows.keys.empty()) {
-    PushPart part(table_, rows.keys, rows.values);
+  Batch& batch = batches_[current_];
+  if (const RowBatch& rows = batch.rows; !rows.keys.empty()) {
+    std::vector<PushPart> parts = {PushPart(table_, rows.keys, rows.values)};
     if (rows.values.empty()) {
-      part.AsDelete();
+      parts[0].AsDelete();
     } else {
-      part.AsAssign(rows.state());
+      parts[0].AsAssign(rows.state());
     }
-    batches_[current_].pending =
-        options_.session == nullptr
-            ? cluster_.PushAsync({&part, 1})
-            : cluster_.core().Push({&part, 1}, {}, options_.session, {});
+    if (!batch.tags.empty()) {  // each shard applies the parts in order
+      parts.emplace_back(table_, batch.tagged_keys, batch.tags).AsTags();
+    }
+    batch.pending = options_.session == nullptr
+                        ? cluster_.PushAsync(parts)
+                        : cluster_.core().Push(parts, {}, options_.session, {});
   }
   current_ = (current_ + 1) % batches_.size();
   Batch& next = batches_[current_];
@@ -91,6 +99,8 @@ absl::Status RowLoader::Rotate() {
   next.rows.values.clear();
   next.rows.slots.clear();
   next.rows.counters.clear();
+  next.tagged_keys.clear();
+  next.tags.clear();
   return ToAbsl(status);
 }
 

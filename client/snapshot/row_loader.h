@@ -42,6 +42,8 @@ class RowLoader {
  private:
   struct Batch {
     RowBatch rows;  // only keys for deletions
+    std::vector<uint64_t> tagged_keys;
+    std::vector<float> tags;
     std::optional<Future<Result<PushAck>>> pending;
   };
 

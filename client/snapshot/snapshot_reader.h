@@ -16,7 +16,7 @@ struct RecordHeader {
   uint64_t lsn;
   uint32_t last_use;
   uint32_t count;
-  uint32_t generation;
+  uint32_t tag;  // see common/base/row_tag.h
   uint32_t step;
 
   static RecordHeader Of(const char* record) {

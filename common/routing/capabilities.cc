@@ -44,6 +44,7 @@ constexpr auto kDefinitions = std::to_array<Definition>({
     {Capability::kMemberRemoval, "member_removal", {0, 7, 0}},
     {Capability::kDeletedCopies, "deleted_copies", {0, 7, 0}},
     {Capability::kStorageReport, "storage_report", {0, 8, 0}},
+    {Capability::kRowTags, "row_tags", {0, 8, 0}},
 });
 static_assert(kDefinitions.size() <= kCapabilitiesMax);
 

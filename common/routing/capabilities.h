@@ -34,6 +34,7 @@ enum class Capability {
   kMemberRemoval,  // MembershipRecord.removed
   kDeletedCopies,  // a primary follows rule 3.17
   kStorageReport,  // HeartbeatRequest.storage
+  kRowTags,        // SECTION_FORM_TAGS
 };
 
 // Every server's list is part of the cluster state, so its size is bounded.

@@ -43,7 +43,7 @@ absl::Status ReadDirectory(const Rope& rope, const SectionView& section,
   uint64_t value_bytes = 0;
   for (const BundleEntry& entry : entries) {
     if (entry.keys == 0) return Malformed("a part has no keys");
-    if (Form(entry.codec).edits()) {
+    if (Form(entry.codec).has(Form::kAssign | Form::kDelete)) {
       return Malformed("an assign or delete needs a section of its own");
     }
     if ((entry.flags & ~(kPartFlags | kPartReturnedOnly)) != 0 ||

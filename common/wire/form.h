@@ -19,6 +19,7 @@ class Form {
   static constexpr uint32_t kDelete = 1U << 10;
   static constexpr uint32_t kSlots = 1U << 11;
   static constexpr uint32_t kCounters = 1U << 12;
+  static constexpr uint32_t kTags = 1U << 14;
   static constexpr size_t kCounterBytes = 12;
 
   Form() = default;
@@ -30,11 +31,14 @@ class Form {
   bool plain() const { return bits_ == 0; }
   bool has(uint32_t any_of) const { return (bits_ & any_of) != 0; }
   // Whether the push bypasses the rule and the job's rounds.
-  bool edits() const { return has(kAssign | kDelete); }
+  bool edits() const { return has(kAssign | kDelete | kTags); }
+  bool may_add_keys() const { return !has(kDelete | kTags); }
 
-  bool IsValidForPull() const { return !has(kLrScale | kAssign | kDelete); }
+  bool IsValidForPull() const {
+    return bits_ == kTags || !has(~(kSlots | kCounters));
+  }
   bool IsValidForPush() const {
-    return plain() || bits_ == kLrScale || bits_ == kDelete ||
+    return plain() || bits_ == kLrScale || bits_ == kDelete || bits_ == kTags ||
            (bits_ & ~(kSlots | kCounters)) == kAssign;
   }
 
@@ -43,13 +47,14 @@ class Form {
   // Bytes per key, given those of its encoded value.
   size_t RowBytes(size_t value_bytes, size_t slot_floats) const {
     if (has(kDelete)) return 0;
+    if (has(kTags)) return sizeof(float);
     return value_bytes + (has(kSlots) ? slot_floats * sizeof(float) : 0) +
            (has(kCounters) ? kCounterBytes : 0);
   }
 
  private:
   static constexpr uint32_t kAll =
-      kLrScale | kAssign | kDelete | kSlots | kCounters;
+      kLrScale | kAssign | kDelete | kSlots | kCounters | kTags;
 
   uint32_t bits_ = 0;
 };

@@ -15,14 +15,14 @@ struct RowHeader {
   Lsn lsn;                       // of the push that last changed the row
   uint32_t last_use;             // as given by the shard; outside checksums
   uint32_t count;                // pushes applied to the row; stops at 2^32 - 1
-  uint32_t snapshot_generation;  // of the snapshot that last saw a change
+  uint32_t tag;                  // see common/base/row_tag.h
   uint32_t step;                 // of rules that count; stops at 2^32 - 1
 };
 static_assert(sizeof(RowHeader) == 32);
 static_assert(offsetof(RowHeader, lsn) == 8);
 static_assert(offsetof(RowHeader, last_use) == 16);
 static_assert(offsetof(RowHeader, count) == 20);
-static_assert(offsetof(RowHeader, snapshot_generation) == 24);
+static_assert(offsetof(RowHeader, tag) == 24);
 static_assert(offsetof(RowHeader, step) == 28);
 
 }  // namespace paramo

@@ -313,12 +313,15 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
       ServersWithout(*state, Capability::kSessionLeases);
   const std::set<uint32_t> without_removal =
       ServersWithout(*state, Capability::kMemberRemoval);
+  const std::set<uint32_t> without_tags =
+      ServersWithout(*state, Capability::kRowTags);
   for (const v1::Shard& shard : state->shards()) {
     view->shards.push_back({ConfigOf(shard), addresses[shard.primary()],
                             !HoldersAmong(without_lifecycle, shard).empty(),
                             HoldersAmong(without_bundles, shard),
                             HoldersAmong(without_leases, shard),
-                            HoldersAmong(without_removal, shard)});
+                            HoldersAmong(without_removal, shard),
+                            HoldersAmong(without_tags, shard)});
   }
   view->newest_session = state->newest_session();
   view->ended_sessions = EndedSessionsOf(state->ended_sessions());

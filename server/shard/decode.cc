@@ -1,6 +1,7 @@
 #include "server/shard/decode.h"
 
 #include <algorithm>
+#include <cmath>
 #include <cstring>
 #include <functional>
 
@@ -95,6 +96,18 @@ size_t FirstRowBytes(const Rope& rope, const TablePart& part, uint32_t dim) {
   return EncodedBytes(*part.codec, head, dim);
 }
 
+DecodeError CheckTags(const TablePart& part) {
+  for (size_t i = 0; i < part.keys.size(); ++i) {
+    float tag = 0;
+    std::memcpy(&tag, static_cast<const void*>(part.rows[i]), sizeof(tag));
+    if (std::isfinite(tag) && tag >= 0) continue;
+    return Wrong(wire::Reason::kNonFinite,
+                 absl::StrCat("the tag of key ", part.keys[i], " is ", tag,
+                              "; it must be finite and not negative"));
+  }
+  return {};
+}
+
 }  // namespace
 
 DecodeError ListParts(SectionTask& task) {
@@ -133,6 +146,10 @@ DecodeError CheckPushedBundle(const SectionTask& task) {
     if (part.rejected() || part.entry.reason != 0) {
       return Wrong(wire::Reason::kMalformed,
                    "malformed bundle: code and reason of a part must be 0");
+    }
+    if (part.form().has(wire::Form::kTags)) {
+      return Wrong(wire::Reason::kMalformed,
+                   "malformed bundle: pushed tags need a section of their own");
     }
     tables.push_back(part.table());
   }
@@ -178,7 +195,8 @@ DecodeError CheckExtras(const TablePart& part, const TableConfig& table) {
     return Wrong(wire::Reason::kUnsupported,
                  "an assign or delete cannot carry pulled or initial values");
   }
-  if (!pulled && !initial && !part.form().has(wire::Form::kAssign)) return {};
+  const bool assigns = part.form().has(wire::Form::kAssign | wire::Form::kTags);
+  if (!pulled && !initial && !assigns) return {};
   if (pulled && initial) {
     return Wrong(wire::Reason::kUnsupported,
                  "first values of rows are no gradients: they come without "
@@ -203,6 +221,7 @@ DecodeError CheckExtras(const TablePart& part, const TableConfig& table) {
 DecodeError CheckValues(const TablePart& part, const TableConfig& table) {
   const wire::Form form = part.form();
   if (form.has(wire::Form::kDelete)) return {};
+  if (form.has(wire::Form::kTags)) return CheckTags(part);
   if (!form.has(wire::Form::kAssign)) {
     return {CheckFinite(table, part.keys, part.rows.data(), part.with_pulled(),
                         part.initial(), *part.codec),

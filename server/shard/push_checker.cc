@@ -55,7 +55,7 @@ Refusal PushChecker::Check(SectionTask& task, TablePart& part) const {
     return {};
   }
   const absl::Span<const Key> added =
-      part.form().has(wire::Form::kDelete) ? absl::Span<Key>() : part.keys;
+      part.form().may_add_keys() ? part.keys : absl::Span<Key>();
   const absl::Status room = table->CheckRoom(added);
   if (!room.ok()) return {room, wire::Reason::kRows};
   const bool is_admitted = task.header().is_admitted();
@@ -88,6 +88,14 @@ Refusal PushChecker::CheckForm(const SectionTask& task, const TablePart& part,
                 "a replica of shard ", shard,
                 " runs release 0.1.0, which lacks assign, delete, admission, "
                 "compression and lr_scale; upgrade every server first")),
+            wire::Reason::kUnsupported};
+  }
+  const std::vector<uint32_t>& without_tags = view.shards[shard].without_tags;
+  if (part.form().has(wire::Form::kTags) && !without_tags.empty()) {
+    return {absl::FailedPreconditionError(absl::StrCat(
+                "server ", without_tags.front(),
+                " runs a release before 0.8.0, which lacks the tags of rows; "
+                "upgrade every server first")),
             wire::Reason::kUnsupported};
   }
   const DecodeError error = CheckExtras(part, config);

@@ -43,7 +43,7 @@ Refusal QuotaView::CheckNewKeys(absl::Span<const TablePart> parts,
   for (const TablePart& part : parts) {
     const auto closed = closed_.find(part.table());
     if (closed == closed_.end() || part.rejected() ||
-        part.form().has(wire::Form::kDelete) ||
+        !part.form().may_add_keys() ||
         (is_admitted && !closed->second->closes_steps())) {
       continue;
     }

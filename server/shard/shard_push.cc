@@ -177,6 +177,14 @@ bool Shard::IsReadableBy(const ReplicaId& peer, const Record& record) const {
            !proto.ParseFromString(record.payload.Flatten()) ||
            !proto.has_released();
   }
+  if (record.kind() == RecordKind::kPush &&
+      absl::c_linear_search(shard.without_tags, peer.server)) {
+    const auto section = wire::ParseSection(record.payload);
+    if (section.ok() &&
+        wire::Form(section->header.codec).has(wire::Form::kTags)) {
+      return false;
+    }
+  }
   return record.kind() != RecordKind::kPush ||
          !absl::c_linear_search(shard.without_bundles, peer.server) ||
          !wire::IsBundle(record.payload);

@@ -3,8 +3,8 @@
 namespace paramo {
 namespace {
 
-// In RowHeader::snapshot_generation, which is otherwise 0: the record is of the
-// other kind than its count suggests.
+// The free bit of RowHeader::tag: the record is of the other kind than its
+// count suggests.
 constexpr uint32_t kOtherKind = 1;
 
 }  // namespace
@@ -26,7 +26,7 @@ void AppendToCheckpoint(const RowFormat& format, absl::string_view record,
   format.AppendStored(record, out);
   RowHeader header = CopyHeader(record);
   if (IsPendingRecord(record) != IsPendingCount(header.count, admit_after)) {
-    header.snapshot_generation = kOtherKind;
+    header.tag |= kOtherKind;
     std::memcpy(&out[start], &header, sizeof(header));
   }
 }
@@ -35,9 +35,9 @@ absl::string_view FromCheckpoint(absl::string_view sent, uint32_t admit_after,
                                  std::string& scratch) {
   RowHeader header = CopyHeader(sent);
   bool pending = IsPendingCount(header.count, admit_after);
-  if (header.snapshot_generation == kOtherKind) {
+  if ((header.tag & kOtherKind) != 0) {
     pending = !pending;
-    header.snapshot_generation = 0;
+    header.tag &= ~kOtherKind;
     scratch.assign(sent.data(), sent.size());
     std::memcpy(scratch.data(), &header, sizeof(header));
     sent = scratch;

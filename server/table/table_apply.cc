@@ -286,12 +286,8 @@ bool TableShard::CreateRow(Key key, uint32_t stub, const float* grad,
                stub == kNoRow ? 0 : stubs_.Header(stub).count);
   const uint32_t number = AllocateRow();
   std::byte* row = rows_.Row(number);
-  HeaderOf(row) = RowHeader{.key = key,
-                            .lsn = 0,
-                            .last_use = 0,
-                            .count = seen,
-                            .snapshot_generation = 0,
-                            .step = 0};
+  HeaderOf(row) = RowHeader{
+      .key = key, .lsn = 0, .last_use = 0, .count = seen, .tag = 0, .step = 0};
   if (update.stamp.initial) {
     format_.SetValue(grad, row);
   } else {

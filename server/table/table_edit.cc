@@ -5,6 +5,7 @@
 #include <string>
 
 #include "common/base/random.h"
+#include "common/base/row_tag.h"
 #include "server/store/runs/record.h"
 #include "server/table/admission.h"
 #include "server/table/table_shard.h"
@@ -49,6 +50,8 @@ ApplyResult TableShard::Edit(absl::Span<const Key> keys,
       newest_deletion_ = stamp.lsn;
       ChangeStub({key, stamp.lsn, 0, /*count=*/0, 0, 0});
       result.rows_deleted += row != kNoRow ? 1 : 0;
+    } else if (stamp.form.has(wire::Form::kTags)) {
+      if (row != kNoRow) SetTag(row, rows[i], stamp.lsn);
     } else if (row == kNoRow && this->rows() >= rows_max_) {
       ++result.rows_skipped;
     } else {
@@ -107,8 +110,24 @@ void TableShard::Assign(Key key, uint32_t row, const uint8_t* from,
                      ? given.count
                      : std::max(header.count, config_->admit_after);
   if (has_counters) header.step = given.step;
+  // A restore writes a later row of the key over an earlier one.
+  if (given.count != 0) header.tag = 0;
   if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
   ++result.rows_updated;
+}
+
+// Leaves the row's count and time of last use as they are.
+void TableShard::SetTag(uint32_t row, const float* unaligned_tag, Lsn lsn) {
+  float tag = 0;
+  std::memcpy(&tag, static_cast<const void*>(unaligned_tag), sizeof(tag));
+  if (observer_ != nullptr) observer_->BeforeChange(rows_.Record(row));
+  if (IsSummed(row)) checksum_ -= HashOf(rows_.Row(row));
+  RowHeader& header = rows_.Header(row);
+  header.tag = EncodeRowTag(tag);
+  header.lsn = lsn;
+  rows_.SetDirty(row);
+  newest_lsn_ = std::max(newest_lsn_, lsn);
+  if (IsSummed(row)) checksum_ += HashOf(rows_.Row(row));
 }
 
 // The caller puts a stub in its place. If the sweep misses that stub, replay
@@ -219,6 +238,11 @@ void TableShard::GatherState(absl::Span<const Key> keys, wire::Form form,
   std::string wide;
   for (size_t i = 0; i < keys.size(); ++i) {
     const uint32_t row = finder.Next();
+    if (form.has(wire::Form::kTags)) {
+      const float tag = row != kNoRow ? DecodeRowTag(rows_.Header(row).tag) : 0;
+      std::memcpy(out_of(i), &tag, sizeof(tag));
+      continue;
+    }
     absl::string_view record =
         row != kNoRow ? rows_.Record(row) : FindRecord(keys[i]).value_or("");
     RowHeader header{keys[i], 0, 0, 0, 0, 0};

@@ -445,6 +445,7 @@ class TableShard {
                    const PushStamp& stamp);
   void Assign(Key key, uint32_t row, const uint8_t* from,
               const PushStamp& stamp, ApplyResult& result);
+  void SetTag(uint32_t row, const float* unaligned_tag, Lsn lsn);
   void RemoveRow(uint32_t row, Lsn lsn);
   bool Admit(Key key, uint32_t stub, const PushStamp& stamp);
   void ChangeStub(const RowHeader& header);

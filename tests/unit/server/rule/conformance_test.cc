@@ -34,7 +34,7 @@ void FillRows(BitGen& gen, TestRows& rows) {
                       .lsn = gen.Next(),
                       .last_use = 3,
                       .count = 4,
-                      .snapshot_generation = 5,
+                      .tag = 5,
                       .step = static_cast<uint32_t>(gen.Below(4))};
     for (size_t j = 0; j < rows.dim() + rows.slot_floats(); ++j) {
       // Slots may hold means of squares: not negative.

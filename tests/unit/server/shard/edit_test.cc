@@ -9,6 +9,7 @@
 #include <optional>
 
 #include "common/base/random.h"
+#include "common/base/row_tag.h"
 #include "server/table/admission.h"
 #include "tests/unit/server/shard/shard_harness.h"
 #include "tests/unit/server/store/store_test_util.h"
@@ -236,6 +237,58 @@ TEST(EditTest, LogsNoNewFormWhileAReplicaRunsTheFirstRelease) {
             absl::StatusCode::kFailedPrecondition);
   h.ExpireRows(Now() + 2 * kHour);
   EXPECT_THAT(h.Row(key), Each(-1));
+}
+
+RowHeader StoredHeader(EditHarness& h, Key key) {
+  return CopyHeader(h.table().FindRecord(key).value());
+}
+
+TEST(TagTest, NeitherCreatesNorRefreshesARow) {
+  EditHarness h(/*admit_after=*/2);
+  const auto keys = KeysOf(2, 3);  // a row, a pending key and an unknown key
+  h.Send(Form::kAssign | Form::kCounters, keys[0],
+         {1, 1, 1, 0, std::bit_cast<float>(5), std::bit_cast<float>(1000)});
+  h.Send(0, keys[1], {1, 1, 1});
+  for (const Key key : keys) h.Send(Form::kTags, key, {7});
+  EXPECT_EQ(h.table().rows(), 1U);
+  EXPECT_THAT(h.Row(keys[0]), Each(1));
+  const RowHeader row = StoredHeader(h, keys[0]);
+  EXPECT_EQ(DecodeRowTag(row.tag), 7);
+  EXPECT_EQ(row.count, 5U);
+  EXPECT_EQ(row.last_use, 1000U);
+  EXPECT_EQ(StoredHeader(h, keys[1]).count, 1U);
+  EXPECT_FALSE(h.table().FindRecord(keys[2]).has_value());
+}
+
+TEST(TagTest, LastsUntilItsRowIsDeletedOrReplaced) {
+  EditHarness h;
+  const Key key = KeysOf(2, 1)[0];
+  h.Send(0, key, {1, 1, 1});
+  h.Send(Form::kTags, key, {7});
+  h.Send(0, key, {1, 1, 1});
+  h.Send(Form::kAssign, key, {1, 1, 1});
+  EXPECT_EQ(DecodeRowTag(StoredHeader(h, key).tag), 7);
+  h.Send(Form::kDelete, key);
+  h.Send(0, key, {1, 1, 1});
+  EXPECT_EQ(StoredHeader(h, key).tag, 0U);
+  h.Send(Form::kTags, key, {7});
+  h.Send(Form::kAssign | Form::kCounters, key,
+         {1, 1, 1, 0, std::bit_cast<float>(5), 0});
+  EXPECT_EQ(StoredHeader(h, key).tag, 0U);
+}
+
+TEST(TagTest, RefusesBadTagsAndOldReplicas) {
+  EditHarness h;
+  const Key key = KeysOf(2, 1)[0];
+  EXPECT_EQ(h.Send(Form::kTags, key, {-1})->reason(), Reason::kNonFinite);
+  EXPECT_EQ(h.Send(Form::kTags, key, {NAN})->reason(), Reason::kNonFinite);
+  EXPECT_EQ(h.Send(Form::kTags, key, {1, 1, 1})->reason(), Reason::kDimensions);
+  EXPECT_EQ(h.Send(Form::kTags | Form::kAssign, key, {1})->reason(),
+            Reason::kCodec);
+  h.view().shards[2].without_tags = {9};
+  h.Apply();
+  EXPECT_EQ(h.Send(Form::kTags, key, {1})->code(),
+            absl::StatusCode::kFailedPrecondition);
 }
 
 TEST(ExpiryTest, DeletesResidentEvictedAndPendingKeysButNotEarly) {

@@ -23,7 +23,7 @@ TEST(RowLayout, HeaderIsLittleEndianAtItsOffsets) {
                          .lsn = 0x1112131415161718,
                          .last_use = 0x21222324,
                          .count = 0x31323334,
-                         .snapshot_generation = 0x41424344,
+                         .tag = 0x41424344,
                          .step = 0x51525354};
   const uint8_t expected[32] = {0x08, 0x07, 0x06, 0x05, 0x04, 0x03, 0x02, 0x01,
                                 0x18, 0x17, 0x16, 0x15, 0x14, 0x13, 0x12, 0x11,

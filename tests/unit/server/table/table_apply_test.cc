@@ -46,7 +46,7 @@ TEST(TableApply, HeaderTellsWhatChangedTheRow) {
   EXPECT_EQ(header.last_use, 130u);
   EXPECT_EQ(header.count, 2u);
   EXPECT_EQ(header.step, 2u);
-  EXPECT_EQ(header.snapshot_generation, 0u);
+  EXPECT_EQ(header.tag, 0u);
 }
 
 TEST(TableApply, DuplicatesAreOneUpdate) {

@@ -113,13 +113,15 @@ class TableHistory {
     if (kind == 3) change.stamp.form = Form(Form::kAssign);
     if (kind == 4) change.stamp.form = Form(Form::kAssign | kState);
     if (kind == 5) change.stamp.form = Form(Form::kAssign | Form::kCounters);
+    if (kind == 6) change.stamp.form = Form(Form::kTags);
     const TableConfig& config = twin_.config();
     const size_t slots =
         change.stamp.form.has(Form::kSlots) ? config.SlotFloats() : 0;
     for (size_t i = 0; i < change.push.keys.size(); ++i) {
       std::vector<float>& row = change.push.rows.emplace_back(config.dim);
       for (float& x : row) x = static_cast<float>(random_.Uniform() - 0.5);
-      if (kind > 5 && random_.Below(10) == 0) row[0] = NAN;
+      if (kind == 6) row[0] += 1;
+      if (kind > 6 && random_.Below(10) == 0) row[0] = NAN;
       row.resize(config.dim + slots, 0.25F);
       // Step, count and last use. Low counts make pending keys.
       for (const uint64_t bound : {9, 5, 2}) {
