@@ -4,6 +4,7 @@
 
 #include "absl/cleanup/cleanup.h"
 #include "absl/strings/str_cat.h"
+#include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
@@ -100,9 +101,11 @@ absl::StatusOr<ReferenceResult> Train(
 absl::Status SaveClassifier(const std::string& file, const Workload& work,
                             ReferenceResult& result) {
   ModelState state;
+  const auto now = static_cast<uint64_t>(absl::ToUnixSeconds(absl::Now()));
   state.tables = std::move(result.tables);
   for (size_t t = 0; t < state.tables.size(); ++t) {
     state.tables[t].values = std::move(result.weights[t]);
+    std::ranges::replace(state.tables[t].last_uses, uint64_t{0}, now);
   }
   // The history needs only rows of one value, which start at zero.
   const auto fetch = [&](size_t t, const std::vector<uint64_t>& keys) {
@@ -115,8 +118,9 @@ absl::Status SaveClassifier(const std::string& file, const Workload& work,
     });
     return values;
   };
-  PARAMO_ASSIGN_OR_RETURN(state.history,
-                          ComputeHistory(work, fetch, result.held_out));
+  PARAMO_ASSIGN_OR_RETURN(
+      state.history,
+      ComputeHistory(work, fetch, result.held_out, HistoryKeys::kListed));
   // A trained model without a schema gets none, because it would be a guess.
   if (!work.job.example_format.earlier || work.split != SplitRule::kOrder) {
     state.schema = SchemaOf(work, result.held_out.unseen);

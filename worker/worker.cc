@@ -108,6 +108,17 @@ absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
   return SurveyWorkload(work, exchange);
 }
 
+// Gives the servers the rows and the history that the job starts from.
+absl::Status StartModel(ClusterModel& model, const Workload& work, Job& job,
+                        const std::atomic<bool>& stop, StepWork& step) {
+  PARAMO_RETURN_IF_ERROR(model.LoadFile(work.job));
+  const auto uses = model.FreezeHistory(work, job, stop);
+  if (uses.ok() && uses->has_value()) step.SetUsesTable(**uses);
+  // The servers refuse a worker that was given up, which can join again.
+  if (!uses.ok()) PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
+  return Annotate(uses.status(), "model.l2");
+}
+
 absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
   if (absl::IsCancelled(error)) return Trainer::Ending::kStopped;
   if (!absl::IsAborted(error) && !absl::IsUnavailable(error) &&
@@ -227,7 +238,8 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       if (!opened.ok()) return LeaveJob(job, EndingOf(opened));
       common.step = step.get();
     }
-    const auto loaded = model ? model->LoadFile(work.job) : absl::OkStatus();
+    const auto loaded =
+        model ? StartModel(*model, work, job, stop, *step) : absl::OkStatus();
     if (!loaded.ok()) return LeaveJob(job, EndingOf(loaded));
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
@@ -240,6 +252,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       return FetchAndSave(*cluster, *step, options.weights_file);
     });
   }
+  if (model) model->CleanUp(work.job).IgnoreError();
   if (work.shares != nullptr) RemoveSurvey(*cluster, work.job.job);
   return status;
 }

@@ -13,6 +13,8 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   PARAMO_CHECK(!summary.ok() || EncodeRecord(*summary) == record);
   const auto rows = DecodeRows(record);
   PARAMO_CHECK(!rows.ok() || EncodeRecord(*rows) == record);
+  const auto uses = DecodeUses(record);
+  PARAMO_CHECK(!uses.ok() || EncodeRecord(*uses) == record);
   if (const auto history = DecodeHistory(record); history.ok() && size > 0) {
     const std::string encoded = EncodeHistory(*history);
     PARAMO_CHECK(record.substr(0, encoded.size()) == encoded);

@@ -46,9 +46,8 @@ void FeatureScaler::Observe(absl::Span<const Feature> features) {
   for (const Feature& feature : features) {
     if (standard && feature.field < numeric_fields_) {
       moments_[feature.key].Add(feature.value, center_);
-    } else if (count_keys_) {
-      ++moments_[feature.key].count;
     }
+    if (count_keys_) ++uses_[feature.key];
   }
 }
 
@@ -113,13 +112,21 @@ double FeatureScaler::count(uint64_t key) const {
   return found == moments_.end() ? 0 : found->second.count;
 }
 
-std::vector<uint64_t> FeatureScaler::ListKeys() const {
-  std::vector<uint64_t> keys;
-  for (const auto& [key, moments] : moments_) {
-    if (key != kLabelMomentsKey) keys.push_back(key);
-  }
-  std::ranges::sort(keys);
-  return keys;
+double FeatureScaler::uses(uint64_t key) const {
+  const auto found = uses_.find(key);
+  return found == uses_.end() ? 0 : found->second;
+}
+
+std::vector<KeyCount> FeatureScaler::ListUses() const {
+  std::vector<KeyCount> counts;
+  counts.reserve(uses_.size());
+  for (const auto& [key, uses] : uses_) counts.push_back({key, uses});
+  std::ranges::sort(counts, {}, &KeyCount::key);
+  return counts;
+}
+
+void FeatureScaler::AddUses(absl::Span<const KeyCount> counts) {
+  for (const auto& [key, uses] : counts) uses_[key] += uses;
 }
 
 std::optional<Standardizer> FeatureScaler::Observed(uint64_t key) const {

@@ -34,6 +34,12 @@ struct ScalingStatistics {
   Standardizer label;  // of a regression
 };
 
+// How many training examples use a key.
+struct KeyCount {
+  uint64_t key = 0;
+  double uses = 0;
+};
+
 // Threads: const methods from any, once the statistics are complete.
 class FeatureScaler {
  public:
@@ -48,7 +54,7 @@ class FeatureScaler {
   void Observe(absl::Span<const Feature> features);
   void ObserveLabel(double label);
 
-  // Returns what was observed, for Merge: 32 bytes per key.
+  // Returns the statistics without the uses, for Merge: 32 bytes per feature.
   std::string Encode() const;
 
   // Adds the examples that another scaler observed. The last bits of the result
@@ -64,9 +70,13 @@ class FeatureScaler {
   ScalingStatistics ComputeStatistics() const;
   Standardizer label() const;
 
-  // How often `key` was observed. Requires ExampleFormat::count_keys.
+  // How many values of a standardized feature were observed.
   double count(uint64_t key) const;
-  std::vector<uint64_t> ListKeys() const;  // that were counted, ascending
+
+  // Observe counts the uses of all keys if ExampleFormat::count_keys is set.
+  double uses(uint64_t key) const;
+  std::vector<KeyCount> ListUses() const;  // ascending
+  void AddUses(absl::Span<const KeyCount> counts);
 
   // What was observed, whatever is kept, unless there are too few values to
   // judge. The deviation may be 0.
@@ -98,6 +108,7 @@ class FeatureScaler {
   const bool count_keys_;
   std::vector<float> logarithms_;  // of small counts, for Scaling::kLog
   absl::flat_hash_map<uint64_t, Moments> moments_;
+  absl::flat_hash_map<uint64_t, double> uses_;
   std::optional<ScalingStatistics> kept_;
 };
 

@@ -143,11 +143,15 @@ void ReadRowLimits(YamlMap& tables, JobFile& job) {
     tables.Int("max_rows", limits.max_rows.emplace(), {0, INT64_MAX});
   }
   if (has("expire_after")) {
-    absl::Duration time;
-    tables.Duration("expire_after", time,
-                    {absl::ZeroDuration(), absl::Seconds(UINT32_MAX)});
+    std::string text;  // may be quoted, as in a job file in JSON
+    tables.Text("expire_after", text);
+    const auto time =
+        ParseDuration(text, {absl::ZeroDuration(), absl::Seconds(UINT32_MAX)});
+    if (!time.ok()) {
+      return tables.Refuse("expire_after", time.status().message());
+    }
     limits.expire_after_seconds = static_cast<uint32_t>(
-        absl::ToInt64Seconds(absl::Ceil(time, absl::Seconds(1))));
+        absl::ToInt64Seconds(absl::Ceil(*time, absl::Seconds(1))));
   }
 }
 

@@ -34,7 +34,10 @@ class Classifier final : public SparseModel {
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
                    MutableRows gradients) override {
     double loss = model_->Gradients(ViewOf(batch), step, rows, gradients);
-    if (data_.l2 > 0) AddPenalty(data_, tables_, batch, step, rows, gradients);
+    if (data_.l2 > 0) {
+      AddPenalty(data_, tables_, batch, step, std::exchange(uses_, {}), rows,
+                 gradients);
+    }
     const double weight =
         batch.weights.empty()
             ? 1
@@ -48,6 +51,8 @@ class Classifier final : public SparseModel {
     return loss;
   }
 
+  void SetKeyUses(absl::Span<const KeyUses> uses) override { uses_ = uses; }
+
   absl::StatusOr<Evaluation> Evaluate(const TrainedRows& rows) override {
     bool all_zero = data_.held_out.examples() > 0;
     const auto fetch = [&](size_t table, const std::vector<uint64_t>& keys) {
@@ -58,7 +63,8 @@ class Classifier final : public SparseModel {
       }
       return values;
     };
-    Scorer scorer(*model_, {fetch, rows.existing}, data_.format, label());
+    ExampleScorer scorer(*model_, {fetch, rows.existing}, data_.format,
+                         label());
     Metrics metrics(data_.format.regression);
     const auto score = [&](const Batch& batch) -> absl::Status {
       PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
@@ -136,6 +142,7 @@ class Classifier final : public SparseModel {
   bool warned_of_zeros_ = false;
   bool evaluated_ = false;
   std::vector<float> targets_;
+  absl::Span<const KeyUses> uses_;  // for the next Gradients
 };
 
 }  // namespace

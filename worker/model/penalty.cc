@@ -20,6 +20,12 @@ const TrainingHistory& PriorOf(const ClassifierData& data) {
              : data.format.earlier->history;
 }
 
+KeyUses FindUses(const ClassifierData& data, uint64_t key) {
+  const TrainingHistory::Key earlier = PriorOf(data).Find(key);
+  return {static_cast<float>(data.scaler->uses(key)), earlier.uses,
+          earlier.weight};
+}
+
 // Adds the gradient of stiffness / 2 * offset^2. A long history and a small run
 // make that too steep for the learning rate. The whole gradient is then scaled
 // down, which keeps its zero.
@@ -72,7 +78,8 @@ void AddRowPenalties(const SparseTable& table, uint64_t seed, uint64_t epoch,
 // Source: Chapelle, Manavoglu, Rosales 2014 (Laplace approximation).
 void AddPenalty(const ClassifierData& data,
                 const std::vector<SparseTable>& tables, const Batch& batch,
-                const SparseStep& step, ConstRows rows, MutableRows gradients) {
+                const SparseStep& step, absl::Span<const KeyUses> stored,
+                ConstRows rows, MutableRows gradients) {
   if (data.files.mode == RunFiles::Mode::kRepeat) {
     for (const auto gradient : gradients) std::ranges::fill(gradient, 0.0f);
     return;
@@ -93,19 +100,19 @@ void AddPenalty(const ClassifierData& data,
   std::vector<RowPenalty> penalties(keys.size());
   for (size_t k = 0; k < keys.size(); ++k) {
     const Use use = uses[k];
-    const TrainingHistory::Key earlier = prior.Find(keys[k]);
-    const double count = std::max(data.scaler->count(keys[k]), use.count);
+    const KeyUses all = stored.empty() ? FindUses(data, keys[k]) : stored[k];
+    const double count = std::max<double>(all.now, use.count);
     auto& [factor, share] = penalties[k];
-    factor = data.l2 * use.count / (count + earlier.uses) / batch.size;
-    share = count / (count + earlier.uses);
+    factor = data.l2 * use.count / (count + all.earlier) / batch.size;
+    share = count / (count + all.earlier);
     const float weight = rows[kWeightTable][k];
-    if (earlier.uses == 0) {
+    if (all.earlier == 0) {
       gradients[kWeightTable][k] += factor * weight;
       continue;
     }
     const double stiffness =
-        data.l2 * use.count + use.squares * curvature * earlier.uses;
-    PullBack(stiffness / count / batch.size, weight - earlier.weight,
+        data.l2 * use.count + use.squares * curvature * all.earlier;
+    PullBack(stiffness / count / batch.size, weight - all.weight,
              gradients[kWeightTable][k]);
   }
   PullBack(curvature * examples / data.train.examples(),
@@ -128,22 +135,13 @@ absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
                                               const RowSource& rows,
                                               const Evaluation& evaluation) {
   const TrainingHistory& prior = PriorOf(data);
-  if (data.files.mode == RunFiles::Mode::kRepeat) return prior;
+  if (data.files.mode == RunFiles::Mode::kRepeat) {
+    return TrainingHistory{prior.files, prior.sample, prior.totals, {}};
+  }
   TrainingHistory next;
   next.files = data.files.files;
   next.sample = data.files.sample.smallest;
   if (data.l2 == 0) return next;
-
-  const std::vector<uint64_t> keys = data.scaler->ListKeys();
-  PARAMO_ASSIGN_OR_RETURN(const auto weights, rows(kWeightTable, keys));
-  std::vector<TrainingHistory::Key> trained(keys.size());
-  for (size_t k = 0; k < keys.size(); ++k) {
-    const double uses = prior.Find(keys[k]).uses + data.scaler->count(keys[k]);
-    trained[k] = {keys[k], static_cast<float>(uses), weights[k]};
-  }
-  std::ranges::set_union(trained, prior.keys, std::back_inserter(next.keys), {},
-                         &TrainingHistory::Key::key,
-                         &TrainingHistory::Key::key);
 
   PARAMO_ASSIGN_OR_RETURN(const auto bias, rows(kBiasTable, {0}));
   next.totals.bias = bias[0];
@@ -154,6 +152,25 @@ absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
                                                     : kCurvatureMax,
                 data.train.examples() / next.totals.examples);
   return next;
+}
+
+absl::StatusOr<std::vector<TrainingHistory::Key>> ExtendKeyHistory(
+    const ClassifierData& data, const RowSource& rows) {
+  using Key = TrainingHistory::Key;
+  const TrainingHistory& prior = PriorOf(data);
+  if (data.files.mode == RunFiles::Mode::kRepeat) return prior.keys;
+  std::vector<uint64_t> keys;
+  std::vector<Key> trained;
+  for (const auto& [key, uses] : data.scaler->ListUses()) {
+    keys.push_back(key);
+    trained.push_back({key, prior.Find(key).uses + static_cast<float>(uses)});
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto weights, rows(kWeightTable, keys));
+  for (size_t k = 0; k < keys.size(); ++k) trained[k].weight = weights[k];
+  std::vector<Key> all;
+  std::ranges::set_union(trained, prior.keys, std::back_inserter(all), {},
+                         &Key::key, &Key::key);
+  return all;
 }
 
 }  // namespace paramo

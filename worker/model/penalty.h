@@ -11,15 +11,23 @@
 namespace paramo {
 
 // Adds the batch's part of the penalty to `gradients`. Requires data.l2 > 0.
-// Shapes: as for SparseModel::Gradients.
+// Shapes: as for SparseModel::Gradients; `stored` [keys of the weights], or
+//         empty if `data` has the uses of all keys.
 void AddPenalty(const ClassifierData& data,
                 const std::vector<SparseTable>& tables, const Batch& batch,
-                const SparseStep& step, ConstRows rows, MutableRows gradients);
+                const SparseStep& step, absl::Span<const KeyUses> stored,
+                ConstRows rows, MutableRows gradients);
 
-// Returns the history after a run that ends with `rows` and `evaluation`.
+// Returns the history after a run that ends with `rows` and `evaluation`,
+// without its keys.
 // Errors: those of `rows`.
 absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
                                               const RowSource& rows,
                                               const Evaluation& evaluation);
+
+// Returns those keys. Requires that `data` has the uses of all keys.
+// Errors: those of `rows`.
+absl::StatusOr<std::vector<TrainingHistory::Key>> ExtendKeyHistory(
+    const ClassifierData& data, const RowSource& rows);
 
 }  // namespace paramo

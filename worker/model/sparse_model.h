@@ -56,6 +56,15 @@ struct TrainedRows {
   std::function<absl::StatusOr<std::vector<uint64_t>>(
       const std::vector<uint64_t>& keys)>
       existing = {};
+  // By table, the values of dense tables that ExampleScorer need not fetch.
+  std::vector<absl::Span<const float>> constant = {};
+};
+
+// What model.l2 needs to know about a key.
+struct KeyUses {
+  float now = 0;      // by the training examples of this run
+  float earlier = 0;  // by those of earlier runs
+  float weight = 0;   // at the start of this run
 };
 
 // Threads: one at a time. Borrows the data it was made of.
@@ -74,6 +83,10 @@ class SparseModel {
   // Gradients are overwritten.
   virtual double Gradients(const Batch& batch, const SparseStep& step,
                            ConstRows rows, MutableRows gradients) = 0;
+
+  // Gives the next Gradients the uses of the step's keys in the first table,
+  // if the servers hold them. Borrows the span until then.
+  virtual void SetKeyUses(absl::Span<const KeyUses>) {}
 
   // Scores the held-out data. Errors: those of `rows` and of the data.
   virtual absl::StatusOr<Evaluation> Evaluate(const TrainedRows& rows) = 0;

@@ -21,7 +21,8 @@ KeyedTable::KeyedTable(const JobFile& job, const SparseTable& table,
       seed_(seed),
       lists_keys_(!table.keys.empty() && start.keys.empty()),
       threads_(job.threads),
-      table_(job, table.dim, start.values) {
+      table_(job, table.dim, start.values),
+      last_uses_(start.last_uses) {
   const size_t width = table_.rule().slot_floats();
   for (size_t row = 0; row < start.keys.size(); ++row) {
     numbers_[start.keys[row]] = row;
@@ -58,6 +59,7 @@ absl::Span<const float> KeyedTable::Select(absl::Span<const uint64_t> keys) {
   });
   std::vector<float> added;
   for (size_t k = 0; k < keys.size(); ++k) {
+    if (selected_[k] < last_uses_.size()) last_uses_[selected_[k]] = 0;
     if (selected_[k] != kNoRow) continue;
     selected_[k] = numbers_.size();
     numbers_.emplace(keys[k], selected_[k]);
@@ -92,6 +94,9 @@ TableState KeyedTable::Finish() && {
   for (const auto& [key, row] : rows) {
     __builtin_prefetch(table_.Row(later_row(state.keys.size())).data());
     state.keys.push_back(key);
+    if (!last_uses_.empty()) {
+      state.last_uses.push_back(row < last_uses_.size() ? last_uses_[row] : 0);
+    }
     const absl::Span<const float> values = table_.Row(row);
     state.values.insert(state.values.end(), values.begin(), values.end());
   }

@@ -46,6 +46,8 @@ class KeyedTable {
   absl::flat_hash_map<uint64_t, uint32_t> numbers_;  // of rows, by key
   std::vector<uint32_t> selected_;                   // row numbers
   std::vector<float> selected_rows_;
+  // Of the rows that it started with, if they had any. Training sets 0.
+  std::vector<uint64_t> last_uses_;
 };
 
 }  // namespace paramo

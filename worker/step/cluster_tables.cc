@@ -13,7 +13,34 @@ namespace {
 // Floats fetched at once: 4 MiB, one message to each server.
 constexpr size_t kFetchFloats = size_t{1} << 20;
 
+// A limit that the job file does not name keeps its value.
+Result<Table> CreateWithLimits(Cluster& cluster, TableSpec spec,
+                               const TableChanges& limits) {
+  const Result<Table> existing = cluster.OpenTable(spec.name);
+  if (existing.ok()) KeepRowLimits(*existing, spec);
+  bool differs = false;
+  const auto set = [&differs](auto& value, const auto& wanted) {
+    differs |= wanted.value_or(value) != value;
+    value = wanted.value_or(value);
+  };
+  set(spec.admit_after, limits.admit_after);
+  set(spec.expire_after_seconds, limits.expire_after_seconds);
+  set(spec.max_rows, limits.max_rows);
+  if (existing.ok() && differs) {
+    const auto altered = cluster.AlterTable(spec.name, limits);
+    if (!altered.ok()) return altered.status();
+  }
+  return cluster.CreateTable(spec);
+}
+
 }  // namespace
+
+void KeepRowLimits(const Table& table, TableSpec& spec) {
+  const TableSpec& actual = table.info().spec;
+  spec.admit_after = actual.admit_after;
+  spec.expire_after_seconds = actual.expire_after_seconds;
+  spec.max_rows = actual.max_rows;
+}
 
 TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
                       size_t index) {
@@ -35,9 +62,11 @@ absl::Status ClusterTables::Create(Cluster& cluster, const JobFile& job,
                                    const std::vector<SparseTable>& tables) {
   for (size_t t = 0; t < tables.size(); ++t) {
     const TableSpec spec = TableSpecOf(job, tables[t], t);
-    PARAMO_RETURN_IF_ERROR(spec.shape.empty()
-                               ? Add(cluster.CreateTable(spec), spec)
-                               : Add(cluster.CreateTensor(spec), spec));
+    const TableChanges limits =
+        tables[t].dense ? TableChanges() : job.row_limits;
+    PARAMO_RETURN_IF_ERROR(
+        spec.shape.empty() ? Add(CreateWithLimits(cluster, spec, limits), spec)
+                           : Add(cluster.CreateTensor(spec), spec));
   }
   return absl::OkStatus();
 }
@@ -107,13 +136,15 @@ absl::StatusOr<std::vector<uint64_t>> ClusterTables::FetchKeys(
 
 absl::StatusOr<std::vector<uint64_t>> ClusterTables::FetchExisting(
     const std::vector<uint64_t>& keys) const {
-  const Result<RowBatch> rows = std::get<Table>(tables_[0]).Read(keys);
+  const Table& table = std::get<Table>(tables_[0]);
+  const uint32_t admitted = std::max(table.info().spec.admit_after, 1U);
+  const Result<RowBatch> rows = table.Read(keys);
   std::vector<uint64_t> existing;
   // A server of release 0.1.0 cannot tell.
   if (rows.status().code() == Code::kFailedPrecondition) return existing;
   PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
   for (size_t i = 0; i < keys.size(); ++i) {
-    if (rows->counters[i].count > 0) existing.push_back(keys[i]);
+    if (rows->counters[i].count >= admitted) existing.push_back(keys[i]);
   }
   return existing;
 }

@@ -18,11 +18,16 @@ namespace paramo {
 TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
                       size_t index);
 
+// Gives `spec` the admission, expiry and row limit of the table that exists, so
+// that they do not count as a difference.
+void KeepRowLimits(const Table& table, TableSpec& spec);
+
 // DeepFM's dense tables are tensors, so that they can be all-reduced.
 // Life: call Create or Open once, before all else. Threads: any after that.
 class ClusterTables {
  public:
-  // Creates the tables that do not exist. Errors: of Cluster::CreateTable.
+  // Creates the tables that do not exist, and sets the job file's row limits.
+  // Errors: of Cluster::CreateTable and Cluster::AlterTable.
   absl::Status Create(Cluster& cluster, const JobFile& job,
                       const std::vector<SparseTable>& tables);
   // Errors: NOT_FOUND; INVALID_ARGUMENT if a table has another shape.

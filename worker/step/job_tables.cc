@@ -41,8 +41,8 @@ std::vector<TableSpec> ModelSpecs(const Workload& work) {
 // Whether a built-in model of any kind has a table PREFIX.`name`.
 bool IsBuiltIn(absl::string_view name) {
   constexpr absl::string_view kNames[] = {
-      "weight", "bias",     "embedding",  "source",    "target",
-      "schema", "stopping", "checkpoint", "residuals", "model"};
+      "weight",   "bias",       "embedding", "source", "target", "schema",
+      "stopping", "checkpoint", "residuals", "model",  "uses"};
   if (!absl::ConsumePrefix(&name, "best0."))
     absl::ConsumePrefix(&name, "best1.");
   return std::ranges::count(kNames, name) > 0 ||
@@ -127,8 +127,9 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
     return absl::OkStatus();  // the coordinator names the differences
   }
   const std::vector<TableSpec> specs = ModelSpecs(work);
-  for (const TableSpec& spec : specs) {
-    Status status = cluster.OpenTable(spec.name).status();
+  for (TableSpec spec : specs) {
+    const Result<Table> table = cluster.OpenTable(spec.name);
+    Status status = table.status();
     if (status.code() == Code::kNotFound) {
       if (!resumes) continue;
       return absl::FailedPreconditionError(absl::StrCat(
@@ -138,6 +139,7 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
           StartOverCommands(cluster, job)));
     }
     if (status.ok()) {  // creating a table that exists only compares
+      KeepRowLimits(*table, spec);
       status = spec.shape.empty() ? cluster.CreateTable(spec).status()
                                   : cluster.CreateTensor(spec).status();
     }

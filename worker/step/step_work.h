@@ -36,6 +36,9 @@ class StepWork {
   // Errors: of Cluster::CreateTable.
   virtual absl::Status Open(Cluster& cluster) = 0;
 
+  // Takes the table of KeyHistory::Freeze, before the first step.
+  virtual void SetUsesTable(const Table& /*table*/) {}
+
   // Whether a step pulls the same whatever its batch is, so that the pull can
   // be made before the batch is there.
   virtual bool is_dense() const = 0;

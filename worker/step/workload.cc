@@ -160,11 +160,16 @@ absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device) {
 
 absl::StatusOr<std::string> ComputeHistory(const Workload& work,
                                            const RowSource& rows,
-                                           const Evaluation& evaluation) {
+                                           const Evaluation& evaluation,
+                                           HistoryKeys keys) {
   if (work.split == SplitRule::kOrder) return "";
   PARAMO_ASSIGN_OR_RETURN(
-      const TrainingHistory history,
+      TrainingHistory history,
       ExtendHistory(ClassifierDataOf(work), rows, evaluation));
+  if (keys == HistoryKeys::kListed) {
+    PARAMO_ASSIGN_OR_RETURN(history.keys,
+                            ExtendKeyHistory(ClassifierDataOf(work), rows));
+  }
   return EncodeHistory(history);
 }
 

@@ -47,6 +47,8 @@ struct Workload {
 
   // Set if each worker reads only its share of the data.
   std::shared_ptr<SharedData> shares;
+  // Whether `scaler` lacks the uses of keys, which `shares` then provides.
+  bool divides_uses() const { return shares && shares->divides_uses(); }
 };
 
 // Reads the job's data, and logs what it found.
@@ -61,10 +63,14 @@ absl::StatusOr<Workload> OpenWorkload(JobFile job,
 absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device);
 absl::Status SurveyWorkload(Workload& work, const SurveyExchange& exchange);
 
+// A file lists the uses of its keys, and a cluster stores them with its rows.
+enum class HistoryKeys { kListed, kInRows };
+
 // Returns the encoded history of a classifier that ends with `rows`.
 // Errors: those of `rows`.
 absl::StatusOr<std::string> ComputeHistory(const Workload& work,
                                            const RowSource& rows,
-                                           const Evaluation& evaluation);
+                                           const Evaluation& evaluation,
+                                           HistoryKeys keys);
 
 }  // namespace paramo

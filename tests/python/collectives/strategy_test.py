@@ -184,7 +184,8 @@ class Job:
         assert [worker.wait(TIMEOUT) for worker in workers] == [0] * len(
             workers
         )
-        return dict(np.load(self.root / "weights.npz"))
+        arrays = np.load(self.root / "weights.npz")
+        return {x: arrays[x] for x in arrays if not x.endswith("_last_use")}
 
     def check(self, workers, tolerance=1e-5, *, slots=True):
         weights = self.finish(workers)

@@ -132,8 +132,8 @@ def test_four_workers_each_read_a_quarter(job, cluster, name, keys):
     trained, expected = (
         np.load(job.root / f"{x}.npz") for x in ("cluster", "alone")
     )
-    assert trained.files == expected.files
-    for key in trained.files:
+    assert [x for x in trained.files if "last_use" not in x] == expected.files
+    for key in expected.files:
         if trained[key].dtype == np.float32:
             np.testing.assert_allclose(trained[key], expected[key], atol=1e-3)
         elif key != "history":  # which holds floats as bytes

@@ -10,7 +10,9 @@ from support.waiting import wait_until
 
 data = strategy_test.data
 
-POINTS = [name for name in point_names() if name.startswith("worker.")]
+# data/key_history_test.py covers worker.history.*.
+POINTS = [name for name in point_names()
+          if name.startswith("worker.") and ".history." not in name]
 
 
 def kill_at(job, point):

@@ -37,6 +37,8 @@ DATES = {
     "server/service/shard_host.cc": "ages of rows",
     "server/serving/replica.cc": "age of the current version",
     "server/shard/shard_tables.cc": "ages of rows",
+    "worker/reference_run.cc": "ages of saved rows",
+    "worker/step/stored/table_rows.cc": "ages of loaded rows",
     "worker/step/trace.cc": "aligns the traces of several hosts",
 }
 READS = {

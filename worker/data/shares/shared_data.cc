@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -18,6 +19,9 @@ constexpr uint64_t kHeldOutFeaturesMax = uint64_t{1} << 23;
 constexpr uint64_t kHeldOutStride = 20;
 // How far a share's fraction of positive examples may be from that of all.
 constexpr double kSkewMax = 0.25;
+// Ends the moments of a job with model.l2. A worker before release 0.8.0
+// expects the uses among them, and refuses the record because of this suffix.
+constexpr char kLacksUses[] = "the uses have their own record";
 
 // The position of a label that another worker has read.
 class Elsewhere final : public Position {
@@ -95,7 +99,15 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   ListPieces();
   const auto summarize = [&](size_t share) -> absl::StatusOr<std::string> {
     std::string held_out;
-    PARAMO_ASSIGN_OR_RETURN(const auto summary, Summarize(share, held_out));
+    std::vector<KeyCount> uses;
+    PARAMO_ASSIGN_OR_RETURN(auto summary, Summarize(share, held_out, &uses));
+    if (exchange.is_local) {
+      scaler_->AddUses(uses);
+    } else if (format_.count_keys) {
+      PARAMO_RETURN_IF_ERROR(
+          exchange.put(SurveyTopic::kUses, share, EncodeRecord(uses)));
+      summary.moments += kLacksUses;
+    }
     PARAMO_RETURN_IF_ERROR(
         exchange.put(SurveyTopic::kHeldOut, share, held_out));
     return EncodeRecord(summary);
@@ -103,7 +115,20 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   PARAMO_ASSIGN_OR_RETURN(records,
                           exchange.gather(SurveyTopic::kSummary, summarize));
   get_ = exchange.get;
+  put_ = exchange.put;
+  divides_uses_ = !exchange.is_local;
   return MergeSummaries(records);
+}
+
+absl::StatusOr<std::vector<KeyCount>> SharedData::FetchUses(size_t share) {
+  const std::lock_guard lock(mutex_);
+  PARAMO_ASSIGN_OR_RETURN(const auto record, get_(SurveyTopic::kUses, share));
+  if (record.has_value()) return DecodeUses(*record);
+  std::string held_out;
+  std::vector<KeyCount> uses;
+  PARAMO_RETURN_IF_ERROR(Summarize(share, held_out, &uses).status());
+  PARAMO_RETURN_IF_ERROR(put_(SurveyTopic::kUses, share, EncodeRecord(uses)));
+  return uses;
 }
 
 absl::StatusOr<std::string> SharedData::Count(size_t share,
@@ -228,10 +253,12 @@ void SharedData::ListPieces() {
   }
 }
 
-absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
-                                                   std::string& held_out) {
+absl::StatusOr<ShareSummary> SharedData::Summarize(
+    size_t share, std::string& held_out, std::vector<KeyCount>* uses) {
   ShareSummary summary;
-  FeatureScaler scaler(format_);
+  ExampleFormat format = format_;
+  if (uses == nullptr) format.count_keys = false;
+  FeatureScaler scaler(format);
   for (const size_t block : layout_.shares[share]) {
     PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
     const auto needs_features = [&](size_t place) {
@@ -254,6 +281,7 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
         loaded->first_row, loaded->counts.examples, needs_features, visit));
   }
   summary.moments = scaler.Encode();
+  if (uses != nullptr) *uses = scaler.ListUses();
   return summary;
 }
 
@@ -264,7 +292,8 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
   scaler_->Clear();
   for (const std::string& record : records) {
     PARAMO_ASSIGN_OR_RETURN(const ShareSummary summary, DecodeSummary(record));
-    PARAMO_RETURN_IF_ERROR(scaler_->Merge(summary.moments));
+    PARAMO_RETURN_IF_ERROR(
+        scaler_->Merge(absl::StripSuffix(summary.moments, kLacksUses)));
     Add(summary.train, all.train);
     Add(summary.held_out, all.held_out);
     parts.push_back(summary.train);

@@ -31,7 +31,7 @@ SurveyExchange LocalExchange(size_t shares) {
   };
   return {gather, [](auto&&...) { return absl::OkStatus(); },
           [](auto...) { return std::optional<std::string>(); },
-          [] { return absl::OkStatus(); }};
+          [] { return absl::OkStatus(); }, /*is_local=*/true};
 }
 
 std::string EncodeRecord(const ShareCounts& counts) {
@@ -59,6 +59,13 @@ std::string EncodeRecord(const std::vector<BlockRows>& blocks) {
     PutList(block.ids.smallest, record);
     PutList(block.labelled.smallest, record);
   }
+  return record;
+}
+
+std::string EncodeRecord(const std::vector<KeyCount>& uses) {
+  std::string record;
+  record.reserve(sizeof(uint64_t) + uses.size() * sizeof(KeyCount));
+  PutList(uses, record);
   return record;
 }
 
@@ -102,6 +109,12 @@ absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record) {
     }
   }
   return blocks;
+}
+
+absl::StatusOr<std::vector<KeyCount>> DecodeUses(absl::string_view record) {
+  std::vector<KeyCount> uses;
+  if (!TakeList(record, uses) || !record.empty()) return Malformed();
+  return uses;
 }
 
 absl::Status DecodeExamples(

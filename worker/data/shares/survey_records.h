@@ -21,7 +21,8 @@ enum class SurveyTopic {
   kSummary = 1,
   kHeldOut = 2,
   kWhole = 3,
-  kRows = 4
+  kRows = 4,
+  kUses = 5
 };
 
 // Carries records between workers. A record is a pure function of the files,
@@ -35,11 +36,13 @@ struct SurveyExchange {
       gather;
   std::function<absl::Status(SurveyTopic, size_t share, const std::string&)>
       put;
-  // Also called after the survey. Returns nothing if the record is missing.
+  // Returns nothing if the record is missing. `put` and `get` are also called
+  // after the survey.
   std::function<absl::StatusOr<std::optional<std::string>>(SurveyTopic,
                                                            size_t share)>
       get;
   std::function<absl::Status()> check;  // an error interrupts the survey
+  bool is_local = false;                // no other process takes part
 };
 
 // The exchange of a process that surveys all shares itself.
@@ -68,6 +71,7 @@ struct ShareSummary {
 std::string EncodeRecord(const ShareCounts& counts);
 std::string EncodeRecord(const ShareSummary& summary);
 std::string EncodeRecord(const std::vector<BlockRows>& blocks);
+std::string EncodeRecord(const std::vector<KeyCount>& uses);
 // Adds to a record of SurveyTopic::kHeldOut.
 void AppendToRecord(const StoredExample& example, std::string& record);
 
@@ -75,6 +79,7 @@ void AppendToRecord(const StoredExample& example, std::string& record);
 absl::StatusOr<ShareCounts> DecodeCounts(absl::string_view record);
 absl::StatusOr<ShareSummary> DecodeSummary(absl::string_view record);
 absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record);
+absl::StatusOr<std::vector<KeyCount>> DecodeUses(absl::string_view record);
 absl::Status DecodeExamples(
     absl::string_view record,
     const std::function<absl::Status(const StoredExample&)>& visit);

@@ -20,7 +20,10 @@ std::string EncodeHistory(const TrainingHistory& history) {
   record_bytes::Put(history.totals, bytes);
   record_bytes::PutList(history.files, bytes);
   record_bytes::PutList(history.sample, bytes);
-  record_bytes::PutList(history.keys, bytes);
+  // A release before 0.8.0 would ignore the tags, so it gets no list to accept.
+  if (history.totals.examples == 0 || !history.keys.empty()) {
+    record_bytes::PutList(history.keys, bytes);
+  }
   return bytes;
 }
 
@@ -31,7 +34,8 @@ absl::StatusOr<TrainingHistory> DecodeHistory(absl::string_view bytes) {
   const bool complete = record_bytes::Take(bytes, totals) &&
                         record_bytes::TakeList(bytes, history.files) &&
                         record_bytes::TakeList(bytes, history.sample) &&
-                        record_bytes::TakeList(bytes, history.keys);
+                        ((bytes.empty() && totals.examples > 0) ||
+                         record_bytes::TakeList(bytes, history.keys));
   const auto valid = [](const TrainingHistory::Key& key) {
     return key.uses >= 0 && std::isfinite(key.uses + key.weight);
   };

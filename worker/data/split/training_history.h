@@ -31,7 +31,8 @@ struct TrainingHistory {
   std::vector<uint64_t> sample;  // the smallest hashes of rows, ascending
   // These are kept only with model.l2.
   Totals totals;
-  std::vector<Key> keys;  // ascending
+  // Ascending. A cluster stores the uses as the tags of its rows instead.
+  std::vector<Key> keys;
 };
 
 struct EarlierTraining {

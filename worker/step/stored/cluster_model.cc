@@ -1,5 +1,8 @@
 #include "worker/step/stored/cluster_model.h"
 
+#include <algorithm>
+#include <cmath>
+#include <memory>
 #include <utility>
 #include <vector>
 
@@ -16,7 +19,9 @@
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/stored/continuation.h"
+#include "worker/step/stored/key_history.h"
 #include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/table_rows.h"
 
 namespace paramo {
@@ -24,6 +29,7 @@ namespace {
 
 constexpr char kHistoryRecord[] = "worker/history";
 constexpr char kFinalHistoryRecord[] = "worker/final-history";
+constexpr char kCommittingRecord[] = "worker/committing";
 constexpr char kLoadedRecord[] = "worker/loaded";
 constexpr char kReplaceableRecord[] = "worker/replaceable";
 
@@ -67,6 +73,45 @@ absl::StatusOr<std::string> MakeManifest(Cluster& cluster, const JobFile& job) {
                          absl::StrJoin(entries, ", "));
 }
 
+// Gives the tags the uses of a job whose final history is stored.
+absl::Status FinishCommit(Cluster& cluster, const JobFile& job) {
+  const Records records = RecordsOf(cluster, job);
+  PARAMO_ASSIGN_OR_RETURN(const Record mark,
+                          FetchRecord(records, kCommittingRecord));
+  if (mark.version == 0) return absl::OkStatus();
+  const auto history = KeyHistory::Open(cluster, job);
+  if (!absl::IsNotFound(history.status())) {
+    PARAMO_RETURN_IF_ERROR(history.ok() ? history->Commit() : history.status());
+  }
+  const RecordChanges changes = {{kCommittingRecord, std::nullopt},
+                                 {"run", R"({"phase": "finished"})"}};
+  return FromClient(
+      records.Commit(changes, {{kCommittingRecord, mark.version}}).status());
+}
+
+// Sets the tags of all loaded rows, and returns the rest of the file's history.
+absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
+                                           const ModelState& file) {
+  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(file.history));
+  if (job.l2 == 0 && history.keys.empty()) return file.history;
+  const std::vector<uint64_t>& rows = file.tables[kWeightTable].keys;
+  std::vector<TrainingHistory::Key> keys(rows.size());
+  std::ranges::transform(rows, keys.begin(),
+                         [&](uint64_t key) { return history.Find(key); });
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+  PARAMO_RETURN_IF_ERROR(stored.Store(keys));
+  history.keys.clear();
+  return EncodeHistory(history);
+}
+
+// The servers hold the keys' history, so a worker need not keep a list of it.
+void ForgetListedKeys(ExampleFormat& format) {
+  if (format.earlier == nullptr) return;
+  const auto& [labels, history] = *format.earlier;
+  format.earlier = std::make_shared<EarlierTraining>(EarlierTraining{
+      labels, {history.files, history.sample, history.totals, {}}});
+}
+
 }  // namespace
 
 ClusterModel::ClusterModel(Cluster& cluster, const JobFile& job)
@@ -90,6 +135,7 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
   } else {
     PARAMO_RETURN_IF_ERROR(model.AdoptStored(job, has_rows));
   }
+  ForgetListedKeys(job.example_format);
   if (unfinished == UnfinishedJob::kSplitByOrder) {
     job.example_format.split = SplitRule::kOrder;
     job.example_format.split_id.clear();
@@ -116,6 +162,8 @@ absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
             ", whose last run saved no file; to continue it, omit the flag")),
         job);
   }
+  PARAMO_RETURN_IF_ERROR(FinishCommit(*cluster_, job));
+  PARAMO_RETURN_IF_ERROR(DropUsesTable(*cluster_, job));
   if (found->empty()) return absl::OkStatus();
   const Record& last = (*found)[kFinalHistoryRecord];
   RecordChanges changes = {{kLoadedRecord, std::nullopt},
@@ -204,8 +252,10 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
     const std::string checkpoint = job.table_prefix + ".checkpoint";
     const absl::Status cleared = ReplaceTableRows(*cluster_, checkpoint, {});
     if (!absl::IsNotFound(cleared)) PARAMO_RETURN_IF_ERROR(cleared);
+    PARAMO_ASSIGN_OR_RETURN(const std::string history,
+                            LoadKeyHistory(*cluster_, job, *trained_));
     const RecordChanges changes = {{kLoadedRecord, "1"},
-                                   {kHistoryRecord, trained_->history}};
+                                   {kHistoryRecord, history}};
     PARAMO_RETURN_IF_ERROR(
         FromClient(records_.Commit(changes, {{kLoadedRecord, 0}}).status()));
   }
@@ -213,25 +263,107 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
   if (loaded.version != 0) marks.resize(1);
   PARAMO_RETURN_IF_ERROR(FromClient(cluster_->DropTables(marks)));
   trained_->tables.clear();
+  std::string().swap(trained_->history);
   return absl::OkStatus();
+}
+
+absl::StatusOr<std::optional<Table>> ClusterModel::FreezeHistory(
+    const Workload& work, Job& job, const std::atomic<bool>& stop) const {
+  if (work.job.l2 == 0) return std::nullopt;
+  // Until it has joined, a peer may still drop the table of the previous job.
+  PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
+  PARAMO_ASSIGN_OR_RETURN(const auto keys,
+                          KeyHistory::Open(*cluster_, work.job));
+  PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records_, kHistoryRecord));
+  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history,
+                          DecodeHistory(std::exchange(record.value, {})));
+  const bool migrates = !history.keys.empty();
+  if (migrates) {
+    LogInfo("moving the history of %d keys into their rows",
+            history.keys.size());
+    PARAMO_RETURN_IF_ERROR(keys.Store(history.keys));
+  }
+  std::optional<Table> uses;
+  if (work.files.mode != RunFiles::Mode::kRepeat) {
+    const auto check = [&] { return CheckMember(job, stop); };
+    PARAMO_ASSIGN_OR_RETURN(uses,
+                            keys.Freeze({work, job.rank(), history, check}));
+  }
+  if (!migrates) return uses;
+  history.keys.clear();
+  const std::string rest = EncodeHistory(history);
+  // If the expectation fails, a peer has done the same.
+  const auto stored = records_.Commit({{kHistoryRecord, rest}},
+                                      {{kHistoryRecord, record.version}});
+  PARAMO_RETURN_IF_ERROR(FromClient(stored.status()));
+  return uses;
+}
+
+absl::Status ClusterModel::CleanUp(const JobFile& job) const {
+  if (job.l2 == 0) return absl::OkStatus();
+  const Result<JobReport> report = Job::Find(*cluster_, job.job);
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  const auto found = records_.List("worker/");
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  const bool is_done = report->phase > JobPhase::kRunning &&
+                       found->contains(kFinalHistoryRecord) &&
+                       !found->contains(kCommittingRecord);
+  return is_done ? DropUsesTable(*cluster_, job) : absl::OkStatus();
 }
 
 absl::Status StoreFinalHistory(Cluster& cluster, const JobFile& job,
                                const std::string& history) {
+  if (job.l2 > 0 && !history.empty()) {
+    // Only the job's first commit counts. Whoever finds its mark completes it.
+    const auto begun =
+        RecordsOf(cluster, job)
+            .Commit({{kFinalHistoryRecord, history}, {kCommittingRecord, "1"}},
+                    {{kFinalHistoryRecord, 0}});
+    PARAMO_RETURN_IF_ERROR(FromClient(begun.status()));
+    return FinishCommit(cluster, job);
+  }
   const RecordChanges changes = {{kFinalHistoryRecord, history},
                                  {"run", R"({"phase": "finished"})"}};
   return FromClient(RecordsOf(cluster, job).Commit(changes).status());
 }
 
 absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
-                                              const JobFile& job) {
+                                              const JobFile& job,
+                                              const TableState& weights) {
+  PARAMO_RETURN_IF_ERROR(FinishCommit(cluster, job));
   PARAMO_ASSIGN_OR_RETURN(
       Record record, FetchRecord(RecordsOf(cluster, job), kFinalHistoryRecord));
   if (record.version == 0) {  // the job was stopped
     PARAMO_ASSIGN_OR_RETURN(
         record, FetchRecord(RecordsOf(cluster, job), kHistoryRecord));
   }
-  return std::move(record.value);
+  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(record.value));
+  if (history.totals.examples == 0 || !history.keys.empty()) {
+    return std::move(record.value);
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(history.keys, stored.Fetch(weights));
+  return EncodeHistory(history);
+}
+
+absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
+                               const Evaluation& held_out) {
+  auto figures = held_out.figures;
+  figures.emplace_back(work.metric_name, held_out.metric);
+  std::vector<std::string> members;
+  for (const auto& [name, value] : figures) {
+    if (!std::isfinite(value)) continue;
+    members.push_back(absl::StrFormat(R"("%s": %.17g)", name, value));
+  }
+  const Records records = RecordsOf(cluster, work.job);
+  PARAMO_ASSIGN_OR_RETURN(const Record run, FetchRecord(records, "run"));
+  // The next job may have started while this worker was paused.
+  if (!absl::StrContains(run.value, R"("finished")")) return absl::OkStatus();
+  const std::string text =
+      absl::StrFormat(R"({"phase": "finished", "metrics": {%s}})",
+                      absl::StrJoin(members, ", "));
+  const RecordChanges changes = {{"run", text}};
+  return FromClient(records.Commit(changes, {{"run", run.version}}).status());
 }
 
 absl::Status MarkModelSaved(Cluster& cluster, const JobFile& job) {

@@ -2,6 +2,7 @@
 // manifest and records in PREFIX.model (docs/formats/model.md).
 #pragma once
 
+#include <atomic>
 #include <optional>
 #include <string>
 
@@ -37,6 +38,15 @@ class ClusterModel {
   // Call it as a member of the job, before its first barrier.
   absl::Status LoadFile(const JobFile& job);
 
+  // With model.l2, migrates the history of an earlier release, and returns the
+  // table of KeyHistory::Freeze unless the job has nothing new to learn.
+  // Errors: also those of AwaitJobStart.
+  absl::StatusOr<std::optional<Table>> FreezeHistory(
+      const Workload& work, Job& job, const std::atomic<bool>& stop) const;
+
+  // Drops that table if the job is over and has committed its history.
+  absl::Status CleanUp(const JobFile& job) const;
+
  private:
   ClusterModel(Cluster& cluster, const JobFile& job);
   absl::Status PrepareNewJob(const JobFile& job, bool has_rows) const;
@@ -52,8 +62,15 @@ class ClusterModel {
 // The history after the job, which takes effect when the next job starts.
 absl::Status StoreFinalHistory(Cluster& cluster, const JobFile& job,
                                const std::string& history);
+// Returns the history for a file, with the keys of `weights`.
 absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
-                                              const JobFile& job);
+                                              const JobFile& job,
+                                              const TableState& weights);
+
+// Follows StoreFinalHistory. A version that is published before the next job
+// starts gets the figures as its metrics.
+absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
+                               const Evaluation& held_out);
 
 // Notes that a file holds the model, so that --load-weights may replace it.
 absl::Status MarkModelSaved(Cluster& cluster, const JobFile& job);

@@ -87,6 +87,15 @@ absl::Status FitOptimizerState(const JobFile& job, ModelState& state) {
   return absl::OkStatus();
 }
 
+// A file from before release 0.8.0 may list keys whose rows were deleted.
+void ForgetKeysWithoutRows(const TableState& weights, JobFile& job) {
+  auto earlier = std::make_shared<EarlierTraining>(*job.example_format.earlier);
+  std::erase_if(earlier->history.keys, [&](const TrainingHistory::Key& key) {
+    return !std::ranges::binary_search(weights.keys, key.key);
+  });
+  job.example_format.earlier = std::move(earlier);
+}
+
 absl::Status ReadAndAdopt(const std::string& file, JobFile& job,
                           ModelState& state) {
   PARAMO_ASSIGN_OR_RETURN(state.schema, LoadSavedSchema(file));
@@ -94,6 +103,7 @@ absl::Status ReadAndAdopt(const std::string& file, JobFile& job,
   PARAMO_RETURN_IF_ERROR(AdoptModel(&state, job));
   PARAMO_ASSIGN_OR_RETURN(state.tables,
                           LoadSavedState(file, job.feature_model));
+  ForgetKeysWithoutRows(state.tables[kWeightTable], job);
   return FitOptimizerState(job, state);
 }
 

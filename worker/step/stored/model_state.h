@@ -15,6 +15,8 @@ struct TableState {
   std::vector<float> values;    // [n, dim]
   std::vector<float> slots;     // [n, SlotFloats]
   std::vector<uint64_t> steps;  // [n], or empty for zeros
+  // [n], as RowCounters::last_use, or empty for zeros, which mean now.
+  std::vector<uint64_t> last_uses;
 };
 
 struct ModelState {

@@ -124,7 +124,8 @@ absl::StatusOr<std::vector<SavedTable>> LoadAll(
   size_t arrays = count(kSchemaArray) + count(kHistoryArray);
   std::vector<SavedTable> saved;
   for (SparseTable& table : model.Tables()) {
-    arrays += 2 + count(table.name + "_slots") + count(table.name + "_steps");
+    arrays += 2 + count(table.name + "_slots") + count(table.name + "_steps") +
+              count(table.name + "_last_use");
     saved.push_back({std::move(table), {}});
     PARAMO_RETURN_IF_ERROR(Load(file, saved.back()));
   }
@@ -205,6 +206,15 @@ absl::StatusOr<std::vector<TableState>> LoadSavedState(
     if (const ArrayHeader* steps = arrays.Find(table.name + "_steps")) {
       if (!steps->is_integer()) return Mismatch(steps->name);
       PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *steps, rows.steps));
+    }
+    if (const ArrayHeader* times = arrays.Find(table.name + "_last_use")) {
+      if (!times->is_integer()) return Mismatch(times->name);
+      PARAMO_RETURN_IF_ERROR(ReadArray(arrays, *times, rows.last_uses));
+      const auto fits = [](uint64_t time) { return time <= UINT32_MAX; };
+      if (rows.last_uses.size() != rows.keys.size() ||
+          !std::ranges::all_of(rows.last_uses, fits)) {
+        return Mismatch(times->name);
+      }
     }
   }
   return tables;

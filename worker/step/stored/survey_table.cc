@@ -104,14 +104,6 @@ class SurveyRecords {
   std::optional<Table> released_;  // read instead of the mailbox
 };
 
-absl::Status Check(const Job& job, const std::atomic<bool>& stop) {
-  if (stop || job.phase() == JobPhase::kStopped) {
-    return absl::CancelledError("asked to stop");
-  }
-  return job.member() ? absl::OkStatus()
-                      : absl::AbortedError("the lease has expired");
-}
-
 // Returns the first rank from `share` on that still takes part in the survey.
 // A worker that trains has left it.
 absl::StatusOr<size_t> FindSurveyor(Job& job, size_t share) {
@@ -140,7 +132,7 @@ absl::StatusOr<std::vector<std::string>> Gather(
   for (size_t step = 0; step < shares; ++step) {
     const size_t share = (job.rank() + shares - step) % shares;
     for (int poll = 1;; ++poll) {
-      PARAMO_RETURN_IF_ERROR(Check(job, stop));
+      PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
       // In this order: a worker publishes before it starts to train.
       PARAMO_ASSIGN_OR_RETURN(const size_t rank, FindSurveyor(job, share));
       PARAMO_ASSIGN_OR_RETURN(auto lookup, records.Find(topic, share));
@@ -164,19 +156,31 @@ absl::StatusOr<std::vector<std::string>> Gather(
 
 }  // namespace
 
-absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
-                                               const std::atomic<bool>& stop) {
-  // The job's creator drops an old table before it joins.
+absl::Status CheckMember(const Job& job, const std::atomic<bool>& stop) {
+  if (stop || job.phase() == JobPhase::kStopped) {
+    return absl::CancelledError("asked to stop");
+  }
+  return job.member() ? absl::OkStatus()
+                      : absl::AbortedError("the lease has expired");
+}
+
+absl::Status AwaitJobStart(Job& job, const std::atomic<bool>& stop) {
   const SteadyClock clock;
   PeerWaitLog log(job.spec().name, clock);
   while (true) {
-    PARAMO_RETURN_IF_ERROR(Check(job, stop));
+    PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
     Result<JobReport> report = job.Describe();
     PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-    if (report->phase != JobPhase::kWaiting) break;
+    if (report->phase != JobPhase::kWaiting) return absl::OkStatus();
     log.Note(/*cause=*/"", [&report] { return report; });
     absl::SleepFor(kPoll);
   }
+}
+
+absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
+                                               const std::atomic<bool>& stop) {
+  // The job's creator drops an old table before it joins.
+  PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
   PARAMO_ASSIGN_OR_RETURN(const SurveyRecords records,
                           SurveyRecords::Open(cluster, job));
   return SurveyExchange{
@@ -185,7 +189,7 @@ absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
       },
       std::bind_front(&SurveyRecords::Put, records),
       std::bind_front(&SurveyRecords::Get, records),
-      [&job, &stop] { return Check(job, stop); }};
+      [&job, &stop] { return CheckMember(job, stop); }};
 }
 
 absl::Status DropSurveyTable(Cluster& cluster, const std::string& job) {

@@ -11,11 +11,18 @@
 
 namespace paramo {
 
+// Errors: CANCELLED if the worker or the job is stopped; ABORTED if the
+//         membership is lost.
+absl::Status CheckMember(const Job& job, const std::atomic<bool>& stop);
+
+// Waits until the job's workers have joined.
+// Errors: those of CheckMember and of the cluster.
+absl::Status AwaitJobStart(Job& job, const std::atomic<bool>& stop);
+
 // Waits until the job's workers have joined. Rank r computes the records of
 // share r, and of the shares before it whose workers are gone. The exchange
-// borrows `job` and `stop`, except for `get`, which needs only the cluster.
-// Errors, also of the exchange: CANCELLED if the worker or the job is stopped;
-//         ABORTED if the membership is lost; those of the cluster.
+// borrows `job` and `stop`, except for `put` and `get`.
+// Errors, also of the exchange: as AwaitJobStart.
 absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
                                                const std::atomic<bool>& stop);
 

@@ -4,7 +4,8 @@
 #include <span>
 #include <utility>
 
-#include "absl/functional/function_ref.h"
+#include "absl/time/clock.h"
+#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/write_mark.h"
 #include "worker/step/client_status.h"
@@ -14,6 +15,22 @@ namespace {
 
 // About 1 MiB of values.
 size_t RowsPerCall(const Table& table) { return (1 << 18) / table.dim() + 1; }
+
+void WarnOfExpiredRows(const Table& table, const TableState& rows) {
+  const uint64_t expiry = table.info().spec.expire_after_seconds;
+  if (expiry == 0) return;
+  const auto now = static_cast<uint64_t>(absl::ToUnixSeconds(absl::Now()));
+  const auto expired = std::ranges::count_if(
+      rows.last_uses,
+      [&](uint64_t time) { return time > 0 && time + expiry < now; });
+  if (expired == 0) return;
+  LogWarning(
+      "%d of the %d loaded rows of %s have expired; to keep them, raise "
+      "tables.expire_after and load the file again",
+      expired, rows.keys.size(), table.name());
+}
+
+}  // namespace
 
 absl::Status ScanRows(const Table& table, const ScanOptions& options,
                       absl::FunctionRef<Status(RowBatch&)> visit) {
@@ -25,23 +42,30 @@ absl::Status ScanRows(const Table& table, const ScanOptions& options,
   }
 }
 
-}  // namespace
-
 absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
                                           const std::string& name,
-                                          std::vector<uint64_t> keys) {
+                                          const std::vector<uint64_t>& keys,
+                                          bool is_dense) {
   const Result<Table> table = cluster.OpenTable(name);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   TableState rows;
-  rows.keys = std::move(keys);
-  for (size_t at = 0, count = 0; at < rows.keys.size(); at += count) {
-    count = std::min(RowsPerCall(*table), rows.keys.size() - at);
-    const auto part = table->Read(std::span(rows.keys).subspan(at, count));
+  for (size_t at = 0, count = 0; at < keys.size(); at += count) {
+    count = std::min(RowsPerCall(*table), keys.size() - at);
+    const auto part = table->Read(std::span(keys).subspan(at, count));
     PARAMO_RETURN_IF_ERROR(FromClient(part.status()));
-    std::ranges::copy(part->values, std::back_inserter(rows.values));
-    std::ranges::copy(part->slots, std::back_inserter(rows.slots));
-    for (const RowCounters& row : part->counters)
+    for (size_t i = 0; i < count; ++i) {
+      const RowCounters& row = part->counters[i];
+      if (!is_dense && row.count == 0) continue;  // it has just been deleted
+      const auto append = [&](const auto& all, std::vector<float>& out) {
+        const size_t width = all.size() / count;
+        std::copy_n(all.data() + i * width, width, std::back_inserter(out));
+      };
+      rows.keys.push_back(keys[at + i]);
+      append(part->values, rows.values);
+      append(part->slots, rows.slots);
       rows.steps.push_back(row.step);
+      if (!is_dense) rows.last_uses.push_back(row.last_use);
+    }
   }
   return rows;
 }
@@ -58,6 +82,7 @@ absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
     return table->Delete(batch.keys).status();
   };
   PARAMO_RETURN_IF_ERROR(ScanRows(*table, {}, delete_others));
+  WarnOfExpiredRows(*table, rows);
   for (size_t at = 0, count = 0; at < rows.keys.size(); at += count) {
     count = std::min(RowsPerCall(*table), rows.keys.size() - at);
     const auto part = [&](const auto& all) {
@@ -67,6 +92,9 @@ absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
     std::vector<RowCounters> counters(count);
     for (size_t i = 0; const uint64_t step : part(rows.steps)) {
       counters[i++].step = static_cast<uint32_t>(step);
+    }
+    for (size_t i = 0; const uint64_t time : part(rows.last_uses)) {
+      counters[i++].last_use = static_cast<uint32_t>(time);
     }
     const auto written = table->Assign(part(rows.keys), part(rows.values),
                                        {part(rows.slots), counters});
@@ -97,6 +125,8 @@ absl::Status CopyTableRows(Cluster& cluster, const std::string& source,
   };
   PARAMO_RETURN_IF_ERROR(ScanRows(*to, {}, delete_others));
   return ScanRows(*from, {.with_slots = true}, [&](RowBatch& batch) -> Status {
+    // Assigning a count would clear the tag.
+    for (RowCounters& row : batch.counters) row.count = 0;
     return to->Assign(batch.keys, batch.values, batch.state()).status();
   });
 }

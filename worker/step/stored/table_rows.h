@@ -6,21 +6,29 @@
 #include <string>
 #include <vector>
 
+#include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
 #include "worker/step/stored/model_state.h"
 
 namespace paramo {
 
+absl::Status ScanRows(const Table& table, const ScanOptions& options,
+                      absl::FunctionRef<Status(RowBatch&)> visit);
+
+// Leaves out the keys that have no row, unless `is_dense`. Only the rows of a
+// table that is not dense have their time of last use.
 absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
                                           const std::string& name,
-                                          std::vector<uint64_t> keys);
+                                          const std::vector<uint64_t>& keys,
+                                          bool is_dense);
 
 // Also deletes all other rows. Several workers may write the same rows at once.
 absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
                               const TableState& rows);
 
 // Creates the target if necessary, and deletes rows that only the target has.
+// The target's rows keep their tags.
 // Cost: one batch of rows in memory.
 absl::Status CopyTableRows(Cluster& cluster, const std::string& source,
                            const std::string& target);

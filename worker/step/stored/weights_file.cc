@@ -56,6 +56,9 @@ absl::Status SaveModelState(const std::string& file,
     const uint64_t count = rows.keys.size();
     add(name + "_keys", "U64", {count}, rows.keys);
     add(name + "_values", "F32", {count, tables[t].dim}, rows.values);
+    if (!rows.last_uses.empty()) {
+      add(name + "_last_use", "U64", {count}, rows.last_uses);
+    }
     if (!state.schema || rows.slots.empty()) continue;
     add(name + "_slots", "F32", {count, rows.slots.size() / count}, rows.slots);
     if (std::ranges::any_of(rows.steps, [](uint64_t n) { return n > 0; })) {

@@ -1,0 +1,264 @@
+"""A key's history lives with its row (docs/adr/0030-daily-runs.md)."""
+
+import os
+import time
+
+import numpy as np
+import pandas as pd
+import pytest
+from support import worker_runs
+from support.fault_points import FaultPoints
+from support.jobs import summary
+from support.snapshots import cli, table_names
+from support.waiting import wait_until
+from support.worker_runs import JOB, finish, run, started, train
+
+import paramo
+from paramo.records import Records
+
+pytestmark = pytest.mark.two_servers
+
+SEED = int(os.environ.get("PARAMO_SEED", "110"))
+SAVE, LOAD = "--save-weights=cluster.npz", "--load-weights=m.npz"
+FAN = paramo.feature_key("user", "fan")
+WIDE = 75  # columns of 1,000 values, which need two batches of 65,536 keys
+DAY = 86400
+
+
+@pytest.fixture(autouse=True)
+def faults(tmp_path, monkeypatch, address):
+    print("seed", SEED)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PARAMO_ADDRESS", address)
+    with FaultPoints() as points:
+        monkeypatch.setenv("PARAMO_FAULT_DIR", str(points.directory))
+        yield points
+
+
+def write_day(name, day, columns=0, note="", **keys):
+    """Writes a job of 1,000 rows. On day 0, the user `fan` always clicks."""
+    random = np.random.default_rng([SEED, day])
+    users = ["fan"] * 200 + [f"u{i}" for i in random.integers(200, size=800)]
+    rows = np.arange(1000)
+    y = random.integers(2, size=1000) | ((rows < 200) & (day == 0))
+    features = {"user": users} | {f"c{i}": rows for i in range(columns)}
+    others = {"y": y, "id": rows + 1000 * day, "note": note}
+    frame = pd.DataFrame(features | others).iloc[random.permutation(rows)]
+    frame.to_csv("day.csv", index=False)
+    data = {"format": "csv", "file": "day.csv", "id": "id"}
+    keys = {"job": name, "model": {"kind": "logistic", "l2": 1}} | keys
+    keys.setdefault("epochs", 1)
+    worker_runs.write_job(data | {"categorical": list(features)}, **keys)
+
+
+def uses(file):
+    """Returns the uses in a file's history by key."""
+    rest = np.load(file)["history"][16:].view(np.uint64)
+    for _ in "files", "sample":
+        rest = rest[1 + int(rest[0]):]
+    return {key: count for key, count, _ in rest[1:].view("u8,f4,f4").tolist()}
+
+
+def delete_fan_from_file():
+    arrays = dict(np.load("m.npz"))
+    kept = arrays["weight_keys"] != np.uint64(FAN)
+    assert not kept.all()
+    rows = {x: arrays[x][kept] for x in arrays if x.startswith("weight_")}
+    np.savez("m.npz", **arrays | rows)
+
+
+def assert_like_reference():
+    assert uses("cluster.npz") == uses("m.npz")
+    np.testing.assert_allclose(np.load("cluster.npz")["weight_values"],
+                               np.load("m.npz")["weight_values"], atol=1e-5)
+
+
+def fan_has_row(table):
+    return table.read([FAN]).state["count"][0] > 0
+
+
+def age_fan(file):
+    """Makes the row of `fan` two days old, and returns its time."""
+    arrays = dict(np.load(file))
+    is_fan = arrays["weight_keys"] == np.uint64(FAN)
+    arrays["weight_last_use"][is_fan] -= np.uint64(2 * DAY)
+    np.savez(file, **arrays)
+    return arrays["weight_last_use"][is_fan][0]
+
+
+def leave_out_fan():
+    frame = pd.read_csv("day.csv")
+    frame[frame.user != "fan"].to_csv("day.csv", index=False)
+
+
+def kill_at(hold, local, name):
+    with started(JOB, "--lease=2s") as worker:
+        wait_until(lambda: hold.held or worker.poll() is not None)
+        assert hold.held, worker.stderr.read()
+        hold.kill()
+        worker.wait()
+    wait_until(lambda: summary(local.address, name)["live"] == 0)
+
+
+@pytest.mark.parametrize("during_run", [False, True])
+def test_an_erased_key_returns_as_a_new_one(during_run, local, cluster, name,
+                                            faults):
+    def erase():
+        cli(local, "table", "erase", f"{name}.weight", f"--key={FAN}")
+
+    write_day(name, 0)
+    run(JOB, "--save-weights=m.npz")
+    assert uses("m.npz")[FAN] > 150
+    write_day(name, 1)
+    if not during_run:
+        erase()
+    with (faults.hold("worker.pull.before") as hold,
+          started(JOB, SAVE) as worker):
+        hold.wait()
+        if during_run:
+            erase()
+        hold.release()
+        finish(worker)
+    delete_fan_from_file()
+    train(LOAD)
+    assert_like_reference()
+    assert uses("cluster.npz")[FAN] <= 200
+    assert f"{name}.uses" not in table_names(cluster)
+
+
+@pytest.mark.parametrize("limit", [{"expire_after": "16s"}, {"max_rows": 64}])
+def test_a_limit_of_the_job_file_ends_an_old_history(limit, cluster, name):
+    write_day(name, 0)
+    run(JOB, "--save-weights=m.npz")
+    age_fan("m.npz")
+    write_day(name, 1, tables=limit)
+    leave_out_fan()
+    assert ("have expired" in run(JOB, LOAD)[1]) == ("expire_after" in limit)
+    wait_until(lambda: not fan_has_row(cluster.table(f"{name}.weight")))
+    write_day(name, 2, tables={"max_rows": 0, "expire_after": "0s"})
+    run(JOB, SAVE)
+    assert 150 < uses("cluster.npz")[FAN] <= 200
+
+
+def test_files_keep_the_ages_of_rows(name):
+    began = int(time.time())
+    write_day(name, 0)
+    run(JOB, "--save-weights=m.npz")
+    old = age_fan("m.npz")
+    write_day(name, 1)
+    leave_out_fan()
+    run(JOB, LOAD, SAVE)
+    train(LOAD)
+    for arrays in map(np.load, ("cluster.npz", "m.npz")):
+        times = arrays["weight_last_use"]
+        assert times[times < began - DAY].tolist() == [old]
+    write_day(name, 2)
+    train(LOAD)
+    arrays = dict(np.load("m.npz"))
+    assert arrays["weight_last_use"].min() > old
+    np.savez("m.npz", **arrays | {"weight_last_use": times[:5]})
+    assert "weight_last_use" in train(LOAD, status=1)
+
+
+def test_a_key_that_is_not_admitted_gets_no_history(name):
+    model = {"kind": "deepfm", "hidden": [4], "l2": 1}
+    write_day(name, 0, columns=1, model=model, tables={"admit_after": 3})
+    assert "ignores admit_after" in train()
+    run(JOB, SAVE)
+    keys = np.load("cluster.npz")["weight_keys"].tolist()
+    assert FAN in keys and len(keys) < 200
+    assert list(uses("cluster.npz")) == keys
+    np.testing.assert_allclose(
+        worker_runs.predict("day.csv", "--model", name),
+        worker_runs.predict("day.csv", "--load-weights=cluster.npz"), atol=1e-6)
+    write_day(name, 1, columns=1, model=model)  # the tables keep the limit
+    run(JOB, SAVE)
+    assert len(uses("cluster.npz")) <= 201
+
+
+@pytest.mark.parametrize("keys", [
+    {"early_stopping": {"patience": 1, "keep": "best"}, "epochs": 6},
+    {"strategy": "hybrid", "model": {"kind": "deepfm", "l2": 1}},
+    {"sync": "async"},
+])
+def test_shares_add_up_their_uses(keys, name):
+    for day in range(2):
+        write_day(name, day, note="x" * 1100, workers=2, **keys)
+        train(*[LOAD] * day)
+        with started(JOB) as peer:
+            assert "in shares" in run(JOB, SAVE)[1]
+            finish(peer)
+    assert uses("cluster.npz") == uses("m.npz")
+
+
+def test_a_delta_snapshot_forgets_a_recreated_row(cluster, name, tmp_path):
+    write_day(name, 0)
+    run(JOB, "--save-weights=m.npz")
+    cluster.snapshot("first", tmp_path / "store", models=[name])
+    table = cluster.table(f"{name}.weight")
+    table.delete([FAN])
+    table.assign([FAN], [[0]])
+    cluster.snapshot("second", tmp_path / "store", models=[name])
+    cluster.models.delete(name)
+    cluster.restore("second", tmp_path / "store")
+    write_day(name, 1)
+    run(JOB, SAVE)
+    delete_fan_from_file()
+    train(LOAD)
+    assert_like_reference()
+
+
+@pytest.mark.leases_expire
+@pytest.mark.parametrize("point, resumes", [
+    ("frozen", True), ("committed", True), ("committed", False)])
+def test_a_killed_run_counts_once(point, resumes, local, name, faults):
+    write_day(name, 0, WIDE)
+    run(JOB, "--lease=1m", "--save-weights=m.npz")
+    write_day(name, 1, WIDE)
+    train(LOAD)
+    with faults.hold(f"worker.history.{point}") as hold:
+        kill_at(hold, local, name)
+    if not resumes:
+        write_day(name, 2, WIDE)
+        train(LOAD)
+    run(JOB, SAVE)
+    assert uses("cluster.npz") == uses("m.npz")
+
+
+@pytest.mark.leases_expire
+def test_a_peer_completes_a_commit(name, faults):
+    write_day(name, 0, WIDE)
+    train()
+    write_day(name, 1, WIDE, workers=2)
+    flags = JOB, "--lease=2s", LOAD, SAVE
+    with (faults.hold("worker.history.committed") as hold,
+          started(*flags) as first, started(*flags) as second):
+        survivor = second if hold.kill() == first.pid else first
+        hold.release()
+        finish(survivor)
+    train(LOAD)
+    assert uses("cluster.npz") == uses("m.npz")
+
+
+@pytest.mark.leases_expire
+def test_a_killed_migration_is_repeated(local, cluster, name, faults):
+    write_day(name, 0, WIDE)
+    run(JOB, "--lease=1m", "--save-weights=m.npz")
+    # Release 0.7.0 stores no tags, and the history of a file as its record.
+    table = cluster.table(f"{name}.weight")
+    for batch in table.scan(state=True):
+        table.assign(*batch)
+    records = Records(cluster, f"{name}.model")
+    history = np.load("m.npz")["history"].tobytes()
+    records.commit({"worker/final-history": history})
+    table.delete([FAN])
+    delete_fan_from_file()
+
+    write_day(name, 1, WIDE)
+    with faults.hold("worker.history.stored") as hold:
+        kill_at(hold, local, name)
+    assert not fan_has_row(table)
+    run(JOB, SAVE)
+    train(LOAD)
+    assert uses("cluster.npz") == uses("m.npz")
+    assert max(x.size for x in records.list().values()) < 10_000
