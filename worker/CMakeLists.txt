@@ -9,7 +9,9 @@ endforeach()
 paramo_binary(paramo-worker
   SOURCES worker_main.cc worker.cc output_paths.cc predict_run.cc reference_run.cc
           federated_run.cc gossip_run.cc parallel_run.cc preflight.cc setting_warnings.cc
+          cluster_result.cc
   DEPS paramo::common_tls ${worker_libraries} paramo::client_core paramo::common_config
-       paramo::common_tensor_file paramo::common_clock paramo::common_base absl::cleanup)
+       paramo::common_tensor_file paramo::common_clock paramo::common_base absl::cleanup
+       paramo::client_model paramo::server_serving)
 _paramo_unity(paramo-worker)
 paramo_start_quickly(paramo-worker SHARED_ABSEIL)

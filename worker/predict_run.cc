@@ -14,12 +14,12 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/text/unicode.h"
+#include "server/serving/scoring/local_version.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/labelled_data.h"
 #include "worker/job/job_columns.h"
 #include "worker/model/device/device_models.h"
 #include "worker/model/scorer.h"
-#include "worker/model/sparse_math.h"
 #include "worker/replicated/checkpoint.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
@@ -93,7 +93,7 @@ class NumericColumns {
 struct Prediction {
   const ExampleFormat& format;
   FeatureModel& model;
-  Scorer& scorer;
+  ExampleScorer& scorer;
   DeviceGroup* devices;
   FeatureScaler scaler{format};
   NumericColumns numeric{format};
@@ -143,8 +143,7 @@ class ScoredPiece final : public ExamplePiece {
     std::string text;
     for (size_t e = 0; e < outputs.size(); ++e) {
       if (!all_.format.id.empty()) text += CsvField(ids_[e]) + ",";
-      const double score =
-          all_.format.regression ? outputs[e] : Sigmoid(outputs[e]);
+      const double score = ScoreOfOutput(outputs[e], all_.format);
       char digits[32];
       const auto end = std::to_chars(digits, std::end(digits), score,
                                      std::chars_format::general, 9);
@@ -186,12 +185,13 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
   const auto model = devices != nullptr
                          ? MakeDeviceFeatureModel(schema.model, *devices)
                          : MakeFeatureModel(schema.model, options.job.threads);
-  Scorer scorer(*model, std::move(rows), format, schema.statistics.label);
+  ExampleScorer scorer(*model, std::move(rows), format,
+                       schema.statistics.label);
   Prediction prediction = {format, *model, scorer, devices.get()};
   prediction.scaler.Keep(schema.statistics);
   const PieceSink sink = {
       [&] { return std::make_unique<ScoredPiece>(prediction); },
-      options.job.threads, ScoredPiece::kTextBytes};
+      options.job.threads, ScoredPiece::kTextBytes, /*is_prompt=*/true};
   PARAMO_RETURN_IF_ERROR(ReadExamples(options.predict_file, format, sink));
   if (prediction.printed == 0) {
     return absl::InvalidArgumentError(options.predict_file +
@@ -265,6 +265,20 @@ absl::Status PredictFromFile(const WorkerOptions& options) {
   return PrintScores(options, *schema, *rows);
 }
 
+absl::Status PredictFromVersion(const WorkerOptions& options) {
+  const serving::LocalVersionOptions source = {
+      .store = options.store,
+      .model = options.ModelToPredict(),
+      .reference = options.VersionToPredict(),
+      .data_dir = options.job.cache_dir,
+      .threads = options.job.threads.count()};
+  PARAMO_ASSIGN_OR_RETURN(const auto version, LoadLocalVersion(source));
+  LogInfo("predicting with version %d of %s", version.number, source.model);
+  PARAMO_ASSIGN_OR_RETURN(const ModelSchema schema,
+                          ChooseSchema(options.job, version.model->schema()));
+  return PrintScores(options, schema, version.model->MakeRows(version.rows));
+}
+
 // Fails with the names of the models that can predict if no table has `name`
 // as its prefix.
 absl::Status CheckModelExists(Cluster& cluster, const std::string& name) {
@@ -291,7 +305,7 @@ absl::Status CheckModelExists(Cluster& cluster, const std::string& name) {
 
 absl::Status PredictFromCluster(const WorkerOptions& options) {
   JobFile job = options.job;
-  if (!options.model_prefix.empty()) job.table_prefix = options.model_prefix;
+  job.table_prefix = options.ModelToPredict();
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
   PARAMO_RETURN_IF_ERROR(CheckLoadsFinished(*cluster, job.table_prefix));
   PARAMO_ASSIGN_OR_RETURN(auto stored, FetchSchema(*cluster, job.table_prefix));
@@ -321,6 +335,7 @@ absl::Status RunPrediction(const WorkerOptions& options) {
         "--predict supports the models logistic and deepfm, not " +
         options.job.model_kind);
   }
+  if (!options.store.empty()) return PredictFromVersion(options);
   return options.load_file.empty() ? PredictFromCluster(options)
                                    : PredictFromFile(options);
 }

@@ -24,16 +24,25 @@ struct WorkerOptions {
   std::vector<std::string> addresses;  // of the cluster
   std::vector<std::string> seeds;      // peers of strategy gossip
   bool reference = false;              // train alone, without a cluster
-  std::string json_file;  // JSON Lines of the reference or gossip; "-" = stdout
+  std::string json_file;  // of the results, as JSON Lines; "-" = stdout
   std::string weights_file;    // of the final weights
   std::string trace_dir;       // for Trace::Open; empty: no trace
   std::string site;            // strategy federated; empty: the owner
   std::string predict_file;    // examples to score instead of training
   std::string model_prefix;    // of the tables to predict with
+  std::string store;           // has the published version to predict with
+  std::string model_version;   // a number or an alias; empty: production
   std::string id_column;       // to print beside the scores, or "none"
   std::string load_file;       // to predict with or to train from
   bool record_schema = false;  // instead of training
   double slow_factor = 1;      // for experiments: stretches every computation
+
+  std::string ModelToPredict() const {
+    return model_prefix.empty() ? job.table_prefix : model_prefix;
+  }
+  std::string VersionToPredict() const {
+    return model_version.empty() ? "production" : model_version;
+  }
 };
 
 // Trains until the job is over, a person stops it, or `stop` becomes true; then
@@ -85,6 +94,9 @@ absl::Status SaveIfRequested(Cluster& cluster, const WorkerOptions& options,
 // Trains the same model in this process alone (worker/reference/reference.h)
 // and prints a line per epoch.
 absl::Status RunReference(const WorkerOptions& options);
+
+// Follows a successful RunWorker on a cluster, and writes `options.json_file`.
+absl::Status WriteClusterResult(const WorkerOptions& options);
 
 // Prints a line with the score of each example. `options.job` may be empty.
 // Errors: INVALID_ARGUMENT unless the model is logistic or deepfm; those of

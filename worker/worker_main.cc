@@ -12,6 +12,7 @@
 #include "common/base/resources.h"
 #include "common/base/status.h"
 #include "common/config/config.h"
+#include "common/config/paths.h"
 #include "common/tls/flags.h"
 #include "worker/data/files/s3_location.h"
 #include "worker/job/job_columns.h"
@@ -78,8 +79,17 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .FlagOnly();
   config
       .Text("model", options.model_prefix,
-            "predict with this model of the cluster")
+            "predict with this model of the cluster or of --store")
       .Unit("NAME")
+      .FlagOnly();
+  config
+      .Text("store", options.store, "predict with a version in this store")
+      .Unit("URL")
+      .FlagOnly();
+  config
+      .Text("model-version", options.model_version,
+            "a number, an alias or `latest`; default production")
+      .Unit("VERSION")
       .FlagOnly();
   config
       .Text("id", options.id_column,
@@ -107,12 +117,20 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       return absl::InvalidArgumentError(
           "give either --model or --load-weights");
     }
+    if (options.store.empty() && !options.model_version.empty()) {
+      return absl::InvalidArgumentError("--model-version needs --store");
+    }
+    if (!options.store.empty() && (!predicts || !options.load_file.empty())) {
+      return absl::InvalidArgumentError(
+          "--store needs --predict, and excludes --load-weights");
+    }
     if (predicts &&
         (options.reference || !options.weights_file.empty() ||
-         (options.load_file.empty() && options.addresses.empty()))) {
+         (options.load_file.empty() && options.store.empty() &&
+          options.addresses.empty()))) {
       return absl::InvalidArgumentError(
-          "--predict does not train: give it --load-weights or --address, and "
-          "neither --reference nor --save-weights");
+          "--predict does not train: give it --load-weights, --store or "
+          "--address, and neither --reference nor --save-weights");
     }
     return absl::OkStatus();
   });
@@ -136,14 +154,21 @@ absl::Status CheckStrategyFlags(const WorkerOptions& options,
     return absl::InvalidArgumentError(
         "--seeds needs `strategy: gossip` in the job file");
   }
-  if ((!predicts || options.load_file.empty()) && options.addresses.empty()) {
+  if ((!predicts || options.load_file.empty()) && options.store.empty() &&
+      options.addresses.empty()) {
     return absl::InvalidArgumentError(
         "--address HOST:PORT (or PARAMO_ADDRESS) is required, unless with "
         "--reference or strategy gossip");
   }
   if (options.json_file.empty()) return absl::OkStatus();
-  return absl::InvalidArgumentError(
-      "--json needs --reference or strategy gossip");
+  if (predicts || options.record_schema ||
+      job.strategy == Strategy::kFederated) {
+    return absl::InvalidArgumentError(
+        "--json does not apply to --predict, --record-schema or strategy "
+        "federated");
+  }
+  if (options.json_file == "-") return absl::OkStatus();
+  return CheckCanWriteFile("--json", options.json_file);
 }
 
 // Reads the job file, if there is one, into `options`.
@@ -204,7 +229,7 @@ int Main(int argc, char** argv) {
       .FlagOnly();
   config
       .Text("json", options.json_file,
-            "--reference or gossip: write results; - is stdout")
+            "write the results of training; - is stdout")
       .Unit("FILE")
       .FlagOnly();
   AddPredictFlags(config, options);
@@ -293,6 +318,10 @@ int Main(int argc, char** argv) {
                                : RunWorker(options, stop_requested);
   }
   status = staged.Finish(std::move(status));
+  if (status.ok() && !options.json_file.empty() && !options.reference &&
+      options.job.strategy != Strategy::kGossip) {
+    status = Annotate(WriteClusterResult(options), "--json");
+  }
   if (status.ok()) return kExitOk;
   std::fprintf(stderr, "paramo-worker: %s\n", ToString(status).c_str());
   return kExitFailure;

@@ -366,6 +366,18 @@ bool HasUnsavedLoad(const std::string& run) {
   return Member(json, "unsaved_load") == true;
 }
 
+std::map<std::string, double> ParseRunMetrics(const std::string& run) {
+  const Json json = ParseObject(run);
+  const Json& stored = Member(json, "metrics");
+  std::map<std::string, double> metrics;
+  if (Member(json, "phase") != "finished" || !stored.is_object())
+    return metrics;
+  for (const auto& [name, value] : stored.items()) {
+    if (value.is_number()) metrics[name] = value.get<double>();
+  }
+  return metrics;
+}
+
 std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info) {
   Json json = ParseObject(manifest.text);
   json["name"] = info.name;

@@ -74,6 +74,9 @@ std::string WithUndoneCheckpoints(const std::string& present,
 // Whether the record "run" says that rows were loaded after the last save.
 bool HasUnsavedLoad(const std::string& run);
 
+// Returns the held-out figures in the record "run", if the run has finished.
+std::map<std::string, double> ParseRunMetrics(const std::string& run);
+
 // Returns ModelInfo::json.
 std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info);
 

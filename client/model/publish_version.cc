@@ -190,6 +190,7 @@ class PublishAttempt {
     PARAMO_ASSIGN_OR_RETURN(const auto unchecked,
                             CheckSavedValues(saved, options_.allow_non_finite));
     warnings_.insert(warnings_.end(), unchecked.begin(), unchecked.end());
+    AddRunMetrics(saved);
     version_.shapes_hash = HashShapes(saved.model.info);
     version_.run = saved.model.info.run;
     version_.snapshot_id = snapshot->id();
@@ -220,6 +221,22 @@ class PublishAttempt {
     }
     return changed ? absl::AbortedError("the model's tables changed")
                    : absl::OkStatus();
+  }
+
+  // The figures come from the snapshot, so they describe the version's weights.
+  // The caller's metrics take precedence.
+  void AddRunMetrics(const SavedModel& saved) {
+    const auto run = saved.records.find("run");
+    if (run == saved.records.end()) return;
+    std::map<std::string, double> all = version_.metrics;
+    all.merge(ParseRunMetrics(run->second.value));
+    const absl::Status valid = versions::CheckAnnotations(all, "");
+    if (valid.ok()) {
+      version_.metrics = std::move(all);
+    } else {
+      warnings_.push_back(absl::StrCat(
+          "the version lacks the held-out figures: ", valid.message()));
+    }
   }
 
   void WarnOfOldBuffers(const ModelInfo& model) {

@@ -4,7 +4,6 @@
 #include "common/http/http_server.h"
 
 #include <fcntl.h>
-#include <httplib.h>
 #include <poll.h>
 #include <sys/eventfd.h>
 
@@ -17,6 +16,7 @@
 #include "common/base/descriptor.h"
 #include "common/base/limits.h"
 #include "common/clock/deadline.h"
+#include "common/http/httplib_support.h"
 
 namespace paramo {
 namespace {
@@ -31,7 +31,7 @@ bool WaitReady(pollfd wanted, int stop, absl::Duration timeout) {
 }
 
 // A connection that ends after kHttpHeadBytesMax bytes or at its deadline.
-class BoundedStream final : public httplib::Stream {
+class BoundedStream final : public BlockingHttpStream {
  public:
   BoundedStream(int fd, int stop, absl::Duration timeout)
       : fd_(fd), stop_(stop), timeout_(timeout) {}
@@ -55,13 +55,6 @@ class BoundedStream final : public httplib::Stream {
     if (!std::exchange(writing_, true)) deadline_ = Deadline(clock_, timeout_);
     return Wait(POLLOUT) ? send(fd_, data, size, MSG_NOSIGNAL) : -1;
   }
-
-  bool is_readable() const override { return true; }
-  bool is_writable() const override { return true; }
-  void get_remote_ip_and_port(std::string&, int&) const override {}
-  void get_local_ip_and_port(std::string&, int&) const override {}
-  // The library only compares this with FD_SETSIZE.
-  socket_t socket() const override { return INVALID_SOCKET; }
 
  private:
   bool Wait(short events) const {
@@ -143,26 +136,11 @@ class HttplibServer final : public HttpServer, private httplib::Server {
           accept4(svr_sock_, nullptr, nullptr, SOCK_CLOEXEC | SOCK_NONBLOCK));
       if (connection.valid()) {
         BoundedStream stream(connection.get(), stop_.get(), options_.timeout);
-        Process(*this, stream);
+        ProcessHttpRequest(*this, stream, /*is_last=*/true);
       } else if (errno != EAGAIN) {
         // Without a free descriptor the listener stays readable.
         WaitReady({-1, 0, 0}, stop_.get(), absl::Milliseconds(100));
       }
-    }
-  }
-
-  // A template, because later versions of the library also take addresses.
-  static void Process(auto& server, httplib::Stream& stream) {
-    // Ranges and Brotli would let a small request cost much memory and CPU.
-    const auto simplify = [](httplib::Request& request) {
-      request.ranges.clear();
-      request.headers.erase("Accept-Encoding");
-    };
-    bool closed = false;
-    if constexpr (requires { server.process_request(stream, 1, closed, {}); }) {
-      server.process_request(stream, true, closed, simplify);
-    } else {
-      server.process_request(stream, "", 0, "", 0, true, closed, simplify);
     }
   }
 

@@ -47,6 +47,9 @@ class TlsLink final : public Link {
     SSL_set_options(ssl_.get(), SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET);
   }
 
+  // SelectHttp2 in common/tls/material.cc looks for this mark.
+  void DeclineHttp2() { SSL_set_app_data(ssl_.get(), this); }
+
   absl::StatusOr<size_t> Read(std::span<std::byte> bytes) override {
     size_t moved = 0;
     if (Handshake()) {
@@ -173,10 +176,11 @@ std::unique_ptr<Link> Secure(std::unique_ptr<Link> plain,
 
 std::unique_ptr<Link> AcceptTlsClient(std::unique_ptr<Link> plain,
                                       const tls::CredentialsPtr& credentials,
-                                      AdmitPeer admit) {
+                                      AdmitPeer admit, HttpVersion http) {
   auto link = std::make_unique<TlsLink>(std::move(plain), *credentials,
                                         Side::kAccepting, std::move(admit));
   link->AllowTls12();
+  if (http == HttpVersion::k1) link->DeclineHttp2();
   return link;
 }
 

@@ -28,9 +28,12 @@ std::unique_ptr<Link> Secure(std::unique_ptr<Link> plain,
 using AdmitPeer = std::function<absl::Status(const tls::Identity& peer,
                                              const std::string& chain)>;
 
-// Like Secure, for a gRPC client. Such a client may use TLS 1.2 as well as 1.3.
+enum class HttpVersion { k1, k2 };
+
+// Like Secure, for an HTTP or gRPC client, which may use TLS 1.2 or 1.3.
 std::unique_ptr<Link> AcceptTlsClient(std::unique_ptr<Link> plain,
                                       const tls::CredentialsPtr& credentials,
-                                      AdmitPeer admit);
+                                      AdmitPeer admit,
+                                      HttpVersion http = HttpVersion::k2);
 
 }  // namespace paramo::link

@@ -150,7 +150,7 @@ class ListIndex::Candidates {
 };
 
 absl::StatusOr<std::unique_ptr<ListIndex>> ListIndex::Build(
-    const RowSource& rows, Similarity similarity) {
+    const SearchSource& rows, Similarity similarity) {
   std::unique_ptr<ListIndex> index(new ListIndex(rows.dim(), similarity));
   PARAMO_RETURN_IF_ERROR(index->Cluster(rows));
   PARAMO_ASSIGN_OR_RETURN(const Division division, index->Divide(rows));
@@ -224,7 +224,7 @@ float ListIndex::ComputeReach(absl::Span<const float> query, float kth_score,
 }
 
 // Selection sampling (Knuth's algorithm S) takes exactly `wanted` rows.
-absl::Status ListIndex::Cluster(const RowSource& rows) {
+absl::Status ListIndex::Cluster(const SearchSource& rows) {
   const size_t lists = CountLists(rows.size());
   size_t wanted = std::min<size_t>(lists * kSampleRowsPerList, rows.size() / 4);
   size_t left = rows.size();
@@ -245,7 +245,8 @@ absl::Status ListIndex::Cluster(const RowSource& rows) {
   return absl::OkStatus();
 }
 
-absl::StatusOr<ListIndex::Division> ListIndex::Divide(const RowSource& rows) {
+absl::StatusOr<ListIndex::Division> ListIndex::Divide(
+    const SearchSource& rows) {
   Division division;
   division.lists.reserve(rows.size());
   starts_.resize(clustering_.size() + 1);
@@ -266,7 +267,8 @@ absl::StatusOr<ListIndex::Division> ListIndex::Divide(const RowSource& rows) {
   return division;
 }
 
-absl::Status ListIndex::Fill(const RowSource& rows, const Division& division) {
+absl::Status ListIndex::Fill(const SearchSource& rows,
+                             const Division& division) {
   keys_.resize(division.lists.size());
   steps_.resize(tiles::RoundUp(keys_.size()));
   codes_.resize(steps_.size() * dim_);
@@ -303,7 +305,8 @@ void ListIndex::Encode(size_t position, absl::Span<const float> difference) {
   }
 }
 
-absl::Status ListIndex::ForEachRow(const RowSource& rows, OnRow visit) const {
+absl::Status ListIndex::ForEachRow(const SearchSource& rows,
+                                   OnRow visit) const {
   std::vector<float> row(dim_);
   return rows.VisitAll([&](auto keys, auto values) {
     for (size_t i = 0; i < keys.size(); ++i) {

@@ -39,7 +39,7 @@ class ListIndex {
   // Reads `rows` three times. It includes hidden rows.
   // Errors: those of `rows`
   static absl::StatusOr<std::unique_ptr<ListIndex>> Build(
-      const RowSource& rows, Similarity similarity);
+      const SearchSource& rows, Similarity similarity);
 
   // Bounds the memory of an index with that many rows, also during Build.
   static size_t EstimateBytes(size_t rows, uint32_t dim);
@@ -68,13 +68,13 @@ class ListIndex {
     std::vector<uint32_t> lists;  // [rows]: the list of each row
     std::vector<float> means;     // [lists, dim]
   };
-  absl::Status Cluster(const RowSource& rows);
-  absl::StatusOr<Division> Divide(const RowSource& rows);
-  absl::Status Fill(const RowSource& rows, const Division& division);
+  absl::Status Cluster(const SearchSource& rows);
+  absl::StatusOr<Division> Divide(const SearchSource& rows);
+  absl::Status Fill(const SearchSource& rows, const Division& division);
   void Encode(size_t position, absl::Span<const float> difference);
 
   // Passes a copy of each row that has been through Prepare.
-  absl::Status ForEachRow(const RowSource& rows, OnRow visit) const;
+  absl::Status ForEachRow(const SearchSource& rows, OnRow visit) const;
   void Prepare(absl::Span<float> row) const;
   // Converts a score to that of the same query with length 1.
   float UnitScore(absl::Span<const float> query, float score) const;

@@ -66,7 +66,7 @@ class PartsSearch {
     return retrieval_.queries.subspan(id * dim_, dim_);
   }
 
-  bool IsCandidate(const RowSource& rows, uint32_t id, Key key) const {
+  bool IsCandidate(const SearchSource& rows, uint32_t id, Key key) const {
     return retrieval_.filter.Passes(id, key) && !rows.Hides(key);
   }
 
@@ -121,7 +121,7 @@ class PartsSearch {
     return setting.reach * std::pow(ratio, 0.25F);
   }
 
-  absl::Status Scan(const RowSource& rows, QueryIds ids) {
+  absl::Status Scan(const SearchSource& rows, QueryIds ids) {
     std::vector<BestRows> best;
     for (const uint32_t id : ids) best.push_back(std::move(result_.best[id]));
     PARAMO_RETURN_IF_ERROR(Score(rows, ids, absl::MakeSpan(best)));
@@ -149,7 +149,7 @@ class PartsSearch {
   }
 
   // Scores the allowed rows, or else all rows. Shapes: best [ids.size()].
-  absl::Status Score(const RowSource& rows, QueryIds ids,
+  absl::Status Score(const SearchSource& rows, QueryIds ids,
                      absl::Span<BestRows> best) const {
     if (ids.empty()) return absl::OkStatus();
     std::vector<float> queries;

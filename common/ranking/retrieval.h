@@ -31,7 +31,7 @@ struct Retrieval {
 
 // A key is visible in at most one part.
 struct SearchPart {
-  const RowSource* rows = nullptr;
+  const SearchSource* rows = nullptr;
   const ListIndex* index = nullptr;  // for the search's similarity, or null
   RecallTuner* tuner = nullptr;      // of `index`, and set if that is
 };

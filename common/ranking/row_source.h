@@ -11,13 +11,13 @@
 namespace paramo {
 
 // The rows do not change.
-class RowSource {
+class SearchSource {
  public:
   // Shapes: keys [n]; values [n, dim]. Batches of 64 rows or more are fastest.
   using Visitor = absl::FunctionRef<void(absl::Span<const Key> keys,
                                          absl::Span<const float> values)>;
 
-  virtual ~RowSource() = default;
+  virtual ~SearchSource() = default;
 
   virtual uint32_t dim() const = 0;
   // Includes hidden rows.

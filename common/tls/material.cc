@@ -89,9 +89,11 @@ absl::StatusOr<Identity> VerifyPeer(const Material& material,
 }
 
 // gRPC clients require that the server selects HTTP/2. Workers offer no
-// protocol.
-int SelectHttp2(SSL*, const unsigned char** selected, unsigned char* size,
+// protocol. A connection with application data selects no protocol, which
+// means HTTP/1.1.
+int SelectHttp2(SSL* ssl, const unsigned char** selected, unsigned char* size,
                 const unsigned char* offered, unsigned offered_size, void*) {
+  if (SSL_get_app_data(ssl) != nullptr) return SSL_TLSEXT_ERR_NOACK;
   static constexpr unsigned char kHttp2[] = {2, 'h', '2'};
   const int result =
       SSL_select_next_proto(const_cast<unsigned char**>(selected), size, kHttp2,

@@ -49,6 +49,7 @@ class Server {
   ~Server() { Shutdown(absl::ZeroDuration()); }
 
   int port() const { return port_; }
+  const AccessControl* access() const { return access_.get(); }  // or null
   // What grpc.health.v1 reports, which is false at first.
   void SetServing(bool serving) { health_.SetServing(serving); }
   // Asks the clients to leave, and waits until they have taken their replies.

@@ -11,7 +11,7 @@ namespace paramo::serving {
 namespace {
 
 // The rows of one level that no later level overrides.
-class LevelRows final : public RowSource {
+class LevelRows final : public SearchSource {
  public:
   LevelRows(const LayeredTable& table, size_t level, const Continue& proceed)
       : table_(table), level_(level), proceed_(proceed) {}

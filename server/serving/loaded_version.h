@@ -10,6 +10,10 @@
 #include "server/serving/layered_table.h"
 #include "server/serving/model_records.h"
 
+namespace paramo::scoring {
+class PublishedModel;
+}
+
 namespace paramo::serving {
 
 // Threads: any, once it is filled in.
@@ -24,6 +28,8 @@ struct LoadedVersion {
   absl::Time created_at;
   ModelRecords records;
   std::map<std::string, LayeredTable> tables;
+  // Set with LoaderOptions::scores. A shared_ptr needs no complete type.
+  std::shared_ptr<const scoring::PublishedModel> model;
   // The size of its smallest layer or index that did not fit in memory.
   uint64_t refused_bytes = kUnlimited;
   absl::Status warning;  // why it lacks an index that was asked for

@@ -14,7 +14,10 @@
 #include "common/transport/address.h"
 #include "server/rpc/server.h"
 #include "server/serving/requests.h"
+#include "server/serving/scoring/rest_server.h"
+#include "server/serving/scoring/score_service.h"
 #include "server/serving/service.h"
+#include "worker/scoring/limits.h"
 
 namespace paramo::serving {
 namespace {
@@ -69,6 +72,18 @@ WorkQueue::Options LoopQueueOptions(size_t loops, size_t budget_bytes) {
   return options;
 }
 
+// Half of the memory for scores is for bodies, and half for running requests.
+WorkQueue::Options ScoreQueueOptions(const ReplicaOptions& options) {
+  constexpr size_t kTurnBytes = size_t{16} << 20;  // 128 for each of kValuesMax
+  constexpr size_t kWaitingMax = 256;
+  // Extra turns use the processors while others wait for the disk or for peers.
+  return {.work = "requests for scores",
+          .running_max =
+              std::clamp<size_t>(options.request_bytes_max / 2 / kTurnBytes, 1,
+                                 size_t{4} * options.cpus),
+          .waiting_max = kWaitingMax};
+}
+
 }  // namespace
 
 struct Replica::Parts {
@@ -88,6 +103,7 @@ struct Replica::Parts {
         search_queue(
             QueueOptions("searches", options.cpus + 1, budgets.search_bytes),
             clock),
+        score_queue(ScoreQueueOptions(options), clock),
         peer_watch(member, options.peers, options.tls),
         peers(options.peers, options.replica,
               {options.replica % options.shards, options.shards}, options.tls),
@@ -98,7 +114,8 @@ struct Replica::Parts {
                 .memory_bytes_max = options.row_bytes_max,
                 .data_dir = options.data_dir,
                 .read_threads = options.read_threads,
-                .int8_rows = options.row_format == "int8"},
+                .int8_rows = options.row_format == "int8",
+                .scores = !options.http_listen.empty()},
                metrics),
         pool(loader, options.grace, clock, metrics),
         follower(
@@ -137,6 +154,31 @@ struct Replica::Parts {
     return absl::OkStatus();
   }
 
+  absl::Status StartScoring(const ReplicaOptions& options) {
+    if (options.http_listen.empty()) return absl::OkStatus();
+    PARAMO_ASSIGN_OR_RETURN(const Address listen,
+                            ParseAddress(options.http_listen));
+    scores = std::make_unique<ScoreService>(ScoreService::Options{
+        .model = options.model,
+        .access = server->access(),
+        .needs_loopback_host = !options.tls && !options.insecure_listen,
+        .readiness = [this] { return CheckReady(); },
+        .queue = score_queue,
+        .pool = pool,
+        .peers = peers,
+        .clock = clock,
+        .metrics = metrics});
+    const RestOptions settings = {
+        .handler = std::bind_front(&ScoreService::Answer, scores.get()),
+        .body_bytes_max = scoring::kBodyBytesMax,
+        .bodies_bytes_max = options.request_bytes_max / 2,
+        .connection_age_max = options.max_connection_age,
+        .tls = options.tls};
+    PARAMO_ASSIGN_OR_RETURN(rest, RestServer::Start(listen, settings, metrics));
+    rest_address = Address{listen.host, rest->port()}.ToString();
+    return absl::OkStatus();
+  }
+
   absl::Status StartHttp(const ReplicaOptions& options) {
     PARAMO_ASSIGN_OR_RETURN(const Address listen,
                             ParseAddress(options.metrics_listen));
@@ -164,6 +206,7 @@ struct Replica::Parts {
     PARAMO_RETURN_IF_ERROR(backlog.CheckLoad());
     PARAMO_RETURN_IF_ERROR(loop_queue.CheckLoad());
     PARAMO_RETURN_IF_ERROR(disk_queue.CheckLoad());
+    PARAMO_RETURN_IF_ERROR(score_queue.CheckLoad());
     return search_queue.CheckLoad();
   }
 
@@ -208,6 +251,7 @@ struct Replica::Parts {
   WorkQueue loop_queue;
   WorkQueue disk_queue;
   WorkQueue search_queue;
+  WorkQueue score_queue;
   PeerWatch peer_watch;
   Peers peers;
   VersionLoader loader;
@@ -223,7 +267,10 @@ struct Replica::Parts {
       [this] { return VersionAgeSeconds(); });
   std::unique_ptr<rpc::Server> server;
   std::unique_ptr<MetricsHttp> http;
+  std::unique_ptr<ScoreService> scores;
+  std::unique_ptr<RestServer> rest;
   std::string address;
+  std::string rest_address;
   std::string metrics_address;
 };
 
@@ -238,6 +285,7 @@ absl::StatusOr<std::unique_ptr<Replica>> Replica::Start(
   auto parts = std::make_unique<Parts>(options, interrupter, std::move(store));
   PARAMO_RETURN_IF_ERROR(parts->StartServer(options));
   PARAMO_RETURN_IF_ERROR(parts->StartHttp(options));
+  PARAMO_RETURN_IF_ERROR(parts->StartScoring(options));
   parts->follower.Start(
       [self = parts.get()] { self->AdvanceTo(Parts::Phase::kReady); });
   return std::unique_ptr<Replica>(new Replica(std::move(parts)));
@@ -247,6 +295,7 @@ Replica::Replica(std::unique_ptr<Parts> parts) : parts_(std::move(parts)) {}
 
 Replica::~Replica() {
   Drain();
+  parts_->rest.reset();
   parts_->server->Shutdown(kShutdownGrace);
   parts_->interrupter.Interrupt(absl::Seconds(1));
   parts_->follower.Stop();
@@ -258,8 +307,15 @@ const std::string& Replica::metrics_address() const {
   return parts_->metrics_address;
 }
 
+const std::string& Replica::http_address() const {
+  return parts_->rest_address;
+}
+
 absl::Status Replica::CheckReady() const { return parts_->CheckReady(); }
 
-void Replica::Drain() { parts_->AdvanceTo(Parts::Phase::kDraining); }
+void Replica::Drain() {
+  parts_->AdvanceTo(Parts::Phase::kDraining);
+  if (parts_->rest != nullptr) parts_->rest->Drain();
+}
 
 }  // namespace paramo::serving

@@ -22,8 +22,11 @@ struct ReplicaOptions {
   uint64_t version = 0;  // overrides the alias
   std::string listen = "127.0.0.1:7730";
   std::string metrics_listen = "127.0.0.1:0";
+  std::string http_listen;  // empty: no scores
+  bool insecure_listen = false;
   std::string data_dir;
   uint64_t row_bytes_max = 0;  // of rows and indexes in memory
+  // Requests for scores have the same amount again.
   uint64_t request_bytes_max = uint64_t{64} << 20;
   uint32_t cpus = 1;
   uint32_t read_threads = 1;  // of the loader
@@ -49,6 +52,7 @@ class Replica {
 
   const std::string& address() const;
   const std::string& metrics_address() const;
+  const std::string& http_address() const;  // empty without scores
 
   // Errors: UNAVAILABLE while it loads or drains; else why it cannot load
   absl::Status CheckReady() const;

@@ -41,9 +41,14 @@ struct Options {
   absl::Duration drain_time;
   std::string ready_file;
   std::string log_level = "info";
-  bool insecure_listen = false;
   int parent_fd = -1;
 };
+
+std::vector<std::string> ListenAddresses(const ReplicaOptions& replica) {
+  std::vector<std::string> addresses = {replica.listen, replica.metrics_listen};
+  if (!replica.http_listen.empty()) addresses.push_back(replica.http_listen);
+  return addresses;
+}
 
 absl::Status ParseApproximate(Options& options) {
   for (absl::string_view name : options.approximate) {
@@ -134,6 +139,8 @@ void DeclareProcess(Config& config, Options& options) {
   ReplicaOptions& replica = options.replica;
   config.Address("listen", replica.listen,
                  "the address to listen on; port 0 picks a free port");
+  config.Address("http-listen", replica.http_listen,
+                 "score examples over HTTP here (docs/serve/scoring.md)");
   config.Address("metrics-listen", replica.metrics_listen,
                  "serve metrics and health checks at this address");
   options.memory_limit = std::max<uint64_t>(AvailableMemory(), kMemoryLimitMin);
@@ -153,7 +160,7 @@ void DeclareProcess(Config& config, Options& options) {
                 "ask clients to reconnect after this long")
       .Rare();
   tls::DeclareDirectory(config, replica.tls);
-  config.Switch("insecure-listen", options.insecure_listen,
+  config.Switch("insecure-listen", replica.insecure_listen,
                 "allow non-loopback addresses without TLS");
   config.Choice("log-level", options.log_level,
                 {"debug", "info", "warning", "error"},
@@ -169,9 +176,11 @@ void DeclareProcess(Config& config, Options& options) {
       .FlagOnly()
       .Hidden();
   config.Check([&]() -> absl::Status {
-    const bool allowed = options.insecure_listen || replica.tls != nullptr;
-    PARAMO_RETURN_IF_ERROR(CheckListen(replica.listen, allowed));
-    return CheckListen(replica.metrics_listen, allowed);
+    const bool allowed = replica.insecure_listen || replica.tls != nullptr;
+    for (const std::string& address : ListenAddresses(replica)) {
+      PARAMO_RETURN_IF_ERROR(CheckListen(address, allowed));
+    }
+    return absl::OkStatus();
   });
 }
 
@@ -202,6 +211,10 @@ void PlanResources(uint64_t memory_limit, ReplicaOptions& replica) {
   replica.row_bytes_max = memory_limit - kFixedBytes -
                           replica.request_bytes_max -
                           (replica.read_threads - 1) * kChunkReaderBytes;
+  if (!replica.http_listen.empty()) {
+    replica.row_bytes_max -=
+        std::min(replica.row_bytes_max / 2, replica.request_bytes_max);
+  }
   // Each arena keeps up to 64 MiB of free memory; allow one per GiB.
   mallopt(M_ARENA_MAX, std::clamp<int>(memory_limit >> 30, 1, 64));
   if (replica.data_dir.empty()) {
@@ -227,22 +240,25 @@ absl::Status Serve(const Options& options) {
                            options.drain_time + absl::Seconds(30),
                            [&stop] { stop.Request(); });
   const ReplicaOptions& settings = options.replica;
-  const InsecureWarning warning(
-      settings.tls != nullptr
-          ? std::vector<std::string>()
-          : std::vector{settings.listen, settings.metrics_listen});
+  const InsecureWarning warning(settings.tls != nullptr
+                                    ? std::vector<std::string>()
+                                    : ListenAddresses(settings));
   PARAMO_ASSIGN_OR_RETURN(const auto replica, Replica::Start(settings));
   LogInfo("serving on %s, metrics on %s", replica->address(),
           replica->metrics_address());
   std::printf("listening on %s\n", replica->address().c_str());
+  std::vector<std::pair<std::string, std::string>> addresses = {
+      {"address", replica->address()}, {"metrics", replica->metrics_address()}};
+  if (const std::string& http = replica->http_address(); !http.empty()) {
+    std::printf("scoring on %s\n", http.c_str());
+    addresses.emplace_back("http", http);
+  }
   std::fflush(stdout);
   while (!stop.requested() && !replica->CheckReady().ok()) {
     absl::SleepFor(absl::Milliseconds(20));
   }
   if (!options.ready_file.empty() && !stop.requested()) {
-    PARAMO_RETURN_IF_ERROR(WriteReadyFile(
-        options.ready_file, {{"address", replica->address()},
-                             {"metrics", replica->metrics_address()}}));
+    PARAMO_RETURN_IF_ERROR(WriteReadyFile(options.ready_file, addresses));
   }
   PARAMO_RETURN_IF_ERROR(stop.Wait());
   LogInfo("stopping");

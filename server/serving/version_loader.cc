@@ -9,6 +9,7 @@
 #include "common/base/status.h"
 #include "common/routing/record_table.h"
 #include "paramo/v1/manifest.pb.h"
+#include "server/serving/scoring/version_rows.h"
 
 namespace paramo::serving {
 namespace {
@@ -16,7 +17,16 @@ namespace {
 // Scanning a smaller layer is about as fast as searching its index.
 constexpr uint64_t kIndexedRowsMin = 1024;
 
+bool IsLoadedForScoring(const std::string& table, const ModelRecords& records) {
+  return std::ranges::any_of(
+      scoring::PublishedModel::kLoadedEntries, [&](const char* entry) {
+        const auto found = records.tables.find(entry);
+        return found != records.tables.end() && found->second == table;
+      });
+}
+
 absl::StatusOr<LayeredTable> MakeEmptyTable(const v1::ManifestTable& stored,
+                                            const ModelRecords& records,
                                             const LoaderOptions& options) {
   constexpr std::array kCodecOfStorage = {"f32", "f16", "bf16"};
   const v1::TableSpec& spec = stored.spec();
@@ -30,7 +40,11 @@ absl::StatusOr<LayeredTable> MakeEmptyTable(const v1::ManifestTable& stored,
   table.initializer = {static_cast<Initializer::Kind>(initializer.kind()),
                        initializer.a(), initializer.fan_in(),
                        initializer.fan_out()};
-  if (table.shape.empty()) table.sharding = options.sharding;
+  // Every process has all rows of the other tables, without rounding.
+  const bool is_sparse =
+      table.shape.empty() &&
+      !(options.scores && IsLoadedForScoring(table.name, records));
+  if (is_sparse) table.sharding = options.sharding;
   const auto storage = static_cast<size_t>(spec.storage());
   if (!table.initializer.Validate().ok() || storage >= kCodecOfStorage.size()) {
     return absl::FailedPreconditionError(absl::StrCat(
@@ -38,7 +52,7 @@ absl::StatusOr<LayeredTable> MakeEmptyTable(const v1::ManifestTable& stored,
         " has an initializer or a storage format that this release lacks"));
   }
   PARAMO_ASSIGN_OR_RETURN(table.codec, FindCodec(kCodecOfStorage[storage]));
-  if (options.int8_rows && table.shape.empty()) {
+  if (options.int8_rows && is_sparse) {
     PARAMO_ASSIGN_OR_RETURN(const Codec* const int8, FindCodec("int8"));
     // The scale of a row outweighs the saving in very narrow tables.
     if (int8->row_bytes(table.dim) < table.codec->row_bytes(table.dim)) {
@@ -86,8 +100,15 @@ absl::StatusOr<VersionPtr> VersionLoader::Load(uint64_t number,
   for (const v1::ManifestTable& stored : snapshot.tables()) {
     if (IsRecordStore(stored.spec().dim(), stored.spec().seed())) continue;
     LayeredTable& table = version->tables[stored.spec().name()];
-    PARAMO_ASSIGN_OR_RETURN(table, MakeEmptyTable(stored, options_));
+    PARAMO_ASSIGN_OR_RETURN(table,
+                            MakeEmptyTable(stored, version->records, options_));
     PARAMO_RETURN_IF_ERROR(LoadLayers(stored, load, table));
+  }
+  if (options_.scores) {
+    using scoring::PublishedModel;
+    PARAMO_ASSIGN_OR_RETURN(auto model,
+                            PublishedModel::Load(LocalRowsOf(*version)));
+    version->model = std::make_shared<PublishedModel>(std::move(model));
   }
   AddIndexes(load, *version);
   version->refused_bytes = load.refused_bytes;

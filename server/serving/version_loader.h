@@ -23,6 +23,9 @@ struct LoaderOptions {
   std::string data_dir;
   size_t read_threads = 1;
   bool int8_rows = false;  // of sparse tables
+  // Loads LoadedVersion::model too. A version that cannot be scored then fails
+  // to load, and so never replaces the current version.
+  bool scores = false;
 };
 
 // It must outlive its versions. Threads: any.

@@ -34,7 +34,8 @@ area(requests rows/ bad_input cluster common_codec common_ranking
   "fuzz.(compressed|data_service|decode|hints)")
 area(security coordinators python.copied_directory common_etcd
   "common_blob.*(Auth|Sign|Credential)" fuzz.tls)
-area(serving python.torch_versions fuzz.registry fuzz.rpc_session)
+area(serving python.torch_versions fuzz.registry fuzz.rpc_session
+  fuzz.infer_request)
 area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3)
 area(storage integration_log server_log server_store server_table
   "cluster.*(Budget|Damaged|DataDirectory|Kill|Restart|SmallLog)"

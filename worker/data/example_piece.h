@@ -39,6 +39,8 @@ struct PieceSink {
   std::function<std::unique_ptr<ExamplePiece>()> make_piece;  // on any thread
   Threads threads = {};
   size_t text_bytes = size_t{128} << 10;  // of a piece; fits in the L2 cache
+  // Whether to end a piece and finish all pieces whenever a pipe pauses.
+  bool is_prompt = false;
 };
 
 // Passes the examples of all pieces to `sink` in order.

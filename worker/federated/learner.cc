@@ -124,7 +124,7 @@ absl::StatusOr<double> Learner::EvaluateSparse(
   const auto fetch = [&](size_t table, const std::vector<uint64_t>& keys) {
     return Gather(table, keys, values);
   };
-  Scorer scorer(*model, {fetch}, format, Standardizer());
+  ExampleScorer scorer(*model, {fetch}, format, Standardizer());
   Metrics metrics(format.regression);
   Batch batch;
   for (size_t begin = 0; begin < examples.size(); begin += batch.size) {

@@ -7,6 +7,12 @@
 
 namespace paramo {
 
+size_t TensorInfo::elements() const {
+  size_t count = 1;
+  for (uint64_t size : shape) count *= size;
+  return count;
+}
+
 std::vector<TensorInfo> LayerTensors(const std::vector<size_t>& widths) {
   std::vector<TensorInfo> tensors;
   for (size_t i = 0; i + 1 < widths.size(); ++i) {

@@ -50,10 +50,12 @@ void NumberKeys(absl::Span<const uint64_t> keys,
 
 class CpuFeatureModel final : public FeatureModel {
  public:
-  CpuFeatureModel(const FeatureModelOptions& options, const Threads& threads)
+  CpuFeatureModel(const FeatureModelOptions& options, const Threads& threads,
+                  std::unique_ptr<Compute> compute)
       : tables_(options.Tables()), threads_(threads) {
     if (options.dim > 0) {
-      interactions_ = std::make_unique<Interactions>(options, threads);
+      interactions_ =
+          std::make_unique<Interactions>(options, threads, std::move(compute));
     }
   }
 
@@ -162,8 +164,10 @@ std::vector<SparseTable> FeatureModelOptions::Tables() const {
 }
 
 std::unique_ptr<FeatureModel> MakeFeatureModel(
-    const FeatureModelOptions& options, const Threads& threads) {
-  return std::make_unique<CpuFeatureModel>(options, threads);
+    const FeatureModelOptions& options, const Threads& threads,
+    std::unique_ptr<Compute> compute) {
+  return std::make_unique<CpuFeatureModel>(options, threads,
+                                           std::move(compute));
 }
 
 void FeatureModel::Prepare(const FeatureBatch& batch, SparseStep& step) const {

@@ -14,6 +14,8 @@
 
 namespace paramo {
 
+class Compute;
+
 // At least one example. Example e has the features [offsets[e],
 // offsets[e + 1]), in any order and possibly none.
 struct FeatureBatch {
@@ -85,5 +87,9 @@ class FeatureModel {
 // Computes on the CPU.
 std::unique_ptr<FeatureModel> MakeFeatureModel(
     const FeatureModelOptions& options, const Threads& threads = {});
+// Only DeepFM's Gradients uses `compute`, which may otherwise be null.
+std::unique_ptr<FeatureModel> MakeFeatureModel(
+    const FeatureModelOptions& options, const Threads& threads,
+    std::unique_ptr<Compute> compute);
 
 }  // namespace paramo

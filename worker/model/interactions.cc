@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <numeric>
+#include <utility>
 
 #include "common/base/check.h"
 #include "common/base/simd.h"
@@ -52,12 +53,15 @@ void ApplyLayerToBlock(const float* in, absl::Span<const float> weights,
 }  // namespace
 
 Interactions::Interactions(const FeatureModelOptions& options,
-                           const Threads& threads)
+                           const Threads& threads,
+                           std::unique_ptr<Compute> compute)
     : dim_(options.dim),
       fields_(options.fields),
       threads_(threads),
-      compute_(MakeCpuCompute(threads)),
-      layers_(options.Layers(), *compute_) {}
+      compute_(std::move(compute)) {
+  if (compute_ == nullptr) return;
+  layers_ = std::make_unique<DenseLayers>(options.Layers(), *compute_);
+}
 
 void Interactions::AddPairs(const FeatureBatch& batch, const SparseStep& step,
                             ConstRows rows, absl::Span<float> scores) {
@@ -103,8 +107,8 @@ float Interactions::PoolExample(const FeatureBatch& batch,
 }
 
 void Interactions::AddDeepPart(ConstRows rows, absl::Span<float> scores) {
-  output_ = layers_.Forward(rows.subspan(kFirstLayerTable), scores.size(),
-                            pooled_.data());
+  output_ = layers_->Forward(rows.subspan(kFirstLayerTable), scores.size(),
+                             pooled_.data());
   for (size_t e = 0; e < scores.size(); ++e) scores[e] += output_[e];
 }
 
@@ -136,11 +140,11 @@ void Interactions::LayerGradients(ConstRows rows,
                                   MutableRows gradients,
                                   const GradientListener& listener) {
   std::ranges::copy(slopes, output_);
-  layers_.Backward(rows.subspan(kFirstLayerTable),
-                   gradients.subspan(kFirstLayerTable), pooled_.data(),
-                   [&](size_t tensor) {
-                     if (listener) listener(kFirstLayerTable + tensor);
-                   });
+  layers_->Backward(rows.subspan(kFirstLayerTable),
+                    gradients.subspan(kFirstLayerTable), pooled_.data(),
+                    [&](size_t tensor) {
+                      if (listener) listener(kFirstLayerTable + tensor);
+                    });
 }
 
 // A few keys occur in every example, so the pieces are ranges of uses. A key

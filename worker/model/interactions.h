@@ -17,7 +17,9 @@ namespace paramo {
 // Shapes: scores and slopes [examples]. Threads: one at a time.
 class Interactions {
  public:
-  Interactions(const FeatureModelOptions& options, const Threads& threads);
+  // `compute` may be null for prediction.
+  Interactions(const FeatureModelOptions& options, const Threads& threads,
+               std::unique_ptr<Compute> compute);
 
   // Adds the factorization machine's sum over pairs of features.
   void AddPairs(const FeatureBatch& batch, const SparseStep& step,
@@ -55,8 +57,8 @@ class Interactions {
   const size_t fields_;
   const Threads threads_;
   const std::unique_ptr<Compute> compute_;
-  DenseLayers layers_;
-  std::vector<float> sums_;  // [examples, dim]
+  std::unique_ptr<DenseLayers> layers_;  // null without compute_
+  std::vector<float> sums_;              // [examples, dim]
   // [examples, fields, dim]: the input of the MLP, and later its gradient.
   std::vector<float> pooled_;
   float* output_ = nullptr;  // [examples], owned by layers_

@@ -48,12 +48,6 @@ class Mlp final : public Model {
 
 }  // namespace
 
-size_t TensorInfo::elements() const {
-  size_t count = 1;
-  for (uint64_t size : shape) count *= size;
-  return count;
-}
-
 std::unique_ptr<Model> MakeMlp(std::vector<size_t> layers, Compute& compute) {
   return std::make_unique<Mlp>(layers, compute);
 }

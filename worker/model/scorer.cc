@@ -5,6 +5,7 @@
 
 #include "absl/container/flat_hash_set.h"
 #include "common/base/status.h"
+#include "worker/model/sparse_math.h"
 
 namespace paramo {
 namespace {
@@ -38,18 +39,25 @@ FeatureBatch FeatureBatchOf(const Batch& batch) {
           batch.labels,   batch.targets, batch.weights};
 }
 
-absl::StatusOr<std::vector<float>> Scorer::Score(const Batch& batch) {
+double ScoreOfOutput(float output, const ExampleFormat& format) {
+  return format.regression ? output : Sigmoid(output);
+}
+
+absl::StatusOr<std::vector<float>> ExampleScorer::Score(const Batch& batch) {
   model_.Prepare(FeatureBatchOf(batch), step_);
   return Score(batch, step_, /*on_unseen=*/{});
 }
 
-absl::StatusOr<std::vector<float>> Scorer::Score(const Batch& batch,
-                                                 const SparseStep& step,
-                                                 const OnUnseen& on_unseen) {
+absl::StatusOr<std::vector<float>> ExampleScorer::Score(
+    const Batch& batch, const SparseStep& step, const OnUnseen& on_unseen) {
   const FeatureBatch view = FeatureBatchOf(batch);
   std::vector<std::vector<float>> values(step.parts.size());
+  std::vector<absl::Span<const float>> rows = rows_.constant;
+  rows.resize(values.size());
   for (size_t t = 0; t < values.size(); ++t) {
+    if (!rows[t].empty()) continue;
     PARAMO_ASSIGN_OR_RETURN(values[t], rows_.fetch(t, step.parts[t].keys));
+    rows[t] = values[t];
   }
   const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
   PARAMO_ASSIGN_OR_RETURN(const auto unseen,
@@ -67,7 +75,6 @@ absl::StatusOr<std::vector<float>> Scorer::Score(const Batch& batch,
     }
   }
 
-  const std::vector<absl::Span<const float>> rows(values.begin(), values.end());
   std::vector<float> outputs(batch.size);
   model_.Scores(view, step, rows, absl::MakeSpan(outputs));
   for (float& output : outputs) {

@@ -16,13 +16,17 @@ namespace paramo {
 
 FeatureBatch FeatureBatchOf(const Batch& batch);
 
+// Returns what a user gets for an output of ExampleScorer: a probability, or a
+// regression's prediction.
+double ScoreOfOutput(float output, const ExampleFormat& format);
+
 // A key that training never saw adds nothing to an output: its embedding counts
 // as zero, whatever its initial value. Borrows the model. Threads: one.
-class Scorer {
+class ExampleScorer {
  public:
   // `label` undoes the scaling of a regression's label.
-  Scorer(FeatureModel& model, TrainedRows rows, const ExampleFormat& format,
-         Standardizer label)
+  ExampleScorer(FeatureModel& model, TrainedRows rows,
+                const ExampleFormat& format, Standardizer label)
       : model_(model), rows_(std::move(rows)), label_(label), unseen_(format) {}
 
   using OnUnseen = std::function<void(size_t example, uint32_t field)>;

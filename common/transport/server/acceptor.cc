@@ -85,7 +85,6 @@ void Acceptor::Stop() {
     thread_.join();
   }
   sockets_.clear();
-  open_.Set(0);
 }
 
 void Acceptor::Run() {
@@ -94,18 +93,20 @@ void Acceptor::Run() {
   for (const Descriptor& socket : sockets_)
     ready.push_back({socket.get(), POLLIN, 0});
   bool backing_off = false;
+  int64_t counted = 0;  // in the gauge, which the acceptors of a process share
   for (;;) {
     const absl::Duration wait = backing_off ? kBackOff : kIdleSweepPeriod;
     const bool idle = !backing_off && connections_.total() == 0;
     // The stop event comes first; backing off is waiting for it alone.
     poll(ready.data(), backing_off ? 1 : ready.size(),
          idle ? -1 : static_cast<int>(absl::ToInt64Milliseconds(wait)));
-    if (ready[0].revents != 0) return;
+    if (ready[0].revents != 0) return open_.Add(-counted);
     connections_.Sweep(SteadyClock().Now(), kIdleSweepPeriod);
     backing_off = false;
     for (const Descriptor& socket : sockets_)
       if (!AcceptSome(socket.get())) backing_off = true;
-    open_.Set(static_cast<int64_t>(connections_.total()));
+    const auto total = static_cast<int64_t>(connections_.total());
+    open_.Add(total - std::exchange(counted, total));
   }
 }
 

@@ -19,6 +19,7 @@ import released_marks
 import released_members
 import released_positions
 import released_runs
+import released_scores
 import released_versions
 from data import shares_test
 from pytorch.life import released_models
@@ -33,6 +34,7 @@ def main(commit):
         "positions": released_positions.write,
         "versions": released_versions.write,
         "runs": released_runs.write,
+        "scores": released_scores.write,
         "external": released_external.write,
         "history": released_history.write,
         "limits": released_limits.write,

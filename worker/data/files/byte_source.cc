@@ -1,6 +1,7 @@
 #include "worker/data/files/byte_source.h"
 
 #include <fcntl.h>
+#include <poll.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -61,8 +62,15 @@ absl::StatusOr<size_t> ByteSource::ReadLocal(uint64_t offset,
     if (got == 0 && offset + done < size()) return CheckSize(offset + done);
     if (got == 0) break;
     done += got;
+    if (pipe_) break;
   }
   return done;
+}
+
+bool ByteSource::AwaitInput(absl::Duration timeout) const {
+  pollfd event = {descriptor_.get(), POLLIN, 0};
+  const timespec wait = absl::ToTimespec(timeout);
+  return ::ppoll(&event, 1, &wait, nullptr) > 0;
 }
 
 absl::StatusOr<size_t> ByteSource::ReadRemote(uint64_t offset,

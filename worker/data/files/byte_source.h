@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "absl/time/time.h"
 #include "absl/types/span.h"
 #include "common/base/descriptor.h"
 
@@ -47,11 +48,16 @@ class ByteSource {
       const std::string& path);
 
   // Fills `out` unless the file ends first, and returns the number of bytes.
-  // A pipe ignores `offset`. Each read from S3 is one request.
+  // A pipe ignores `offset`, and waits only for the first byte. Each read from
+  // S3 is one request.
   // Errors: FAILED_PRECONDITION if the size has changed; those of the file
   //         system and BlobStore.
   absl::StatusOr<size_t> Read(uint64_t offset, absl::Span<char> out);
 
+  // Waits up to `timeout` until a read of this pipe would not block.
+  bool AwaitInput(absl::Duration timeout) const;
+
+  bool is_pipe() const { return pipe_; }
   const std::string& path() const { return file_.path; }
   uint64_t size() const { return file_.bytes; }
   bool remote() const { return file_.s3 != nullptr; }

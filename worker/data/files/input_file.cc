@@ -26,8 +26,13 @@ InputFile::~InputFile() {
 absl::StatusOr<std::unique_ptr<InputFile>> InputFile::Open(
     std::unique_ptr<ByteSource> source) {
   std::unique_ptr<InputFile> file(new InputFile(std::move(source)));
-  PARAMO_RETURN_IF_ERROR(file->ReadStored());
+  PARAMO_RETURN_IF_ERROR(file->ReadStart());
   const absl::Span<char> start = file->unread_;
+  if (file->source_->is_pipe() && !IsCompressed({start.data(), start.size()})) {
+    file->is_plain_pipe_ = true;
+    file->archive_.reset();
+    return file;
+  }
   if (start.size() >= 2 && start[0] == '\x1f' && start[1] == '\x8b') {
     file->gzip_ = std::make_unique<z_stream>();
     file->inflated_.resize(size_t{256} << 10);
@@ -65,6 +70,13 @@ absl::StatusOr<std::unique_ptr<InputFile>> InputFile::Open(
 }
 
 absl::StatusOr<size_t> InputFile::ReadSome(size_t bytes, char* out) {
+  if (is_plain_pipe_) {
+    PARAMO_RETURN_IF_ERROR(ReadStored());
+    bytes = std::min(bytes, unread_.size());
+    std::copy_n(unread_.data(), bytes, out);
+    unread_.remove_prefix(bytes);
+    return bytes;
+  }
   if (archive_ == nullptr) return 0;
   const la_ssize_t got = archive_read_data(archive_.get(), out, bytes);
   if (got < 0 || !source_status_.ok()) return Failure();
@@ -75,6 +87,24 @@ uint64_t InputFile::consumed_bytes() const {
   return gzip_ != nullptr || zstd_ != nullptr || archive_ == nullptr
              ? source_->bytes_read() - unread_.size()
              : archive_filter_bytes(archive_.get(), -1);
+}
+
+bool InputFile::IsPaused(absl::Duration patience) const {
+  return is_plain_pipe_ && unread_.empty() && !source_->AwaitInput(patience);
+}
+
+// A pipe may deliver a magic number in parts. No such number has a line break.
+absl::Status InputFile::ReadStart() {
+  constexpr size_t kMagicBytesMax = 6;
+  PARAMO_RETURN_IF_ERROR(ReadStored());
+  for (size_t got = unread_.size(); got > 0 &&
+                                    unread_.size() < kMagicBytesMax &&
+                                    std::ranges::count(unread_, '\n') == 0;) {
+    const auto room = absl::MakeSpan(stored_).subspan(unread_.size());
+    PARAMO_ASSIGN_OR_RETURN(got, source_->Read(unread_.size(), room));
+    unread_ = {stored_.data(), unread_.size() + got};
+  }
+  return absl::OkStatus();
 }
 
 // Reads from S3 grow, so that a header is cheap and a large file takes few

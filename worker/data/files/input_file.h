@@ -29,12 +29,16 @@ class InputFile {
   // Errors: DATA_LOSS for a damaged or truncated file.
   absl::StatusOr<size_t> ReadSome(size_t bytes, char* out);
 
+  // Whether this is an uncompressed pipe that stays empty for `patience`.
+  bool IsPaused(absl::Duration patience) const;
+
   ByteSource& source() const { return *source_; }
   // How many bytes of the source have been decoded.
   uint64_t consumed_bytes() const;
 
  private:
   explicit InputFile(std::unique_ptr<ByteSource> source);
+  absl::Status ReadStart();
   absl::Status ReadStored();
   absl::StatusOr<absl::Span<char>> NextBlock();
   absl::StatusOr<absl::Span<char>> NextZstdBlock();
@@ -43,6 +47,7 @@ class InputFile {
 
   const std::unique_ptr<ByteSource> source_;
   absl::Status source_status_;
+  bool is_plain_pipe_ = false;  // bypasses libarchive, which reads ahead
   std::vector<char> stored_;
   absl::Span<char> unread_;           // of stored_
   std::unique_ptr<z_stream_s> gzip_;  // null for other files

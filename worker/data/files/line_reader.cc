@@ -99,6 +99,17 @@ absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
   }
 }
 
+absl::StatusOr<bool> LineReader::IsPaused(absl::Duration patience) {
+  for (size_t searched = 0; file_ != nullptr && !at_end_;) {
+    const absl::string_view rest(buffer_.data() + begin_, end_ - begin_);
+    if (rest.find(line_end(), searched) != absl::string_view::npos) break;
+    if (file_->IsPaused(patience)) return true;
+    searched = rest.size();
+    PARAMO_RETURN_IF_ERROR(Fill());
+  }
+  return false;
+}
+
 // Makes room behind what is left of the buffer, and reads into it.
 absl::Status LineReader::Fill() {
   if (end_ - begin_ > kDataLineBytesMax) {

@@ -45,6 +45,11 @@ class LineReader final : public Position {
   //                             `bytes_max` in all
   absl::StatusOr<bool> Next(absl::string_view& line);
 
+  // Whether the next line is incomplete, and the pipe stays empty for
+  // `patience`. Errors: as for Next.
+  absl::StatusOr<bool> IsPaused(absl::Duration patience);
+  bool is_pipe() const { return source_->is_pipe(); }
+
   // The number of the line read last, from 1 at the start of the range.
   size_t line() const override { return line_; }
   const std::string& path() const override { return source_->path(); }

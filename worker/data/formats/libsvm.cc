@@ -139,4 +139,18 @@ absl::Status ReadLibsvm(LineReader& reader, const ExampleFormat& format,
   return ReadTextPieces(reader, /*head=*/{}, {make_parser}, sink, counts);
 }
 
+absl::Status ParseLibsvmFeatures(absl::string_view line,
+                                 std::vector<Feature>& features) {
+  Words words(line);
+  ParsedLines parsed;
+  Example example;
+  PARAMO_RETURN_IF_ERROR(ReadLine(parsed, words, words.Next(), example));
+  if (example.label.find_first_of(",;") != absl::string_view::npos) {
+    return absl::InvalidArgumentError(
+        "expected INDEX:VALUE, such as 7:0.5, not " + Quoted(example.label));
+  }
+  features = std::move(example.features);
+  return absl::OkStatus();
+}
+
 }  // namespace paramo

@@ -26,6 +26,7 @@
 #include "absl/strings/escaping.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/time.h"
+#include "worker/data/formats/float_text.h"
 
 namespace paramo {
 namespace {
@@ -277,23 +278,15 @@ class Converter {
     }
   }
 
-  // Floats get Python's notation, but whole numbers have no fraction.
   template <typename T>
   absl::string_view Format(T value, const arrow::DataType&) {
-    char text[48];
-    std::to_chars_result end;
     if constexpr (std::is_floating_point_v<T>) {
-      const T size = std::abs(value);
-      if (typed_ && size == 0) return "0";
-      end =
-          std::to_chars(text, std::end(text), std::isnan(value) ? size : value,
-                        size == 0 || (size >= T(1e-4) && size < T(1e16))
-                            ? std::chars_format::fixed
-                            : std::chars_format::scientific);
+      return typed_ && value == 0 ? "0" : Keep(FloatText(value));
     } else {
-      end = std::to_chars(text, std::end(text), value);
+      char text[24];
+      const auto end = std::to_chars(text, std::end(text), value);
+      return Keep({text, static_cast<size_t>(end.ptr - text)});
     }
-    return Keep({text, static_cast<size_t>(end.ptr - text)});
   }
   static absl::string_view Format(bool value, const arrow::DataType&) {
     return value ? "true" : "false";

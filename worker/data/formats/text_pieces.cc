@@ -5,6 +5,7 @@
 
 #include "absl/strings/match.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 
 namespace paramo {
 namespace {
@@ -12,6 +13,12 @@ namespace {
 // These limits bound the memory for short rows and for many threads.
 constexpr size_t kPieceLinesMax = 4096;
 constexpr size_t kRoundPiecesMax = 32;
+
+// A pipe that is empty for this long has paused. Shorter gaps are normal for a
+// fast writer, and emptying the pipeline for them would idle the threads.
+constexpr absl::Duration kPipePatience = absl::Milliseconds(1);
+// After this time any gap ends a round, so that a trickle is answered too.
+constexpr absl::Duration kPatientRoundTime = absl::Milliseconds(50);
 
 class LinePosition final : public Position {
  public:
@@ -43,6 +50,16 @@ class TextPipeline {
       : reader_(reader), syntax_(syntax), sink_(sink), counts_(counts) {}
 
   absl::Status Run(TextLines head) {
+    while (!read_all_) {
+      paused_ = false;
+      has_lines_ = head.end() > head.first;
+      PARAMO_RETURN_IF_ERROR(RunUntilPause(std::exchange(head, {})));
+    }
+    return absl::OkStatus();
+  }
+
+ private:
+  absl::Status RunUntilPause(TextLines head) {
     const size_t pieces = std::min(2 * sink_.threads.count(), kRoundPiecesMax);
     Round reading(pieces);
     Round parsing(pieces);
@@ -66,7 +83,6 @@ class TextPipeline {
     return status;
   }
 
- private:
   // Threads write to neighbouring pieces, which must not share a cache line.
   struct alignas(64) Piece {
     TextLines lines;
@@ -79,12 +95,13 @@ class TextPipeline {
   };
   using Round = std::vector<Piece>;
 
-  // Shortens `round` at the end of the file.
+  // Shortens `round` at the end of the file, and at a pause.
   void Read(Round& round) {
+    const Deadline patient(clock_, kPatientRoundTime);
     size_t count = 0;
-    while (count < round.size() && !read_all_) {
+    while (count < round.size() && !read_all_ && !paused_) {
       Piece& piece = round[count++];
-      piece.read_status = ReadLines(piece.lines);
+      piece.read_status = ReadLines(piece.lines, patient);
       piece.progress = reader_.progress();
       read_all_ = piece.lines.last || !piece.read_status.ok();
     }
@@ -93,13 +110,18 @@ class TextPipeline {
 
   // A piece may double in size to end after an even number of quotes, where a
   // row most likely ends.
-  absl::Status ReadLines(TextLines& lines) {
+  absl::Status ReadLines(TextLines& lines, const Deadline& patient) {
     lines.first = reader_.line() + 2 - lines.offsets.size();
     const auto has_room = [&](size_t factor) {
       return lines.text.size() < factor * sink_.text_bytes &&
              lines.offsets.size() <= factor * kPieceLinesMax;
     };
     for (bool in_quotes = false; has_room(in_quotes ? 2 : 1);) {
+      if (is_prompt_ && std::exchange(has_lines_, true)) {
+        const absl::Duration patience = std::min(kPipePatience, patient.left());
+        PARAMO_ASSIGN_OR_RETURN(paused_, reader_.IsPaused(patience));
+        if (paused_) break;
+      }
       absl::string_view line;
       PARAMO_ASSIGN_OR_RETURN(const bool more, reader_.Next(line));
       lines.last = !more;
@@ -170,8 +192,14 @@ class TextPipeline {
   const TextSyntax& syntax_;
   const PieceSink& sink_;
   RowCounts& counts_;
-  bool read_all_ = false;  // used by Read
-  TextLines open_row_;     // used by Deliver
+  const bool is_prompt_ = sink_.is_prompt && reader_.is_pipe();
+  const SteadyClock clock_{};
+  TextLines open_row_;  // used by Deliver
+
+  // Used by Read.
+  bool read_all_ = false;
+  bool paused_ = false;
+  bool has_lines_ = false;  // since the last pause
 };
 
 }  // namespace

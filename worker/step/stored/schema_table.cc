@@ -1,13 +1,12 @@
 #include "worker/step/stored/schema_table.h"
 
 #include <algorithm>
-#include <cstring>
-#include <numeric>
 #include <utility>
 
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/codec/byte_floats.h"
+#include "worker/model/schema_rows.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 
@@ -15,31 +14,17 @@ namespace paramo {
 namespace {
 
 constexpr char kSchemaSuffix[] = ".schema";
-constexpr uint32_t kSchemaDim = 1024;
-constexpr float kIntegerEnd = 1 << 24;
+constexpr uint32_t kSchemaDim = schema_rows::kDim;
 
-// The table's keys are an area in the upper half and a row in the lower half.
-// Row 0 of the header is {the text area in use, its floats / kSchemaDim}. It is
-// written last, so a writer may die at any point.
-enum Area : uint64_t { kHeaderArea, kFirstText, kSecondText, kUnseenArea };
+using enum schema_rows::Area;
+using schema_rows::AreaKeys;
 
-std::vector<uint64_t> AreaKeys(uint64_t area, size_t floats) {
-  std::vector<uint64_t> keys((floats + kSchemaDim - 1) / kSchemaDim);
-  std::iota(keys.begin(), keys.end(), area << 32);
-  return keys;
-}
-
-absl::StatusOr<std::vector<float>> ReadArea(const Table& table, uint64_t area,
-                                            size_t floats) {
-  const std::vector<uint64_t> keys = AreaKeys(area, floats);
-  std::vector<float> values(keys.size() * kSchemaDim);
-  PARAMO_RETURN_IF_ERROR(FromClient(table.Pull(keys, values)));
-  if (!std::ranges::all_of(values,
-                           [](float x) { return x >= 0 && x < kIntegerEnd; })) {
-    return absl::DataLossError("the model's schema is damaged");
-  }
-  values.resize(floats);
-  return values;
+schema_rows::Reader SchemaReaderOf(const Table& table) {
+  return [table](const auto& keys) -> absl::StatusOr<std::vector<float>> {
+    std::vector<float> values(keys.size() * kSchemaDim);
+    PARAMO_RETURN_IF_ERROR(FromClient(table.Pull(keys, values)));
+    return values;
+  };
 }
 
 absl::Status WriteArea(const Table& table, uint64_t area,
@@ -49,24 +34,12 @@ absl::Status WriteArea(const Table& table, uint64_t area,
   return FromClient(table.Assign(keys, values).status());
 }
 
-absl::StatusOr<std::string> ReadText(const Table& table) {
-  constexpr float kRowsMax = 1 << 18;  // 768 MiB of text
-  PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
-  if (header[1] == 0) return "";
-  const auto rows = static_cast<size_t>(std::min(header[1], kRowsMax));
-  PARAMO_ASSIGN_OR_RETURN(
-      const auto floats,
-      ReadArea(table, static_cast<uint64_t>(header[0]), rows * kSchemaDim));
-  std::string text(floats.size() * kBytesPerFloat, '\0');
-  UnpackBytes(floats, text);
-  text.resize(std::max<size_t>(1, std::strlen(text.c_str())));
-  return text;
-}
-
 // The workers of a job all write the same text, so they may do so at once.
 absl::Status WriteText(const Table& table, absl::string_view text) {
-  PARAMO_ASSIGN_OR_RETURN(const auto header, ReadArea(table, kHeaderArea, 2));
-  PARAMO_ASSIGN_OR_RETURN(const std::string stored, ReadText(table));
+  const schema_rows::Reader read = SchemaReaderOf(table);
+  PARAMO_ASSIGN_OR_RETURN(const auto header,
+                          schema_rows::ReadArea(read, kHeaderArea, 2));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, schema_rows::ReadText(read));
   if (stored == text) return absl::OkStatus();
   std::vector<float> floats(FloatsForBytes(text.size()));
   PackBytes({text.data(), text.size()}, floats);
@@ -131,17 +104,9 @@ absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
   PARAMO_ASSIGN_OR_RETURN(const auto table,
                           FindTable(cluster, prefix + kSchemaSuffix));
   if (!table.has_value() || table->dim() != kSchemaDim) return std::nullopt;
-  const absl::StatusOr<std::string> text = ReadText(*table);
-  if (text.ok() && text->empty()) return std::nullopt;
-  absl::StatusOr<ModelSchema> schema =
-      text.ok() ? DecodeSchema(*text) : text.status();
+  auto schema = schema_rows::ReadSchema(SchemaReaderOf(*table));
   if (!schema.ok()) return Annotate(schema.status(), "table " + table->name());
-  // Shares are stored plus 1, because a missing row reads as 0.
-  PARAMO_ASSIGN_OR_RETURN(
-      schema->unseen, ReadArea(*table, kUnseenArea, schema->format.fields()));
-  for (float& share : schema->unseen) share -= 1;
-  if (std::ranges::min(schema->unseen) < 0) schema->unseen.clear();
-  return *std::move(schema);
+  return schema;
 }
 
 absl::Status AssumeEarlierRelease(ExampleFormat& format) {

@@ -43,7 +43,7 @@ std::vector<Key> KeysOf(BestRows& best) {
 }
 
 // Row i has key i.
-struct Matrix : RowSource {
+struct Matrix : SearchSource {
   uint32_t dim() const override { return kWidth; }
   uint64_t size() const override { return values.size() / kWidth; }
   absl::Status VisitAll(Visitor visit) const override {
