@@ -92,6 +92,7 @@ serving: {}
 #     resources:  # A replica keeps its rows within the memory limit.
 #       requests: {cpu: 500m, ephemeral-storage: 4Gi}  # Disk for other rows.
 #       limits: {memory: 2Gi}
+#     scores: false  # Scores a built-in model over HTTP, on port 7740.
 #     rowFormat: stored  # Or int8, one byte per value.
 #     antiAffinity: preferred
 #     startupSeconds: 3600

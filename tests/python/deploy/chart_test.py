@@ -76,6 +76,19 @@ def test_serving_groups_have_their_own_values_and_the_stores_credentials():
     assert {"port": 7730} in clients["ports"]
 
 
+def test_a_group_that_scores_has_a_port_for_clients() -> None:
+    settings = "snapshots.url=s3://b/p,serving.a.scores=true,serving.b.copies=1"
+    sets = rendered(settings, "StatefulSet")
+    [serve] = sets["-serve-a"]["template"]["spec"]["containers"]
+    assert "--http-listen=0.0.0.0:7740" in serve["args"]
+    services = rendered(settings, "Service")
+    _, port = services["-serve-a"]["ports"]
+    assert {"name": port["targetPort"], "containerPort": 7740} in serve["ports"]
+    clients = rendered(settings, "NetworkPolicy")[""]["ingress"][1]
+    assert {"port": 7740} in clients["ports"]
+    assert "7740" not in str([sets["-serve-b"], services["-serve-b"]])
+
+
 def test_serving_processes_are_scraped():
     settings = ("snapshots.url=s3://b/p,serving.a.copies=1,"
                 "monitoring.enabled=true,networkPolicy.enabled=false")

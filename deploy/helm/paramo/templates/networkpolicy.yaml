@@ -12,7 +12,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "paramo.selector" (list . "") | nindent 14 }}
-    - ports: [{port: 7700}, {port: 7701}{{ if .Values.serving }}, {port: 7730}{{ end }}]
+    - ports: [{port: 7700}, {port: 7701}{{ if .Values.serving }}, {port: 7730}, {port: 7740}{{ end }}]
       from:
         - podSelector:
             matchLabels: { {{- include "paramo.name" . }}-client: "true"}

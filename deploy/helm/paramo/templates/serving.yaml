@@ -49,6 +49,7 @@
   "data-dir" "/var/lib/paramo/serve"
   "drain-time" "5s" }}
 {{- with $values.rowFormat }}{{ $_ := set $flags "row-format" . }}{{ end }}
+{{- if $values.scores }}{{ $_ := set $flags "http-listen" "0.0.0.0:7740" }}{{ end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -72,6 +73,9 @@ spec:
           ports:
             - {name: rpc, containerPort: 7730}
             - {name: metrics, containerPort: 7790}
+            {{- if $values.scores }}
+            - {name: scores, containerPort: 7740}
+            {{- end }}
           {{- include "paramo.probes" $values.startupSeconds | nindent 10 }}
           {{- include "paramo.container" $this | nindent 10 }}
             - {name: scratch, mountPath: /var/lib/paramo}
@@ -91,6 +95,10 @@ spec:
   selector: {{- include "paramo.selector" $this | nindent 4 }}
   ports:
     - {name: rpc, port: 7730}
+    {{- if $values.scores }}
+    # The name leaves out the pods that an upgrade has yet to give this port.
+    - {name: scores, port: 7740, targetPort: scores}
+    {{- end }}
 {{- range $i, $peer := $peers }}
 ---
 # A replica's address outlasts its pod, because cluster DNS caches a pod's IP.
