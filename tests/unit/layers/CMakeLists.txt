@@ -15,3 +15,6 @@ set_tests_properties(layers.FaultPoints PROPERTIES LABELS unit TIMEOUT ${PARAMO_
 add_test(NAME layers.CalendarTime
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/calendar_test.py ${PROJECT_SOURCE_DIR})
 set_tests_properties(layers.CalendarTime PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
+add_test(NAME layers.DuplicateTypes
+  COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/duplicate_types_test.py ${PROJECT_SOURCE_DIR})
+set_tests_properties(layers.DuplicateTypes PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
