@@ -4,6 +4,7 @@
 #include <array>
 #include <cstring>
 #include <ctime>
+#include <type_traits>
 #include <utility>
 
 #include "common/base/log.h"
@@ -39,10 +40,12 @@ TaskTimes Longer(const TaskTimes& a, const TaskTimes& b) {
 
 class LongTasks {
  public:
-  // Never destroyed, because threads may outlive main.
+  // Not on the heap, because a warm server's requests allocate nothing.
   static LongTasks& Get() {
-    static auto* const tasks = new LongTasks;
-    return *tasks;
+    static_assert(std::is_trivially_destructible_v<LongTasks>,
+                  "threads may outlive main");
+    static LongTasks tasks;
+    return tasks;
   }
 
   // Returns the longest times of this minute and the last.
