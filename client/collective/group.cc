@@ -3,6 +3,7 @@
 
 #include <atomic>
 #include <memory>
+#include <new>
 #include <string>
 #include <utility>
 #include <vector>
@@ -75,7 +76,7 @@ class RingCalls : public Interface {
   ~RingCalls() override {
     if (!client::IsForked()) return;
     (void)ring_.release();
-    new std::shared_ptr<Member>(member_);
+    new (std::nothrow) std::shared_ptr<Member>(member_);
   }
 
   Status AllReduce(ConstElements input, Elements output, ReduceOp op) override {

@@ -114,14 +114,7 @@ class PARAMO_NODISCARD Future {
         return refusal;
       }
     }
-    while (!wait_for(std::chrono::hours(1))) continue;
-    std::unique_lock<std::mutex> lock(state_->mu);
-    T value = *std::move(state_->value);
-    state_->value.reset();
-    state_->taken = true;
-    lock.unlock();
-    state_.reset();
-    return value;
+    return WaitAndTake();
   }
 
   // Calls `callback` with the answer: at once if it is there, else on the
@@ -185,6 +178,19 @@ class PARAMO_NODISCARD Future {
   };
   explicit Future(std::shared_ptr<State> state) : state_(std::move(state)) {
     if (state_ != nullptr) ++state_->futures;
+  }
+
+  // Has one return statement, so that the value is constructed in place. GCC 12
+  // takes a second move of a Result for a use of uninitialized memory.
+  T WaitAndTake() {
+    while (!wait_for(std::chrono::hours(1))) continue;
+    std::unique_lock<std::mutex> lock(state_->mu);
+    T value = *std::move(state_->value);
+    state_->value.reset();
+    state_->taken = true;
+    lock.unlock();
+    state_.reset();
+    return value;
   }
 
   bool IsInherited() const {

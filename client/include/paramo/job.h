@@ -83,8 +83,8 @@ struct JobSpec {
   // Silence after which a worker is dead. 0 = the job's lease, which for a new
   // job is the coordinator's --worker-lease. Job::spec() has the result.
   std::chrono::milliseconds lease{0};
-  std::string definition =
-      {};  // the job file, for people and for reproducing it
+  // The job file, for people and for reproducing the job.
+  std::string definition = {};
 };
 
 enum class JobPhase {
