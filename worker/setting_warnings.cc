@@ -30,8 +30,8 @@ void WarnAboutVersion(const WorkerOptions& options) {
   if (job.rule == "ftrl" && job.global_batch > 1) {
     LogWarning(
         "version: ftrl gets the mean gradient of a batch, so optimizer.beta, "
-        "l1 and l2 are up to %d times stronger than in the FTRL paper; set "
-        "`version: 2` to give them their usual meaning",
+        "l1 and l2 are up to %d times stronger than in the FTRL paper; train a "
+        "new model with `version: 2` to give them their usual meaning",
         job.global_batch);
   }
 }

@@ -201,6 +201,9 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     PARAMO_ASSIGN_OR_RETURN(early_stopping,
                             EarlyStopping::Open(*cluster, work.job, created));
     common.early_stopping = &*early_stopping;
+  } else if (created && model) {
+    PARAMO_RETURN_IF_ERROR(
+        EarlyStopping::DropAbandonedCopies(*cluster, work.job));
   }
   // Needs the data, which a job in shares has only after its survey.
   const auto open_model = [&]() -> absl::Status {

@@ -74,7 +74,7 @@ void AddPredictFlags(Config& config, WorkerOptions& options) {
       .FlagOnly();
   config
       .Text("load-weights", options.load_file,
-            "saved weights to predict with or to continue training from")
+            "saved weights to predict with or to train further")
       .Unit("FILE")
       .FlagOnly();
   config
@@ -209,8 +209,7 @@ int Main(int argc, char** argv) {
   config.Int("threads", threads, {0, Threads::kCountMax},
              "threads that parse and compute, up to 64; 0 is all cores");
   config.Address("listen", options.network.listen,
-                 "other workers connect here; chosen automatically by default "
-                 "(docs/strategies/strategies.md)");
+                 "other workers connect here; automatic by default");
   config
       .Text("advertise", options.network.advertise,
             "the address that others use, if not --listen")

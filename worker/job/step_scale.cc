@@ -2,6 +2,10 @@
 
 #include <algorithm>
 #include <cmath>
+#include <utility>
+
+#include "absl/strings/str_format.h"
+#include "common/base/log.h"
 
 namespace paramo {
 namespace {
@@ -70,6 +74,27 @@ double StepScale::ComputeRateFactor(uint64_t clock) const {
   const double warmup = std::min(kWarmupSteps, steps / 3);
   return std::lerp(share, 1.0,
                    std::min(1.0, static_cast<double>(clock) / warmup));
+}
+
+absl::Status CheckVersionChange(uint64_t trained, const JobFile& job) {
+  if (std::cmp_equal(trained, job.version)) return absl::OkStatus();
+  const bool divides_gradients = !job.sync.has_rounds() && job.workers > 1 &&
+                                 !IsLinearRule(job) && !HasCoupledDecay(job);
+  if (job.rule == "ftrl" || (divides_gradients && job.version < 2)) {
+    return absl::FailedPreconditionError(absl::StrFormat(
+        "version: the model was trained with version %d, and its optimizer "
+        "state has the wrong scale for %s in version %d; to continue the "
+        "model, set `version: %d`",
+        trained, job.rule, job.version, trained));
+  }
+  if (divides_gradients) {
+    LogWarning(
+        "version: the model was trained with version %d. If that was under ssp "
+        "or async too, its optimizer state makes the steps of existing rows up "
+        "to %d times smaller; train a new model if this one learns too slowly",
+        trained, job.workers);
+  }
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

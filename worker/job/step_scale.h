@@ -6,6 +6,7 @@
 #include <cstddef>
 #include <cstdint>
 
+#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/data/shares/lanes.h"
@@ -31,6 +32,11 @@ class StepScale {
   const bool has_rounds_;
   Lanes lanes_;
 };
+
+// Checks that `job` can continue with optimizer state that a job file of
+// version `trained` has left, and warns if the job will only learn more slowly.
+// Errors: FAILED_PRECONDITION if the scale of the state would harm the model.
+absl::Status CheckVersionChange(uint64_t trained, const JobFile& job);
 
 inline void ScaleGradients(float factor,
                            absl::Span<const absl::Span<float>> tables) {

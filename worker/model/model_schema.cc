@@ -69,6 +69,7 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("split.id", format.split_id, kOptional);
   visit("split.added_columns", format.added_columns, kOptional);
   visit("optimizer.rule", schema.rule, kOptional);
+  visit("job_version", schema.job_version, kOptional);
 }
 
 template <typename T>
@@ -213,6 +214,8 @@ std::string EncodeSchema(const ModelSchema& schema) {
   ForEachEntry(schema, [&](const char* key, const auto& value, Entry) {
     json[key] = ToJson(value);
   });
+  // Workers of mixed releases write a job's schema at once, so they must agree.
+  if (schema.job_version == 1) json.erase("job_version");
   return Dump(json, /*ascii=*/true);
 }
 

@@ -26,6 +26,7 @@ struct ModelSchema {
   ScalingStatistics statistics = {};
   std::vector<float> unseen = {};  // by field, in held-out data; may be empty
   std::string rule = {};           // whose state a saved file holds, if any
+  uint64_t job_version = 1;        // of the job file of the latest run
 };
 
 // Returns JSON in ASCII. Equal schemas give equal text.

@@ -60,6 +60,14 @@ absl::StatusOr<EarlyStopping> EarlyStopping::Open(Cluster& cluster,
   return stopping;
 }
 
+absl::Status EarlyStopping::DropAbandonedCopies(Cluster& cluster,
+                                                const JobFile& job) {
+  Result<Table> table = cluster.OpenTable(job.table_prefix + ".stopping");
+  if (table.status().code() == Code::kNotFound) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  return EarlyStopping(cluster, *std::move(table), job).DropCopies();
+}
+
 absl::StatusOr<std::string> EarlyStopping::CopyCandidate() {
   const bool holds_round = job_->sync.ToString() == "bsp";
   if (!job_->keep_best || holds_round) return "";
@@ -125,8 +133,9 @@ absl::Status EarlyStopping::RestoreBest(StepWork& model) {
   }
   LogInfo("keeping the model of epoch %.0f", best);
   for (const SparseTable& table : job_->feature_model.Tables()) {
-    PARAMO_RETURN_IF_ERROR(CopyTableRows(*cluster_, CopyName(copy, table),
-                                         job_->SpecOf(table.name, 0).name));
+    const auto restore = table.dense ? CopyTableRows : RevertTableRows;
+    PARAMO_RETURN_IF_ERROR(restore(*cluster_, CopyName(copy, table),
+                                   job_->SpecOf(table.name, 0).name));
   }
   return absl::OkStatus();
 }

@@ -42,6 +42,8 @@ class EarlyStopping {
   static absl::StatusOr<EarlyStopping> Open(Cluster& cluster,
                                             const JobFile& job,
                                             bool job_created);
+  // For a new job without early stopping: drops the copies of an earlier job.
+  static absl::Status DropAbandonedCopies(Cluster& cluster, const JobFile& job);
 
   // Precedes an evaluation. If the job keeps its best model, and the policy
   // lets the tables change meanwhile, copies the tables and returns the prefix

@@ -139,7 +139,7 @@ class SparseWork final : public StepWork {
     PARAMO_ASSIGN_OR_RETURN(const std::string history,
                             ComputeHistory(work_, tables_.rows().fetch,
                                            evaluation_, HistoryKeys::kInRows));
-    PARAMO_RETURN_IF_ERROR(StoreFinalHistory(*cluster_, job_, history));
+    PARAMO_RETURN_IF_ERROR(StoreFinalHistory(*cluster_, work_, history));
     return StoreFinalFigures(*cluster_, work_, evaluation_);
   }
 

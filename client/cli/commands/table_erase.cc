@@ -28,6 +28,7 @@ struct Erasure {
 struct ErasureResult {
   size_t found = 0;  // of the keys, those that the table held
   std::vector<UnpurgedServer> unpurged;
+  std::vector<std::string> job_tables;  // which may hold the keys too
 };
 
 // A negative number is the key with the same 64 bits, as in an int64 tensor.
@@ -69,6 +70,24 @@ absl::Status CheckStillErased(const Table& table,
       "data and repeat this command"));
 }
 
+// Returns the tables in which an unfinished job of paramo-worker keeps values
+// of the rows of `table` (docs/formats/model.md).
+std::vector<std::string> FindWorkerJobTables(Cluster& cluster,
+                                             const std::string& table) {
+  std::vector<std::string> names;
+  if (!table.ends_with(".weight") && !table.ends_with(".embedding")) {
+    return names;
+  }
+  const std::string prefix = table.substr(0, table.rfind('.'));
+  const std::string suffix = table.substr(prefix.size());
+  names = {prefix + ".uses", absl::StrCat(prefix, ".best0", suffix),
+           absl::StrCat(prefix, ".best1", suffix)};
+  std::erase_if(names, [&](const std::string& name) {
+    return !cluster.OpenTable(name).ok();
+  });
+  return names;
+}
+
 absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
                                         const ClusterFlags& flags) {
   ClusterControl control(flags);
@@ -93,7 +112,8 @@ absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
       Annotate(unpurged.status(),
                "the rows are deleted, but files may still hold them"));
   PARAMO_RETURN_IF_ERROR(CheckStillErased(*table, erasure.keys));
-  return ErasureResult{stored.size(), *unpurged};
+  return ErasureResult{stored.size(), *unpurged,
+                       FindWorkerJobTables(*cluster, erasure.table)};
 }
 
 int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
@@ -104,6 +124,12 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
     std::fprintf(stderr, "paramo: server %u (%s) may still hold the rows: %s\n",
                  server.id, Printable(server.address).c_str(),
                  server.reason.c_str());
+  }
+  for (const std::string& table : result.job_tables) {
+    std::fprintf(stderr,
+                 "paramo: table %s of an unfinished job may still hold the "
+                 "keys; erase them there too\n",
+                 Printable(table).c_str());
   }
   if (!complete) return kExitFailure;
   const std::string found = absl::StrCat("keys that had a row: ", result.found,

@@ -10,9 +10,9 @@ from support.waiting import wait_until
 
 data = strategy_test.data
 
-# data/key_history_test.py covers worker.history.*.
-POINTS = [name for name in point_names()
-          if name.startswith("worker.") and ".history." not in name]
+# data/key_history_test.py covers worker.history.* and worker.best.*.
+POINTS = [name for name in point_names() if name.startswith("worker.")
+          and name.split(".")[1] not in ("history", "best")]
 
 
 def kill_at(job, point):

@@ -15,6 +15,7 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/write_mark.h"
+#include "worker/job/step_scale.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
@@ -81,12 +82,46 @@ absl::Status FinishCommit(Cluster& cluster, const JobFile& job) {
   if (mark.version == 0) return absl::OkStatus();
   const auto history = KeyHistory::Open(cluster, job);
   if (!absl::IsNotFound(history.status())) {
-    PARAMO_RETURN_IF_ERROR(history.ok() ? history->Commit() : history.status());
+    PARAMO_RETURN_IF_ERROR(history.status());
+    PARAMO_ASSIGN_OR_RETURN(const bool has_uses, history->Commit());
+    // A peer removes the mark before it drops the table.
+    PARAMO_ASSIGN_OR_RETURN(const Record later,
+                            FetchRecord(records, kCommittingRecord));
+    if (!has_uses && later.version == mark.version) {
+      LogWarning(
+          "model.l2: model %s was copied, or lost its table of uses, while a "
+          "job was ending, so some keys lack that job's history and this run "
+          "may shrink their weights; copy the finished model, or train once on "
+          "all of the data",
+          job.table_prefix);
+    }
   }
   const RecordChanges changes = {{kCommittingRecord, std::nullopt},
                                  {"run", R"({"phase": "finished"})"}};
   return FromClient(
       records.Commit(changes, {{kCommittingRecord, mark.version}}).status());
+}
+
+// Compares the tags with the history `record` that a new job starts from.
+absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
+                              const std::string& record) {
+  PARAMO_ASSIGN_OR_RETURN(const auto history, DecodeHistory(record));
+  if (record.empty() || !history.keys.empty()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const bool is_empty, stored.IsEmpty());
+  // A run without model.l2 ends the history, but leaves the tags.
+  if (history.totals.examples == 0) {
+    return is_empty ? absl::OkStatus() : stored.Clear();
+  }
+  if (is_empty) {
+    LogWarning(
+        "model.l2: the rows of model %s have lost their history, so this run "
+        "may shrink their weights; an import does that, and so does a restore "
+        "by a release before 0.8.0. Restore the model with this release, or "
+        "train once on all of the data",
+        job.table_prefix);
+  }
+  return absl::OkStatus();
 }
 
 // Sets the tags of all loaded rows, and returns the rest of the file's history.
@@ -166,6 +201,15 @@ absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
   PARAMO_RETURN_IF_ERROR(DropUsesTable(*cluster_, job));
   if (found->empty()) return absl::OkStatus();
   const Record& last = (*found)[kFinalHistoryRecord];
+  if (job.l2 > 0 && has_rows && !from_file_) {
+    Record earlier;
+    if (last.version == 0) {
+      PARAMO_ASSIGN_OR_RETURN(earlier, FetchRecord(records_, kHistoryRecord));
+    }
+    const Record& history = last.version == 0 ? earlier : last;
+    PARAMO_RETURN_IF_ERROR(
+        Annotate(ReviewKeyHistory(*cluster_, job, history.value), "model.l2"));
+  }
   RecordChanges changes = {{kLoadedRecord, std::nullopt},
                            {kFinalHistoryRecord, std::nullopt}};
   if (last.version != 0) changes[kHistoryRecord] = last.value;
@@ -180,6 +224,10 @@ absl::Status ClusterModel::AdoptStored(JobFile& job, bool has_rows) {
   ModelState& state = trained_.emplace();
   PARAMO_ASSIGN_OR_RETURN(state.schema,
                           FetchSchema(*cluster_, job.table_prefix));
+  if (state.schema) {
+    PARAMO_RETURN_IF_ERROR(
+        AddAdvice(CheckVersionChange(state.schema->job_version, job), job));
+  }
   PARAMO_ASSIGN_OR_RETURN(Record history,
                           FetchRecord(records_, kHistoryRecord));
   const ModelState with_history = {state.schema, {}, std::move(history.value)};
@@ -272,6 +320,8 @@ absl::StatusOr<std::optional<Table>> ClusterModel::FreezeHistory(
   if (work.job.l2 == 0) return std::nullopt;
   // Until it has joined, a peer may still drop the table of the previous job.
   PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
+  // A table that is frozen after a part of the commit would count twice.
+  PARAMO_RETURN_IF_ERROR(FinishCommit(*cluster_, work.job));
   PARAMO_ASSIGN_OR_RETURN(const auto keys,
                           KeyHistory::Open(*cluster_, work.job));
   PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records_, kHistoryRecord));
@@ -311,9 +361,11 @@ absl::Status ClusterModel::CleanUp(const JobFile& job) const {
   return is_done ? DropUsesTable(*cluster_, job) : absl::OkStatus();
 }
 
-absl::Status StoreFinalHistory(Cluster& cluster, const JobFile& job,
+absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
                                const std::string& history) {
-  if (job.l2 > 0 && !history.empty()) {
+  const JobFile& job = work.job;
+  if (job.l2 > 0 && !history.empty() &&
+      work.files.mode != RunFiles::Mode::kRepeat) {
     // Only the job's first commit counts. Whoever finds its mark completes it.
     const auto begun =
         RecordsOf(cluster, job)

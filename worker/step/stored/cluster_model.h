@@ -60,7 +60,7 @@ class ClusterModel {
 };
 
 // The history after the job, which takes effect when the next job starts.
-absl::Status StoreFinalHistory(Cluster& cluster, const JobFile& job,
+absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
                                const std::string& history);
 // Returns the history for a file, with the keys of `weights`.
 absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,

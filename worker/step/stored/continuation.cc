@@ -11,6 +11,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/split/training_history.h"
 #include "worker/job/job_columns.h"
+#include "worker/job/step_scale.h"
 #include "worker/model/reference_rule.h"
 #include "worker/model/unseen_values.h"
 #include "worker/step/stored/saved_tables.h"
@@ -61,7 +62,9 @@ absl::Status AdoptSchema(const ModelSchema& schema, JobFile& job) {
 
 absl::Status FitOptimizerState(const JobFile& job, ModelState& state) {
   const bool kept = state.schema && state.schema->rule == job.rule;
-  if (!kept && job.rule != "sgd") {
+  if (kept) {
+    PARAMO_RETURN_IF_ERROR(CheckVersionChange(state.schema->job_version, job));
+  } else if (job.rule != "sgd") {
     LogWarning(
         "the saved model has no state of the rule %s, so the first steps are "
         "as large as for a new model; consider a lower optimizer.lr",

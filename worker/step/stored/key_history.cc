@@ -12,6 +12,7 @@ namespace paramo {
 namespace {
 
 constexpr size_t kHistoryBatchKeys = size_t{1} << 16;
+constexpr size_t kProbedKeys = 4096;  // the first batch usually decides
 // Tells PREFIX.uses from a user's table of that name.
 constexpr uint64_t kUsesTableSeed = 0x75736573;  // "uses"
 
@@ -118,6 +119,25 @@ absl::StatusOr<std::vector<TrainingHistory::Key>> KeyHistory::Fetch(
   return found;
 }
 
+absl::StatusOr<bool> KeyHistory::IsEmpty() const {
+  RowScanner scanner = weights_.Scan({.batch_rows = kProbedKeys});
+  for (RowBatch batch;;) {
+    const Result<bool> more = scanner.Next(batch);
+    PARAMO_RETURN_IF_ERROR(FromClient(more.status()));
+    if (!*more) return true;
+    std::vector<float> tags(batch.keys.size());
+    PARAMO_RETURN_IF_ERROR(FromClient(PullTags(batch.keys, tags)));
+    if (std::ranges::max(tags) > 0) return false;
+  }
+}
+
+absl::Status KeyHistory::Clear() const {
+  return ScanRows(weights_, {}, [&](RowBatch& batch) {
+    const std::vector<float> zeros(batch.keys.size());
+    return Push(PushPart(weights_, batch.keys, zeros).AsTags());
+  });
+}
+
 absl::StatusOr<Table> KeyHistory::Freeze(const Start& start) const {
   TableSpec spec;
   spec.name = uses_name_;
@@ -183,7 +203,7 @@ absl::Status KeyHistory::FreezeKeys(const Start& start, const Table& uses,
   return FromClient(Push(PushPart(uses, keys, rows).AsInitial()));
 }
 
-absl::Status KeyHistory::Commit() const {
+absl::StatusOr<bool> KeyHistory::Commit() const {
   const Result<Table> uses = cluster_->OpenTable(uses_name_);
   absl::Status status = FromClient(uses.status());
   if (status.ok()) {
@@ -191,8 +211,9 @@ absl::Status KeyHistory::Commit() const {
         ScanRows(*uses, {.batch_rows = kHistoryBatchKeys},
                  [&](RowBatch& batch) { return CommitKeys(*uses, batch); });
   }
-  // A peer drops the table once it has committed all keys.
-  return absl::IsNotFound(status) ? absl::OkStatus() : status;
+  if (absl::IsNotFound(status)) return false;
+  PARAMO_RETURN_IF_ERROR(status);
+  return true;
 }
 
 // A new tag depends only on the key's row in `uses`, so writing it twice is

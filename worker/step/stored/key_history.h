@@ -46,13 +46,18 @@ class KeyHistory {
   absl::StatusOr<std::vector<TrainingHistory::Key>> Fetch(
       const TableState& weights) const;
 
+  // Whether no row has any uses. Cost: a scan up to the first row with uses.
+  absl::StatusOr<bool> IsEmpty() const;
+  // Removes the uses of all rows. Cost: a scan.
+  absl::Status Clear() const;
+
   // Completes PREFIX.uses and returns it. No worker may train before that.
   // Cost: the keys of about two shares in memory.
   absl::StatusOr<Table> Freeze(const Start& start) const;
 
-  // Adds the uses of the job to the tags. Does nothing without PREFIX.uses.
+  // Adds the uses of the job to the tags. Returns false without PREFIX.uses.
   // Cost: one batch of rows in memory.
-  absl::Status Commit() const;
+  absl::StatusOr<bool> Commit() const;
 
  private:
   KeyHistory(Cluster& cluster, Table weights, std::string uses_name)

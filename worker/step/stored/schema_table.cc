@@ -83,6 +83,7 @@ absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
 
 ModelSchema SchemaOf(const JobFile& job) {
   ModelSchema schema = {job.example_format, job.feature_model};
+  schema.job_version = static_cast<uint64_t>(job.version);
   if (job.strategy == Strategy::kFederated) {
     schema.buckets = job.federated.buckets;
   }

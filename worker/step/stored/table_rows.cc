@@ -1,10 +1,12 @@
 #include "worker/step/stored/table_rows.h"
 
 #include <algorithm>
+#include <iterator>
 #include <span>
 #include <utility>
 
 #include "absl/time/clock.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/write_mark.h"
@@ -28,6 +30,67 @@ void WarnOfExpiredRows(const Table& table, const TableState& rows) {
       "%d of the %d loaded rows of %s have expired; to keep them, raise "
       "tables.expire_after and load the file again",
       expired, rows.keys.size(), table.name());
+}
+
+// Deletes the rows of `target` that `source` lacks.
+absl::Status DeleteOtherRows(const Table& source, const Table& target) {
+  return ScanRows(target, {}, [&](RowBatch& batch) -> Status {
+    const Result<RowBatch> found = source.Read(batch.keys);
+    if (!found.ok()) return found.status();
+    std::vector<uint64_t> others;
+    for (size_t i = 0; i < batch.keys.size(); ++i) {
+      if (found->counters[i].count == 0) others.push_back(batch.keys[i]);
+    }
+    return others.empty() ? Status() : target.Delete(others).status();
+  });
+}
+
+// An assign creates a row that was deleted after it was read. Such a row has
+// the count of a new row, whereas the count of any other has risen.
+Status DeleteRecreatedRows(const Table& table, std::span<const uint64_t> keys,
+                           std::span<const uint32_t> counts_before) {
+  const Result<RowBatch> rows = table.Read(keys);
+  if (!rows.ok()) return rows.status();
+  const uint32_t first = std::max(table.info().spec.admit_after, 1U);
+  std::vector<uint64_t> recreated;
+  for (size_t i = 0; i < keys.size(); ++i) {
+    // Servers report a lower count as admit_after, which can hide the rise.
+    if (first > 1 && counts_before[i] == first) continue;
+    if (rows->counters[i].count == first) recreated.push_back(keys[i]);
+  }
+  return recreated.empty() ? Status() : table.Delete(recreated).status();
+}
+
+Status RevertBatch(const RowBatch& copied, const Table& table) {
+  const Result<RowBatch> current = table.Read(copied.keys);
+  if (!current.ok()) return current.status();
+  RowBatch changed;
+  std::vector<uint32_t> counts;
+  for (size_t i = 0; i < copied.keys.size(); ++i) {
+    const auto row = [&](const std::vector<float>& all) {
+      const size_t width = all.size() / copied.keys.size();
+      return std::span(all).subspan(i * width, width);
+    };
+    const RowCounters& then = copied.counters[i];
+    const RowCounters& now = current->counters[i];
+    if (now.count < then.count) continue;  // only a deletion lowers a count
+    if (now.step == then.step &&
+        std::ranges::equal(row(current->values), row(copied.values)) &&
+        std::ranges::equal(row(current->slots), row(copied.slots))) {
+      continue;
+    }
+    changed.keys.push_back(copied.keys[i]);
+    std::ranges::copy(row(copied.values), std::back_inserter(changed.values));
+    std::ranges::copy(row(copied.slots), std::back_inserter(changed.slots));
+    // Assigning a count would clear the tag.
+    changed.counters.push_back({.step = then.step, .last_use = now.last_use});
+    counts.push_back(now.count);
+  }
+  if (changed.keys.empty()) return {};
+  FaultPoint("worker.best.reverting");
+  const auto done = table.Assign(changed.keys, changed.values, changed.state());
+  if (!done.ok()) return done.status();
+  return DeleteRecreatedRows(table, changed.keys, counts);
 }
 
 }  // namespace
@@ -111,24 +174,26 @@ absl::Status CopyTableRows(Cluster& cluster, const std::string& source,
   if (to.status().code() == Code::kNotFound) {
     TableSpec spec = from->info().spec;
     spec.name = target;
+    spec.expire_after_seconds = 0;
+    spec.max_rows = 0;
     to = cluster.CreateTable(spec);
   }
   PARAMO_RETURN_IF_ERROR(FromClient(to.status()));
-  const auto delete_others = [&](RowBatch& batch) -> Status {
-    const Result<RowBatch> found = from->Read(batch.keys);
-    if (!found.ok()) return found.status();
-    std::vector<uint64_t> others;
-    for (size_t i = 0; i < batch.keys.size(); ++i) {
-      if (found->counters[i].count == 0) others.push_back(batch.keys[i]);
-    }
-    return others.empty() ? Status() : to->Delete(others).status();
-  };
-  PARAMO_RETURN_IF_ERROR(ScanRows(*to, {}, delete_others));
+  PARAMO_RETURN_IF_ERROR(DeleteOtherRows(*from, *to));
   return ScanRows(*from, {.with_slots = true}, [&](RowBatch& batch) -> Status {
-    // Assigning a count would clear the tag.
-    for (RowCounters& row : batch.counters) row.count = 0;
     return to->Assign(batch.keys, batch.values, batch.state()).status();
   });
+}
+
+absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
+                             const std::string& target) {
+  const Result<Table> from = cluster.OpenTable(copy);
+  PARAMO_RETURN_IF_ERROR(FromClient(from.status()));
+  const Result<Table> to = cluster.OpenTable(target);
+  PARAMO_RETURN_IF_ERROR(FromClient(to.status()));
+  PARAMO_RETURN_IF_ERROR(DeleteOtherRows(*from, *to));
+  return ScanRows(*from, {.with_slots = true},
+                  [&](RowBatch& batch) { return RevertBatch(batch, *to); });
 }
 
 absl::Status DropIfPresent(Cluster& cluster, const std::string& name) {

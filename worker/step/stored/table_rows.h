@@ -28,10 +28,16 @@ absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
                               const TableState& rows);
 
 // Creates the target if necessary, and deletes rows that only the target has.
-// The target's rows keep their tags.
+// A new target has no expiry and no row limit.
 // Cost: one batch of rows in memory.
 absl::Status CopyTableRows(Cluster& cluster, const std::string& source,
                            const std::string& target);
+
+// Undoes the updates of the sparse table `target` since CopyTableRows wrote
+// `copy`. Deleted rows stay deleted, and rows keep their tags and their ages.
+// Nothing may push to `target` meanwhile. Cost: one batch of rows in memory.
+absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
+                             const std::string& target);
 
 absl::Status DropIfPresent(Cluster& cluster, const std::string& name);
 
