@@ -24,17 +24,24 @@ function(_paramo_generated_library name suffix)
   add_library(paramo::${name} ALIAS paramo_${name})
   target_include_directories(paramo_${name} SYSTEM PUBLIC ${out}/proto)
   target_link_libraries(paramo_${name} PUBLIC protobuf::libprotobuf)
-  # Up to version 3.21, protoc gives only two file-local arrays the same name in
-  # every file. These macros add a suffix to them, so that the files can be grouped.
-  if(PARAMO_UNITY AND Protobuf_VERSION VERSION_LESS 3.22)
-    set_target_properties(paramo_${name} PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0
-      UNITY_BUILD_UNIQUE_ID PARAMO_FILE UNITY_BUILD_CODE_BEFORE_INCLUDE [[
+  # protoc gives a few file-local variables the same name in every file. For the
+  # versions below, macros add a suffix to them, so that the files can be grouped.
+  set(code [[
 #include <google/protobuf/generated_message_reflection.h>
 #define PARAMO_PASTE(a, b) a##b
 #define PARAMO_SUFFIXED(a, b) PARAMO_PASTE(a, b)
 #define schemas PARAMO_SUFFIXED(schemas_, PARAMO_FILE)
 #define file_default_instances PARAMO_SUFFIXED(instances_, PARAMO_FILE)]])
+  if(Protobuf_VERSION MATCHES "^35\\.")
+    foreach(variable file_message_globals file_reflection_data _static_init2_)
+      string(APPEND code "\n#define ${variable} PARAMO_SUFFIXED(${variable}, PARAMO_FILE)")
+    endforeach()
+  elseif(NOT Protobuf_VERSION VERSION_LESS 3.22)
+    return()
   endif()
+  set_target_properties(paramo_${name} PROPERTIES UNITY_BUILD ${PARAMO_UNITY}
+    UNITY_BUILD_BATCH_SIZE 0 UNITY_BUILD_UNIQUE_ID PARAMO_FILE
+    UNITY_BUILD_CODE_BEFORE_INCLUDE "${code}")
 endfunction()
 
 # The data path uses these messages, so they are fully optimized.

@@ -1,6 +1,7 @@
 paramo_library(common/transport
   SOURCES
-    address.cc byte_buffer.cc grpc_time.cc grpc_tls.cc resolver.cc settings.cc tune.cc
+    address.cc byte_buffer.cc grpc_log.cc grpc_time.cc grpc_tls.cc resolver.cc settings.cc
+    tune.cc
     client/channel_connect.cc client/channel_core.cc client/client_loop.cc
     client/client_stream.cc client/control_channel.cc client/data_client.cc
     client/state_delta.cc client/state_reader.cc client/state_watch.cc

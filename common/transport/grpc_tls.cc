@@ -1,30 +1,22 @@
 #include "common/transport/grpc_tls.h"
 
-#include <grpc/support/log.h>
 #include <grpcpp/create_channel.h>
 #include <grpcpp/security/credentials.h>
 
-#include <cstdio>
 #include <utility>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/tls/credentials.h"
+#include "common/transport/grpc_log.h"
 #include "common/transport/resolver.h"
 
 namespace paramo {
 namespace {
 
-// gRPC logs an error when a client exits during a handshake, which is normal.
-// The filter is set at load time so that a program's own logger replaces it.
-[[gnu::constructor]] void HideCancelledHandshakes() {
-  gpr_set_log_function([](gpr_log_func_args* args) {
-    if (absl::StrContains(args->message, "cancel_check_peer")) return;
-    std::fprintf(stderr, "%s grpc: %s\n",
-                 gpr_log_severity_string(args->severity), args->message);
-  });
-}
+// Runs at load time, so that a program's own logger replaces the default.
+[[gnu::constructor]] void SetDefaultGrpcLog() { QuietenGrpcLog(); }
 
 class PeerVerifier final
     : public grpc::experimental::ExternalCertificateVerifier {

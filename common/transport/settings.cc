@@ -4,7 +4,9 @@
 #include <grpc/grpc.h>
 #include <grpcpp/server_builder.h>
 #include <grpcpp/support/channel_arguments.h>
+#include <grpcpp/version_info.h>
 
+#include <cstdlib>
 #include <memory>
 #include <string>
 #include <utility>
@@ -12,6 +14,11 @@
 #include "absl/base/internal/sysinfo.h"
 #include "common/base/limits.h"
 #include "common/transport/grpc_tls.h"
+
+#if GRPC_CPP_VERSION_MINOR >= 65
+#include "absl/flags/commandlineflag.h"
+#include "absl/flags/reflection.h"
+#endif
 
 namespace paramo {
 namespace {
@@ -51,7 +58,22 @@ constexpr std::pair<const char*, int> kBothEnds[] = {
     {GRPC_ARG_KEEPALIVE_PERMIT_WITHOUT_CALLS, 1},
     {GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0},
     {GRPC_ARG_MAX_METADATA_SIZE, kMetadataBytesMax},
+    // Later releases than 1.51 also need these two for the same limits.
+    {"grpc.absolute_max_metadata_size", kMetadataBytesMax},
+    {"grpc.http2.ping_timeout_ms", kKeepaliveTimeoutMs},
 };
+
+#if GRPC_CPP_VERSION_MINOR >= 65
+// gRPC's EventEngine reads sockets on its own threads, which then wake ours.
+// Without the EventEngine, the thread that waits for a message reads it. Unlike
+// the environment variable, the flag does not affect other copies of gRPC.
+[[gnu::constructor]] void PollInWaitingThreads() {
+  absl::CommandLineFlag* flag = absl::FindCommandLineFlag("grpc_experiments");
+  if (flag == nullptr || std::getenv("GRPC_EXPERIMENTS") != nullptr) return;
+  std::string error;
+  flag->ParseFrom("-event_engine_client,-event_engine_listener", &error);
+}
+#endif
 
 int MessageLimit(size_t message_bytes_max) {
   return static_cast<int>(message_bytes_max + kMessageSlackBytes);
@@ -84,6 +106,12 @@ void ApplyServerSettings(grpc::ServerBuilder& builder, size_t message_bytes_max,
   builder.AddChannelArgument(
       GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS,
       kPingIntervalMinMs);
+  // Later releases than 1.51 cancel calls once 1,000 wait for a thread, which
+  // happens when all workers of a large job call at once.
+  for (const char* name : {"grpc.server.max_pending_requests",
+                           "grpc.server.max_pending_requests_hard_limit"}) {
+    builder.AddChannelArgument(name, static_cast<int>(kConnectionsMax));
+  }
   // Two servers sharing a port by accident would each get half of the calls.
   builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
 }

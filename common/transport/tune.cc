@@ -1,18 +1,14 @@
 #include "common/transport/tune.h"
 
-#include <grpc/support/log.h>
 #include <malloc.h>
 #include <sys/resource.h>
 
 #include <algorithm>
-#include <atomic>
 #include <cstdlib>
-#include <ctime>
 
-#include "absl/strings/match.h"
+#include "absl/strings/string_view.h"
 #include "absl/synchronization/mutex.h"
-#include "common/base/log.h"
-#include "common/clock/clock.h"
+#include "common/transport/grpc_log.h"
 
 namespace paramo {
 namespace {
@@ -39,17 +35,6 @@ void AllowDescriptors() {
   setrlimit(RLIMIT_NOFILE, &allowed);
 }
 
-// Only gRPC's log has the cause of a failed TLS handshake. Anyone can provoke
-// one, so at most one per second is a warning.
-void LogGrpc(gpr_log_func_args* args) {
-  static std::atomic<time_t> warned_at;  // gRPC's hook takes no context
-  const time_t now = absl::ToInt64Seconds(SteadyClock().Now());
-  const bool warn = absl::StartsWith(args->message, "Handshake failed") &&
-                    warned_at.exchange(now, std::memory_order_relaxed) != now;
-  LogLine(warn ? LogLevel::kWarning : LogLevel::kDebug,
-          "grpc: " + Printable(args->message));
-}
-
 }  // namespace
 
 void KeepMemory() {
@@ -61,7 +46,7 @@ void KeepMemory() {
 void TuneProcess() {
   AllowDescriptors();
   KeepMemory();
-  gpr_set_log_function(LogGrpc);
+  RedirectGrpcLog();
   absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
 }
 

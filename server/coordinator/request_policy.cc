@@ -1,5 +1,7 @@
 #include "server/coordinator/request_policy.h"
 
+#include <google/protobuf/text_format.h>
+
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -115,15 +117,24 @@ SessionId BoundSessionFloor(absl::Time now) {
          << tls::kSessionOwnerBits;
 }
 
+std::string OneLineText(const google::protobuf::Message& message) {
+  google::protobuf::TextFormat::Printer printer;
+  printer.SetSingleLineMode(true);
+  std::string text;
+  if (!printer.PrintToString(message, &text)) return "(unprintable)";
+  if (text.ends_with(' ')) text.pop_back();
+  return text;
+}
+
 std::vector<std::string> DescribeForAudit(
     const v1::CreateTableRequest& request) {
   v1::CreateTableRequest one = request;
   one.clear_further_specs();
-  std::vector<std::string> lines = {one.ShortDebugString()};
+  std::vector<std::string> lines = {OneLineText(one)};
   for (const v1::TableSpec& spec : request.further_specs()) {
     if (lines.size() == kTablesMax) break;  // such a request is refused
     *one.mutable_spec() = spec;
-    lines.push_back(one.ShortDebugString());
+    lines.push_back(OneLineText(one));
   }
   return lines;
 }
@@ -131,10 +142,10 @@ std::vector<std::string> DescribeForAudit(
 std::vector<std::string> DescribeForAudit(const v1::DropTableRequest& request) {
   v1::DropTableRequest one = request;
   one.clear_further_tables();
-  std::vector<std::string> lines = {one.ShortDebugString()};
+  std::vector<std::string> lines = {OneLineText(one)};
   for (const auto& table : request.further_tables()) {
     if (lines.size() == kTablesMax) break;  // such a request is refused
-    lines.push_back(table.ShortDebugString());
+    lines.push_back(OneLineText(table));
   }
   return lines;
 }

@@ -15,6 +15,10 @@
 #include "common/tls/identity.h"
 #include "server/coordinator/changes.h"
 
+namespace google::protobuf {
+class Message;
+}
+
 namespace paramo {
 namespace v1 {
 class ClusterState;
@@ -99,6 +103,9 @@ void BindNextSession(const tls::Identity& caller, IdCounter& sessions);
 // CoreOptions::session_floor for a cluster that binds its sessions.
 SessionId BoundSessionFloor(absl::Time now);
 
+// Protobuf's text format on one line. ShortDebugString differs by version.
+std::string OneLineText(const google::protobuf::Message& message);
+
 // The request on one line, with users' text escaped.
 template <typename Request>
 std::vector<std::string> DescribeForAudit(Request request) {
@@ -106,7 +113,7 @@ std::vector<std::string> DescribeForAudit(Request request) {
     // An invalid URL may contain a password.
     if (!NormalizeStoreUrl(request.url()).ok()) request.set_url("(invalid)");
   }
-  return {request.ShortDebugString()};
+  return {OneLineText(request)};
 }
 // A batch has one line per table, because the log cuts long lines.
 std::vector<std::string> DescribeForAudit(

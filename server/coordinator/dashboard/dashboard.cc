@@ -1,5 +1,6 @@
 #include "server/coordinator/dashboard/dashboard.h"
 
+#include <google/protobuf/stubs/common.h>
 #include <google/protobuf/util/json_util.h>
 
 #include <utility>
@@ -16,7 +17,11 @@ namespace {
 
 HttpResponse JsonResponse(const google::protobuf::Message& message) {
   google::protobuf::util::JsonPrintOptions options;
+#if GOOGLE_PROTOBUF_VERSION >= 5026000
+  options.always_print_fields_with_no_presence = true;
+#else
   options.always_print_primitive_fields = true;
+#endif
   std::string json;
   const auto status =
       google::protobuf::util::MessageToJsonString(message, &json, options);
