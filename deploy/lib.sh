@@ -82,6 +82,10 @@ wanted_packages() {
     grep -v '(not on Ubuntu'
   else
     cat
+  fi | if [ "$(uname -m)" = x86_64 ]; then
+    cat
+  else
+    grep -v '(only on x86-64'
   fi
 }
 

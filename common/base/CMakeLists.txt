@@ -13,7 +13,5 @@ set_target_properties(paramo_cpu PROPERTIES
   LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/python/paramo)
 foreach(target paramo_cpu_guard paramo_cpu)
   target_include_directories(${target} PRIVATE ${PROJECT_SOURCE_DIR})
-  if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64")
-    target_compile_options(${target} PRIVATE -march=x86-64)
-  endif()
+  target_compile_options(${target} PRIVATE ${PARAMO_ANY_PROCESSOR})
 endforeach()

@@ -11,6 +11,11 @@
 #ifndef HWY_COMPILE_ONLY_STATIC
 #define HWY_COMPILE_ONLY_STATIC
 #endif
+// The kernels need vectors of a fixed width, so they use NEON even where a flag
+// such as -mcpu=native offers SVE.
+#if defined(__aarch64__) && !defined(HWY_DISABLED_TARGETS)
+#define HWY_DISABLED_TARGETS (HWY_SVE | HWY_SVE2 | HWY_SVE_256 | HWY_SVE2_128)
+#endif
 #include <hwy/highway.h>
 
 #include <cstring>

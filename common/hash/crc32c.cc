@@ -15,7 +15,8 @@
 #define PARAMO_CRC_TARGET __attribute__((target("pclmul")))
 #elif defined(__aarch64__)
 #include <arm_acle.h>
-#define PARAMO_CRC_TARGET __attribute__((target("+crc")))
+#include <arm_neon.h>
+#define PARAMO_CRC_TARGET
 #else
 #error "Paramo runs on x86-64 and arm64; add the CRC-32C of this processor."
 #endif
@@ -38,19 +39,14 @@ PARAMO_CRC_TARGET inline uint64_t MultiplyWithoutCarry(uint32_t a, uint32_t b) {
 // slows SSE code in other libraries.
 inline void ReleaseVectors() { _mm256_zeroupper(); }
 #else
-PARAMO_CRC_TARGET inline uint64_t Step8(uint64_t crc, uint64_t data) {
+inline uint64_t Step8(uint64_t crc, uint64_t data) {
   return __crc32cd(static_cast<uint32_t>(crc), data);
 }
-PARAMO_CRC_TARGET inline uint64_t Step1(uint64_t crc, uint8_t data) {
+inline uint64_t Step1(uint64_t crc, uint8_t data) {
   return __crc32cb(static_cast<uint32_t>(crc), data);
 }
-// Not every 64-bit Arm has an instruction for it.
 inline uint64_t MultiplyWithoutCarry(uint32_t a, uint32_t b) {
-  uint64_t product = 0;
-  for (int bit = 0; bit < 32; ++bit) {
-    product ^= (uint64_t{b} << bit) & -uint64_t{(a >> bit) & 1};
-  }
-  return product;
+  return static_cast<uint64_t>(vmull_p64(a, b));
 }
 inline void ReleaseVectors() {}
 #endif

@@ -4,8 +4,10 @@
 // bytes per row (a group is 64 bytes for at most 10.5 rows on average).
 #pragma once
 
-#if defined(__SSE2__)
+#if defined(__x86_64__)
 #include <emmintrin.h>
+#else
+#include <arm_neon.h>
 #endif
 
 #include <cstddef>
@@ -146,18 +148,20 @@ class RowIndex {
 };
 
 inline uint32_t RowIndex::Match(const Group& group, uint8_t tag) {
-#if defined(__SSE2__)
+#if defined(__x86_64__)
   const __m128i tags =
       _mm_load_si128(reinterpret_cast<const __m128i*>(group.tags));
   const __m128i equal =
       _mm_cmpeq_epi8(tags, _mm_set1_epi8(static_cast<char>(tag)));
   return static_cast<uint32_t>(_mm_movemask_epi8(equal)) & ((1u << kSlots) - 1);
 #else
-  uint32_t mask = 0;
-  for (uint32_t i = 0; i < kSlots; ++i) {
-    mask |= static_cast<uint32_t>(group.tags[i] == tag) << i;
-  }
-  return mask;
+  // NEON has no movemask. Each match keeps its slot's bit, and the sum of each
+  // half is one byte of the result.
+  static_assert(kSlots == 12);
+  constexpr uint8x16_t kBits = {1, 2, 4, 8, 16, 32, 64, 128, 1, 2, 4, 8};
+  const uint8x16_t bits =
+      vandq_u8(vceqq_u8(vld1q_u8(group.tags), vdupq_n_u8(tag)), kBits);
+  return vaddv_u8(vget_low_u8(bits)) | vaddv_u8(vget_high_u8(bits)) << 8;
 #endif
 }
 

@@ -20,7 +20,7 @@ paramo_library(worker/data
     split/training_history.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup paramo::worker_threads
-  PRIVATE_DEPS paramo::common_blob paramo::common_cuda
+  PRIVATE_DEPS paramo::common_blob paramo::common_cuda PkgConfig::HWY
                paramo::common_hash ZLIB::ZLIB PkgConfig::LIBARCHIVE PkgConfig::LIBZSTD)
 
 if(PARAMO_HAS_PARQUET)

@@ -35,12 +35,18 @@ constexpr double kDiskGiB = 1;
 // A connection per client, RocksDB's files, log segments.
 constexpr rlim_t kOpenFiles = 4096;
 
+#if defined(__x86_64__)
+constexpr char kInstructions[] = ", AVX2, FMA";
+#else
+constexpr char kInstructions[] = ", NEON";
+#endif
+
 Finding Processor() {
   const absl::Status status = CheckCpu();
   const std::string count =
       absl::StrCat(std::thread::hardware_concurrency(), " threads");
   if (status.ok())
-    return {"processor", Verdict::kGood, count + ", AVX2, FMA", ""};
+    return {"processor", Verdict::kGood, count + kInstructions, ""};
   return {"processor", Verdict::kBad, count, std::string(status.message())};
 }
 

@@ -28,11 +28,20 @@ endif()
 
 # Rows must come out bit-identical on every replica, so the compiler may not
 # fuse a*b+c on its own (-ffp-contract=off), and every rule uses an explicit
-# fused multiply-add, which x86-64-v3 guarantees (AVX2 + FMA). Binaries check
+# fused multiply-add, which x86-64-v3 and NEON guarantee. Binaries check
 # the processor at start (common/base/cpu_guard.cc).
 add_compile_options(-ffp-contract=off)
 if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64")
   add_compile_options(-march=x86-64-v3)
+  set(PARAMO_ANY_PROCESSOR -march=x86-64)  # for code that runs before the check
+elseif(CMAKE_SYSTEM_PROCESSOR MATCHES "aarch64|arm64")
+  # Checksums use CRC32 and PMULL, and GCC inlines Highway's NEON only with
+  # +crypto. With x86's signed char, both architectures read text alike.
+  add_compile_options(-march=armv8-a+crc+crypto -fsigned-char)
+  add_compile_options(-Wno-psabi)  # notes about GCC 9 and older
+  set(PARAMO_ANY_PROCESSOR -march=armv8-a)
+else()
+  message(FATAL_ERROR "Paramo needs x86-64 or 64-bit Arm, not ${CMAKE_SYSTEM_PROCESSOR}")
 endif()
 
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")

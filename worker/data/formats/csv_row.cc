@@ -1,13 +1,12 @@
 #include "worker/data/formats/csv_row.h"
 
-#include <immintrin.h>
-
 #include <algorithm>
 #include <bit>
 #include <cstdint>
 
 #include "absl/strings/match.h"
 #include "common/base/check.h"
+#include "common/base/simd.h"
 #include "common/text/unicode.h"
 
 namespace paramo {
@@ -26,7 +25,8 @@ absl::string_view UpTo(absl::string_view text, char end) {
   return found == nullptr ? text : text.substr(0, found - text.data());
 }
 
-constexpr size_t kMaskBytes = sizeof(__m256i);
+using MaskTag = hn::CappedTag<uint8_t, 32>;
+constexpr size_t kMaskBytes = hn::MaxLanes(MaskTag());
 
 // Returns a bit for each of the kMaskBytes from `at` on that equals `wanted`.
 uint32_t MatchBytes(absl::string_view text, size_t at, char wanted) {
@@ -39,11 +39,13 @@ uint32_t MatchBytes(absl::string_view text, size_t at, char wanted) {
   }
   // The last load overlaps the one before it, to stay within the text.
   const size_t from = std::min(at, text.size() - kMaskBytes);
-  const __m256i bytes =
-      _mm256_loadu_si256(reinterpret_cast<const __m256i*>(text.data() + from));
-  const uint32_t mask =
-      _mm256_movemask_epi8(_mm256_cmpeq_epi8(bytes, _mm256_set1_epi8(wanted)));
-  return mask >> (at - from);
+  const MaskTag d;
+  const auto bytes =
+      hn::LoadU(d, reinterpret_cast<const uint8_t*>(text.data() + from));
+  uint64_t mask = 0;  // Highway may write eight bytes
+  hn::StoreMaskBits(d, bytes == hn::Set(d, static_cast<uint8_t>(wanted)),
+                    reinterpret_cast<uint8_t*>(&mask));
+  return static_cast<uint32_t>(mask) >> (at - from);
 }
 
 // Whether a byte other than the delimiter is white space or is not ASCII.
