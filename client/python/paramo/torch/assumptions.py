@@ -69,10 +69,7 @@ def check_loading() -> None:
 
     def look(*arguments: Any) -> None:
         call = callers.loading_module(is_under_way=True)
-        if call.get("self") is parent and call.keys() > {
-            "state_dict",
-            "strict",
-        }:
+        if call.get("self") is parent and {*call} > {"state_dict", "strict"}:
             arguments[-1].append("found")
 
     parent = nn.Sequential(nn.Module())

@@ -344,12 +344,21 @@ def add_save_hook(module: nn.Module, hook: Any) -> Any:
     return (public or own._register_state_dict_hook)(module, hook)
 
 
+def load_order(module: Any, prefix: str = "") -> list[tuple[str, Any]]:
+    """Returns all prefixes and modules, which `named_modules` may hide."""
+    held = [x for x in module._modules.items() if x[1] is not None]
+    below = (x for k, child in held for x in load_order(child, f"{prefix}{k}."))
+    return [(prefix, module), *below]
+
+
 def customizes_load(module: Any) -> tuple[bool, bool]:
     """Returns whether unknown code may change the state that a module loads,
     and whether such code may change the lists of incompatible keys."""
 
     def are_known(*functions: Any) -> bool:
-        names = (str(getattr(x, "__module__", "")) for x in functions)
+        # In a copied module, a hook's wrapper no longer has the hook's names.
+        plain = (getattr(x, "hook", x) for x in functions)
+        names = (str(getattr(x, "__module__", "")) for x in plain)
         return all(x.startswith(_KNOWN_LOADERS) for x in names)
 
     methods = module._load_from_state_dict, type(module).set_extra_state

@@ -417,6 +417,25 @@ def test_hooks_may_repair_a_state_or_forgive_its_keys(connect, name, caller):
         assert not marks(cluster, name)
 
 
+class Transparent(nn.Sequential):
+    def named_modules(self, *args, **kwargs):
+        return self[0].named_modules(*args, **kwargs)
+
+
+def test_the_check_allows_for_copied_hooks_and_hidden_levels(connect, name):
+    def rename(state, prefix, *_):
+        state[f"{prefix}0.weight"] = state.pop(f"{prefix}old")
+
+    (original := TwoTables(0)).b._register_load_state_dict_pre_hook(rename)
+    with start(model := copy.deepcopy(original), connect(), name):
+        callers = (1, model, ""), (2, Transparent(model), "0.")
+        for seed, module, prefix in callers:
+            state = dict(expected := TwoTables(seed).state_dict())
+            state["b.old"] = state.pop("b.0.weight")
+            module.load_state_dict({prefix + k: x for k, x in state.items()})
+            torch.testing.assert_close(model.state_dict(), expected)
+
+
 WRITES = {
     "copy": lambda weight, rows: weight.detach().copy_(rows),
     "data": lambda weight, rows: setattr(weight, "data", rows),

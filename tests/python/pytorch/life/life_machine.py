@@ -191,6 +191,7 @@ class Machine:
         if is_new_run:
             oracle.begin_run(options["run"], options.get("existing"))
         self.name, self.oracles[name] = name, oracle
+        self.is_idle_restart = bool(oracle.label) and not is_new_run
 
     def start_anew(self, name, users, runs=(), **options):
         seed, kind = self.seed(), self.random.choice(["sgd", "adagrad"])
@@ -293,6 +294,7 @@ class Machine:
         for seed in seeds:
             self.oracle.step(seed, self.size)
         self.sharing.note_training()
+        self.is_idle_restart = False
 
     def evaluate(self):
         batch = batch_of(self.seed(), 0)
@@ -343,6 +345,8 @@ class Machine:
             self.on_workers(lambda worker: worker.optimizer.checkpoint())
 
     def close(self):
+        if self.is_idle_restart:  # which would leave the run unfinished
+            self.train()
         self.oracle.close_run()
         self.stop(lambda optimizer: optimizer.close())
 

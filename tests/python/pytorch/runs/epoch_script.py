@@ -74,6 +74,7 @@ class Script:
                 optimizer.load_state_dict(moments)
             elif placement == "external":
                 self._save(file)
+            self.before_loop()
             while (epoch := optimizer.epoch) < EPOCHS:
                 self._reach("batches", epoch)
                 self.sizes.append(0)
@@ -106,6 +107,9 @@ class Script:
         self.optimizer.step()
         self.end_batch(epoch, batch)
         self._reach("next batch", epoch, batch)
+
+    def before_loop(self) -> None:
+        pass
 
     def end_batch(self, epoch: int, batch: int) -> None:
         pass

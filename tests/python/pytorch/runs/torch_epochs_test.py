@@ -135,14 +135,14 @@ class Plateau(Script):
         kind = torch.optim.lr_scheduler.ReduceLROnPlateau
         self.scheduler = kind(self.optimizer, patience=0)
 
-    def start(self, *arguments):
-        optimizer = super().start(*arguments)
-        if self.scheduler.last_epoch < optimizer.epoch:  # the warning's remedy
-            self.end_epoch()
-        return optimizer
-
     def end_epoch(self):
         self.scheduler.step(1.0)
+
+
+class PlateauWithRemedy(Plateau):
+    def before_loop(self):
+        if self.scheduler.last_epoch < self.optimizer.epoch:
+            self.end_epoch()
 
 
 class OwnDecay(Script):
@@ -154,19 +154,26 @@ class OwnDecay(Script):
         self.optimizer.param_groups[0]["lr"] /= 2
 
 
-@pytest.mark.parametrize(
-    ("placement", "kind"),
-    [("servers", Plateau), ("hybrid", Plateau), ("hybrid", OwnDecay)],
-)
-def test_a_step_that_only_the_script_can_take_is_left_to_the_script(
-    placement, kind, address, name, tmp_path, recwarn
+@each_placement
+def test_a_missing_step_that_needs_a_metric_warns_and_the_remedy_works(
+    placement, address, name, tmp_path
 ):
     arguments = placement, address, tmp_path / name
-    with pytest.raises(MemoryError):
-        kind(Failure("exception", "validate", 1)).run(*arguments)
-    torch.testing.assert_close(kind().run(*arguments), kind().run_plain())
-    has_warned = any("may lag" in str(x.message) for x in recwarn)
-    assert has_warned == (placement == "servers")
+    interrupt(Failure("exception", "validate", 1), *arguments, kind=Plateau)
+    with pytest.raises(DifferenceWarning, match="after epoch 1.*may lag"):
+        Plateau().run(*arguments)
+    found = (script := PlateauWithRemedy()).run(*arguments)
+    torch.testing.assert_close(found, Plateau().run_plain())
+    assert script.sizes == [epoch_script.BATCHES]
+
+
+def test_a_hybrid_leaves_a_change_without_a_scheduler_to_the_script(
+    address, name, tmp_path
+):
+    arguments = "hybrid", address, tmp_path / name
+    interrupt(Failure("exception", "validate", 1), *arguments, kind=OwnDecay)
+    found = OwnDecay().run(*arguments)
+    torch.testing.assert_close(found, OwnDecay().run_plain())
 
 
 @each_placement
@@ -178,5 +185,26 @@ def test_a_process_that_trains_nothing_does_not_finish_the_run(
     with paramo.connect(address) as cluster:
         with Script().start(placement, cluster, name) as optimizer:
             assert (optimizer.epoch, optimizer.steps) == (2, 7)
+            assert optimizer.run_steps == 7
     assert "does not finish the run" in capsys.readouterr().err
     torch.testing.assert_close(Script().run(*arguments), Script().run_plain())
+
+
+@covering(placement=list(OPTIONS), has_epoch=[False, True])
+def test_a_process_that_reads_the_steps_finishes_only_if_it_publishes(
+    placement, has_epoch, address, name, tmp_path
+):
+    script = Script()
+    with paramo.connect(address) as cluster:
+        optimizer = script.start(placement, cluster, name)
+        with pytest.raises(MemoryError), optimizer:
+            for batch in optimizer.batches(range(2)) if has_epoch else range(2):
+                script.train(0, batch)
+            script.end_epoch()
+            raise MemoryError
+        for publishes in False, True:
+            with Script().start(placement, cluster, name) as optimizer:
+                assert optimizer.run_steps == optimizer.steps == 2
+                if publishes:
+                    optimizer.publish(tmp_path)
+            assert cluster.models.show(name)["runs"][0]["finished"] == publishes

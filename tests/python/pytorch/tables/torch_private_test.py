@@ -520,6 +520,16 @@ def test_a_load_hook_gets_the_state_and_the_prefix():
     assert [(list(x), prefix) for x, prefix in seen] == [(["0.weight"], "0.")]
 
 
+def test_a_load_visits_a_shared_module_under_each_name():
+    model = nn.Sequential(shared := nn.ReLU(), None, nn.Sequential(shared))
+    seen = []
+    for module in model.modules():
+        private.add_load_hook(module, lambda *given: seen.append(given[1]))
+    model.load_state_dict({})
+    assert [x for x, _ in private.load_order(model)] == seen
+    assert seen == ["", "0.", "2.", "2.0."]
+
+
 def test_code_that_customizes_a_load_is_found():
     assert private.customizes_load(norm := nn.BatchNorm1d(1)) == (False, False)
     private.add_load_hook(norm, lambda *_: None)

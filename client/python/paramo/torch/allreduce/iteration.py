@@ -104,13 +104,13 @@ class Iteration:
         progress = self._replica.progress
         if is_complete:
             self.begin()  # later changes belong to the epoch, not to its step
-        if not (is_complete and self._replica.epochs.is_predictable()):
+        if not is_complete or self._replica.epochs.is_unknown():
             self._before_epoch_end = replace(progress), self._schedule()
         progress.epoch, progress.batch = progress.epoch + 1, 0
 
     def reopen_epoch(self) -> None:
         """Undoes `end_epoch` after an exception, which looks like a `break`, or
-        which has skipped a change of the rate that only the script can make."""
+        which may have skipped a change of the rate without `scheduler=`."""
         if self._before_epoch_end:
             progress, schedule = self._before_epoch_end
             if schedule == self._schedule():

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.internal import Link

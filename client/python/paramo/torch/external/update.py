@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import zlib
 
-
 from paramo._core import fault_point
 from paramo.errors import Aborted, ParamoError
 from paramo.torch import assumptions, callers, private

@@ -55,7 +55,7 @@ class RunOptimizer(torch.optim.Optimizer):
         Without a label, it counts the steps since this worker's start.
         """
         if recorder := self._paramo_run.recorder:
-            recorder.script.reads_run_steps = True
+            recorder.script.reads_steps |= bool(recorder.label)
         return recorder.steps if recorder else self.steps
 
     @property
@@ -253,6 +253,8 @@ class RunOptimizer(torch.optim.Optimizer):
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
         publishing = run.saver.publish(state.model, request, timeout)
+        if run.recorder:
+            run.recorder.script.publishes = True
         publisher.remember(request.store)
         return publishing
 

@@ -23,27 +23,31 @@ class EpochSchedule:
         self._schedulers = [x for x in extras if hasattr(x, "last_epoch")]
         self._first_rates = rates_of(optimizer.param_groups)
         self.start: list[int] | None = None
+        self._lagging: list[tuple[Any, int]] = []  # with their `last_epoch`
 
     def begin(self, epoch: int) -> None:
         """Notes that the script has completed all code of earlier epochs."""
+        lagging, self._lagging = self._lagging, []
+        for kind in [type(x).__name__ for x, n in lagging if x.last_epoch == n]:
+            warn(
+                f"the run has no step of its {kind} after epoch {epoch - 1}, "
+                "so the learning rate may lag. Make up a missing step before "
+                "the loop over epochs, as in `if scheduler.last_epoch < "
+                "optimizer.epoch: scheduler.step(...)`"
+            )
         if self._schedulers and (not self.start or self.start[0] != epoch):
             self.start = [epoch, *(x.last_epoch for x in self._schedulers)]
 
-    def is_predictable(self) -> bool:
-        """Whether `catch_up` can replace the code after this epoch's loop."""
-        if not self.start:
-            groups = self._optimizer.param_groups
-            is_constant = rates_of(groups) == self._first_rates
-            return is_constant and "initial_lr" not in groups[0]
-        epoch, *counts = self.start
-        return all(
-            x.last_epoch != count or (count == epoch and can_step(x))
-            for x, count in zip(self._schedulers, counts, strict=False)
-        )
+    def is_unknown(self) -> bool:
+        """Whether the script changes the rate without passing a scheduler."""
+        groups = self._optimizer.param_groups
+        varies = rates_of(groups) != self._first_rates
+        return not self._schedulers and (varies or "initial_lr" in groups[0])
 
     def catch_up(self, epoch: int, run_steps: int) -> None:
         """Steps each scheduler that has had one step after every epoch except
-        the last, and warns of other schedulers that may lack a step."""
+        the last. `begin` warns of others, unless the script steps them."""
+        self._lagging = []
         begun, *counts = self.start or [epoch]
         for scheduler, count in zip(self._schedulers, counts, strict=False):
             now, kind = scheduler.last_epoch, type(scheduler).__name__
@@ -54,21 +58,15 @@ class EpochSchedule:
                 )
             if begun >= epoch or now == epoch:
                 continue
-            cause = f"the run has no step of its {kind} after epoch {epoch - 1}"
-            if (count, now) == (begun, epoch - 1) and can_step(scheduler):
+            lacks_one = (count, now) == (begun, epoch - 1)
+            if lacks_one and can_step(scheduler):
                 step_to(scheduler, epoch)
-                text = (
-                    f"{cause}, so this start takes that step. If the script "
-                    "does not step that scheduler after every epoch, step it "
-                    "inside the loop over batches instead"
+                report = say if now else warn  # the first step is a guess
+                report(
+                    f"the run has no step of its {kind} after epoch {now}, so "
+                    "this start takes that step. If the script does not step "
+                    "that scheduler after every epoch, step it inside the loop "
+                    "over batches instead"
                 )
-                if now:
-                    say(text)
-                else:  # no earlier epoch shows what the script does
-                    warn(text)
-            elif now == count or (count, now) == (begun, epoch - 1):
-                warn(
-                    f"{cause}, so the learning rate may lag. Make up a missing "
-                    "step before the loop over epochs, as in `if scheduler."
-                    "last_epoch < optimizer.epoch: scheduler.step(...)`"
-                )
+            elif lacks_one or now == count:
+                self._lagging.append((scheduler, now))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-
 from paramo.torch.messages import invalid
 from paramo.torch.model import extras, sharded_state
 from paramo.torch.model.values import decode

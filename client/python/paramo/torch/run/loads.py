@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.position import PLACEMENT, Position, without_position
 from paramo.torch.messages import warn

@@ -200,14 +200,16 @@ class RunRecorder:
         """Whether a script that has trained nothing may have skipped its loop,
         because the last start failed after the run's last step."""
         script, progress = self.script, self._state.progress
-        if script.reads_run_steps or self._state.cluster.closed:
+        if self._state.cluster.closed:
             return True
         ledger = batches.pace.keeper.read()
         if progress.batch or (ledger.kind == "dataset" and ledger.cursor):
             return False
-        if ledger.data or progress.epoch:
-            return script.reads_epoch and progress.epoch > 0
-        return script.reads_steps
+        if script.reads_epoch and progress.epoch:
+            return True
+        if self.label:  # an evaluation may print the steps too
+            return script.reads_steps and script.publishes
+        return script.reads_steps and not (ledger.data or progress.epoch)
 
     def _check_last_version(self, label: Label) -> None:
         is_last = label.published_step == self._state.progress.steps

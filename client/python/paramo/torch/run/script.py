@@ -16,7 +16,7 @@ class Script:
     """Construct it before the run loads a save.
 
     Attributes:
-        reads_steps, reads_run_steps, reads_epoch: they may end the loop.
+        reads_steps, reads_epoch: the program may use them to end its loop.
     """
 
     def __init__(self, state: RunState) -> None:
@@ -24,7 +24,7 @@ class Script:
         # The options of a checkpoint that it has loaded are not the script's.
         self._given = {} if state.progress.steps else self._options()
         self._stored: dict[str, str] = {}
-        self.reads_steps = self.reads_run_steps = self.reads_epoch = False
+        self.reads_steps = self.reads_epoch = self.publishes = False
 
     def compare(self, stored: Mapping[str, str], takes_rate: bool) -> None:
         """Takes the options with which the resumed state began.

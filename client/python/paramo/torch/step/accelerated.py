@@ -96,9 +96,8 @@ class RoundTrip:
 
     def is_completed_by(self, state: Any) -> bool:
         digest, self._digest = self._digest, None
-        return bool(digest and not self._steps.count) and digest == _digest(
-            state
-        )
+        is_possible = bool(digest) and not self._steps.count
+        return is_possible and digest == _digest(state)
 
 
 class _Forwarding:

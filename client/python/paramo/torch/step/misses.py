@@ -54,7 +54,7 @@ class Misses:
             waits = 0 if served[rows] else self._waits.get(rows, 0) + 1
             self._waits[rows] = waits
             if waits > _MISSES_MAX and rows not in _reported:
-                say(f"{self._report(rows)}")
+                say(self._report(rows))
 
     def _report(self, rows: Rows) -> str:
         _reported.add(rows)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import torch
-from torch import nn
+from torch import distributed, nn
 
 from paramo.cluster import Cluster
 from paramo.torch import assumptions, callers, foreign, private
@@ -21,7 +21,6 @@ from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.templates import ORDER_HINT
 from paramo.torch.table.weight import TableWeight
-from paramo.torch.team import has_process_group
 from paramo.torch.tensor import data_setter, raw_access
 from paramo.torch.tensor.resizable import Resizable
 from paramo.torch.tensor.virtual import Virtual
@@ -60,7 +59,8 @@ class TableModule(nn.Module):
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
         if not self._hides_from_ddp:
             foreign.check_not_sharding()
-        if not (self._hides_from_ddp and has_process_group()
+        if not (self._hides_from_ddp and distributed.is_available()
+                and distributed.is_initialized()  # even with one rank
                 and callers.lister() == callers.BROADCASTER):
             yield from super().named_modules(*args, **kwargs)
 

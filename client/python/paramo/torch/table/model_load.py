@@ -89,9 +89,8 @@ class ModelLoad:
         if load := running.get():
             yield load
             return
-        if not (
-            call := callers.loading_module(is_under_way=errors is not None)
-        ):
+        call = callers.loading_module(is_under_way=errors is not None)
+        if not call:
             with ModelLoad() as load:
                 yield load
             return

@@ -23,8 +23,7 @@ def check_state(model: nn.Module, state: Any, strict: bool) -> None:
         return
     left, missing, errors = dict(state), list[str](), list[str]()
     skipped: tuple[str, ...] = ()
-    for path, module in model.named_modules(remove_duplicate=False):
-        prefix = path and f"{path}."
+    for prefix, module in private.load_order(model):
         edits_state, edits_result = private.customizes_load(module)
         skipped += (prefix,) * edits_state
         strict = strict and not edits_result
