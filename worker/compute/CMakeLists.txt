@@ -3,6 +3,11 @@ paramo_library(worker/compute
   DEPS paramo::common_base paramo::common_cuda paramo::worker_threads
   PRIVATE_DEPS paramo::common_codec PkgConfig::OPENBLAS)
 
+# For the worker's program. It runs as early as paramo_cpu_guard.
+add_library(paramo_openblas_start OBJECT openblas_start.cc)
+target_compile_options(paramo_openblas_start PRIVATE -fno-sanitize=all ${PARAMO_ANY_PROCESSOR})
+target_link_libraries(paramo_openblas_start PRIVATE PkgConfig::OPENBLAS)
+
 if(PARAMO_HAS_CUDA)
   add_library(paramo_any_cublas OBJECT cuda/any_cublas.cc)
   target_include_directories(paramo_any_cublas SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})
