@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import young_cluster
+from support.combinations import covering
 
 torch = pytest.importorskip("torch")
 
@@ -166,8 +167,7 @@ def test_a_finished_run_is_continued_or_reset(start, own, name, hybrid):
     finish(start(hybrid, seed=5, **options), hybrid, 2)
 
 
-@both
-@pytest.mark.parametrize("late", [False, True])
+@covering(hybrid=[False, True], late=[False, True])
 def test_the_position_travels_in_the_state_dict(own, name, hybrid, late):
     def loop(worker, files):
         with worker[1] as optimizer:
@@ -201,11 +201,9 @@ def test_steps_without_an_epoch_give_a_warning(start, own, name):
         assert (optimizer.steps, optimizer.epoch) == (8, 3)
 
 
-@both
-@pytest.mark.parametrize(
-    "place, saved", [("backward", 4), ("step", 5), ("scheduler", 5)]
-)
-def test_an_exception_saves_the_last_whole_step(start, hybrid, place, saved):
+@covering(hybrid=[False, True], place=["backward", "step", "scheduler"])
+def test_an_exception_saves_the_last_whole_step(start, hybrid, place):
+    saved = 4 if place == "backward" else 5
     model, optimizer, scheduler = start(hybrid, checkpoint_steps=100)
     with pytest.raises(KeyboardInterrupt), optimizer:
         for step in optimizer.batches(range(8)):

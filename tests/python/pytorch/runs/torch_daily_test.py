@@ -7,6 +7,7 @@ import threading
 import paramo
 import pytest
 from support import young_cluster
+from support.combinations import covering
 from support.jobs import run_workers
 from support.waiting import wait_until
 
@@ -31,6 +32,13 @@ from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR  # noqa: E402
 
 pytest_plugins = ["pytorch.fixtures.placed_fixtures"]
 young_clusters, address, cluster = young_cluster.FIXTURES
+
+
+def mainly(*chosen):
+    """Runs a test in these placements, and in the others only in soak."""
+    marks = {x: () if x in chosen else pytest.mark.soak for x in PLACEMENTS}
+    cases = [pytest.param(x, marks=mark) for x, mark in marks.items()]
+    return pytest.mark.parametrize("placement", cases)
 
 
 def test_each_day_trains_its_own_data_and_resets_only_once(
@@ -70,6 +78,7 @@ def test_each_day_trains_its_own_data_and_resets_only_once(
         run.assert_has(BATCHES, seed=3)
 
 
+@mainly("job", "hybrid")
 def test_an_unfinished_run_continues_until_it_is_replaced(start, address):
     # A process starts its open run again, on either connection.
     start("monday").train(BATCHES[:2])
@@ -114,7 +123,7 @@ def test_a_start_recovers_from_a_job_that_a_failed_start_has_advanced(
     assert client.models.show(name)["runs"][0]["finished"]
 
 
-@pytest.mark.parametrize("label", ["monday", None])
+@covering(placement=list(PLACEMENTS), label=["monday", None])
 def test_a_new_run_is_refused_while_another_is_alive(
     placement, label, start, address, name, monkeypatch
 ):
@@ -206,6 +215,7 @@ def test_a_new_run_keeps_the_moments_and_takes_the_options(placement, wrap):
             )
 
 
+@mainly("servers", "replicate")
 def test_a_new_run_keeps_offsets_and_a_restart_misses_partitions(start):
     firsts, trained = {"a": 0, "b": 4, "c": 16}, []
 

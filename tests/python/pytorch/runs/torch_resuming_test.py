@@ -243,18 +243,11 @@ def check(bench, capsys, case):
 
 
 def covering_cases():
-    """Has every pair of facts in a start that trains, every refusal, and each
-    result that torch_plan_test.py does not check."""
+    """Has every pair of facts in a start that trains, and every refusal.
+    torch_plan_test.py checks the plans of the other cases."""
     chosen = choose_pairs(x for x in CASES if not start_cases.refusal(x))
-    ordered = sorted(CASES, key=lambda x: x.stored != "untrained")
-    results = {
-        start_cases.refusal(x) or start_cases.sources(x): x
-        for x in [*ordered, *chosen]
-    }
-    for case in results.values():
-        if case.stored == "untrained" or start_cases.refusal(case):
-            chosen.append(case)
-    return list(dict.fromkeys(chosen))
+    refused = {text: x for x in CASES if (text := start_cases.refusal(x))}
+    return [*chosen, *refused.values()]
 
 
 @pytest.mark.parametrize("case", covering_cases(), ids=name_of)

@@ -182,9 +182,9 @@ def no_timers(monkeypatch):
     [
         ("servers", "sparse-adam", [None] * 2),
         ("servers", "meta", "aab"),
-        ("job", "meta", [None] * 2),
+        pytest.param("job", "meta", [None] * 2, marks=pytest.mark.soak),
         ("job", "weights", "aab"),
-        ("hybrid", "weights", [None] * 2),
+        pytest.param("hybrid", "weights", [None] * 2, marks=pytest.mark.soak),
         ("hybrid", "meta", "aab"),
     ],
 )
