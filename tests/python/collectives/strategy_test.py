@@ -103,6 +103,7 @@ class Job:
         checkpoint_steps=7,
         workers=WORKERS,
         batch=48,
+        version=1,
     ):
         self.strategy, self.size = strategy, workers
         source = f"format: idx, dir: {self.data}"
@@ -111,7 +112,7 @@ class Job:
             source = f"format: libsvm, file: {self.data}/clicks.svm"
             model = "kind: deepfm, dim: 4, hidden: [8]"
         (self.root / "job.yaml").write_text(
-            f"version: 1\njob: {self.name}\nstrategy: {strategy}\n"
+            f"version: {version}\njob: {self.name}\nstrategy: {strategy}\n"
             f"epochs: {epochs}\nworkers: {workers}\n"
             f"checkpoint_steps: {checkpoint_steps}\n"
             f"data: {{{source}, global_batch: {batch}}}\n"
@@ -243,6 +244,17 @@ def test_derived_blocks_match_the_reference(job, cluster, strategy):
     job.check(workers := job.start())
     assert cluster.table(f"{job.name}.w0").dim <= 256
     assert not any("continuing" in job.log(worker) for worker in workers)
+
+
+@pytest.mark.parametrize("strategy", ["ps", "allreduce", "pipeline", "tensor"])
+def test_version_2_gives_ftrl_the_settings_for_sums(job, strategy):
+    write = functools.partial(
+        job.write, strategy, workers=2, epochs=1, batch=200, layers=(16, 8, 3)
+    )
+    write(version=2, rule="rule: ftrl, lr: 0.1, l1: 0.2, l2: 2")
+    job.finish(workers := job.start())
+    write(rule="rule: ftrl, lr: 0.1, l1: 0.001, l2: 0.01, beta: 0.005")
+    job.check(workers)
 
 
 @pytest.mark.parametrize("first", ["auto", 4096])

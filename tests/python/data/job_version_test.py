@@ -60,6 +60,57 @@ def test_every_example_has_the_same_weight(address, name, sync):
     assert_weights_have_size(1e-3 * 0.5 / BATCH)
 
 
+def test_adam_has_its_factors(address, name):
+    write({"rule": "adam", "lr": 1e-4}, job=name, workers=4, sync="async")
+    train_together(address)
+    assert_weights_have_size(1e-4 / 4**0.75)  # a first step equals the rate
+    means = np.load("m.npz")["weight_slots"][:, 0]
+    np.testing.assert_allclose(abs(means), 0.1 * 0.5 / BATCH, rtol=0.01)
+
+
+@pytest.mark.parametrize("users, warmup", [(96, 8), (400, 30)])
+def test_adagrad_warms_up(address, name, users, warmup):
+    rows = "".join(f"{user % 2},{user}\n" for user in range(users))
+    Path("a.csv").write_text("y,user\n" + rows)
+    write({"rule": "adagrad", "lr": 1e-4}, 4, job=name, workers=2, sync="ssp:0")
+    train_together(address)
+    with np.load("m.npz") as model:
+        # A row's only step equals the rate at its clock.
+        factors = np.sort(abs(model["weight_values"].ravel())) / 1e-4
+        squares = model["weight_slots"]
+    clocks = np.arange(users) // 4
+    expected = np.interp(clocks, [0, warmup], [1 / 2, 1])
+    np.testing.assert_allclose(factors, expected, rtol=1e-3)
+    np.testing.assert_allclose(squares, (0.5 / 4) ** 2, rtol=0.01)
+
+
+@pytest.mark.parametrize("first, second", [(1, 2), (2, 1)])
+def test_an_ftrl_model_keeps_its_version(address, name, first, second):
+    ftrl, load = {"rule": "ftrl", "lr": 0.1}, "--load-weights=m.npz"
+    write(ftrl, job=name, version=first)
+    train_together(address)
+    write(ftrl, job=name, version=second)
+    remedy = f"to continue the model, set `version: {first}`"
+    assert remedy in run(JOB, f"--address={address}", status=1)[1]
+    assert remedy in train(load, status=1)
+    write(ftrl, job=name, version=first)
+    train_together(address)
+    train(load)
+
+
+def test_an_asynchronous_adam_model_only_moves_to_version_2():
+    adam, load = {"rule": "adam", "lr": 0.01}, "--load-weights=m.npz"
+    write(adam, workers=2, sync="async", version=1)
+    train()
+    write(adam, workers=2, sync="async")
+    assert "up to 2 times smaller" in train(load)
+    assert "version:" not in train(load)
+    write(adam, workers=2, sync="async", version=1)
+    assert "set `version: 2`" in train(load, status=1)
+    write(adam, workers=2, version=1)
+    assert "version:" not in train(load)
+
+
 def test_version_1_warns_and_its_model_continues_in_version_2(address, name):
     sgd = {"rule": "sgd", "lr": 1e-4}
     write(sgd, 4, job=name, version=1, workers=2, sync="async")

@@ -6,7 +6,7 @@ import time
 import numpy as np
 import pandas as pd
 import pytest
-from support import worker_runs
+from support import snapshots, worker_runs
 from support.fault_points import FaultPoints
 from support.jobs import summary
 from support.snapshots import cli, table_names
@@ -23,6 +23,7 @@ SAVE, LOAD = "--save-weights=cluster.npz", "--load-weights=m.npz"
 FAN = paramo.feature_key("user", "fan")
 WIDE = 75  # columns of 1,000 values, which need two batches of 65,536 keys
 DAY = 86400
+BEST = {"early_stopping": {"patience": 1, "keep": "best"}, "epochs": 20}
 
 
 @pytest.fixture(autouse=True)
@@ -262,3 +263,134 @@ def test_a_killed_migration_is_repeated(local, cluster, name, faults):
     train(LOAD)
     assert uses("cluster.npz") == uses("m.npz")
     assert max(x.size for x in records.list().values()) < 10_000
+
+
+def write_overfitting_day(name, **keys):
+    """The test file has the opposite labels, so the first epoch is the best."""
+    frame = pd.read_csv("day.csv").query("user != 'fan'")
+    frame.assign(y=1 - frame.y).to_csv("test.csv", index=False)
+    data = {"format": "csv", "file": "day.csv", "test_file": "test.csv"}
+    worker_runs.write_job(data | {"id": "id"}, job=name, **BEST | keys)
+
+
+def advance_to_best_copy(hold, cluster, name):
+    """Lets the worker push until it has copied the model."""
+    hold.wait()
+    while f"{name}.best1.weight" not in table_names(cluster):
+        hold.allow()
+        hold.wait()
+
+
+@pytest.mark.parametrize("is_trained", [False, True])
+def test_the_best_epoch_lacks_an_erased_row(is_trained, local, cluster, name,
+                                            faults):
+    write_day(name, 0, model={"kind": "logistic"}, epochs=4)
+    run(JOB)
+    table = cluster.table(f"{name}.weight")
+    if not is_trained:
+        leave_out_fan()
+    write_overfitting_day(name)
+    with faults.hold("worker.push.before") as hold, started(JOB) as worker:
+        advance_to_best_copy(hold, cluster, name)
+        best = snapshots.contents(table)
+        cli(local, "table", "erase", table.name, f"--key={FAN}")
+        hold.release()
+        assert "keeping the model of epoch 1" in finish(worker)[1]
+    assert fan_has_row(table) == is_trained
+    final = snapshots.contents(table)
+    for row in *best.values(), *final.values():
+        del row[1]  # the count of updates
+    assert [key for key in best if final.get(key) != best[key]] == [FAN]
+
+
+@pytest.mark.parametrize("admit_after", [0, 3])
+def test_a_row_is_erased_while_it_is_reverted(admit_after, cluster, name,
+                                              faults):
+    write_day(name, 0)
+    write_overfitting_day(name, tables={"admit_after": admit_after})
+    with faults.hold("worker.best.reverting") as hold, started(JOB) as worker:
+        hold.wait()
+        best = snapshots.contents(cluster.table(f"{name}.best1.weight"))
+        table = cluster.table(f"{name}.weight")
+        table.delete([FAN])
+        hold.release()
+        finish(worker)
+    assert best.keys() ^ snapshots.contents(table).keys() == {FAN}
+
+
+@pytest.mark.leases_expire
+def test_the_tables_of_an_abandoned_job(local, cluster, name, faults):
+    def erase():
+        done = snapshots.run(local, "table", "erase", f"{name}.weight")
+        assert done.returncode == 0
+        return done.stderr
+
+    write_day(name, 0)
+    write_overfitting_day(name, model={"kind": "logistic", "l2": 1},
+                          tables={"expire_after": "1h", "max_rows": 10_000})
+    with faults.hold("worker.best.reverting") as hold:
+        kill_at(hold, local, name)
+    cli(local, "job", "delete", name)
+    # The model would lose the rows that its copy has dropped.
+    (copy,) = cli(local, "table", "describe", f"{name}.best1.weight")
+    assert (copy["max_rows"], copy["expire_after"]) == (0, "never")
+    warnings = erase()
+    assert f"{name}.uses" in warnings and f"{name}.best1.weight" in warnings
+    write_day(name, 1, model={"kind": "logistic"})
+    run(JOB)
+    assert "unfinished job" not in erase()
+
+
+def test_an_erasure_that_misses_a_row_gives_advice(local, name):
+    def erase(table, key):
+        table = f"{name}.{table}"
+        done = snapshots.run(local, "table", "erase", table, f"--key={key}")
+        assert done.returncode == 0
+        return done.stderr
+
+    write_day(name, 0, model={"kind": "deepfm", "dim": 2, "hidden": [2]})
+    run(JOB)
+    assert "feature_key" in erase("weight", 42)
+    assert f"{name}.embedding also holds" in erase("weight", FAN)
+    assert "paramo:" not in erase("embedding", FAN)
+
+
+def test_a_version_with_expiry_warns_of_its_figures(local, name, tmp_path):
+    write_day(name, 0, tables={"expire_after": "1h"})
+    run(JOB)
+    store = f"--store={tmp_path}/store"
+    done = snapshots.run(local, "model", "publish", name, store)
+    assert done.returncode == 0 and "have expired since" in done.stderr
+
+
+def test_a_copy_of_an_unfinished_commit_warns(cluster, name, faults):
+    write_day(name, 0)
+    with (faults.hold("worker.history.committed") as hold,
+          started(JOB) as worker):
+        hold.wait()
+        cluster.models.copy(name, f"{name}-copy")
+        hold.release()
+        assert "model.l2:" not in finish(worker)[1]
+    assert "model.l2:" not in run(JOB)[1]  # has no new data to commit
+    write_day(f"{name}-copy", 1)
+    assert "lack that job's history" in run(JOB)[1]
+
+
+def test_lost_tags_are_reported(cluster, name):
+    write_day(name, 0)
+    run(JOB)
+    table = cluster.table(f"{name}.weight")
+    for batch in table.scan(state=True):  # as in a restore by release 0.7.0
+        table.assign(*batch)
+    write_day(name, 1)
+    assert "have lost their history" in run(JOB)[1]
+
+
+def test_a_run_without_l2_ends_the_history(name):
+    for day, l2 in enumerate([1, 0, 1]):
+        write_day(name, day, model={"kind": "logistic", "l2": l2})
+        if day > 0:
+            leave_out_fan()
+        train(*[LOAD] * (day > 0))
+        run(JOB, SAVE)
+    assert_like_reference()

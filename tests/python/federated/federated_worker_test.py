@@ -58,7 +58,9 @@ def test_the_owner_gets_a_model_of_all_sites_files(worker, kind):
         assert no < 0.3 and yes > 0.7
 
 
-def test_fedprox_local_tensors_and_fine_tuning(worker, tmp_path, address, name):
+@pytest.mark.parametrize("version", [1, 2])
+def test_fedprox_local_tensors_and_fine_tuning(worker, tmp_path, address, name,
+                                               version):
     def descend(start, steps):
         w = start  # of the positive category, which half of the batch has
         for _ in range(steps):
@@ -67,8 +69,9 @@ def test_fedprox_local_tensors_and_fine_tuning(worker, tmp_path, address, name):
 
     local = {"epochs": 3, "proximal": 0.25, "tensors": ["bias"],
              "fine_tune_epochs": 2}
-    site = worker("a", "--save-weights=m.npz", local=local)
-    assert "fine_tuned_held_out_auc" in output(worker("", local=local))
+    site = worker("a", "--save-weights=m.npz", local=local, version=version)
+    owner = worker("", local=local, version=version)
+    assert "fine_tuned_held_out_auc" in output(owner)
     output(site)
     shared = paramo.Federation(name, address).weights()
     assert list(shared) == ["weight"]

@@ -86,9 +86,15 @@ def job(tmp_path, data):
         yield job
 
 
-def test_ring_of_three_follows_the_reference(job):
+def test_asynchronous_peers_learn_in_version_2(job):
+    job.write(version=2, sync="async")
+    assert min(result(worker)["metric"] for worker in job.form()) > 0.9
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_ring_of_three_follows_the_reference(job, version):
     # This graph is complete. Only batches that 3 does not divide differ.
-    job.write(gossip={"topology": "ring"}, epochs=3)
+    job.write(gossip={"topology": "ring"}, epochs=3, version=version)
     results = [result(worker) for worker in job.form()]
     assert sum(one["examples"] for one in results) == 3 * 1003
     weights = job.weights()
