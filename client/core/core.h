@@ -198,6 +198,7 @@ class Core final : public internal::CallOwner,
   // Waits, without the lock, until no thread is in the call's arrays. Returns
   // false if the call is over by then.
   bool AwaitIdle(const Call& call) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  static bool HasCallback(const Call& push);
   void FinishPushes();
   bool CancelIfUnsafe(const Outgoing& out);
 

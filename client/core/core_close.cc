@@ -29,6 +29,12 @@ bool HasUnsentParcel(const Call& call) {
   });
 }
 
+bool BorrowsOutputs(const Call& call) {
+  return std::ranges::any_of(call.parts, [](const Part& part) {
+    return part.is_pull && part.rows_owner == nullptr;
+  });
+}
+
 }  // namespace
 
 Status Core::CheckOpen() const {
@@ -38,7 +44,13 @@ Status Core::CheckOpen() const {
 
 bool Core::IsInherited() const { return IsForked(); }
 
-Status Core::CheckMayWait() const { return CheckMayBlock(); }
+Status Core::CheckMayWait() const {
+  Status refusal = CheckMayBlock();
+  if (refusal.ok()) return refusal;
+  ErrorDetails details = refusal.details();
+  details.hint += "; a push that has started continues, so do not repeat it";
+  return {refusal.code(), std::move(details)};
+}
 
 void Core::RunCallback(const std::function<void()>& run) const {
   const CallbackScope scope;
@@ -89,16 +101,28 @@ bool Core::AwaitIdle(const Call& call) {
   return call.open > 0;
 }
 
+bool Core::HasCallback(const Call& push) {
+  const auto* promise = std::get_if<Promise<Result<PushAck>>>(&push.promise);
+  if (promise == nullptr) return false;
+  const std::lock_guard<std::mutex> lock(promise->state_->mu);
+  return promise->state_->callback != nullptr;
+}
+
 // Cancels the pulls at once, and the pushes that outlast the close timeout.
 void Core::FinishPushes() {
   Step([&](absl::Duration now, Effects& effects) {
     mu_.AssertHeld();
     const std::vector<std::shared_ptr<Call>> calls = delivery_.ListCalls();
+    // After then(), no future shows that the borrowed arrays still exist.
+    for (const std::shared_ptr<Call>& call : calls) {
+      call->is_dropped |= !options_.callbacks_keep_arrays && HasCallback(*call);
+    }
     for (const std::shared_ptr<Call>& call : calls) {
       if (call->are_rows_dropped && AwaitIdle(*call)) DiscardOutputs(*call);
     }
     for (const std::shared_ptr<Call>& call : calls) {
-      if (call->is_push) continue;
+      if (call->is_push && !(call->is_dropped && BorrowsOutputs(*call)))
+        continue;
       delivery_.Cancel(
           call, absl::CancelledError("the cluster handle is being destroyed"),
           now, effects);

@@ -129,6 +129,7 @@ Handle Connect(std::string addresses, int64_t timeout_ms, int64_t deadline_ms,
   options.deadline = Milliseconds(deadline_ms);
   options.threads = threads;
   options.keep_memory = keep_memory;
+  options.callbacks_keep_arrays = true;
   options.tls_dir = std::move(tls_dir);
   return std::make_shared<ClusterHandle>(ValueOrRaise(
       AwaitBlocking([options] { return Cluster::Connect(options); })));

@@ -55,6 +55,9 @@ struct ConnectOptions {
   std::optional<std::string> tls_dir = std::nullopt;
   // How long the Cluster's destructor waits for pending pushes; 0 = not at all.
   std::chrono::milliseconds close_timeout{5'000};
+  // Set it if the borrowed arrays of a push always live until its callback has
+  // run. Otherwise the destructor cancels such a push instead of reading them.
+  bool callbacks_keep_arrays = false;
 };
 
 // Counters since Connect. Bytes are of messages, without gRPC's framing.

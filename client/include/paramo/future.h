@@ -103,10 +103,14 @@ class PARAMO_NODISCARD Future {
   }
 
   // Waits, then moves the answer out. Once only, and not after then().
-  // Errors: FAILED_PRECONDITION  after a fork, or if it would wait in a
-  // callback
+  // Errors: FAILED_PRECONDITION  the answer was already taken, the process was
+  //                              forked, or the call would wait in a callback
   T get() {
     if constexpr (kCanFail) {
+      if (IsEmpty()) {
+        return Status(Code::kFailedPrecondition,
+                      "this future is empty, or its result was already taken");
+      }
       Status refusal = state_->owner ? state_->owner->CheckMayWait() : Status();
       if (!refusal.ok() && (IsInherited() || !ready())) {
         Drop(/*frees_arrays=*/true);
@@ -195,6 +199,12 @@ class PARAMO_NODISCARD Future {
 
   bool IsInherited() const {
     return state_->owner != nullptr && state_->owner->IsInherited();
+  }
+  bool IsEmpty() const {
+    if (state_ == nullptr) return true;
+    if (IsInherited()) return false;
+    std::lock_guard<std::mutex> lock(state_->mu);
+    return state_->taken || state_->callback != nullptr;
   }
   void Drop(bool frees_arrays) {
     if (state_->on_drop && !ready()) state_->on_drop(frees_arrays);

@@ -127,7 +127,8 @@ TEST(ClientLifetimeTest, EveryAllowedOrderAppliesEachPushOnce) {
   std::mt19937_64 seeds(seed);
   for (int round = 0; round < 20; ++round) {
     const std::string name = "t" + std::to_string(round);
-    CountingClient client(servers, name);
+    CountingClient client(servers, name, std::chrono::minutes(1),
+                          /*callbacks_keep_arrays=*/true);
     const int pushes = RandomProgram(client, seeds()).Run();
     const CountingClient reader(servers, name);
     // The last round may close after its acknowledgement.

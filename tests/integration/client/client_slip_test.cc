@@ -7,6 +7,7 @@
 #include <algorithm>
 #include <cmath>
 #include <csignal>
+#include <mutex>
 #include <stdexcept>
 
 #include "common/base/limits.h"
@@ -181,6 +182,38 @@ TEST_F(ClientSlipTest, ACloseCancelsADroppedPushThatIsTooLargeToCopy) {
   client_.cluster.reset();
   EXPECT_THAT(client_.log(), testing::HasSubstr("call Flush first"));
   EXPECT_EQ(Client(servers_).Pull(), Client::Rows(kSessionWindow + 1));
+}
+
+TEST_F(ClientSlipTest, ACloseDoesNotReadWhatAPushWithACallbackBorrowed) {
+  ASSERT_TRUE(table_.Push(keys_, grads_).ok());
+  servers_.Signal(0, SIGSTOP);
+  std::vector<Code> codes;
+  std::mutex codes_mutex;
+  const auto record = [&](const Result<PushAck>& ack) {
+    const std::lock_guard<std::mutex> lock(codes_mutex);
+    codes.push_back(ack.status().code());
+  };
+  for (size_t i = 0; i < kSessionWindow; ++i)
+    (void)table_.PushAsync(keys_, grads_);
+  table_.PushAsync(keys_, rows_).then(record);
+  table_.PushPullAsync(Client::Keys(), Client::Rows(7), Client::Keys(), rows_)
+      .then(record);
+  table_.PushAsync(Client::Keys(), Client::Rows(-1)).then(record);
+  table_.PullRowsAsync(keys_).then(
+      [&](const auto&) { servers_.Signal(0, SIGCONT); });
+  client_.cluster.reset();
+  EXPECT_THAT(codes, testing::UnorderedElementsAre(
+                         Code::kCancelled, Code::kCancelled, Code::kOk));
+  EXPECT_EQ(rows_, Client::Rows(7));
+  EXPECT_EQ(Client(servers_).Pull(), Client::Rows(kSessionWindow + 2));
+}
+
+TEST_F(ClientSlipTest, ASecondReadOfAFutureFails) {
+  auto first = table_.PullAsync(keys_, rows_);
+  auto copy = first;
+  ASSERT_TRUE(first.get().ok());
+  EXPECT_TRUE(Names(first.get(), "already taken"));
+  EXPECT_TRUE(Names(copy.get(), "already taken"));
 }
 
 TEST_F(ClientSlipTest, ACloseGivesUpOnASilentServerAndSaysSo) {

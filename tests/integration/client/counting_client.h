@@ -32,11 +32,13 @@ class CountingClient {
 
   explicit CountingClient(
       const TestCluster& servers, const std::string& name = "t",
-      std::chrono::milliseconds close_timeout = std::chrono::minutes(1))
+      std::chrono::milliseconds close_timeout = std::chrono::minutes(1),
+      bool callbacks_keep_arrays = false)
       : cluster(Cluster::Connect(
                     {.addresses = servers.coordinator().address(),
                      .log = [this](const std::string& line) { Log(line); },
-                     .close_timeout = close_timeout})
+                     .close_timeout = close_timeout,
+                     .callbacks_keep_arrays = callbacks_keep_arrays})
                     .value()),
         table(MakeTable(name)) {}
 
