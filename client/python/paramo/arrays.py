@@ -287,7 +287,9 @@ def _check_shape(rows: npt.NDArray[Any], name: str, shape: tuple[int, ...],
                  context: Context) -> None:
     if rows.shape == shape:
         return
+    hint = (f"one row of the table's width for each key: {name}.reshape{shape}"
+            ", or open the table that has this width")
+    if name != "out" and sorted(rows.shape) == sorted(shape):
+        hint = "transpose the array; a reshape would mix its values"
     raise context.mismatch(
-        f"{name} has shape {rows.shape}; the table needs {shape}",
-        f"one row of the table's width for each key: {name}.reshape{shape}, or "
-        "open the table that has this width")
+        f"{name} has shape {rows.shape}; the table needs {shape}", hint)

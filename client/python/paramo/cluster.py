@@ -290,6 +290,11 @@ class Cluster(GroupMethods, SnapshotMethods):
         Raises:
             SchemaMismatch: a tensor is there with another shape, rule or block.
         """
+        if not hasattr(values, "items"):
+            raise InvalidArgument(
+                f"dense {name!r} needs a dictionary of arrays, not a "
+                f"{type(values).__name__}", action=f"create dense {name}",
+                hint='values={"w0": w0, ...}')
         if not values:
             raise InvalidArgument(f"dense {name!r} has no tensors",
                                   action=f"create dense {name}",
