@@ -223,13 +223,22 @@ class PublishAttempt {
                    : absl::OkStatus();
   }
 
-  // The figures come from the snapshot, so they describe the version's weights.
+  // The figures come from the snapshot, so they belong to the version's run.
   // The caller's metrics take precedence.
   void AddRunMetrics(const SavedModel& saved) {
     const auto run = saved.records.find("run");
     if (run == saved.records.end()) return;
     std::map<std::string, double> all = version_.metrics;
     all.merge(ParseRunMetrics(run->second.value));
+    const auto expires = [](const ModelEntry& entry) {
+      return entry.spec.has_value() && entry.spec->expire_after_seconds > 0;
+    };
+    if (all.size() > version_.metrics.size() &&
+        std::ranges::any_of(saved.model.info.entries, expires)) {
+      warnings_.emplace_back(
+          "the held-out figures were measured when the job ended, and the "
+          "version lacks any rows that have expired since then");
+    }
     const absl::Status valid = versions::CheckAnnotations(all, "");
     if (valid.ok()) {
       version_.metrics = std::move(all);

@@ -68,7 +68,8 @@ std::vector<std::string> UnseenValues::Warnings(
     warnings.push_back(absl::StrFormat(
         "%.1f %% of the values in %s never occurred in training%s and add "
         "nothing to the scores; check that they are written as in the "
-        "training data%s",
+        "training data%s; rows that have expired or were dropped by max_rows "
+        "also count",
         100 * field.share(), field.name,
         known
             ? absl::StrFormat(" (%.1f %% in held-out data)", 100 * expected[f])

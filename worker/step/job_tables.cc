@@ -75,6 +75,7 @@ absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
         "; to go on with the new values, set them with `paramo table alter` on "
         "each of";
     for (const TableSpec& spec : specs) absl::StrAppend(&text, " ", spec.name);
+    text += " (for a rule's parameter, with --param NAME=NUMBER)";
   }
   return absl::AlreadyExistsError(absl::StrCat(
       text, "; to train a new model, set another tables.prefix, or run ",

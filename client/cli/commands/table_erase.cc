@@ -29,6 +29,7 @@ struct ErasureResult {
   size_t found = 0;  // of the keys, those that the table held
   std::vector<UnpurgedServer> unpurged;
   std::vector<std::string> job_tables;  // which may hold the keys too
+  std::string advice;
 };
 
 // A negative number is the key with the same 64 bits, as in an int64 tensor.
@@ -88,6 +89,26 @@ std::vector<std::string> FindWorkerJobTables(Cluster& cluster,
   return names;
 }
 
+// Returns advice if `table` belongs to a built-in model, and the erasure
+// probably missed a row.
+std::string AdviseOnBuiltInModel(Cluster& cluster, const Erasure& erasure,
+                                 size_t found) {
+  const std::string prefix = erasure.table.substr(0, erasure.table.rfind('.'));
+  if (!cluster.OpenTable(prefix + ".schema").ok()) return "";
+  for (const char* suffix : {".weight", ".embedding"}) {
+    const auto other = cluster.OpenTable(prefix + suffix);
+    if (!other.ok()) continue;
+    const auto stored = FindStoredKeys(*other, erasure.keys);
+    if (!stored.ok() || stored->empty()) continue;
+    return absl::StrCat("table ", Printable(other->name()), " also holds key ",
+                        stored->front(), "; erase the keys there too");
+  }
+  return found == erasure.keys.size()
+             ? ""
+             : "the keys of a built-in model are hashes; in Python, "
+               "paramo.feature_key(COLUMN, VALUE) returns the key of a value";
+}
+
 absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
                                         const ClusterFlags& flags) {
   ClusterControl control(flags);
@@ -113,7 +134,8 @@ absl::StatusOr<ErasureResult> EraseKeys(const Erasure& erasure,
                "the rows are deleted, but files may still hold them"));
   PARAMO_RETURN_IF_ERROR(CheckStillErased(*table, erasure.keys));
   return ErasureResult{stored.size(), *unpurged,
-                       FindWorkerJobTables(*cluster, erasure.table)};
+                       FindWorkerJobTables(*cluster, erasure.table),
+                       AdviseOnBuiltInModel(*cluster, erasure, stored.size())};
 }
 
 int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
@@ -130,6 +152,9 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
                  "paramo: table %s of an unfinished job may still hold the "
                  "keys; erase them there too\n",
                  Printable(table).c_str());
+  }
+  if (!result.advice.empty()) {
+    std::fprintf(stderr, "paramo: %s\n", result.advice.c_str());
   }
   if (!complete) return kExitFailure;
   const std::string found = absl::StrCat("keys that had a row: ", result.found,

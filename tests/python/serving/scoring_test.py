@@ -270,6 +270,14 @@ def test_each_row_of_an_open_pipe_gets_its_score(piped: Any) -> None:
         assert worker.communicate()[0] == b"" and worker.returncode == 0
 
 
+def test_a_pipe_scores_the_rows_before_a_bad_one(piped: Any) -> None:
+    model, wanted = piped
+    rows = "price,user,city,tags\n1.5,3,Zürich,a|b\nforty,3,Oslo,a\n"
+    with predicting(model) as worker:
+        out, _ = worker.communicate(rows.encode())
+    assert out.decode().split() == wanted[:1] and worker.returncode == 1
+
+
 @pytest.mark.parametrize("encode", [bytes, gzip.compress])
 def test_a_long_pipe_gets_all_scores_in_order(piped: Any, encode: Any) -> None:
     model, wanted = piped

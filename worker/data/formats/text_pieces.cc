@@ -179,6 +179,10 @@ class TextPipeline {
           piece.examples->Accept(index++, LinePosition(reader_, line)));
     }
     if (!piece.parse_status.ok()) {
+      // A pipe's earlier rows get their results, however they were grouped.
+      if (is_prompt_) {
+        PARAMO_RETURN_IF_ERROR(piece.examples->Finish(piece.progress));
+      }
       return reader_.ErrorAt(parsed.error_line, piece.parse_status.message(),
                              parsed.error_column);
     }
