@@ -70,11 +70,6 @@ class Registry:
         self.names.add(name)
         return name
 
-    def save_training(self) -> None:
-        """Saves what the open runs can save without their peers."""
-        for saver in self.savers:
-            saver.save_alone()
-
     def before_close(self) -> None:
         """Saves the open runs, at the latest when the process exits."""
         for run in self.runs:

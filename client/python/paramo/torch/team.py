@@ -140,8 +140,8 @@ class Team:
     def allow_loads(self) -> None:
         """Accepts a load before the first step, unless peers are training.
 
-        The caller knows that the load is not part of the script's set-up, which
-        a restart repeats: the run is new, or the checkpoint is the model's own.
+        A restart repeats the script's set-up of a table, which must not count.
+        A new run's load counts, and so does an own or a whole checkpoint.
         """
 
     def prepare_assign(self) -> bool:

@@ -502,6 +502,77 @@ def test_the_notice_of_a_killed_hybrid_says_that_its_tables_are_ahead(
     assert ("batches after the checkpoint twice" in said) == is_early
 
 
+def interrupted(bench, placement):
+    case = CASES[0]._replace(placement=placement, label="same")
+    return bench.prepare(case._replace(stored="unfinished"))[0]
+
+
+def assert_same_state(script, expected):
+    found = script.save()
+    torch.testing.assert_close(found["model"], expected["model"])
+    moments = (x["optimizer"]["state"] for x in (found, expected))
+    torch.testing.assert_close(*moments)
+
+
+@pytest.mark.parametrize("placement", [x for x in WRAPPERS if x != "job"])
+def test_moments_that_do_not_fit_change_nothing(bench, placement):
+    name, script = bench.next_model(), Script(SCRIPT_RATE)
+    good = Script(FILE_RATE).train_first_run(iter([0, 1]))["optimizer"]
+    faults = [{"sum": torch.ones(x)} for x in [(2, 3), (3, 2), ()]]
+    faults += {}, {"keys": IDS, "step": IDS, "square_sum": torch.ones(2, 3)}
+    with script.start(placement, bench.used, name) as run:
+        script.train(0)
+        before = script.save()
+        for key, fault in itertools.product([0, 1], faults):
+            state = good["state"] | {key: {"step": torch.ones(())} | fault}
+            with pytest.raises(paramo.InvalidArgument, match="sum' of"):
+                run.load_state_dict(good | {"state": state})
+        assert_same_state(script, before)
+        assert run.param_groups[0]["lr"] == SCRIPT_RATE
+        script.train(1)
+        run.load_state_dict(good | {"state": {1: good["state"][1]}})
+        assert run.param_groups[0]["lr"] == FILE_RATE
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_another_scheduler_keeps_the_moments(bench, capsys, placement):
+    name = interrupted(bench, placement)
+
+    def train(**options):
+        script = Script(SCRIPT_RATE)
+        scheduler = torch.optim.lr_scheduler.StepLR(script.optimizer, 1)
+        options |= {"run": "same", "scheduler": scheduler}
+        with script.start(placement, bench.used, name, **options):
+            return list(map(script.train, script.batches())), script.weights()
+
+    with pytest.raises(paramo.InvalidArgument, match="scheduler=.*attach"):
+        train()
+    expected = plain_result("CCCCCS", True, False)
+    torch.testing.assert_close(train(existing="adapt"), expected[::2])
+    assert read_notice(capsys.readouterr().err, None) == ("CCCCCS", SCRIPT_RATE)
+
+
+def test_a_restarted_hybrid_takes_a_whole_plain_checkpoint(bench, capsys):
+    name, script = interrupted(bench, "hybrid"), Script(SCRIPT_RATE)
+    saved = Script(FILE_RATE).train_first_run(iter([0, 1]))
+    with script.start("hybrid", bench.used, name, run="same"):
+        before, rows = script.save(), {"0.weight": saved["model"]["0.weight"]}
+        with pytest.warns(match="the tables ignore.*after distribute"):
+            script.model.load_state_dict(rows, strict=False)
+        assert_same_state(script, before)
+        script.load(saved)
+        found = list(map(script.train, script.batches())), script.weights()
+    torch.testing.assert_close(found, plain_result("FFFFCF", True, False)[::2])
+    assert read_notice(capsys.readouterr().err, None) == ("FFFFCF", FILE_RATE)
+
+
+def test_a_run_that_an_evaluator_has_ended_names_attach(bench):
+    name = interrupted(bench, "servers")
+    Script(FILE_RATE).start("servers", bench.used, name, run="eval").close()
+    with pytest.raises(paramo.FailedPrecondition, match="torch.attach"):
+        Script(FILE_RATE).start("servers", bench.used, name, run="same")
+
+
 def test_replicate_refuses_a_checkpoint_of_undone_training(bench, tmp_path):
     name, script = bench.next_model(), Script(FILE_RATE)
     with script.start("replicate", bench.used, name, run="a") as run:

@@ -156,10 +156,6 @@ class Agenda:
         scale = self.share * len(self.headers)
         return 1.0 if abs(scale - 1) < 1e-12 else scale
 
-    @property
-    def tries_nccl(self) -> bool:
-        return all(header.offers_nccl for header in self.headers)
-
     def flags(self) -> NDArray[np.uint8]:
         """Returns [size, flags], with zeros for the members that sit out."""
         rows = [

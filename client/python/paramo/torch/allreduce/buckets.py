@@ -297,7 +297,8 @@ class Buckets:
     def _average(self, bucket: _Bucket, agenda: Agenda) -> None:
         """Blocks until the result is on the device, for any stream to read."""
         flat, nccl = bucket.flat, None
-        if agenda.tries_nccl and self.group.size > 1 and not self._compress:
+        is_offered = all(header.offers_nccl for header in agenda.headers)
+        if is_offered and self.group.size > 1 and not self._compress:
             nccl = self._link.connect(flat.device.index)
         with bucket.own_stream() as stream:
             if agenda.scale == 0:

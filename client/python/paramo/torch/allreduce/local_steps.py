@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import torch
@@ -14,11 +15,7 @@ from paramo.torch.allreduce.member import Member, Request
 from paramo.torch.messages import check_count
 
 Outer = Callable[[list[Tensor]], Optimizer]
-
-
-def _nesterov(anchors: list[Tensor]) -> Optimizer:
-    """The paper's outer optimizer."""
-    return SGD(anchors, lr=0.7, momentum=0.9, nesterov=True)
+_PAPERS_OUTER = partial(SGD, lr=0.7, momentum=0.9, nesterov=True)
 
 
 class LocalSteps:
@@ -40,7 +37,7 @@ class LocalSteps:
             .requires_grad_(p.requires_grad)
             for p in self._parameters
         ]
-        self._outer = (outer or _nesterov)(list(self.anchors))
+        self._outer = (outer or _PAPERS_OUTER)(list(self.anchors))
         self._taken = 0  # steps since the last outer step
         self._weight = 0.0  # their sum
         self._is_open = True  # joining has begun the first period

@@ -79,7 +79,8 @@ class Replica:
 
     def signature(self) -> str:
         """Returns `name: value` lines on which all workers must agree."""
-        kinds = [combined.kind_of(self.optimizer)]
+        members = combined.members_of(self.optimizer)
+        kinds = ["+".join(type(x).__name__ for x in members)]
         kinds += [type(x).__name__ for x in self.extras]
         names = {id(x): name for name, x in self.state.tensors().items()}
         if not all(id(p) in names for p in self.parameters):

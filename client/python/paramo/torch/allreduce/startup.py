@@ -19,6 +19,7 @@ from paramo.torch.run.placement import StartPlacement
 from paramo.torch.run.plan import Source, StartPlan
 from paramo.torch.run.state import RunState
 from paramo.torch.table import combined
+from paramo.torch.table.spec import Winner
 
 
 class Startup(StartPlacement):
@@ -78,8 +79,7 @@ class Startup(StartPlacement):
 
     def difference(self, plan: StartPlan, training: Any) -> str | None:
         """Returns why the replica cannot load this part of a save."""
-        training = self._replica.renewed(training) if plan.renews else training
-        ours = self._replica.signature()
+        training, ours = self._fitted(plan, training), self._replica.signature()
         found = difference(ours, training["signature"], "the checkpoint")
         groups = self._replica.groups()  # the run may have added more
         stored = training["groups"][: len(groups)]
@@ -92,8 +92,10 @@ class Startup(StartPlacement):
             raise invalid(
                 f"run {self._model.name!r} has a checkpoint of another model: "
                 + found,
-                'pass existing="adapt" to keep what still fits, or discard it '
-                f'with existing="reset" in a new run=, or {self._reset_run}',
+                "use that run's model, optimizer, scheduler=, scaler= and "
+                "state=, or evaluate with paramo.torch.attach. To change the "
+                'stored model, pass existing="adapt"; to discard it, pass '
+                f'existing="reset" in a new run=, or call {self._reset_run}',
             )
 
     def find_saved(self, plan: StartPlan) -> Saved:
@@ -104,7 +106,7 @@ class Startup(StartPlacement):
         saved, run = self._saved, self._model.store.run()
         return Saved(
             has_moments=run.get("moments", True),
-            has_rate=True,
+            has_rate=not (saved and self._is_changed(plan, saved.training)),
             steps=saved.steps if saved else None,
             is_spare=self._is_spare(),
             is_adapted=bool(run.get("adapted")),
@@ -118,14 +120,10 @@ class Startup(StartPlacement):
             self._discard_spare(saved)
             saved = None
         self.check(plan, saved)
-        if saved and plan.renews:
-            saved = saved._replace(
-                training=self._replica.renewed(saved.training)
-            )
         has_moments = plan.moments.dense is Source.CLUSTER
         is_loaded = saved is not None and plan.weights.dense is Source.CLUSTER
         if saved and is_loaded:
-            self._load_save(saved, has_moments, plan.adapts)
+            self._load_save(saved, has_moments, plan)
         elif plan.weights.dense is Source.CLUSTER:
             self._load_adapted(model.store.run(), plan.renews)
         elif plan.lacks_save:
@@ -152,6 +150,16 @@ class Startup(StartPlacement):
                 run={"phase": Phase.UNFINISHED.value, "owner": saves.owner}
             )
 
+    def _is_changed(self, plan: StartPlan, saved: Any) -> bool:
+        return plan.adapts and saved["signature"] != self._replica.signature()
+
+    def _fitted(self, plan: StartPlan, saved: Any) -> Any:
+        """Other extras restart the schedule, but keep moments and position."""
+        if self._is_changed(plan, saved) and not plan.renews:
+            renewed = self._replica.renewed(saved)
+            return renewed | {"progress": saved["progress"]}
+        return self._replica.renewed(saved) if plan.renews else saved
+
     def _is_spare(self) -> bool:
         return bool(self._model.store.run().get("spare"))
 
@@ -165,11 +173,12 @@ class Startup(StartPlacement):
         fields = dict.fromkeys(["spare", "clock", "step"])
         self._model.store.write(dict.fromkeys([*REPLICA, RECORD]), run=fields)
 
-    def _load_save(self, saved: Save, has_moments: bool, adapts: bool) -> None:
+    def _load_save(self, saved: Save, moments: bool, plan: StartPlan) -> None:
         optimizer = self._replica.optimizer
         own = [dict(group) for group in optimizer.param_groups]
-        self._replica.load(saved.tensors, saved.training, has_moments)
-        if adapts:  # only the rate is state of the run
+        training = self._fitted(plan, saved.training)
+        self._replica.load(saved.tensors, training, moments)
+        if plan.adapts:  # only the rate is state of the run
             kept = {"params", "lr", "initial_lr", combined.WARMUP}
             for group, given in zip(optimizer.param_groups, own, strict=False):
                 for key in given.keys() - kept:
@@ -229,7 +238,7 @@ class Startup(StartPlacement):
             for rows in self._pipeline.tables.own_rows():
                 if rows in self._pipeline.tables.names:
                     rows.role.admit(rows.loaded_origin)
-                    rows.prefer_loaded()
+                    rows.winner = Winner.LOCAL  # undoes `keep_rows`
         elif tables != max(own, steps):
             source = "their save" if own <= steps else "this worker's file"
             cause = "a new run" if plan.renews else "a deleted job"

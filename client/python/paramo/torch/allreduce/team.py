@@ -98,9 +98,10 @@ class GroupTeam(Team):
         if not self.takes_loads:
             warn(
                 f"this worker joined run {self._name!r} at step "
-                f"{self.member.progress.steps}, so what it loads into the "
-                "tables before its first step is ignored; load checkpoints "
-                "before distribute instead"
+                f"{self.member.progress.steps}, so the tables ignore this "
+                "write, but dense layers keep any loaded weights. To load a "
+                "checkpoint, restart all workers, and load the whole model in "
+                "one call after distribute, and then the optimizer"
             )
             return False
         if outcome := self.perform(Request(Kind.MEET)):

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import base64
 import weakref
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from torch import Tensor
-from torch.optim import Optimizer
 
 from paramo.torch import callers
 from paramo.torch.data.ledger import Ledger
 from paramo.torch.data.position import PLACEMENT, without_position
 from paramo.torch.external.placement import External
 from paramo.torch.external.schedule import OwnSchedule
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import warn
 from paramo.torch.model import extras, runs, sharded_state
 from paramo.torch.model.values import decode, encode
 from paramo.torch.run import given_state
@@ -23,7 +22,7 @@ from paramo.torch.run.facts import LateState
 from paramo.torch.run.loads import SavedState, load_state
 from paramo.torch.run.plan import Source, StatePlan
 from paramo.torch.run.run import Run
-from paramo.torch.step.optimizer_state import states_by_key
+from paramo.torch.step import optimizer_state
 from paramo.torch.table import moments, planners, templates
 from paramo.torch.table.rows import Rows, by_handle
 from paramo.torch.table.saved_table import SavedTable
@@ -63,7 +62,7 @@ class Checkpoints:
         for group in saved["param_groups"] if is_template else ():
             for key in group["params"]:  # PyTorch wants all states or none
                 saved["state"].setdefault(key, {})
-        for index, rows in _tables_of(state.optimizer).items():
+        for index, rows in _tables_of(state.optimizer, saved).items():
             saved["state"][index] = {MOMENTS: (packed := self._pack(rows))}
             if is_template:
                 self._templates[rows] = packed
@@ -114,7 +113,7 @@ class _ExternalState(SavedState):
     ) -> None:
         self._run, self._state, self._place = run, run.state, run.placement
         self._templates = templates
-        self._saved = {**saved, "state": states_by_key(saved)}
+        self._saved = {**saved, "state": optimizer_state.states_by_key(saved)}
         text = saved["param_groups"][0].get(PLACEMENT)
         self.own: Any = None
         if isinstance(text, str):
@@ -137,11 +136,14 @@ class _ExternalState(SavedState):
         state, saved, own, schedule = self._state, self._saved, self.own, None
         state.pipeline.tables.bind()
         present = self._place.snapshots.before_load()
-        self._load_dense(without_position(saved), plan.options)
-        keys = [x for group in saved["param_groups"] for x in group["params"]]
-        tables = _tables_of(state.optimizer) if plan.table_moments else {}
-        for index, rows in tables.items():
-            self._load_table(rows, saved["state"].get(keys[index], {}), present)
+        tables, dense = _tables_of(state.optimizer, saved), dict(saved["state"])
+        found = {rows: dense.pop(key, {}) for key, rows in tables.items()}
+        found = found if plan.table_moments else {}
+        for rows, unpacked in self._unpack(found, present):
+            moments.check(rows, unpacked)
+        self._load_dense(without_position(saved), dense, plan.options)
+        for rows, unpacked in self._unpack(found, present):
+            moments.load(rows, unpacked)
         if own:
             self._load_extras(own["extras"], plan.options)
         if not plan.options:
@@ -174,44 +176,34 @@ class _ExternalState(SavedState):
         passed = list(state.extras.values())
         return OwnSchedule(state.optimizer, groups, passed, is_open)
 
-    def _load_dense(self, saved: dict[str, Any], takes_options: bool) -> None:
-        optimizer = self._state.optimizer
+    def _load_dense(self, saved: Any, states: Any, takes_options: bool) -> None:
+        optimizer, check = self._state.optimizer, optimizer_state.check_dense
         groups = optimizer.param_groups
-        sizes = [len(group["params"]) for group in saved["param_groups"]]
-        if sizes != [len(group["params"]) for group in groups]:
-            raise invalid(
-                "the saved parameter groups have other sizes",
-                "build the optimizer as it was when it was saved",
-            )
+        saved["state"] = {key: x for key, x in states.items() if x}
         if not takes_options:
             saved = extras.with_own_options(optimizer.state_dict(), saved)
-        keys = [x for group in saved["param_groups"] for x in group["params"]]
-        tables = {keys[index] for index in _tables_of(optimizer)}
-        states = saved["state"].items()
-        dense = {key: x for key, x in states if x and key not in tables}
-        optimizer.load_state_dict({**saved, "state": dense})
+        with optimizer.register_load_state_dict_pre_hook(check):
+            optimizer.load_state_dict(saved)
         # TorchRec's containers share the groups with their members.
         for group, loaded in zip(groups, optimizer.param_groups, strict=True):
             group.update(loaded)
         optimizer.param_groups = groups
 
-    def _load_table(
-        self, rows: Rows, saved: dict[str, Any], present: set[str]
-    ) -> None:
+    def _unpack(self, states: Any, present: set[str]) -> Iterator[Any]:
         """Skips the snapshots in `present`, which the tables already equal."""
-        rows.checks.moments_loaded()
-        if MOMENTS not in saved or saved.keys() - {MOMENTS, "step"}:
-            found = {key: x for key, x in saved.items() if key != MOMENTS}
-        else:
-            if saved[MOMENTS] is self._templates.get(rows):
-                warn(
-                    f"no checkpoint has replaced the moments of {rows.name}. "
-                    "Load a checkpoint of the plain model before distribute"
-                )
-            found = moments.unpack(saved[MOMENTS])
-        reference = SavedTable.decode(found.get("snapshot", ()))
-        if not (_ELSEWHERE in found or (reference and reference[0] in present)):
-            moments.load(rows, found)
+        for rows, saved in states.items():
+            rows.checks.moments_loaded()
+            own = {key: x for key, x in saved.items() if key != MOMENTS}
+            if saved.keys() - {"step"} == {MOMENTS}:
+                if saved[MOMENTS] is self._templates.get(rows):
+                    warn(
+                        f"no checkpoint has replaced the moments of {rows.name}"
+                        ". Load a plain model's checkpoint before distribute"
+                    )
+                own = moments.unpack(saved[MOMENTS])
+            snapshot = SavedTable.decode(own.get("snapshot", ()))
+            if not (_ELSEWHERE in own or (snapshot and snapshot[0] in present)):
+                yield rows, own
 
     def _load_extras(self, saved: dict[str, Any], is_same_run: bool) -> None:
         for name, extra in self._state.extras.items():
@@ -224,8 +216,7 @@ class _ExternalState(SavedState):
                 sharded_state.load(extra, state)
 
 
-def _tables_of(optimizer: Optimizer) -> dict[int, Rows]:
-    """Returns the tables by their position among all groups' parameters."""
-    listed = (p for group in optimizer.param_groups for p in group["params"])
-    found = enumerate(by_handle.get(id(p)) for p in listed)
-    return {index: rows for index, rows in found if rows}
+def _tables_of(optimizer: Any, saved: dict[str, Any]) -> dict[Any, Rows]:
+    """Returns the tables by their keys in a state of the optimizer."""
+    keys = optimizer_state.saved_keys(saved, optimizer.param_groups)
+    return {keys[p]: rows for p in keys if (rows := by_handle.get(id(p)))}

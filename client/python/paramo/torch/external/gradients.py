@@ -51,7 +51,9 @@ class SharedGradient(Virtual):
                 if callers.clips_gradients():
                     return _norms(*args[:2], **kwargs)
             if "clamp" in name or "clip" in name:
-                grads = filter(_is_partial, private.tree_leaves(args))
+                leaves = private.tree_leaves(args)
+                shared = (x for x in leaves if isinstance(x, SharedGradient))
+                grads = (x for x in shared if x.is_partial)
                 if next(grads, None) is not None:
                     warn(_CLAMPED)
             if "_foreach_" in name and isinstance(args[0], list | tuple):
@@ -141,10 +143,6 @@ def _apply_apart(func: Any, args: Any, kwargs: Any) -> None:
         alike = [x for x in args[0] if type(x) is kind]
         is_sharded = sharded.is_sharded(alike[0])
         func(alike, *(args[1:] if is_sharded else others), **kwargs)
-
-
-def _is_partial(value: Any) -> bool:
-    return isinstance(value, SharedGradient) and value.is_partial
 
 
 def _is_list(value: Any) -> bool:

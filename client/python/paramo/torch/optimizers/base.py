@@ -194,7 +194,7 @@ class RunOptimizer(torch.optim.Optimizer):
         With dense layers on the workers, the position never moves back.
 
         Raises:
-            InvalidArgument: the groups have other sizes.
+            InvalidArgument: the groups or the moments do not fit.
         """
         self._paramo_run.load_state_dict(state_dict)
 

@@ -165,8 +165,7 @@ class ExternalOptimizer(RunOptimizer):
         self, max_norm: float, norm_type: float = 2.0
     ) -> Tensor:
         """Calls PyTorch's function of this name on all its parameters."""
-        groups = self.optimizer.param_groups
-        parameters = [p for group in groups for p in group["params"]]
+        parameters = [p for x in self.param_groups for p in x["params"]]
         return nn.utils.clip_grad_norm_(parameters, max_norm, norm_type)
 
     def batches(
@@ -197,7 +196,7 @@ class ExternalOptimizer(RunOptimizer):
         optimizer's options stay those of a new run.
 
         Raises:
-            InvalidArgument: the groups have other sizes, a loop over `batches`
+            InvalidArgument: groups or moments do not fit, a loop over `batches`
                 is under way, or `keep_tables` would keep older tables.
         """
         if callers.arguments_of(*_ACCELERATE_PREPARES):

@@ -79,16 +79,12 @@ class Backup:
     def _list(self) -> tuple[list[Tensor], list[Tensor]]:
         """Returns the parameters, and the memory of them and their moments."""
         groups, state = self._optimizer.param_groups, self._optimizer.state
-        dense = [p for x in groups for p in x["params"] if _is_updated(p)]
+        own = (p for x in groups for p in x["params"] if id(p) not in by_handle)
+        dense = [p for p in own if p.requires_grad or p.grad is not None]
         values = (x for p in dense for x in state.get(p, {}).values())
         tensors = [*dense, *filter(torch.is_tensor, values)]
         strided = (x for x in tensors if x.layout == torch.strided)
         return dense, list(map(sharded.local_part, strided))
-
-
-def _is_updated(parameter: Tensor) -> bool:
-    is_trained = parameter.requires_grad or parameter.grad is not None
-    return is_trained and id(parameter) not in by_handle
 
 
 def _layout(tensors: list[Tensor]) -> list[Any]:

@@ -112,7 +112,8 @@ class Label:
                 f"{listed[-1]['name']!r} has since changed model {name!r}",
                 action=f"continue run {self.text}",
                 hint="the model keeps the training of that run. To train all "
-                "its data again, pass another run=",
+                "its data again, pass another run=. Any new label ends the "
+                "last run, so evaluate with paramo.torch.attach",
             )
 
     def is_new(self) -> bool:
@@ -123,7 +124,9 @@ class Label:
     def begin(self, steps: int) -> None:
         """Lists the run, once `existing=` has been applied."""
         for last in runs.read(self._store)[-1:]:
-            if last["name"] != self.text and _is_interrupted(last):
+            # A resumed version has its run as it was at the publish.
+            is_over = last["finished"] or "publishing" in last
+            if last["name"] != self.text and last["optimizers"] and not is_over:
                 say(
                     f"run {last['name']!r} did not finish, and cannot "
                     f"continue after run {self.text!r}"
@@ -247,10 +250,3 @@ def _is_complete(entry: runs.Entry, steps: int) -> bool:
     step. The steps of a loaded checkpoint alone are not training."""
     is_past = steps > max(entry["first_step"], entry.get("publishing", 0))
     return bool(is_past and entry["optimizers"])
-
-
-def _is_interrupted(entry: runs.Entry) -> bool:
-    """Returns whether the entry is that of a resumed version, which has its run
-    as it was at the publish."""
-    has_ended = entry["finished"] or "publishing" in entry
-    return bool(entry["optimizers"]) and not has_ended

@@ -92,7 +92,9 @@ class PlainState(SavedState):
             pipeline = self._state.pipeline
             optimizer_state.load(pipeline, self._saved, plan.table_moments)
         else:
-            self._state.optimizer.load_state_dict(self._saved)
+            plain, check = self._state.optimizer, optimizer_state.check_dense
+            with plain.register_load_state_dict_pre_hook(check):
+                plain.load_state_dict(self._saved)
         if self._own and plan.dense_moments:
             self._placement.load_state_dict(self._own)
 

@@ -50,7 +50,9 @@ _FROM_THE_START = (
 def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
     """Returns the notice, or "" for a new model without a checkpoint."""
     facts, early = plan.facts, plan.facts.early
-    has_loaded = _has_late_load(facts) or early.has_state or early.has_position
+    has_rows = facts.loaded_tables or facts.has_ignored_rows
+    has_late_load = has_rows or facts.loaded_parameters or facts.states
+    has_loaded = has_late_load or early.has_state or early.has_position
     if not (has_loaded or facts.survey.is_stored):
         return ""
     numbers = ", ".join(f"{x:.3g}" for x in dict.fromkeys(rates))
@@ -174,11 +176,6 @@ def _rate_notes(plan: StartPlan, rates: Sequence[float]) -> Iterator[str]:
             "the optimizer's state does not include scheduler=, so the script "
             "must load the scheduler's state too"
         )
-
-
-def _has_late_load(facts: Facts) -> bool:
-    has_rows = facts.loaded_tables or facts.has_ignored_rows
-    return bool(has_rows or facts.loaded_parameters or facts.states)
 
 
 def _subject(facts: Facts) -> str:

@@ -24,6 +24,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.team import ProcessTeam, Team
 
 _WRITING = Action.START, Action.RESET
+_ATTACH = "close() can finish such a run, so evaluate with paramo.torch.attach"
 _relaunched: dict[tuple[int, int, str], bool] = {}  # by process, cluster, model
 
 
@@ -110,7 +111,7 @@ class RunRecorder:
         if self._is_first and not self._is_recorded:
             run = {"label": self._state.label, "launch": launch.mark()}
             self._is_recorded, self._is_marked = True, bool(run["launch"])
-            run["script"] = self.script.effective()
+            run["script"] = self.script.effective
             self._store.write(self._heartbeat.record(), run=run)
 
     def after_start(self, team: Team) -> None:
@@ -239,7 +240,7 @@ class RunRecorder:
         if not (self.steps or has_looped):
             self.script.note_idle(self._state.label, cause)
         elif cause:
-            say(f"this worker had nothing to train. {cause}")
+            say(f"this worker had nothing to train. {cause}. {_ATTACH}")
 
     def _announce(self, team: Team) -> None:
         was_announced, self._is_announced = self._is_announced, True

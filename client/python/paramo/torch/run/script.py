@@ -23,7 +23,7 @@ class Script:
         self._state, self._scheduler = state, state.extras.get("scheduler")
         # The options of a checkpoint that it has loaded are not the script's.
         self._given = {} if state.progress.steps else self._options()
-        self._stored: dict[str, str] = {}
+        self.effective = self._given  # for the next run's `compare`
         self.reads_steps = self.reads_epoch = self.publishes = False
 
     def compare(self, stored: Mapping[str, str], takes_rate: bool) -> None:
@@ -38,21 +38,18 @@ class Script:
         # OneCycleLR computes its next rate from the script's options.
         if takes_rate and "max_lr" not in self._state.optimizer.param_groups[0]:
             now |= {k: x for k, x in stored.items() if k.split()[0] == "lr"}
-        self._stored = {
+        kept = {
             key: stored[key]
             for key in self._given.keys() & stored.keys() & now.keys()
             if self._given[key] not in (stored[key], now[key])
         }
-        if self._stored:
-            ignored = (f"{x} = {self._given[x]}" for x in sorted(self._stored))
+        self.effective = self._given | kept
+        if kept:
+            ignored = (f"{x} = {self._given[x]}" for x in sorted(kept))
             warn(
                 f"{self._state.name!r} resumes with the options of its save, "
                 f"and ignores {', '.join(ignored)}. {NEW_RUN}"
             )
-
-    def effective(self) -> dict[str, str]:
-        """Returns the argument of the next run's `compare`."""
-        return self._given | self._stored
 
     def check_schedule(self) -> None:
         """Called before the first step of a resumed run without a label."""

@@ -273,13 +273,13 @@ def _fit_stored_model(
 
 def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:
     """Drops nothing if the new weights could not be created."""
-    state.pipeline.tables.check_moments()
+    tables = state.pipeline.tables
+    for rows in tables.groups():
+        binding.check_moments(rows, tables.loaded_moments(rows))
     check_quotas(state.cluster, [table_name(state.name)])
-    check_options(
-        state.cluster, (x.target for x in state.pipeline.tables.groups())
-    )
+    check_options(state.cluster, (x.target for x in tables.groups()))
     placement.reset(plan)
-    state.pipeline.tables.reset_moments()
+    tables.reset_moments()
 
 
 def _renew(

@@ -397,7 +397,8 @@ def _open_live(
     if snapshot is not None:
         cluster = restore_locally(name, *snapshot)
     cluster = cluster or default_cluster()
-    registry(cluster).save_training()
+    for saver in registry(cluster).savers:
+        saver.save_alone()
     name = _with_default(name, cluster)
     return LiveSource(cluster, name, is_fixed=snapshot is not None)
 

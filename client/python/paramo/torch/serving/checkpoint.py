@@ -43,7 +43,8 @@ def load_locally(
     """
     layout = _Layout(module)
     saved = layout.select(checkpoint_files.open_checkpoint(checkpoint), prefix)
-    if strict and (extra := sorted(saved.keys() - layout.all_keys())):
+    known = set(layout.parts.tensors).union(*map(layout.keys_of, layout.names))
+    if strict and (extra := sorted(saved.keys() - known)):
         raise refusal(
             f"the model lacks {', '.join(extra[:5])} of the checkpoint",
             "build the model as the trainer does, or pass strict=False",
@@ -85,10 +86,6 @@ class _Layout:
             owner = stem.rstrip(".").rpartition(".")[0]
             same = [x for x in self.parts.tables if x.startswith(owner)]
             yield f"{owner}.rows{same.index(name)}".lstrip(".")
-
-    def all_keys(self) -> set[str]:
-        own = {key for name in self.names for key in self.keys_of(name)}
-        return own | self.parts.tensors.keys()
 
     def select(self, entries: Saved, prefix: str) -> Saved:
         """Returns the checkpoint's entries that belong to the module, by their

@@ -200,12 +200,9 @@ def _referring_attributes(module: nn.Module, ids: set[int]) -> frozenset[str]:
     return frozenset(
         name
         for name, value in vars(module).items()
-        if _refers(value, ids) or (derives and isinstance(value, Tensor))
+        if any(id(x) in ids for x in private.tree_leaves(value))
+        or (derives and isinstance(value, Tensor))
     )
-
-
-def _refers(value: Any, ids: set[int]) -> bool:
-    return any(id(x) in ids for x in private.tree_leaves(value))
 
 
 def _replace(value: Any, memo: dict[int, Any]) -> Any:

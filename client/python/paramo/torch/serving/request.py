@@ -153,8 +153,9 @@ class Request:
                 for output in outputs:
                     output.result = error
                 raise
-            self._unfilled = [x for x in self._unfilled if _is_unfilled(x())]
-            self._unfilled += map(weakref.ref, outputs)
+            held = (ref() for ref in self._unfilled)
+            left = [x for x in held if x is not None and x.buffer is not None]
+            self._unfilled = list(map(weakref.ref, [*left, *outputs]))
 
     def complete(self) -> None:
         """Fills the outputs that the program still holds."""
@@ -224,10 +225,6 @@ class Request:
 
 class Recorded(BaseException):
     """Ends a pass after its last lookup. The model must not catch it."""
-
-
-def _is_unfilled(output: _Output | None) -> bool:
-    return output is not None and output.buffer is not None
 
 
 def _download(lookups: Sequence[Lookup]) -> None:

@@ -15,18 +15,19 @@ import torch
 from torch import Tensor
 
 from paramo.torch import callers
+from paramo.torch.foreign import is_instance
 from paramo.torch.private import tree_flatten
 
 T = TypeVar("T")
 
 
-def is_prepared(optimizer: Any) -> bool:
-    return _is_instance(optimizer, "optimizer", "AcceleratedOptimizer")
+def is_prepared(given: Any) -> bool:
+    return is_instance(given, "accelerate.optimizer", "AcceleratedOptimizer")
 
 
 def plain_scheduler(scheduler: Any) -> Any:
     """A run is the same whether or not its scheduler was prepared."""
-    if _is_instance(scheduler, "scheduler", "AcceleratedScheduler"):
+    if is_instance(scheduler, "accelerate.scheduler", "AcceleratedScheduler"):
         return scheduler.scheduler
     return scheduler
 
@@ -116,11 +117,6 @@ class _Forwarding:
 
     def __repr__(self) -> str:
         return repr(self.optimizer)
-
-
-def _is_instance(value: Any, module: str, name: str) -> bool:
-    found = sys.modules.get(f"accelerate.{module}")
-    return isinstance(value, getattr(found, name, ()))
 
 
 def _digest(state: Any) -> list[Any]:

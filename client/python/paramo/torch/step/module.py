@@ -166,7 +166,9 @@ class TableModule(nn.Module):
         self._settle()
         left = {key[len(prefix):]: value for key, value in state_dict.items()
                 if key.startswith(prefix)}
-        with ModelLoad.join(errors):
+        with ModelLoad.join(errors) as load:
+            if load.has_dense and (team := registry(self.cluster).team):
+                team.allow_loads()  # or the model would mix two states
             for index, (name, rows) in enumerate(self._rows.items()):
                 key = _parameter_name(name, index)
                 if entries := checkpoint.take_entries(left, name, key):

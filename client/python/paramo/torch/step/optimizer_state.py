@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import defaultdict
+from itertools import chain
 from typing import Any
 
 import torch
 
+from paramo.errors import InvalidArgument
 from paramo.torch import callers
 from paramo.torch.messages import RESET_MOMENTS, invalid, warn
 from paramo.torch.step.pipeline import Pipeline
@@ -126,42 +129,60 @@ def states_by_key(state_dict: dict[str, Any]) -> dict[Any, dict[str, Any]]:
     return states
 
 
+def saved_keys(state_dict: Any, *layouts: Any) -> dict[torch.Tensor, Any]:
+    """Returns each parameter's key, for the first list of groups that fits."""
+    saved = [group["params"] for group in state_dict["param_groups"]]
+    for groups in layouts:
+        own = [group["params"] for group in groups]
+        if list(map(len, own)) == list(map(len, saved)):
+            return dict(zip(chain(*own), chain(*saved), strict=True))
+    raise invalid(
+        "the saved parameter groups have other sizes",
+        "build the optimizer as it was when it was saved",
+    )
+
+
+def check_dense(optimizer: Any, state_dict: Any, keys: Any = None) -> None:
+    """Refuses dense moments that do not fit, if the optimizer has a rule. As
+    the last pre-hook of a load, it sees the changes of the program's hooks."""
+    groups = optimizer.param_groups
+    keys = saved_keys(state_dict, groups) if keys is None else keys
+    for group in groups:
+        rule = ""
+        with contextlib.suppress(InvalidArgument):
+            rule = translate.rule_of(optimizer, group).name
+        for p in (p for p in group["params"] if id(p) not in by_handle):
+            if rule and (own := state_dict["state"].get(keys[p])):
+                shapes = translate.state_shapes(rule, p.shape)
+                table_moments.check_shapes(f"parameter {keys[p]}", own, shapes)
+
+
 def load(pipeline: Pipeline, state_dict: Any, takes_moments: bool) -> None:
     """Accepts both forms of `save`, and the wrapped optimizer's own."""
     dense, tables = pipeline.dense, pipeline.tables
-    groups, saved = pipeline.optimizer.param_groups, state_dict["param_groups"]
-    sizes = [len(group["params"]) for group in saved]
-    listed = [group["params"] for group in groups]
-    if sizes != list(map(len, listed)):
-        listed = list(map(tables.given, groups))
-    if sizes != list(map(len, listed)):
-        raise invalid(
-            "the saved parameter groups have other sizes",
-            "build the optimizer as it was when it was saved",
-        )
-    for group, options in zip(groups, saved, strict=True):
-        group.update(options, params=group["params"])
-    if not takes_moments:
-        return
-    states, dense_states = states_by_key(state_dict), []
-    for options, parameters in zip(saved, listed, strict=True):
-        for key, parameter in zip(options["params"], parameters, strict=True):
-            state = states.get(key, {})
-            if rows := by_handle.get(id(parameter)):
-                table_moments.load(rows, state)
-            elif dense and (remote := dense.remotes.get(parameter)):
-                dense_states.append((remote, state))
-            else:
-                pipeline.optimizer.state[parameter] = state
-    if dense_states:
-        dense.upload_moments(dense_states)
+    groups, states = pipeline.optimizer.param_groups, states_by_key(state_dict)
+    given = [{"params": tables.given(group)} for group in groups]
+    keys = saved_keys(state_dict, groups, given)
+    check_dense(pipeline.optimizer, {"state": states}, keys)
     others = state_dict.get("tables", {})
     names = [rows.name for rows in tables.adopted]
     if len(names) == len(others) and others.keys().isdisjoint(names):
         names = list(others)  # the run was saved under another name
-    for rows, name in zip(tables.adopted, names, strict=True):
-        if name in others:
-            table_moments.load(rows, others[name])
+    left = {parameter: states.get(key, {}) for parameter, key in keys.items()}
+    loaded = {x: left.pop(p) for p in keys if (x := by_handle.get(id(p)))}
+    adopted = zip(tables.adopted, names, strict=True)
+    loaded |= {rows: others[name] for rows, name in adopted if name in others}
+    for rows, state in loaded.items():
+        table_moments.check(rows, state)
+    for group, options in zip(groups, state_dict["param_groups"], strict=True):
+        group.update(options, params=group["params"])
+    if not takes_moments:
+        return
+    for rows, state in loaded.items():
+        table_moments.load(rows, state)
+    if held := [p for p in left if dense and p in dense.remotes]:
+        dense.upload_moments([(dense.remotes[p], left.pop(p)) for p in held])
+    pipeline.optimizer.state.update(left)
     if unused := others.keys() - names:
         warn(f"the saved moments of {', '.join(sorted(unused))} match no table")
     # If all workers load one checkpoint, its residuals must count once.

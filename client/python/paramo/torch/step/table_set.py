@@ -114,11 +114,6 @@ class TableSet:
         for rows in self.own_rows():
             rows.resume()
 
-    def check_moments(self) -> None:
-        """Raises unless new tables can start from the optimizer's state."""
-        for rows in self.groups():
-            binding.check_moments(rows, self.loaded_moments(rows))
-
     def unbound_rows(self) -> list[Rows]:
         """Returns the tables that `bind` will create or open."""
         own = dict.fromkeys([*self.groups(), *self._adoptable()])

@@ -19,6 +19,8 @@ from paramo.torch.table import placeholder
 WARMUP = "paramo_warmup"
 
 _KEYED = "torchrec.optim.keyed"
+_ADDED_GROUP = "a group was added to a CombinedOptimizer"
+_ADD_EARLIER = "add it to one of its members before distribute"
 
 
 class Combined(Optimizer):
@@ -56,7 +58,7 @@ class Combined(Optimizer):
         for optimizer in self.members:
             if any(own is group for own in optimizer.param_groups):
                 return optimizer
-        raise _added_group()
+        raise invalid(_ADDED_GROUP, _ADD_EARLIER)
 
     def step(self, closure: Any = None) -> Any:
         self._write_warmups()
@@ -66,7 +68,7 @@ class Combined(Optimizer):
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         if hasattr(self, "members"):
-            raise _added_group()
+            raise invalid(_ADDED_GROUP, _ADD_EARLIER)
         super().add_param_group(param_group)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -153,11 +155,6 @@ def members_of(optimizer: Optimizer) -> list[Optimizer]:
     return optimizer.members if isinstance(optimizer, Combined) else [optimizer]
 
 
-def kind_of(optimizer: Optimizer) -> str:
-    """Names the classes that give the moments their meaning."""
-    return "+".join(type(x).__name__ for x in members_of(optimizer))
-
-
 def clips(optimizer: Optimizer, parameter: Tensor) -> bool:
     return isinstance(optimizer, Combined) and parameter in optimizer.clipped
 
@@ -203,10 +200,3 @@ def _is_warmup(optimizer: Any) -> bool:
 def _is_clipper(optimizer: Any) -> bool:
     module = "torchrec.optim.clipping"
     return is_instance(optimizer, module, "GradientClippingOptimizer")
-
-
-def _added_group() -> Exception:
-    return invalid(
-        "a group was added to a CombinedOptimizer",
-        "add it to one of its members before distribute",
-    )

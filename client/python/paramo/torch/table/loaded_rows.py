@@ -12,7 +12,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from paramo.rules import Constant, Initializer, Normal, Uniform, Xavier, Zeros
+from paramo.rules import Constant, Normal, Uniform, Xavier, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
 from paramo.torch.table.rows import Rows
@@ -110,10 +110,12 @@ def _initial_values(rows: Rows, keys: Tensor) -> Tensor:
             rows.target.blank().pull(key_array(keys), codec="f32")
         )
     info = rows.table._core.info
+    kind, a, fan_in, fan_out = info["initializer"]
+    known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
     empty = rows.cluster.table(
         rows.target.helper_name("probe"),
         rows.dim,
-        init=_initializer(*info["initializer"]),
+        init=next(x for x in known if x.kind == kind),
         seed=info["seed"],
         storage=rows.table.storage,
     )
@@ -121,8 +123,3 @@ def _initial_values(rows: Rows, keys: Tensor) -> Tensor:
         return torch.from_numpy(empty.pull(key_array(keys), codec="f32"))
     finally:
         rows.cluster.drop(empty.name)
-
-
-def _initializer(kind: int, a: float, fan_in: int, fan_out: int) -> Initializer:
-    known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
-    return next(x for x in known if x.kind == kind)

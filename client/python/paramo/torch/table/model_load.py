@@ -33,11 +33,13 @@ class ModelLoad:
 
     Attributes:
         has_weights: the load has, or will have, a model's state.
+        has_dense: that state has a dense parameter that trains.
         uploads: the functions that send loaded dense layers to the servers.
     """
 
     def __init__(self, parameters: Iterable[Tensor] = ()) -> None:
-        self.has_weights, self._parameters = False, parameters
+        self.has_weights = self.has_dense = False
+        self._parameters = parameters
         self.uploads: list[Callable[[], None]] = []
         self._held: set[Any] = set()  # the `WriteCheck` of each written part
         # These three describe a call of PyTorch that `join` has found.
@@ -67,8 +69,8 @@ class ModelLoad:
         def load(
             self: Any, state_dict: Any, strict: bool = True, *a: Any, **k: Any
         ) -> Any:
-            with ModelLoad._begin(self):
-                check_state(self, state_dict, strict)
+            with ModelLoad._begin(self) as owner:
+                owner.has_dense = check_state(self, state_dict, strict)
                 return plain(self, state_dict, strict, *a, **k)
 
         if getattr(module.load_state_dict, "__func__", None) is plain:
@@ -99,8 +101,8 @@ class ModelLoad:
             load = _unfinished[module] = ModelLoad._begin(module)
             load._errors, load._parameters = errors, ()
             if errors is not None:
-                load._is_strict = call["strict"]
-                check_state(module, call["state_dict"], call["strict"])
+                state, load._is_strict = call["state_dict"], call["strict"]
+                load.has_dense = check_state(module, state, load._is_strict)
         token = running.set(load)
         try:
             yield load

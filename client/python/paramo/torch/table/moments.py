@@ -10,7 +10,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.table import (
     checkpoint,
     loaded_rows,
@@ -77,6 +77,34 @@ def unpack(data: Tensor) -> dict[str, Any]:
     return dict(torch.load(stream, map_location="cpu", weights_only=True))
 
 
+def check(rows: Rows, state: dict[str, Any]) -> None:
+    """Raises InvalidArgument unless `load` can take this state."""
+    state, table = _unpacked(state), rows.source()
+    if not table.slots or state.keys() & {"omitted", "snapshot"}:
+        return
+    count = next((len(x) for x in state.values() if np.ndim(x)), 0)
+    size = rows.count if rows.spec.is_bounded and rows.count else count
+    shapes = translate.state_shapes(table.rule, torch.Size([size, rows.dim]))
+    if "keys" in state:
+        widths = {"keys": 1, "step": 1, **table.slots}
+        shapes = {name: (count, width) for name, width in widths.items()}
+    check_shapes(rows.name, state, shapes)
+
+
+def check_shapes(owner: str, state: Any, shapes: Mapping[str, Any]) -> None:
+    """Accepts a state without values, and ignores dimensions of size 1."""
+    found = {key: x for key, x in state.items() if x is not None}
+    for key, shape in shapes.items() if found else ():
+        given = np.shape(found[key]) if key in found else [-1]
+        if [n for n in given if n != 1] != [n for n in shape if n != 1]:
+            fault = f"has shape {list(given)}" if key in found else "is missing"
+            raise invalid(
+                f"in the optimizer's state, {key!r} of {owner} {fault}",
+                f"give that entry the shape {list(shape)}, or remove the "
+                "parameter's whole state to start with new moments",
+            )
+
+
 def load(rows: Rows, state: dict[str, Any]) -> None:
     """Accepts the result of `save` or PyTorch's own state.
 
@@ -124,19 +152,17 @@ def _unpacked(state: dict[str, Any]) -> dict[str, Any]:
         return dict(pair for x in state.values() for pair in unpack(x).items())
     if any(isinstance(x, tuple) for x in state.values()):  # up to 0.4.0
         return dict(pair for pairs in state.values() for pair in pairs)
-    return state
+    return {key: x for key, x in state.items() if x is not None}
 
 
 def _is_same(own: Mapping[str, Any] | None, state: Mapping[str, Any]) -> bool:
     if own is None or own.keys() != state.keys():
         return False
-    pairs = ((own[key], state[key]) for key in own)
-    return all(_is_equal(*map(torch.as_tensor, pair)) for pair in pairs)
-
-
-def _is_equal(own: Tensor, given: Tensor) -> bool:
-    is_alike = (own.dtype, own.layout) == (given.dtype, given.layout)
-    return is_alike and own.cpu().equal(given.cpu())
+    pairs = ([torch.as_tensor(x[k]).cpu() for x in (own, state)] for k in own)
+    return all(
+        (a.dtype, a.layout) == (b.dtype, b.layout) and a.equal(b)
+        for a, b in pairs
+    )
 
 
 def _read(rows: Rows) -> dict[str, Tensor] | None:

@@ -25,7 +25,7 @@ def is_partial_rowwise_adam(kind: type) -> bool:
     return (kind.__module__, kind.__name__) == _CLASS
 
 
-def complete(optimizer: Any) -> Optimizer:
+def complete(optimizer: Any) -> Any:
     """Initializes a placeholder in place, and returns any optimizer.
 
     Raises:
@@ -44,5 +44,4 @@ def complete(optimizer: Any) -> Optimizer:
             )
         defaults = _FBGEMM_DEFAULTS | options
         Optimizer.__init__(optimizer, optimizer._params, defaults)
-    completed: Optimizer = optimizer
-    return completed
+    return optimizer

@@ -162,10 +162,6 @@ class Rows:
         """Keeps the cluster's rows, whatever the program has asked for."""
         self.winner = Winner.CLUSTER
 
-    def prefer_loaded(self) -> None:
-        """Undoes `resume`, so that the rows of a load replace the table."""
-        self.winner = Winner.LOCAL
-
     @contextlib.contextmanager
     def loading(self) -> Iterator[None]:
         """Keeps a read of the table's settings from announcing a resume."""

@@ -33,10 +33,11 @@ class SavedRows:
         self._steps = 0
 
     @staticmethod
-    def of_entry(entry: Any) -> SavedRows | None:
-        """Accepts any value of a state dict."""
-        copy = _find_copy(entry)
-        return copy.owner if copy else None
+    def expect_load(entry: Any) -> bool:
+        """Returns whether this value of a state dict is a copy of rows."""
+        if copy := _find_copy(entry):
+            copy.owner._expects_load = True
+        return copy is not None
 
     @staticmethod
     def check_save(state: Any) -> None:
@@ -54,9 +55,6 @@ class SavedRows:
 
     def note_moments(self) -> None:
         self._has_new_moments = True
-
-    def expect_load(self) -> None:
-        self._expects_load = True
 
     def note_load(self) -> None:
         self._expects_load, self._is_current = False, True

@@ -12,15 +12,16 @@ from paramo.torch import private
 from paramo.torch.table.weight import TableWeight
 
 
-def check_state(model: nn.Module, state: Any, strict: bool) -> None:
+def check_state(model: nn.Module, state: Any, strict: bool) -> bool:
     """Skips the keys and shapes of modules whose own code may change the state.
+    Returns whether the state has a dense parameter that trains.
 
     Raises:
         RuntimeError: PyTorch would reject the state, with the same words.
         ParamoError: a table would refuse its rows.
     """
     if not isinstance(state, Mapping):
-        return
+        return False
     left, missing, errors = dict(state), list[str](), list[str]()
     skipped: tuple[str, ...] = ()
     for prefix, module in private.load_order(model):
@@ -49,6 +50,8 @@ def check_state(model: nn.Module, state: Any, strict: bool) -> None:
     if errors:
         head = f"Error(s) in loading state_dict for {type(model).__name__}:"
         raise RuntimeError("\n\t".join([head, *errors]))
+    loaded = (p for key, p in nn.Module.named_parameters(model) if key in state)
+    return any(p.requires_grad and type(p) is not TableWeight for p in loaded)
 
 
 def _has_other_shape(given: Any, own: Tensor) -> bool:

@@ -89,12 +89,11 @@ def _fit(template: Any, saved: Any) -> None:
         if entry is None or isinstance(entry, dict):
             _fit(value, entry)
             continue
-        if rows := SavedRows.of_entry(value):
-            rows.expect_load()
+        has_rows = SavedRows.expect_load(value)
         if (
             isinstance(value, Resizable)
             or (isinstance(value, Tensor) and value in _moments)
-            or (isinstance(value, tuple) and rows)
+            or (isinstance(value, tuple) and has_rows)
         ):
             template[key] = allocate(entry)
 

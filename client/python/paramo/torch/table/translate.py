@@ -183,6 +183,12 @@ def _slot_shapes(rule: str, shape: torch.Size
             for slot, name in _SLOTS.get(rule, {}).items()]
 
 
+def state_shapes(rule: str, shape: torch.Size) -> dict[str, Any]:
+    """Returns the entries of PyTorch's state that a rule needs."""
+    shapes = {name: own for _, name, own in _slot_shapes(rule, shape)}
+    return {**shapes, "step": ()} if rule in COUNTING else shapes
+
+
 def to_torch(rule: str, params: Mapping[str, float], state: Mapping[str, Any],
              shape: torch.Size) -> dict[str, Tensor]:
     moments = {name: torch.from_numpy(state[slot]).reshape(own)
