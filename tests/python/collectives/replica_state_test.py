@@ -217,6 +217,31 @@ def test_local_steps_save_on_leaving(own, name, stop):
     assert_matches([resumed, expected])
 
 
+@pytest.mark.parametrize("source", ["earlier run", "load"])
+def test_local_steps_begin_at_the_weights_that_replace_the_initial_ones(
+    own, name, source
+):
+    def start(model, label, **options):
+        sgd = torch.optim.SGD(model.parameters(), lr=0)
+        return replicate(
+            model, sgd, cluster=own, name=name, workers=1, run=label, **options
+        )
+
+    def step(model, optimizer):
+        model(torch.ones(2)).sum().backward()
+        optimizer.step()
+
+    trained, model = nn.Linear(2, 2), nn.Linear(2, 2)
+    if source == "earlier run":
+        with start(trained, "first") as optimizer:
+            step(trained, optimizer)
+    with start(model, "second", local_steps=1) as optimizer:
+        if source == "load":
+            model.load_state_dict(trained.state_dict())
+        step(model, optimizer)
+    torch.testing.assert_close(model.state_dict(), trained.state_dict())
+
+
 def test_residuals_of_pushes_reach_the_next_worker_once(own, name):
     def run(name, end):
         model = wide()

@@ -41,7 +41,16 @@ class LocalSteps:
         self._taken = 0  # steps since the last outer step
         self._weight = 0.0  # their sum
         self._is_open = True  # joining has begun the first period
-        self.is_torn = False
+        self.is_torn = self._has_stepped = False
+
+    @torch.no_grad()
+    def adopt_weights(self, *_: Any) -> None:
+        """Begins the first period at resumed or loaded weights. An anchor that
+        rounds to its weight keeps its precision."""
+        if not (self._taken or self._has_stepped):
+            for anchor, p in zip(self.anchors, self._parameters, strict=True):
+                if not torch.equal(anchor.to(p), p):
+                    anchor.copy_(p)
 
     def before_step(self, member: Member) -> bool:
         """Admits joiners if a period begins; returns False to skip the step."""
@@ -52,6 +61,7 @@ class LocalSteps:
         return outcome is not None and outcome.agenda.share > 0
 
     def after_step(self, member: Member, weight: float) -> None:
+        self._has_stepped = True
         self._taken += 1
         self._weight += weight
         if self._taken >= self._period:

@@ -72,7 +72,7 @@ class Member:
             replica.progress,
         )
         self._timeout, self._identity = timeout, secrets.randbits(62)
-        self._in_lockstep = self._checks_weights = in_lockstep
+        self._in_lockstep, self._checks_weights = in_lockstep, True
         self._buffers = SharedBuffers(replica)
         self._parameters = len(buckets.trained())
         # A trailer is `Buckets.held` and a byte for an overflow or a push.

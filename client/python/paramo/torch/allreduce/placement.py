@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from torch import nn
+
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.internal import Link
@@ -29,6 +31,7 @@ from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
 from paramo.torch.run.ending import Purpose
+from paramo.torch.run.module_hooks import WeakHook
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.state import RunState
 
@@ -60,6 +63,7 @@ class OnWorkers(Placement):
             period = options.local_steps, options.outer
             self._local = LocalSteps(self.replica.parameters, *period)
             self.replica.extras.append(self._local)
+            self.replica.anchors = self._local.anchors
         self._saves = Saves(self._model, self.replica, state)
         self._is_interrupted = False
 
@@ -114,6 +118,10 @@ class OnWorkers(Placement):
             self._team.takes_loads = not steps
         if self._local:  # its first update may come after it has left
             member.is_leader = member.group.rank == 0
+            self._local.adopt_weights()
+            add_hook: Any = nn.Module.register_load_state_dict_post_hook
+            hook = WeakHook(self._local.adopt_weights)
+            cleanup.enter_context(add_hook(self._model.module, hook))
         self.update.watch_optimizers(cleanup)
         cleanup.callback(setattr, self._team, "is_open", False)
 
@@ -215,9 +223,7 @@ class OnWorkers(Placement):
         group._meter = state.timing.meter
         saves.owner = f"{group._core.incarnation():016x}"
         state.periodic.host_key = saves.owner
-        reduced = (
-            self._local.anchors if self._local else self.replica.parameters
-        )
+        reduced = self.replica.anchors or self.replica.parameters
         try:
             self.replica.buckets = buckets = Buckets(
                 group, reduced, options.bucket_bytes, options.compress, timeout

@@ -50,6 +50,7 @@ class Replica:
         self.extras, self.epochs = list(run.extras.values()), run.epochs
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
+        self.anchors: list[Tensor] = []  # with local steps, only these agree
         self._positions = {p: i for i, p in enumerate(model.parameters())}
         self.dormant = dormant.DormantMoments(self.optimizer, self._positions)
         tensors = self.state.tensors()
@@ -107,7 +108,7 @@ class Replica:
         if not self.parameters:
             return 0
         parameter = self.parameters[self.progress.steps % len(self.parameters)]
-        return samples.checksum([parameter])
+        return samples.checksum(self.anchors or [parameter])
 
     def save(self, in_step: bool) -> list[bytes]:
         """Returns the encoded parts of `parts`."""

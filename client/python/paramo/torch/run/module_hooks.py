@@ -33,14 +33,14 @@ class ModuleHooks:
         plain_names = selection.plain_names(model)
         for path, module in model.named_modules():
             if not plain_names[path]:  # the model, or a wrapper of the model
-                hook = _Hook(self._before_load)
+                hook = WeakHook(self._before_load)
                 cleanup.enter_context(private.add_load_hook(module, hook))
             own = nn.Module.named_parameters(module, recurse=False)
             if keys := {k: self._names[x] for k, x in own if x in self._names}:
-                hook = _Hook(self._count_parameters, keys)
+                hook = WeakHook(self._count_parameters, keys)
                 cleanup.enter_context(private.add_load_hook(module, hook))
         if state.records_origin:
-            hook = _Hook(self._after_save)
+            hook = WeakHook(self._after_save)
             cleanup.enter_context(private.add_save_hook(model, hook))
         if self._tables.names:
             ModelLoad.wrap(model, cleanup)
@@ -72,7 +72,7 @@ class ModuleHooks:
             self._state.decision.learn(loaded_parameters=len(self._loaded))
 
 
-class _Hook:
+class WeakHook:
     """Refers to a method weakly, because the module outlives its run."""
 
     def __init__(self, method: Any, *first: Any) -> None:
