@@ -11,7 +11,8 @@ include(paramo_preflight)     # under pip, lists the missing packages
 enable_language(CXX)
 include(paramo_toolchain)     # language level, warnings, bit-identity flags, ccache
 include(paramo_dependencies)  # every third-party package, found in one place
-include(paramo_targets)       # paramo_library, paramo_binary, paramo_test
+include(paramo_targets)       # paramo_library, paramo_binary
+include(paramo_tests)         # paramo_test, paramo_add_test
 include(paramo_quick_start)   # paramo_start_quickly
 include(paramo_cuda)          # PARAMO_CUDA, paramo_cuda_module
 include(paramo_parquet)       # PARAMO_PARQUET, Apache Arrow

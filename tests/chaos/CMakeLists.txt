@@ -40,24 +40,24 @@ add_dependencies(paramo-chaos paramo paramo-coordinator paramo-server
 set(light --shards 8 --idle-pace 50ms)
 set(short_run paramo-chaos --clients 3 --replicas 2 --seed 1
   --kinds kill9,stop,delay,partition,disk_full,coordinator_kill,worker_kill)
-add_test(NAME chaos.ShortRun COMMAND ${short_run} ${light} --faults 17)
-add_test(NAME chaos.Etcd
+paramo_add_test(NAME chaos.ShortRun COMMAND ${short_run} ${light} --faults 17)
+paramo_add_test(NAME chaos.Etcd
   COMMAND paramo-chaos --store etcd --clients 2 --replicas 2 --faults 6 --seed 1
     ${light} --kinds etcd_kill,coordinator_kill,kill9)
-add_test(NAME chaos.Replay
+paramo_add_test(NAME chaos.Replay
   COMMAND paramo-chaos --rule adam --clients 2 --replicas 2 --faults 16 --seed 1
     ${light} --kinds kill9,stop,worker_kill)
-add_test(NAME chaos.Evicting
+paramo_add_test(NAME chaos.Evicting
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 16 --seed 1
     ${light} --kinds kill9,stop,partition,disk_full)
 # With this timeout, a busy machine does not take the intact replica away.
-add_test(NAME chaos.Storage
+paramo_add_test(NAME chaos.Storage
   COMMAND paramo-chaos --evict --clients 2 --replicas 2 --faults 5 --seed 1
     ${light} --failure-timeout 5s
     --kinds lost_files,stale_files,bit_rot,over_budget,all_disks_full)
 # With a grace, as by default, the servers keep log for one that returns.
 set(small_run paramo-chaos --small-disks --clients 2 --idle-pace 50ms --crash-grace 300ms)
-add_test(NAME chaos.SmallDisks
+paramo_add_test(NAME chaos.SmallDisks
   COMMAND ${small_run} --faults 6 --seed 1 --kinds kill9,stop,partition)
 add_test(NAME soak.storage_small_disks CONFIGURATIONS soak
   COMMAND ${small_run} --servers 4 --store etcd --faults 60 --seed 2
@@ -75,7 +75,7 @@ set_tests_properties(chaos.ShortRun chaos.Etcd chaos.Evicting chaos.Replay
 # disk refuses its shards' pushes for as long as it lasts.
 set(job_run paramo-chaos --clients 1 --shards 8 --pace 50ms --failure-timeout 5s
   --kinds job_quota,job_memory,job_disk)
-add_test(NAME chaos.Refusals COMMAND ${job_run} --replicas 1 --faults 3 --seed 1)
+paramo_add_test(NAME chaos.Refusals COMMAND ${job_run} --replicas 1 --faults 3 --seed 1)
 set_tests_properties(chaos.Refusals
   PROPERTIES LABELS chaos TIMEOUT ${PARAMO_TEST_TIMEOUT} COST 60)
 add_test(NAME soak.training_refusals CONFIGURATIONS soak
@@ -85,7 +85,7 @@ set_tests_properties(soak.training_refusals PROPERTIES LABELS soak TIMEOUT 7200)
 # With its slow clients this run mostly waits, so any test may run beside it.
 set(gray_run paramo-chaos --clients 2 --shards 8 --pace 100ms
   --kinds hung_disk,slow_disk,partial_partition,one_way,slow_link,lossy_link)
-add_test(NAME chaos.Gray
+paramo_add_test(NAME chaos.Gray
   COMMAND ${gray_run} --durability synced --faults 6 --seed 1
     --failure-timeout 1s)
 set_tests_properties(chaos.Gray

@@ -11,7 +11,7 @@ _paramo_pch(device_test paramo_test_pch)
 _paramo_unity(device_test)
 
 function(paramo_device_test name filter)
-  add_test(NAME ${name} COMMAND device_test --gtest_filter=${filter})
+  paramo_add_test(NAME ${name} COMMAND device_test --gtest_filter=${filter})
   set_tests_properties(${name} PROPERTIES TIMEOUT ${PARAMO_TEST_TIMEOUT} ${ARGN})
 endfunction()
 
@@ -20,7 +20,7 @@ function(paramo_device_pytest name filter label)
   if(NOT TARGET paramo_python)
     return()
   endif()
-  add_test(NAME ${name} COMMAND ${Python_EXECUTABLE} -B -m pytest -q -rs
+  paramo_add_test(NAME ${name} COMMAND ${Python_EXECUTABLE} -B -m pytest -q -rs
     -p no:cacheprovider -k "${filter}" ${CMAKE_CURRENT_SOURCE_DIR})
   set_tests_properties(${name} PROPERTIES LABELS ${label} TIMEOUT ${PARAMO_TEST_TIMEOUT}
     SKIP_REGULAR_EXPRESSION "\n[0-9]+ skipped, [0-9]+ deselected in ")

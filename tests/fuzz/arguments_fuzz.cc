@@ -7,7 +7,7 @@
 #include "common/base/limits.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(arguments, const uint8_t* data, size_t size) {
   using namespace paramo;
   const std::vector<ArgumentSpec> specs = {
       {"data-dir", false, false, false}, {"verbose", true, false, false},

@@ -8,7 +8,7 @@
 #include "common/base/check.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(bundle, const uint8_t* data, size_t size) {
   namespace wire = paramo::wire;
   paramo::fuzz::Input input(data, size);
   const size_t piece = 1 + input.Choice(64);

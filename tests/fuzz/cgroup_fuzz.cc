@@ -6,8 +6,9 @@
 #include "absl/strings/str_split.h"
 #include "common/base/check.h"
 #include "common/base/resources.h"
+#include "tests/fuzz/fuzz_target.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(cgroup, const uint8_t* data, size_t size) {
   const std::pair<std::string, std::string> files = absl::StrSplit(
       absl::string_view(reinterpret_cast<const char*>(data), size), '|');
   const paramo::CgroupLimits limits =

@@ -57,7 +57,7 @@ void CheckView(const std::shared_ptr<const v1::ClusterState>& state) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(cluster_state, const uint8_t* data, size_t size) {
   using namespace paramo;
   auto state = std::make_shared<v1::ClusterState>();
   if (!state->ParseFromArray(data, static_cast<int>(size))) return 0;

@@ -43,7 +43,7 @@ void CheckEncoders(const std::vector<float>& values, size_t k) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(compressed, const uint8_t* data, size_t size) {
   const auto method = paramo::Compression::Parse({data, data + size});
   PARAMO_CHECK(!method.ok() || (method->ratio > 0 && method->ratio <= 1));
   if (size < sizeof(float)) return 0;

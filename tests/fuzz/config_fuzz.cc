@@ -73,7 +73,7 @@ Environment ReadEnvironment(const std::string& line) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(config, const uint8_t* data, size_t size) {
   using namespace paramo;
   fuzz::Input input(data, size);
   std::vector<std::string> args =

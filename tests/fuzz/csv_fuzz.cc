@@ -55,7 +55,7 @@ absl::StatusOr<std::vector<uint64_t>> ReadKeys(const std::string& path,
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(csv, const uint8_t* data, size_t size) {
   paramo::SetLog(paramo::LogLevel::kError, "fuzz");
   const absl::string_view text(reinterpret_cast<const char*>(data), size);
   paramo::CheckCell(text.substr(0, std::min<size_t>(text.find('\n'), 48)));

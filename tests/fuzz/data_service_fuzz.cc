@@ -188,7 +188,7 @@ std::string Sealed(const std::string& bytes) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(data_service, const uint8_t* data, size_t size) {
   using namespace paramo;
   SetLog(LogLevel::kError, "fuzz");
   fuzz::Input input(data, size);

@@ -36,7 +36,7 @@ void Check(const PackageGraph& graph) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(debgraph, const uint8_t* data, size_t size) {
   using namespace paramo;
   SetLog(LogLevel::kError, "fuzz");
   const fuzz::MemoryFile file(

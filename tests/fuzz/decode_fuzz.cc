@@ -80,7 +80,7 @@ void CheckForms(const Rope& rope, TablePart& part, const std::string& bytes,
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(decode, const uint8_t* data, size_t size) {
   using namespace paramo;
   fuzz::Input input(data, size);
   TableConfig table;

@@ -7,11 +7,13 @@
 #include "server/federated/server_step.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(federated, const uint8_t* data, size_t size) {
   namespace fed = paramo::federated;
   const std::string text = paramo::fuzz::Input(data, size).Rest();
   paramo::v1::FederationDefinition definition;
+#if GOOGLE_PROTOBUF_VERSION < 4022000
   const google::protobuf::LogSilencer quiet;  // about invalid UTF-8
+#endif
   definition.ParsePartialFromString(text);
   if (const auto parts = fed::ModelParts::Parse(definition); parts.ok()) {
     PARAMO_CHECK(parts->update_size <= parts->size);

@@ -1,4 +1,4 @@
-// What the fuzz targets share. A target is one LLVMFuzzerTestOneInput whose
+// What the fuzz targets share. A target is one PARAMO_FUZZ_TARGET whose
 // oracles are PARAMO_CHECKs: what they find wrong is a bug of ours, and the
 // engine keeps the input.
 #pragma once
@@ -17,8 +17,7 @@
 #include "common/base/check.h"
 #include "common/base/log.h"
 #include "common/mem/rope.h"
-
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size);
+#include "tests/fuzz/fuzz_target.h"
 
 namespace paramo::fuzz {
 

@@ -6,6 +6,7 @@
 #include "client/gossip/connection.h"
 #include "client/gossip/mixing.h"
 #include "common/base/check.h"
+#include "tests/fuzz/fuzz_target.h"
 
 namespace paramo::gossip {
 namespace {
@@ -54,7 +55,7 @@ void Replay(std::span<const std::byte> stream) {
 }  // namespace
 }  // namespace paramo::gossip
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(gossip, const uint8_t* data, size_t size) {
   paramo::gossip::Replay(std::as_bytes(std::span(data, size)));
   return 0;
 }

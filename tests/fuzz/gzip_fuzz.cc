@@ -48,7 +48,7 @@ void ReadExactly(const std::string& path, const std::string& all) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(gzip, const uint8_t* data, size_t size) {
   using namespace paramo;
   fuzz::Input input(data, size);
   const size_t step = 1 + input.Choice(256);

@@ -46,7 +46,7 @@ class HintedShards : ServedShards<InstantPort> {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(hints, const uint8_t* data, size_t size) {
   paramo::SetLog(paramo::LogLevel::kError, "fuzz");
   paramo::HintedShards().Check({reinterpret_cast<const char*>(data), size});
   return 0;

@@ -64,7 +64,7 @@ void ReadAll(const Dataset& data) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(idx, const uint8_t* data, size_t size) {
   using namespace paramo;
   static const DataFolder folder;  // made once; const, and removed at exit
   fuzz::Input input(data, size);

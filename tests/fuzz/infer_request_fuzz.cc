@@ -52,7 +52,7 @@ void CheckInferRequest(std::string body) {
 }  // namespace
 }  // namespace paramo::scoring
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(infer_request, const uint8_t* data, size_t size) {
   paramo::scoring::CheckInferRequest(
       std::string(paramo::fuzz::Input(data, size).Rest()));
   return 0;

@@ -49,7 +49,7 @@ void CheckDevice(absl::string_view text) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(job_file, const uint8_t* data, size_t size) {
   using namespace paramo;
   const absl::string_view text(reinterpret_cast<const char*>(data), size);
   CheckDevice(text);

@@ -4,7 +4,7 @@
 #include "tests/fuzz/fuzz_input.h"
 #include "tests/fuzz/job_shapes.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(job_shape, const uint8_t* data, size_t size) {
   using namespace paramo;
   static const auto& jobs = *new auto(fuzz::ValidJobs());
   static const auto& paths = *new auto([] {

@@ -24,7 +24,7 @@ absl::Status Check(const Example& example, const Position&) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(libsvm, const uint8_t* data, size_t size) {
   using namespace paramo;
   SetLog(LogLevel::kError, "fuzz");
   const fuzz::MemoryFile file(

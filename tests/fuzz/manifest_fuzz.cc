@@ -5,8 +5,10 @@
 #include "paramo/v1/manifest.pb.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(manifest, const uint8_t* data, size_t size) {
+#if GOOGLE_PROTOBUF_VERSION < 4022000
   const google::protobuf::LogSilencer silence;
+#endif
   std::string bytes = paramo::fuzz::Input(data, size).Rest();
   const uint32_t checksum = paramo::Crc32c(bytes.data(), bytes.size());
   bytes.append(reinterpret_cast<const char*>(&checksum), sizeof checksum);

@@ -62,7 +62,7 @@ void CheckInput(const std::string& text) {
 }  // namespace
 }  // namespace paramo::model
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(manifest_json, const uint8_t* data, size_t size) {
   paramo::model::CheckInput(
       std::string(paramo::fuzz::Input(data, size).Rest()));
   return 0;

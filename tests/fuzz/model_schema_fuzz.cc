@@ -3,7 +3,7 @@
 #include "worker/model/model_schema.h"
 #include "worker/model/unseen_values.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(model_schema, const uint8_t* data, size_t size) {
   const auto schema =
       paramo::DecodeSchema(paramo::fuzz::Input(data, size).Rest());
   if (!schema.ok()) {

@@ -6,7 +6,7 @@
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/data/files/example_files.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(parquet, const uint8_t* data, size_t size) {
   using namespace paramo;
   const fuzz::MemoryFile file({reinterpret_cast<const char*>(data), size});
   ExampleFormat format;

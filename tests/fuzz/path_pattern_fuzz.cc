@@ -7,7 +7,7 @@
 #include "absl/strings/str_split.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(path_pattern, const uint8_t* data, size_t size) {
   using namespace paramo;
   std::string text(data, data + std::min<size_t>(size, 256));
   std::erase(text, '\0');

@@ -43,7 +43,7 @@ void CheckPacking(std::string_view bytes) {
 }  // namespace
 }  // namespace paramo::records
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(records, const uint8_t* data, size_t size) {
   const std::string_view bytes(reinterpret_cast<const char*>(data), size);
   paramo::records::CheckDecoders(bytes);
   paramo::records::CheckPacking(bytes);

@@ -27,7 +27,7 @@ void CheckFile(const std::string& bytes) {
 }  // namespace
 }  // namespace paramo::versions
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(registry, const uint8_t* data, size_t size) {
   const std::string input(paramo::fuzz::Input(data, size).Rest());
   paramo::versions::CheckFile(input);
   paramo::versions::CheckFile(paramo::versions::SealRegistryJson(input));

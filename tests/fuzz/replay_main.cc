@@ -4,7 +4,8 @@
 //
 // runs the target over every file of the folder CORPUS, then over MUTATIONS
 // (4,000) inputs that the seed makes of them. An input that crashes is written
-// to ./crash-SEED-NUMBER and named on stderr.
+// to ./crash-SEED-NUMBER and named on stderr. fuzz_yaml is a link to a program
+// with several targets, and the name of the link selects the target.
 #include <fcntl.h>
 #include <signal.h>
 #include <unistd.h>
@@ -15,6 +16,7 @@
 #include <filesystem>
 #include <fstream>
 #include <iterator>
+#include <map>
 #include <string>
 #include <vector>
 
@@ -25,6 +27,13 @@ namespace paramo::fuzz {
 namespace {
 
 constexpr size_t kInputBytesMax = 64 << 10;
+
+// By the name of the program.
+std::map<std::string, EntryPoint*>& Targets() {
+  static auto* const targets = new std::map<std::string, EntryPoint*>;
+  return *targets;
+}
+EntryPoint* selected_target = nullptr;
 
 // What is running now, for the signal handler.
 struct Running {
@@ -54,7 +63,7 @@ void Run(std::string name, std::string input) {
   Now() = {std::move(name), std::move(input)};
   // A block of its own, so that sanitizers see a read past its end.
   const std::vector<uint8_t> bytes(Now().input.begin(), Now().input.end());
-  LLVMFuzzerTestOneInput(bytes.data(), bytes.size());
+  selected_target(bytes.data(), bytes.size());
 }
 
 std::vector<std::string> ReadCorpus(const std::string& folder) {
@@ -108,8 +117,9 @@ void Mutate(BitGen& gen, const std::vector<std::string>& corpus,
 }
 
 int Main(int argc, char** argv) {
-  if (argc < 2) {
-    std::fprintf(stderr, "use: %s CORPUS [SEED [MUTATIONS]]\n", argv[0]);
+  selected_target = Targets()[std::filesystem::path(argv[0]).filename()];
+  if (argc < 2 || selected_target == nullptr) {
+    std::fprintf(stderr, "use: fuzz_NAME CORPUS [SEED [MUTATIONS]]\n");
     return 2;
   }
   const uint64_t seed = argc > 2 ? std::strtoull(argv[2], nullptr, 10) : 1;
@@ -136,6 +146,11 @@ int Main(int argc, char** argv) {
 }
 
 }  // namespace
+
+bool RegisterTarget(const char* name, EntryPoint* entry) noexcept {
+  return Targets().emplace(std::string("fuzz_") + name, entry).second;
+}
+
 }  // namespace paramo::fuzz
 
 int main(int argc, char** argv) { return paramo::fuzz::Main(argc, argv); }

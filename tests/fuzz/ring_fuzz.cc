@@ -7,6 +7,7 @@
 
 #include "client/collective/ring.h"
 #include "common/base/check.h"
+#include "tests/fuzz/fuzz_target.h"
 
 namespace paramo::collective {
 namespace {
@@ -63,7 +64,7 @@ void RunCall(Operation::Kind kind, bool doubles,
 }  // namespace
 }  // namespace paramo::collective
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(ring, const uint8_t* data, size_t size) {
   if (size == 0) return 0;
   paramo::collective::RunCall(
       static_cast<paramo::collective::Operation::Kind>(data[0] % 6),

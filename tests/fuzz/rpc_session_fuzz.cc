@@ -9,6 +9,7 @@
 #include "common/base/check.h"
 #include "server/rpc/reflection.h"
 #include "server/rpc/session.h"
+#include "tests/fuzz/fuzz_target.h"
 
 namespace paramo::rpc {
 namespace {
@@ -73,7 +74,7 @@ void FuzzSession(absl::string_view input) {
 }  // namespace
 }  // namespace paramo::rpc
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(rpc_session, const uint8_t* data, size_t size) {
   paramo::rpc::FuzzSession({reinterpret_cast<const char*>(data), size});
   return 0;
 }

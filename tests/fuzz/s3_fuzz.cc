@@ -4,7 +4,7 @@
 #include "common/blob/s3_store.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(s3, const uint8_t* data, size_t size) {
   const std::string text = paramo::fuzz::Input(data, size).Rest();
   for (const auto& setting : paramo::ParseAwsSection(text, "default")) {
     PARAMO_CHECK(setting.second.find('\n') == std::string::npos);

@@ -244,7 +244,7 @@ void AsClient(Lane& lane, const std::string& message, size_t piece,
 }  // namespace paramo
 
 // Envelope, what lies in the lane, and three choices.
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(shm_envelope, const uint8_t* data, size_t size) {
   using namespace paramo;
   static Lane* const lane = new Lane;
   SetLog(LogLevel::kError, "fuzz");

@@ -5,8 +5,9 @@
 #include "common/base/check.h"
 #include "common/transport/client/state_delta.h"
 #include "paramo/v1/cluster.pb.h"
+#include "tests/fuzz/fuzz_target.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(state_delta, const uint8_t* data, size_t size) {
   paramo::v1::ClusterState state;
   state.set_version(1);
   state.add_servers()->set_address(std::string(200, 'a'));

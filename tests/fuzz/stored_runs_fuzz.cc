@@ -6,6 +6,7 @@
 #include "server/store/pages/sst_format.h"
 #include "server/store/runs/record.h"
 #include "server/store/runs/run.h"
+#include "tests/fuzz/fuzz_target.h"
 
 namespace paramo {
 namespace {
@@ -52,7 +53,7 @@ void CheckSstParts(absl::string_view bytes) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(stored_runs, const uint8_t* data, size_t size) {
   const absl::string_view bytes(reinterpret_cast<const char*>(data), size);
   paramo::CheckPage(bytes);
   paramo::CheckRunSet(bytes);

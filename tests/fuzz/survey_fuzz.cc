@@ -4,7 +4,7 @@
 #include "worker/data/shares/survey_records.h"
 #include "worker/data/split/training_history.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(survey, const uint8_t* data, size_t size) {
   using namespace paramo;
   const absl::string_view record(reinterpret_cast<const char*>(data), size);
   const auto counts = DecodeCounts(record);

@@ -7,7 +7,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(table_flags, const uint8_t* data, size_t size) {
   using namespace paramo;
   fuzz::Input input(data, size);
   cli::TableFlags flags;

@@ -3,7 +3,7 @@
 #include "common/tensor_file/tensor_file.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(tensor_file, const uint8_t* data, size_t size) {
   const std::string bytes = paramo::fuzz::Input(data, size).Rest();
   const paramo::fuzz::MemoryFile memory(bytes);
   const auto file = paramo::TensorFile::Open(memory.path());

@@ -4,8 +4,9 @@
 
 #include "common/base/check.h"
 #include "common/tls/x509.h"
+#include "tests/fuzz/fuzz_target.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(tls, const uint8_t* data, size_t size) {
   namespace tls = paramo::tls;
   const std::string text(reinterpret_cast<const char*>(data), size);
   if (const auto identity = tls::Identity::Parse(text); identity.ok()) {

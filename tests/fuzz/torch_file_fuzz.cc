@@ -5,7 +5,7 @@
 #include "common/tensor_file/torch_file.h"
 #include "tests/fuzz/fuzz_input.h"
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(torch_file, const uint8_t* data, size_t size) {
   const std::string input = paramo::fuzz::Input(data, size).Rest();
   const absl::Status scanned = paramo::ScanTorchFile(input).status();
   PARAMO_CHECK(scanned.ok() || absl::IsDataLoss(scanned));

@@ -70,7 +70,7 @@ void CheckText(const std::string& text) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(value, const uint8_t* data, size_t size) {
   using namespace paramo;
   fuzz::Input input(data, size);
   const size_t kind = input.Choice(6);

@@ -138,7 +138,7 @@ void Read(const ReplyView& view) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(wire_reply, const uint8_t* data, size_t size) {
   using namespace paramo;
   fuzz::Input input(data, size);
   const size_t piece = 1 + input.Choice(256);

@@ -49,7 +49,7 @@ void CheckSame(const RequestView& a, const RequestView& b) {
 }  // namespace
 }  // namespace paramo::wire
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(wire_request, const uint8_t* data, size_t size) {
   using namespace paramo;  // a target has no other scope to put it in
   fuzz::Input input(data, size);
   const size_t piece = 1 + input.Choice(256);

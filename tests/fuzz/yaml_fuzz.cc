@@ -70,7 +70,7 @@ void ReadAsSettings(const YamlNode& root) {
 }  // namespace
 }  // namespace paramo
 
-extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
+PARAMO_FUZZ_TARGET(yaml, const uint8_t* data, size_t size) {
   using namespace paramo;
   const absl::string_view text(reinterpret_cast<const char*>(data), size);
   auto root = ParseYaml(text, "f.yaml");

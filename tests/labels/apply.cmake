@@ -80,8 +80,30 @@ function(in_memory)
     list(APPEND changes LD_PRELOAD=path_list_append:${sparse_files})
   endif()
   if(matches AND gibibytes GREATER_EQUAL 8 AND NOT DEFINED ENV{TMPDIR})
-    set_tests_properties(${matches} PROPERTIES ENVIRONMENT_MODIFICATION "${changes}")
+    foreach(test IN LISTS matches)
+      set(changes_of_${test} ${changes} PARENT_SCOPE)
+    endforeach()
   endif()
+endfunction()
+
+# Applies in_memory(). If TEST_CPU_DIR is set, also gives each test a file there
+# for tests/kit/timed, in a folder for the test's first area.
+function(set_environments)
+  foreach(label IN LISTS areas)
+    foreach(test IN LISTS tests_of_${label})
+      if(DEFINED ENV{TEST_CPU_DIR} AND NOT DEFINED file_of_${test})
+        string(REPLACE / _ file_of_${test} ${test})
+        file(MAKE_DIRECTORY $ENV{TEST_CPU_DIR}/${label})
+        list(APPEND changes_of_${test}
+          TEST_CPU_FILE=set:$ENV{TEST_CPU_DIR}/${label}/${file_of_${test}})
+      endif()
+    endforeach()
+  endforeach()
+  foreach(test IN LISTS paramo_tests)
+    if(changes_of_${test})
+      set_tests_properties(${test} PROPERTIES ENVIRONMENT_MODIFICATION "${changes_of_${test}}")
+    endif()
+  endforeach()
 endfunction()
 
 # Sets `problems` to a message for each gap in the labels.
@@ -101,6 +123,7 @@ function(find_problems)
 endfunction()
 
 include(${CMAKE_CURRENT_LIST_DIR}/labels.cmake)
+set_environments()
 find_problems()
 set(check labels.EveryTestHasAnArea)
 add_test(${check} sh -c [[

@@ -26,8 +26,15 @@ set(pytest ${test_python} ${pytest_arguments})
 set(preloaded ${test_python} -S ${CMAKE_CURRENT_SOURCE_DIR}/support/preloaded.py)
 set(pytest_with_torch ${preloaded} ${pytest_arguments})
 
+set(checked deploy/lint deploy/dev/checks/batches.py deploy/dev/checks/lint.py
+  deploy/dev/checks/skips.py deploy/dev/checks/tidy.py deploy/requirements.txt
+  deploy/packaging/cmake/paramo_unity.cmake .clang-format .clang-tidy ruff.toml
+  client/python/pyproject.toml)
+list(TRANSFORM checked PREPEND ${PROJECT_SOURCE_DIR}/)
+paramo_soak_unless_changed(when_checks tools/checks_test.py ${checked})
+
 function(paramo_python_test name)
-  add_test(NAME python.${name} COMMAND ${ARGN})
+  paramo_add_test(NAME python.${name} ${when_${name}} COMMAND ${ARGN})
   set_tests_properties(python.${name} PROPERTIES LABELS python TIMEOUT ${PARAMO_TEST_TIMEOUT}
     COST 30  # starts before the unit tests, which fill the end of a run evenly
     SKIP_RETURN_CODE 5  # pytest: every test of the file was skipped

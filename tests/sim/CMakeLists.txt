@@ -22,12 +22,12 @@ target_compile_definitions(paramo-sim-bugs PRIVATE PARAMO_SEEDED_BUGS)
 set_target_properties(paramo-sim paramo-sim-bugs PROPERTIES
   UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 0)
 
-add_test(NAME sim.seeds COMMAND paramo-sim --seeds 200)
-add_test(NAME sim.gray COMMAND paramo-sim --gray --seeds 6)
-add_test(NAME sim.leases COMMAND paramo-sim --leases --seeds 50)
-add_test(NAME sim.bugs COMMAND paramo-sim-bugs)
-add_test(NAME sim.repairs COMMAND paramo-sim --repairs --seeds 2000)
-add_test(NAME sim.repair_bug COMMAND paramo-sim --repairs --admission-bug --seeds 30)
+paramo_add_test(NAME sim.seeds COMMAND paramo-sim --seeds 200)
+paramo_add_test(NAME sim.gray COMMAND paramo-sim --gray --seeds 6)
+paramo_add_test(NAME sim.leases COMMAND paramo-sim --leases --seeds 50)
+paramo_add_test(NAME sim.bugs COMMAND paramo-sim-bugs)
+paramo_add_test(NAME sim.repairs COMMAND paramo-sim --repairs --seeds 2000)
+paramo_add_test(NAME sim.repair_bug COMMAND paramo-sim --repairs --admission-bug --seeds 30)
 set_tests_properties(sim.repair_bug PROPERTIES PASS_REGULAR_EXPRESSION "overfills server")
 set_tests_properties(sim.seeds sim.gray sim.leases sim.bugs sim.repairs sim.repair_bug
   PROPERTIES LABELS "sim" TIMEOUT ${PARAMO_TEST_TIMEOUT})

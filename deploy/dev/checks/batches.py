@@ -25,12 +25,7 @@ INCLUDE = re.compile(r'^#include "(.*)"', re.MULTILINE)
 
 # Flags that do not affect a source that is built without them.
 NEUTRAL_FLAG = re.compile(
-    r"-[Ii]|-D(\w+_EXPORTS|HWY_SHARED_DEFINE|PARAMO_\w+_DIR|FUZZ_|LLVMFuzzer)")
-
-# These flags number the entry points of fuzz targets, which all have one name.
-FUZZ_ENTRY = "LLVMFuzzerTestOneInput"
-FUZZ_FLAGS = [f"-D{FUZZ_ENTRY}=FUZZ_ENTRY(__COUNTER__)",
-              "-DFUZZ_ENTRY(n)=FUZZ_NAME(n)", "-DFUZZ_NAME(n)=FuzzEntry##n"]
+    r"-[Ii]|-D(\w+_EXPORTS|HWY_SHARED_DEFINE|PARAMO_\w+_DIR)")
 
 
 @dataclass
@@ -102,7 +97,7 @@ def _scan(file: str) -> tuple[set[str], set[str]]:
     text = Path(file).read_text()
     names = {name if name == "main" else f"{scope}::{name}"
              for scope in NAMESPACE.findall(text) or [""]
-             for name in DEFINITION.findall(text) if name != FUZZ_ENTRY}
+             for name in DEFINITION.findall(text)}
     paths = (Path(folder, name) for name in INCLUDE.findall(text)
              for folder in (".", "client/include"))
     return names, {str(path) for path in paths if path.is_file()}

@@ -13,7 +13,7 @@ import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from batches import FUZZ_FLAGS, Unit, combine, joined, split
+from batches import Unit, combine, joined, split
 
 # The first line of a finding. Source excerpts and notes follow it.
 FINDING = re.compile(r"^(?=.+?:\d+:\d+: (?:warning|error): )", re.MULTILINE)
@@ -63,7 +63,7 @@ class Tidy:
 
     def _flags_of(self, unit: Unit) -> list[str]:
         flags = (flag for name in unit for flag in self._flags_of_file(name))
-        return [*dict.fromkeys(flags), *FUZZ_FLAGS,
+        return [*dict.fromkeys(flags),
                 *(f"-include{name}" for name in unit[:-1])]
 
     def _flags_of_file(self, file: str) -> list[str]:

@@ -3,14 +3,7 @@
 #   paramo::common_base. A directory without sources becomes an interface.
 #   COLD: it runs seldom, so it is compiled with PARAMO_QUICK_OPTIONS.
 # paramo_binary(paramo-server SOURCES server_main.cc DEPS ...)
-# paramo_test(common_base SOURCES ... DEPS ... LABELS unit [ARGS ...])
-#   One GoogleTest executable. Each suite becomes a CTest test, because starting
-#   a process takes longer than most cases. With EACH, every case becomes one:
-#   for long cases, and those that measure or change their process. With WHOLE,
-#   the program is one test: for suites that share something slow to start.
-#   Built by the target `tests`, not by `all`, and with PARAMO_TEST_OPTIONS; what
-#   is tested is built as ever.
-# A library or test also takes ALONE a.cc; see paramo_unity.cmake.
+# A library also takes ALONE a.cc; see paramo_unity.cmake.
 include(paramo_unity)
 
 # Headers that nearly every file parses; compiled once for the whole tree. GCC
@@ -58,7 +51,7 @@ function(_paramo_make_pch_owner name)
       # Most control-plane code and tests include generated messages.
       list(APPEND ARGN <deque> <filesystem> <fstream> <future> <map> <random>
         <set> <google/protobuf/extension_set.h> <google/protobuf/map_entry.h>
-        <google/protobuf/map_field_inl.h> <google/protobuf/message.h>)
+        ${PARAMO_PROTOBUF_MAP_HEADER} <google/protobuf/message.h>)
     endif()
     if(name STREQUAL paramo_test_pch)
       target_link_libraries(${name} PRIVATE GTest::gtest)  # its definitions
@@ -123,48 +116,4 @@ function(paramo_manual_benchmark name)
   endif()
   set_target_properties(${name} PROPERTIES EXCLUDE_FROM_ALL ON)
   add_dependencies(benchmarks ${name})
-endfunction()
-
-# Seconds after which CTest takes a test for hung. The longest tests need four
-# minutes, and a busy machine is several times slower.
-set(PARAMO_TEST_TIMEOUT 900)
-
-function(paramo_test name)
-  cmake_parse_arguments(ARG "EACH;WHOLE" "TIMEOUT" "SOURCES;DEPS;LABELS;DEFINES;ALONE" ${ARGN})
-  if(NOT ARG_TIMEOUT)
-    set(ARG_TIMEOUT ${PARAMO_TEST_TIMEOUT})
-  endif()
-  add_executable(${name}_test EXCLUDE_FROM_ALL ${ARG_SOURCES})
-  _paramo_unity(${name}_test ${ARG_ALONE})
-  add_dependencies(tests ${name}_test)
-  target_include_directories(${name}_test PRIVATE ${PROJECT_SOURCE_DIR})
-  target_link_libraries(${name}_test PRIVATE ${ARG_DEPS} paramo_test_main Threads::Threads)
-  _paramo_make_pch_owner(paramo_test_pch <gtest/gtest.h> <gmock/gmock.h>)
-  _paramo_pch(${name}_test paramo_test_pch)
-  target_compile_options(${name}_test PRIVATE ${PARAMO_TEST_OPTIONS})
-  target_link_options(${name}_test PRIVATE ${PARAMO_TEST_LINK_OPTIONS})
-  target_compile_definitions(${name}_test PRIVATE
-    PARAMO_SOURCE_DIR="${PROJECT_SOURCE_DIR}" PARAMO_BINARY_DIR="${PROJECT_BINARY_DIR}/bin" ${ARG_DEFINES})
-  if(ARG_WHOLE)
-    add_test(NAME ${name}.All COMMAND ${name}_test)
-    set_tests_properties(${name}.All PROPERTIES LABELS "${ARG_LABELS}" TIMEOUT ${ARG_TIMEOUT})
-    return()
-  endif()
-  set(list ${CMAKE_CURRENT_BINARY_DIR}/${name}_list.cmake)
-  add_custom_command(TARGET ${name}_test POST_BUILD BYPRODUCTS ${list} VERBATIM
-    COMMAND ${CMAKE_COMMAND} -DPROGRAM=$<TARGET_FILE:${name}_test> -DNAME=${name}
-      -DEACH=${ARG_EACH} -DOUTPUT=${list}
-      -P ${CMAKE_CURRENT_FUNCTION_LIST_DIR}/paramo_list_tests.cmake)
-  set(labels ${CMAKE_CURRENT_BINARY_DIR}/${name}_labels.cmake)
-  file(CONFIGURE OUTPUT ${labels} @ONLY CONTENT [=[
-if(EXISTS "@list@")
-  set(listed "")
-  include("@list@")
-  set_tests_properties(${listed} PROPERTIES LABELS "@ARG_LABELS@" TIMEOUT @ARG_TIMEOUT@)
-  list(APPEND paramo_tests ${listed})  # for tests/labels
-else()
-  add_test(@name@_test_NOT_BUILT @name@_test_NOT_BUILT)
-endif()
-]=])
-  set_property(DIRECTORY APPEND PROPERTY TEST_INCLUDE_FILES ${labels})
 endfunction()

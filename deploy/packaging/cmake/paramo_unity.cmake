@@ -39,7 +39,7 @@ function(_paramo_unity target)
   target_compile_options(${target} PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-subobject-linkage>)
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${sources})
   set(size_max ${PARAMO_UNITY_GROUP_SIZE})
-  if(target MATCHES "_test$")
+  if(target MATCHES "_tests?$")
     set(size_max ${PARAMO_UNITY_TEST_GROUP_SIZE})
   endif()
   # Neighbours in the list include the same headers, so each source first tries

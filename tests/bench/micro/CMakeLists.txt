@@ -5,7 +5,7 @@ target_link_libraries(micro_bench PRIVATE
   absl::time benchmark::benchmark_main)
 _paramo_unity(micro_bench)
 # That each runs, not how fast: on small tables, each for a moment.
-add_test(NAME bench.Micro COMMAND micro_bench --benchmark_min_time=0.001)
+paramo_add_test(NAME bench.Micro COMMAND micro_bench --benchmark_min_time=0.001)
 set_tests_properties(bench.Micro PROPERTIES
   LABELS bench TIMEOUT ${PARAMO_TEST_TIMEOUT} ENVIRONMENT PARAMO_MICRO_ROWS=10000
   FAIL_REGULAR_EXPRESSION "ERROR OCCURRED")

@@ -47,12 +47,21 @@ def run_in_fork(arguments):
             os.close(number)
     for number in signal.SIGTERM, signal.SIGINT:
         signal.signal(number, lambda number, _: server.send(bytes([number])))
-    status = int(server.recv(16) or 1)
+    response = server.recv(64)
+    status, seconds = marshal.loads(response) if response else (1, 0)
+    _record_processor_time(seconds)
     if status < 0:
         with contextlib.suppress(OSError):  # SIGKILL has no handler
             signal.signal(-status, signal.SIG_DFL)
         os.kill(os.getpid(), -status)
     os._exit(status)
+
+
+def _record_processor_time(seconds):
+    """Adds to the file of tests/kit/timed, which counts only descendants."""
+    with contextlib.suppress(KeyError, OSError):
+        with open(os.environ["TEST_CPU_FILE"], "a") as file:
+            print(f"0m{seconds:.3f}s", file=file)
 
 
 def _is_open(number):
@@ -195,8 +204,9 @@ def _supervise(client):
                 os.killpg(pid, signal.SIGKILL)
                 break
             os.kill(pid, number[0])
-        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        client.send(str(status).encode())
+        _, status, usage = os.wait4(pid, 0)
+        seconds = usage.ru_utime + usage.ru_stime
+        client.send(marshal.dumps((os.waitstatus_to_exitcode(status), seconds)))
     finally:
         os._exit(0)
 

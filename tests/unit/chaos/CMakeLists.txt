@@ -4,4 +4,3 @@ paramo_test(tests_chaos
     scalar_rule_test.cc shard_moves_test.cc
   DEPS paramo_tests_chaos paramo::common_wire paramo::server_rule
   LABELS unit)
-set_target_properties(tests_chaos_test PROPERTIES UNITY_BUILD ON)

@@ -1,7 +1,7 @@
 paramo_test(server_service
   SOURCES checkpoint_test.cc data_service_test.cc helpers_test.cc log_replay_test.cc peer_links_test.cc
           peer_queue_test.cc shard_host_test.cc tick_schedule_test.cc
-  ALONE checkpoint_test.cc peer_queue_test.cc
+  ALONE data_service_test.cc
   DEPS paramo::server_service paramo::common_routing paramo::proto
   LABELS unit)
 paramo_test(server_step
