@@ -66,11 +66,8 @@ class Member:
         timeout: float,
     ) -> None:
         self.group, self.buckets, self.job = group, buckets, job
-        self.saves, self.replica, self.progress = (
-            saves,
-            replica,
-            replica.progress,
-        )
+        self.saves, self.replica = saves, replica
+        self.progress = replica.progress
         self._timeout, self._identity = timeout, secrets.randbits(62)
         self._in_lockstep, self._checks_weights = in_lockstep, True
         self._buffers = SharedBuffers(replica)

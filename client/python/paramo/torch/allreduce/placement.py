@@ -95,11 +95,8 @@ class OnWorkers(Placement):
         return pace
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
-        state, member, steps = (
-            self._state,
-            self._member,
-            self._state.progress.steps,
-        )
+        state, member = self._state, self._member
+        steps = state.progress.steps
         self._model.store.check_run = self._saves.check_owner
         self._model.store.begin_run()
         if member.job and self._own_steps > steps:

@@ -192,9 +192,8 @@ class External(Placement):
             cleanup.enter_context(ddp.with_stand_in(self._model.module))
         registry(state.cluster).pushes = self._pace.pushes
         found = ranks.run_on(team.layout.leader, self._read_progress)
-        state.progress.steps, state.progress.epoch, self._has_dense, token = (
-            found
-        )
+        progress = state.progress
+        progress.steps, progress.epoch, self._has_dense, token = found
         self.role.history.join(token)
         team.keeps_rows = options.keep_tables and state.progress.steps > 0
         saved = self._stopped.find() if self._has_dense else Saved(False, False)

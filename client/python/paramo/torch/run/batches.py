@@ -114,11 +114,8 @@ class Batches:
             is_scheduled = "initial_lr" in state.optimizer.param_groups[0]
             source.check(self.pace.workers, is_scheduled)
         if self.epoch and not state.label:
-            before = self.pace.keeper.read().data
-            if before.get("examples") not in (
-                None,
-                source.data.get("examples"),
-            ):
+            before = self.pace.keeper.read().data.get("examples")
+            if before not in (None, source.data.get("examples")):
                 warn(
                     f"{state.name!r} resumes at epoch {self.epoch} with other "
                     f"data. {NEW_RUN}"

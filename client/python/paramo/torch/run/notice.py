@@ -167,11 +167,8 @@ def _rate_notes(plan: StartPlan, rates: Sequence[float]) -> Iterator[str]:
     facts = plan.facts
     if plan.rate in _LOADED and rates and not any(rates):
         yield "a rate of 0 trains nothing, so set the rate after the load"
-    if (
-        facts.lacks_schedule
-        and facts.states
-        and facts.kind is not Kind.EXTERNAL
-    ):
+    is_external = facts.kind is Kind.EXTERNAL
+    if facts.lacks_schedule and facts.states and not is_external:
         yield (
             "the optimizer's state does not include scheduler=, so the script "
             "must load the scheduler's state too"

@@ -192,9 +192,8 @@ class Run(Generic[P]):
         stopping.after_step(self)
         if policy.repeats_closure:
             return outcome.result
-        return (
-            outcome.ack if policy.returns_ack and not step.closure else result
-        )
+        returns_ack = policy.returns_ack and not step.closure
+        return outcome.ack if returns_ack else result
 
     def end(self, reason: Reason, error: BaseException | None = None) -> None:
         """Saves and releases what `ENDINGS` lists for the reason.

@@ -28,11 +28,8 @@ class Meeting:
     """
 
     def __init__(self, cluster: Cluster, timeout: float) -> None:
-        self._cluster, self._link, self._timeout = (
-            cluster,
-            Link(cluster),
-            timeout,
-        )
+        self._cluster, self._link = cluster, Link(cluster)
+        self._timeout = timeout
         self._job_id: int | None = None
 
     def prepare(self) -> None:
