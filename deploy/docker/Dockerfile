@@ -6,18 +6,22 @@
 #
 # `--build-arg PARQUET=ON` adds the Parquet module and Apache Arrow to either.
 
-# The image that compiles the programs and provides their libraries.
+# The programs and most libraries are those of the wheel. This image builds the
+# wheel, and provides the C library, BusyBox, cuBLAS and NCCL.
 ARG BASE=debian:12-slim
-# `compiled`, or `prebuilt` to use what make-rootfs wrote to build/rootfs.
+# An image with /bin/micromamba, which installs the wheel's toolchain.
+ARG MICROMAMBA=mambaorg/micromamba:2
+# `compiled`, or `prebuilt` to use build/rootfs (deploy/helm/README.md).
 # Debian 12's Buildah ignores this default: pass `--build-arg ROOTFS=compiled`.
 ARG ROOTFS=compiled
 
+FROM ${MICROMAMBA} AS micromamba
+
 FROM ${BASE} AS toolchain
-COPY deploy/packages.txt /tmp/
+COPY --from=micromamba /bin/micromamba /usr/local/bin/
 RUN apt-get update && \
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        busybox ca-certificates \
-        $(sed '/^# Tests and the demo/,$d; s/#.*//' /tmp/packages.txt)
+        binutils busybox ca-certificates git libjs-chart.js unzip
 ARG PARQUET=OFF
 COPY deploy/requirements.txt /tmp/
 RUN if [ "$PARQUET" = ON ]; then \
@@ -31,16 +35,14 @@ COPY . .
 # Each compiler needs up to 1.5 GiB.
 ARG JOBS=4
 ARG PARQUET=OFF
-RUN --mount=type=cache,target=/root/.cache/ccache \
-    cmake --preset dist -DPARAMO_CUDA=$(command -v nvcc >/dev/null && echo ON || echo OFF) \
-        -DPARAMO_PARQUET="$PARQUET" -DPARAMO_ARROW_DIR=/arrow/pyarrow && \
-    cmake --build build/dist -j "$JOBS" && \
-    cmake --install build/dist --prefix /programs --component runtime && \
-    cmake --install build/dist --prefix /programs --component cuda && \
-    if [ "$PARQUET" = ON ]; then \
-        cmake --install build/dist --prefix /programs --component parquet; \
-    fi && \
-    deploy/docker/make-rootfs /rootfs /programs/bin/*
+# deploy/wheel builds a commit, and the build context has no history.
+RUN git init -q && git add -A && \
+    git -c user.name=image -c user.email=image@localhost commit -qm context
+ARG TARGETARCH
+RUN --mount=type=cache,id=paramo-$TARGETARCH,target=/root/.cache \
+    MAMBA_ROOT_PREFIX=/root/.cache/mamba deploy/wheel --one-python -j "$JOBS"
+RUN LD_LIBRARY_PATH=/arrow/pyarrow deploy/docker/wheel-rootfs /rootfs build/dist/*.whl \
+    $(command -v nvcc >/dev/null && echo cuda nccl) $([ "$PARQUET" = ON ] && echo parquet)
 
 FROM scratch AS prebuilt
 COPY build/rootfs /rootfs

@@ -24,21 +24,36 @@ build_base_image() {
   build_image debian "$work/debian" --file "$work/debian.Dockerfile"
 }
 
-compile_image() {
+# Also stands in for micromamba's image, and trusts this machine's certificates.
+build_builder_image() {
+  local context=$work/context
   build_base_image
-  build_image paramo:pods "$root" --file "$root/deploy/docker/Dockerfile" \
-    --layers --build-arg BASE=localhost/debian --build-arg JOBS="$(build_jobs)" \
-    --build-arg ROOTFS=compiled
+  rm -rf "$context" && mkdir "$context"
+  command -v micromamba >/dev/null || die "compiling the image needs micromamba"
+  cp "$(command -v micromamba)" /etc/ssl/certs/ca-certificates.crt "$context"
+  cat >"$context/Dockerfile" <<END
+FROM localhost/debian
+COPY micromamba /usr/bin/
+COPY ca-certificates.crt /
+ENV PIP_CERT=/ca-certificates.crt MAMBA_SSL_VERIFY=/ca-certificates.crt
+END
+  build_image builder "$context" --layers
 }
 
-# package_image DIRECTORY  takes the programs from there.
+compile_image() {
+  build_builder_image
+  build_image paramo:pods "$root" --file "$root/deploy/docker/Dockerfile" \
+    --layers --build-arg BASE=localhost/builder --build-arg JOBS="$(build_jobs)" \
+    --build-arg MICROMAMBA=localhost/builder --build-arg ROOTFS=compiled
+}
+
+# package_image SCRIPT FILE...  uses that script of deploy/docker.
 package_image() {
   local context=$work/context
   rm -rf "$context"
   { buildah rm --all && buildah rmi --prune; } >"$log" 2>&1 ||
     die_with_log "deleting earlier images failed"
-  "$root/deploy/docker/make-rootfs" "$context/build/rootfs" \
-    "$1"/paramo{,-coordinator,-serve,-server,-worker}
+  "$root/deploy/docker/$1" "$context/build/rootfs" "${@:2}"
   build_image paramo:pods "$context" --file "$root/deploy/docker/Dockerfile" \
     --build-arg ROOTFS=prebuilt
 }

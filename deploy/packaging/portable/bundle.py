@@ -9,6 +9,7 @@ protobuf globally, as PyTorch does, would call a mixture of both copies.
 """
 
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -25,7 +26,7 @@ NEIGHBOURS = {
     "libparamo_nccl.so": ["nvidia/nccl/lib"],
     "libparamo_parquet.so": ["pyarrow"],
 }
-TOOL_PREFIX = "x86_64-conda-linux-gnu-"
+TOOL_PREFIX = f"{platform.machine()}-conda-linux-gnu-"
 
 
 def main(toolchain: Path, tree: Path) -> None:

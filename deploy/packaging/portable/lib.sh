@@ -5,6 +5,19 @@
 
 python_versions=(3.10 3.11 3.12 3.13 3.14)
 
+machine=$(uname -m)
+case $machine in
+  x86_64) conda_platform=linux-64 ;;
+  aarch64) conda_platform=linux-aarch64 ;;
+  *) die "Paramo needs x86-64 or 64-bit Arm, not $machine" ;;
+esac
+
+# conda_packages FILE  prints the packages of conda.txt for this machine.
+conda_packages() {
+  sed "s/PLATFORM/$conda_platform/; s/ \[$conda_platform\]$//" "$1" |
+    grep '^[a-z][^ ]*$'
+}
+
 # conda_environment DIRECTORY PACKAGE...  creates or updates it. An update keeps
 # the files of unchanged packages, so it does not cause a full build.
 conda_environment() {

@@ -18,8 +18,8 @@ from bundle import PRIVATE
 COMPILED_IN = {
     "cli11",
     "cpp-httplib",
-    "cuda-cccl_linux-64",
-    "cuda-cudart-static_linux-64",
+    "cuda-cccl",
+    "cuda-cudart-static",
     "dlpack",
     "libarchive",
     "libhwy",
@@ -27,6 +27,8 @@ COMPILED_IN = {
     "openblas",
     "xxhash",
 }
+# What a vulnerability scanner needs of conda's record of a package.
+RECORD_KEYS = ("name", "version", "build", "license")
 DEBIAN_PACKAGES = ("libjs-chart.js",)
 INTRODUCTION = """\
 This wheel contains code of the projects below. Each folder has the project's
@@ -44,12 +46,17 @@ def main(toolchain: Path, tree: Path) -> None:
         "lib/" + file.name.removeprefix(PRIVATE)
         for file in tree.glob("paramo.libs/*")
     }
+    records = notices / "conda-meta"
+    records.mkdir(parents=True)
     index = []
     for file in toolchain.glob("conda-meta/*.json"):
         package = json.loads(file.read_text())
-        if package["name"] in COMPILED_IN or bundled & set(package["files"]):
+        project = package["name"].partition("_linux-")[0]
+        if project in COMPILED_IN or bundled & set(package["files"]):
             copy_conda_notices(package, toolchain, notices / package["name"])
             index.append("{name} {version}: {license}".format_map(package))
+            record = {key: package[key] for key in RECORD_KEYS}
+            (records / file.name).write_text(json.dumps(record))
     for name in DEBIAN_PACKAGES:
         copy_into(notices / name, [Path("/usr/share/doc", name, "copyright")])
     # The package of libstdc++ has only the exception to this licence.

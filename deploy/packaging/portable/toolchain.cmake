@@ -1,6 +1,6 @@
 # Compiles for glibc 2.28 with the packages of conda.txt, and ignores the host's libraries.
 set(prefix $ENV{PARAMO_TOOLCHAIN})
-set(CMAKE_CXX_COMPILER ${prefix}/bin/x86_64-conda-linux-gnu-g++)
+set(CMAKE_CXX_COMPILER ${prefix}/bin/${CMAKE_HOST_SYSTEM_PROCESSOR}-conda-linux-gnu-g++)
 set(CMAKE_PREFIX_PATH ${prefix})
 set(CMAKE_IGNORE_PREFIX_PATH / /usr)
 set(ENV{PKG_CONFIG_PATH} ${CMAKE_CURRENT_LIST_DIR}/pkgconfig)

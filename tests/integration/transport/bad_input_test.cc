@@ -3,6 +3,7 @@
 #include <gmock/gmock.h>
 #include <grpcpp/generic/generic_stub.h>
 #include <grpcpp/grpcpp.h>
+#include <grpcpp/version_info.h>
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -196,15 +197,16 @@ std::string OpenCall(const std::string& path) {
 }
 
 TEST_F(BadInputTest, ClaimedTwoGigabytesAllocateNothing) {
+  // gRPC 1.83 ends a call that claims more than the limit, so it gets 32 MiB.
+  const absl::string_view claim(
+      GRPC_CPP_VERSION_MINOR <= 51 ? "\0\x7f\xff\xff\xff" : "\0\2\0\0\0", 5);
   const size_t before = ResidentBytes();
   std::vector<std::unique_ptr<RawSocket>> peers;
   for (int i = 0; i < 20; ++i) {
     peers.push_back(std::make_unique<RawSocket>(server_->port()));
     peers.back()->Send(
         OpenCall("/paramo.v1.Data/Stream") +
-        Frame(kData, 0, 1,
-              absl::StrCat(absl::string_view("\0\x7f\xff\xff\xff", 5),
-                           std::string(1000, 'x'))));
+        Frame(kData, 0, 1, absl::StrCat(claim, std::string(1000, 'x'))));
   }
   EXPECT_TRUE(WaitUntil([&] { return server_->streams() == 21; }));
   ExpectStillServing();
@@ -248,7 +250,9 @@ TEST_P(EndlessMessageTest, IsCutOffBeforeItFillsTheMemory) {
   if (kFreedIsGivenBack) {
     EXPECT_LT(most, before + bytes_max + (size_t{72} << 20));
   }
+#if GRPC_CPP_VERSION_MINOR <= 51  // 1.83 refuses the declared size at once
   EXPECT_GT(most, before + bytes_max / 2);
+#endif
   ExpectStillServing();
 }
 

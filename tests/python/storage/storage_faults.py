@@ -73,6 +73,11 @@ def in_sync_counts(cluster):
     return {len(str(shard["in_sync"]).split()) for shard in shards}
 
 
+def formats(folder):
+    """Returns the formats of RocksDB's table files below `folder`."""
+    return {path.read_bytes()[-12] for path in folder.rglob("*.sst")}
+
+
 def row_files(cluster, server="server-1"):
     """The files of pages. The others, of entries, are much smaller."""
     files = (cluster.root / server / "rows").glob("*.sst")

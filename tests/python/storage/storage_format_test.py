@@ -11,7 +11,14 @@ import subprocess
 import pytest
 from compat.archives import unpacked_cluster
 from storage_compat_test import crc32c
-from storage_faults import add_one, counter, counts, run, wait_until_healthy
+from storage_faults import (
+    add_one,
+    counter,
+    counts,
+    formats,
+    run,
+    wait_until_healthy,
+)
 from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
@@ -32,10 +39,6 @@ def reads_format_6():
     linked = subprocess.check_output(["ldd", binary("paramo-server")])
     version = re.search(rb"librocksdb\.so\.([0-9.]+)", linked)[1]
     return [int(x) for x in version.split(b".")] >= [8, 6]
-
-
-def formats(folder):
-    return {path.read_bytes()[-12] for path in folder.rglob("*.sst")}
 
 
 def read_files(folder):

@@ -1,7 +1,7 @@
 """Runs the steps of the Dockerfile without a container engine.
 
 This machine stands in for the base image, and the existing build for the
-compilation. Every other command runs as written; those of the final stages run
+wheel. Every other command runs as written; those of the final stages run
 in the image's file system, which needs root.
 """
 
@@ -16,16 +16,15 @@ from pathlib import Path
 SOURCE = Path(os.environ["PARAMO_SOURCE"])
 BUILD = Path(os.environ["PARAMO_BIN"]).parent
 
-# The build has the CUDA modules if this machine has nvcc; a configuration
-# without CUDA would install none.
-CMAKE = """
-case "$*" in
-  --preset*) "$REAL" -S "$SOURCE" --list-presets | grep -q "\\"$2\\"" &&
-    mkdir build && ln -s "$BUILD" "build/$2" && echo "$3" >configured ;;
-  --build*) test -d "$2" ;;
-  *"--component cuda") grep -q CUDA=OFF configured || exec "$REAL" "$@" ;;
-  *) exec "$REAL" "$@" ;;
-esac
+# Stands in for deploy/wheel, and links the existing build into a wheel.
+WHEEL = """
+git rev-parse --verify HEAD
+mkdir -p build/dist paramo/bin paramo.dist-info/third_party/conda-meta
+for name in "" -coordinator -serve -server -worker; do
+  ln -s "$BUILD/bin/paramo$name" paramo/bin
+done
+find "$BUILD/bin/" -name "libparamo_*.so" -exec ln -s {} paramo/bin ";"
+zip -qry build/dist/paramo.whl paramo paramo.dist-info
 """
 APT_GET = """
 for word; do
@@ -91,25 +90,26 @@ class Image:
     def _compile(self, nvcc: bool, parquet: bool) -> None:
         tools, context = self._folder / "tools", self._folder / "src"
         tools.mkdir()
-        context.mkdir()
-        (context / "deploy").symlink_to(SOURCE / "deploy")
-        scripts = {"cmake": CMAKE, "apt-get": APT_GET, "pip": PIP}
+        (context / "deploy").mkdir(parents=True)
+        for name in "deploy/docker", "deploy/requirements.txt":
+            (context / name).symlink_to(SOURCE / name)
+        (context / "deploy/wheel").symlink_to(tools / "wheel")
+        scripts = {"wheel": WHEEL, "apt-get": APT_GET, "pip": PIP}
         for name, script in (scripts | ({"nvcc": ""} if nvcc else {})).items():
             (tools / name).write_text(f"#!/bin/sh -e\n{script}")
             (tools / name).chmod(0o755)
         # Hides this machine's nvcc, wherever it is installed.
         prelude = "" if nvcc else "command() { false; }; "
         env = {"PATH": f"{tools}:{os.environ['PATH']}", "BUILD": str(BUILD),
-               "SOURCE": str(SOURCE), "REAL": shutil.which("cmake") or "",
                "PARQUET": "ON" if parquet else "OFF"}
         for word, rest in self._stages["toolchain"] + self._stages["compiled"]:
             # Paths that the stages write to move into the folder.
-            rest = re.sub(r"(?<= )/(?=programs|rootfs|tmp)", f"{self._folder}/",
+            rest = re.sub(r"(?<= )/(?=rootfs|tmp)", f"{self._folder}/",
                           re.sub(r"^--mount=\S+", "", rest))
             if word == "RUN":
                 subprocess.run(["sh", "-c", prelude + rest], cwd=context,
                                env=env, stdout=subprocess.DEVNULL, check=True)
-            elif word == "COPY" and rest != ". .":
+            elif word == "COPY" and rest.startswith("deploy/"):
                 source, target = rest.split()
                 os.makedirs(target, exist_ok=True)
                 shutil.copy(context / source, target)
