@@ -1,0 +1,17 @@
+# To keep the cross build short, only the libraries with hot loops or golden bits
+# are optimized as in a release. Tests get -Og, and all other code -O0.
+function(_paramo_optimize_hot_loops)
+  foreach(name common_codec common_hash common_ranking server_rule server_table
+      worker_compute worker_data worker_model worker_model_core)
+    target_compile_options(paramo_${name} PRIVATE -O3)
+    # The header was precompiled for -O0.
+    set_target_properties(paramo_${name} PROPERTIES DISABLE_PRECOMPILE_HEADERS ON)
+  endforeach()
+  get_target_property(programs tests MANUALLY_ADDED_DEPENDENCIES)
+  list(FILTER programs INCLUDE REGEX "_test$")
+  foreach(target ${programs} paramo_test_pch)
+    target_compile_options(${target} PRIVATE -Og)
+  endforeach()
+endfunction()
+
+cmake_language(DEFER CALL _paramo_optimize_hot_loops)
