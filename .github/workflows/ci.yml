@@ -1,3 +1,4 @@
+# Tests every change, and builds all that a release publishes.
 # Checked with actionlint. This workflow has not run on a hosted service.
 name: CI
 on:
@@ -7,10 +8,29 @@ on:
   workflow_call:
 permissions:
   contents: read
+defaults:
+  run:
+    shell: bash
 jobs:
-  test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
+  debian:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: x86  # without the CUDA toolkit
+            runner: ubuntu-24.04
+            command: .ci/run && deploy/deb
+          - name: arm
+            runner: ubuntu-24.04-arm
+            command: >-
+              deploy/demo && deploy/deb && ninja -C build/release -j 4 tests &&
+              ctest --test-dir build/release -L unit -j 4 --output-on-failure
+          - name: mixed
+            runner: ubuntu-24.04
+            command: deploy/dev/arm
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
     container:
       image: buildpack-deps:bookworm-scm
       # The fault tests create network and mount namespaces.
@@ -26,6 +46,82 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/ccache
-          key: ccache-${{ github.sha }}
-          restore-keys: ccache-
-      - run: .ci/run
+          key: ccache-${{ matrix.name }}-${{ github.sha }}
+          restore-keys: ccache-${{ matrix.name }}-
+      - run: ${{ matrix.command }}
+      - uses: actions/upload-artifact@v4
+        if: matrix.name != 'mixed'
+        with:
+          name: package-deb-${{ runner.arch }}
+          path: build/dist/*.deb
+          if-no-files-found: error
+
+  # Compiles the CUDA code with nvcc, and tests it on the emulator of tests/device.
+  cuda:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: nvidia/cuda:13.0.1-devel-ubuntu24.04
+      options: --init --shm-size=4g
+    steps:
+      - uses: actions/checkout@v4
+      - run: >-
+          . deploy/lib.sh && prepare paramo paramo-{coordinator,server,worker}
+          paramo_{cuda,nccl,python} device_test
+      - run: ctest --test-dir build/release -R '^device\.' --no-tests=error --output-on-failure
+
+  wheel:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - name: Make room for two releases of PyTorch
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: deploy/wheel
+      - name: Allow the user namespace of deploy/dev/check_wheel
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: deploy/dev/check_wheel
+      - uses: actions/upload-artifact@v4
+        with:
+          name: package-wheel-${{ runner.arch }}
+          path: build/dist/*.whl
+          if-no-files-found: error
+
+  image:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - tag: amd64
+            runner: ubuntu-24.04
+          - tag: arm64
+            runner: ubuntu-24.04-arm
+          - tag: cuda
+            runner: ubuntu-24.04
+            options: --target cuda --build-arg BASE=nvidia/cuda:13.0.1-devel-ubuntu24.04
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    env:
+      TAG: ${{ matrix.tag }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Make room for the toolchains
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - run: docker build -f deploy/docker/Dockerfile -t "paramo:$TAG" ${{ matrix.options }} .
+      - run: docker run --rm "paramo:$TAG" paramo-worker --version
+      - run: docker save -o "$TAG.tar" "paramo:$TAG"
+      - uses: actions/upload-artifact@v4
+        if: github.ref_type == 'tag'
+        with:
+          name: image-${{ matrix.tag }}
+          path: ${{ matrix.tag }}.tar
+          if-no-files-found: error
