@@ -20,6 +20,7 @@ torch = pytest.importorskip("torch")
 from support import replicas as support  # noqa: E402
 
 import paramo  # noqa: E402
+from paramo.torch.allreduce.update import Update  # noqa: E402
 
 STEPS, WORKERS, MEMBERS = 14, 3, 5
 FIRST, LAST = map(int, os.getenv("PARAMO_CHAOS_SEEDS", "1-1").split("-"))
@@ -58,7 +59,7 @@ class Faults:
 
     def __init__(self, plan: Plan, member: int) -> None:
         self.calls_left: int | None = None
-        self.in_step = False
+        self.has_pushed = self._is_pushing = False
         self._plan, self._member = plan, member
         self._random = random.Random(100 * plan.seed + member)
         run = paramo.Group._run
@@ -67,16 +68,32 @@ class Faults:
             run(group, *arguments)
             if self.calls_left is not None:
                 self.calls_left -= 1
-                if self.calls_left <= 0:
+                if self.calls_left <= 0 and not self._is_pushing:
                     self.kill()
             elif self._random.random() < 0.015:
                 group.abort()
                 raise paramo.Aborted("the test lost this result")
 
         paramo.Group._run = faulty
+        self._follow_pushes()
+
+    def _follow_pushes(self) -> None:
+        """A step may exchange its header before or during its push. A kill
+        during the push could leave it on some shards, so that kill waits."""
+        agree, confirm = Update.agree, Update.confirm
+
+        def agreeing(update: Any, step: Any, unsent: bool, *rest: Any) -> Any:
+            self._is_pushing = not unsent
+            return agree(update, step, unsent, *rest)
+
+        def confirming(*arguments: Any) -> Any:
+            self.has_pushed, self._is_pushing = True, False
+            return confirm(*arguments)
+
+        Update.agree, Update.confirm = agreeing, confirming
 
     def kill(self) -> None:
-        if self.in_step:
+        if self.has_pushed:
             (self._plan.directory / f"{self._member}.pushed").touch()
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -116,12 +133,11 @@ def work(plan: Plan, member: int) -> None:
             (model(batch) + model.probe[member]).backward()
             history.steps.append(model.probe.grad.nonzero()[:, 0].tolist())
             model.probe.grad.zero_()
-            faults.in_step = True
             optimizer.step()
             scheduler.step()
             if step == kill_at:
                 faults.kill()
-            faults.in_step = False
+            faults.has_pushed = False
         optimizer.close()
         result = model.state_dict(), history.steps, scheduler.last_epoch
         torch.save(result, plan.directory / f"{member}.pt")
