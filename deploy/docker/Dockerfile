@@ -39,8 +39,9 @@ ARG PARQUET=OFF
 RUN git init -q && git add -A && \
     git -c user.name=image -c user.email=image@localhost commit -qm context
 ARG TARGETARCH
-RUN --mount=type=cache,id=paramo-$TARGETARCH,target=/root/.cache \
-    MAMBA_ROOT_PREFIX=/root/.cache/mamba deploy/wheel --one-python -j "$JOBS"
+# With the target /root/.cache, Debian 12's Buildah can empty the container.
+RUN --mount=type=cache,id=paramo-$TARGETARCH,target=/cache \
+    XDG_CACHE_HOME=/cache MAMBA_ROOT_PREFIX=/cache/mamba deploy/wheel --one-python -j "$JOBS"
 RUN LD_LIBRARY_PATH=/arrow/pyarrow deploy/docker/wheel-rootfs /rootfs build/dist/*.whl \
     $(command -v nvcc >/dev/null && echo cuda nccl) $([ "$PARQUET" = ON ] && echo parquet)
 
