@@ -39,8 +39,8 @@ void* ReserveAligned(size_t bytes) {
 
 // A server releases free memory only above 87% of its limit, here 256 MiB.
 [[gnu::constructor]] void TakeBallast() {
-  mmap(nullptr, 224 << 20, PROT_READ | PROT_WRITE,
-       MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
+  (void)mmap(nullptr, 224 << 20, PROT_READ | PROT_WRITE,
+             MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
 }
 
 }  // namespace
