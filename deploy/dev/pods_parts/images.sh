@@ -68,6 +68,8 @@ import_images() {
     >"$context/Dockerfile"
   # The steps run the CLI of $work/rootfs.
   build_image pause:pods "$context" --output "$work/rootfs"
+  # Abseil reads this device, which a container has and a chroot lacks.
+  mknod -m 444 "$work/rootfs/dev/urandom" c 1 9
   for name in paramo pause; do
     buildah push "localhost/$name:pods" \
       "docker-archive:$work/guest/tmp/$name.tar:localhost/$name:pods" \
