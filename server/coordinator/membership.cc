@@ -503,7 +503,8 @@ void Membership::Tick(absl::Duration now) {
   if (sets_.safe_mode() && !alarmed_) {
     LogError(
         "more than half of the servers look dead: nothing is moved until half "
-        "are back. Is this coordinator cut off?");
+        "are back. Unless the servers are restarting, check this "
+        "coordinator's network");
   }
   alarmed_ = sets_.safe_mode();
   if (!alarmed_) waiting_.clear();
