@@ -6,7 +6,8 @@ The model has 26 tables of 100,000 x 16 floats and a two-layer MLP. It trains
 with Adagrad on Zipf keys, in global batches of 2,048. Every worker has one
 thread, and Paramo has the default settings of a deployed cluster: 64 shards
 and logged tables. The systems take turns in each
-round, in new processes. Prints examples per second as JSON.
+round, in new processes. Prints examples per second as JSON, with the ratios to
+the first system.
 """
 
 import argparse
@@ -190,6 +191,9 @@ def measure(system, args):
 
 
 def main():
+    # Not at the top, because a test runs this file from another folder.
+    from trial_summary import summarize_ratios
+
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("systems", nargs="*", help=", ".join(SYSTEMS))
     parser.add_argument("--rounds", type=int, default=3)
@@ -210,7 +214,8 @@ def main():
         for system, rates in runs.items():
             rates.append(measure(system, args))
     medians = {system: statistics.median(runs[system]) for system in runs}
-    print(json.dumps({"median": medians, "runs": runs}))
+    ratios = summarize_ratios(runs)
+    print(json.dumps({"median": medians, "ratio": ratios, "runs": runs}))
 
 
 if __name__ == "__main__":

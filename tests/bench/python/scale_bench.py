@@ -1,9 +1,9 @@
 """Measures what one worker's step costs as servers and shards are added.
 
 Every setting takes the same BSP steps: a pull and a push of Zipf ids in 26
-tables, over TCP and with two replicas. The measured steps create no rows, and
-nothing is flushed. The counts are those of the loopback device, so run this on
-an otherwise idle machine.
+tables, over TCP. The measured steps create no rows, and nothing is flushed. The
+counts are those of the loopback device, so run this on an otherwise idle
+machine. The settings take turns in each of --rounds.
 """
 
 import argparse
@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from trial_summary import summarize, summarize_ratios
 
 import paramo
 from paramo.local import binary
@@ -29,7 +30,9 @@ COLUMNS = "servers' ms", "worker's ms", "TCP messages", "MB"
 
 
 @contextlib.contextmanager
-def start_cluster(servers: int, shards: int) -> Iterator[list[int]]:
+def start_cluster(
+    servers: int, shards: int, replicas: int
+) -> Iterator[list[int]]:
     """Yields the servers' process ids."""
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
@@ -49,7 +52,7 @@ def start_cluster(servers: int, shards: int) -> Iterator[list[int]]:
             f"--listen={ADDRESS}",
             f"--servers={servers}",
             f"--shards={shards}",
-            "--replicas=2",
+            f"--replicas={replicas}",
             "--failure-timeout=10s",
         )
         flags = (
@@ -106,12 +109,12 @@ def work(rank: int, ids: int, args: argparse.Namespace, gate: Any) -> None:
 
 
 def measure(
-    servers: int, shards: int, ids: int, args: argparse.Namespace
+    servers: int, shards: int, replicas: int, ids: int, args: argparse.Namespace
 ) -> Any:
     """Returns the costs of one worker's step, by column."""
     context = multiprocessing.get_context("fork")
     gate = context.Barrier(args.workers + 1, timeout=300)
-    with start_cluster(servers, shards) as pids:
+    with start_cluster(servers, shards, replicas) as pids:
         workers = [
             context.Process(target=work, args=(x, ids, args, gate), daemon=True)
             for x in range(args.workers)
@@ -133,21 +136,33 @@ def main() -> None:
     parser.add_argument("--servers", type=int, nargs="+", default=[2, 8, 16])
     parser.add_argument("--shards", type=int, nargs="+", default=[64, 256])
     parser.add_argument("--ids", type=int, nargs="+", default=[2048])
+    parser.add_argument("--replicas", type=int, nargs="+", default=[2])
+    parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--dim", type=int, default=16)
     parser.add_argument("--workers", type=int, default=4)
     parser.add_argument("--steps", type=int, default=10)
     args = parser.parse_args()
     os.environ["PARAMO_SHM"] = "off"
-    print(*(f"{x:>12}" for x in ("servers", "shards", "keys", *COLUMNS)))
-    for servers, shards, ids in itertools.product(
-        args.servers, args.shards, args.ids
+    names = "servers", "shards", "replicas", "keys"
+    print(*(f"{x:>12}" for x in (*names, *COLUMNS)))
+    settings = args.servers, args.shards, args.replicas, args.ids
+    times: dict[str, list[float]] = {}
+    for _, servers, shards, replicas, ids in itertools.product(
+        range(args.rounds), *settings
     ):
         keys = sum(map(len, draw_batches(0, ids)[0]))
+        setting = servers, shards, replicas, keys
+        costs = measure(servers, shards, replicas, ids, args)
+        times.setdefault(str(setting), []).append(costs[0])
         print(
-            *(f"{x:12}" for x in (servers, shards, keys)),
-            *(f"{x:12.1f}" for x in measure(servers, shards, ids, args)),
+            *(f"{x:12}" for x in setting),
+            *(f"{x:12.1f}" for x in costs),
             flush=True,
         )
+    print(f"\n{COLUMNS[0]}, median (range):")
+    summaries = {name: summarize(own, 1) for name, own in times.items()}
+    for name, text in (summaries | summarize_ratios(times)).items():
+        print(f"{name}: {text}")
 
 
 if __name__ == "__main__":

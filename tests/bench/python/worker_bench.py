@@ -12,10 +12,12 @@ The systems are:
     delayed+SYNC  DeepFM on a host whose round trip to the server is as long as
                   a step's computation; needs root
 
-Prints one JSON line for each run.
+Prints one JSON line for each run. The systems take turns in each of --rounds,
+and the last line has the ratios of their seconds to the first system's.
 """
 
 import argparse
+import collections
 import contextlib
 import functools
 import json
@@ -32,6 +34,7 @@ import numpy as np
 from click_files import Clicks
 from delayed_network import DelayedNetwork
 from sklearn.metrics import roc_auc_score
+from trial_summary import summarize_ratios
 
 import paramo
 from paramo.local import binary
@@ -149,9 +152,19 @@ def run_delayed(worker: str, sync: str) -> Figures:
         return figures | {"round_trip_ms": network.rtt * 1000}
 
 
-def report(figures: Figures, **names: str) -> None:
-    rounded = {name: round(value, 4) for name, value in figures.items()}
-    print(json.dumps(names | rounded), flush=True)
+class Report:
+    def __init__(self) -> None:
+        self._seconds: dict[str, list[float]] = collections.defaultdict(list)
+
+    def add(self, figures: Figures, **names: str) -> None:
+        rounded = {name: round(value, 4) for name, value in figures.items()}
+        print(json.dumps(names | rounded), flush=True)
+        if "seconds" in figures:
+            self._seconds[" ".join(names.values())].append(figures["seconds"])
+
+    def print_ratios(self) -> None:
+        if len(self._seconds) > 1:
+            print(json.dumps({"ratio": summarize_ratios(self._seconds)}))
 
 
 def main() -> None:
@@ -160,6 +173,7 @@ def main() -> None:
     )
     parser.add_argument("systems", nargs="*", default=SYSTEMS)
     parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--folder", help="keeps the files for the next run")
     parser.add_argument("--compare", help="another build of paramo-worker")
     args = parser.parse_args()
@@ -175,9 +189,10 @@ def main() -> None:
         if not Path("test.tsv").exists():
             draw(args.rows, seed=1).write_criteo(Path("train.tsv"))
             draw_test().write_criteo(Path("test.tsv"))
-        for system in args.systems:
+        report = Report()
+        for system in [*dict.fromkeys(args.systems)] * args.rounds:
             if system in peers:
-                report(peers[system](args.rows), system=system)
+                report.add(peers[system](args.rows), system=system)
                 continue
             model, mode = system.split("+", 1)
             for build, worker in workers.items():
@@ -185,7 +200,8 @@ def main() -> None:
                     figures = run_delayed(worker, mode)
                 else:
                     figures = run_worker(worker, model, mode)
-                report(figures, system=system, build=build)
+                report.add(figures, system=system, build=build)
+        report.print_ratios()
 
 
 if __name__ == "__main__":
