@@ -19,7 +19,7 @@ paramo_library(client/core
     compression/compression.cc compression/error_feedback.cc
     compression/step_residuals.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec
-    paramo::common_mem paramo::common_routing paramo::common_wire
+    paramo::common_mem paramo::common_routing paramo::common_rules paramo::common_wire
     paramo::common_hash absl::flat_hash_map absl::flat_hash_set
   PRIVATE_DEPS paramo::common_text
     paramo::common_ranking paramo::common_transport paramo::proto_grpc gRPC::grpc++)

@@ -10,6 +10,7 @@
 #include "client/core/key_lister.h"
 #include "client/core/lifetime/caller.h"
 #include "common/routing/routing.h"
+#include "common/rules/rule_table.h"
 #include "paramo/tensor.h"
 
 namespace paramo {
@@ -68,22 +69,14 @@ void DropMissing(RowBatch& batch) {
 
 inline namespace sdk {
 
-// Part of the row format (docs/formats/row.md).
 std::vector<Slot> SlotsOf(const TableSpec& spec) {
-  const std::string& rule = spec.rule.name;
-  const uint32_t dim = spec.dim;
-  if (rule == "momentum" || rule == "nesterov") return {{"velocity", dim}};
-  if (rule == "adagrad") return {{"square_sum", dim}};
-  if (rule == "rowwise_adagrad") return {{"square_sum", 1}};
-  if (rule == "rmsprop") return {{"mean_square", dim}};
-  if (rule == "adam" || rule == "adamw" || rule == "uncorrected_adam") {
-    return {{"mean", dim}, {"mean_square", dim}};
+  std::vector<Slot> slots;
+  if (const RuleInfo* rule = FindRule(spec.rule.name)) {
+    for (const RuleSlot& slot : rule->slots) {
+      slots.push_back({slot.name, slot.per_row ? 1 : spec.dim});
+    }
   }
-  if (rule == "partial_rowwise_adam") {
-    return {{"mean", dim}, {"mean_square", 1}};
-  }
-  if (rule == "ftrl") return {{"z", dim}, {"n", dim}};
-  return {};
+  return slots;
 }
 
 size_t SlotFloats(const TableSpec& spec) {

@@ -6,6 +6,7 @@
 #include <optional>
 
 #include "absl/strings/numbers.h"
+#include "absl/strings/str_join.h"
 #include "absl/strings/str_split.h"
 #include "absl/strings/string_view.h"
 #include "absl/strings/strip.h"
@@ -60,17 +61,22 @@ std::optional<Version> ParseBuild(absl::string_view build) {
   return version;
 }
 
-template <typename Process>
-bool Has(const Process& process, Capability capability) {
+const Definition& DefinitionOf(Capability capability) {
   const auto definition =
       std::ranges::find(kDefinitions, capability, &Definition::capability);
   PARAMO_CHECK(definition != kDefinitions.end());
+  return *definition;
+}
+
+template <typename Process>
+bool Has(const Process& process, Capability capability) {
+  const Definition& definition = DefinitionOf(capability);
   if (const auto& names = process.capabilities(); !names.empty()) {
-    return std::find(names.begin(), names.end(), definition->name) !=
+    return std::find(names.begin(), names.end(), definition.name) !=
            names.end();
   }
   const std::optional<Version> version = ParseBuild(process.build());
-  return version.has_value() && *version >= definition->since;
+  return version.has_value() && *version >= definition.since;
 }
 
 }  // namespace
@@ -82,6 +88,14 @@ std::vector<std::string> AdvertisedCapabilities() {
     names.emplace_back(definition.name);
   }
   return names;
+}
+
+std::string FirstReleaseWith(const std::vector<Capability>& capabilities) {
+  Version first = {0, 1, 0};
+  for (const Capability capability : capabilities) {
+    first = std::max(first, DefinitionOf(capability).since);
+  }
+  return absl::StrJoin(first, ".");
 }
 
 bool HasCapability(const v1::Server& server, Capability capability) {

@@ -27,7 +27,7 @@ enum class Capability {
   kSearchFilters,  // TopKRequest.allow and exclude
   kRowLimits,      // TableSpec.max_rows; altered admission and expiry
   kRebuildLimit,   // ClusterState.rebuild_bytes_per_second
-  kRuleOptions,    // optional_rule_params.h; rule partial_rowwise_adam
+  kRuleOptions,    // see common/rules/rule_table.cc
   kScopedHolds,    // HoldRequest.scope; several writers for one store
   kSessionLeases,  // SessionRecord.released; HeartbeatRequest.active_sessions
   kQuotas,         // ClusterState.quotas
@@ -43,6 +43,9 @@ inline constexpr size_t kCapabilityBytesMax = 32;
 
 // Returns the names that a process of this build advertises.
 std::vector<std::string> AdvertisedCapabilities();
+
+// Returns the first release that has all `capabilities`, such as "0.5.0".
+std::string FirstReleaseWith(const std::vector<Capability>& capabilities);
 
 // Whether a process has `capability`. Its advertised list decides. If the list
 // is empty, it has the capabilities of the newest release that is not later

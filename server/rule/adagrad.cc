@@ -46,22 +46,13 @@ struct Adagrad {
 
 }  // namespace
 
-RuleEntry AdagradEntry() {
-  RuleInfo info{.name = "adagrad",
-                .help = "a' = a + g^2; w' = w - lr g / (sqrt(a') + eps)",
-                .slots = {{"square_sum"}},
-                .params = {LearningRate(0.01), Epsilon(1e-10), WeightDecay(),
-                           InitialAccumulator()}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const Adagrad adagrad{
-                .lr = values.at("lr"),
-                .eps = values.at("eps"),
-                .initial = values.at("initial_accumulator_value")};
-            return std::make_unique<ElementwiseRule<Adagrad>>(
-                info, adagrad, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeAdagradRule(const RuleInfo& info,
+                                      const RuleParamValues& values) {
+  const Adagrad adagrad{.lr = values.at("lr"),
+                        .eps = values.at("eps"),
+                        .initial = values.at("initial_accumulator_value")};
+  return std::make_unique<ElementwiseRule<Adagrad>>(info, adagrad,
+                                                    values.at("weight_decay"));
 }
 
 }  // namespace paramo

@@ -76,41 +76,15 @@ struct Ftrl {
   }
 };
 
-RuleParam Penalty(const char* name, double default_value, const char* help) {
-  return {.name = name,
-          .default_value = default_value,
-          .min = 0,
-          .max = 1e6,
-          .help = help};
-}
-
 }  // namespace
 
-RuleEntry FtrlEntry() {
-  RuleInfo info{
-      .name = "ftrl",
-      .help =
-          "sigma = (sqrt(n + g^2) - sqrt(n)) / lr; n' = n + g^2; "
-          "z' = z + g - sigma w; w' = 0 where |z'| <= l1, else "
-          "-(z' - sign(z') l1) / ((beta + sqrt(n')) / lr + l2)",
-      .slots = {{"z"}, {"n"}},
-      .params = {{.name = "lr",
-                  .default_value = 0.1,
-                  .min = 1e-6,
-                  .max = 1e6,
-                  .help = "alpha of the paper; it is divided by, so not 0"},
-                 Penalty("beta", 1, "added to the root; bounds early steps"),
-                 Penalty("l1", 0, "values of less evidence are exactly 0"),
-                 Penalty("l2", 0, "pull towards 0")}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const Ftrl ftrl{.lr = values.at("lr"),
-                            .beta = values.at("beta"),
-                            .l1 = values.at("l1"),
-                            .l2 = values.at("l2")};
-            return std::make_unique<ElementwiseRule<Ftrl>>(info, ftrl);
-          }};
+std::unique_ptr<Rule> MakeFtrlRule(const RuleInfo& info,
+                                   const RuleParamValues& values) {
+  const Ftrl ftrl{.lr = values.at("lr"),
+                  .beta = values.at("beta"),
+                  .l1 = values.at("l1"),
+                  .l2 = values.at("l2")};
+  return std::make_unique<ElementwiseRule<Ftrl>>(info, ftrl);
 }
 
 }  // namespace paramo

@@ -40,22 +40,12 @@ struct Momentum {
 
 }  // namespace
 
-RuleEntry MomentumEntry() {
-  RuleInfo info{.name = "momentum",
-                .help = "v' = momentum v + g; w' = w - lr v'",
-                .slots = {{"velocity"}},
-                .params = {LearningRate(0.01),
-                           KeptShare("momentum", 0.9,
-                                     "share of the velocity that is kept"),
-                           WeightDecay()}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const Momentum momentum{.lr = values.at("lr"),
-                                    .momentum = values.at("momentum")};
-            return std::make_unique<ElementwiseRule<Momentum>>(
-                info, momentum, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeMomentumRule(const RuleInfo& info,
+                                       const RuleParamValues& values) {
+  const Momentum momentum{.lr = values.at("lr"),
+                          .momentum = values.at("momentum")};
+  return std::make_unique<ElementwiseRule<Momentum>>(info, momentum,
+                                                     values.at("weight_decay"));
 }
 
 }  // namespace paramo

@@ -42,22 +42,12 @@ struct Nesterov {
 
 }  // namespace
 
-RuleEntry NesterovEntry() {
-  RuleInfo info{.name = "nesterov",
-                .help = "v' = momentum v + g; w' = w - lr (g + momentum v')",
-                .slots = {{"velocity"}},
-                .params = {LearningRate(0.01),
-                           KeptShare("momentum", 0.9,
-                                     "share of the velocity that is kept"),
-                           WeightDecay()}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const Nesterov nesterov{.lr = values.at("lr"),
-                                    .momentum = values.at("momentum")};
-            return std::make_unique<ElementwiseRule<Nesterov>>(
-                info, nesterov, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeNesterovRule(const RuleInfo& info,
+                                       const RuleParamValues& values) {
+  const Nesterov nesterov{.lr = values.at("lr"),
+                          .momentum = values.at("momentum")};
+  return std::make_unique<ElementwiseRule<Nesterov>>(info, nesterov,
+                                                     values.at("weight_decay"));
 }
 
 }  // namespace paramo

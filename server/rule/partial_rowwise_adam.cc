@@ -55,31 +55,14 @@ struct PartialRowwiseAdam {
 
 }  // namespace
 
-RuleEntry PartialRowwiseAdamEntry() {
-  RuleInfo info{
-      .name = "partial_rowwise_adam",
-      .help =
-          "m' = beta1 m + (1 - beta1) g; v' = beta2 v + (1 - beta2) (sum of "
-          "g^2) / dim, one number per row; w' as in adamw",
-      .slots = {{.name = "mean"}, {.name = "mean_square", .per_row = true}},
-      .params = {
-          LearningRate(0.001),
-          KeptShare("beta1", 0.9, "share of the mean that is kept"),
-          KeptShare("beta2", 0.999, "share of the mean square that is kept"),
-          Epsilon(1e-8),
-          KeptShare("weight_decay", 0,
-                    "pull towards 0 at each step of a row, times lr")}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const PartialRowwiseAdam rule{{.lr = values.at("lr"),
-                                           .beta1 = values.at("beta1"),
-                                           .beta2 = values.at("beta2"),
-                                           .eps = values.at("eps"),
-                                           .decay = values.at("weight_decay")}};
-            return std::make_unique<ElementwiseRule<PartialRowwiseAdam>>(info,
-                                                                         rule);
-          }};
+std::unique_ptr<Rule> MakePartialRowwiseAdamRule(
+    const RuleInfo& info, const RuleParamValues& values) {
+  const PartialRowwiseAdam rule{{.lr = values.at("lr"),
+                                 .beta1 = values.at("beta1"),
+                                 .beta2 = values.at("beta2"),
+                                 .eps = values.at("eps"),
+                                 .decay = values.at("weight_decay")}};
+  return std::make_unique<ElementwiseRule<PartialRowwiseAdam>>(info, rule);
 }
 
 }  // namespace paramo

@@ -47,24 +47,12 @@ struct Rmsprop {
 
 }  // namespace
 
-RuleEntry RmspropEntry() {
-  RuleInfo info{
-      .name = "rmsprop",
-      .help = "s' = rho s + (1 - rho) g^2; w' = w - lr g / (sqrt(s') + eps)",
-      .slots = {{"mean_square"}},
-      .params = {
-          LearningRate(0.01),
-          KeptShare("rho", 0.99, "share of the mean square that is kept"),
-          Epsilon(1e-8), WeightDecay()}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const Rmsprop rmsprop{.lr = values.at("lr"),
-                                  .rho = values.at("rho"),
-                                  .eps = values.at("eps")};
-            return std::make_unique<ElementwiseRule<Rmsprop>>(
-                info, rmsprop, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeRmspropRule(const RuleInfo& info,
+                                      const RuleParamValues& values) {
+  const Rmsprop rmsprop{
+      .lr = values.at("lr"), .rho = values.at("rho"), .eps = values.at("eps")};
+  return std::make_unique<ElementwiseRule<Rmsprop>>(info, rmsprop,
+                                                    values.at("weight_decay"));
 }
 
 }  // namespace paramo

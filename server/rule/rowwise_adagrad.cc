@@ -51,24 +51,13 @@ struct RowwiseAdagrad {
 
 }  // namespace
 
-RuleEntry RowwiseAdagradEntry() {
-  RuleInfo info{.name = "rowwise_adagrad",
-                .help =
-                    "a' = a + (sum of g^2) / dim, one number per row; "
-                    "w' = w - lr g / (sqrt(a') + eps)",
-                .slots = {{.name = "square_sum", .per_row = true}},
-                .params = {LearningRate(0.01), Epsilon(1e-10), WeightDecay(),
-                           InitialAccumulator()}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const RowwiseAdagrad rule{
-                .lr = values.at("lr"),
-                .eps = values.at("eps"),
-                .initial = values.at("initial_accumulator_value")};
-            return std::make_unique<ElementwiseRule<RowwiseAdagrad>>(
-                info, rule, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeRowwiseAdagradRule(const RuleInfo& info,
+                                             const RuleParamValues& values) {
+  const RowwiseAdagrad rule{.lr = values.at("lr"),
+                            .eps = values.at("eps"),
+                            .initial = values.at("initial_accumulator_value")};
+  return std::make_unique<ElementwiseRule<RowwiseAdagrad>>(
+      info, rule, values.at("weight_decay"));
 }
 
 }  // namespace paramo

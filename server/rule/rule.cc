@@ -12,21 +12,6 @@
 namespace paramo {
 namespace {
 
-// The registry: one line per rule, in order of name.
-constexpr RuleEntry (*kRules[])() = {
-    AdagradEntry,
-    AdamEntry,
-    AdamwEntry,
-    FtrlEntry,
-    MomentumEntry,
-    NesterovEntry,
-    PartialRowwiseAdamEntry,
-    RmspropEntry,
-    RowwiseAdagradEntry,
-    SgdEntry,
-    UncorrectedAdamEntry,
-};
-
 // Levenshtein distance, for suggestions. Both words are short: `text` is cut
 // by the caller.
 size_t EditDistance(const std::string& text, const std::string& word) {
@@ -95,42 +80,22 @@ absl::StatusOr<RuleParamValues> ResolveParams(
 
 }  // namespace
 
-size_t RuleInfo::SlotFloats(uint32_t dim) const {
-  size_t floats = 0;
-  for (const RuleSlot& slot : slots) floats += slot.per_row ? 1 : dim;
-  return floats;
-}
-
-std::string RuleInfo::SlotsText() const {
-  if (slots.empty()) return "none";
-  return absl::StrJoin(slots, ", ", [](std::string* out, const RuleSlot& slot) {
-    absl::StrAppend(out, slot.name, slot.per_row ? "[1]" : "[dim]");
-  });
-}
-
 absl::StatusOr<std::unique_ptr<Rule>> MakeRule(
     absl::string_view name, const std::map<std::string, double>& params) {
   if (name == kLatestRule && params.empty()) return MakeLatestRule();
   std::vector<std::string> names;
-  for (auto* entry_of : kRules) {
-    const RuleEntry entry = entry_of();
-    if (entry.info.name == name) {
-      absl::StatusOr<RuleParamValues> values =
-          ResolveParams(entry.info, params);
+  for (const auto& [known, make] : kRuleFactories) {
+    if (known == name) {
+      const RuleInfo& info = *FindRule(name);
+      absl::StatusOr<RuleParamValues> values = ResolveParams(info, params);
       if (!values.ok()) return values.status();
-      return entry.make(entry.info, *values);
+      return make(info, *values);
     }
-    names.push_back(entry.info.name);
+    names.push_back(known);
   }
   const std::string text(name.data(), name.size());
   return absl::InvalidArgumentError(absl::StrCat(
       "unknown rule \"", Printable(name), "\"", Hint(text, "rules", names)));
-}
-
-std::vector<RuleInfo> ListRules() {
-  std::vector<RuleInfo> rules;
-  for (auto* entry_of : kRules) rules.push_back(entry_of().info);
-  return rules;
 }
 
 }  // namespace paramo

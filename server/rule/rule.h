@@ -1,5 +1,5 @@
 // Update rules: the arithmetic that turns a row and a gradient into a row.
-// Step 6 of the data path. One file per rule; rule.cc lists them.
+// Step 6 of the data path. One file per rule; registry.h lists them.
 #pragma once
 
 #include <cstddef>
@@ -11,41 +11,9 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "common/rules/rule_table.h"
 
 namespace paramo {
-
-// A hyper-parameter. Accepted: min <= value <= max, or value < max where
-// `below_max`; never NaN. Rules compute in f32, so a value that only rounding
-// to f32 would bring to an excluded bound is refused too.
-struct RuleParam {
-  std::string name;
-  double default_value = 0;
-  double min = 0;
-  double max = 0;
-  bool below_max = false;
-  std::string help;
-};
-
-// What a rule keeps of a row's past, behind the value: f32 that start at 0,
-// one per element or one per row.
-struct RuleSlot {
-  std::string name;
-  bool per_row = false;
-};
-
-struct RuleInfo {
-  std::string name;
-  std::string help;  // the formula
-  // In the order of the record; those per row come last.
-  std::vector<RuleSlot> slots;
-  std::vector<RuleParam> params;
-
-  // Floats of all slots of a row.
-  size_t SlotFloats(uint32_t dim) const;
-  // "mean[dim], mean_square[dim]", or "none". Rules of equal text can take
-  // over each other's rows.
-  std::string SlotsText() const;
-};
 
 // Rows to update and their gradients.
 //
@@ -96,8 +64,5 @@ class Rule {
 //                           its range; the text names what would be accepted
 absl::StatusOr<std::unique_ptr<Rule>> MakeRule(
     absl::string_view name, const std::map<std::string, double>& params);
-
-// Every rule, in order of name.
-std::vector<RuleInfo> ListRules();
 
 }  // namespace paramo

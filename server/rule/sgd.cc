@@ -32,17 +32,10 @@ struct Sgd {
 
 }  // namespace
 
-RuleEntry SgdEntry() {
-  RuleInfo info{.name = "sgd",
-                .help = "w' = w - lr g",
-                .slots = {},
-                .params = {LearningRate(0.01), WeightDecay()}};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            return std::make_unique<ElementwiseRule<Sgd>>(
-                info, Sgd{.lr = values.at("lr")}, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeSgdRule(const RuleInfo& info,
+                                  const RuleParamValues& values) {
+  return std::make_unique<ElementwiseRule<Sgd>>(
+      info, Sgd{.lr = values.at("lr")}, values.at("weight_decay"));
 }
 
 }  // namespace paramo

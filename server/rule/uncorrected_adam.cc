@@ -27,26 +27,15 @@ struct UncorrectedAdam {
 
 }  // namespace
 
-RuleEntry UncorrectedAdamEntry() {
-  const RuleInfo adam = AdamEntry().info;
-  RuleInfo info{
-      .name = "uncorrected_adam",
-      .help =
-          "m' = beta1 m + (1 - beta1) g; v' = beta2 v + (1 - beta2) g^2; "
-          "w' = w - lr m' / (sqrt(v') + eps)",
-      .slots = adam.slots,
-      .params = adam.params};
-  return {std::move(info),
-          [](const RuleInfo& info,
-             const RuleParamValues& values) -> std::unique_ptr<Rule> {
-            const UncorrectedAdam rule{{.lr = values.at("lr"),
-                                        .beta1 = values.at("beta1"),
-                                        .beta2 = values.at("beta2"),
-                                        .eps = values.at("eps"),
-                                        .decay = 0}};
-            return std::make_unique<ElementwiseRule<UncorrectedAdam>>(
-                info, rule, values.at("weight_decay"));
-          }};
+std::unique_ptr<Rule> MakeUncorrectedAdamRule(const RuleInfo& info,
+                                              const RuleParamValues& values) {
+  const UncorrectedAdam rule{{.lr = values.at("lr"),
+                              .beta1 = values.at("beta1"),
+                              .beta2 = values.at("beta2"),
+                              .eps = values.at("eps"),
+                              .decay = 0}};
+  return std::make_unique<ElementwiseRule<UncorrectedAdam>>(
+      info, rule, values.at("weight_decay"));
 }
 
 }  // namespace paramo

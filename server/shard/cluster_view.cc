@@ -25,8 +25,8 @@ absl::StatusOr<std::unique_ptr<Rule>> ReadRule(const v1::TableSpec& spec) {
                                              spec.rule().params().end());
   PARAMO_ASSIGN_OR_RETURN(std::unique_ptr<Rule> rule,
                           MakeRule(spec.rule().name(), params));
-  if (spec.has_tensor() && spec.rule().name() == "rowwise_adagrad" &&
-      params.contains("weight_decay")) {
+  if (spec.has_tensor() && rule->info().IsRowwise() &&
+      !rule->info().decouples_decay && params.contains("weight_decay")) {
     uint64_t elements = 1;
     for (const uint64_t size : spec.tensor().shape()) elements *= size;
     return IgnoreUnusedElements(std::move(rule), elements);

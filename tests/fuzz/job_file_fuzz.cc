@@ -8,9 +8,9 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_join.h"
 #include "common/base/limits.h"
+#include "common/rules/rule_table.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/compute/device_group.h"
-#include "worker/model/rule_schema.h"
 
 namespace paramo {
 namespace {
@@ -21,7 +21,7 @@ void Check(const JobFile& job) {
   PARAMO_CHECK(job.worker_batch() >= 1 && job.epochs >= 1);
   PARAMO_CHECK(!job.job.empty() && job.job.size() <= kTableNameBytesMax);
   PARAMO_CHECK(!job.table_prefix.empty());
-  PARAMO_CHECK(FindRuleSchema(job.rule) != nullptr);
+  PARAMO_CHECK(FindRule(job.rule) != nullptr);
   PARAMO_CHECK(job.dense() == !job.layers.empty());
   PARAMO_CHECK(job.TensorSeed(0) != 0);
   const BatchPlan plan = job.Plan(/*examples=*/100);

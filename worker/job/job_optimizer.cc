@@ -1,10 +1,11 @@
 #include "worker/job/job_optimizer.h"
 
+#include <algorithm>
 #include <string>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "worker/model/rule_schema.h"
+#include "common/rules/rule_table.h"
 
 namespace paramo {
 namespace {
@@ -14,17 +15,22 @@ constexpr int64_t kClocksMax = int64_t{1} << 53;
 // Bounds are above 0, and the servers keep them in f32.
 constexpr NumberRange kBound = {1e-30, 1e30};
 
+// Servers allow a rate of 0, which freezes a table. A job would train nothing.
+NumberRange RangeInJobFile(const RuleParam& param) {
+  return {param.name == "lr" ? std::max(param.min, 1e-30) : param.min,
+          param.below_max ? param.max * 0.999999 : param.max};
+}
+
 // The hyper-parameters of `rule` are keys beside its name. The learning rate is
 // compulsory unless `parameters` has one already.
-void ReadParameters(YamlMap& map, const RuleSchema& rule,
+void ReadParameters(YamlMap& map, const RuleInfo& rule,
                     std::map<std::string, double>& parameters) {
-  for (const RuleSchema::Parameter& parameter : rule.parameters) {
+  for (const RuleParam& parameter : rule.params) {
     double value = parameter.default_value;
-    map.Number(parameter.name, value, {parameter.min, parameter.max});
-    if (map.Find(parameter.name) != nullptr) {
+    map.Number(parameter.name.c_str(), value, RangeInJobFile(parameter));
+    if (map.Find(parameter.name.c_str()) != nullptr) {
       parameters[parameter.name] = value;
-    } else if (parameter.name == absl::string_view("lr") &&
-               parameters.count("lr") == 0) {
+    } else if (parameter.name == "lr" && parameters.count("lr") == 0) {
       map.Required();
     }
   }
@@ -61,16 +67,14 @@ void ReadSchedule(YamlMap& map, Schedule& schedule) {
 }  // namespace
 
 void ReadOptimizer(YamlMap& optimizer, JobFile& job) {
-  std::vector<std::string> rules;
-  for (const RuleSchema& rule : RuleSchemas()) rules.push_back(rule.name);
-  optimizer.Choice("rule", job.rule, rules).Required();
+  optimizer.Choice("rule", job.rule, ListOfferedRules()).Required();
   optimizer.Map("clipping",
                 [&](YamlMap& map) { ReadClipping(map, job.clipping); });
   optimizer.Map("schedule",
                 [&](YamlMap& map) { ReadSchedule(map, job.schedule); });
   RefuseEmpty(optimizer, "clipping", "give value, norm or both");
   RefuseEmpty(optimizer, "schedule", "give warmup, kind or both");
-  const RuleSchema* rule = FindRuleSchema(job.rule);
+  const RuleInfo* rule = FindRule(job.rule);
   if (rule == nullptr) return;  // the error is recorded
   ReadParameters(optimizer, *rule, job.rule_params);
 }
@@ -82,7 +86,7 @@ void ReadAveraging(YamlMap& averaging, JobFile& job) {
   outer.rule = "sgd";
   averaging.Choice("rule", outer.rule, {"sgd", "nesterov"});
   outer.rule_params["lr"] = 1;  // plain averaging
-  ReadParameters(averaging, *FindRuleSchema(outer.rule), outer.rule_params);
+  ReadParameters(averaging, *FindRule(outer.rule), outer.rule_params);
 }
 
 absl::Status CheckAveraging(const YamlNode& root, const JobFile& job) {

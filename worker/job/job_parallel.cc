@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "common/config/yaml.h"
+#include "common/rules/rule_table.h"
 #include "worker/job/job_file.h"
 #include "worker/job/job_strategy.h"
 
@@ -97,8 +98,7 @@ absl::Status CheckPipeline(const YamlNode& root, const JobFile& job) {
 }
 
 absl::Status CheckTensorParallel(const YamlNode& root, const JobFile& job) {
-  if (job.rule == "rowwise_adagrad" || job.rule == "partial_rowwise_adam" ||
-      job.clipping.norm > 0) {
+  if (FindRule(job.rule)->IsRowwise() || job.clipping.norm > 0) {
     return root.Find("optimizer")
         ->Error(
             "row-wise rules and clipping.norm act on whole blocks, which "

@@ -6,6 +6,7 @@
 
 #include "absl/strings/str_format.h"
 #include "common/base/log.h"
+#include "common/rules/rule_table.h"
 
 namespace paramo {
 namespace {
@@ -16,21 +17,14 @@ namespace {
 constexpr double kShareExponent = 0.75;
 constexpr double kWarmupSteps = 30;
 
-// Whether a step is proportional to the gradient.
 bool IsLinearRule(const JobFile& job) {
-  return job.rule == "sgd" || job.rule == "momentum" || job.rule == "nesterov";
-}
-
-// Whether the rule divides by the root of the sum of all squared gradients.
-bool IsAccumulatingRule(const JobFile& job) {
-  return job.rule == "adagrad" || job.rule == "rowwise_adagrad" ||
-         job.rule == "ftrl";
+  return FindRule(job.rule)->step_size == StepSize::kProportional;
 }
 
 bool HasCoupledDecay(const JobFile& job) {
   const auto decay = job.rule_params.find("weight_decay");
   return decay != job.rule_params.end() && decay->second > 0 &&
-         job.rule != "adamw" && job.rule != "partial_rowwise_adam";
+         !FindRule(job.rule)->decouples_decay;
 }
 
 }  // namespace
@@ -65,7 +59,9 @@ double StepScale::ComputeRateFactor(uint64_t clock) const {
   if (job_.version < 2 || has_rounds_) return 1;
   const double share = 1 / static_cast<double>(job_.workers);
   if (IsLinearRule(job_)) return share;
-  if (!IsAccumulatingRule(job_)) return std::pow(share, kShareExponent);
+  if (FindRule(job_.rule)->step_size == StepSize::kFixed) {
+    return std::pow(share, kShareExponent);
+  }
   // The sum of squares grows with the number of pushes, so only the first,
   // large steps need damping. A short job warms up for a third of its steps.
   const double steps =

@@ -9,8 +9,8 @@ paramo_library(worker/model/core
 paramo_library(worker/model
   SOURCES classifier.cc feature_model_blas.cc
           initial_weights.cc link.cc local_steps.cc metrics.cc mlp.cc
-          penalty.cc reference_rule.cc rule_schema.cc
+          penalty.cc reference_rule.cc
           device/device_feature_model.cc device/device_link.cc device/device_mlp.cc
-  DEPS paramo::common_base paramo::worker_compute paramo::worker_data
+  DEPS paramo::common_base paramo::common_rules paramo::worker_compute paramo::worker_data
        paramo::worker_model_core absl::strings absl::span
   PRIVATE_DEPS nlohmann_json::nlohmann_json PkgConfig::HWY)

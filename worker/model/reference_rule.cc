@@ -4,7 +4,7 @@
 #include <cmath>
 
 #include "common/base/check.h"
-#include "worker/model/rule_schema.h"
+#include "common/rules/rule_table.h"
 
 namespace paramo {
 
@@ -142,7 +142,7 @@ void ReferenceRule::Ftrl(const RowStep& s) {
 }
 
 ReferenceRule::Step ReferenceRule::StepOf(const std::string& rule) {
-  PARAMO_CHECK(FindRuleSchema(rule) != nullptr);
+  PARAMO_CHECK(FindRule(rule) != nullptr);
   static const auto* const kSteps = new std::map<std::string, Step>{
       {"adagrad", &Adagrad},
       {"adam", &Adam},
@@ -162,7 +162,7 @@ ReferenceRule::ReferenceRule(const std::string& rule,
                              size_t dim)
     : step_(StepOf(rule)), dim_(dim) {
   Parameters all = parameters;
-  for (const auto& parameter : FindRuleSchema(rule)->parameters) {
+  for (const auto& parameter : FindRule(rule)->params) {
     all.try_emplace(parameter.name, parameter.default_value);
   }
   settings_ = {.lr = all["lr"],

@@ -18,7 +18,7 @@ class ReferenceRule {
  public:
   using Parameters = std::map<std::string, double>;
 
-  // `rule` is one of RuleSchemas(); parameters left out take their defaults.
+  // `rule` is in ListOfferedRules(); parameters left out take their defaults.
   ReferenceRule(const std::string& rule, const Parameters& parameters,
                 size_t rows, size_t dim);
 

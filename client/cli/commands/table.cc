@@ -1,5 +1,6 @@
 // `paramo table ...`, except export.
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/table_spec.h"
@@ -8,6 +9,7 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/routing/features.h"
+#include "common/rules/rule_table.h"
 #include "paramo/tensor.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -74,12 +76,8 @@ int RunTableCreate(const Args& args) {
            "the number of floats in a sparse table's row")
       .Default("")
       .FlagOnly();
-  config
-      .Choice("rule", table.rule,
-              {"sgd", "momentum", "nesterov", "adagrad", "rowwise_adagrad",
-               "rmsprop", "adam", "adamw", "partial_rowwise_adam", "ftrl"},
-              "sgd, momentum, nesterov, [rowwise_]adagrad, rmsprop, "
-              "adam, adamw, partial_rowwise_adam, ftrl")
+  const std::string rules = absl::StrJoin(ListOfferedRules(), ", ");
+  config.Choice("rule", table.rule, ListOfferedRules(), rules.c_str())
       .Unit("RULE")
       .FlagOnly();
   config

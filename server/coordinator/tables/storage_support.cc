@@ -1,15 +1,18 @@
 #include "server/coordinator/tables/storage_support.h"
 
 #include <algorithm>
+#include <optional>
 #include <string>
+#include <utility>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/latest_rule.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/storage_formats.h"
+#include "common/rules/rule_table.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
-#include "server/coordinator/tables/optional_rule_params.h"
 
 namespace paramo {
 namespace {
@@ -28,54 +31,56 @@ bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
   });
 }
 
-// Returns the part of `rule` that needs Capability::kRuleOptions, or "".
-std::string NewRuleOption(const v1::UpdateRule& rule) {
-  if (rule.name() == "partial_rowwise_adam") return "rule partial_rowwise_adam";
-  for (const std::string& name : OptionalRuleParams(rule.name())) {
-    const auto param = rule.params().find(name);
-    if (param != rule.params().end() && param->second != 0) {
-      return absl::StrCat("the rule parameter ", name);
+// Returns the options of `spec` that older servers lack, each with its name.
+std::vector<std::pair<Capability, std::string>> ListNewOptions(
+    const v1::TableSpec& spec) {
+  std::vector<std::pair<Capability, std::string>> options;
+  if (const RuleInfo* rule = FindRule(spec.rule().name())) {
+    if (rule->needs) options.emplace_back(*rule->needs, "rule " + rule->name);
+    for (const RuleParam& param : rule->params) {
+      const auto given = spec.rule().params().find(param.name);
+      if (param.needs && given != spec.rule().params().end() &&
+          given->second != 0) {
+        options.emplace_back(*param.needs, "the rule parameter " + param.name);
+      }
     }
   }
-  return "";
+  if (spec.max_rows() > 0) {
+    options.emplace_back(Capability::kRowLimits,
+                         "max_rows and alterable admission and expiry");
+  }
+  if (spec.storage() != v1::STORAGE_F32) {
+    options.emplace_back(
+        Capability::k16BitStorage,
+        absl::StrCat("storage ", StorageFormatName(spec.storage())));
+  }
+  if (spec.rule().name() == kLatestRule) {
+    options.emplace_back(Capability::kLatestRule, "data positions");
+  }
+  return options;
 }
 
 // Returns an option of `spec` that `server` lacks, or "".
 template <typename Server>
 std::string MissingOption(const Server& server, const v1::TableSpec& spec) {
-  if (std::string option = NewRuleOption(spec.rule());
-      !option.empty() && !HasCapability(server, Capability::kRuleOptions)) {
-    return option;
-  }
-  if (spec.max_rows() > 0 && !HasCapability(server, Capability::kRowLimits)) {
-    return "max_rows and alterable admission and expiry";
-  }
-  if (spec.storage() != v1::STORAGE_F32 &&
-      !HasCapability(server, Capability::k16BitStorage)) {
-    return absl::StrCat("storage ", StorageFormatName(spec.storage()));
-  }
-  if (spec.rule().name() == "uncorrected_adam" &&
-      !HasCapability(server, Capability::kUncorrectedAdam)) {
-    return "rule uncorrected_adam";
-  }
-  if (spec.rule().name() == kLatestRule &&
-      !HasCapability(server, Capability::kLatestRule)) {
-    return "data positions";
+  for (const auto& [capability, name] : ListNewOptions(spec)) {
+    if (!HasCapability(server, capability)) return name;
   }
   return "";
 }
 
-const char* FirstReleaseWith(const v1::TableSpec& spec) {
-  if (!NewRuleOption(spec.rule()).empty()) return "0.5.0";
-  return spec.rule().name() == kLatestRule || spec.max_rows() > 0 ? "0.4.0"
-                                                                  : "0.3.0";
+std::string FirstReleaseFor(const v1::TableSpec& spec) {
+  std::vector<Capability> needed;
+  for (const auto& option : ListNewOptions(spec)) {
+    needed.push_back(option.first);
+  }
+  return FirstReleaseWith(needed);
 }
 
 }  // namespace
 
 bool NeedsNewServers(const v1::TableSpec& spec) {
-  const v1::Server without_capabilities;
-  return !MissingOption(without_capabilities, spec).empty();
+  return !ListNewOptions(spec).empty();
 }
 
 absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
@@ -83,20 +88,26 @@ absl::Status CheckServersSupportStorage(const v1::ClusterState& state,
   for (const v1::Server& server : state.servers()) {
     const std::string missing = MissingOption(server, spec);
     if (missing.empty() || IsRetired(state, server)) continue;
-    return absl::FailedPreconditionError(absl::StrCat(
-        "server ", server.id(), " runs ", server.build(), ", which lacks ",
-        missing, "; upgrade it to ", FirstReleaseWith(spec),
-        " or later, or drain and stop it"));
+    return absl::FailedPreconditionError(
+        absl::StrCat("server ", server.id(), " runs ", server.build(),
+                     ", which lacks ", missing, "; upgrade it to ",
+                     FirstReleaseFor(spec), " or later, or drain and stop it"));
   }
   return absl::OkStatus();
 }
 
 bool SupportsAllTables(const v1::RegisterServerRequest& server) {
-  return HasCapability(server, Capability::k16BitStorage) &&
-         HasCapability(server, Capability::kUncorrectedAdam) &&
-         HasCapability(server, Capability::kRowLimits) &&
-         HasCapability(server, Capability::kRuleOptions) &&
-         HasCapability(server, Capability::kLatestRule);
+  const auto has = [&](std::optional<Capability> needs) {
+    return !needs || HasCapability(server, *needs);
+  };
+  for (const RuleInfo& rule : ListRules()) {
+    if (!has(rule.needs) ||
+        !std::ranges::all_of(rule.params, has, &RuleParam::needs)) {
+      return false;
+    }
+  }
+  return has(Capability::k16BitStorage) && has(Capability::kRowLimits) &&
+         has(Capability::kLatestRule);
 }
 
 absl::Status CheckServerSupportsTables(
@@ -107,7 +118,7 @@ absl::Status CheckServerSupportsTables(
     return absl::FailedPreconditionError(absl::StrCat(
         "table ", table.spec().name(), " has ", missing, ", which ",
         server.build(), " lacks; upgrade this server to ",
-        FirstReleaseWith(table.spec()), " or later"));
+        FirstReleaseFor(table.spec()), " or later"));
   }
   return absl::OkStatus();
 }

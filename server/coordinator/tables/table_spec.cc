@@ -12,8 +12,8 @@
 #include "common/codec/codec.h"
 #include "common/routing/features.h"
 #include "common/routing/storage_formats.h"
+#include "common/rules/rule_table.h"
 #include "paramo/v1/cluster.pb.h"
-#include "server/coordinator/tables/optional_rule_params.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -147,6 +147,17 @@ void CompareGradientOptions(const v1::TableSpec& there,
 std::string ShapeText(const v1::TableSpec& spec) {
   if (!spec.has_tensor()) return "none";
   return absl::StrCat("[", absl::StrJoin(spec.tensor().shape(), ", "), "]");
+}
+
+// Returns the parameters that a stored spec omits while they are 0.
+std::vector<std::string> OptionalRuleParams(const std::string& name) {
+  std::vector<std::string> names;
+  if (const RuleInfo* rule = FindRule(name)) {
+    for (const RuleParam& param : rule->params) {
+      if (param.needs) names.push_back(param.name);
+    }
+  }
+  return names;
 }
 
 // Returns the parameters of a normalised rule, with the ones that it omits.

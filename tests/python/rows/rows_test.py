@@ -1,5 +1,6 @@
 """Assign, delete, read, scan, the row lifecycle and learning-rate scales."""
 
+import subprocess
 import time
 
 import numpy as np
@@ -10,6 +11,7 @@ from numpy.testing import assert_array_equal
 from support.storage_cluster import StorageCluster
 
 import paramo
+from paramo.local import binary
 
 RULES = paramo.Rule.__subclasses__()
 
@@ -50,6 +52,25 @@ def test_copied_tensors_train_identically(cluster, name, rule):
     for dense in source, copy:
         dense.push(grads)
     np.testing.assert_equal(copy.pull(), source.pull())
+
+
+def test_each_rule_of_the_cli_has_a_class_with_its_defaults(
+        cluster, address, name):
+    def create(rule):
+        return subprocess.run(
+            [binary("paramo"), "table", "create", f"{name}-{rule}", "--dim=1",
+             f"--rule={rule}", f"--address={address}"],
+            capture_output=True, text=True)
+
+    offered = create("none").stderr.partition("one of ")[2].strip().split(", ")
+    classes = {x.name: x for x in RULES if x is not paramo.UncorrectedAdam}
+    assert sorted(offered) == sorted(classes)
+    for rule in offered:
+        create(rule).check_returncode()
+        # Opening a table fails if a parameter differs.
+        cluster.table(f"{name}-{rule}", dim=1, rule=classes[rule]())
+        with pytest.raises(paramo.ParamoError, match="lr"):
+            cluster.table(f"{name}-{rule}", dim=1, rule=classes[rule](lr=7))
 
 
 def test_assign_keeps_the_state_that_it_is_not_given(cluster, name):

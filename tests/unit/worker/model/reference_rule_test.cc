@@ -12,9 +12,9 @@
 #include <vector>
 
 #include "common/base/random.h"
+#include "common/rules/rule_table.h"
 #include "server/rule/row_header.h"
 #include "server/rule/rule.h"
-#include "worker/model/rule_schema.h"
 
 namespace paramo {
 namespace {
@@ -83,9 +83,9 @@ void ExpectSameAsServers(const std::string& rule,
 }
 
 TEST(ReferenceRule, EveryRuleEqualsTheServers) {
-  for (const RuleSchema& schema : RuleSchemas()) {
-    ExpectSameAsServers(schema.name, {});
-    ExpectSameAsServers(schema.name, {{"lr", 0.3}});
+  for (const std::string& name : ListOfferedRules()) {
+    ExpectSameAsServers(name, {});
+    ExpectSameAsServers(name, {{"lr", 0.3}});
   }
 }
 TEST(ReferenceRule, HyperParametersAreThoseOfTheServers) {
@@ -159,32 +159,32 @@ TEST(ReferenceRule, EveryRuleMatchesTheGoldenVectorsBitForBit) {
       seen.insert(golden->rule);
     }
   }
-  for (const RuleSchema& schema : RuleSchemas()) {
-    EXPECT_EQ(seen.count(schema.name), 1u) << schema.name;
+  for (const std::string& name : ListOfferedRules()) {
+    EXPECT_EQ(seen.count(name), 1u) << name;
   }
 }
 
 // Rows of their own: adam's step count of a row moves with that row only.
 TEST(ReferenceRule, ARowAloneIsStepped) {
-  for (const RuleSchema& schema : RuleSchemas()) {
-    ReferenceRule table(schema.name, {{"lr", 0.1}}, /*rows=*/3, /*dim=*/2);
-    ReferenceRule row(schema.name, {{"lr", 0.1}}, /*rows=*/1, /*dim=*/2);
+  for (const std::string& name : ListOfferedRules()) {
+    ReferenceRule table(name, {{"lr", 0.1}}, /*rows=*/3, /*dim=*/2);
+    ReferenceRule row(name, {{"lr", 0.1}}, /*rows=*/1, /*dim=*/2);
     std::vector<float> in_table = {1, 2}, alone = {1, 2}, other = {5, 5};
     const std::vector<float> gradient = {0.5f, -0.25f};
     table.Apply(0, gradient, absl::MakeSpan(other));
     for (int step = 0; step < 3; ++step) {
       table.Apply(2, gradient, absl::MakeSpan(in_table));
       row.Apply(0, gradient, absl::MakeSpan(alone));
-      EXPECT_EQ(in_table, alone) << schema.name;
+      EXPECT_EQ(in_table, alone) << name;
     }
   }
 }
 
 // The last row of a tensor: its unused elements have gradients of 0.
 TEST(ReferenceRule, AShortRowIsOneWithZerosBehindIt) {
-  for (const RuleSchema& schema : RuleSchemas()) {
-    ReferenceRule full(schema.name, {}, /*rows=*/1, /*dim=*/4);
-    ReferenceRule part(schema.name, {}, /*rows=*/1, /*dim=*/4);
+  for (const std::string& name : ListOfferedRules()) {
+    ReferenceRule full(name, {}, /*rows=*/1, /*dim=*/4);
+    ReferenceRule part(name, {}, /*rows=*/1, /*dim=*/4);
     std::vector<float> whole = {1, 2, 0, 0}, cut = {1, 2};
     for (int step = 0; step < 3; ++step) {
       full.Apply(0, std::vector<float>{0.5f, -0.25f, 0, 0},
@@ -192,38 +192,13 @@ TEST(ReferenceRule, AShortRowIsOneWithZerosBehindIt) {
       part.Apply(0, std::vector<float>{0.5f, -0.25f}, absl::MakeSpan(cut));
     }
     EXPECT_EQ(cut, std::vector<float>(whole.begin(), whole.begin() + 2))
-        << schema.name;
-  }
-}
-
-// What a job file accepts, the servers accept.
-TEST(ReferenceRule, SchemasAreThoseOfTheServers) {
-  std::vector<RuleInfo> served = ListRules();
-  std::erase_if(
-      served, [](const RuleInfo& rule) { return rule.name == kRuleOfTheSdk; });
-  EXPECT_EQ(RuleSchemas().size(), served.size());
-  for (const RuleSchema& schema : RuleSchemas()) {
-    auto info = std::find_if(
-        served.begin(), served.end(),
-        [&](const RuleInfo& rule) { return rule.name == schema.name; });
-    ASSERT_NE(info, served.end()) << schema.name;
-    EXPECT_EQ(schema.parameters.size(), info->params.size()) << schema.name;
-    for (const RuleSchema::Parameter& parameter : schema.parameters) {
-      auto same = std::find_if(
-          info->params.begin(), info->params.end(),
-          [&](const RuleParam& p) { return p.name == parameter.name; });
-      ASSERT_NE(same, info->params.end()) << schema.name << parameter.name;
-      EXPECT_EQ(same->default_value, parameter.default_value)
-          << schema.name << "." << parameter.name;
-      EXPECT_GE(parameter.min, same->min) << schema.name << parameter.name;
-      EXPECT_LE(parameter.max, same->max) << schema.name << parameter.name;
-    }
+        << name;
   }
 }
 
 TEST(ReferenceRule, FindsNoRuleByAnotherName) {
-  EXPECT_EQ(FindRuleSchema("SGD"), nullptr);
-  EXPECT_EQ(FindRuleSchema(""), nullptr);
+  EXPECT_EQ(FindRule("SGD"), nullptr);
+  EXPECT_EQ(FindRule(""), nullptr);
 }
 
 }  // namespace
