@@ -22,7 +22,7 @@ JOB = {"workers": 1, "epochs": 1, "examples": 1, "batch": 1, "lease_ms": 60_000,
 
 def documented():
     """Maps each method in the manual to the columns that say yes."""
-    text = (SOURCE / "docs/operate/security.md").read_text()
+    text = (SOURCE / "docs/formats/permissions.md").read_text()
     table = {}
     for service, names, cells in re.findall(
             r"^\| `(\w+)`: (.*?) \|(.*)\|$", text, re.MULTILINE):

@@ -31,7 +31,7 @@ def advised_commands(cluster, *arguments):
 
 
 def test_the_steps_bring_back_models_jobs_quotas_and_schedules(tmp_path):
-    backups = tmp_path / "backups"
+    store = tmp_path / "snapshots"
     with PatientCluster(shards=2) as lost, paramo.connect(lost.address) as old:
         table = make_model(old, "ads.clicks")
         make_model(old, "feed.ranker")
@@ -42,7 +42,7 @@ def test_the_steps_bring_back_models_jobs_quotas_and_schedules(tmp_path):
             raise InterruptedError
         old.models.publish("ads.clicks", tmp_path / "versions")
         cli(old, "quota", "set", "ads.", "--bytes", "200GB", "--rate", "100MB")
-        old.set_snapshot_schedule("hourly", backups, every=3600, keep=24)
+        old.set_snapshot_schedule("hourly", store, every=3600, keep=24)
         name = wait_until(lambda: old.snapshot_schedules()[0].last_snapshot)
         rows, settings = contents(table), list_settings(old)
 
@@ -54,15 +54,15 @@ def test_the_steps_bring_back_models_jobs_quotas_and_schedules(tmp_path):
         paramo.connect(local.address) as new,
         Terminal(tmp_path) as terminal,
     ):
-        snapshot = name, "--from", backups
+        snapshot = name, "--from", store
         quota, schedule = advised_commands(new, *snapshot)
         assert quota in steps
-        assert schedule.replace(str(backups), "backups") in steps
+        assert schedule.replace(str(store), "snapshots") in steps
         # The quota does not concern this model, and a copy replaces nothing.
         model = "--model", "feed.ranker"
         assert advised_commands(new, *snapshot, *model) == [schedule]
         assert not advised_commands(new, *snapshot, "--prefix", "copy.")
-        restored = new.restore(name, backups, tables="ads.clicks.rows")
+        restored = new.restore(name, store, tables="ads.clicks.rows")
         assert [x.split("`")[1] for x in restored.warnings] == [quota, schedule]
         new.drop("ads.clicks.rows")
 
