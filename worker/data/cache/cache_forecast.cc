@@ -28,7 +28,7 @@ void CacheForecast::Observe(double input_bytes, uint64_t cache_bytes) {
   if (cache_bytes < RecordFile::kMemoryBytes || std::exchange(logged_, true)) {
     return;
   }
-  // A pipe has no size. The first write reports an unusable folder.
+  // Skips the forecast if the input's size or the free space is unknown.
   struct statvfs disk = {};
   if (input_bytes == 0 || ::statvfs(cache_dir_.c_str(), &disk) != 0) return;
   const double needed = all_input_bytes_ / shares_ / input_bytes * cache_bytes;

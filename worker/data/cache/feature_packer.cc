@@ -12,7 +12,7 @@
 namespace paramo {
 namespace {
 
-// The four bits of a category say how many bytes fewer than a key it takes.
+// A category's four-bit tag is kKeyBytes minus its stored length.
 constexpr size_t kKeyBytes = sizeof(uint64_t);
 
 uint64_t KeyOfText(uint64_t column_key, absl::string_view text) {
