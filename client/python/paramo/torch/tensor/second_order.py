@@ -27,7 +27,7 @@ def refusal(table: str) -> Exception:
 
 
 def guard(table: str, grad: Tensor, inputs: Sequence[Tensor]) -> Tensor:
-    """Makes the detached `grad` a function of `inputs` that has no backward."""
+    """Returns `grad`, changed so that differentiating it raises an error."""
     return _attach(functools.partial(refusal, table), grad, inputs)
 
 
