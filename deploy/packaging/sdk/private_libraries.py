@@ -19,7 +19,9 @@ from pathlib import Path
 
 from shared_library import SharedLibrary
 
-PRIVATE = re.compile(r"lib(absl_|address_sorting|gpr|grpc|protobuf|re2|upb)")
+PRIVATE = re.compile(
+    r"lib(absl_|address_sorting|gpr|grpc|protobuf|re2|upb|utf8_)"
+)
 
 
 def main(library: Path, folder: Path) -> None:

@@ -15,10 +15,11 @@ from typing import Any
 # the prefix as without, and the library's hash table stays valid.
 SYMBOL_PREFIX = b"paramo_xucsapn_"
 
-PT_LOAD, PT_NOTE, PF_R = 1, 4, 4
+PT_LOAD, PT_NOTE, PT_PHDR, PF_R = 1, 4, 6, 4
 SHT_DYNAMIC, SHT_DYNSYM = 6, 11
 SHT_GNU_HASH, SHT_GNU_VERNEED = 0x6FFFFFF6, 0x6FFFFFFE
-DT_NEEDED, DT_STRTAB, DT_STRSZ, DT_SONAME, DT_RUNPATH = 1, 5, 10, 14, 29
+DT_NEEDED, DT_STRTAB, DT_STRSZ, DT_SONAME = 1, 5, 10, 14
+DT_RPATH, DT_RUNPATH = 15, 29
 
 
 def _structure(fields: str) -> Any:
@@ -53,7 +54,7 @@ class SharedLibrary:
         self._path = path
         if not self._data.startswith(b"\x7fELF\2\1"):
             raise ValueError(f"{path} is not a 64-bit little-endian ELF file")
-        header = Header.from_buffer(self._data)
+        header = self._header = Header.from_buffer(self._data)
         self._segments = self._view(Segment * header.phnum, header.phoff)
         sections = self._view(Section * header.shnum, header.shoff)
         self._sections = {section.type: section for section in sections}
@@ -94,9 +95,18 @@ class SharedLibrary:
                 offset += need.next
 
     def replace_soname_with_run_path(self, run_path: str) -> None:
-        """Without a soname, the loader knows the library by its file name."""
-        (entry,) = (x for x in self._dynamic if x.tag == DT_SONAME)
-        entry.tag, entry.value = DT_RUNPATH, self._add_string(run_path.encode())
+        """Without a soname, the loader knows the library by its file name.
+
+        The directories that the original file searched follow `run_path`.
+        """
+        old = [x for x in self._dynamic if x.tag in (DT_RPATH, DT_RUNPATH)]
+        for entry in old:
+            text = self._string(entry.value).decode()
+            run_path += ":" + text.replace("$ORIGIN", str(self._path.parent))
+        (soname,) = (x for x in self._dynamic if x.tag == DT_SONAME)
+        offset = self._add_string(run_path.encode())
+        for entry in soname, *old:
+            entry.tag, entry.value = DT_RUNPATH, offset
 
     def save(self, path: Path) -> None:
         """Replaces `path`, without disturbing programs that have loaded it."""
@@ -108,24 +118,32 @@ class SharedLibrary:
         for entry in self._dynamic:
             entry.value = changes.get(entry.tag, entry.value)
         draft = path.with_name(f"{path.name}.new")
-        draft.write_bytes(self._data.ljust(table.offset, b"\0") + self._strings)
+        data = self._data.ljust(table.offset, b"\0") + self._strings
+        start, segments = self._header.phoff, bytes(self._segments)
+        data = data.ljust(start, b"\0")
+        data[start : start + len(segments)] = segments
+        draft.write_bytes(data)
         draft.chmod(self._mode)
         draft.replace(path)
 
     def _add_segment(self, size: int) -> Any:
-        # The segment table cannot grow, so the new entry replaces that of the
-        # first note. The note itself remains as a section.
         segments = [Segment.from_buffer_copy(x) for x in self._segments]
-        notes = [x for x in segments if x.type == PT_NOTE]
-        if not notes:
-            raise ValueError(f"link {self._path} with --build-id")
-        segments.remove(notes[0])
         *_, last = (x for x in segments if x.type == PT_LOAD)
         new = Segment(PT_LOAD, PF_R, filesz=size, memsz=size, align=last.align)
         new.offset = _round_up(len(self._data), last.align)
         new.vaddr = new.paddr = _round_up(last.vaddr + last.memsz, last.align)
         segments.insert(segments.index(last) + 1, new)
-        self._segments[:] = segments
+        # The segment table cannot grow in place, so the new entry replaces that
+        # of the first note. The note itself remains as a section.
+        if notes := [x for x in segments if x.type == PT_NOTE]:
+            segments.remove(notes[0])
+        else:
+            # conda-forge's libraries have no note, so the table moves to the
+            # end of the file. The loader copies a table that is not mapped.
+            segments = [x for x in segments if x.type != PT_PHDR]
+            self._header.phoff = _round_up(new.offset + size, 8)
+        self._header.phnum = len(segments)
+        self._segments = (Segment * len(segments))(*segments)
         return new
 
     def _view(self, structure: Any, offset: int) -> Any:

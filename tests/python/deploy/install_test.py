@@ -171,3 +171,31 @@ def soak_pip_installs_a_working_cluster():
     assert run("venv/bin/python", "-c", PYTHON_TRAINER) == FITTED
     with dev_cluster("venv/bin/paramo") as address:
         run("venv/bin/paramo", "status", PARAMO_ADDRESS=address)
+
+
+@pytest.mark.parametrize("build_id", ["sha1", "none"])
+def test_a_private_copy_works_with_or_without_a_note(tmp_path, build_id):
+    """conda-forge's libraries have no note, and a run path of their own."""
+    prefix, private = tmp_path / "lib", tmp_path / "private"
+    prefix.mkdir()
+
+    def link(path, source, *flags):
+        subprocess.run(["g++", "-fPIC", "-fcf-protection=none", "-xc++", "-",
+                        "-o", path, f"-L{prefix}", *flags],
+                       input=source, text=True, check=True)
+
+    link(prefix / "libplain.so", "int Plain() { return 7; }", "-shared")
+    link(prefix / "libupb_x.so", "int Plain(); void Throw() { throw Plain(); }",
+         "-shared", "-lplain", f"-Wl,--build-id={build_id},-soname,libupb_x.so",
+         "-Wl,-rpath,$ORIGIN")
+    sdk = tmp_path / "libsdk.so"
+    link(sdk, "void Throw(); "
+         "int Get() { try { Throw(); } catch (int x) { return x; } return 0; }",
+         "-shared", "-lupb_x", f"-Wl,-rpath,{private}:{prefix}")
+    script = SOURCE / "deploy/packaging/sdk/private_libraries.py"
+    subprocess.run([sys.executable, "-B", script, sdk, private], check=True)
+    # The program's own Throw must not replace the private one.
+    link(tmp_path / "main",
+         "int Get(); void Throw() {} int main() { return Get(); }",
+         "-rdynamic", "-xnone", sdk)
+    assert subprocess.run([tmp_path / "main"]).returncode == 7
