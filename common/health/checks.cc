@@ -446,8 +446,8 @@ Result IncompleteBackups(const Observation& seen) {
   if (!reported) return std::nullopt;
   if (missing.empty()) return Good("nothing is missing");
   return Finding{"", Verdict::kCare,
-                 "missing from the latest backup: " + JoinNames(missing),
-                 "take another backup while nobody resets or resumes them"};
+                 "missing from the latest snapshot: " + JoinNames(missing),
+                 "take another snapshot while nobody resets or resumes them"};
 }
 
 Result Schedules(const Observation& seen) {

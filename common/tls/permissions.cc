@@ -24,7 +24,7 @@ struct Permission {
 constexpr unsigned kWriters = kAdmin | kTrainer;
 constexpr unsigned kClients = kWriters | kReader;
 
-// docs/operate/security.md has the same table, and a test compares every cell.
+// docs/formats/permissions.md has the same table; a test compares every cell.
 constexpr Permission kPermissions[] = {
     {"grpc.health.v1.Health/Check", kNode | kClients | kSite, kScoped},
     {"grpc.health.v1.Health/Watch", kNode | kClients | kSite, kScoped},

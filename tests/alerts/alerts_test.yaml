@@ -65,7 +65,7 @@ tests:
       - expr: *firing
         eval_time: 25m
         exp_samples: [{labels: '{alertname="ParamoSnapshotTooOld"}', value: 1}]
-  - name: The latest backup lacks a model
+  - name: The latest snapshot lacks a model
     interval: 1m
     input_series:
       - {series: 'paramo_coordinator_snapshot_missing{job="paramo"}', values: NaN+0x19 stale}

@@ -160,7 +160,7 @@ int RunSnapshotCreate(const Args& args) {
   config.Switch("full", options.full, "share no files with earlier snapshots")
       .FlagOnly();
   flags.AddTo(config);
-  config.Example("paramo snapshot create monday --to /mnt/backups");
+  config.Example("paramo snapshot create monday --to /mnt/paramo");
   config.Example("paramo snapshot create v2 --to s3://models/ads --table ads");
   if (auto status = config.ParseMain(args)) return *status;
   return WithProgress([&](const ProgressCallback& progress) {
@@ -212,7 +212,7 @@ int RunSnapshotRestore(const Args& args) {
       .FlagOnly();
   flags.AddTo(config);
   config.Check([&] { return ReadRenames(renames, options); });
-  config.Example("paramo snapshot restore monday --from /mnt/backups");
+  config.Example("paramo snapshot restore monday --from /mnt/paramo");
   config.Example("paramo snapshot restore v2 --from s3://models --prefix old.");
   if (auto status = config.ParseMain(args)) return *status;
   options.jobs = !no_jobs;
@@ -277,7 +277,7 @@ int RunSnapshotSchedule(const Args& args) {
       .FlagOnly();
   flags.AddTo(config);
   config.Example(
-      "paramo snapshot schedule hourly --to /mnt/backups --every 1h --keep 24");
+      "paramo snapshot schedule hourly --to /mnt/paramo --every 1h --keep 24");
   if (auto status = config.ParseMain(args)) return *status;
   schedule.interval_seconds = absl::ToDoubleSeconds(every);
   schedule.mtbf_seconds = absl::ToDoubleSeconds(mtbf);

@@ -45,7 +45,7 @@ int RunSnapshotDescribe(const Args& args) {
   Config config("paramo snapshot describe",
                 "shows a snapshot's tables and jobs");
   StoredSnapshotFlags flags(config);
-  config.Example("paramo snapshot describe monday --from /mnt/backups");
+  config.Example("paramo snapshot describe monday --from /mnt/paramo");
   if (auto status = config.ParseMain(args)) return *status;
   return ShowSnapshot(flags.format, "snapshot",
                       DescribeSnapshot(flags.name, flags.url));
@@ -54,7 +54,7 @@ int RunSnapshotDescribe(const Args& args) {
 int RunSnapshotVerify(const Args& args) {
   Config config("paramo snapshot verify", "checks every file of a snapshot");
   StoredSnapshotFlags flags(config);
-  config.Example("paramo snapshot verify monday --from /mnt/backups");
+  config.Example("paramo snapshot verify monday --from /mnt/paramo");
   if (auto status = config.ParseMain(args)) return *status;
   return WithProgress([&](const ProgressCallback& progress) {
     return ShowSnapshot(flags.format, "verified",
@@ -73,7 +73,7 @@ int RunSnapshotDelete(const Args& args) {
                : absl::InvalidArgumentError(
                      "this deletes the snapshot permanently; add --yes");
   });
-  config.Example("paramo snapshot delete monday --from /mnt/backups --yes");
+  config.Example("paramo snapshot delete monday --from /mnt/paramo --yes");
   if (auto status = config.ParseMain(args)) return *status;
   const auto freed = DeleteSnapshot(flags.name, flags.url);
   if (!freed.ok()) return Fail(freed.status());
@@ -93,7 +93,7 @@ int RunSnapshotCopy(const Args& args) {
       .Unit("NAME")
       .FlagOnly();
   config.Example(
-      "paramo snapshot copy monday --from /mnt/backups --to s3://archive/ads");
+      "paramo snapshot copy monday --from /mnt/paramo --to s3://archive/ads");
   if (auto status = config.ParseMain(args)) return *status;
   if (options.new_name.empty()) options.new_name = flags.name;
   return WithProgress([&](const ProgressCallback& progress) {
@@ -111,7 +111,7 @@ int RunSnapshotPin(const Args& args) {
   Config config("paramo snapshot pin",
                 "protects a snapshot from retention and deletion");
   StoredSnapshotFlags flags(config);
-  config.Example("paramo snapshot pin monday --from /mnt/backups");
+  config.Example("paramo snapshot pin monday --from /mnt/paramo");
   if (auto status = config.ParseMain(args)) return *status;
   const Status status = PinSnapshot(flags.name, flags.url);
   if (!status.ok()) return Fail(status);
@@ -122,7 +122,7 @@ int RunSnapshotPin(const Args& args) {
 int RunSnapshotUnpin(const Args& args) {
   Config config("paramo snapshot unpin", "lets a snapshot be deleted again");
   StoredSnapshotFlags flags(config);
-  config.Example("paramo snapshot unpin monday --from /mnt/backups");
+  config.Example("paramo snapshot unpin monday --from /mnt/paramo");
   if (auto status = config.ParseMain(args)) return *status;
   const Status status = UnpinSnapshot(flags.name, flags.url);
   if (!status.ok()) return Fail(status);

@@ -153,7 +153,7 @@ SnapshotDriver::SnapshotDriver(const Leadership& leadership, const Clock& clock,
       incomplete_(SnapshotCounter(metrics, "incomplete")),
       failed_(SnapshotCounter(metrics, "failed")),
       missing_(metrics, "paramo_coordinator_snapshot_missing",
-               "1 for each model or table that its latest backup lacks."),
+               "1 for each model or table that its latest snapshot lacks."),
       watcher_([this] { Watch(); }) {}
 
 SnapshotDriver::~SnapshotDriver() {

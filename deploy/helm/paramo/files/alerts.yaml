@@ -166,7 +166,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The latest backup lacks the model or table {{ $labels.name }}.
+          summary: The latest snapshot lacks the model or table {{ $labels.name }}.
           runbook: docs/operate/runbook.md#paramosnapshotincomplete
       - alert: ParamoSnapshotScheduleFailing
         expr: paramo_coordinator_snapshot_schedules_failing > 0

@@ -204,7 +204,7 @@ std::map<std::string, Fault> FaultsByAlert() {
        {[](Cluster& c) {
           c.Set(0, R"(paramo_coordinator_snapshot_missing{name="ads"})", 1);
         },
-        "missing from the latest backup: ads"}},
+        "missing from the latest snapshot: ads"}},
       {"ParamoSnapshotScheduleFailing",
        {[](Cluster& c) { c.schedule.set_last_error("full"); },
         "snapshot schedules failing: nightly (full)"}},
