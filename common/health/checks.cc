@@ -98,6 +98,11 @@ Names SharedNames(const v1::ClusterState& state) {
   return shared;
 }
 
+std::string AddressAndName(const v1::Server& server) {
+  if (server.name().empty()) return server.address();
+  return absl::StrCat(server.address(), " (", Printable(server.name()), ")");
+}
+
 Result Servers(const Observation& seen) {
   Names unreachable;
   Names silent;
@@ -106,21 +111,21 @@ Result Servers(const Observation& seen) {
   int up = 0;
   for (const v1::Server& server : seen.state.servers()) {
     if (server.status() != v1::SERVER_STATUS_UP) {
-      if (!server.drained()) down.push_back(server.address());
+      if (!server.drained()) down.push_back(AddressAndName(server));
       continue;
     }
     ++up;
     if (server.recent_failures() >= kUnstableFailures &&
         server.grace_left_ms() == 0) {
-      unstable.push_back(server.address());
+      unstable.push_back(AddressAndName(server));
     }
     // A stall explains the silence, and ServerProgress reports it.
     if (IsStalled(server)) continue;
     const Process* asked = FindServer(seen.processes, server);
     if (server.out_of_reach() || (asked != nullptr && asked->unreachable)) {
-      unreachable.push_back(server.address());
+      unreachable.push_back(AddressAndName(server));
     } else if (asked != nullptr && !asked->status.ok()) {
-      silent.push_back(server.address());
+      silent.push_back(AddressAndName(server));
     }
   }
   Finding finding = Good(absl::StrCat(up, " up"));
@@ -137,8 +142,9 @@ Result Servers(const Observation& seen) {
              SharedNames(seen.state),
              "rename all but one; whichever stops is drained as replaced");
   AddProblem(finding, Verdict::kCare, "down", down,
-             "restart them, or retire them with `paramo server drain`; if they "
-             "are only busy, raise the coordinator's --failure-timeout");
+             "restart them, replace them under the same --name, or retire them "
+             "with `paramo server drain`; if they are only busy, raise the "
+             "coordinator's --failure-timeout");
   AddProblem(finding, Verdict::kCare, "failed repeatedly", unstable,
              "read their logs; they regain their share once they have stayed "
              "up for the coordinator's --crash-grace");
@@ -159,7 +165,7 @@ Names DamagedServers(const v1::ClusterState& state,
                  matches(state.shards(static_cast<int>(shard)));
         });
     if (count == 0 || IsRetired(state, server)) continue;
-    names.push_back(absl::StrCat(count, " on ", server.address()));
+    names.push_back(absl::StrCat(count, " on ", AddressAndName(server)));
     if (server.damage().empty()) continue;
     absl::StrAppend(&names.back(), " (",
                     Printable(server.damage(), kCauseBytesMax), ")");

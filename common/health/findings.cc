@@ -41,7 +41,10 @@ bool ReportsMetric(const Observation& seen, const std::string& name) {
 }
 
 std::string NameServer(const v1::Server& server) {
-  return absl::StrCat("server ", server.id(), " (", server.address(), ")");
+  const std::string name =
+      server.name().empty() ? "" : Printable(server.name()) + " at ";
+  return absl::StrCat("server ", server.id(), " (", name, server.address(),
+                      ")");
 }
 
 std::string NameTable(const std::string& table) {

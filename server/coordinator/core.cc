@@ -518,7 +518,9 @@ void Core::MarkDown(uint32_t server, uint64_t incarnation,
   liveness_.Forget(server, incarnation);
   if (!membership_->MarkDown(server, incarnation, now)) return;
   versions_.NoteStopped(server);
-  LogWarning("server %d is down: %s", server, why);
+  const std::string& name = membership_->Find(server)->name();
+  LogWarning("server %d is down: %s%s", server, why,
+             name.empty() ? "" : "; its name is " + Printable(name));
 }
 
 void Core::Close(absl::Duration now) {

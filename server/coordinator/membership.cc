@@ -501,10 +501,19 @@ void Membership::Tick(absl::Duration now) {
   PublishRooms();
   for (const auto& [id, server] : servers_) StoreGraceAndShare(*server);
   if (sets_.safe_mode() && !alarmed_) {
-    LogError(
-        "more than half of the servers look dead: nothing is moved until half "
-        "are back. Unless the servers are restarting, check this "
-        "coordinator's network");
+    const auto has_failed = [](const auto& entry) {
+      const v1::Server& server = *entry.second;
+      return server.status() != v1::SERVER_STATUS_UP && !server.stopping() &&
+             !server.drained();
+    };
+    if (std::ranges::any_of(servers_, has_failed)) {
+      LogError(
+          "more than half of the servers look dead: nothing is moved until "
+          "half are back. Unless the servers are restarting, check this "
+          "coordinator's network");
+    } else {
+      LogInfo("most servers were stopped: no shard moves until half are back");
+    }
   }
   alarmed_ = sets_.safe_mode();
   if (!alarmed_) waiting_.clear();

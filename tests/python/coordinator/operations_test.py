@@ -186,6 +186,20 @@ def test_a_server_serves_on_while_another_is_away(pods, zones, end):
     assert pods.processes.pop("pod-0").wait(TIMEOUT) == 0
 
 
+def test_only_an_unplanned_loss_of_most_servers_is_an_error(pods):
+    pods.launch("a")
+    pods.processes["pod-0"].send_signal(signal.SIGINT)
+    assert pods.processes.pop("pod-0").wait(TIMEOUT) == 0
+    wait_until(lambda: "servers were stopped" in pods.output("coordinator"))
+    assert "its name is pod-0" in pods.output("coordinator")
+    assert "look dead" not in pods.output("coordinator")
+    pods.start_pod("pod-0")
+    pods.await_ready("pod-0")
+    pods.processes["pod-0"].kill()
+    pods.processes.pop("pod-0").wait()
+    wait_until(lambda: "look dead" in pods.output("coordinator"))
+
+
 def test_two_servers_with_one_name_are_reported(pods):
     pods.launch("a")
     pods._start("twin", [binary("paramo-server"), "--name=pod-0",

@@ -377,6 +377,14 @@ TEST(HealthChecks, ANameOfTwoRunningServersIsAProblem) {
   EXPECT_THAT(cluster.Report(), ElementsAre("care several have the --name: a"));
 }
 
+TEST(HealthChecks, AServerThatIsDownIsListedWithItsName) {
+  Cluster cluster;
+  cluster.server(3).set_name("rack-7");
+  cluster.Stop({3});
+  EXPECT_THAT(cluster.Report(),
+              testing::Contains(testing::HasSubstr("down: s3 (rack-7)")));
+}
+
 TEST(HealthChecks, ADeadReplicaThatCannotBeDroppedIsBad) {
   Cluster cluster;
   cluster.state.set_replicas(2);
