@@ -21,7 +21,8 @@ constexpr absl::string_view kLatest = "latest";
 absl::Status NoSuchAlias(const VersionList& list, absl::string_view alias) {
   std::string text =
       absl::StrCat("there is no alias `", Printable(alias), "`; ",
-                   list.aliases.empty() ? "`paramo model promote` creates one"
+                   list.aliases.empty() ? "`paramo model promote` creates one, "
+                                          "and `latest` is the newest version"
                                         : "the aliases are");
   for (const auto& entry : list.aliases) text += " " + entry.first;
   return absl::NotFoundError(text);

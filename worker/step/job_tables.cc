@@ -71,6 +71,7 @@ absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
   if (absl::StrContains(text, "rule.params.") ||
       absl::StrContains(text, "schedule") ||
       absl::StrContains(text, "clipping")) {
+    text = text.substr(0, text.find("; if `paramo table alter` changed it"));
     text +=
         "; to go on with the new values, set them with `paramo table alter` on "
         "each of";

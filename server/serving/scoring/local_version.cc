@@ -38,9 +38,9 @@ absl::StatusOr<LocalVersion> LoadLocalVersion(
     const LocalVersionOptions& options) {
   PARAMO_ASSIGN_OR_RETURN(
       auto registry, versions::Registry::Open(options.store, options.model));
-  const auto published = registry.Resolve(options.reference);
-  PARAMO_RETURN_IF_ERROR(Annotate(published.status(), registry.store().url()));
-  const uint64_t number = published->number;
+  PARAMO_ASSIGN_OR_RETURN(const auto published,
+                          registry.Resolve(options.reference));
+  const uint64_t number = published.number;
   // Shared by the copies of the result's `rows`.
   const auto holder =
       std::make_shared<VersionHolder>(std::move(registry), options);

@@ -83,7 +83,8 @@ void RowSplit::LogWarnings(const ExampleFormat& format) const {
   if (files_.mode == RunFiles::Mode::kRepeat) {
     LogWarning(
         "earlier runs trained on all of these files, and with model.l2 a file "
-        "counts once, so this run learns nothing");
+        "counts once, so this run learns nothing; for more epochs, train on "
+        "the files of all earlier runs together");
   } else if (files_.mode == RunFiles::Mode::kIncrement && repeats) {
     LogInfo("with model.l2, files of earlier runs supply only held-out rows");
   }
