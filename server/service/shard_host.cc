@@ -433,7 +433,7 @@ bool ShardHost::DropVanishedTables() {
 
 absl::Status ShardHost::ForgetTables(const std::set<TableId>& ids) {
   for (const TableId id : ids) {
-    LogInfo("table %d was dropped; removing its rows", id);
+    LogInfo("table %d was temporary or was dropped; removing its rows", id);
   }
   MutexLock lock(last_state_mu_);
   PARAMO_ASSIGN_OR_RETURN(v1::ClusterState state, LastClusterState(meta_));
