@@ -12,6 +12,7 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "worker/step/client_status.h"
+#include "worker/step/stored/table_rows.h"
 #include "worker/step/whole_step.h"
 
 namespace paramo {
@@ -77,7 +78,7 @@ absl::StatusOr<Checkpoint> Checkpoint::Open(Cluster& cluster,
   TableSpec spec;
   spec.name = job.table_prefix + kTableSuffix;
   spec.dim = kRowFloats;
-  Result<Table> table = cluster.CreateTable(spec);
+  Result<Table> table = CreateMetadataTable(cluster, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   Checkpoint checkpoint(*std::move(table), job);
   if (job_created) {

@@ -16,6 +16,7 @@ import scipy.sparse
 from sklearn import linear_model, metrics, preprocessing
 from support.manual_blocks import SOURCE
 from support.processes import PIPED, Processes, spawn
+from support.snapshots import table_names
 from support.terminal import BUILD, Terminal
 from support.waiting import TIMEOUT, wait_until
 
@@ -257,6 +258,24 @@ def test_a_refused_start_leaves_no_job_behind(clicks, address, name):
     write(job=name, optimizer=slip)
     follow_advice(run(*flags, status=1)[1], address)
     run(*flags)
+
+
+@pytest.mark.parametrize(
+    "keys", [{"early_stopping": {"patience": 1}}, {"strategy": "hybrid"}]
+)
+def test_the_rate_may_be_altered_on_all_tables(cluster, address, name, keys):
+    flags = ("--job=job.yaml", "--address", address)
+    write(job=name, **keys)
+    run(*flags)
+    tables = [x for x in table_names(cluster) if x.startswith(f"{name}.")]
+    assert {f"{name}.stopping", f"{name}.checkpoint"} & set(tables)
+    for table in tables:
+        alter = ["table", "alter", table, "--param=lr=0.02"]
+        subprocess.run(
+            [binary("paramo"), *alter, "--address", address], check=True
+        )
+    write(job=name, optimizer={"rule": "adagrad", "lr": 0.02}, **keys)
+    assert "continuing the stored model" in run(*flags)[1]
 
 
 def test_a_job_does_not_resume_without_its_tables(cluster, address, name):

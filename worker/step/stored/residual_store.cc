@@ -7,6 +7,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/stored/table_rows.h"
 #include "worker/step/whole_step.h"
 
 namespace paramo {
@@ -36,7 +37,7 @@ absl::StatusOr<ResidualStore> ResidualStore::Open(Cluster& cluster,
   TableSpec spec;
   spec.name = file.table_prefix + ".residuals";
   spec.dim = kResidualDim;
-  Result<Table> table = cluster.CreateTable(spec);
+  Result<Table> table = CreateMetadataTable(cluster, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   if (job_created) {
     std::vector<uint64_t> records(file.workers);

@@ -9,6 +9,8 @@
 #include "worker/model/schema_rows.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/job_tables.h"
+#include "worker/step/stored/table_rows.h"
 
 namespace paramo {
 namespace {
@@ -75,7 +77,7 @@ absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
   TableSpec spec;
   spec.name = work.job.table_prefix + kSchemaSuffix;
   spec.dim = kSchemaDim;
-  const Result<Table> table = cluster.CreateTable(spec);
+  const Result<Table> table = CreateMetadataTable(cluster, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
                   "storing the model's schema in table " + spec.name);

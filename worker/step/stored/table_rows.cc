@@ -196,6 +196,16 @@ absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
                   [&](RowBatch& batch) { return RevertBatch(batch, *to); });
 }
 
+Result<Table> CreateMetadataTable(Cluster& cluster, TableSpec spec) {
+  if (const Result<Table> table = cluster.OpenTable(spec.name); table.ok()) {
+    const TableSpec& stored = table->info().spec;
+    if (stored.rule.name == spec.rule.name) spec.rule = stored.rule;
+    spec.schedule = stored.schedule;
+    spec.clipping = stored.clipping;
+  }
+  return cluster.CreateTable(spec);
+}
+
 absl::Status DropIfPresent(Cluster& cluster, const std::string& name) {
   const Status dropped = cluster.DropTable(name);
   return dropped.code() == Code::kNotFound ? absl::OkStatus()

@@ -39,6 +39,11 @@ absl::Status CopyTableRows(Cluster& cluster, const std::string& source,
 absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
                              const std::string& target);
 
+// Creates or opens a table whose rows are only assigned, such as a model's
+// schema. Its optimizer settings have no effect, so an operator who has altered
+// them on all tables of the model causes no conflict.
+Result<Table> CreateMetadataTable(Cluster& cluster, TableSpec spec);
+
 absl::Status DropIfPresent(Cluster& cluster, const std::string& name);
 
 // Creates the mark that shows an unfinished load (common/routing/write_mark.h).
