@@ -83,16 +83,6 @@ absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
       StartOverCommands(cluster, job)));
 }
 
-// Empty unless paramo-worker has stored one, which only logistic and deepfm
-// models have. ClusterModel::Publish writes it.
-std::string FetchWorkerManifest(Cluster& cluster, const JobFile& job) {
-  const auto found =
-      Records(cluster, job.table_prefix + ".model").Get({"manifest"});
-  if (!found.ok() || !found->contains("manifest")) return "";
-  const std::string& manifest = found->at("manifest").value;
-  return absl::StrContains(manifest, "\"worker_job\"") ? manifest : "";
-}
-
 // The loop that removes a model without a manifest; empty if it has no tables.
 std::string DropTablesCommand(Cluster& cluster, const JobFile& job) {
   std::set<std::string> names;
@@ -184,8 +174,15 @@ void LogIfModelContinues(Cluster& cluster, const Workload& work) {
       work.job.table_prefix, StartOverCommands(cluster, work.job));
 }
 
+std::string FetchWorkerManifest(Cluster& cluster, const std::string& prefix) {
+  const auto found = Records(cluster, prefix + ".model").Get({"manifest"});
+  if (!found.ok() || !found->contains("manifest")) return "";
+  const std::string& manifest = found->at("manifest").value;
+  return absl::StrContains(manifest, "\"worker_job\"") ? manifest : "";
+}
+
 std::string StartOverCommands(Cluster& cluster, const JobFile& job) {
-  const std::string manifest = FetchWorkerManifest(cluster, job);
+  const std::string manifest = FetchWorkerManifest(cluster, job.table_prefix);
   const auto has = [&manifest](const char* key, const std::string& value) {
     return absl::StrContains(manifest,
                              absl::StrCat("\"", key, "\": \"", value, "\""));

@@ -18,6 +18,10 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work);
 // --load-weights replaces them. Call it before joining the job.
 void LogIfModelContinues(Cluster& cluster, const Workload& work);
 
+// Empty unless paramo-worker has stored a manifest, which only logistic and
+// deepfm models have. ClusterModel::Publish writes it.
+std::string FetchWorkerManifest(Cluster& cluster, const std::string& prefix);
+
 // Returns the shell commands, in backquotes, that remove what exists of the job
 // and its model.
 std::string StartOverCommands(Cluster& cluster, const JobFile& job);

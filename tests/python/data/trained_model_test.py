@@ -411,6 +411,24 @@ def test_a_snapshot_holds_the_schema(cluster, address, name):
     )
 
 
+def test_a_model_that_lost_its_schema_is_refused(cluster, address, name):
+    """Its keys would otherwise be taken for those of release 0.2.0."""
+    flags = ("--job=job.yaml", "--address", address)
+    write(job=name)
+    run(*flags)
+    scores = predict("train.csv", *flags)
+    store, schema = Path("snapshots").absolute(), f"{name}.schema"
+    cluster.snapshot(name, store, tables=[schema])
+    cluster.drop(schema)
+    for more in ((), ("--predict=train.csv",)):
+        assert "has lost its schema" in run(*flags, *more, status=1)[1]
+    cluster.restore(name, store)
+    np.testing.assert_array_equal(predict("train.csv", *flags), scores)
+    cluster.drop(schema)
+    follow_advice(run(*flags, status=1)[1], address)
+    run(*flags)
+
+
 def test_the_schema_has_the_layout_that_0_3_0_reads(cluster, address, name):
     write(model={"kind": "logistic"}, job=name)
     run("--job=job.yaml", "--address", address)
@@ -436,7 +454,8 @@ def test_a_model_of_release_0_2_0_keeps_its_scores(cluster, address, name):
     # The first run creates the tables, which then get the released rows.
     run("--job=job.yaml", "--address", address)
     run("--job=job.yaml", "--address", address, "--record-schema", status=1)
-    cluster.drop(f"{name}.schema")
+    for part in ("schema", "model"):  # that release had neither table
+        cluster.drop(f"{name}.{part}")
     arrays = np.load(model)
     for part in ("weight", "bias"):
         table = cluster.table(f"{name}.{part}")

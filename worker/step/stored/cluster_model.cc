@@ -222,8 +222,9 @@ absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
 absl::Status ClusterModel::AdoptStored(JobFile& job, bool has_rows) {
   if (!has_rows) return AdoptModel(nullptr, job);
   ModelState& state = trained_.emplace();
-  PARAMO_ASSIGN_OR_RETURN(state.schema,
-                          FetchSchema(*cluster_, job.table_prefix));
+  auto schema = FetchSchema(*cluster_, job.table_prefix);
+  PARAMO_RETURN_IF_ERROR(AddAdvice(schema.status(), job));
+  state.schema = *std::move(schema);
   if (state.schema) {
     PARAMO_RETURN_IF_ERROR(
         AddAdvice(CheckVersionChange(state.schema->job_version, job), job));

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/strings/match.h"
+#include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/codec/byte_floats.h"
@@ -61,6 +63,16 @@ absl::StatusOr<std::optional<Table>> FindTable(Cluster& cluster,
   return *std::move(table);
 }
 
+absl::StatusOr<std::optional<ModelSchema>> FindSchema(
+    Cluster& cluster, const std::string& prefix) {
+  PARAMO_ASSIGN_OR_RETURN(const auto table,
+                          FindTable(cluster, prefix + kSchemaSuffix));
+  if (!table.has_value() || table->dim() != kSchemaDim) return std::nullopt;
+  auto schema = schema_rows::ReadSchema(SchemaReaderOf(*table));
+  if (!schema.ok()) return Annotate(schema.status(), "table " + table->name());
+  return schema;
+}
+
 }  // namespace
 
 absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
@@ -104,11 +116,16 @@ ModelSchema SchemaOf(const Workload& work, std::vector<float> unseen) {
 
 absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
     Cluster& cluster, const std::string& prefix) {
-  PARAMO_ASSIGN_OR_RETURN(const auto table,
-                          FindTable(cluster, prefix + kSchemaSuffix));
-  if (!table.has_value() || table->dim() != kSchemaDim) return std::nullopt;
-  auto schema = schema_rows::ReadSchema(SchemaReaderOf(*table));
-  if (!schema.ok()) return Annotate(schema.status(), "table " + table->name());
+  PARAMO_ASSIGN_OR_RETURN(auto schema, FindSchema(cluster, prefix));
+  // Otherwise the model would be read with the key function of release 0.2.0.
+  if (!schema.has_value() &&
+      absl::StrContains(FetchWorkerManifest(cluster, prefix), "\"schema\":")) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "model ", prefix, " has lost its schema, the table ", prefix,
+        kSchemaSuffix,
+        "; restore that table from a snapshot, or the model with `paramo model "
+        "resume`"));
+  }
   return schema;
 }
 
@@ -124,7 +141,7 @@ absl::Status AssumeEarlierRelease(ExampleFormat& format) {
 absl::Status RecordSchema(Cluster& cluster, JobFile job) {
   PARAMO_ASSIGN_OR_RETURN(const bool trained, IsTrained(cluster, job));
   PARAMO_ASSIGN_OR_RETURN(const auto stored,
-                          FetchSchema(cluster, job.table_prefix));
+                          FindSchema(cluster, job.table_prefix));
   // A recorded schema has key version 1, and may be corrected.
   if (!job.classifier() || !trained ||
       (stored && stored->format.key_version > 1)) {

@@ -20,7 +20,8 @@ ModelSchema SchemaOf(const JobFile& job);
 ModelSchema SchemaOf(const Workload& work, std::vector<float> unseen = {});
 
 // Returns nothing if the model has no schema.
-// Errors: those of the cluster and of DecodeSchema.
+// Errors: FAILED_PRECONDITION if the model's manifest lists a schema that is
+//         gone; those of the cluster and of DecodeSchema.
 absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
     Cluster& cluster, const std::string& prefix);
 
