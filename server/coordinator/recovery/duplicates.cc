@@ -55,7 +55,7 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
                      ", and the process at ", address,
                      " runs on an older copy of its data directory. Give a "
                      "copied cluster its own --coordinator. To replace a lost "
-                     "original with this backup, create an empty file RESTORED "
+                     "original with this copy, create an empty file RESTORED "
                      "in the directory; later pushes that no other replica has "
                      "are then lost"),
         now);

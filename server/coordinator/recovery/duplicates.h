@@ -29,7 +29,7 @@ class Server;
 //     branches. A single data directory only ever accepts successors.
 //  3. It reports the state of a refused duplicate, which the holder has left.
 //  4. It lacks a state that the holder has accepted.
-// 3 and 4 do not apply to a directory that is marked as a restored backup.
+// 3 and 4 do not apply to a directory that is marked as a restored copy.
 //
 // Owned by the core and used on its thread. `state` is the coordinator's own.
 class Duplicates {

@@ -311,7 +311,7 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   }
   if (restored()) {
     LogWarning(
-        "the data directory is a restored backup: its shards are out of sync, "
+        "the data directory is a restored copy: its shards are out of sync, "
         "and later pushes that no other replica has are lost");
     return data_dir_->EndIncarnation(/*continues=*/0);
   }

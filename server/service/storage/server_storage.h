@@ -85,7 +85,7 @@ class ServerStorage {
                      const ReplicaId& self);
   // The replicas that are damaged and not yet repaired.
   Damage damage();
-  // Whether the operator has marked the directory as a restored backup.
+  // Whether the operator has marked the directory as a restored copy.
   bool restored() const;
   // Removes that mark, once the directory has a current cluster state.
   void EndRestore();
