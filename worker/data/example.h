@@ -81,7 +81,8 @@ struct ExampleFormat {
 
 // Follows the message about a feature column that a file lacks.
 inline constexpr char kAbsentColumnAdvice[] =
-    ". If only some files have the column, set `data.absent_columns: missing`";
+    ". Correct the name or add the column. If only some files have the column, "
+    "set `data.absent_columns: missing` in the job file";
 
 struct Feature {
   uint64_t key;

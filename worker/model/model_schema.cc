@@ -271,7 +271,8 @@ absl::Status CheckSameModel(const ModelSchema& trained,
   if (differences.empty()) return absl::OkStatus();
   return absl::FailedPreconditionError(
       "the job file does not match the model: " +
-      absl::StrJoin(differences, "; "));
+      absl::StrJoin(differences, "; ") +
+      "; to use this model, go back to the settings of its training");
 }
 
 }  // namespace paramo
