@@ -110,7 +110,8 @@ int RunTableCreate(const Args& args) {
   config
       .Choice("durability", table.durability,
               {"replicated", "logged", "synced"},
-              "which failures a push survives")
+              "replicated, logged or synced")
+      .Unit("LEVEL")
       .FlagOnly();
   config
       .Choice("codec", table.codec, CodecNames(),
