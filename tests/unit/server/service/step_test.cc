@@ -173,7 +173,7 @@ void ApplyRoundByRows(const std::vector<StepParts>& workers, Lsn lsn,
 }
 
 TEST(StepTest, GivesTheBitsOfUpdatingRowByRow) {
-  const std::vector<RuleInfo> rules = ListRules();
+  const std::vector<RuleInfo>& rules = ListRules();
   const auto tables = static_cast<uint32_t>(rules.size());
   for (const uint32_t workers : {1, 2, 7}) {
     SCOPED_TRACE(workers);
