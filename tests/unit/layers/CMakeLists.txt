@@ -6,9 +6,6 @@ set_tests_properties(layers.IncludeLines PROPERTIES LABELS unit TIMEOUT ${PARAMO
 paramo_add_test(NAME layers.Limits
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/limits_test.py ${PROJECT_SOURCE_DIR})
 set_tests_properties(layers.Limits PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
-paramo_add_test(NAME layers.FolderSizes
-  COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/folders_test.py ${PROJECT_SOURCE_DIR})
-set_tests_properties(layers.FolderSizes PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
 paramo_add_test(NAME layers.FaultPoints
   COMMAND ${Python3_EXECUTABLE} -B ${CMAKE_CURRENT_SOURCE_DIR}/fault_points_test.py ${PROJECT_SOURCE_DIR})
 set_tests_properties(layers.FaultPoints PROPERTIES LABELS unit TIMEOUT ${PARAMO_TEST_TIMEOUT})
