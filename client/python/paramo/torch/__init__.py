@@ -12,8 +12,11 @@ from paramo.torch.data.stream import Stream
 from paramo.torch.features import feature_key
 from paramo.torch.gossip import Gossip
 from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
-from paramo.torch.messages import (DenseEmbeddingWarning, DenseTrafficWarning,
-                                   DifferenceWarning)
+from paramo.torch.messages import (
+    DenseEmbeddingWarning,
+    DenseTrafficWarning,
+    DifferenceWarning,
+)
 from paramo.torch.optimizers.distributed import DistributedOptimizer
 from paramo.torch.optimizers.external import ExternalOptimizer
 from paramo.torch.retention import prune_snapshots
@@ -22,12 +25,32 @@ from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.serving import Attached, DensePart, attach
 from paramo.torch.embedding import Embedding, EmbeddingBag
 
-__all__ = ["Attached", "Bags", "DenseEmbeddingWarning", "DenseTrafficWarning",
-           "DifferenceWarning",
-           "DistributedOptimizer", "Embedding", "EmbeddingBag", "EmbeddingBags",
-           "ExternalOptimizer",
-           "Gossip", "HybridOptimizer", "Pulled", "ReplicatedOptimizer",
-           "RunFinished", "RunStopped",
-           "Sampler", "Stream", "attach", "continue_run", "distribute",
-           "DensePart", "feature_key", "prefetch", "prune_snapshots",
-           "replicate", "reset_run"]
+__all__ = [
+    "Attached",
+    "Bags",
+    "DenseEmbeddingWarning",
+    "DenseTrafficWarning",
+    "DifferenceWarning",
+    "DistributedOptimizer",
+    "Embedding",
+    "EmbeddingBag",
+    "EmbeddingBags",
+    "ExternalOptimizer",
+    "Gossip",
+    "HybridOptimizer",
+    "Pulled",
+    "ReplicatedOptimizer",
+    "RunFinished",
+    "RunStopped",
+    "Sampler",
+    "Stream",
+    "attach",
+    "continue_run",
+    "distribute",
+    "DensePart",
+    "feature_key",
+    "prefetch",
+    "prune_snapshots",
+    "replicate",
+    "reset_run",
+]

@@ -123,7 +123,8 @@ def check_scaler() -> None:
         weight.grad = torch.ones_like(weight)
         # A real optimizer would run the program's global step hooks.
         optimizer: Any = type("Probe", (), {private.HANDLES_SCALING: True})()
-        optimizer.param_groups, optimizer.step = [{"params": [weight]}], step
+        optimizer.param_groups = [{"params": [weight]}]
+        optimizer.step = step
         scaler = torch.amp.GradScaler("cpu", init_scale=4.0)
         scaler.scale(weight)
         scaler.step(optimizer)

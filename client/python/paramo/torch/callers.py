@@ -32,8 +32,16 @@ CHECKPOINT = "torch.distributed.checkpoint."
 REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 BROADCASTER = "torch.distributed.utils."  # copies DDP's parameters from rank 0
 _CLIPPING = "torch.nn.utils.clip_grad."
-_LIBRARIES = (*REDUCERS, "paramo.torch.", "torch._", "torch.amp.", "torch.fx.",
-              "torch.nn.modules.module.", "torch.nn.parameter.", "torch.optim.")
+_LIBRARIES = (
+    *REDUCERS,
+    "paramo.torch.",
+    "torch._",
+    "torch.amp.",
+    "torch.fx.",
+    "torch.nn.modules.module.",
+    "torch.nn.parameter.",
+    "torch.optim.",
+)
 STATE_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
 _LIGHTNING = ("lightning.", "lightning_fabric.", "pytorch_lightning.")
 _LISTINGS = ("parameters", "named_parameters")
@@ -49,7 +57,8 @@ def program_lists_parameters() -> bool:
     return frame is not None and (
         frame.f_code is nn.Module.requires_grad_.__code__
         or _module(frame) in (_CLIPPING, "torch.optim.swa_utils.")
-        or not _module(frame).startswith(_LIBRARIES))
+        or not _module(frame).startswith(_LIBRARIES)
+    )
 
 
 def lister() -> str:

@@ -99,7 +99,8 @@ def _make_calls(
 ) -> list[Call]:
     """Returns one call for each feature, or an empty list if the weights are
     learned or the input is malformed."""
-    ids, count = features.values(), features.stride()
+    ids = features.values()
+    count = features.stride()
     numbers = {name: i for i, name in enumerate(features.keys())}
     if ids.dtype not in (torch.int32, torch.int64):
         return []
@@ -117,7 +118,9 @@ def _make_calls(
     size = len(features.keys()) * count + 1
     if offsets.shape != (size,) or offsets[0] or offsets[-1] != len(keys):
         return []
-    calls, device, is_weighted = [], ids.device, floats is not None
+    calls = []
+    device = ids.device
+    is_weighted = floats is not None
     for module, name in wanted:
         rows = module._begin_call(ids)
         first = numbers[name] * count

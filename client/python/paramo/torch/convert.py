@@ -39,63 +39,102 @@ Existing = Literal["resume", "reset", "adapt"] | None
 
 
 @overload
-def distribute(model: nn.Module, optimizer: optim.Optimizer,
-               cluster: Cluster | None = None, *, name: str | None = None,
-               tables: Tables | None = None,
-               table_options: Mapping[str, Any] | None = None,
-               defer: bool | Literal["always"] = True,
-               dense: Literal["allreduce"],
-               sync: Sync | None = None, workers: int | None = None,
-               run: str | None = None,
-               existing: Existing = None, timeout: float = 1800.0,
-               checkpoint_steps: int | None = 200, compress: str | None = None,
-               scheduler: Any = None, scaler: Any = None, state: Any = (),
-               **options: Any) -> HybridOptimizer: ...
+def distribute(
+    model: nn.Module,
+    optimizer: optim.Optimizer,
+    cluster: Cluster | None = None,
+    *,
+    name: str | None = None,
+    tables: Tables | None = None,
+    table_options: Mapping[str, Any] | None = None,
+    defer: bool | Literal["always"] = True,
+    dense: Literal["allreduce"],
+    sync: Sync | None = None,
+    workers: int | None = None,
+    run: str | None = None,
+    existing: Existing = None,
+    timeout: float = 1800.0,
+    checkpoint_steps: int | None = 200,
+    compress: str | None = None,
+    scheduler: Any = None,
+    scaler: Any = None,
+    state: Any = (),
+    **options: Any,
+) -> HybridOptimizer: ...
 
 
 @overload
-def distribute(model: nn.Module, optimizer: optim.Optimizer,
-               cluster: Cluster | None = None, *, name: str | None = None,
-               tables: Tables | None = None,
-               table_options: Mapping[str, Any] | None = None,
-               defer: bool | Literal["always"] = True,
-               dense: Literal["external"],
-               sync: Sync | None = None, workers: int | None = None,
-               run: str | None = None,
-               existing: Existing = None, timeout: float = 1800.0,
-               checkpoint_steps: int | None = 200, compress: str | None = None,
-               scheduler: Any = None, scaler: Any = None, state: Any = (),
-               **options: Any) -> ExternalOptimizer: ...
+def distribute(
+    model: nn.Module,
+    optimizer: optim.Optimizer,
+    cluster: Cluster | None = None,
+    *,
+    name: str | None = None,
+    tables: Tables | None = None,
+    table_options: Mapping[str, Any] | None = None,
+    defer: bool | Literal["always"] = True,
+    dense: Literal["external"],
+    sync: Sync | None = None,
+    workers: int | None = None,
+    run: str | None = None,
+    existing: Existing = None,
+    timeout: float = 1800.0,
+    checkpoint_steps: int | None = 200,
+    compress: str | None = None,
+    scheduler: Any = None,
+    scaler: Any = None,
+    state: Any = (),
+    **options: Any,
+) -> ExternalOptimizer: ...
 
 
 @overload
-def distribute(model: nn.Module, optimizer: optim.Optimizer,
-               cluster: Cluster | None = None, *, name: str | None = None,
-               tables: Tables | None = None,
-               table_options: Mapping[str, Any] | None = None,
-               defer: bool | Literal["always"] = True,
-               dense: Literal["servers"] = "servers",
-               sync: Sync | None = None, workers: int | None = None,
-               run: str | None = None,
-               existing: Existing = None, timeout: float = 1800.0,
-               checkpoint_steps: int | None = 200, compress: str | None = None,
-               scheduler: Any = None, scaler: Any = None, state: Any = (),
-               **options: Any) -> DistributedOptimizer: ...
+def distribute(
+    model: nn.Module,
+    optimizer: optim.Optimizer,
+    cluster: Cluster | None = None,
+    *,
+    name: str | None = None,
+    tables: Tables | None = None,
+    table_options: Mapping[str, Any] | None = None,
+    defer: bool | Literal["always"] = True,
+    dense: Literal["servers"] = "servers",
+    sync: Sync | None = None,
+    workers: int | None = None,
+    run: str | None = None,
+    existing: Existing = None,
+    timeout: float = 1800.0,
+    checkpoint_steps: int | None = 200,
+    compress: str | None = None,
+    scheduler: Any = None,
+    scaler: Any = None,
+    state: Any = (),
+    **options: Any,
+) -> DistributedOptimizer: ...
 
 
-def distribute(model: nn.Module, optimizer: optim.Optimizer,
-               cluster: Cluster | None = None, *, name: str | None = None,
-               tables: Tables | None = None,
-               table_options: Mapping[str, Any] | None = None,
-               defer: bool | Literal["always"] = True,
-               dense: str = "servers",
-               sync: Sync | None = None, workers: int | None = None,
-               run: str | None = None,
-               existing: Existing = None, timeout: float = 1800.0,
-               checkpoint_steps: int | None = 200, compress: str | None = None,
-               scheduler: Any = None, scaler: Any = None, state: Any = (),
-               **options: Any
-               ) -> DistributedOptimizer | HybridOptimizer | ExternalOptimizer:
+def distribute(
+    model: nn.Module,
+    optimizer: optim.Optimizer,
+    cluster: Cluster | None = None,
+    *,
+    name: str | None = None,
+    tables: Tables | None = None,
+    table_options: Mapping[str, Any] | None = None,
+    defer: bool | Literal["always"] = True,
+    dense: str = "servers",
+    sync: Sync | None = None,
+    workers: int | None = None,
+    run: str | None = None,
+    existing: Existing = None,
+    timeout: float = 1800.0,
+    checkpoint_steps: int | None = 200,
+    compress: str | None = None,
+    scheduler: Any = None,
+    scaler: Any = None,
+    state: Any = (),
+    **options: Any,
+) -> DistributedOptimizer | HybridOptimizer | ExternalOptimizer:
     """Converts `model` in place and returns the optimizer to use from now on.
 
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
@@ -144,24 +183,43 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             describes the remaining arguments and the errors.
     """
     if dense not in ("servers", "allreduce", "external"):
-        raise invalid(f"dense is {dense!r}",
-                      'use "servers", "allreduce" or "external"')
+        raise invalid(
+            f"dense is {dense!r}", 'use "servers", "allreduce" or "external"'
+        )
     if dense == "external" and torch.__version__ < "2.5":
-        raise invalid('dense="external" needs PyTorch 2.5 or later, whose '
-                      "distributed checkpoints can restore a table's moments",
-                      'upgrade PyTorch, or use dense="allreduce"')
+        raise invalid(
+            'dense="external" needs PyTorch 2.5 or later, whose '
+            "distributed checkpoints can restore a table's moments",
+            'upgrade PyTorch, or use dense="allreduce"',
+        )
     if not isinstance(defer, bool) and defer != "always":
         raise invalid(f"defer is {defer!r}", 'use True, False or "always"')
-    options.update(sync=sync, workers=workers, existing=existing, state=state,
-                   timeout=timeout, checkpoint_steps=checkpoint_steps,
-                   compress=compress, scheduler=scheduler, scaler=scaler,
-                   run=label_of(run))
+    options.update(
+        sync=sync,
+        workers=workers,
+        existing=existing,
+        state=state,
+        timeout=timeout,
+        checkpoint_steps=checkpoint_steps,
+        compress=compress,
+        scheduler=scheduler,
+        scaler=scaler,
+        run=label_of(run),
+    )
     if accelerated.is_prepared(optimizer):
         wrap: Any = functools.partial(
-            distribute, model, cluster=cluster, name=name, tables=tables,
-            table_options=table_options, defer=defer, dense=dense)
-        return cast(DistributedOptimizer,
-                    accelerated.insert(optimizer, wrap, options))
+            distribute,
+            model,
+            cluster=cluster,
+            name=name,
+            tables=tables,
+            table_options=table_options,
+            defer=defer,
+            dense=dense,
+        )
+        return cast(
+            DistributedOptimizer, accelerated.insert(optimizer, wrap, options)
+        )
     foreign.check_model(model, dense)
     cluster = cluster or default_cluster()
     process.prepare(cluster, name, options["run"], optimizer, timeout)
@@ -176,12 +234,14 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
         translate.rule_of(optimizer, group)
     if dense == "external":
         tables, table_options = order.own_choices(
-            model, Ranks(cluster, timeout), tables, table_options or {})
+            model, Ranks(cluster, timeout), tables, table_options or {}
+        )
         order.check_before(model, optimizer, tables)
     bound = BoundModel.of(cluster, name, model, dense)
     resets = existing == "reset"
-    reasons = selection.choose(model, optimizer, tables,
-                               () if resets else _stored_dense(bound))
+    reasons = selection.choose(
+        model, optimizer, tables, () if resets else _stored_dense(bound)
+    )
     weights = {x.weight for x, reason in reasons.items() if reason is None}
     combined.check_unclipped(optimizer, weights)
     extras = per_table.by_module(model, table_options or {}, weights)
@@ -206,22 +266,34 @@ def distribute(model: nn.Module, optimizer: optim.Optimizer,
             continue
         own = translate.optimizer_in_backward(module.weight)
         if own is None and module.weight not in held:
-            raise invalid(f"the optimizer does not hold {plain[path]!r}",
-                          "give it model.parameters(), frozen ones included")
+            raise invalid(
+                f"the optimizer does not hold {plain[path]!r}",
+                "give it model.parameters(), frozen ones included",
+            )
         extra = extras[module]
         if module.weight.is_meta:
             (own or optimizer).state.pop(module.weight, None)
             if module in functions and "init" not in extra:
                 extra["init"] = meta.as_initializer(functions[module], path)
         # Earlier releases kept the names of wrappers and of each optimizer.
-        earlier = [] if bound.is_copy else [f"{name}.rows.{path}",
-                                            f"{name}.rows.{plain[path]}"]
+        earlier = (
+            []
+            if bound.is_copy
+            else [f"{name}.rows.{path}", f"{name}.rows.{plain[path]}"]
+        )
         stored = f"{bound.name}.rows.{plain[path]}"
-        stored = next((x for x in earlier if x != stored
-                       and find_table(cluster, table_name(x))), stored)
+        stored = next(
+            (
+                x
+                for x in earlier
+                if x != stored and find_table(cluster, table_name(x))
+            ),
+            stored,
+        )
         starts_empty = per_table.choose_init(module, plain[path], extra)
-        rows = to_table(module, bool(defer), cluster=cluster, name=stored,
-                        **extra)
+        rows = to_table(
+            module, bool(defer), cluster=cluster, name=stored, **extra
+        )
         if starts_empty:
             rows.local.keep_only_padding()
         if own is not None:
@@ -244,5 +316,8 @@ def _stored_dense(model: BoundModel) -> list[str]:
     """Release 0.2.0 recorded no names, so there any parameter may be dense."""
     if model.stored is None and positional_tensors(model.cluster, model.name):
         return list(model.parts.names.values())
-    return [name for name, entry in model.entries.items()
-            if entry.placement in ("servers", "workers")]
+    return [
+        name
+        for name, entry in model.entries.items()
+        if entry.placement in ("servers", "workers")
+    ]

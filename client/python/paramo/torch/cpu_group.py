@@ -56,7 +56,8 @@ class CpuGroup:
     """
 
     def __init__(self, members: Members, timeout: float) -> None:
-        self._members, self.calls = members, 0
+        self._members = members
+        self.calls = 0
         self._index = members.index(distributed.get_rank())
         self._work: Any = None
         self._gloo = Meeting(members, timeout).connect()
@@ -105,7 +106,8 @@ class CpuGroup:
 
     def gather(self, value: T) -> list[T]:
         """Returns the values of all members. Tensors must be on the CPU."""
-        data, sizes = _encode(value), [0] * len(self._members)
+        data = _encode(value)
+        sizes = [0] * len(self._members)
         sizes[self._index] = len(data)
         sizes = list(map(int, self.reduce(sizes)))
         if sum(sizes) <= _SMALL_BYTES:
@@ -147,7 +149,8 @@ class CpuGroup:
         Gloo's own all-reduce is a ring of 2(N - 1) messages in sequence.
         """
         self.calls += 1
-        gloo, tag = self._gloo, 1 + self.calls % 2**30  # `send` has tag 0
+        gloo = self._gloo
+        tag = 1 + self.calls % 2**30  # `send` has tag 0
         # Gloo sends a message only after the receiver has asked for it.
         inbox = {x: torch.empty_like(tensor) for x, _ in self._rounds}
         receipts = {x: gloo.recv([inbox[x]], x, tag) for x in inbox}

@@ -76,10 +76,12 @@ class _StandIn:
     """Replaces `named_modules` on one module."""
 
     def __init__(self, model: nn.Module) -> None:
-        self._model, self._holder = model, nn.Module()
+        self._model = model
+        self._holder = nn.Module()
 
     def __call__(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
-        model, holder = self._model, self._holder
+        model = self._model
+        holder = self._holder
         yield from type(model).named_modules(model, *args, **kwargs)
         ddp = DistributedDataParallel.__module__
         if callers.arguments_of(ddp, "__init__").get("module") is not model:

@@ -32,8 +32,10 @@ from paramo.torch.tensor import jagged
 
 def _refuse_row_options(are_set: bool) -> None:
     if are_set:
-        raise invalid("tables lack max_norm and scale_grad_by_freq",
-                      "keep torch.nn's module as a dense parameter")
+        raise invalid(
+            "tables lack max_norm and scale_grad_by_freq",
+            "keep torch.nn's module as a dense parameter",
+        )
 
 
 class _SingleTable(TableModule):
@@ -43,46 +45,77 @@ class _SingleTable(TableModule):
     _defers = False  # the pull, until an output is used
     _yields_to_extensions = False  # stops deferring once one is loaded
 
-    def __init__(self, num_embeddings: int | None, embedding_dim: int,
-                 padding_idx: int | None = None, max_norm: float | None = None,
-                 norm_type: float = 2.0, scale_grad_by_freq: bool = False,
-                 sparse: bool = False, _weight: Tensor | None = None,
-                 _freeze: bool = False, device: Any = None, dtype: Any = None,
-                 *, cluster: Cluster | None = None, name: str | None = None,
-                 rule: Rule | None = None, init: Initializer | None = None,
-                 seed: int = 0, existing: str | None = None,
-                 snapshots: str | None = None, _converts: bool = False,
-                 **options: Any) -> None:
+    def __init__(
+        self,
+        num_embeddings: int | None,
+        embedding_dim: int,
+        padding_idx: int | None = None,
+        max_norm: float | None = None,
+        norm_type: float = 2.0,
+        scale_grad_by_freq: bool = False,
+        sparse: bool = False,
+        _weight: Tensor | None = None,
+        _freeze: bool = False,
+        device: Any = None,
+        dtype: Any = None,
+        *,
+        cluster: Cluster | None = None,
+        name: str | None = None,
+        rule: Rule | None = None,
+        init: Initializer | None = None,
+        seed: int = 0,
+        existing: str | None = None,
+        snapshots: str | None = None,
+        _converts: bool = False,
+        **options: Any,
+    ) -> None:
         winner = Winner(existing) if check_existing(existing) else None
         _refuse_row_options(max_norm is not None or scale_grad_by_freq)
-        if _weight is not None and _weight.shape != (num_embeddings,
-                                                     embedding_dim):
-            raise invalid(f"the weight has shape {_weight.shape}",
-                          "pass [num_embeddings, embedding_dim]")
+        if _weight is not None and _weight.shape != (
+            num_embeddings,
+            embedding_dim,
+        ):
+            raise invalid(
+                f"the weight has shape {_weight.shape}",
+                "pass [num_embeddings, embedding_dim]",
+            )
         super().__init__(cluster or lazy_cluster())
         self._hides_from_ddp = not _converts
         if padding_idx is not None and padding_idx < 0 and num_embeddings:
             padding_idx += num_embeddings
-        self.num_embeddings, self.embedding_dim = num_embeddings, embedding_dim
+        self.num_embeddings = num_embeddings
+        self.embedding_dim = embedding_dim
         self.padding_idx = padding_idx
-        self.norm_type, self.sparse = norm_type, sparse
-        self.max_norm, self.scale_grad_by_freq = None, False
+        self.norm_type = norm_type
+        self.sparse = sparse
+        self.max_norm = None
+        self.scale_grad_by_freq = False
         # "resume" asks for the existing table, even that of another model.
         is_default = not name
         is_numbered = is_default and winner is not Winner.CLUSTER
         name = name or registry(self.cluster).unused_name("embedding")
-        spec = TableSpec(table_name(name), embedding_dim, num_embeddings,
-                         _converts, is_numbered, is_derived=is_default)
+        spec = TableSpec(
+            table_name(name),
+            embedding_dim,
+            num_embeddings,
+            _converts,
+            is_numbered,
+            is_derived=is_default,
+        )
         options |= {"init": init or Normal(1), "seed": digest(f"{seed} {name}")}
         rows = self._rows[""] = Rows(self.cluster, spec, rule, options, winner)
         rows.store = None if snapshots is None else str(snapshots)
         if padding_idx is not None:
-            rows.local.padding = padding_idx, torch.zeros(
-                embedding_dim, dtype=torch.float32, device="cpu")
+            rows.local.padding = (
+                padding_idx,
+                torch.zeros(embedding_dim, dtype=torch.float32, device="cpu"),
+            )
             rows.local.keep_only_padding()
         if _weight is not None and not _weight.is_meta:
-            rows.local.staged = (torch.arange(len(_weight), device="cpu"),
-                                 _weight.detach().cpu().float())
+            rows.local.staged = (
+                torch.arange(len(_weight), device="cpu"),
+                _weight.detach().cpu().float(),
+            )
             rows.local.note_write(*rows.local.staged)
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
@@ -91,16 +124,25 @@ class _SingleTable(TableModule):
             plain_step.expect(rows)
 
     @classmethod
-    def from_pretrained(cls, embeddings: Tensor, freeze: bool = True,
-                        *args: Any, **kwargs: Any) -> Any:
+    def from_pretrained(
+        cls, embeddings: Tensor, freeze: bool = True, *args: Any, **kwargs: Any
+    ) -> Any:
         """Starts from `embeddings`, [n, dim], as the keys 0 to n - 1."""
         kwargs["_weight"] = embeddings
         module = cls(len(embeddings), embeddings.shape[-1], *args, **kwargs)
         return module.requires_grad_(not freeze)
 
-    def topk(self, queries: Tensor, k: int, metric: str = "dot", *,
-             allow: Any = None, exclude: Any = None, approximate: bool = False,
-             effort: int = 0) -> tuple[Tensor, Tensor]:
+    def topk(
+        self,
+        queries: Tensor,
+        k: int,
+        metric: str = "dot",
+        *,
+        allow: Any = None,
+        exclude: Any = None,
+        approximate: bool = False,
+        effort: int = 0,
+    ) -> tuple[Tensor, Tensor]:
         """Ranks the stored rows on the servers, as `Table.topk` does.
 
         Args:
@@ -118,22 +160,34 @@ class _SingleTable(TableModule):
         Raises:
             InvalidArgument: no optimizer has created the table yet.
         """
-        search = (functools.partial(self._served.topk,
-                                    effort=effort if approximate else None)
-                  if self._served else self._stored_table().topk)
+        search = (
+            functools.partial(
+                self._served.topk, effort=effort if approximate else None
+            )
+            if self._served
+            else self._stored_table().topk
+        )
         keys, scores = search(
-            queries.detach().cpu().float().numpy(), k, metric,
-            allow=_unsigned(allow), exclude=_unsigned(exclude))
-        return (torch.from_numpy(scores).to(queries.device),
-                torch.from_numpy(keys.view("int64")).to(queries.device))
+            queries.detach().cpu().float().numpy(),
+            k,
+            metric,
+            allow=_unsigned(allow),
+            exclude=_unsigned(exclude),
+        )
+        return (
+            torch.from_numpy(scores).to(queries.device),
+            torch.from_numpy(keys.view("int64")).to(queries.device),
+        )
 
     def _stored_table(self) -> Table:
         rows = self._rows[""]
         self._settle()
         table = rows.source()
         if table.name != rows.name or rows.local.staged is not None:
-            raise invalid(f"the rows of {rows.name} are not on the servers yet",
-                          "call distribute or attach, or take a step, first")
+            raise invalid(
+                f"the rows of {rows.name} are not on the servers yet",
+                "call distribute or attach, or take a step, first",
+            )
         return table
 
     def reset_parameters(self) -> None:
@@ -163,8 +217,10 @@ class _SingleTable(TableModule):
         super().__setattr__(name, value)
 
     def extra_repr(self) -> str:
-        return (f"{self.num_embeddings}, {self.embedding_dim}, "
-                f"name={self._rows[''].name!r}")
+        return (
+            f"{self.num_embeddings}, {self.embedding_dim}, "
+            f"name={self._rows[''].name!r}"
+        )
 
     def _begin_call(self, ids: Tensor) -> Rows:
         """Returns its table, or raises if `ids` cannot be looked up now."""
@@ -174,23 +230,31 @@ class _SingleTable(TableModule):
         if self._parameters.get("weight") is not rows.gradient.handle:
             raise _replaced()  # by functional_call, for example
         if not (self.training and torch.is_grad_enabled()) and (
-                check := getattr(rows.owner(), "before_prediction", None)):
+            check := getattr(rows.owner(), "before_prediction", None)
+        ):
             check(rows)
         return rows
 
-    def _look_up(self, pooling: Pooling, ids: Tensor,
-                 offsets: Tensor | None = None,
-                 weights: Tensor | None = None) -> Tensor:
+    def _look_up(
+        self,
+        pooling: Pooling,
+        ids: Tensor,
+        offsets: Tensor | None = None,
+        weights: Tensor | None = None,
+    ) -> Tensor:
         rows = self._rows[""]
         dtype = self._output_dtype or rows.gradient.handle.dtype
-        call = make_call(rows, pooling, dtype, receive_gradients, ids, offsets,
-                         weights)
+        call = make_call(
+            rows, pooling, dtype, receive_gradients, ids, offsets, weights
+        )
         if self._yields_to_extensions and (path := extensions.find()):
             self._defers = self._yields_to_extensions = False
-            warn(f"the C++ extension {path} may read a table's output directly"
-                 ", so each call of a paramo.torch table pulls its own rows. "
-                 "Pass defer=False to distribute to confirm this, or "
-                 'defer="always" for one pull if the extension gets no output')
+            warn(
+                f"the C++ extension {path} may read a table's output directly"
+                ", so each call of a paramo.torch table pulls its own rows. "
+                "Pass defer=False to distribute to confirm this, or "
+                'defer="always" for one pull if the extension gets no output'
+            )
         shared = reads(self.cluster)
         return (shared.defer if self._defers else shared.read)(call, weights)
 
@@ -208,7 +272,8 @@ def _unsigned(ids: Any) -> Any:
 def _expect_optimizers(rows: Rows) -> None:
     """Lets an unwrapped optimizer that is built from now on step the table."""
     rows.gradient.handle.when_optimized = functools.partial(
-        _on_new_optimizer, weakref.ref(rows))
+        _on_new_optimizer, weakref.ref(rows)
+    )
 
 
 def _on_new_optimizer(ref: weakref.ref[Rows]) -> None:
@@ -218,8 +283,10 @@ def _on_new_optimizer(ref: weakref.ref[Rows]) -> None:
 
 
 def _replaced() -> Exception:
-    return invalid("a table's weight cannot be replaced or tied",
-                   "use load_state_dict, or keep torch.nn's module")
+    return invalid(
+        "a table's weight cannot be replaced or tied",
+        "use load_state_dict, or keep torch.nn's module",
+    )
 
 
 def receive_gradients(groups: list[Summed]) -> None:
@@ -288,34 +355,61 @@ class Embedding(_SingleTable, nn.Embedding):
 class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
     """`nn.EmbeddingBag` in a cluster, with the options of `Embedding`."""
 
-    def __init__(self, num_embeddings: int | None, embedding_dim: int,
-                 max_norm: float | None = None, norm_type: float = 2.0,
-                 scale_grad_by_freq: bool = False, mode: str = "mean",
-                 sparse: bool = False, _weight: Tensor | None = None,
-                 include_last_offset: bool = False,
-                 padding_idx: int | None = None, device: Any = None,
-                 dtype: Any = None, **options: Any) -> None:
+    def __init__(
+        self,
+        num_embeddings: int | None,
+        embedding_dim: int,
+        max_norm: float | None = None,
+        norm_type: float = 2.0,
+        scale_grad_by_freq: bool = False,
+        mode: str = "mean",
+        sparse: bool = False,
+        _weight: Tensor | None = None,
+        include_last_offset: bool = False,
+        padding_idx: int | None = None,
+        device: Any = None,
+        dtype: Any = None,
+        **options: Any,
+    ) -> None:
         if mode not in ("sum", "mean", "max"):
             raise invalid(f"mode is {mode!r}", 'use "sum", "mean" or "max"')
-        super().__init__(num_embeddings, embedding_dim, padding_idx, max_norm,
-                         norm_type, scale_grad_by_freq, sparse, _weight,
-                         device=device, dtype=dtype, **options)
-        self.mode, self.include_last_offset = mode, include_last_offset
+        super().__init__(
+            num_embeddings,
+            embedding_dim,
+            padding_idx,
+            max_norm,
+            norm_type,
+            scale_grad_by_freq,
+            sparse,
+            _weight,
+            device=device,
+            dtype=dtype,
+            **options,
+        )
+        self.mode = mode
+        self.include_last_offset = include_last_offset
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def forward(self, input: Tensor, offsets: Tensor | None = None,
-                per_sample_weights: Tensor | None = None) -> Tensor:
+    def forward(
+        self,
+        input: Tensor,
+        offsets: Tensor | None = None,
+        per_sample_weights: Tensor | None = None,
+    ) -> Tensor:
         """Returns [bags, dim] for keys [n] with offsets, or [bags, length].
 
         The length may be jagged.
         """
         if self._served:
-            return cast(Tensor, self._served.pool("", input, offsets,
-                                                  per_sample_weights))
+            return cast(
+                Tensor,
+                self._served.pool("", input, offsets, per_sample_weights),
+            )
         self._begin_call(input)
         if input.is_nested:
             input, offsets, per_sample_weights = jagged.bags(
-                input, per_sample_weights, self.include_last_offset)
+                input, per_sample_weights, self.include_last_offset
+            )
         pooling = self.mode, self.padding_idx, self.include_last_offset
         return self._look_up(pooling, input, offsets, per_sample_weights)
 
@@ -324,13 +418,20 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     """Changes the objects themselves, so that references stay valid."""
     is_bag = isinstance(module, nn.EmbeddingBag)
     if is_bag:
-        options.update(mode=module.mode,
-                       include_last_offset=module.include_last_offset)
+        options.update(
+            mode=module.mode, include_last_offset=module.include_last_offset
+        )
     weight = module.weight
     table = (EmbeddingBag if is_bag else Embedding)(
-        len(weight), weight.shape[1], padding_idx=module.padding_idx,
-        _weight=weight, device=weight.device, dtype=weight.dtype,
-        _converts=True, **options)
+        len(weight),
+        weight.shape[1],
+        padding_idx=module.padding_idx,
+        _weight=weight,
+        device=weight.device,
+        dtype=weight.dtype,
+        _converts=True,
+        **options,
+    )
     rows = table._rows[""]
     rows.take_over(weight)
     _expect_optimizers(rows)
@@ -340,8 +441,9 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     return rows
 
 
-def set_deferring(model: nn.Module, weights: set[Tensor],
-                  defer: bool | str) -> None:
+def set_deferring(
+    model: nn.Module, weights: set[Tensor], defer: bool | str
+) -> None:
     """Applies `defer` to the tables that the program has built itself."""
     for module in model.modules():
         if not isinstance(module, _SingleTable):
@@ -357,5 +459,8 @@ def _table_class(own: Any, table: Any) -> Any:
     """Returns a class with a subclass's methods, whose `super()` is a table."""
     if own in (nn.Embedding, nn.EmbeddingBag):
         return table
-    return type(own)(own.__name__, (own, table), {
-        "__module__": own.__module__, "__qualname__": own.__qualname__})
+    return type(own)(
+        own.__name__,
+        (own, table),
+        {"__module__": own.__module__, "__qualname__": own.__qualname__},
+    )

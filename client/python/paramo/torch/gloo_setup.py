@@ -25,7 +25,8 @@ from torch import distributed
 from paramo.torch import private
 
 # The time to connect once all ranks have arrived, and more for each rank.
-_CONNECT_SECONDS, _RANK_SECONDS = 60.0, 0.25
+_CONNECT_SECONDS = 60.0
+_RANK_SECONDS = 0.25
 _POLL_SECONDS = 0.2
 _SIOCGIFADDR = 0x8915
 _NCCL_DEFAULTS = "ib", "^docker,lo,virbr"  # in the order in which NCCL tries
@@ -44,7 +45,8 @@ class Meeting:
         self._index = members.index(distributed.get_rank())
         self._limit = datetime.timedelta(seconds=timeout)
         self._seconds = _CONNECT_SECONDS + _RANK_SECONDS * len(members)
-        store, key = private.default_store(), f"paramo/{hash(members):x}"
+        store = private.default_store()
+        key = f"paramo/{hash(members):x}"
         # A launcher's store may still have the addresses of an earlier attempt.
         if not self._index:
             store.set(key, secrets.token_hex(8))
@@ -64,7 +66,8 @@ class Meeting:
         Raises:
             RuntimeError: on all ranks, if any rank cannot connect.
         """
-        devices, problem = [], ""
+        devices = []
+        problem = ""
         try:
             devices = self._listen()
         except (RuntimeError, ValueError) as error:
@@ -93,7 +96,8 @@ class Meeting:
     def _await_group(self, devices: list[Any]) -> Any:
         """Returns the group, this rank's problem as a string, or None after a
         peer's failure. Gloo runs on a thread, because it cannot be stopped."""
-        size, results = len(self._members), []
+        size = len(self._members)
+        results = []
 
         def create() -> None:
             arguments = self._store, self._index, size, devices, self._limit

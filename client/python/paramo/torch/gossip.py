@@ -17,14 +17,21 @@ class Gossip(gossip.Gossip):
     the errors are those of `paramo.Gossip`.
     """
 
-    def __init__(self, name: str, model: torch.nn.Module,
-                 optimizer: torch.optim.Optimizer, size: int,
-                 **options: Any) -> None:
+    def __init__(
+        self,
+        name: str,
+        model: torch.nn.Module,
+        optimizer: torch.optim.Optimizer,
+        size: int,
+        **options: Any,
+    ) -> None:
         for path, module in model.named_modules():
             if type(module).__module__.startswith("paramo."):
                 raise InvalidArgument(
                     f"module {path!r} keeps its rows on servers",
-                    action="gossip", hint="use torch.nn.Embedding")
+                    action="gossip",
+                    hint="use torch.nn.Embedding",
+                )
         self._optimizer = optimizer
         self._hook: torch.utils.hooks.RemovableHandle | None = None
         super().__init__(name, model, size, **options)
@@ -32,7 +39,8 @@ class Gossip(gossip.Gossip):
     def join(self) -> None:
         super().join()
         self._hook = self._optimizer.register_step_post_hook(
-            lambda *_: self.mix())
+            lambda *_: self.mix()
+        )
 
     def finish(self) -> None:
         self._remove_hook()

@@ -10,17 +10,27 @@ from typing import Any
 
 from paramo.errors import InvalidArgument
 
-RESET_MOMENTS = ("to reset them, call load_state_dict({**optimizer.state_dict()"
-                 ', "state": {}}) on the DistributedOptimizer')
-ADAPT = ('pass existing="adapt" to keep what still fits, or existing="reset" '
-         "to start anew")
-NEW_RUN = ("Pass a new run= to begin a run whose epoch, data position, "
-           "schedule and options come from the script")
-_READ_AHEAD = ("the loop reads ahead of optimizer.batches, which then "
-               "misplaces the run's position and the end of the epoch")
-_ORDER = ("make batches the outermost wrapper, as in "
-          "optimizer.batches(optimizer.prefetch(loader)). For Lightning, give "
-          "the loader a __len__")
+RESET_MOMENTS = (
+    "to reset them, call load_state_dict({**optimizer.state_dict()"
+    ', "state": {}}) on the DistributedOptimizer'
+)
+ADAPT = (
+    'pass existing="adapt" to keep what still fits, or existing="reset" '
+    "to start anew"
+)
+NEW_RUN = (
+    "Pass a new run= to begin a run whose epoch, data position, "
+    "schedule and options come from the script"
+)
+_READ_AHEAD = (
+    "the loop reads ahead of optimizer.batches, which then "
+    "misplaces the run's position and the end of the epoch"
+)
+_ORDER = (
+    "make batches the outermost wrapper, as in "
+    "optimizer.batches(optimizer.prefetch(loader)). For Lightning, give "
+    "the loader a __len__"
+)
 
 KEEP_DENSE = (
     "To keep an nn.Embedding dense, pass distribute the names of only the "
@@ -67,9 +77,12 @@ def invalid(message: str, hint: str) -> InvalidArgument:
 
 def rejected_gradient(subject: str, table: str = "") -> InvalidArgument:
     return InvalidArgument(
-        f"{subject} holds a NaN or an infinity", action="take a step",
-        table=table, applied="no",
-        hint="the step has skipped its batch, and the loop may continue")
+        f"{subject} holds a NaN or an infinity",
+        action="take a step",
+        table=table,
+        applied="no",
+        hint="the step has skipped its batch, and the loop may continue",
+    )
 
 
 def read_ahead_error() -> InvalidArgument:
@@ -81,16 +94,20 @@ def warn_of_read_ahead() -> None:
 
 
 def warn_resumed(name: str) -> None:
-    warn(f"the cluster already has weights for {name!r}, and this run resumes "
-         'from them. Pass existing="resume" to confirm, or existing="reset" '
-         "to start from the model's weights")
+    warn(
+        f"the cluster already has weights for {name!r}, and this run resumes "
+        'from them. Pass existing="resume" to confirm, or existing="reset" '
+        "to start from the model's weights"
+    )
 
 
 def check_existing(existing: str | None, *others: str) -> str | None:
     choices = ("resume", "reset", *others)
     if existing not in (None, *choices):
-        raise invalid(f"existing is {existing!r}",
-                      "use " + " or ".join(f'"{x}"' for x in choices))
+        raise invalid(
+            f"existing is {existing!r}",
+            "use " + " or ".join(f'"{x}"' for x in choices),
+        )
     return existing
 
 

@@ -51,7 +51,8 @@ def add(run: Any, connection: object, place: object, holds: bool) -> None:
 
 def note_training(run: Any) -> None:
     """Records that this thread takes the run's steps or batches."""
-    entry, thread = _runs.get(run), threading.current_thread()
+    entry = _runs.get(run)
+    thread = threading.current_thread()
     if entry and thread not in entry.turns:
         entry.turns[thread] = next(_turns)
 
@@ -59,7 +60,8 @@ def note_training(run: Any) -> None:
 def note_disconnected(run: Any) -> None:
     """Keeps the run listed, because it may still be a member of a group."""
     if entry := _runs.get(run):
-        entry.held, entry.turns = None, {}
+        entry.held = None
+        entry.turns = {}
 
 
 def remove(run: Any) -> None:
@@ -84,7 +86,8 @@ def trained_by(thread: threading.Thread) -> list[Any]:
 
 def _listed() -> list[tuple[Any, _Entry]]:
     """Returns this process's runs, without any that a fork has inherited."""
-    pid, listed = os.getpid(), []
+    pid = os.getpid()
+    listed = []
     for ref in _runs.keyrefs():  # a copy, which other threads do not change
         run = ref()
         if run is not None and (entry := _runs.get(run)) and entry.pid == pid:

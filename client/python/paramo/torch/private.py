@@ -160,7 +160,8 @@ IN_BACKWARD = "_in_backward_optimizers"  # of a parameter
 # GradScaler calls `step` of such an optimizer even for a step that it skips.
 HANDLES_SCALING = "_step_supports_amp_scaling"
 # A scheduler warns unless `step` has the first mark and sets the second one.
-STEP_REPORTS, HAS_STEPPED = "_wrapped_by_lr_sched", "_opt_called"
+STEP_REPORTS = "_wrapped_by_lr_sched"
+HAS_STEPPED = "_opt_called"
 PRE_HOOKS = "_optimizer_step_pre_hooks"
 POST_HOOKS = "_optimizer_step_post_hooks"
 _KNOWN_LOADERS = (
@@ -224,7 +225,8 @@ def wrap_backward(wrapper: Any) -> bool:
     Returns False if this release of PyTorch does not allow that.
     """
     if exists(_run_backward):
-        names, name = vars(torch.autograd), "_engine_run_backward"
+        names = vars(torch.autograd)
+        name = "_engine_run_backward"
         names[name] = functools.partial(wrapper, names[name])
     return exists(_run_backward)
 
@@ -299,7 +301,8 @@ def gloo_group(
     """Connects a `ProcessGroupGloo` through these of Gloo's devices."""
     gloo: Any = torch.distributed.ProcessGroupGloo
     options = gloo._Options()
-    options._devices, options._timeout = devices, timeout
+    options._devices = devices
+    options._timeout = timeout
     return gloo(store, rank, size, options)
 
 

@@ -43,7 +43,8 @@ class Registry:
 
     def __init__(self) -> None:
         self.names: set[str] = set()
-        self.pipelines, self.models = WeakList(), WeakList()
+        self.pipelines = WeakList()
+        self.models = WeakList()
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users = weakref.WeakKeyDictionary[Job, int]()
         self.pushes: Any = None
@@ -63,7 +64,8 @@ class Registry:
     def unused_name(self, stem: str) -> str:
         """Reserves a default name. Workers that construct their objects in
         the same order get the same names."""
-        name, number = stem, 1
+        name = stem
+        number = 1
         while name in self.names:
             number += 1
             name = f"{stem}-{number}"

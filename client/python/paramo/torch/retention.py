@@ -45,7 +45,8 @@ def prune_snapshots(name: str, url: Location, keep: Iterable[Any]) -> list[str]:
     """
     if isinstance(keep, str | os.PathLike | Mapping):
         keep = [keep]
-    pattern, needed = snapshots.name_pattern(name), set()
+    pattern = snapshots.name_pattern(name)
+    needed = set()
     for checkpoint in keep:
         if not (found := _snapshots_of(checkpoint, pattern)):
             is_path = isinstance(checkpoint, str | os.PathLike)
@@ -66,7 +67,8 @@ def prune_snapshots(name: str, url: Location, keep: Iterable[Any]) -> list[str]:
             action="prune snapshots",
             hint="pass the URL that the tables have as snapshots=",
         )
-    clusters, newest = {x.cluster for x in kept}, max(x.created for x in kept)
+    clusters = {x.cluster for x in kept}
+    newest = max(x.created for x in kept)
     deleted = [
         x.name
         for x in listed

@@ -27,7 +27,8 @@ T = TypeVar("T")
 Task = Callable[[], object]
 
 # Release 0.3.0 chose these, for a table that also held messages.
-_MARK_DIM, _MARK_KEY = 1024, (1 << 62) + 1
+_MARK_DIM = 1024
+_MARK_KEY = (1 << 62) + 1
 # An announcement takes as many round trips as the barriers of fewer tables.
 _ANNOUNCED_TABLES_MIN = 6
 _ANNOUNCEMENT_SLOT = 1 << 31  # between those of `gather` and of `Meeting`
@@ -201,7 +202,9 @@ class JobTeam(Team):
     """The members of a job, which numbers them in order of arrival."""
 
     def __init__(self, cluster: Cluster, member: Membership) -> None:
-        self._cluster, self._member, self._job = cluster, member, member.job
+        self._cluster = cluster
+        self._member = member
+        self._job = member.job
 
     @property
     def rank(self) -> int:
@@ -237,7 +240,8 @@ class JobTeam(Team):
 
     def once_for_tables(self, task: Task, tables: int) -> None:
         """Meets only once if all workers announce that they will."""
-        job, ranks = self._job, range(self.size)
+        job = self._job
+        ranks = range(self.size)
         if job in labelled_jobs:
             return self.once(task)
         if tables < _ANNOUNCED_TABLES_MIN:
@@ -255,7 +259,8 @@ class JobTeam(Team):
             super().once_for_tables(lambda: None, tables - 1)
 
     def gather(self, value: Any) -> list[Any]:
-        job, stream = self._job, io.BytesIO()
+        job = self._job
+        stream = io.BytesIO()
         mailbox = Mailbox(self._cluster, f"{job.name}.mail")
         torch.save((job.step, value), stream)
         mailbox.write(job.rank, stream.getvalue())
@@ -277,7 +282,8 @@ class JobTeam(Team):
         again. Unlike a barrier, this also works if only one worker assigns. A
         worker that has just rejoined its training peers must not assign.
         """
-        job, workers = self._job, self._member.workers
+        job = self._job
+        workers = self._member.workers
         if _refused_at.get(job) == job.step:
             return False
         empty = _empty_steps.get(job, 0)
@@ -307,7 +313,8 @@ class JobTeam(Team):
     def prepare_load(self, has_read: bool) -> tuple[bool, bool]:
         """A mark has a step and not a flag, because a fast worker may write its
         next mark before a peer has read this one."""
-        job, step = self._job, self._job.step + 1
+        job = self._job
+        step = self._job.step + 1
         _own_late_load[job] = (_own_late_load.get(job) or step) * has_read
         is_accepted = self.prepare_assign()
         is_late = self.load_together() and _any_late_load[job] <= step
@@ -326,7 +333,8 @@ class JobTeam(Team):
 
     def _end_empty_step(self) -> int:
         """Returns the number of workers that have announced one too."""
-        job, step = self._job, self._job.step + 1
+        job = self._job
+        step = self._job.step + 1
         table = self._cluster.table(f"{job.name}.exchange", _MARK_DIM, seed=1)
         mark = np.zeros((1, table.dim), np.float32)
         mark[0, :2] = divmod(step, 1 << 16)

@@ -88,10 +88,12 @@ class Agenda:
         self, headers: Sequence[Header], rank: int, in_lockstep: bool
     ) -> None:
         """Takes `in_lockstep` if the members exchange gradients every step."""
-        self.headers, self.rank = headers, rank
+        self.headers = headers
+        self.rank = rank
         self.kind = Kind(max(header.kind for header in headers))
         self.ranks = self._waiting_for(self.kind)
-        self.root, self.behind = self.ranks[0], []
+        self.root = self.ranks[0]
+        self.behind = []
         self.misfits: list[int] = []
         self.clock = max(header.clock for header in headers)
         asking = [headers[rank] for rank in self.ranks]
@@ -110,7 +112,8 @@ class Agenda:
             if self.kind == Kind.IDLE:  # no step may come for a long time
                 self.behind += admitted
         elif admitted and all(header.is_first for header in asking):
-            self.kind, self.behind = Kind.ADMIT, admitted
+            self.kind = Kind.ADMIT
+            self.behind = admitted
         elif self.kind == Kind.GRADIENTS and in_lockstep:
             steps = [header.steps for header in asking]
             differ = len(set(steps)) > 1

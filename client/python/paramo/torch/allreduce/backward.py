@@ -37,9 +37,13 @@ class BackwardHooks:
         self, member: Member, parameters: Sequence[Tensor], timing: Timing
     ) -> None:
         self._timing = timing
-        self._member, self._buckets = member, member.buckets
-        self.weight, self.is_paused, self._is_counted = 1.0, False, True
-        self.is_first, self.gradients = True, 0
+        self._member = member
+        self._buckets = member.buckets
+        self.weight = 1.0
+        self.is_paused = False
+        self._is_counted = True
+        self.is_first = True
+        self.gradients = 0
         self.is_reduced = False
         self._overlaps = True
         self._in_pass = self._pass_overlaps = False
@@ -78,7 +82,9 @@ class BackwardHooks:
                 raise self._member.refuse_loop(has_peers=True)
 
     def after_step(self) -> None:
-        self.weight, self.is_first, self.is_reduced = 1.0, True, False
+        self.weight = 1.0
+        self.is_first = True
+        self.is_reduced = False
         self._buckets.computed = set()
         self._member.seat.after_step()
         self._stay_on_this_thread()  # another run may have closed
@@ -90,7 +96,8 @@ class BackwardHooks:
         self._is_counted = outcome is not None and (
             outcome.agenda.share > 0 or self._member.tally.offered.is_replay
         )
-        self.is_first, self.is_reduced = False, True
+        self.is_first = False
+        self.is_reduced = True
 
     def cancel(self) -> None:
         """Abandons the round of a backward pass that raised an error."""
@@ -178,8 +185,11 @@ class BackwardHooks:
                 self._member.seat.waiting(Kind.GRADIENTS),
             ):
                 task.exception()
-        tasks, agenda = self._tasks, self._agenda
-        self._tasks, self._agenda, self._submitted = [], None, 0
+        tasks = self._tasks
+        agenda = self._agenda
+        self._tasks = []
+        self._agenda = None
+        self._submitted = 0
         with contextlib.suppress(Aborted):
             for task in tasks:
                 task.result()

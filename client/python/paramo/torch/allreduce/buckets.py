@@ -55,7 +55,8 @@ class _Bucket:
 
     def means(self) -> dict[int, Tensor]:
         """Returns `views` in the types of the parameters."""
-        views, means = self.views, {}
+        views = self.views
+        means = {}
         for index, p in self._parameters.items():
             if (p.device, p.dtype) != (self.flat.device, self.flat.dtype):
                 means[index] = torch.empty_like(p)
@@ -78,7 +79,8 @@ class _Bucket:
     def _copy_gradients(self) -> None:
         if self.flat.device != self._first.device:  # after `model.to`
             self._allocate(self.flat.dtype)
-        views, grads = self.views, {}
+        views = self.views
+        grads = {}
         for index, parameter in self._parameters.items():
             if (grad := parameter.grad) is not None:
                 grads[index] = grad.detach().to_dense()
@@ -129,7 +131,8 @@ class Buckets:
         compress: str | None,
         timeout: float,
     ) -> None:
-        self.group, self._parameters = group, parameters
+        self.group = group
+        self._parameters = parameters
         self._bucket_bytes = bucket_bytes
         # Peers must cut the same buckets, whenever each moves its model.
         self._devices = [p.device for p in parameters]
@@ -168,17 +171,22 @@ class Buckets:
         if layout == self.layout:
             return
         runs: list[dict[int, Tensor]] = []
-        size, kind = 0, None
+        size = 0
+        kind = None
         for index in reversed(np.flatnonzero(list(layout)).tolist()):
-            p, device = self._parameters[index], self._devices[index]
+            p = self._parameters[index]
+            device = self._devices[index]
             if size >= self._bucket_bytes or kind != (_sum_type(p), device):
                 runs.append({})
-                size, kind = 0, (_sum_type(p), device)
+                size = 0
+                kind = (_sum_type(p), device)
             runs[-1][index] = p
             size += p.numel() * _sum_type(p).itemsize
         self._buckets = [_Bucket(run) for run in runs]
         self._bucket_of = {i: x for x in self._buckets for i in x.views}
-        self.layout, self.ready, self._reduced = layout, 0, 0
+        self.layout = layout
+        self.ready = 0
+        self._reduced = 0
         for bucket in self._buckets if self._compress else ():
             if bucket.flat.dtype != torch.float32:
                 raise invalid(
@@ -241,11 +249,13 @@ class Buckets:
         kinds = [] if held is None else held.tolist()
         buckets = self._buckets if kinds else []
         for index, mean in [x for own in buckets for x in own.means().items()]:
-            parameter, kind = self._parameters[index], kinds[index]
+            parameter = self._parameters[index]
+            kind = kinds[index]
             if kind == _SPARSE:
                 mean = mean.to_sparse(1)
             # A separate tensor, since the program may replace its `data`.
-            mean, grad = mean.detach(), parameter.grad
+            mean = mean.detach()
+            grad = parameter.grad
             if grad is not None and grad.requires_grad:
                 is_own = is_alone and not self._compress
                 mean = grad if is_own else second_order.guard_mean(mean, grad)
@@ -296,7 +306,8 @@ class Buckets:
 
     def _average(self, bucket: _Bucket, agenda: Agenda) -> None:
         """Blocks until the result is on the device, for any stream to read."""
-        flat, nccl = bucket.flat, None
+        flat = bucket.flat
+        nccl = None
         is_offered = all(header.offers_nccl for header in agenda.headers)
         if is_offered and self.group.size > 1 and not self._compress:
             nccl = self._link.connect(flat.device.index)

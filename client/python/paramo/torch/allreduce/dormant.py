@@ -15,7 +15,8 @@ KEY = "dormant"  # in the training state of a save
 def beyond(training: Any, groups: int) -> dict[int, Any]:
     """Returns a save's moments that are not in its first `groups` groups, by
     each parameter's position in the model."""
-    found, saved = dict(training.get(KEY, {})), training["optimizer"]
+    found = dict(training.get(KEY, {}))
+    saved = training["optimizer"]
     for positions, group in zip(
         training["groups"][groups:],
         saved["param_groups"][groups:],
@@ -38,7 +39,8 @@ class DormantMoments:
     def __init__(
         self, optimizer: Optimizer, positions: Mapping[Any, int]
     ) -> None:
-        self._optimizer, self._positions = optimizer, positions
+        self._optimizer = optimizer
+        self._positions = positions
         self.moments: dict[int, Any] = {}
 
     def wake(self) -> None:

@@ -35,7 +35,8 @@ class GroupJob(Membership):
     ) -> None:
         """`is_scaled`: a `GradScaler` scales the tables' gradients."""
         super().__init__(job)
-        self._snapshots, self._tables = group._core, tables
+        self._snapshots = group._core
+        self._tables = tables
         self._is_scaled = is_scaled
         self.session: Callable[[], int] | None = None
 

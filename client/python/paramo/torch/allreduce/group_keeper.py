@@ -30,8 +30,11 @@ class GroupKeeper(Keeper):
         rank: int | None,
         catch_up: Callable[[], bool],
     ) -> None:
-        self._member, self._tally = member, member.tally
-        self._size, self._rank, self._catch_up = size, rank, catch_up
+        self._member = member
+        self._tally = member.tally
+        self._size = size
+        self._rank = rank
+        self._catch_up = catch_up
         self._known: str | None = None
 
     def roster(self) -> Roster:

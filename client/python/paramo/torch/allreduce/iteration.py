@@ -65,17 +65,20 @@ class Iteration:
     def begin(self) -> None:
         """Called in the first round of a step."""
         self._has_pattern |= self._marks is not None
-        self._trailing, self._marks = self._changed(), None
+        self._trailing = self._changed()
+        self._marks = None
         self.settle()
 
     def settle(self) -> None:
         """The loop has asked for its next batch."""
-        self._is_settled, self._before_epoch_end = True, None
+        self._is_settled = True
+        self._before_epoch_end = None
 
     def begin_update(self, has_closure: bool) -> None:
         is_watched = has_closure and not self._is_torn
         self._before_update = self._versions() if is_watched else None
-        self._was_torn, self._is_torn = self._is_torn, True
+        self._was_torn = self._is_torn
+        self._is_torn = True
 
     def undo_update(self) -> None:
         self._is_torn = self._was_torn
@@ -83,7 +86,8 @@ class Iteration:
     @contextlib.contextmanager
     def evaluating(self) -> Iterator[None]:
         """An error in a step's first closure call has not torn the state."""
-        before, self._before_update = self._before_update, None
+        before = self._before_update
+        self._before_update = None
         if is_whole := before is not None and before == self._versions():
             self._is_torn = False
         yield
@@ -106,7 +110,8 @@ class Iteration:
             self.begin()  # later changes belong to the epoch, not to its step
         if not is_complete or self._replica.epochs.is_unknown():
             self._before_epoch_end = replace(progress), self._schedule()
-        progress.epoch, progress.batch = progress.epoch + 1, 0
+        progress.epoch = progress.epoch + 1
+        progress.batch = 0
 
     def reopen_epoch(self) -> None:
         """Undoes `end_epoch` after an exception, which looks like a `break`, or

@@ -89,7 +89,9 @@ class LocalSteps:
                 else:
                     parameter.copy_(anchor)
         member.tally.note_step()
-        self._taken, self._weight, self._is_open = 0, 0.0, False
+        self._taken = 0
+        self._weight = 0.0
+        self._is_open = False
         self.is_torn = False
 
     def state_dict(self) -> dict[str, Any]:

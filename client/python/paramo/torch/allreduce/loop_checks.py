@@ -14,7 +14,8 @@ class LoopChecks:
     """
 
     def __init__(self) -> None:
-        self.steps, self.skipped_first = 0, False
+        self.steps = 0
+        self.skipped_first = False
         self._stepped: set[Optimizer] = set()
 
     def after_step(self, is_in_loop: bool) -> None:

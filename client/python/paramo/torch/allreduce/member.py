@@ -65,11 +65,16 @@ class Member:
         in_lockstep: bool,
         timeout: float,
     ) -> None:
-        self.group, self.buckets, self.job = group, buckets, job
-        self.saves, self.replica = saves, replica
+        self.group = group
+        self.buckets = buckets
+        self.job = job
+        self.saves = saves
+        self.replica = replica
         self.progress = replica.progress
-        self._timeout, self._identity = timeout, secrets.randbits(62)
-        self._in_lockstep, self._checks_weights = in_lockstep, True
+        self._timeout = timeout
+        self._identity = secrets.randbits(62)
+        self._in_lockstep = in_lockstep
+        self._checks_weights = True
         self._buffers = SharedBuffers(replica)
         self._parameters = len(buckets.trained())
         # A trailer is `Buckets.held` and a byte for an overflow or a push.
@@ -206,9 +211,13 @@ class Member:
         return list(zip(outcome.parts, weights, strict=True))
 
     def header(self, request: Request) -> Header:
-        kind, checksum = self._kind(request), request.checksum
-        weight, size, marks = request.weight, len(request.data), b""
-        flags, weights = bytes(self._parameters + len(self._buffers)), 0
+        kind = self._kind(request)
+        checksum = request.checksum
+        weight = request.weight
+        size = len(request.data)
+        marks = b""
+        flags = bytes(self._parameters + len(self._buffers))
+        weights = 0
         if kind == Kind.GRADIENTS:
             # The gradients may depend on the model of an outdated sibling.
             marks = self.tally.offer(
@@ -282,18 +291,17 @@ class Member:
 
     def recover(self, reform: bool = True) -> Bytes | None:
         """Continues in the next generation; see `Rounds.recover`."""
-        steps, was_current, lead = (
-            self.progress.steps,
-            self.is_current,
-            self._lead,
-        )
+        steps = self.progress.steps
+        was_current = self.is_current
+        lead = self._lead
         if lead and self.job:  # running members are training the tables
             steps -= 1 << 62
         trailer = self._rounds.recover(steps, reform)
         if lead or (self.is_current and not was_current):
             self.saves.status.check()
         if self.is_current and lead:
-            self._lead, self.is_leader = None, True
+            self._lead = None
+            self.is_leader = True
             lead()
             self.is_leader = False
         elif self.is_current and not was_current:
@@ -323,7 +331,8 @@ class Member:
 
     def _exchange(self, agenda: Agenda, data: bytes) -> list[Bytes]:
         """Runs the body of a round, which changes nothing in the replica."""
-        kind, is_root = agenda.kind, agenda.rank == agenda.root
+        kind = agenda.kind
+        is_root = agenda.rank == agenda.root
         if (
             kind == Kind.RENEW
         ):  # no peer pulls; the next round aligns the clocks
@@ -371,14 +380,16 @@ class Member:
     def _apply(
         self, agenda: Agenda, parts: list[Bytes], trailer: Bytes
     ) -> None:
-        kind, rank = agenda.kind, agenda.rank
+        kind = agenda.kind
+        rank = agenda.rank
         own = agenda.headers[rank]
         if rank in agenda.behind:
             self.replica.load(*map(decode, parts))
             if self._lead:
                 self.is_late = agenda.headers[agenda.root].joined_in > 0
                 self.seat.is_late = self.is_late
-            self._rounds.is_current, self._lead = True, None
+            self._rounds.is_current = True
+            self._lead = None
         elif kind == Kind.FINISH and own.kind == Kind.JOIN:
             raise self.saves.status.refusal()
         elif kind == Kind.SCHEDULE and rank in agenda.ranks:

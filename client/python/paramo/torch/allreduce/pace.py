@@ -41,9 +41,13 @@ class GroupPace(Pace):
         rank: int | None,
     ) -> None:
         member = self._member = team.member
-        self._team, self._backward, self._checks = team, team.backward, checks
-        self._job, self._tally = member.job, member.tally
-        self._iteration, self._periodic = member.saves.iteration, state.periodic
+        self._team = team
+        self._backward = team.backward
+        self._checks = checks
+        self._job = member.job
+        self._tally = member.tally
+        self._iteration = member.saves.iteration
+        self._periodic = state.periodic
         keeper: Keeper = GroupKeeper(member, size, rank, self._catch_up)
         if self._job:
             peers = self._tally, self._catch_up
@@ -55,7 +59,8 @@ class GroupPace(Pace):
         self._tally.keeps_ledger = not self._job
         self._token = self._job and self._job.token  # when it got its lanes
         self._rehearses = False  # see `Seat.open`
-        self._thread, self._work = 0, (0, 0)  # when the loop began
+        self._thread = 0
+        self._work = (0, 0)  # when the loop began
 
     @property
     def workers(self) -> int:
@@ -125,14 +130,17 @@ class GroupPace(Pace):
 
     def resume(self) -> None:
         if self._rehearses:
-            self._rehearses, self._member.seat.is_rehearsing = False, True
+            self._rehearses = False
+            self._member.seat.is_rehearsing = True
             self._member.fall_behind()
         elif not self._member.seat.is_rehearsing:
             self._catch_up()
 
     def has_lost_batches(self) -> bool:
-        has_lost, self._tally.has_lost = self._tally.has_lost, False
-        before, self._token = self._token, self._job and self._job.token
+        has_lost = self._tally.has_lost
+        self._tally.has_lost = False
+        before = self._token
+        self._token = self._job and self._job.token
         return has_lost or before is not self._token
 
     def discard_gradients(self) -> None:
@@ -163,7 +171,8 @@ class GroupPace(Pace):
         if self._member.is_current:
             return False
         seat = self._member.seat
-        self._rehearses, seat.is_rehearsing = seat.is_rehearsing, False
+        self._rehearses = seat.is_rehearsing
+        seat.is_rehearsing = False
         self._team.perform(Request(Kind.START, is_first=True))
         return True
 

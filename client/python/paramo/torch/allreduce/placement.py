@@ -56,7 +56,8 @@ class OnWorkers(Placement):
     def __init__(self, state: RunState, options: Options) -> None:
         super().__init__(state)
         assert state.model is not None
-        self._model, self._options = state.model, options
+        self._model = state.model
+        self._options = options
         self.replica = Replica(state, self._model.module, options.kinds)
         self._local = None
         if options.local_steps is not None:
@@ -72,7 +73,9 @@ class OnWorkers(Placement):
         return self._team
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
-        state, replica, local = self._state, self.replica, self._local
+        state = self._state
+        replica = self.replica
+        local = self._local
         member = self._member = self._join_member(cleanup)
         reduced = [] if local else replica.parameters
         backward = BackwardHooks(member, reduced, state.timing)
@@ -88,14 +91,16 @@ class OnWorkers(Placement):
         self._own_steps = state.progress.steps
 
     def make_pace(self, model: BoundModel) -> GroupPace:
-        group, checks = self._options.group, self.update.checks
+        group = self._options.group
+        checks = self.update.checks
         given = group["size"], own_rank(group)
         pace = GroupPace(self._state, model, self._team, checks, *given)
         self.update.pace = pace
         return pace
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
-        state, member = self._state, self._member
+        state = self._state
+        member = self._member
         steps = state.progress.steps
         self._model.store.check_run = self._saves.check_owner
         self._model.store.begin_run()
@@ -153,7 +158,8 @@ class OnWorkers(Placement):
         self._saves.save()
 
     def save_last(self) -> None:
-        member, local = self._member, self._local
+        member = self._member
+        local = self._local
         is_whole = member.is_current and not (local and local.is_torn)
         if is_whole and not self._state.cluster.closed:
             if self._team.backward.is_first:
@@ -199,9 +205,13 @@ class OnWorkers(Placement):
         return self._member.is_leader and self._saves.iteration.is_complete()
 
     def _join_member(self, cleanup: contextlib.ExitStack) -> Member:
-        state, options, saves = self._state, self._options, self._saves
-        given, has_tables = dict(options.group), state.policy.has_tables
-        lease, timeout = given.get("lease"), given["timeout"]
+        state = self._state
+        options = self._options
+        saves = self._saves
+        given = dict(options.group)
+        has_tables = state.policy.has_tables
+        lease = given.get("lease")
+        timeout = given["timeout"]
         if has_tables:  # the job gives up on a worker before the group does
             given |= {"lease": lease and 1.5 * lease, "_joins_snapshots": True}
         saves.status.check(has_waited=False)
@@ -249,7 +259,8 @@ class OnWorkers(Placement):
 
     def _signature(self) -> str:
         """Returns `name: value` lines on which all workers must agree."""
-        replica, options = self.replica, self._options
+        replica = self.replica
+        options = self._options
         devices = sorted({p.device.type for p in replica.parameters})
         text = (
             f"{replica.signature()}devices: {devices}\n"

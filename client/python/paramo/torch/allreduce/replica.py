@@ -46,8 +46,10 @@ class Replica:
     ) -> None:
         self.tensors = DenseTensors(model)
         self.state = ModelState(self.tensors, kinds)
-        self.optimizer, self.progress = run.optimizer, run.progress
-        self.extras, self.epochs = list(run.extras.values()), run.epochs
+        self.optimizer = run.optimizer
+        self.progress = run.progress
+        self.extras = list(run.extras.values())
+        self.epochs = run.epochs
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self.anchors: list[Tensor] = []  # with local steps, only these agree
@@ -189,7 +191,8 @@ class Replica:
         saved = list(zip(names, training["extras"], strict=True))
         extras = []
         for extra in self.extras:
-            own, kind = extra.state_dict(), type(extra).__name__
+            own = extra.state_dict()
+            kind = type(extra).__name__
             found = [i for i, (name, _) in enumerate(saved) if name == kind]
             if found and not is_scheduler(extra):
                 own = with_own_options(own, saved.pop(found[0])[1])

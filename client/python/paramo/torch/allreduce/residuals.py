@@ -26,7 +26,9 @@ class Residuals:
     def __init__(
         self, store: ModelStore, writer: Writer, replica: Replica
     ) -> None:
-        self._store, self._writer, self._replica = store, writer, replica
+        self._store = store
+        self._writer = writer
+        self._replica = replica
         self._worker = uuid.uuid4().hex  # ranks change
         self._saved: tuple[int, int] | None = None  # steps and deliveries
 
@@ -58,7 +60,8 @@ class Residuals:
 
     def resume(self, is_wanted: bool) -> None:
         """Loads the records of the replica's step, and deletes the others."""
-        steps, buckets = self._replica.progress.steps, self._replica.buckets
+        steps = self._replica.progress.steps
+        buckets = self._replica.buckets
         stored = self._stored()
         own = [k for k, x in stored.items() if is_wanted and x == steps]
         if buckets and self.exist:
@@ -69,7 +72,8 @@ class Residuals:
 
     def _prepare(self) -> Callable[[], None] | None:
         """Copies the residuals, and returns the task that stores them."""
-        steps, buckets = self._replica.progress.steps, self._replica.buckets
+        steps = self._replica.progress.steps
+        buckets = self._replica.buckets
         # Before its first reduction, a worker has only what is already stored.
         if not (buckets and buckets.deliveries):
             return None

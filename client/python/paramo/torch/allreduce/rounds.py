@@ -67,7 +67,8 @@ class Rounds:
         self._sealed_in = self.group.generation
         trailers = self.group.all_gather(np.frombuffer(own, np.uint8))
         self._trailer = np.asarray(trailers.max(0))
-        self._generation, self._sealed_in = self._sealed_in, 0
+        self._generation = self._sealed_in
+        self._sealed_in = 0
         self._commits += 1
         self.group._set_agreed(False)
         if self._begun and self._begun[1]:

@@ -51,12 +51,18 @@ class Saves:
     def __init__(
         self, model: BoundModel, replica: Replica, state: RunState
     ) -> None:
-        store, self._writer, self._model = model.store, model.writer, model
-        self._store, self._replica, self._guard = store, replica, state.guard
-        self._periodic, self._label = state.periodic, state.label
+        store = model.store
+        self._writer = model.writer
+        self._model = model
+        self._store = store
+        self._replica = replica
+        self._guard = state.guard
+        self._periodic = state.periodic
+        self._label = state.label
         self._has_tables = state.policy.has_tables
         self.timing = state.timing
-        self._progress, self.status = replica.progress, RunStatus(store)
+        self._progress = replica.progress
+        self.status = RunStatus(store)
         self.iteration = Iteration(replica, bool(state.periodic.every))
         self.residuals = Residuals(store, model.writer, replica)
         self.clock: Callable[[], int] = lambda: replica.progress.steps
@@ -179,7 +185,8 @@ class Saves:
 
     def finish(self) -> None:
         """Saves and marks the run, on one member when all have finished."""
-        store, steps = self._store, self._progress.steps
+        store = self._store
+        steps = self._progress.steps
         try:
             if self._guard.allows():
                 self.save()
@@ -193,7 +200,8 @@ class Saves:
     def check_owner(self, run: Mapping[str, Any]) -> None:
         """Refuses the save of a worker that others have replaced meanwhile."""
         phase = Phase(run.get("phase", Phase.UNFINISHED))
-        name, steps = self._store.name, run.get("step", 0)
+        name = self._store.name
+        steps = run.get("step", 0)
         if run.get("owner", self.owner) != self.owner or phase is Phase.RESET:
             raise FailedPrecondition(
                 f"run {name!r} was reset, or other workers took over, while "
@@ -252,7 +260,8 @@ class Saves:
         **run: Any,
     ) -> None:
         """Commits a save. A start loads a spare one only if it must resume."""
-        progress, records = Position(**parts[1]["progress"]), {}
+        progress = Position(**parts[1]["progress"])
+        records = {}
         fault_point("run.save.writing")
         if progress.data:  # for a successor with another placement
             records[RECORD] = progress.ledger().encode().encode()

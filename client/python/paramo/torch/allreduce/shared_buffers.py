@@ -27,7 +27,8 @@ class SharedBuffers:
     """
 
     def __init__(self, replica: Replica) -> None:
-        self._model, self._agreed = replica.tensors, replica.buffers
+        self._model = replica.tensors
+        self._agreed = replica.buffers
         self._earlier = replica.earlier_buffers
         self._entries = replica.state.select(names=self._agreed).entries
         self._varies: set[str] = set()  # BatchNorm's need no comparison
@@ -42,7 +43,8 @@ class SharedBuffers:
         differs = {}
         self._overflowed = overflowed(self._model, self._agreed)
         for entry in self._entries:
-            name, tensor = entry.name, self._model[entry.name]
+            name = entry.name
+            tensor = self._model[entry.name]
             if getattr(tensor, "shape", None) != entry.shape:
                 raise invalid(
                     f"buffer {name!r} no longer has shape {list(entry.shape)}",
@@ -67,7 +69,8 @@ class SharedBuffers:
         averaged: dict[str, float] = {}  # this member's weight in each mean
         copied: dict[int, list[str]] = {}  # by the first rank with a change
         for index in np.flatnonzero(shares.any(1)):
-            entry, row = self._entries[index], shares[index]
+            entry = self._entries[index]
+            row = shares[index]
             if "float" in entry.dtype and entry.kind != "constant":
                 averaged[entry.name] = float(row[group.rank] / row.sum())
                 if entry.kind == "statistic":

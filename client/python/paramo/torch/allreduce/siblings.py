@@ -19,7 +19,8 @@ from paramo.torch.allreduce.agenda import Kind
 
 # Seconds of waiting before a stand-in calls. The call costs the peers one more
 # round, so a worker that may only be ahead of a slow peer is more patient.
-_DELAY, _DELAY_WHEN_BEHIND = 0.25, 0.01
+_DELAY = 0.25
+_DELAY_WHEN_BEHIND = 0.01
 
 _lock = threading.Lock()
 _seats: weakref.WeakSet[Seat] = weakref.WeakSet()
@@ -53,7 +54,8 @@ class Seat:
     """
 
     def __init__(self, name: str, holder: Holder) -> None:
-        self._name, self._holder = name, holder
+        self._name = name
+        self._holder = holder
         self._thread = _this_thread()
         self.is_late = self.is_rehearsing = False
         self._in_pass = self._overlaps = False
@@ -75,7 +77,8 @@ class Seat:
         if siblings := self._siblings():
             for seat in (self, *siblings):
                 if seat.is_late:
-                    seat.is_late, seat.is_rehearsing = False, True
+                    seat.is_late = False
+                    seat.is_rehearsing = True
                     seat._holder.fall_behind()
 
     def has_outdated_sibling(self) -> bool:

@@ -27,9 +27,13 @@ class Startup(StartPlacement):
 
     def __init__(self, state: RunState, model: BoundModel, team: GroupTeam):
         super().__init__(state)
-        self._model, self._team, self._job = model, team, team.member.job
-        self._replica, self._saves = team.member.replica, team.member.saves
-        self._pipeline, self._progress = state.pipeline, state.progress
+        self._model = model
+        self._team = team
+        self._job = team.member.job
+        self._replica = team.member.replica
+        self._saves = team.member.saves
+        self._pipeline = state.pipeline
+        self._progress = state.progress
         # From a checkpoint that the program has loaded into its optimizer.
         self._loaded = state.optimizer.param_groups[0].pop(PLACEMENT, None)
         self._saved: Save | None = None  # from `survey` to `load`
@@ -43,7 +47,8 @@ class Startup(StartPlacement):
         return self._saved is not None
 
     def survey(self) -> Survey:
-        model, phase = self._model, self._model.store.phase()
+        model = self._model
+        phase = self._model.store.phase()
         if phase is Phase.FINISHED:
             raise self._saves.status.refusal()
         model.reload()
@@ -56,7 +61,8 @@ class Startup(StartPlacement):
         return Survey(is_stored, phase, False, unfinished)
 
     def is_trained(self) -> bool:
-        saved, has_clock = self._saved, self._job and self._job.first_clock
+        saved = self._saved
+        has_clock = self._job and self._job.first_clock
         return not self._model.store.phase() or bool(
             saved and (saved.steps or has_clock) and not self._is_spare()
         )
@@ -79,7 +85,8 @@ class Startup(StartPlacement):
 
     def difference(self, plan: StartPlan, training: Any) -> str | None:
         """Returns why the replica cannot load this part of a save."""
-        training, ours = self._fitted(plan, training), self._replica.signature()
+        training = self._fitted(plan, training)
+        ours = self._replica.signature()
         found = difference(ours, training["signature"], "the checkpoint")
         groups = self._replica.groups()  # the run may have added more
         stored = training["groups"][: len(groups)]
@@ -103,7 +110,8 @@ class Startup(StartPlacement):
             self._saved = None
         elif plan.adapts:
             self._saved = self._saves.read()
-        saved, run = self._saved, self._model.store.run()
+        saved = self._saved
+        run = self._model.store.run()
         return Saved(
             has_moments=run.get("moments", True),
             has_rate=not (saved and self._is_changed(plan, saved.training)),
@@ -114,8 +122,10 @@ class Startup(StartPlacement):
         )
 
     def load(self, plan: StartPlan) -> None:
-        model, saves = self._model, self._saves
-        saved, self._saved = self._saved, None
+        model = self._model
+        saves = self._saves
+        saved = self._saved
+        self._saved = None
         if saved and plan.discards_save:
             self._discard_spare(saved)
             saved = None
@@ -187,7 +197,8 @@ class Startup(StartPlacement):
 
     def _load_adapted(self, run: dict[str, Any], renews: bool) -> None:
         """Starts from the values that an adaptation has kept."""
-        model, replica = self._model, self._replica
+        model = self._model
+        replica = self._replica
         model.values.load(model.parts, {}, dict(model.parts.dense()))
         model.values.forget_loads()
         for name, buffer in replica.buffers.items():
@@ -210,7 +221,8 @@ class Startup(StartPlacement):
         run = self._model.store.run()
         if not (saved and self._job) or run.get("unsaved_load"):
             return None
-        now, steps = self._job.first_clock, saved.steps
+        now = self._job.first_clock
+        steps = saved.steps
         if plan.facts.survey.phase is Phase.CONTINUED:
             return steps
         if not now and (self._model.is_copy or run.get("left_at") == steps):
@@ -231,7 +243,8 @@ class Startup(StartPlacement):
                     )
             return
         assert plan.facts.saved is not None
-        name, steps = self._model.name, saved.steps
+        name = self._model.name
+        steps = saved.steps
         tables = plan.facts.saved.tables_steps
         self._pipeline.tables.keep_rows()
         if plan.weights.tables is not Source.CLUSTER:

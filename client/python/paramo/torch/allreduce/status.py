@@ -69,7 +69,8 @@ class RunStatus:
     """Tells a worker that its run is finished."""
 
     def __init__(self, store: ModelStore) -> None:
-        self._store, self.name = store, store.name
+        self._store = store
+        self.name = store.name
         self._polled_at = time.monotonic()
 
     def is_finished(self, has_waited: bool = True) -> bool:

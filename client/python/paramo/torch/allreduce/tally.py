@@ -44,7 +44,8 @@ class Tally:
         self._replica = replica
         self.make_offer: Callable[[], Offer] = lambda: Offer({})
         self.headers: Sequence[Header] = ()
-        self.offered, self.extra = Offer({}), b""
+        self.offered = Offer({})
+        self.extra = b""
         self.has_lost = self.stops = self.keeps_ledger = False
         self._newer: str | None = None
         self._pending: dict[
@@ -60,9 +61,11 @@ class Tally:
 
     def offer(self, is_outdated: bool) -> bytes:
         """Returns the marks that fit in a header; `extra` gets the others."""
-        offer, known = self.make_offer(), self.offsets()
+        offer = self.make_offer()
+        known = self.offsets()
         if is_outdated or offer.is_void:
-            offer, self.has_lost = Offer({}, is_void=True), True
+            offer = Offer({}, is_void=True)
+            self.has_lost = True
         self.offered = offer
         new = [x for x in offer.marks.items() if x[1] > known.get(x[0], 0)]
         data = np.array(new, np.int64).tobytes()
@@ -75,7 +78,9 @@ class Tally:
 
     def note_state(self) -> None:
         """The worker continues from another state than that of its batches."""
-        self._pending, self._newer, self.has_lost = {}, None, True
+        self._pending = {}
+        self._newer = None
+        self.has_lost = True
 
     def note_round(self, agenda: Agenda, parts: list[Bytes]) -> None:
         self.headers = agenda.headers
@@ -117,7 +122,8 @@ class Tally:
 
     def _take_ledger(self, agenda: Agenda, text: str) -> None:
         if agenda.headers[agenda.rank].is_current:
-            self._replica.progress.data, self._newer = text, None
+            self._replica.progress.data = text
+            self._newer = None
             self.keep(Ledger.decode(text))
         else:
             self._newer = text

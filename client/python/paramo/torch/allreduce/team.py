@@ -44,8 +44,11 @@ class GroupTeam(Team):
         backward: BackwardHooks,
         local: LocalSteps | None,
     ) -> None:
-        self._cluster, self._name = cluster, member.saves.status.name
-        self.member, self.backward, self.local = member, backward, local
+        self._cluster = cluster
+        self._name = member.saves.status.name
+        self.member = member
+        self.backward = backward
+        self.local = local
         self.is_open = self.takes_loads = True
         self.read: set[str] = set()
         self._have_all_met = True

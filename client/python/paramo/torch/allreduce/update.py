@@ -41,8 +41,10 @@ class Update(StepPlacement):
     pace: GroupPace
 
     def __init__(self, state: RunState, team: GroupTeam) -> None:
-        self._state, self._team = state, team
-        self._member, self._backward = team.member, team.backward
+        self._state = state
+        self._team = team
+        self._member = team.member
+        self._backward = team.backward
         self._replica = team.member.replica
         self.dense = DenseOptimizer(state.optimizer, self._replica.parameters)
         self._iteration = team.member.saves.iteration
@@ -61,7 +63,9 @@ class Update(StepPlacement):
                 cleanup.enter_context(other.register_step_post_hook(after))
 
     def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
-        member, backward, job = self._member, self._backward, self._member.job
+        member = self._member
+        backward = self._backward
+        job = self._member.job
         self._team.check_open()
         if job and job.leases_data:
             raise invalid(
@@ -104,7 +108,8 @@ class Update(StepPlacement):
     def agree(self, step: Step, unsent: bool, has_gradients: bool) -> Verdict:
         """Exchanges the header of the step's round, which shows whether the
         dense gradients are equal. Before an update, it repairs them first."""
-        member, verdict = self._member, PROCEED
+        member = self._member
+        verdict = PROCEED
         grads = [p.grad for p in self._replica.parameters if has_gradients]
         checksum = samples.checksum(x for x in grads if x is not None)
         weight = self._backward.weight
@@ -126,11 +131,13 @@ class Update(StepPlacement):
     def confirm(self, is_taken: bool, has_gradients: bool) -> Verdict:
         """Ends the step's round, and so waits until all workers have pushed."""
         assert self._round is not None
-        (request, agenda), member = self._round, self._member
+        (request, agenda) = self._round
+        member = self._member
         if was_unsent := request.is_unsent:
             fault_point("run.step.acknowledged")
         request = request._replace(is_unsent=False, is_taken=is_taken)
-        outcome, verdict = agenda and member.perform(request, agenda), PROCEED
+        outcome = agenda and member.perform(request, agenda)
+        verdict = PROCEED
         if outcome and is_taken:
             if not (was_unsent or outcome.agenda.is_agreed_step):
                 verdict = self._average_again(has_gradients)
@@ -158,7 +165,8 @@ class Update(StepPlacement):
         return not self._member.has_released_peer
 
     def count(self) -> None:
-        member, backward = self._member, self._backward
+        member = self._member
+        backward = self._backward
         weight = backward.weight if self.has_batch else 0.0
         if member.is_current:
             super().count()
@@ -189,7 +197,8 @@ class Update(StepPlacement):
 
     def average_rows(self) -> None:
         self._backward.before_step()
-        pipeline, weight = self._state.pipeline, self._backward.counted_weight
+        pipeline = self._state.pipeline
+        weight = self._backward.counted_weight
         own = weight, pipeline.share() if weight else ({}, [])
         if ranks := self._team.gather(own):
             pipeline.set_mean([x[1] for x in ranks], [x[0] for x in ranks])

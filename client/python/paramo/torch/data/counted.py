@@ -28,8 +28,12 @@ class CountedLoader:
     """
 
     def __init__(self, progress: Position, size: int, rank: int | None) -> None:
-        self._progress, self._size, self._rank = progress, size, rank
-        self.unstepped, self._has_looped, self.may_be_share = 0, False, False
+        self._progress = progress
+        self._size = size
+        self._rank = rank
+        self.unstepped = 0
+        self._has_looped = False
+        self.may_be_share = False
         self._length = 0
 
     def marks(self) -> dict[int, int]:
@@ -39,7 +43,8 @@ class CountedLoader:
 
     def begin(self, loop: Loop, keeper: Keeper, is_counted: bool) -> None:
         """Called for every loop. The count and the ledger ignore each other."""
-        progress, self.unstepped = self._progress, 0
+        progress = self._progress
+        self.unstepped = 0
         if self._has_looped:
             return
         self._has_looped = True
@@ -58,7 +63,8 @@ class CountedLoader:
 
     def read(self, loop: Loop, epoch: int, pace: Pace, is_late: bool) -> Epoch:
         """`is_late`: the peers train on while this worker seeks."""
-        progress, each = self._progress, loop.accumulate
+        progress = self._progress
+        each = loop.accumulate
         self._check_size(loaders.batch_size_of(loop.loader))
         self._check_length(loaders.length_of(loop.loader), is_late)
         start = progress.batch
@@ -94,16 +100,19 @@ class CountedLoader:
 
     def _check_length(self, length: int, is_late: bool) -> None:
         """A late worker may have a share that no peer has had."""
-        progress, before = self._progress, self._progress.lengths()
+        progress = self._progress
+        before = self._progress.lengths()
         self._length = length
         if length and before and length not in before and not is_late:
             if progress.batch:
                 loaders.warn_of_length(progress.epoch, before, length)
-            progress.batch, before = 0, set()
+            progress.batch = 0
+            before = set()
         progress.keep_lengths(before)
 
     def _check_size(self, batch_size: int) -> None:
-        progress, before = self._progress, self._progress.batch_size
+        progress = self._progress
+        before = self._progress.batch_size
         if progress.batch and before not in (0, batch_size):
             loaders.warn_of_batch_size(progress.epoch, before, batch_size)
         progress.batch_size = batch_size
@@ -119,7 +128,8 @@ def _seek(
 ) -> Iterator[Any]:
     if count:
         loaders.warn_if_shuffled(loader)
-    seek, wait = Seek(loader, count), PATIENCE_SECONDS if is_late else None
+    seek = Seek(loader, count)
+    wait = PATIENCE_SECONDS if is_late else None
     while (batches := seek.result(wait)) is None:
         wait = 0
         if not pace.wait(epoch, is_unfinished=True).was_paced:

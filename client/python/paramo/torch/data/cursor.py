@@ -23,7 +23,8 @@ class Cursor:
 
     def __init__(self) -> None:
         self.held: dict[int, Held] = {}
-        self.owner, self.unstepped = "", 0
+        self.owner = ""
+        self.unstepped = 0
         self.mask: Mask = frozenset()
         self.epoch: int | None = None
         self.has_held = False
@@ -62,7 +63,8 @@ class Cursor:
             held.stepped = held.handed if is_last else held.stepped
         self.unmask(part)
         if is_last:
-            self.mask, self.unstepped = frozenset(), 0
+            self.mask = frozenset()
+            self.unstepped = 0
 
     def unmask(self, part: int) -> None:
         self.mask = frozenset(x for x in self.mask if x.part != part)
@@ -70,12 +72,14 @@ class Cursor:
     def clear(self) -> None:
         """Forgets all lanes, because the ledger has been replaced."""
         self.held.clear()
-        self.mask, self.unstepped = frozenset(), 0
+        self.mask = frozenset()
+        self.unstepped = 0
 
     def rewind(self) -> None:
         """Forgets the batches that were read ahead."""
         for held in self.held.values():
-            held.read, held.is_drained = held.handed, False
+            held.read = held.handed
+            held.is_drained = False
 
     def go_back(self, to_ledger: bool) -> bool:
         """Takes back the batches after the last step, or all that the ledger
@@ -85,15 +89,18 @@ class Cursor:
             offset = held.lane.offset if to_ledger else held.stepped
             if held.handed > offset:
                 held.handed = held.stepped = offset
-                held.marked, discards = {}, True
+                held.marked = {}
+                discards = True
         if discards:
-            self.mask, self.unstepped = frozenset(), 0
+            self.mask = frozenset()
+            self.unstepped = 0
         return discards
 
     def take_lanes(self, ledger: Ledger, owner: str, epoch: int) -> bool:
         """Updates the held lanes from the ledger. Returns whether reading must
         restart."""
-        self.owner, restarts = owner, False
+        self.owner = owner
+        restarts = False
         own = {
             lane.claim: lane
             for lane in ledger.lanes

@@ -30,13 +30,18 @@ class Feed:
     def __init__(
         self, pace: Pace, adapts: bool, waiting: Callable[[], Phase]
     ) -> None:
-        self._pace, self._adapts, self._waiting = pace, adapts, waiting
-        self._keeper, self._cursor = pace.keeper, pace.cursor
-        self._ledger, self._roster = Ledger(), Roster("", (), 0, 0, False)
+        self._pace = pace
+        self._adapts = adapts
+        self._waiting = waiting
+        self._keeper = pace.keeper
+        self._cursor = pace.cursor
+        self._ledger = Ledger()
+        self._roster = Roster("", (), 0, 0, False)
         self._source: Source | None = None
         self._batches: Epoch | None = None
         self._tickets: deque[list[Ticket]] = deque()
-        self._synced_at, self._synced_epoch = 0.0, 0
+        self._synced_at = 0.0
+        self._synced_epoch = 0
 
     @property
     def has_begun(self) -> bool:
@@ -76,7 +81,8 @@ class Feed:
         """Returns the ledger with all progress, and without owners."""
         if self.has_begun:
             self._keeper.settle()
-        ledger, held = self._keeper.read(), self._cursor.held
+        ledger = self._keeper.read()
+        held = self._cursor.held
         self._keeper.fold(ledger, [x for x in ledger.lanes if x.owner])
         if isinstance(self._source, LoaderSource):
             for lane in ledger.lanes:
@@ -90,8 +96,11 @@ class Feed:
             return self._take(loop, epoch, idle)
 
     def _take(self, loop: Loop, epoch: int, idle: contextlib.ExitStack) -> Any:
-        pace, cursor, source = self._pace, self._cursor, loop.source
-        pause, has_waited = 0.0, False
+        pace = self._pace
+        cursor = self._cursor
+        source = loop.source
+        pause = 0.0
+        has_waited = False
         if cursor.mask and cursor.unstepped:
             pace.apply_mask()
         while True:
@@ -139,7 +148,8 @@ class Feed:
 
     def _rewind(self) -> None:
         """Discards the batches that were read ahead."""
-        batches, self._batches = self._batches, None
+        batches = self._batches
+        self._batches = None
         if batches is not None:
             batches.close()
         self._tickets.clear()
@@ -153,7 +163,8 @@ class Feed:
 
     def _recover(self, source: Source, epoch: int) -> bool:
         """Goes back to what the model has. Returns whether reading restarts."""
-        batches, before = self._batches, set(self._cursor.held)
+        batches = self._batches
+        before = set(self._cursor.held)
         self._sync(source, epoch, is_idle=False)
         if before - self._cursor.held.keys() or self._cursor.handed():
             self._go_back(to_ledger=True)
@@ -163,7 +174,8 @@ class Feed:
         return time.monotonic() >= self._synced_at + _POLL_SECONDS
 
     def _is_due(self, source: Source) -> bool:
-        roster, ledger = self._keeper.roster(), self._ledger
+        roster = self._keeper.roster()
+        ledger = self._ledger
         owners = {lane.owner for lane in ledger.lanes if lane.owner}
         return (
             roster != self._roster
@@ -177,7 +189,8 @@ class Feed:
 
     def _sync(self, source: Source, epoch: int, is_idle: bool) -> bool:
         """Returns whether this worker may have something new to read."""
-        held, before = self._cursor.held, set(self._cursor.held)
+        held = self._cursor.held
+        before = set(self._cursor.held)
         was_due = is_idle and source.is_due(held.values(), self._ledger)
         self._change(epoch, is_idle, functools.partial(self._plan, source))
         if isinstance(source, LoaderSource):
@@ -203,10 +216,12 @@ class Feed:
     def _change(
         self, epoch: int, is_idle: bool, change: Callable[[Ledger, Turn], None]
     ) -> None:
-        keeper, cursor = self._keeper, self._cursor
+        keeper = self._keeper
+        cursor = self._cursor
         keeper.settle()
         while True:
-            ledger, roster = keeper.read(), keeper.roster()
+            ledger = keeper.read()
+            roster = keeper.roster()
             ended = self._collect(ledger, roster.me)
             before = ledger.encode()
             for lane in ended:
@@ -216,8 +231,10 @@ class Feed:
             change(ledger, turn)
             if ledger.encode() == before or keeper.commit(ledger):
                 break
-        self._ledger, self._roster = ledger, roster
-        self._synced_at, self._synced_epoch = time.monotonic(), epoch
+        self._ledger = ledger
+        self._roster = roster
+        self._synced_at = time.monotonic()
+        self._synced_epoch = epoch
         if cursor.take_lanes(ledger, roster.me, epoch):
             self._rewind()
 

@@ -16,7 +16,8 @@ from paramo.torch.data.ledger import CLAIM_BITS, Lane
 from paramo.torch.data.receipts import WIDTH, Keys, Receipts, first_key, pack
 
 # No optimizer has these parts.
-_END, _STATES = 252, (253, 254)
+_END = 252
+_STATES = (253, 254)
 _SHIFTS = np.array([0, 8, 16], np.uint32)  # a float holds three bytes
 _ROW_BYTES = WIDTH * len(_SHIFTS)
 
@@ -42,7 +43,8 @@ class LaneRows:
         first = first_key(lane.slot, _STATES[self._writes % 2])
         keys = np.arange(first, first + 1 + len(body), dtype=np.uint64)
         self._receipts.push(keys, np.concatenate([head, body]))
-        self._own, self._writes = {lane.claim: state}, self._writes + 1
+        self._own = {lane.claim: state}
+        self._writes = self._writes + 1
 
     def load_states(self, lanes: Iterable[Lane]) -> None:
         """Sets the `state` of each lane whose owner has stored one."""
@@ -80,7 +82,8 @@ class LaneRows:
         """Takes two calls, however many lanes there are."""
         heads = _keys(first for _, first in places)
         tags, values = self._receipts.read(heads, in_job=False)
-        stored, keys = [], list[int]()
+        stored = []
+        keys = list[int]()
         for index, (lane, first) in enumerate(places):
             if tags[index] == lane.claim:
                 size, checksum = divmod(int(values[index]), 2**32)

@@ -63,7 +63,8 @@ class Lane:
 
     def give(self, owner: str | None) -> None:
         """Call it only when `offset` and `covers` hold all the progress."""
-        self.owner, self.claim = owner, secrets.randbits(CLAIM_BITS)
+        self.claim = secrets.randbits(CLAIM_BITS)
+        self.owner = owner
 
 
 @dataclass
@@ -121,7 +122,8 @@ class Ledger:
     def released(self) -> Ledger:
         """Removes the owners, whose progress must be in the lanes."""
         for lane in self.lanes:
-            lane.owner, lane.claim = None, 0
+            lane.owner = None
+            lane.claim = 0
         self.layout = {}
         return self
 
@@ -135,7 +137,10 @@ class Ledger:
         return self.released()
 
     def clear(self, epoch: int) -> None:
-        self.epoch, self.cursor, self.floor, self.lanes = epoch, 0, 0, []
+        self.epoch = epoch
+        self.cursor = 0
+        self.floor = 0
+        self.lanes = []
 
 
 class Roster(NamedTuple):

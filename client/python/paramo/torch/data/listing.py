@@ -27,7 +27,8 @@ class Listing:
         self._fetch = fetch
         self._last: list[Partition] | None = None
         self._call: futures.Future[list[Partition]] | None = None
-        self._called_at, self._is_failing = 0.0, False
+        self._called_at = 0.0
+        self._is_failing = False
         self._works_on_thread: bool | None = None
 
     def get(self, must_be_fresh: bool) -> list[Partition] | None:
@@ -52,9 +53,11 @@ class Listing:
             if time.monotonic() >= self._called_at + _HANG_SECONDS:
                 self._fail(f"has not returned for {_HANG_SECONDS:g} s")
             return
-        self._call, error = None, call.exception()
+        error = call.exception()
+        self._call = None
         if error is None or isinstance(error, InvalidArgument):
-            self._last, self._is_failing = call.result(), False
+            self._last = call.result()
+            self._is_failing = False
             self._works_on_thread = True
         elif not self._is_bound_to_thread():
             self._fail(f"raised {error!r}")
@@ -62,11 +65,13 @@ class Listing:
     def _is_bound_to_thread(self) -> bool:
         if self._works_on_thread is None and not self._is_failing:
             with contextlib.suppress(Exception):
-                self._last, self._works_on_thread = self._fetch(), False
+                self._last = self._fetch()
+                self._works_on_thread = False
         return self._works_on_thread is False
 
     def _fail(self, reason: str) -> None:
-        was_failing, self._is_failing = self._is_failing, True
+        was_failing = self._is_failing
+        self._is_failing = True
         if not was_failing:
             warn(
                 f"the function that lists the stream's partitions {reason}. "

@@ -111,13 +111,15 @@ class LoaderSource:
     break_ends_epoch = True
 
     def __init__(self, loader: Any, first: int = 0) -> None:
-        self._loader, self._first = loader, first
+        self._loader = loader
+        self._first = first
         self._pass = LoaderPass(loader, has_state(loader), Point(), 0)
         self._opening: list[Any] | None = None  # the point after batch 1
         self._seek: Seek | None = None
         self._batches: Iterator[Any] | None = None
         self._place: tuple[int, int] | None = None  # of those: claim, offset
-        self._is_alone, self._length = False, length_of(loader)
+        self._is_alone = False
+        self._length = length_of(loader)
         self.data = {"kind": "loader"}
 
     def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
@@ -131,7 +133,8 @@ class LoaderSource:
         return {}
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
-        roster, epoch = turn.roster, turn.epoch
+        roster = turn.roster
+        epoch = turn.epoch
         self._is_alone = len(roster.members) == 1
         if not any(lane.owner for lane in ledger.lanes):
             self._check_size(ledger, roster.size)
@@ -139,8 +142,10 @@ class LoaderSource:
         for lane in ledger.lanes:
             begins = turn.ends.get(lane.claim, epoch if lane is own else 0)
             if lane.epoch < begins:
-                lane.epoch, lane.offset = begins, 0
-                lane.covers, lane.state = [], None
+                lane.epoch = begins
+                lane.offset = 0
+                lane.covers = []
+                lane.state = None
                 lane.give(lane.owner)
         if own.epoch == epoch:
             self._check_length(own, epoch)
@@ -202,7 +207,9 @@ class LoaderSource:
         return offset > (stored[0] if is_checked else 0)
 
     def _begin_seek(self, held: Held) -> None:
-        loader, last, point = self._loader, self._pass, None
+        loader = self._loader
+        last = self._pass
+        point = None
         if last.has_state and self._place and self._place[0] == held.lane.claim:
             point = last.point_at(held.read)
         is_begun = held.read or held.lane.covers
@@ -218,7 +225,8 @@ class LoaderSource:
         if last.has_state or not has_indices(loader):
             loader = self._pass
         self._seek = Seek(loader, held.read - self._pass.start)
-        self._place, self._opening = (held.lane.claim, held.read), None
+        self._place = (held.lane.claim, held.read)
+        self._opening = None
 
     def _own_lane(self, ledger: Ledger, turn: Turn) -> Lane:
         """Ranks may have shifted, so the one of this worker may be taken."""
@@ -234,10 +242,12 @@ class LoaderSource:
         )
         if (found := by_index.get(index)) is None:
             found = ledger.add([index, roster.size], None)
-            found.epoch, found.offset = turn.epoch, self._first
+            found.epoch = turn.epoch
+            found.offset = self._first
         if found.epoch > turn.epoch:  # it has ended this epoch
             self._check_length(found, turn.epoch)
-        before, now = found.key[2:] or [0], batch_size_of(self._loader)
+        before = found.key[2:] or [0]
+        now = batch_size_of(self._loader)
         if found.offset and before[0] not in (0, now):
             warn_of_batch_size(found.epoch, before[0], now)
         found.key[2:3] = [now]
@@ -246,12 +256,15 @@ class LoaderSource:
 
     def _check_length(self, lane: Lane, epoch: int) -> None:
         """Restarts a lane whose progress is in data of another length."""
-        before, now = lane.key[3:], self._length
+        before = lane.key[3:]
+        now = self._length
         has_begun = lane.offset or lane.covers or lane.epoch > epoch
         if now and before and before != [now] and has_begun:
             warn_of_length(epoch, before, now)
-            lane.epoch, lane.offset = epoch, 0
-            lane.covers, lane.state = [], None
+            lane.epoch = epoch
+            lane.offset = 0
+            lane.covers = []
+            lane.state = None
             lane.give(lane.owner)
         lane.key[3:] = [now] if now else []
 

@@ -18,7 +18,8 @@ from paramo.torch.private import tree_leaves
 from paramo.torch.step.batch_tensors import tensors_of
 
 # These bound the time for a batch's checksums, which are stored.
-_TENSORS_MAX, _VALUES_MAX = 32, 256
+_TENSORS_MAX = 32
+_VALUES_MAX = 256
 
 
 class Point(NamedTuple):
@@ -58,8 +59,11 @@ class LoaderPass:
     def __init__(
         self, loader: Any, has_state: bool, point: Point, trained: int
     ) -> None:
-        self._loader, self._point, self._trained = loader, point, trained
-        self.has_state, self.start = has_state, 0
+        self._loader = loader
+        self._point = point
+        self._trained = trained
+        self.has_state = has_state
+        self.start = 0
         self._points: dict[int, Point] = {}
         self._base = getattr(loader, "base_dataloader", loader)  # Accelerate
         self._dataset = getattr(self._base, "dataset", loader)
@@ -105,7 +109,8 @@ class LoaderPass:
                     self._base.load_state_dict({})
 
     def _watch(self, batches: Iterator[Any]) -> Iterator[Any]:
-        offset, before = self.start, set[int]()
+        offset = self.start
+        before = set[int]()
         for offset, batch in enumerate(batches, self.start + 1):
             if offset == self._point.offset + 1:
                 self._verify(batch)

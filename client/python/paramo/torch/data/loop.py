@@ -27,7 +27,8 @@ class Loop:
         """`first` is as for `LoaderSource`."""
         if accumulate is not None:
             check_count("accumulate", accumulate)
-        self._wrapped, self.loader = loader, unwrap(loader)
+        self._wrapped = loader
+        self.loader = unwrap(loader)
         self.accumulate = accumulate
         self.tap: Callable[[Iterator[Any]], Iterator[Any]] = iter
         self.source: Source
@@ -50,12 +51,14 @@ class Loop:
                 continue
             if tickets and mask_of(ticket.covers) != mask_of(tickets[0].covers):
                 yield tickets, values
-                tickets, values = [], []
+                tickets = []
+                values = []
             tickets.append(ticket)
             values.append(batch)
             if len(values) == self.accumulate:
                 yield tickets, values
-                tickets, values = [], []
+                tickets = []
+                values = []
         if values:
             yield tickets, values
 

@@ -87,7 +87,8 @@ def _remove(
 def _targets(
     pipeline: Pipeline, part: int
 ) -> Iterator[tuple[str, dict[str, Any], Rows | Tensor]]:
-    tables, dense = pipeline.tables, pipeline.dense
+    tables = pipeline.tables
+    dense = pipeline.dense
     for rows in tables.groups():
         if rows.table is not None:
             name = tables.names.get(rows, rows.spec.declared)

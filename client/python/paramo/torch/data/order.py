@@ -42,7 +42,8 @@ class Order:
     def _encrypt(self, values: Indices) -> Indices:
         low = self._bits // 2
         high = self._bits - low
-        left, right = values >> np.uint64(low), values & np.uint64(2**low - 1)
+        left = values >> np.uint64(low)
+        right = values & np.uint64(2**low - 1)
         for key in self._keys:
             mixed = _mix(right + key) & np.uint64(2**high - 1)
             left, right, high, low = right, left ^ mixed, low, high

@@ -58,8 +58,11 @@ class Pace:
     def __init__(
         self, pipeline: Pipeline, progress: Position, keeper: Keeper
     ) -> None:
-        self._pipeline, self._progress = pipeline, progress
-        self.keeper, self.cursor, self.is_in_loop = keeper, Cursor(), False
+        self._pipeline = pipeline
+        self._progress = progress
+        self.keeper = keeper
+        self.cursor = Cursor()
+        self.is_in_loop = False
         self.pushes = None
         if isinstance(keeper, StoredKeeper):
             self.pushes = Pushes(pipeline, keeper, self.cursor, self._notes)

@@ -9,7 +9,8 @@ from typing import Any
 from paramo.torch.data.ledger import Ledger
 
 # Keys of the first parameter group; the second is for `Placement.state_dict`.
-POSITION, PLACEMENT = "paramo_position", "paramo_placement"
+POSITION = "paramo_position"
+PLACEMENT = "paramo_placement"
 
 
 @dataclass

@@ -28,7 +28,9 @@ class Pushes:
         cursor: Cursor,
         notes: Callable[[bool], Notes],
     ) -> None:
-        self.main, self._keeper, self._cursor = main, keeper, cursor
+        self.main = main
+        self._keeper = keeper
+        self._cursor = cursor
         self._notes = notes
         self._of_peers: list[Mark] = []
 
@@ -53,10 +55,12 @@ class Pushes:
 
     def before_push(self, pipeline: Pipeline, counts: bool) -> list[Any]:
         """Masks the gradients, and returns the push's share of receipts."""
-        cursor, part = self._cursor, self._keeper.part_of(pipeline)
+        cursor = self._cursor
+        part = self._keeper.part_of(pipeline)
         masks.apply(cursor.mask, pipeline, part)
         marks = [*self._of_peers, *(cursor.marks(part) if counts else ())]
-        self._of_peers, is_main = [], pipeline is self.main
+        self._of_peers = []
+        is_main = pipeline is self.main
         cursor.note_step(part, is_main)
         by_slot = {mark.slot: mark for mark in marks}
         return self._keeper.receipts.part(

@@ -24,7 +24,8 @@ Keys = NDArray[np.uint64]
 _SHIFTS = np.array([0, 24, 0, 24, 48], np.uint64)
 WIDTH = len(_SHIFTS)  # of a row
 STEPS_KEY = 2**24 - 1  # of the row that has the model's step
-_FENCE, _STEPS = 255, 251  # parts that no optimizer has
+_FENCE = 255
+_STEPS = 251  # parts that no optimizer has
 
 
 @dataclass(frozen=True)
@@ -57,7 +58,8 @@ def first_key(slot: int, part: int) -> int:
 @functools.lru_cache(maxsize=16384)
 def _keys(table: int, shards: int, slot: int, part: int) -> Keys:
     """Returns the first key on each shard, of the range of a slot and part."""
-    first, count = first_key(slot, part), 8 * shards
+    first = first_key(slot, part)
+    count = 8 * shards
     while True:
         keys = np.arange(first, first + count, dtype=np.uint64)
         found, at = np.unique(shards_of(table, keys, shards), return_index=True)

@@ -169,7 +169,8 @@ class DatasetSource:
     break_ends_epoch = False
 
     def __init__(self, loader: Iterable[Any], sampler: Sampler) -> None:
-        self._loader, self._sampler = loader, sampler
+        self._loader = loader
+        self._sampler = sampler
         self._batch = sampler.batch_size
         self._reserve = 0  # batches in hand, below which it needs a lane
         self.data = {
@@ -180,7 +181,8 @@ class DatasetSource:
 
     def check(self, workers: int, is_scheduled: bool) -> None:
         """Warns of a loop that expects each worker to get `len` batches."""
-        sampler, fix = self._sampler, f"Pass workers={workers} to the Sampler"
+        sampler = self._sampler
+        fix = f"Pass workers={workers} to the Sampler"
         if sampler.workers not in (None, workers):
             raise invalid(
                 f"the Sampler has workers={sampler.workers}, but the run has "
@@ -251,7 +253,8 @@ class DatasetSource:
                         "the loader has more batches than its Sampler", _USE
                     )
                 if is_empty:  # a second pass would take the run's batches
-                    is_empty, self._sampler._indices = False, None
+                    is_empty = False
+                    self._sampler._indices = None
                 yield tickets.popleft(), batch
         finally:
             if self._sampler._indices is own:
@@ -267,9 +270,11 @@ class DatasetSource:
     ) -> Iterator[list[int]]:
         order = Order(self._sampler.examples, self._sampler.seed, epoch)
         chunk: Indices = np.zeros(0, np.uint64)
-        of, first = None, 0  # the chunk's lane and offset
+        of = None
+        first = 0  # the chunk's lane and offset
         while (own := self._next_lane(held)) is not None:
-            span, begin = Span(*own.lane.key), own.read
+            span = Span(*own.lane.key)
+            begin = own.read
             end = min(begin + self._batch, own.limit() or span.size)
             if of is not own or end > first + len(chunk):
                 last = min(span.size, max(end, begin + _CHUNK_EXAMPLES))
@@ -277,7 +282,8 @@ class DatasetSource:
                 chunk %= np.uint64(self._sampler.examples)  # see `_cut`
                 if self._sampler.shuffle:
                     chunk = order.examples(chunk)
-                of, first = own, begin
+                of = own
+                first = begin
             tickets.append(own.take(end))
             yield chunk[begin - first : end - first].tolist()
 
@@ -301,7 +307,9 @@ class DatasetSource:
     def _open_block(
         self, ledger: Ledger, turn: Turn, loads: dict[str, int]
     ) -> None:
-        roster, batch, start = turn.roster, self._batch, ledger.cursor
+        roster = turn.roster
+        batch = self._batch
+        start = ledger.cursor
         batches = max(_LANE_BATCHES, 16 * len(roster.members))
         owners = [roster.me]
         if self._sampler.workers:
@@ -324,7 +332,8 @@ class DatasetSource:
         )
         if left > self._reserve * batch or not self._has_pool(ledger):
             return
-        stride, pool = batch * len(owners), self._end(ledger) - start
+        stride = batch * len(owners)
+        pool = self._end(ledger) - start
         if self._sampler.workers and pool < stride:
             return self._cut(ledger, owners, pool)
         batches = (
@@ -359,7 +368,8 @@ class DatasetSource:
             )
         width, wider = divmod(max(count, len(owners)), len(owners))
         for index, owner in enumerate(owners):
-            start, size = ledger.cursor, width + (index < wider)
+            start = ledger.cursor
+            size = width + (index < wider)
             ledger.cursor += size
             ledger.add(list(Span(start, size, size, ledger.cursor)), owner)
 

@@ -51,7 +51,8 @@ class Seek:
 
     def __init__(self, loader: Iterable[Any], count: int) -> None:
         if count and has_indices(loader):
-            loader, count = _without_first(loader, count), 0
+            loader = _without_first(loader, count)
+            count = 0
         self._iterator = iter(loader)
         self._call: futures.Future[Any] | None = None
         if count:

@@ -60,9 +60,13 @@ class StoredKeeper(Keeper):
         rank: int | None = None,
     ) -> None:
         """`catch_up` gets the group's state, and tells if that was needed."""
-        self._pipeline, self._model, self._peers = pipeline, model, peers
-        self._cluster, self._rank = model.cluster, rank
-        self._link, self._catch_up = Link(model.cluster), catch_up
+        self._pipeline = pipeline
+        self._model = model
+        self._peers = peers
+        self._cluster = model.cluster
+        self._rank = rank
+        self._link = Link(model.cluster)
+        self._catch_up = catch_up
         self._records = model.store.records
         self._receipts: Receipts | None = None
         self._version = 0
@@ -127,7 +131,8 @@ class StoredKeeper(Keeper):
             me = f"{self.scope}/0/{self.receipts.own_session()}"
             return Roster(me, (me,), 1, 0, False)
         self.receipts.own_session()  # later, the coordinator may be away
-        members, finished = self._members(), self._finished()
+        members = self._members()
+        finished = self._finished()
         live = {
             x.id: x.rank for x in members if x.is_live and x.id not in finished
         }
@@ -165,7 +170,8 @@ class StoredKeeper(Keeper):
         if _has_gone(session, self._at_start):
             return True
         # It may have left with steps in rounds that have yet to close.
-        step, lead = member.job.step, self._pipeline.steps.lead
+        step = member.job.step
+        lead = self._pipeline.steps.lead
         if session not in self._gone_at:
             listed = {x.id for x in members}
             self._gone_at = {
@@ -191,7 +197,8 @@ class StoredKeeper(Keeper):
             return False
         self._model.store.write()  # raises if the name has moved
         ledger.layout = self._layout()
-        text, expected = ledger.encode().encode(), {RECORD: self._version}
+        text = ledger.encode().encode()
+        expected = {RECORD: self._version}
         return bool(self._records.commit({RECORD: text}, expected))
 
     def store_state(self, lane: Lane, state: list[Any]) -> bool:
@@ -226,7 +233,8 @@ class StoredKeeper(Keeper):
             self.fold(ledger, own)
             for lane in own:
                 lane.give(None)
-            text, expected = ledger.encode().encode(), {RECORD: self._version}
+            text = ledger.encode().encode()
+            expected = {RECORD: self._version}
             self._records.commit({RECORD: text}, expected)
 
     def load(self, text: str, only_if_absent: bool = False) -> None:
@@ -256,7 +264,8 @@ class StoredKeeper(Keeper):
         dense = self._peers.offsets(ledger) if self._peers else {}
         found = self.receipts.offsets(lanes, layout)
         for lane, parts in zip(lanes, found, strict=True):
-            source, offset = lane.owner or "", int(parts[layout["main"]].min())
+            source = lane.owner or ""
+            offset = int(parts[layout["main"]].min())
             covers = [Cover(dense.get(lane.claim, 0), source, WORKERS, [0], {})]
             for part, shards in enumerate(parts):
                 for upto in np.unique(shards[shards > offset]).tolist():
@@ -298,7 +307,8 @@ class StoredKeeper(Keeper):
         if member.token is not self._token:
             self._job_id, self._sessions = member.sessions(fetch=True)
             own = [x.id for x in self._sessions if x.rank == rank]
-            self._token, self._session = member.token, max(own)
+            self._token = member.token
+            self._session = max(own)
         elif time.monotonic() > self._listed_at + _MEMBERS_SECONDS:
             job_id, found = member.sessions(fetch=False)
             self._listed_at = time.monotonic()

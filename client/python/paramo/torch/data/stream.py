@@ -66,7 +66,9 @@ class Stream:
         self._list = partitions if callable(partitions) else None
         self._listing = Listing(self.partitions)
         self._fixed = [] if callable(partitions) else _checked(partitions)
-        self.read, self.collate, self.follow = read, collate, bool(follow)
+        self.read = read
+        self.collate = collate
+        self.follow = bool(follow)
         self.batch_size = check_count("batch_size", batch_size)
 
     def partitions(self) -> list[Partition]:
@@ -106,7 +108,8 @@ class _Reader:
     def __init__(
         self, stream: Stream, lane: Lane, may_be_removed: Callable[[Any], bool]
     ) -> None:
-        self._stream, self._partition = stream, lane.key
+        self._stream = stream
+        self._partition = lane.key
         self._may_be_removed = may_be_removed
         self._records: Iterator[Any] | None = None
         self._offset = 0
@@ -117,7 +120,8 @@ class _Reader:
         """Returns the next records, if there are any, and their end."""
         if self._offset != held.read:
             self.close()
-            self._offset, self._retry_at = held.read, 0.0
+            self._offset = held.read
+            self._retry_at = 0.0
         records: list[Any] = []
         if time.monotonic() < self._retry_at:
             return records, self._offset
@@ -137,12 +141,14 @@ class _Reader:
         return records, self._offset
 
     def close(self) -> None:
-        records, self._records = self._records, None
+        records = self._records
+        self._records = None
         if close := getattr(records, "close", None):
             close()
 
     def note_removal(self) -> None:
-        was_behind, self._is_behind = self._is_behind, False
+        was_behind = self._is_behind
+        self._is_behind = False
         if was_behind:
             warn(
                 f"partition {self._partition!r} has disappeared before it was "
@@ -185,7 +191,8 @@ class StreamSource:
         self._stream = stream
         self._readers: dict[int, _Reader] = {}  # by claim
         self._turns: dict[int, int] = {}  # when each was last read
-        self._due_at, self._has_listed = 0.0, False
+        self._due_at = 0.0
+        self._has_listed = False
         self.data = {"kind": "stream"}
 
     def ends(self, ledger: Ledger, turn: Turn) -> dict[int, int]:
@@ -200,10 +207,12 @@ class StreamSource:
         }
 
     def plan(self, ledger: Ledger, turn: Turn) -> None:
-        me, epoch = turn.roster.me, turn.epoch
+        me = turn.roster.me
+        epoch = turn.epoch
         ledger.epoch = epoch
         listed = self._stream._listed(must_be_fresh=not self._has_listed)
-        is_first, self._has_listed = not self._has_listed, True
+        is_first = not self._has_listed
+        self._has_listed = True
         if listed is not None:
             if is_first and ledger.cursor > epoch and not self._stream.follow:
                 self._warn_of_unfinished(ledger, listed)
@@ -283,7 +292,8 @@ class StreamSource:
     @staticmethod
     def _follow(ledger: Ledger, listed: list[Partition]) -> None:
         """No single listing can make the ledger forget a partition."""
-        names, known = set(listed), {lane.key for lane in ledger.lanes}
+        names = set(listed)
+        known = {lane.key for lane in ledger.lanes}
         new = [name for name in listed if name not in known]
         for lane in list(ledger.lanes):
             if lane.key in names:
@@ -298,7 +308,8 @@ class StreamSource:
     @staticmethod
     def _balance(lanes: list[Lane], turn: Turn) -> bool:
         """Only its owner gives a lane away. Returns whether all is settled."""
-        me, loads = turn.roster.me, turn.roster.loads(lanes)
+        me = turn.roster.me
+        loads = turn.roster.loads(lanes)
         for lane in sorted(lanes, key=lambda lane: lane.owner is not None):
             least = min(loads, key=loads.__getitem__)
             is_spare = lane.owner == me and loads[me] > loads[least] + 1

@@ -20,7 +20,8 @@ class BackwardWait:
     """
 
     def __init__(self, parameters: Iterable[Tensor], waits: PeerWaits) -> None:
-        self._waits, self._wait = waits, contextlib.ExitStack()
+        self._waits = waits
+        self._wait = contextlib.ExitStack()
         trained = [
             x
             for x in parameters

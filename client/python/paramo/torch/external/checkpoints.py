@@ -43,7 +43,9 @@ class Checkpoints:
     """
 
     def __init__(self, run: Run[External]) -> None:
-        self._run, self._state, self._place = run, run.state, run.placement
+        self._run = run
+        self._state = run.state
+        self._place = run.placement
         self.tables_ahead = 0
         # The moments that were last given to `torch.distributed.checkpoint`.
         self._templates = weakref.WeakValueDictionary[Rows, Tensor]()
@@ -111,7 +113,9 @@ class _ExternalState(SavedState):
         templates: Mapping[Rows, Tensor],
         saved: dict[str, Any],
     ) -> None:
-        self._run, self._state, self._place = run, run.state, run.placement
+        self._run = run
+        self._state = run.state
+        self._place = run.placement
         self._templates = templates
         self._saved = {**saved, "state": optimizer_state.states_by_key(saved)}
         text = saved["param_groups"][0].get(PLACEMENT)
@@ -120,7 +124,8 @@ class _ExternalState(SavedState):
             self.own = decode(base64.b64decode(text))
 
     def survey(self) -> LateState:
-        own, is_in_loop = self.own, self._run.batches.pace.is_in_loop
+        own = self.own
+        is_in_loop = self._run.batches.pace.is_in_loop
         facts = LateState(self._state.progress.steps, is_in_loop=is_in_loop)
         if own is None:
             return facts
@@ -133,10 +138,14 @@ class _ExternalState(SavedState):
         )
 
     def load_moments(self, plan: StatePlan) -> None:
-        state, saved, own, schedule = self._state, self._saved, self.own, None
+        state = self._state
+        saved = self._saved
+        own = self.own
+        schedule = None
         state.pipeline.tables.bind()
         present = self._place.snapshots.before_load()
-        tables, dense = _tables_of(state.optimizer, saved), dict(saved["state"])
+        tables = _tables_of(state.optimizer, saved)
+        dense = dict(saved["state"])
         found = {rows: dense.pop(key, {}) for key, rows in tables.items()}
         found = found if plan.table_moments else {}
         for rows, unpacked in self._unpack(found, present):
@@ -152,13 +161,17 @@ class _ExternalState(SavedState):
 
     def load_position(self, source: Source) -> None:
         """Continues the position, or starts this run at another run's step."""
-        own, recorder, team = self.own, self._run.recorder, self._place.team
+        own = self.own
+        recorder = self._run.recorder
+        team = self._place.team
         assert recorder is not None
         ledger = Ledger.decode(own["ledger"])
         epoch = max(own["epoch"], ledger.epoch)
         taken = own["run_steps"] if self._state.label else 0
         if source is not Source.CHECKPOINT:
-            ledger, epoch, taken = ledger.renewed(), 0, 0
+            ledger = ledger.renewed()
+            epoch = 0
+            taken = 0
         if taken and recorder.label and team.is_leader:
             recorder.label.note_step(is_leader=True)
         if source is Source.CHECKPOINT and self._state.decision.is_open:
@@ -177,7 +190,8 @@ class _ExternalState(SavedState):
         return OwnSchedule(state.optimizer, groups, passed, is_open)
 
     def _load_dense(self, saved: Any, states: Any, takes_options: bool) -> None:
-        optimizer, check = self._state.optimizer, optimizer_state.check_dense
+        optimizer = self._state.optimizer
+        check = optimizer_state.check_dense
         groups = optimizer.param_groups
         saved["state"] = {key: x for key, x in states.items() if x}
         if not takes_options:

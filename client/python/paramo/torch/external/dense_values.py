@@ -21,7 +21,8 @@ class DenseValues:
     is absent while they are not all of one step of the present tables."""
 
     def __init__(self, model: BoundModel, team: RankTeam) -> None:
-        self._model, self._team = model, team
+        self._model = model
+        self._team = team
 
     def size(self) -> int:
         """Returns the bytes of all stages' values. All ranks call it."""
@@ -47,8 +48,10 @@ class DenseValues:
             FailedPrecondition: a parameter is not finite.
             InvalidArgument: two stages use one name for different parameters.
         """
-        ranks, layout = self._team.ranks, self._team.layout
-        copies, sums = {}, {}
+        ranks = self._team.ranks
+        layout = self._team.layout
+        copies = {}
+        sums = {}
         for name, tensor in self._tensors().items():
             whole = sharded.whole(tensor)
             if isinstance(tensor, nn.Parameter) and not layout.index:

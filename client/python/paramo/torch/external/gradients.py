@@ -45,7 +45,8 @@ class SharedGradient(Virtual):
     def __torch_function__(
         cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
     ) -> Any:
-        name, kwargs = getattr(func, "__name__", ""), kwargs or {}
+        name = getattr(func, "__name__", "")
+        kwargs = kwargs or {}
         with private.without_functions():
             if name in assumptions.NORMS:
                 if callers.clips_gradients():
@@ -101,7 +102,8 @@ class Norms:
         return self._unused.pop((rows, order))
 
     def _exchange(self, asked: Rows, order: float) -> None:
-        team, layout = self._team, self._team.layout
+        team = self._team
+        layout = self._team.layout
         holders = {
             x: layout.holders.get(x.spec.declared, layout.stage)
             for x in self._tables

@@ -107,7 +107,8 @@ class Layout:
         return frozenset().union(*names) - self._roles[self.stage[0]].names
 
     def _number_workers(self) -> list[int]:
-        roles, indices = self._roles, [0] * len(self._roles)
+        roles = self._roles
+        indices = [0] * len(self._roles)
         seen = set()
         for stage in self.stages:
             count = 0
@@ -118,7 +119,8 @@ class Layout:
                 elif role.partner < rank:
                     indices[rank] = indices[role.partner]
                 else:
-                    indices[rank], count = count, count + 1
+                    indices[rank] = count
+                    count = count + 1
             seen.add(frozenset(indices[rank] for rank in stage))
         if len(seen) > 1:
             raise invalid(

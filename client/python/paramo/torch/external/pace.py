@@ -65,7 +65,8 @@ class LockstepPace(Pace):
     ) -> None:
         keeper = ReaderKeeper(state.pipeline, model)
         super().__init__(state.pipeline, state.progress, keeper)
-        self._team, self._stop = team, state.stop
+        self._team = team
+        self._stop = state.stop
         self.relay: Relay | None = None  # during a loop
 
     @property
@@ -141,8 +142,10 @@ class LockstepPace(Pace):
         Returns the batch that this rank has borrowed, if any, and the greatest
         length of all ranks' batches.
         """
-        readers, ranks = self._team.layout.readers, self._team.ranks
-        have, borrowed = self._gather(length), []
+        readers = self._team.layout.readers
+        ranks = self._team.ranks
+        have = self._gather(length)
+        borrowed = []
         length = max(have)
         owners = lenders = [rank for rank in readers if have[rank]]
         borrowers = [rank for rank in readers if not have[rank]]

@@ -22,7 +22,8 @@ class PeerWaits:
     Two events therefore measure the wait on the stream."""
 
     def __init__(self, timing: Timing) -> None:
-        self._timing, self._is_waiting = timing, False
+        self._timing = timing
+        self._is_waiting = False
         self._pending = collections.deque[tuple[Any, Any]](maxlen=_PENDING_MAX)
 
     def on(self, device: torch.device) -> AbstractContextManager[Any]:

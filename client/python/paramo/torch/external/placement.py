@@ -68,7 +68,8 @@ class External(Placement):
     def __init__(self, state: RunState, options: Options) -> None:
         super().__init__(state)
         assert state.model is not None
-        self._model, self._options = state.model, options
+        self._model = state.model
+        self._options = options
         ranks = Ranks(state.cluster, options.timeout)
         role = Role.of(state.model.module, options.mesh, ranks.rank)
         found = ranks.gather((role, launch.mark(), state.name, state.label))
@@ -112,7 +113,8 @@ class External(Placement):
         return role
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
-        team, shared = self._team, registry(self._state.cluster)
+        team = self._team
+        shared = registry(self._state.cluster)
         if Link(self._state.cluster).member is not None:
             raise invalid(
                 'dense="external" needs a connection without another job',
@@ -128,7 +130,8 @@ class External(Placement):
         return self._pace
 
     def survey(self) -> Survey:
-        model, layout = self._model, self._team.layout
+        model = self._model
+        layout = self._team.layout
         self.reload()
         for rows in model.parts.tables.values():
             holders = layout.holders[rows.spec.declared]
@@ -160,7 +163,8 @@ class External(Placement):
         """Leaves it to `begin`, because only the new job shows the step."""
 
     def load(self, plan: StartPlan) -> None:
-        state, run = self._state, {}
+        state = self._state
+        run = {}
         state.progress.steps = self._stored_steps()
         state.pipeline.tables.bind()
         self._pace.keeper.receipts.set_steps(state.progress.steps)
@@ -169,8 +173,11 @@ class External(Placement):
         self._model.record(run=run)
 
     def begin(self, cleanup: contextlib.ExitStack) -> None:
-        state, team, options = self._state, self._team, self._options
-        tables, ranks = state.pipeline.tables, team.ranks
+        state = self._state
+        team = self._team
+        options = self._options
+        tables = state.pipeline.tables
+        ranks = team.ranks
         tables.keep_rows()
         self.reload()
         self._model.resume_tables()
@@ -214,7 +221,8 @@ class External(Placement):
         )
 
     def _time_waits(self, cleanup: contextlib.ExitStack) -> None:
-        timing, ranks = self._state.timing, self._team.ranks
+        timing = self._state.timing
+        ranks = self._team.ranks
         timing.rank = lambda: ranks.rank
         # The stages of a pipeline make different numbers of calls.
         if len(self._team.layout.stages) > 1:
@@ -228,7 +236,8 @@ class External(Placement):
 
     def before_step(self) -> None:
         self.snapshots.keep_promises()
-        schedule, self._schedule = self._schedule, None
+        schedule = self._schedule
+        self._schedule = None
         if schedule and schedule.settle():
             self._state.decision.learn(continues_schedule=True)
 
@@ -271,7 +280,8 @@ class External(Placement):
 
     @contextlib.contextmanager
     def saving(self, purpose: Purpose) -> Iterator[bool]:
-        is_stopping, self._is_stopping = self._is_stopping, False
+        is_stopping = self._is_stopping
+        self._is_stopping = False
         if not (is_stopping or self._state.stop.has_saved):
             self._stopped.discard()
         self._dense.save(self._state.progress.steps)
@@ -303,7 +313,8 @@ class External(Placement):
 
     def note_checkpoint(self, schedule: OwnSchedule | None) -> None:
         """Notes that the program has loaded an optimizer's state."""
-        self._needs_checkpoint, self._schedule = False, schedule
+        self._needs_checkpoint = False
+        self._schedule = schedule
 
     def move_to(self, steps: int, epoch: int, ledger: Ledger) -> None:
         """Gives the model the position of a checkpoint. All ranks call it."""
@@ -318,7 +329,8 @@ class External(Placement):
         self._team.ranks.run_on(self._team.layout.leader, write)
         self._team.writes += 1
         self._pace.cursor.clear()
-        self._state.progress.steps, self._state.progress.epoch = steps, epoch
+        self._state.progress.steps = steps
+        self._state.progress.epoch = epoch
 
     def _has_loaded_weights(self) -> bool:
         weights = self._state.decision.plan.weights
@@ -343,13 +355,15 @@ class External(Placement):
     def _read_progress(self) -> tuple[int, int, bool, str]:
         """Reads the progress in the new job, which follows all earlier
         rounds."""
-        steps, epoch = self._stored_steps(), self._pace.keeper.read().epoch
+        steps = self._stored_steps()
+        epoch = self._pace.keeper.read().epoch
         has_dense = self._model.store.run().get("step") == steps
         self.role.history.list_start()
         return steps, epoch, has_dense, self.role.history.start
 
     def _warn_of_missing_checkpoint(self) -> None:
-        state, steps = self._state, self._state.progress.steps
+        state = self._state
+        steps = self._state.progress.steps
         if not steps:
             return
         load = (

@@ -52,7 +52,9 @@ class Ranks:
     """
 
     def __init__(self, cluster: Cluster, timeout: float) -> None:
-        self._link, self.rank, self.size = Link(cluster), 0, 1
+        self._link = Link(cluster)
+        self.rank = 0
+        self.size = 1
         self._timeout = timeout
         self._groups: dict[Group | None, CpuGroup] = {}  # of several ranks
         if has_process_group():

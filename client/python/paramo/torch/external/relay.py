@@ -26,11 +26,13 @@ class Relay:
     """
 
     def __init__(self, team: RankTeam, loop: Loop) -> None:
-        self._team, self._loop = team, loop
+        self._team = team
+        self._loop = loop
         self._is_needed = len(team.layout.worker) > 1
         self._events: list[tuple[_Event, Any]] = []
         self._queue: collections.deque[Any] = collections.deque()
-        self._source, self._batches = self._queue, self._open(self._queue)
+        self._source = self._queue
+        self._batches = self._open(self._queue)
         self.taken: Any = None
         if self._is_needed and team.is_reader:
             loop.tap = self._tap
@@ -42,8 +44,10 @@ class Relay:
 
     def share(self, value: Any = None) -> Any:
         """Repeats the reader's events on the others, and returns its value."""
-        team, layout = self._team, self._team.layout
-        message, self._events = (self._events, value), []
+        team = self._team
+        layout = self._team.layout
+        message = (self._events, value)
+        self._events = []
         reader = layout.readers[team.rank]
         events, value = team.ranks.broadcast(message, reader, layout.worker)
         takes = []
@@ -71,7 +75,8 @@ class Relay:
         is_open = queue is self._source
         if not is_open or (batch := next(self._batches, self)) is self:
             self._batches.close()
-            self._source, self._batches = queue, self._open(queue)
+            self._batches = self._open(queue)
+            self._source = queue
             batch = next(self._batches)
         self.taken = batch
 

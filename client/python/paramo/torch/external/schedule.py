@@ -32,7 +32,8 @@ class OwnSchedule:
         is_unfinished: bool,
     ) -> None:
         self._groups = optimizer.param_groups
-        self._own, self._saved = rates_of(self._groups), rates_of(saved)
+        self._own = rates_of(self._groups)
+        self._saved = rates_of(saved)
         if is_unfinished and self._own != self._saved:
             if any(x not in passed for x in schedulers_of(self._groups[0])):
                 self._set(self._saved)

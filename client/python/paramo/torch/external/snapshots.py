@@ -70,9 +70,12 @@ class Snapshots:
         token: str,
         timeout: float,
     ) -> None:
-        self._state, self._team = state, team
-        self._records, self._model = model.store.records, model.name
-        self._token, self._timeout = token, timeout
+        self._state = state
+        self._team = team
+        self._records = model.store.records
+        self._model = model.name
+        self._token = token
+        self._timeout = timeout
         self.stores: dict[Rows, str] = {
             rows: rows.store
             for rows in model.parts.tables.values()
@@ -84,7 +87,8 @@ class Snapshots:
     def reference(self, rows: Rows) -> Tensor | LateReference:
         """Returns the entry of a table in a model's state of the present
         step."""
-        moment, url = self._moment(), self.stores[rows]
+        moment = self._moment()
+        url = self.stores[rows]
 
         def make() -> Tensor:
             if self._moment() != moment:
@@ -142,8 +146,10 @@ class Snapshots:
             return self._claim(self._name(url), url)
 
     def _claim(self, name: str, url: str) -> str:
-        key, deadline = f"snapshot/{_digest(self._place(url))}", self._timeout
-        claimed, taken = f"{name} claimed".encode(), name.encode()
+        key = f"snapshot/{_digest(self._place(url))}"
+        deadline = self._timeout
+        claimed = f"{name} claimed".encode()
+        taken = name.encode()
         deadline += time.monotonic()
         while time.monotonic() < deadline:
             value, version = self._records.get([key]).get(key, (None, 0))

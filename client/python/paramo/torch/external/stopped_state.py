@@ -37,7 +37,9 @@ class StoppedState:
     def __init__(
         self, state: RunState, model: BoundModel, team: RankTeam
     ) -> None:
-        self._state, self._model, self._team = state, model, team
+        self._state = state
+        self._model = model
+        self._team = team
         self._extras = Extras(state)
         self._is_stored = False
         self._found: bytes | None = None  # the extras, from `find` to `load`
@@ -47,7 +49,8 @@ class StoppedState:
         self._extras.observe(self._state.progress.steps)
 
     def save(self) -> None:
-        ranks, layout = self._team.ranks, self._team.layout
+        ranks = self._team.ranks
+        layout = self._team.layout
         records = {}
         for name, parameter, optimizer in self._parameters():
             own = sorted(optimizer.state.get(parameter, {}).items())
@@ -69,7 +72,8 @@ class StoppedState:
     def find(self) -> Saved:
         """Describes the stored dense layers. They have moments only if this run
         was stopped at its present step."""
-        store, state = self._model.store, self._state
+        store = self._model.store
+        state = self._state
         if not (head := store.read([_HEAD]).get(_HEAD)):
             return Saved(has_moments=False)
         self._is_stored = True
@@ -82,7 +86,8 @@ class StoppedState:
 
     def load(self) -> None:
         """Loads the moments and the extras that `find` has reported."""
-        store, steps = self._model.store, self._state.progress.steps
+        store = self._model.store
+        steps = self._state.progress.steps
         for name, parameter, optimizer in self._parameters():
             data = store.read([_MOMENTS + name]).get(_MOMENTS + name)
             kind, moments = decode(data) if data else ("", {})
@@ -91,7 +96,8 @@ class StoppedState:
                     key: _placed(key, x, parameter, optimizer)
                     for key, x in moments.items()
                 }
-        extras, self._found = self._found, None
+        extras = self._found
+        self._found = None
         self._extras.load(extras, None, steps, adapts=True)
 
     def discard(self) -> None:

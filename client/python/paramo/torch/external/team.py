@@ -35,7 +35,9 @@ class RankTeam(Team):
     ) -> None:
         super().__init__(cluster)
         self._marks = marks
-        self.ranks, self.layout, self.writes = ranks, layout, 0
+        self.ranks = ranks
+        self.layout = layout
+        self.writes = 0
         self.settle: Callable[[], None] | None = None  # once the run has begun
 
     @property

@@ -38,7 +38,9 @@ class Update:
     def __init__(
         self, state: RunState, model: BoundModel, team: RankTeam
     ) -> None:
-        self._state, self._model, self._team = state, model, team
+        self._state = state
+        self._model = model
+        self._team = team
         self._names = dict(model.parts.names)
         self.dense = DenseOptimizer(state.optimizer, self._names)
         self._is_checked = False
@@ -46,7 +48,9 @@ class Update:
 
     def reduce(self, step: Step) -> tuple[Push | None, Verdict]:
         """Returns no push if a peer has gone on to its next batch."""
-        state, ranks, layout = self._state, self._team.ranks, self._team.layout
+        state = self._state
+        ranks = self._team.ranks
+        layout = self._team.layout
         if not self._is_checked:
             module = self._model.module
             order.check_first_step(module, state.optimizer, self._names)
@@ -82,7 +86,8 @@ class Update:
 
     def apply(self) -> None:
         """Steps the wrapped optimizer, and raises if that fails on any rank."""
-        ranks, error = self._team.ranks, None
+        ranks = self._team.ranks
+        error = None
         fault_point("run.step.updating")
         try:
             if self.rejection:
@@ -113,7 +118,8 @@ class Update:
 
     def _compare_ranks(self) -> None:
         """Notices a missing wrapper and a wrong mesh, in the first update."""
-        layout, tables = self._team.layout, self._state.pipeline.tables
+        layout = self._team.layout
+        tables = self._state.pipeline.tables
         grads = [p.grad for p in self._names if not sharded.is_sharded(p)]
         ordered = sorted(tables.groups(), key=lambda rows: rows.spec.declared)
         used = gradient.get_all([rows.gradient for rows in ordered])

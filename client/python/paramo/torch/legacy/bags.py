@@ -53,28 +53,42 @@ class Pulled:
 
     @property
     def lookups(self) -> dict[str, _Feature]:
-        return {name: _Feature(self.planned.keys(i), self.planned.values(i))
-                for i, name in enumerate(self.bags)}
+        return {
+            name: _Feature(self.planned.keys(i), self.planned.values(i))
+            for i, name in enumerate(self.bags)
+        }
 
     @cached_property
     def keys(self) -> dict[str, Tensor]:
         """The distinct keys of each feature, ascending."""
-        return {name: lookup.keys.sort()[0].to(self.bags[name][0].device)
-                for name, lookup in self.lookups.items()}
+        return {
+            name: lookup.keys.sort()[0].to(self.bags[name][0].device)
+            for name, lookup in self.lookups.items()
+        }
 
     @property
     def inverse(self) -> dict[str, Tensor]:
         """For each value of each feature, its position in `keys`."""
-        return {name: torch.searchsorted(keys, _values(self.bags[name]).long())
-                for name, keys in self.keys.items()}
+        return {
+            name: torch.searchsorted(keys, _values(self.bags[name]).long())
+            for name, keys in self.keys.items()
+        }
 
     @cached_property
     def rows(self) -> Future[dict[str, Tensor]]:
         """The rows of `keys`, [u, dim] by feature."""
         rows: Future[dict[str, Tensor]] = Future()
-        self.arrival.add_done_callback(lambda done: rows._settle({
-            name: x.values[x.keys.argsort()].to(self.bags[name][0].device)
-            for name, x in self.lookups.items()}, done.exception()))
+        self.arrival.add_done_callback(
+            lambda done: rows._settle(
+                {
+                    name: x.values[x.keys.argsort()].to(
+                        self.bags[name][0].device
+                    )
+                    for name, x in self.lookups.items()
+                },
+                done.exception(),
+            )
+        )
         return rows
 
 
@@ -114,12 +128,22 @@ class EmbeddingBags(TableModule):
         snapshots: a URL; `state_dict` then holds snapshot references.
     """
 
-    def __init__(self, cluster: Cluster, dims: Mapping[str, int], *,
-                 rule: Rule | None = None, init: Initializer | None = None,
-                 mode: str = "sum", seed: int = 0, scaler: Any = None,
-                 in_flight: int = 8, padding_idx: int | None = None,
-                 include_last_offset: bool = False,
-                 snapshots: str | None = None, **options: Any) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        dims: Mapping[str, int],
+        *,
+        rule: Rule | None = None,
+        init: Initializer | None = None,
+        mode: str = "sum",
+        seed: int = 0,
+        scaler: Any = None,
+        in_flight: int = 8,
+        padding_idx: int | None = None,
+        include_last_offset: bool = False,
+        snapshots: str | None = None,
+        **options: Any,
+    ) -> None:
         super().__init__(cluster)
         if mode not in ("sum", "mean"):
             raise invalid(f"mode is {mode!r}", 'use "sum" or "mean"')
@@ -133,8 +157,9 @@ class EmbeddingBags(TableModule):
         self._in_flight = in_flight
         self._pushes: deque[Future[Ack]] = deque()
         self._held: list[list[Any]] = []  # pushes that wait for the scaler
-        self._awaits_scaler = isinstance(
-            scaler, torch.amp.GradScaler) and scaler.is_enabled()
+        self._awaits_scaler = (
+            isinstance(scaler, torch.amp.GradScaler) and scaler.is_enabled()
+        )
         self._scaler_updates = False
         if self._awaits_scaler:
             scaled.after_update(scaler, self._after_update)
@@ -142,13 +167,26 @@ class EmbeddingBags(TableModule):
         for name, dim in dims.items():
             found = find_table(cluster, derived_name(cluster, name))
             # 0.1.0 gave all tables of a module the same seed.
-            keep = not seed or (found._core.info["seed"] == seed if found
-                                else name == min(dims))
-            spec = TableSpec(table_name(name), dim, pushes_in_backward=True,
-                             unscaled=scaler is not None, is_derived=True)
-            rows = self._rows[f"{name}."] = Rows(cluster, spec, rule or SGD(), {
-                **options, "init": init,
-                "seed": seed if keep else digest(f"{seed} {name}")})
+            keep = not seed or (
+                found._core.info["seed"] == seed if found else name == min(dims)
+            )
+            spec = TableSpec(
+                table_name(name),
+                dim,
+                pushes_in_backward=True,
+                unscaled=scaler is not None,
+                is_derived=True,
+            )
+            rows = self._rows[f"{name}."] = Rows(
+                cluster,
+                spec,
+                rule or SGD(),
+                {
+                    **options,
+                    "init": init,
+                    "seed": seed if keep else digest(f"{seed} {name}"),
+                },
+            )
             rows.store = None if snapshots is None else str(snapshots)
             rows.open()
         registry(cluster).bags.add(self)
@@ -157,31 +195,49 @@ class EmbeddingBags(TableModule):
     @property
     def tables(self) -> dict[str, Table]:
         """The table of each feature."""
-        return {name[:-1]: rows.table or rows.create()
-                for name, rows in self._rows.items()}
+        return {
+            name[:-1]: rows.table or rows.create()
+            for name, rows in self._rows.items()
+        }
 
     def fetch(self, bags: Bags) -> Pulled:
         """Starts to pull a batch's rows; pass the result to `forward`."""
         if hasattr(bags, "length_per_key") and hasattr(bags, "to_dict"):
             end = None if self.include_last_offset else -1
-            bags = {name: (x.values(), x.offsets()[:end], x.weights_or_none())
-                    for name, x in bags.to_dict().items()}
-        bags = {name: (bag,) if isinstance(bag, Tensor) else bag
-                for name, bag in bags.items()}
-        bags = {name: jagged.bags(bag[0], bag[2] if len(bag) > 2 else None,
-                                  self.include_last_offset)
-                if bag[0].is_nested else bag for name, bag in bags.items()}
+            bags = {
+                name: (x.values(), x.offsets()[:end], x.weights_or_none())
+                for name, x in bags.to_dict().items()
+            }
+        bags = {
+            name: (bag,) if isinstance(bag, Tensor) else bag
+            for name, bag in bags.items()
+        }
+        bags = {
+            name: jagged.bags(
+                bag[0],
+                bag[2] if len(bag) > 2 else None,
+                self.include_last_offset,
+            )
+            if bag[0].is_nested
+            else bag
+            for name, bag in bags.items()
+        }
         # The program may overwrite its ids before it calls `forward`.
         bags = {name: (bag[0].clone(), *bag[1:]) for name, bag in bags.items()}
         tables = {self._feature(name): bag[0] for name, bag in bags.items()}
         for rows, ids in tables.items():
             inputs.check_keys(rows, ids)
         arrays = inputs.host_integers(list(tables.values()))
-        lookups = Lookups(self.cluster, [
-            (rows, rows.source(), own)
-            for rows, own in zip(tables, arrays, strict=True)])
-        return Pulled(bags, lookups,
-                      Link(self.cluster).start_pull([lookups.part()]))
+        lookups = Lookups(
+            self.cluster,
+            [
+                (rows, rows.source(), own)
+                for rows, own in zip(tables, arrays, strict=True)
+            ],
+        )
+        return Pulled(
+            bags, lookups, Link(self.cluster).start_pull([lookups.part()])
+        )
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def forward(self, bags: Bags | Pulled) -> dict[str, Tensor]:
@@ -192,8 +248,11 @@ class EmbeddingBags(TableModule):
         may be jagged.
         """
         if self._served:
-            return dict(self._served.pool_features(
-                bags.bags if isinstance(bags, Pulled) else bags))
+            return dict(
+                self._served.pool_features(
+                    bags.bags if isinstance(bags, Pulled) else bags
+                )
+            )
         if torch.is_grad_enabled():
             self._warn_of_omission()
         if not self._scaler_updates:  # a loop may only scale
@@ -204,9 +263,17 @@ class EmbeddingBags(TableModule):
         # Each call has a push of its own.
         receive = partial(self._receive, bags.planned)
         how = self.mode, self.padding_idx, self.include_last_offset
-        calls = [inputs.make_call(self._feature(name), how, torch.float32,
-                                  receive, _values(bag), *bag[1:])
-                 for name, bag in bags.bags.items()]
+        calls = [
+            inputs.make_call(
+                self._feature(name),
+                how,
+                torch.float32,
+                receive,
+                _values(bag),
+                *bag[1:],
+            )
+            for name, bag in bags.bags.items()
+        ]
         inputs.read_all(calls)
         if errors := [call.error for call in calls if call.error]:
             raise errors[0]
@@ -214,13 +281,18 @@ class EmbeddingBags(TableModule):
         bags.planned.receive()
         if -1 in bags.planned.serve(calls):  # a table has been redirected
             return self.forward(bags.bags)  # type: ignore[no-any-return]
-        values = [torch.empty((*x.shape, x.rows.dim), dtype=x.dtype,
-                              device=x.device) for x in calls]
+        values = [
+            torch.empty((*x.shape, x.rows.dim), dtype=x.dtype, device=x.device)
+            for x in calls
+        ]
         pooling.fill(calls, values)
         graph = reads(self.cluster).graph
-        return {name: graph.attach(calls[i], values[i],
-                                   bag[2] if len(bag) > 2 else None)
-                for i, (name, bag) in enumerate(bags.bags.items())}
+        return {
+            name: graph.attach(
+                calls[i], values[i], bag[2] if len(bag) > 2 else None
+            )
+            for i, (name, bag) in enumerate(bags.bags.items())
+        }
 
     def flush(self) -> None:
         """Waits for all pushes and raises the first error."""
@@ -230,11 +302,18 @@ class EmbeddingBags(TableModule):
     def export(self, rows: Mapping[str, int]) -> nn.ModuleDict:
         """Returns `nn.EmbeddingBag`s with the keys 0 to rows[name] - 1."""
         self.flush()
-        return nn.ModuleDict({name: nn.EmbeddingBag.from_pretrained(
-            self._feature(name).pull(torch.arange(count)), freeze=False,
-            mode=self.mode, padding_idx=self.padding_idx,
-            include_last_offset=self.include_last_offset)
-            for name, count in rows.items()})
+        return nn.ModuleDict(
+            {
+                name: nn.EmbeddingBag.from_pretrained(
+                    self._feature(name).pull(torch.arange(count)),
+                    freeze=False,
+                    mode=self.mode,
+                    padding_idx=self.padding_idx,
+                    include_last_offset=self.include_last_offset,
+                )
+                for name, count in rows.items()
+            }
+        )
 
     def requires_grad_(self, requires_grad: bool = True) -> EmbeddingBags:
         self._omitted = False
@@ -251,8 +330,9 @@ class EmbeddingBags(TableModule):
         yield from super().named_parameters(*args, **kwargs)
 
     def extra_repr(self) -> str:
-        return ", ".join(f"{name[:-1]}={rows.dim}"
-                         for name, rows in self._rows.items())
+        return ", ".join(
+            f"{name[:-1]}={rows.dim}" for name, rows in self._rows.items()
+        )
 
     def _attach(self) -> None:
         """Hands the tables to the connection's oldest open optimizer.
@@ -276,24 +356,31 @@ class EmbeddingBags(TableModule):
     def _warn_of_omission(self) -> None:
         if self._omitted and not self._warned:
             self._warned = True
-            warn("parameters() omitted the rows of EmbeddingBags, because no "
-                 "DistributedOptimizer was open, so freezing or clipping "
-                 "that list does not affect them. Create the optimizer first, "
-                 "or call this module's own requires_grad_(True or False) "
-                 "afterwards")
+            warn(
+                "parameters() omitted the rows of EmbeddingBags, because no "
+                "DistributedOptimizer was open, so freezing or clipping "
+                "that list does not affect them. Create the optimizer first, "
+                "or call this module's own requires_grad_(True or False) "
+                "afterwards"
+            )
 
     def _feature(self, name: str) -> Rows:
         if f"{name}." not in self._rows:
-            raise invalid(f"there is no table {name!r} in this module",
-                          f"use one of {self.extra_repr()}")
+            raise invalid(
+                f"there is no table {name!r} in this module",
+                f"use one of {self.extra_repr()}",
+            )
         return self._rows[f"{name}."]
 
     def _receive(self, pulled: Lookups, groups: list[Summed]) -> None:
         self._warn_of_omission()
-        check, self._check_zeros = self._check_zeros, False
+        check = self._check_zeros
+        self._check_zeros = False
         if check and _stay_zero(pulled, groups):
-            warn("rows start at zero and get no gradient there; pass "
-                 "init=paramo.Normal(1) for PyTorch's default")
+            warn(
+                "rows start at zero and get no gradient there; pass "
+                "init=paramo.Normal(1) for PyTorch's default"
+            )
         if self.scaler is not None:
             scale = self.scaler.get_scale()
             for _, group in groups:
@@ -305,8 +392,9 @@ class EmbeddingBags(TableModule):
         for tables, group in groups:
             owned = [i for i, x in enumerate(tables) if x.owner() is not None]
             if owned:
-                add_gradients([Summed([tables[i] for i in owned],
-                                      group.select(owned))])
+                add_gradients(
+                    [Summed([tables[i] for i in owned], group.select(owned))]
+                )
             for i, rows in enumerate(tables):
                 if i not in owned:
                     planned, grad = group.member(i, transfer.CPU)
@@ -326,7 +414,8 @@ class EmbeddingBags(TableModule):
         self._send_held()
 
     def _send_held(self) -> None:
-        held, self._held = self._held, []
+        held = self._held
+        self._held = []
         for parts in held:
             while len(self._pushes) >= self._in_flight:
                 self._pushes.popleft().result()
@@ -353,23 +442,29 @@ def _stay_zero(pulled: Lookups, groups: list[Summed]) -> bool:
     for tables, group in groups:
         for index, rows in enumerate(tables):
             _, grad = group.member(index, group.values.device)
-            if len(grad) and not (pulled.values(read[rows]).any()
-                                  or grad.any()):
+            if len(grad) and not (
+                pulled.values(read[rows]).any() or grad.any()
+            ):
                 return True
     return False
 
 
-def prefetch(loader: Iterable[Any], embeddings: EmbeddingBags, depth: int = 2,
-             bags: Callable[[Any], Bags] = lambda batch: batch[0]
-             ) -> Iterator[tuple[Any, Pulled]]:
+def prefetch(
+    loader: Iterable[Any],
+    embeddings: EmbeddingBags,
+    depth: int = 2,
+    bags: Callable[[Any], Bags] = lambda batch: batch[0],
+) -> Iterator[tuple[Any, Pulled]]:
     """Yields (batch, pulled), pulling up to `depth` batches ahead.
 
     The rows are up to `depth` steps old. `bags` extracts the module's input
     from a batch.
     """
     if isinstance(embeddings, torch.optim.Optimizer):
-        raise invalid("paramo.torch.prefetch takes an EmbeddingBags",
-                      "call optimizer.prefetch(loader)")
+        raise invalid(
+            "paramo.torch.prefetch takes an EmbeddingBags",
+            "call optimizer.prefetch(loader)",
+        )
     waiting: deque[tuple[Any, Pulled]] = deque()
     for batch in loader:
         waiting.append((batch, embeddings.fetch(bags(batch))))

@@ -26,10 +26,12 @@ from paramo.torch.team import team_of, uses_ddp
 
 # Gradients that are hidden from an optimizer while it steps.
 _hidden: weakref.WeakKeyDictionary[Optimizer, dict[Rows, Any]] = (
-    weakref.WeakKeyDictionary())
+    weakref.WeakKeyDictionary()
+)
 # The tables that each optimizer has stepped.
 _stepped: weakref.WeakKeyDictionary[Optimizer, weakref.WeakSet[Rows]] = (
-    weakref.WeakKeyDictionary())
+    weakref.WeakKeyDictionary()
+)
 _expected: weakref.WeakSet[Rows] = weakref.WeakSet()
 _hooks: list[RemovableHandle] = []
 
@@ -76,21 +78,26 @@ def _follow_step(optimizer: Any) -> None:
 def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
     if isinstance(getattr(optimizer, "optimizer", None), Optimizer):
         return None  # a wrapper, such as DistributedOptimizer
-    tables = {rows: group for group in optimizer.param_groups
-              for parameter in group["params"]
-              if (rows := by_handle.get(id(parameter)))}
+    tables = {
+        rows: group
+        for group in optimizer.param_groups
+        for parameter in group["params"]
+        if (rows := by_handle.get(id(parameter)))
+    }
     closure = args[1] if len(args) > 1 else kwargs.get("closure")
     for rows, group in tables.items():
         if closure is not None and not callable(closure):
             raise invalid(
                 f"{type(optimizer).__name__} holds {rows.name}, but the "
                 "argument of its step() is not a closure",
-                f"give that optimizer only dense parameters. {KEEP_DENSE}")
+                f"give that optimizer only dense parameters. {KEEP_DENSE}",
+            )
         if team_of(rows.cluster).is_exclusive:
             raise invalid(
                 f"another optimizer than that of distribute steps {rows.name}",
                 "use the optimizer that distribute has returned; a Trainer "
-                "takes it as optimizers=(optimizer, scheduler)")
+                "takes it as optimizers=(optimizer, scheduler)",
+            )
         binding.bind(optimizer, {rows: group})
         if rows not in _stepped.setdefault(optimizer, weakref.WeakSet()):
             _take_over(rows, optimizer, group)
@@ -98,12 +105,19 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
         if rows.owner() is None and not rows.spec.pushes_in_backward:
             rows.drive(weakref.ref(optimizer), None)
             if rows.source().slots:
-                optimizer.register_state_dict_pre_hook(lambda _: warn(
-                    "this state_dict omits the embeddings' moments; pass "
-                    "snapshots=URL to save them with the module"))
+                optimizer.register_state_dict_pre_hook(
+                    lambda _: warn(
+                        "this state_dict omits the embeddings' moments; pass "
+                        "snapshots=URL to save them with the module"
+                    )
+                )
     for rows in all_rows():
-        if (rows.pusher.has_own_rule and rows.owner() is None
-                and not rows.spec.pushes_in_backward and rows.gradient.get()):
+        if (
+            rows.pusher.has_own_rule
+            and rows.owner() is None
+            and not rows.spec.pushes_in_backward
+            and rows.gradient.get()
+        ):
             tables[rows] = optimizer.param_groups[0]
             binding.bind(optimizer, {rows: tables[rows]})
     if not tables or closure is None:
@@ -113,8 +127,10 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
 
     def evaluate() -> Any:
         if optimizer in _hidden:
-            raise invalid("the optimizer evaluates its closure repeatedly",
-                          "give the embeddings a separate optimizer")
+            raise invalid(
+                "the optimizer evaluates its closure repeatedly",
+                "give the embeddings a separate optimizer",
+            )
         loss = closure()
         _push(optimizer, tables)
         return loss
@@ -124,17 +140,26 @@ def _before_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
 
 def _take_over(rows: Rows, optimizer: Optimizer, group: Group) -> None:
     """Gives a new optimizer the fresh moments that it has in PyTorch."""
-    state, rule = optimizer.state, rows.pusher.rule
-    if (rule is None or rows.pusher.has_own_rule or not rows.source().slots
-            or not rows.checks.has_other_state(state.get(rows.gradient.handle))
-            or any(x.get("step") or x.get("momentum_buffer") is not None
-                   for x in state.values())):
+    state = optimizer.state
+    rule = rows.pusher.rule
+    if (
+        rule is None
+        or rows.pusher.has_own_rule
+        or not rows.source().slots
+        or not rows.checks.has_other_state(state.get(rows.gradient.handle))
+        or any(
+            x.get("step") or x.get("momentum_buffer") is not None
+            for x in state.values()
+        )
+    ):
         return
     # This raises if the rule differs, before the moments are lost.
     translate.lr_scale(rule, translate.rule_of(optimizer, group), group)
-    warn(f"{rows.name} keeps its moments on the servers, so this new optimizer "
-         "resets them for all workers. To keep them, change the param_groups "
-         "of the earlier optimizer instead")
+    warn(
+        f"{rows.name} keeps its moments on the servers, so this new optimizer "
+        "resets them for all workers. To keep them, change the param_groups "
+        "of the earlier optimizer instead"
+    )
     team_of(rows.cluster).assign(lambda: moments.clear(rows))
     rows.pusher.step_count.forget()
     rows.checks.moments_loaded()
@@ -149,13 +174,17 @@ def _push(optimizer: Optimizer, tables: dict[Rows, Group]) -> None:
         grads = gradient.get_all([rows.gradient for rows in tables])
         for (rows, group), held in zip(tables.items(), grads, strict=True):
             # SparseAdam also counts a step whose gradient has no rows.
-            if held or (rows.pusher.has_sparse_adam
-                        and rows.gradient.handle.unsent_gradient()):
+            if held or (
+                rows.pusher.has_sparse_adam
+                and rows.gradient.handle.unsent_gradient()
+            ):
                 shares.setdefault(rows.cluster, {})[rows] = group
                 if held and factor is not None:
                     held[1].div_(factor)
-    parts = {cluster: PushPlan(optimizer, share).parts()
-             for cluster, share in shares.items()}
+    parts = {
+        cluster: PushPlan(optimizer, share).parts()
+        for cluster, share in shares.items()
+    }
     hidden = _hidden[optimizer] = {}
     for rows in tables:
         taken = rows.gradient.handle.take_gradient()

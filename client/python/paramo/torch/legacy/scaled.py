@@ -20,7 +20,8 @@ def after_update(scaler: Any, method: Callable[[bool], None]) -> None:
 
 class _Update:
     def __init__(self, scaler: Any) -> None:
-        self._scaler, self._update = scaler, scaler.update
+        self._scaler = scaler
+        self._update = scaler.update
         self.listeners: list[Any] = []
 
     def __call__(self, new_scale: Any = None) -> None:

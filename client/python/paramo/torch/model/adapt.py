@@ -37,7 +37,8 @@ class Adaptation:
 
     def __init__(self, model: BoundModel, keeps_moments: bool) -> None:
         self._keeps_moments = keeps_moments
-        self._model, self._cluster = model, model.cluster
+        self._model = model
+        self._cluster = model.cluster
         self._entries = dict(model.entries)
         self._embeddings = {
             module.weight for _, module in selection.embeddings(model.module)
@@ -62,7 +63,8 @@ class Adaptation:
             dense, tables: the rules of what the optimizer trains on servers.
             save_fits: whether the workers can load a save's training state.
         """
-        model, parts = self._model, self._model.parts
+        model = self._model
+        parts = self._model.parts
         run: dict[str, Any] = {"adapted": True}
         kept: set[str] = set()
         if saved := model.store.replica():
@@ -95,7 +97,8 @@ class Adaptation:
                 print(f"  {outcome}: {', '.join(names)}", flush=True)
 
     def _adapt_dense(self, name: str, tensor: Any, rule: Rule | None) -> None:
-        entry, model = self._entries.get(name), self._model
+        entry = self._entries.get(name)
+        model = self._model
         table = entry and entry.table and find_table(self._cluster, entry.table)
         if entry and table and model.dense == "servers":
             if fits(entry.shape, tensor) and (

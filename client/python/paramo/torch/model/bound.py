@@ -45,7 +45,9 @@ class BoundModel:
     def __init__(
         self, cluster: Cluster, name: str, module: nn.Module, dense: str
     ) -> None:
-        self.cluster, self.module, self.dense = cluster, module, dense
+        self.cluster = cluster
+        self.module = module
+        self.dense = dense
         self.parts = Parts(module)
         self.store = ModelStore(cluster, name)
         self.stored = self.store.manifest()
@@ -58,7 +60,8 @@ class BoundModel:
         self.name = self.store.name
         self.is_copy = bool(self.stored and self.stored.origin != self.name)
         self.values = values.Values(self.store)
-        self.publisher, self.writer = Publisher(self.store), Writer()
+        self.publisher = Publisher(self.store)
+        self.writer = Writer()
         self.trained: set[Tensor] = set()
         self.foreign: frozenset[str] = frozenset()
         self.sharing = Sharing(cluster, self.name)
@@ -75,7 +78,8 @@ class BoundModel:
         cluster: Cluster, name: str, module: nn.Module, dense: str
     ) -> BoundModel:
         """Returns that of an open optimizer of the module, or a new one."""
-        parts, converted = Parts(module), registry(cluster).converted
+        parts = Parts(module)
+        converted = registry(cluster).converted
         if converted and converted.module is module:
             converted.parts = parts
             return cast(BoundModel, converted)
@@ -266,7 +270,8 @@ class BoundModel:
         unused = {k: x for k, x in self.entries.items() if x.unused}
         used = {x.table for x in self.entries.values() if not x.unused}
         used |= {rows.name for rows in self.parts.tables.values()}
-        dropped, named = [], []
+        dropped = []
+        named = []
         for entry in unused.values():
             if (table := entry.table) is None or table in used:
                 continue
@@ -305,7 +310,8 @@ class BoundModel:
     def _table_of(self, name: str, rows: Rows) -> str:
         if name in self._own_tables:
             return self._own_tables[name]
-        entry, declared = self.entries.get(name), rows.spec.declared
+        entry = self.entries.get(name)
+        declared = rows.spec.declared
         if entry and entry.table and entry.placement == "table":
             if rows.spec.is_bounded or entry.declared == declared:
                 return entry.table
@@ -371,7 +377,9 @@ class BoundModel:
         if_changed: bool = False,
     ) -> None:
         changed = self.values.changed(copies)
-        records, tensors, replaced = {}, {}, []
+        records = {}
+        tensors = {}
+        replaced = []
         for name, (data, _) in changed.items():
             if (entry := self.entries.get(name)) and entry.table:
                 tensor = self.parts.tensors[name]
@@ -405,5 +413,6 @@ def describe(
     table: str | None = None,
     optimizer: str | None = None,
 ) -> Entry:
-    dtype, shape = str(tensor.dtype).removeprefix("torch."), shape_of(tensor)
+    dtype = str(tensor.dtype).removeprefix("torch.")
+    shape = shape_of(tensor)
     return Entry(kind, shape, dtype, placement, table, optimizer=optimizer)

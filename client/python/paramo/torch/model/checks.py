@@ -21,7 +21,8 @@ def check_fit(
     Args:
         held: the parameters of the optimizer that is starting.
     """
-    model, entries = f"the cluster's {stored.name!r}", stored.entries
+    model = f"the cluster's {stored.name!r}"
+    entries = stored.entries
     if stored.dense != dense:
         raise invalid(f'{model} was trained with dense="{stored.dense}"', ADAPT)
     for name, rows in parts.tables.items():
@@ -117,7 +118,8 @@ def check_shareable(module: nn.Module) -> None:
 
 
 def _check_shape(stored: Manifest, name: str, parameter: Tensor) -> None:
-    entry, shape = stored.entries[name], shape_of(parameter)
+    entry = stored.entries[name]
+    shape = shape_of(parameter)
     if entry.shape != [None] and not fits(entry.shape, parameter):
         raise SchemaMismatch(
             f"{name} has shape {shape}, but the cluster's {stored.name!r} has "

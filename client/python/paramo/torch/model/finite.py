@@ -46,7 +46,9 @@ class SaveGuard:
         optimizer: Optimizer,
         extras: Mapping[str, Any],
     ) -> None:
-        self._model, self._optimizer, self._extras = model, optimizer, extras
+        self._model = model
+        self._optimizer = optimizer
+        self._extras = extras
         self._exempt = set(self._find())
 
     def error(self) -> FailedPrecondition | None:
@@ -80,7 +82,8 @@ class SaveGuard:
     def _find(self) -> Iterator[str]:
         if (model := self._model) is None:
             return
-        strict, others = {}, {}
+        strict = {}
+        others = {}
         for name, tensor in model.parts.dense():
             if tensor not in model.parts.names:
                 if not is_running_statistic(name):  # see statistics.py

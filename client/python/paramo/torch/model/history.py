@@ -28,7 +28,8 @@ class History:
     """
 
     def __init__(self, store: ModelStore, label: str | None) -> None:
-        self._store, self._run = store, f"{digest(label or '') % 16**6:06x}"
+        self._store = store
+        self._run = f"{digest(label or '') % 16**6:06x}"
         self.start = self._run + secrets.token_hex(5)
         self._identity: int | None = None
         self._is_listed = False
@@ -40,7 +41,8 @@ class History:
 
     def join(self, start: str) -> None:
         """Uses the id of the start that a peer has listed."""
-        self.start, self._is_listed = start, True
+        self.start = start
+        self._is_listed = True
 
     def list_start(self, has_peers: bool = False) -> bool:
         """Lists this start, or returns False if the model has lost its name.
@@ -72,7 +74,8 @@ class History:
 
     def note_store(self, url: str) -> None:
         """Lets `paramo model delete` say where snapshots remain."""
-        name, url = self._store.name, SnapshotStore(url).url
+        name = self._store.name
+        url = SnapshotStore(url).url
         url = url if "://" in url else os.path.abspath(url)
 
         def add(record: dict[str, Any]) -> None:

@@ -104,9 +104,11 @@ class _Publication:
     """One version. `cut` is set when its contents are fixed, or it ends."""
 
     def __init__(self, store: ModelStore, request: PublishRequest) -> None:
-        self._store, self._request = store, request
+        self._store = store
+        self._request = request
         self.future: Publishing = Future()
-        self.cut, self.ended = threading.Event(), threading.Event()
+        self.cut = threading.Event()
+        self.ended = threading.Event()
         self.waiting_for = "the store or the coordinator to respond"
         self.is_queued = False
         self.mistake: Exception | None = None  # that came before the cut
@@ -140,7 +142,8 @@ class _Publication:
 
     def _run(self) -> None:
         try:
-            native, name = Link(self._store.cluster).native, self._store.name
+            native = Link(self._store.cluster).native
+            name = self._store.name
             version = self._request.run(native, name, self._before_cut)
         except Exception as error:
             if self._may_settle():

@@ -53,13 +53,15 @@ def archive(store: ModelStore) -> None:
         first = listed[0].get("number", 1)
         for number, entry in enumerate(listed, first):
             entry["number"] = number
-        moved, recent = listed[:-RECENT], listed[-RECENT:]
+        moved = listed[:-RECENT]
+        recent = listed[-RECENT:]
         names = {_bucket_of(x["name"]) for x in moved}
         if first == 1:  # any buckets are of a list that was deleted
             changes: dict[str, bytes | None] = dict.fromkeys(_all_buckets())
             stored = {}
         else:
-            changes, stored = {}, store.read(names)
+            changes = {}
+            stored = store.read(names)
         oldest = first + len(listed) - RUNS_MAX
         for name in names:
             kept = [

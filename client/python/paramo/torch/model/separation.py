@@ -24,7 +24,8 @@ def start_own(model: BoundModel, key: str, user: str, says: bool) -> None:
         user: the other model.
     """
     rows = model.parts.tables[key]
-    shared, own = rows.name, _own_name(model, key)
+    shared = rows.name
+    own = _own_name(model, key)
     model.leave_table(key, own)
     if says:
         _say(model, key, user, shared)
@@ -35,7 +36,8 @@ def copy_own(model: BoundModel, key: str, user: str) -> None:
     names the new table in the manifest. One worker calls this function, between
     two steps."""
     rows = model.parts.tables[key]
-    shared, own = rows.source(), _own_name(model, key)
+    shared = rows.source()
+    own = _own_name(model, key)
     Link(model.cluster).drop_tables([own, step_count_name(own)])
     options = rows.target.options = limits_of(shared) | rows.target.options
     if isinstance(options.get("init"), ModelScale):
@@ -52,7 +54,8 @@ def copy_own(model: BoundModel, key: str, user: str) -> None:
 
 def follow(model: BoundModel, key: str) -> None:
     """Opens the table that the manifest names, after a peer's `copy_own`."""
-    rows, model.stored = model.parts.tables[key], model.store.manifest()
+    rows = model.parts.tables[key]
+    model.stored = model.store.manifest()
     if (name := model.entries[key].table) and name != rows.name:
         _switch(model, key, rows, name)
 

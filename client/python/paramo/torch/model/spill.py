@@ -47,14 +47,17 @@ class Spill:
     """
 
     def __init__(self, store: ModelStore) -> None:
-        self._store, self._lock, self.serial = store, threading.Lock(), 0
+        self._store = store
+        self._lock = threading.Lock()
+        self.serial = 0
         self._remove: Callable[[], Any] = lambda: None
 
     def put(self, key: Any, state: Any) -> None:
         """Takes an argument of `encode`. A normal exit removes the file."""
         with self._lock, contextlib.suppress(OSError):
             self.serial += 1
-            path, data = self._path(key), encode(state)
+            path = self._path(key)
+            data = encode(state)
             descriptor, partial = tempfile.mkstemp(prefix=f"{path.name}.")
             try:
                 with open(descriptor, "wb") as file:

@@ -71,7 +71,8 @@ class ModelStore:
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self.cluster, self.name = cluster, name
+        self.cluster = cluster
+        self.name = name
         self.table = table_name(f"{name}.model")
         small = "manifest", "run", RUNS, ALIVE, PUBLISHER
         self.records = ReusedRecords(cluster, self.table, small)
@@ -94,7 +95,8 @@ class ModelStore:
     def begin_run(self) -> None:
         """From now on, the store looks for the tables of earlier releases only
         until it finds none, because that needs the coordinator."""
-        self._is_running, self._is_adopted = True, not self._may_be_released()
+        self._is_adopted = not self._may_be_released()
+        self._is_running = True
 
     def check_name(self) -> None:
         """Raises if the name is no longer this model's; it sends no request."""
@@ -113,7 +115,8 @@ class ModelStore:
         if not may_be_released:
             if not (found := self.records.get(["manifest"]).get("manifest")):
                 return None
-            shown, own = self._shown, (self.name, found.version)
+            shown = self._shown
+            own = (self.name, found.version)
             if not (shown and (shown.name, shown.version) == own):
                 shown = self._shown = Manifest.decode(self.name, *found)
             if shown:
@@ -275,7 +278,8 @@ class ModelStore:
     ) -> None:
         """Leaves `write` empty."""
         while True:
-            changes, expect = dict(write.values), {}
+            changes = dict(write.values)
+            expect = {}
             if entries is not None:
                 old = self.manifest()
                 expect["manifest"] = self._version("manifest")
@@ -310,7 +314,9 @@ class ModelStore:
                 if entries is not None and "manifest" in changes:
                     self._shown = dataclasses.replace(new, version=version)
                 break
-        write.values, write.run, write.edits = {}, {}, {}
+        write.values = {}
+        write.run = {}
+        write.edits = {}
 
     def _version(self, name: str) -> int:
         found = self.records.get([name]).get(name)
@@ -338,7 +344,8 @@ class ModelStore:
         run = self.run()
         if (manifest := self.manifest()) and manifest.released:
             changes = dict.fromkeys(VALUE + name for name in self.versions())
-            changes["manifest"], run = manifest.encode(), {}
+            changes["manifest"] = manifest.encode()
+            run = {}
         if phase := self.phase():
             run["phase"] = phase.value
         if saved := stored_run.replica(self.cluster, self.name, 2):

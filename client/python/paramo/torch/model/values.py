@@ -57,7 +57,9 @@ def read(
     store: ModelStore, entries: Mapping[str, Entry], names: Iterable[str]
 ) -> dict[str, Tensor]:
     """Returns those of the named values that the cluster has."""
-    cluster, found, others = store.cluster, {}, []
+    cluster = store.cluster
+    found = {}
+    others = []
     for name in names:
         entry = entries.get(name)
         table = (

@@ -28,7 +28,8 @@ class _Default:
     """Defines a property that a released subclass may set as an attribute."""
 
     def __init__(self, read: Callable[[Any], int]) -> None:
-        self._read, self.__doc__ = read, read.__doc__
+        self._read = read
+        self.__doc__ = read.__doc__
 
     def __get__(self, instance: Any, owner: Any = None) -> Any:
         return self if instance is None else self._read(instance)
@@ -87,8 +88,9 @@ class RunOptimizer(torch.optim.Optimizer):
         """
         return average(self._paramo_run.phases.mean, value, examples)
 
-    def batches(self, loader: Iterable[Any], *,
-                accumulate: int | None = None) -> Iterator[Any]:
+    def batches(
+        self, loader: Iterable[Any], *, accumulate: int | None = None
+    ) -> Iterator[Any]:
         """Yields this worker's batches of the rest of the current epoch.
 
         Each `step` commits the batches since the last one, so a restart, a copy
@@ -125,14 +127,22 @@ class RunOptimizer(torch.optim.Optimizer):
         state = self._paramo_run.state
         found = planner.describe(self._paramo_run.batches.feed.current())
         if state.policy.owns_epoch and (
-                list(found) == ["epoch"] or found["epoch"] < self.epoch):
+            list(found) == ["epoch"] or found["epoch"] < self.epoch
+        ):
             ranks = range(state.progress.workers)  # the loader is only counted
-            return {"epoch": self.epoch,
-                    "batches": dict.fromkeys(ranks, state.progress.batch)}
+            return {
+                "epoch": self.epoch,
+                "batches": dict.fromkeys(ranks, state.progress.batch),
+            }
         return found
 
-    def prefetch(self, loader: Iterable[T], *, staleness: int = 0,
-                 keys: KeysOf | None = None) -> PrefetchedLoader[T]:
+    def prefetch(
+        self,
+        loader: Iterable[T],
+        *,
+        staleness: int = 0,
+        keys: KeysOf | None = None,
+    ) -> PrefetchedLoader[T]:
         """Wraps a loader, so that each step pulls the next batch's rows.
 
         It also announces their keys to all replicas. If the servers have
@@ -170,8 +180,9 @@ class RunOptimizer(torch.optim.Optimizer):
             InvalidArgument: `staleness` is not an integer from 0 to 16.
         """
         pipeline = self._paramo_run.pipeline
-        return prefetched(pipeline.cluster, pipeline.steps, loader, staleness,
-                          keys)
+        return prefetched(
+            pipeline.cluster, pipeline.steps, loader, staleness, keys
+        )
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def zero_grad(self, set_to_none: bool = True) -> None:
@@ -216,10 +227,16 @@ class RunOptimizer(torch.optim.Optimizer):
         """
         self._paramo_run.saver.checkpoint()
 
-    def publish(self, store: Location | None = None, *,
-                metrics: Metrics | None = None, notes: str = "",
-                keep: int | None = None, timeout: float = 600.0,
-                allow_non_finite: Collection[str] = ()) -> Publishing:
+    def publish(
+        self,
+        store: Location | None = None,
+        *,
+        metrics: Metrics | None = None,
+        notes: str = "",
+        keep: int | None = None,
+        timeout: float = 600.0,
+        allow_non_finite: Collection[str] = (),
+    ) -> Publishing:
         """Makes the model's next version, of the step that has just ended.
 
         Any or all workers call it between two steps, and one of them publishes.
@@ -240,16 +257,24 @@ class RunOptimizer(torch.optim.Optimizer):
             FailedPrecondition: the model has no store yet, or training has
                 made its state non-finite.
         """
-        run, state = self._paramo_run, self._paramo_run.state
+        run = self._paramo_run
+        state = self._paramo_run.state
         if not (state.model and (run.is_open or state.policy.saves_together)):
-            raise invalid("only an open optimizer with a model can publish",
-                          "pass model=, or call cluster.models.publish")
+            raise invalid(
+                "only an open optimizer with a model can publish",
+                "pass model=, or call cluster.models.publish",
+            )
         if not (isinstance(timeout, int | float) and timeout > 0):
             raise invalid(f"timeout is {timeout!r}", "pass seconds above 0")
         publisher = state.model.publisher
         request = PublishRequest(
-            publisher.destination if store is None else store, metrics, notes,
-            keep, make_default=True, allow_non_finite=allow_non_finite)
+            publisher.destination if store is None else store,
+            metrics,
+            notes,
+            keep,
+            make_default=True,
+            allow_non_finite=allow_non_finite,
+        )
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
         publishing = run.saver.publish(state.model, request, timeout)
@@ -283,8 +308,9 @@ class RunOptimizer(torch.optim.Optimizer):
         schedulers = extras.attached(self, run.state.extras.values())
         run.cleanup.enter_context(schedulers)
 
-    def _paramo_step(self, closure: Any, examples: int | None = None,
-                     loss: Any = None) -> Any:
+    def _paramo_step(
+        self, closure: Any, examples: int | None = None, loss: Any = None
+    ) -> Any:
         if closure is not None and not callable(closure):
             closure, examples = None, closure
         vars(self)[HAS_STEPPED] = True

@@ -94,20 +94,32 @@ class DistributedOptimizer(RunOptimizer):
     _paramo_run: Run[OnServers]
     profile_hook_step: Any = staticmethod(wrapped.with_hooks)
 
-    def __init__(self, optimizer: torch.optim.Optimizer,
-                 cluster: Cluster | None = None, *, sync: Sync | None = None,
-                 name: str | None = None, workers: int | None = None,
-                 timeout: float = 1800.0, existing: str | None = None,
-                 compress: str | None = None, model: nn.Module | None = None,
-                 checkpoint_steps: int | None = 200, scheduler: Any = None,
-                 scaler: Any = None, state: Iterable[Any] = (),
-                 run: str | None = None,
-                 **options: Any) -> None:
+    def __init__(
+        self,
+        optimizer: torch.optim.Optimizer,
+        cluster: Cluster | None = None,
+        *,
+        sync: Sync | None = None,
+        name: str | None = None,
+        workers: int | None = None,
+        timeout: float = 1800.0,
+        existing: str | None = None,
+        compress: str | None = None,
+        model: nn.Module | None = None,
+        checkpoint_steps: int | None = 200,
+        scheduler: Any = None,
+        scaler: Any = None,
+        state: Iterable[Any] = (),
+        run: str | None = None,
+        **options: Any,
+    ) -> None:
         check_existing(existing, *["adapt"] * (model is not None))
         if unknown := options.keys() - _DENSE_OPTIONS:
-            raise invalid(f"{min(unknown)}= is not an option of the optimizer",
-                          "check its spelling, or "
-                          "pass options of tables in table_options={...}")
+            raise invalid(
+                f"{min(unknown)}= is not an option of the optimizer",
+                "check its spelling, or "
+                "pass options of tables in table_options={...}",
+            )
         if not isinstance(sync, Sync | None):
             raise invalid(f"sync is {sync!r}", "pass sync=paramo.BSP()")
         if compress not in (None, "none"):
@@ -120,12 +132,15 @@ class DistributedOptimizer(RunOptimizer):
         given = extras.by_argument(scheduler, scaler, state)
         label = label_of(run)
         if (given or label) and model is None:
-            raise invalid("scheduler=, scaler=, state= and run= are saved with "
-                          "a model", "pass model=, or call distribute")
+            raise invalid(
+                "scheduler=, scaler=, state= and run= are saved with a model",
+                "pass model=, or call distribute",
+            )
         if workers is None:
             workers = count_workers(None, label) if sync else 1
         super().__init__(optimizer.param_groups, optimizer.defaults)
-        self.param_groups, self.optimizer = optimizer.param_groups, optimizer
+        self.param_groups = optimizer.param_groups
+        self.optimizer = optimizer
         vars(self)["state"] = optimizer_state.AbsentState(optimizer)
         cluster = cluster or default_cluster()
         if model is not None:
@@ -135,14 +150,30 @@ class DistributedOptimizer(RunOptimizer):
         self.name = name or default_model_name(cluster)
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         loaded = Position.found_in(self.param_groups)
-        self._paramo_adopt(made := Run(
-            functools.partial(OnServers, sync=sync, workers=workers,
-                              timeout=timeout, options=options),
-            Policy(), cluster, self.name, optimizer,
-            None if model is None else BoundModel.of(cluster, self.name, model,
-                                                     "servers"),
-            given, Position(data=loaded.data if loaded else None), existing,
-            checkpoint_steps, label, timeout))
+        self._paramo_adopt(
+            made := Run(
+                functools.partial(
+                    OnServers,
+                    sync=sync,
+                    workers=workers,
+                    timeout=timeout,
+                    options=options,
+                ),
+                Policy(),
+                cluster,
+                self.name,
+                optimizer,
+                None
+                if model is None
+                else BoundModel.of(cluster, self.name, model, "servers"),
+                given,
+                Position(data=loaded.data if loaded else None),
+                existing,
+                checkpoint_steps,
+                label,
+                timeout,
+            )
+        )
         wrapped.link(self, made.pipeline.tables)
 
     @property
@@ -164,17 +195,28 @@ class DistributedOptimizer(RunOptimizer):
             vars(self)["state"] = value
 
     @overload
-    def step(self, closure: Any = None, examples: int = 1, *,
-             loss: Tensor | float | None = None) -> Any: ...
+    def step(
+        self,
+        closure: Any = None,
+        examples: int = 1,
+        *,
+        loss: Tensor | float | None = None,
+    ) -> Any: ...
 
     @overload  # the signature of release 0.1.0
-    def step(self, examples: int = 1, *,
-             loss: Tensor | float | None = None) -> Any: ...
+    def step(
+        self, examples: int = 1, *, loss: Tensor | float | None = None
+    ) -> Any: ...
 
     @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def step(self, closure: Any = None, examples: int = 1, *,
-             loss: Tensor | float | None = None) -> Any:
+    def step(
+        self,
+        closure: Any = None,
+        examples: int = 1,
+        *,
+        loss: Tensor | float | None = None,
+    ) -> Any:
         """Applies the gradients, which are a mean over `examples` examples.
 
         Returns the closure's result, or the push's `Ack` without a closure. A
@@ -199,8 +241,9 @@ class DistributedOptimizer(RunOptimizer):
         """
         self._paramo_run.placement.average_gradients(int(examples))
 
-    def clip_grad_norm_(self, max_norm: float, norm_type: float = 2.0, *,
-                        examples: int = 1) -> Tensor:
+    def clip_grad_norm_(
+        self, max_norm: float, norm_type: float = 2.0, *, examples: int = 1
+    ) -> Tensor:
         """Clips all its gradients by one norm, without exchanging them.
 
         All workers of a BSP job call it, and each sends only its own norm. They
@@ -219,8 +262,9 @@ class DistributedOptimizer(RunOptimizer):
         Raises:
             InvalidArgument: `norm_type` is not positive.
         """
-        norm = self._paramo_run.placement.clip(float(max_norm),
-                                               float(norm_type), int(examples))
+        norm = self._paramo_run.placement.clip(
+            float(max_norm), float(norm_type), int(examples)
+        )
         return torch.tensor(norm, device="cpu")
 
     def broadcast(self, source: nn.Module | Iterable[Tensor]) -> None:
@@ -231,24 +275,31 @@ class DistributedOptimizer(RunOptimizer):
     def __repr__(self) -> str:
         """Lists which parameters are tables and which are dense, and why."""
         run = self._paramo_run
-        tables, dense = run.pipeline.tables, run.placement.dense
-        lines = [f"DistributedOptimizer {self.name!r} of "
-                 f"{type(self.optimizer).__name__}"]
+        tables = run.pipeline.tables
+        dense = run.placement.dense
+        lines = [
+            f"DistributedOptimizer {self.name!r} of "
+            f"{type(self.optimizer).__name__}"
+        ]
         for rows in tables.groups():
             path = tables.names.get(rows, "").removesuffix("weight").rstrip(".")
-            lines.append(f"  table {path or rows.name}: "
-                         f"{rows.count or 'any number of'} rows of {rows.dim}")
+            lines.append(
+                f"  table {path or rows.name}: "
+                f"{rows.count or 'any number of'} rows of {rows.dim}"
+            )
         for parameter, remote in dense.remotes.items():
             why = self._reasons.get(parameter)
             lines.append(
                 f"  dense {dense.naming.key(parameter) or remote.name}: "
                 f"{4 * parameter.numel():,} bytes each way per step"
-                + (f"; not a table, because {why}" if why else ""))
+                + (f"; not a table, because {why}" if why else "")
+            )
         return "\n".join(lines)
 
 
-def of_converted(model: nn.Module, reasons: dict[Tensor, str], *args: Any,
-                 **options: Any) -> DistributedOptimizer:
+def of_converted(
+    model: nn.Module, reasons: dict[Tensor, str], *args: Any, **options: Any
+) -> DistributedOptimizer:
     """Makes the result of `distribute`, whose workers share untrained values.
 
     `reasons` say why embeddings have stayed dense.

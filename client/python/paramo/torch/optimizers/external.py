@@ -101,7 +101,8 @@ class ExternalOptimizer(RunOptimizer):
                 "leave it out; the dense layers and their checkpoints belong "
                 "to PyTorch",
             )
-        self.optimizer, self.name = optimizer, name
+        self.optimizer = optimizer
+        self.name = name
         options = Options(mesh, workers, bool(keep_tables), lease, timeout)
         made = Run(
             functools.partial(External, options=options),

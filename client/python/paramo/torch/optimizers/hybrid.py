@@ -130,7 +130,8 @@ class HybridOptimizer(ReplicatedOptimizer):
         The dense layers' part of the norm is exact. The weights are those of
         `weigh`; `examples` is accepted as in `step`.
         """
-        run, order = self._paramo_run, float(norm_type)
+        run = self._paramo_run
+        order = float(norm_type)
         team = run.placement.team
         team.check_open()
         team.backward.before_step()  # averages the dense gradients

@@ -138,7 +138,8 @@ class ReplicatedOptimizer(RunOptimizer):
         cluster = cluster or default_cluster()
         if name == "model":
             name = Link(cluster).within_prefix(name)
-        self.optimizer, self.name = optimizer, name
+        self.optimizer = optimizer
+        self.name = name
         label = label_of(run)
         if workers is None and max_workers is not None and not label:
             workers = 1  # the others join later
@@ -227,7 +228,8 @@ class ReplicatedOptimizer(RunOptimizer):
     def no_sync(self) -> Iterator[None]:
         """Backward passes in this block only accumulate on this worker."""
         backward = self._paramo_run.placement.team.backward
-        before, backward.is_paused = backward.is_paused, True
+        before = backward.is_paused
+        backward.is_paused = True
         try:
             yield
         finally:

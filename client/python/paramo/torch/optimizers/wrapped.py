@@ -19,7 +19,8 @@ def link(wrapper: Any, tables: TableSet) -> None:
     Its checkpoints leave out the tables that the wrapper added to the first
     group, so that they have the sizes that the program gave to the groups.
     """
-    inner, refs = wrapper.optimizer, (weakref.ref(wrapper), weakref.ref(tables))
+    inner = wrapper.optimizer
+    refs = (weakref.ref(wrapper), weakref.ref(tables))
 
     def hide_tables(*_: Any) -> None:
         if held := refs[1]():
@@ -31,9 +32,12 @@ def link(wrapper: Any, tables: TableSet) -> None:
         if held := refs[1]():
             held.list_adopted()
 
-    inner.register_state_dict_pre_hook(lambda _: warn(
-        "the moments are on the servers; call state_dict on the "
-        "DistributedOptimizer"))
+    inner.register_state_dict_pre_hook(
+        lambda _: warn(
+            "the moments are on the servers; call state_dict on the "
+            "DistributedOptimizer"
+        )
+    )
     inner.register_state_dict_pre_hook(hide_tables)
     inner.register_state_dict_post_hook(show_tables)
     inner.register_load_state_dict_pre_hook(hide_tables)
@@ -71,7 +75,9 @@ def with_hooks(step: Callable[..., Any]) -> Callable[..., Any]:
 def _before_local_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
     if hasattr(optimizer, "optimizer"):  # the wrapper shares this hook
         return None
-    warn("this optimizer was wrapped, and its own step() uses neither the "
-         "servers' moments nor the other workers' gradients; call step() "
-         "on the DistributedOptimizer")
+    warn(
+        "this optimizer was wrapped, and its own step() uses neither the "
+        "servers' moments nor the other workers' gradients; call step() "
+        "on the DistributedOptimizer"
+    )
     return plain_step.join_step(optimizer, args, kwargs)

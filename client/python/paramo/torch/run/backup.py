@@ -34,7 +34,8 @@ class Backup:
 
     @torch.no_grad()
     def take(self) -> None:
-        groups, state = self._optimizer.param_groups, self._optimizer.state
+        groups = self._optimizer.param_groups
+        state = self._optimizer.state
         self._options = [dict(group) for group in groups]
         dense, tensors = self._list()
         self._state = {
@@ -56,7 +57,8 @@ class Backup:
     @torch.no_grad()
     def restore(self) -> bool:
         """Returns False if the state has changed and was too large to copy."""
-        tensors, optimizer = self._tensors, self._optimizer
+        tensors = self._tensors
+        optimizer = self._optimizer
         if self._copies is not None:
             for tensor, copy in zip(tensors, self._copies, strict=True):
                 tensor.copy_(copy)
@@ -78,7 +80,8 @@ class Backup:
 
     def _list(self) -> tuple[list[Tensor], list[Tensor]]:
         """Returns the parameters, and the memory of them and their moments."""
-        groups, state = self._optimizer.param_groups, self._optimizer.state
+        groups = self._optimizer.param_groups
+        state = self._optimizer.state
         own = (p for x in groups for p in x["params"] if id(p) not in by_handle)
         dense = [p for p in own if p.requires_grad or p.grad is not None]
         values = (x for p in dense for x in state.get(p, {}).values())

@@ -28,10 +28,13 @@ class Batches:
     def __init__(
         self, state: RunState, pace: Pace, adapts: bool, watched: Any
     ) -> None:
-        self._state, self._progress = state, state.progress
-        self.pace, self._watched = pace, watched
+        self._state = state
+        self._progress = state.progress
+        self.pace = pace
+        self._watched = watched
         self.feed = Feed(pace, adapts, state.timing.waiting)
-        self._has_epoch, self.has_looped = state.policy.owns_epoch, False
+        self._has_epoch = state.policy.owns_epoch
+        self.has_looped = False
 
     @property
     def epoch(self) -> int:
@@ -69,14 +72,17 @@ class Batches:
         return self.one_epoch(loop)
 
     def one_epoch(self, loop: Loop) -> Iterator[Any]:
-        pace, progress, epoch = self.pace, self._progress, self.epoch
+        pace = self.pace
+        progress = self._progress
+        epoch = self.epoch
         open_runs.note_training(self._watched)
         if self._state.policy.handles_sigterm:
             preemption.install()
         self._state.epochs.begin(epoch)
         batches = pace.begin(loop, epoch) or self.feed.run(loop, epoch)
         batches = pace.around(loop, batches)
-        pace.is_in_loop, steps = True, None
+        pace.is_in_loop = True
+        steps = None
         try:
             with (
                 stopping.stopping_on_error(self._watched),
@@ -109,7 +115,8 @@ class Batches:
 
     def _check_data(self, loop: Loop) -> None:
         """Checks the loader before the first loop."""
-        state, source = self._state, loop.source
+        state = self._state
+        source = loop.source
         if isinstance(source, DatasetSource):
             is_scheduled = "initial_lr" in state.optimizer.param_groups[0]
             source.check(self.pace.workers, is_scheduled)
@@ -127,7 +134,8 @@ class Batches:
         That is so for a job that has leased before, for a policy that drops
         steps, and for servers of an earlier release.
         """
-        keeper, member = self.pace.keeper, Link(self._state.cluster).member
+        keeper = self.pace.keeper
+        member = Link(self._state.cluster).member
         assert member and isinstance(keeper, StoredKeeper)
         if member.has_leased_data or not keeper.is_supported():
             return None
@@ -142,13 +150,15 @@ class Batches:
             while (ledger := keeper.read()).job != name:
                 keeper.commit(Ledger(job=name))
             if not self.feed.has_begun:
-                self._progress.epoch, self._has_epoch = ledger.epoch, True
+                self._progress.epoch = ledger.epoch
+                self._has_epoch = True
         while self.epoch < shards._epochs:
             loader: Any = _ShardLoader(shards, self.epoch)
             if isinstance(wrapped, PrefetchedLoader):
                 loader = wrapped.around(loader)
             request = self._state.stop
-            stayed_open, request.stays_open = request.stays_open, True
+            stayed_open = request.stays_open
+            request.stays_open = True
             try:
                 yield from self.run(loader, None)
             except RunStopped:  # as for leased data, only the loop ends
@@ -161,13 +171,15 @@ class _ShardLoader:
     """Has the batches of one epoch, in the order that `job.shards` promises."""
 
     def __init__(self, shards: Shards, epoch: int) -> None:
-        self._shards, self._epoch = shards, epoch
+        self._shards = shards
+        self._epoch = epoch
         self.batch_sampler = Sampler(
             shards._examples, shards._batch, shuffle=False
         )
 
     def __iter__(self) -> Iterator[Shard]:
-        shards, epoch = self._shards, self._epoch
+        shards = self._shards
+        epoch = self._epoch
         for positions in self.batch_sampler:
             number = epoch * shards._per_epoch + positions[0] // shards._batch
             yield shards._at(epoch, positions, number)

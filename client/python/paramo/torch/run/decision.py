@@ -31,9 +31,11 @@ class Decision:
     def __init__(
         self, facts: Facts, optimizer: Optimizer, progress: Position
     ) -> None:
-        self._optimizer, self._progress = optimizer, progress
+        self._optimizer = optimizer
+        self._progress = progress
         self.plan = decide(facts)
-        self.speaks, self.is_open = False, True
+        self.speaks = False
+        self.is_open = True
         self._scheduler: Any = None
         self._rates_at_start = object()
         self._planned_rates = self._rates()
@@ -61,7 +63,8 @@ class Decision:
 
     def close(self) -> None:
         """Prints the notice, at most once."""
-        was_open, self.is_open = self.is_open, False
+        was_open = self.is_open
+        self.is_open = False
         if was_open and self.speaks:
             rates = self._rates()
             scheduled = self._scheduled_rates()

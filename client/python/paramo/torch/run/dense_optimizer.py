@@ -18,7 +18,8 @@ class DenseOptimizer:
     def __init__(
         self, optimizer: optim.Optimizer, parameters: Iterable[Tensor]
     ) -> None:
-        self._optimizer, self._parameters = optimizer, list(parameters)
+        self._optimizer = optimizer
+        self._parameters = list(parameters)
         self._devices = [p.device for p in self._parameters]
         self._is_stepping = False
 

@@ -27,7 +27,8 @@ class EpochSchedule:
 
     def begin(self, epoch: int) -> None:
         """Notes that the script has completed all code of earlier epochs."""
-        lagging, self._lagging = self._lagging, []
+        lagging = self._lagging
+        self._lagging = []
         for kind in [type(x).__name__ for x, n in lagging if x.last_epoch == n]:
             warn(
                 f"the run has no step of its {kind} after epoch {epoch - 1}, "
@@ -50,7 +51,8 @@ class EpochSchedule:
         self._lagging = []
         begun, *counts = self.start or [epoch]
         for scheduler, count in zip(self._schedulers, counts, strict=False):
-            now, kind = scheduler.last_epoch, type(scheduler).__name__
+            now = scheduler.last_epoch
+            kind = type(scheduler).__name__
             if run_steps == 1 and not (epoch or now):
                 warn(
                     f"the run has one step, but its {kind} has none. If the "

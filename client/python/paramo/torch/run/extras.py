@@ -30,9 +30,11 @@ class Extras:
     """
 
     def __init__(self, state: RunState) -> None:
-        self._optimizer, self.objects = state.optimizer, state.extras
+        self._optimizer = state.optimizer
+        self.objects = state.extras
         self._scheduler: Any = state.extras.get("scheduler")
-        self._epochs, self._observed_start = state.epochs, state.epochs.start
+        self._epochs = state.epochs
+        self._observed_start = state.epochs.start
         self._line: tuple[int, int] | None = None  # base and rate
         self._counts: list[int] = []  # before the last three steps
 
@@ -40,7 +42,8 @@ class Extras:
         """Called before each step. Returns whether the last save is wrong."""
         count = getattr(self._scheduler, "last_epoch", 0)
         counts = self._counts = [*self._counts[-2:], count]
-        start, self._observed_start = self._observed_start, self._epochs.start
+        start = self._observed_start
+        self._observed_start = self._epochs.start
         if self._line and count == self._line[0] + self._line[1] * steps:
             return start != self._epochs.start and not self._line[1]
         rate = int(len(set(counts)) == len(counts) > 1 and self._can_step())
@@ -113,7 +116,8 @@ class Extras:
         saved = decode(data) if data else {}
         if since < saved.get("steps", since) <= steps:
             self._restore(saved, adapts=True)
-            self._line, since = saved["line"], saved["steps"]
+            self._line = saved["line"]
+            since = saved["steps"]
         if since < steps and self._scheduler is not None:
             self._advance(self._line, noted, since, steps)
 

@@ -49,7 +49,8 @@ def add_flattened_entries(state_dict: dict[str, Any]) -> None:
     flat = callers.state_setter().get("optim_state_dict")
     if not flat or "state" in flat:
         return
-    states, group = state_dict["state"], state_dict["param_groups"][0]
+    states = state_dict["state"]
+    group = state_dict["param_groups"][0]
     for parameter, state in states.items():  # PyTorch gives absent ones as {}
         states[parameter] = {
             name: x for name, x in state.items() if not isinstance(x, dict) or x

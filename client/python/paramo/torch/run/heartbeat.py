@@ -38,10 +38,13 @@ class RunHeartbeat:
     None for a run without one."""
 
     def __init__(self, store: ModelStore, label: str | None) -> None:
-        self._store, self._label, self._link = store, label, Link(store.cluster)
+        self._store = store
+        self._label = label
+        self._link = Link(store.cluster)
         self._records = store.records
         self._job = table_name(f"{store.name}-job")
-        self._lock, self._stopped = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._stopped = threading.Event()
         self._version = 0  # of the last heartbeat
         self._scope_at_start = ""
         self._thread: threading.Thread | None = None
@@ -92,7 +95,8 @@ class RunHeartbeat:
 
     def start(self, leads: Callable[[], int]) -> None:
         """Writes heartbeats while `leads` returns the number of workers."""
-        self._scope_at_start, self._leads = self._scope(), leads
+        self._scope_at_start = self._scope()
+        self._leads = leads
         self._beat(self._records)
         self._thread = threading.Thread(
             target=_keep_beating,
@@ -110,7 +114,8 @@ class RunHeartbeat:
             self._thread.join(_JOIN_SECONDS)
         if has_ended:
             with self._lock, contextlib.suppress(ParamoError):
-                version, self._version = self._version, 0
+                version = self._version
+                self._version = 0
                 if version and self._scope() == self._scope_at_start:
                     self._commit(version)
 
@@ -141,13 +146,15 @@ class RunHeartbeat:
         """Returns the record's version, or None if it names this run."""
         began = changed_at = time.monotonic()
         found, version = self._read()
-        has_beaten, paused = False, 0.0
+        has_beaten = False
+        paused = 0.0
         while not self._is_own(found):
             is_silent = time.monotonic() > changed_at + SILENCE_SECONDS
             if "workers" in found or "is_preparing" in found:
                 if is_silent:
                     return version
-                count, is_alive = found.get("workers", 1), has_beaten
+                count = found.get("workers", 1)
+                is_alive = has_beaten
                 workers = f"{count} worker(s), led by {found['process']}"
             elif live := self._live(job := found.get("job") or self._job):
                 # An outage delays both this loop and the leases of the dead.
@@ -166,9 +173,11 @@ class RunHeartbeat:
             time.sleep(_POLL_SECONDS)
             paused += _POLL_SECONDS
             self._records.forget()
-            before, (found, version) = version, self._read()
+            before = version
+            (found, version) = self._read()
             if version != before:
-                changed_at, has_beaten = time.monotonic(), "workers" in found
+                changed_at = time.monotonic()
+                has_beaten = "workers" in found
                 paused = 0.0
         return None
 

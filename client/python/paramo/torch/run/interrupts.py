@@ -38,7 +38,9 @@ class Alarm(threading.Timer):
 
     def __init__(self, seconds: float, number: int) -> None:
         super().__init__(seconds, self._ring)
-        self.daemon, self.has_rung, self._number = True, False, number
+        self.daemon = True
+        self.has_rung = False
+        self._number = number
 
     def _ring(self) -> None:
         self.has_rung = True

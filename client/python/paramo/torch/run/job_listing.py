@@ -18,8 +18,10 @@ class JobListing:
     """
 
     def __init__(self, cluster: Cluster, name: str, has_tables: bool) -> None:
-        self._cluster, self._name = cluster, table_name(f"{name}-job")
-        self._link, self._has_tables = Link(cluster), has_tables
+        self._cluster = cluster
+        self._name = table_name(f"{name}-job")
+        self._link = Link(cluster)
+        self._has_tables = has_tables
         self._listing: Listing | None = None
         self._is_closed = False
 
@@ -36,7 +38,8 @@ class JobListing:
         return self._listing
 
     def unlist(self, error: BaseException | None = None) -> None:
-        listing, self._listing = self._listing, None
+        listing = self._listing
+        self._listing = None
         if listing:
             listing.close(error)
 

@@ -57,8 +57,11 @@ class Label:
         optimizer: str,
         heartbeat: RunHeartbeat,
     ) -> None:
-        self.text, self._store, self._heartbeat = text, store, heartbeat
-        self._optimizer, self.first_step = optimizer, 0
+        self.text = text
+        self._store = store
+        self._heartbeat = heartbeat
+        self._optimizer = optimizer
+        self.first_step = 0
         self.published_step: int | None = None
         self._started_at = time.monotonic()
         self._is_checked = False
@@ -87,7 +90,8 @@ class Label:
     def check_open(self) -> None:
         # A label that is not among the earlier runs does not become one now.
         since = None if self._is_checked else self.text
-        listed, name = runs.read(self._store, since), self._store.name
+        listed = runs.read(self._store, since)
+        name = self._store.name
         self._is_checked = self._find(listed) is None
         if (entry := self._find(listed)) is None:
             return
@@ -186,7 +190,8 @@ class Label:
                 entry["last_step"] = max(entry.get("last_step", 0), steps)
             if entry.get("publishing", -1) == self.published_step:
                 del entry["publishing"]
-            closed, live = set(entry.pop("closed", ())), set()
+            closed = set(entry.pop("closed", ()))
+            live = set()
             if member:
                 sessions = [x for x in member.sessions(True)[1] if x.is_live]
                 closed |= {x.id for x in sessions if x.rank == member.job.rank}

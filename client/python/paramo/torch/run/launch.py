@@ -73,7 +73,8 @@ def restarts(earlier: dict[str, Any] | None, own: Any) -> bool:
 def _slot() -> str | None:
     """Identifies the parent process, and this worker's place under it."""
     with contextlib.suppress(OSError):
-        parent, rank = os.getppid(), os.getenv("LOCAL_RANK")
+        parent = os.getppid()
+        rank = os.getenv("LOCAL_RANK")
         status = Path(f"/proc/{parent}/stat").read_bytes()
         started = int(status.rpartition(b")")[2].split()[19])
         return f"{socket.gethostname()}/{parent}/{started}/{rank}"

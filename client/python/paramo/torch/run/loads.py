@@ -56,14 +56,19 @@ class PlainState(SavedState):
         batches: Batches | None,
         saved: dict[str, Any],
     ) -> None:
-        self._state, self._placement, self._batches = state, placement, batches
+        self._state = state
+        self._placement = placement
+        self._batches = batches
         self._position = Position.found_in(saved["param_groups"])
         self._own = self._position and saved["param_groups"][0].get(PLACEMENT)
         self._saved = without_position(saved)
 
     def survey(self) -> LateState:
-        state, found, batches = self._state, self._position, self._batches
-        facts, team = LateState(state.progress.steps), self._placement.team
+        state = self._state
+        found = self._position
+        batches = self._batches
+        facts = LateState(state.progress.steps)
+        team = self._placement.team
         runs = state.model_runs() if found and batches else ()
         has_read = any(run.batches.feed.has_begun for run in runs)
         if state.policy.has_tables:
@@ -92,7 +97,8 @@ class PlainState(SavedState):
             pipeline = self._state.pipeline
             optimizer_state.load(pipeline, self._saved, plan.table_moments)
         else:
-            plain, check = self._state.optimizer, optimizer_state.check_dense
+            plain = self._state.optimizer
+            check = optimizer_state.check_dense
             with plain.register_load_state_dict_pre_hook(check):
                 plain.load_state_dict(self._saved)
         if self._own and plan.dense_moments:

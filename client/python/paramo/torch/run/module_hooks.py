@@ -27,9 +27,12 @@ class ModuleHooks:
         self, state: RunState, placement: SavePlacement, cleanup: ExitStack
     ) -> None:
         assert state.model is not None
-        self._state, self._placement = state, placement
-        self._names, self._loaded = state.model.parts.names, set[str]()
-        self._tables, model = state.pipeline.tables, state.model.module
+        self._state = state
+        self._placement = placement
+        self._names = state.model.parts.names
+        self._loaded = set[str]()
+        self._tables = state.pipeline.tables
+        model = state.model.module
         plain_names = selection.plain_names(model)
         for path, module in model.named_modules():
             if not plain_names[path]:  # the model, or a wrapper of the model
@@ -76,7 +79,8 @@ class WeakHook:
     """Refers to a method weakly, because the module outlives its run."""
 
     def __init__(self, method: Any, *first: Any) -> None:
-        self._method, self._first = weakref.WeakMethod(method), first
+        self._method = weakref.WeakMethod(method)
+        self._first = first
 
     def __call__(self, *arguments: Any) -> None:
         if method := self._method():

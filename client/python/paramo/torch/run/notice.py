@@ -49,7 +49,8 @@ _FROM_THE_START = (
 
 def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
     """Returns the notice, or "" for a new model without a checkpoint."""
-    facts, early = plan.facts, plan.facts.early
+    facts = plan.facts
+    early = plan.facts.early
     has_rows = facts.loaded_tables or facts.has_ignored_rows
     has_late_load = has_rows or facts.loaded_parameters or facts.states
     has_loaded = has_late_load or early.has_state or early.has_position
@@ -57,7 +58,8 @@ def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
         return ""
     numbers = ", ".join(f"{x:.3g}" for x in dict.fromkeys(rates))
     rate = f"{numbers or 'none'}, {_RATES[plan.rate]}"
-    position, notes = _POSITIONS[plan.position], list(_notes(plan, steps))
+    position = _POSITIONS[plan.position]
+    notes = list(_notes(plan, steps))
     notes += _rate_notes(plan, rates)
     hint = ""
     if plan.keeps and not (plan.is_requested or has_loaded):
@@ -105,7 +107,8 @@ def explain_idle(plan: StartPlan, epoch: int) -> str:
 
 def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
     """Explains the results that a script's author may not expect."""
-    facts, checkpoint = plan.facts, _checkpoint(plan.facts)
+    facts = plan.facts
+    checkpoint = _checkpoint(plan.facts)
     if plan.keeps and plan.adapts:
         yield "the parts that no longer fit, if any, start anew"
     if facts.separate and plan.weights.tables is not Source.EARLY:
@@ -133,7 +136,8 @@ def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
 
 def _position_notes(plan: StartPlan, steps: int) -> Iterator[str]:
     """Explains which data the run skips or repeats."""
-    facts, checkpoint = plan.facts, _checkpoint(plan.facts)
+    facts = plan.facts
+    checkpoint = _checkpoint(plan.facts)
     if plan.renews and plan.position in _LOADED:
         if facts.kind is not Kind.EXTERNAL:
             yield (

@@ -80,7 +80,9 @@ class PeriodicSaves:
     ) -> None:
         if every is not None:
             check_count("checkpoint_steps", every)
-        self.every, self._progress, self._guard = every, progress, guard
+        self.every = every
+        self._progress = progress
+        self._guard = guard
         self.host_key: object = None
         self._kind = f"values/{name}"  # of the writer's tasks
         self._writer = model.writer if model else Writer()
@@ -106,7 +108,9 @@ class PeriodicSaves:
         Args:
             is_chosen: the workers have agreed that this worker saves.
         """
-        source, draft, self._draft = self._source, self._draft, None
+        source = self._source
+        draft = self._draft
+        self._draft = None
         assert isinstance(source, StateBeforeStep)
         if self._has_elapsed():
             with self._timing.saving():
@@ -222,7 +226,8 @@ class PeriodicSaves:
         is_due = self._is_postponed or self._has_elapsed()
         if not is_due or self._writer.is_busy(self._kind):
             return False
-        self._last, self._is_postponed = self._progress.steps, False
+        self._last = self._progress.steps
+        self._is_postponed = False
         return True
 
     def _serial(self) -> int:

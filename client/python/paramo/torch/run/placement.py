@@ -54,7 +54,8 @@ class StartPlacement(_Part):
         """Joins the peers. `cleanup` gets the error with which the run ends."""
 
     def make_pace(self, model: BoundModel) -> Pace:
-        pipeline, progress = self._state.pipeline, self._state.progress
+        pipeline = self._state.pipeline
+        progress = self._state.progress
         return Pace(pipeline, progress, StoredKeeper(pipeline, model))
 
     def survey(self) -> Survey:

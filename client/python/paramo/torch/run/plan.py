@@ -168,7 +168,8 @@ def decide(facts: Facts) -> StartPlan:
 
 def _from_script(facts: Facts) -> StartPlan:
     """Returns the action, with the sources of a model that starts anew."""
-    early, existing = facts.early, facts.existing
+    early = facts.early
+    existing = facts.existing
     if facts.is_listed and facts.occasion is Occasion.NEW:
         existing = existing or "resume"  # that start may have loaded weights
     moments = Source.EARLY if early.has_moments else Source.NEW
@@ -187,7 +188,8 @@ def _from_script(facts: Facts) -> StartPlan:
 def _choose_action(facts: Facts, existing: str | None) -> Action:
     """A restarted worker has the arguments of its first start, so a reset never
     discards a run that is known to be unfinished."""
-    survey, phase = facts.survey, facts.survey.phase
+    survey = facts.survey
+    phase = facts.survey.phase
     if survey.peers_train:
         return Action.REJOIN
     is_new = facts.occasion is Occasion.NEW
@@ -209,10 +211,12 @@ def _choose_action(facts: Facts, existing: str | None) -> Action:
 
 def _with_stored_tables(plan: StartPlan) -> StartPlan:
     """Rows that were loaded early count only with their dense layers."""
-    facts, early = plan.facts, plan.facts.early
+    facts = plan.facts
+    early = plan.facts.early
     weights = moments = Source.CLUSTER
     if _takes_early_rows(plan):
-        weights, moments = Source.EARLY, plan.moments.tables
+        weights = Source.EARLY
+        moments = plan.moments.tables
         if early.tables < facts.tables:
             weights = moments = Source.PARTLY
     position = plan.position
@@ -227,7 +231,9 @@ def _with_stored_tables(plan: StartPlan) -> StartPlan:
 
 
 def _takes_early_rows(plan: StartPlan) -> bool:
-    facts, early, saved = plan.facts, plan.facts.early, plan.facts.saved
+    facts = plan.facts
+    early = plan.facts.early
+    saved = plan.facts.saved
     if 0 < early.tables == len(facts.separate):  # the stored tables were empty
         return True
     if saved and saved.steps is not None:  # a hybrid's file may be the newest
@@ -247,7 +253,9 @@ def _renewed(data: str) -> Source:
 
 def _with_dense_layers(plan: StartPlan, saved: Saved) -> StartPlan:
     """Takes the parts of the dense layers' state that the cluster has."""
-    weights, moments, rate = plan.weights, plan.moments, plan.rate
+    weights = plan.weights
+    moments = plan.moments
+    rate = plan.rate
     if saved.has_weights:
         weights = weights._replace(dense=Source.CLUSTER)
     if saved.has_moments:
@@ -259,7 +267,8 @@ def _with_dense_layers(plan: StartPlan, saved: Saved) -> StartPlan:
 
 def _with_servers(plan: StartPlan, saved: Saved) -> StartPlan:
     """A position that was loaded early applies only if no stored one stays."""
-    facts, stored = plan.facts, _stored_position(plan)
+    facts = plan.facts
+    stored = _stored_position(plan)
     if facts.data and stored is not Source.NEW:
         plan = replace(plan, position=stored)
     if plan.action is Action.GIVE_WAY and not facts.early.tables:
@@ -275,12 +284,16 @@ def _with_servers(plan: StartPlan, saved: Saved) -> StartPlan:
 
 def _with_save(plan: StartPlan, saved: Saved) -> StartPlan:
     """A group takes its save, unless the script's state has more steps."""
-    facts, steps, own = plan.facts, saved.steps, plan.facts.early.steps
+    facts = plan.facts
+    steps = saved.steps
+    own = plan.facts.early.steps
     is_meant = plan.winner is not None or plan.renews
     if steps is not None and saved.is_spare and not is_meant:
-        plan, steps = replace(plan, discards_save=True), None
+        plan = replace(plan, discards_save=True)
+        steps = None
     if steps is None:
-        is_taken, saved = saved.is_adapted and not own, Saved(has_moments=False)
+        is_taken = saved.is_adapted and not own
+        saved = Saved(has_moments=False)
     else:
         # An untrained save gives way to the module's values, unless requested.
         is_wanted = not own and (plan.is_requested or saved.is_adapted)
@@ -304,7 +317,8 @@ def _with_loaded_weights(plan: StartPlan) -> StartPlan:
             return before
         return Source.CHECKPOINT if loaded >= total else Source.PARTLY
 
-    facts, (tables, dense) = plan.facts, plan.weights
+    facts = plan.facts
+    (tables, dense) = plan.weights
     if facts.checkpoint:
         _refuse_undone(facts, facts.checkpoint)
     tables = source(tables, facts.loaded_tables, facts.tables)
@@ -383,7 +397,8 @@ def _plan_external_state(facts: Facts, state: LateState) -> StatePlan:
     if not facts.keeps_tables:
         position = Source.CHECKPOINT if is_same else _renewed(state.data)
         return StatePlan(True, True, is_same, position)
-    now, lead = state.model_steps, state.model_steps - checkpoint.steps
+    now = state.model_steps
+    lead = state.model_steps - checkpoint.steps
     if lead < 0:
         raise invalid(
             f"the checkpoint is of step {checkpoint.steps}, but the cluster's "

@@ -22,7 +22,8 @@ GRACE_SECONDS = 20.0
 AGREEMENT_SECONDS = 1.0
 EXIT_STATUS = 128 + signal.SIGTERM
 
-REQUESTED, DUE = 1, 2
+REQUESTED = 1
+DUE = 2
 
 _NOTICE = (
     b"paramo: SIGTERM takes effect after this step is saved. To handle it at "
@@ -78,7 +79,9 @@ class _Handler:
         return not callable(self._previous)
 
     def clear(self) -> None:
-        self.requested_at, timer, self._timer = None, self._timer, None
+        self.requested_at = None
+        timer = self._timer
+        self._timer = None
         if timer is not None:
             timer.cancel()
 
@@ -123,7 +126,8 @@ def uninstall_if_unused() -> None:
     global _handler
     handler = _handler
     if handler and interrupts.is_main_thread() and not watched():
-        _handler, is_pending = None, handler.requested_at is not None
+        _handler = None
+        is_pending = handler.requested_at is not None
         handler.clear()
         handler.remove()
         if is_pending and not handler.is_exiting and handler.pid == os.getpid():

@@ -51,7 +51,8 @@ def make_room(
         InvalidArgument: `optimizer` trains another part of that run's module.
     """
     for run in reversed(open_runs.started_at(place_of(cluster))):
-        state, has_lost = run.state, run.state.cluster.closed
+        state = run.state
+        has_lost = run.state.cluster.closed
         if (
             state.name == name
             and (state.policy.saves_together or not has_lost)

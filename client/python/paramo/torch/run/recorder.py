@@ -37,17 +37,20 @@ class RunRecorder:
     """
 
     def __init__(self, state: RunState, model: BoundModel) -> None:
-        self._state, self._store = state, model.store
+        self._state = state
+        self._store = model.store
         self._is_first = not model.is_in_use
         self._heartbeat = RunHeartbeat(model.store, state.label)
-        self.script, self.label = Script(state), None
+        self.script = Script(state)
+        self.label = None
         if state.label:
             own = FIRST if self._is_first else state.name
             self.label = Label(state.label, model.store, own, self._heartbeat)
         self._has_default_name = is_default_model_name(
             state.cluster, model.name
         )
-        self._first_step, self._is_recorded = 0, False
+        self._first_step = 0
+        self._is_recorded = False
         self._is_announced = self._is_marked = self._has_stepped = False
         self._plan: StartPlan | None = None  # on the workers that have loaded
         self._resumed_options: dict[str, str] = {}
@@ -110,7 +113,8 @@ class RunRecorder:
         """Names this run in the model's records, once. The leader calls it."""
         if self._is_first and not self._is_recorded:
             run = {"label": self._state.label, "launch": launch.mark()}
-            self._is_recorded, self._is_marked = True, bool(run["launch"])
+            self._is_marked = bool(run["launch"])
+            self._is_recorded = True
             run["script"] = self.script.effective
             self._store.write(self._heartbeat.record(), run=run)
 
@@ -159,7 +163,8 @@ class RunRecorder:
 
     def before_finish(self, batches: Batches) -> None:
         """Decides whether `close` ends the run, before the last save."""
-        state, facts = self._state, self._state.decision.plan.facts
+        state = self._state
+        facts = self._state.decision.plan.facts
         assert state.model is not None
         if batches.has_looped:
             state.epochs.begin(state.progress.epoch)
@@ -200,7 +205,8 @@ class RunRecorder:
     def _has_found_end(self, batches: Batches) -> bool:
         """Whether a script that has trained nothing may have skipped its loop,
         because the last start failed after the run's last step."""
-        script, progress = self.script, self._state.progress
+        script = self.script
+        progress = self._state.progress
         if self._state.cluster.closed:
             return True
         ledger = batches.pace.keeper.read()
@@ -232,9 +238,11 @@ class RunRecorder:
         """Says why, if the run ends without a step."""
         if self._has_stepped:
             return
-        decision, epoch = self._state.decision, self._state.progress.epoch
+        decision = self._state.decision
+        epoch = self._state.progress.epoch
         decision.close()
-        cause, wants_data = "", has_looped or self.script.reads_epoch
+        cause = ""
+        wants_data = has_looped or self.script.reads_epoch
         if decision.speaks and epoch and wants_data:
             cause = notice.explain_idle(decision.plan, epoch)
         if not (self.steps or has_looped):
@@ -243,7 +251,8 @@ class RunRecorder:
             say(f"this worker had nothing to train. {cause}. {_ATTACH}")
 
     def _announce(self, team: Team) -> None:
-        was_announced, self._is_announced = self._is_announced, True
+        was_announced = self._is_announced
+        self._is_announced = True
         if was_announced or not self._is_first:
             return
         has_job = Link(self._state.cluster).member is not None

@@ -123,7 +123,8 @@ class Run(Generic[P]):
         if model and self.recorder:
             self.role = RunRole(self.state, model, self.recorder)
         self.pipeline.tables.take_role(self.role or Role(cluster, name))
-        self.cleanup, self.is_open = contextlib.ExitStack(), True
+        self.cleanup = contextlib.ExitStack()
+        self.is_open = True
         self._batches: Batches | None = None
         self._is_started = False
         try:
@@ -168,7 +169,9 @@ class Run(Generic[P]):
 
         Returns the closure's result, or else what the policy says.
         """
-        state, policy, result = self.state, self.state.policy, None
+        state = self.state
+        policy = self.state.policy
+        result = None
         if step.closure and not policy.repeats_closure:
             step, result = _evaluate(step, step.closure)
         open_runs.note_training(self)
@@ -212,7 +215,8 @@ class Run(Generic[P]):
             self._await_last_step()
         try:
             if ending.finishes and stopping.was_cut_short(self):
-                ending, error = ENDINGS[Reason.ERROR], RunStopped()
+                ending = ENDINGS[Reason.ERROR]
+                error = RunStopped()
             if ending.finishes and self.recorder:
                 self.recorder.before_finish(self.batches)
             if ending.save is Save.TOGETHER:
@@ -237,7 +241,8 @@ class Run(Generic[P]):
         return self._defers_errors
 
     def state_dict(self) -> dict[str, Any]:
-        policy, progress = self.state.policy, self.state.progress
+        policy = self.state.policy
+        progress = self.state.progress
         if policy.has_tables:
             saved = optimizer_state.save(self.pipeline)
             self._round_trip.after_save(saved)
@@ -262,8 +267,12 @@ class Run(Generic[P]):
             load_state(self.state.decision, given)
 
     def _start(self) -> None:
-        state, placement, cleanup = self.state, self.placement, self.cleanup
-        shared, feed, recorder = registry(state.cluster), None, self.recorder
+        state = self.state
+        placement = self.placement
+        cleanup = self.cleanup
+        shared = registry(state.cluster)
+        feed = None
+        recorder = self.recorder
         existing = self._existing
         if recorder:
             recorder.admit()

@@ -33,7 +33,9 @@ class Saver:
         label: Label | None,
     ) -> None:
         self._label = label
-        self._state, self.placement, self._feed = state, placement, feed
+        self._state = state
+        self.placement = placement
+        self._feed = feed
         self._thread = threading.get_ident()
 
     def checkpoint(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:

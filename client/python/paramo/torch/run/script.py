@@ -20,7 +20,8 @@ class Script:
     """
 
     def __init__(self, state: RunState) -> None:
-        self._state, self._scheduler = state, state.extras.get("scheduler")
+        self._state = state
+        self._scheduler = state.extras.get("scheduler")
         # The options of a checkpoint that it has loaded are not the script's.
         self._given = {} if state.progress.steps else self._options()
         self.effective = self._given  # for the next run's `compare`
@@ -68,7 +69,8 @@ class Script:
 
     def note_idle(self, label: str | None, cause: str) -> None:
         """Called if the run ends without a step or a loop over batches."""
-        name, progress = self._state.name, self._state.progress
+        name = self._state.name
+        progress = self._state.progress
         if label:
             cause = cause or (
                 "optimizer.steps counts all runs of the model, and "

@@ -56,7 +56,9 @@ def begin(
 ) -> None:
     """Plans the start and carries it out. One worker makes a reset or an
     adaptation, while the others wait."""
-    model, tables, team = state.model, state.pipeline.tables, placement.team
+    model = state.model
+    tables = state.pipeline.tables
+    team = placement.team
     is_first = bool(model and not model.is_in_use)
     plan = _survey(state, placement, recorder)
     if recorder:
@@ -104,8 +106,11 @@ def _survey(
     state: RunState, placement: StartPlacement, recorder: RunRecorder | None
 ) -> StartPlan:
     """Learns about the label and the stored model, and returns the plan."""
-    decision, tables = state.decision, state.pipeline.tables
-    facts, occasion, label = decision.plan.facts, Occasion.UNKNOWN, None
+    decision = state.decision
+    tables = state.pipeline.tables
+    facts = decision.plan.facts
+    occasion = Occasion.UNKNOWN
+    label = None
     if recorder:
         occasion = recorder.occasion(placement.team, facts.existing == "reset")
         label = recorder.label
@@ -195,7 +200,8 @@ def _protect_other_models(state: RunState, plan: StartPlan, team: Team) -> None:
     Raises:
         FailedPrecondition: such a table is not part of the model's module.
     """
-    tables, model = state.pipeline.tables, state.model
+    tables = state.pipeline.tables
+    model = state.model
     replaced = [
         rows
         for rows in tables.unbound_rows()
@@ -236,7 +242,8 @@ def _fit_stored_model(
     plan: StartPlan,
 ) -> None:
     """Adapts the stored model to the script, or checks that the model fits."""
-    team, survey = placement.team, plan.facts.survey
+    team = placement.team
+    survey = plan.facts.survey
     if not model.stored:
         if plan.is_requested and team.is_leader:
             if not (survey.is_stored or survey.is_unrecorded):

@@ -61,8 +61,10 @@ class Stepper:
     def __init__(
         self, state: RunState, placement: StepPlacement, defers_errors: bool
     ) -> None:
-        self._state, self._placement = state, placement
-        self._pipeline, self._steps = state.pipeline, state.pipeline.steps
+        self._state = state
+        self._placement = placement
+        self._pipeline = state.pipeline
+        self._steps = state.pipeline.steps
         self._defers_errors = defers_errors
         self._backup = None if state.pipeline.dense else Backup(state.optimizer)
 
@@ -133,7 +135,8 @@ class Stepper:
                 try:
                     self._update(step, outcome)
                 except Exception as error:
-                    outcome.error, outcome.is_refused = error, True
+                    outcome.error = error
+                    outcome.is_refused = True
                 if outcome.error not in (earlier_error, pending.rejection):
                     self._pipeline.discard(pending)
                 self._steps.send(pending)
@@ -192,7 +195,8 @@ class Stepper:
         except (KeyboardInterrupt, SystemExit) as interrupt:
             if not pending.is_sent:
                 raise
-            outcome.error, outcome.is_interrupted = interrupt, True
+            outcome.error = interrupt
+            outcome.is_interrupted = True
         except ParamoError as error:
             if not pending.is_sent:
                 raise

@@ -49,6 +49,7 @@ class StopRequest:
     hooks: contextlib.ExitStack | None = field(default=None, repr=False)
 
     def remove_hooks(self) -> None:
-        hooks, self.hooks = self.hooks, None
+        hooks = self.hooks
+        self.hooks = None
         if hooks:
             hooks.close()

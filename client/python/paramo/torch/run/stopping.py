@@ -32,7 +32,8 @@ _STEPS_ALONE_MAX = 100
 
 def after_step(run: Run[Any]) -> None:
     """Stops if the step has ended an iteration of a loop without `batches`."""
-    runs, request = _thread_runs(), run.state.stop
+    runs = _thread_runs()
+    request = run.state.stop
     if run not in runs:
         return
     if run.state.policy.handles_sigterm:
@@ -55,7 +56,9 @@ def after_step(run: Run[Any]) -> None:
 
 def between_steps(run: Run[Any], is_idle: bool) -> None:
     """Stops between two iterations of a loop over `batches`."""
-    runs, request, now = _thread_runs(), run.state.stop, time.monotonic()
+    runs = _thread_runs()
+    request = run.state.stop
+    now = time.monotonic()
     if is_idle and is_job_stopped():
         request.idle_until = min(request.idle_until, now + _IDLE_SECONDS)
     else:
@@ -89,7 +92,8 @@ def stop(cause: Cause) -> None:
         with preemption.exiting() as runs:
             _save(runs)
         return
-    runs, error = _thread_runs(), RunStopped()
+    runs = _thread_runs()
+    error = RunStopped()
     _save_stopped_job(runs)
     if not any(x.state.stop.stays_open for x in runs):
         for run in reversed(runs):
@@ -146,7 +150,8 @@ def _have_agreed(runs: list[Run[Any]]) -> bool:
 
 def _stop_at_next_forward(run: Run[Any]) -> None:
     """Waits until the loop has stepped its scheduler and its other objects."""
-    request, model = run.state.stop, run.state.model
+    request = run.state.stop
+    model = run.state.model
     assert model is not None
 
     def stop_now(*_: Any) -> None:

@@ -35,9 +35,12 @@ class RunRole(Role):
         super().__init__(state.cluster, model.name)
         self.sharing = model.sharing
         self.history = History(model.store, state.label)
-        self._cluster, self._label = state.cluster, state.label
-        self._progress, self._state = state.progress, weakref.ref(state)
-        self._model, self._recorder = weakref.ref(model), weakref.ref(recorder)
+        self._cluster = state.cluster
+        self._label = state.label
+        self._progress = state.progress
+        self._state = weakref.ref(state)
+        self._model = weakref.ref(model)
+        self._recorder = weakref.ref(recorder)
         self._has_dense = any(True for _ in model.parts.dense())
         self._steps_at_start = self._run_steps = 0
         self._has_peers = self._is_open = self._has_ended = False
@@ -50,7 +53,8 @@ class RunRole(Role):
 
     def begin(self, has_peers: bool) -> None:
         """Opens the role, at the end of the start."""
-        self._steps_at_start, self._has_peers = self.steps, has_peers
+        self._steps_at_start = self.steps
+        self._has_peers = has_peers
         self._is_open = True
         self.history.begin()
         self.sharing.forget()
@@ -64,7 +68,8 @@ class RunRole(Role):
     def end(self) -> None:
         if recorder := self._recorder():
             self._run_steps = recorder.steps
-        self._is_open, self._has_ended = False, True
+        self._is_open = False
+        self._has_ended = True
         self.is_detached = self._has_dense
 
     def origin(self) -> Origin | None:
@@ -103,10 +108,13 @@ class RunRole(Role):
         Raises:
             FailedPrecondition: the checkpoint's training has been undone.
         """
-        start, run, steps = origin.get("start"), origin["run"], origin["steps"]
+        start = origin.get("start")
+        run = origin["run"]
+        steps = origin["steps"]
         if self._known and self._known[0] == (start, run, steps):
             return self._known[1]
-        state, recorder = self._state(), self._recorder()
+        state = self._state()
+        recorder = self._recorder()
         assert state and recorder
         cluster = f"{Link(self._cluster).native.id:x}"
         is_forgotten = bool(
@@ -131,7 +139,8 @@ class RunRole(Role):
         state = self._state()
         if self._has_ended or not (state and self._recorder()):
             return
-        origin, checkpoint = rows.loaded_origin, None
+        origin = rows.loaded_origin
+        checkpoint = None
         # `dcp.load` fills a state of this start, and leaves that origin.
         if origin and origin.get("start") != self.history.start:
             checkpoint = self.look_up(origin)
@@ -145,7 +154,8 @@ class RunRole(Role):
                 )
 
     def claim(self, rows: Rows, differs: Callable[[], bool]) -> bool:
-        model, team = self._model(), team_of(self._cluster)
+        model = self._model()
+        team = team_of(self._cluster)
         keys = (
             {x: key for key, x in model.parts.tables.items()} if model else {}
         )
@@ -161,7 +171,8 @@ class RunRole(Role):
                     rows.name, user, "the load", _LOAD_TOGETHER
                 )
             return user is None
-        shared, declared = rows.name, rows.spec.declared
+        shared = rows.name
+        declared = rows.spec.declared
         other = team.agree_on(declared, lambda: self.sharing.user_of(shared))
         if other is None:
             return True

@@ -39,7 +39,8 @@ class Timing:
     """
 
     def __init__(self, cluster: Cluster, module: nn.Module | None) -> None:
-        self._link, self._module = Link(cluster), module
+        self._link = Link(cluster)
+        self._module = module
         self.rank: Callable[[], int | None] = partial(_own_rank, self._link)
         self.collectives: Callable[[], int | None] = count_collectives
         self._job: Job | None = None  # from the first step on
@@ -65,7 +66,8 @@ class Timing:
 
     def use(self, job: Job | None) -> None:
         """Takes the run's job or listing, before each step."""
-        is_new, self._job = job is not self._job, job
+        is_new = job is not self._job
+        self._job = job
         if is_new and isinstance(job, Listing):
             self.note_start()
             self._link.time_calls_with(self.meter())

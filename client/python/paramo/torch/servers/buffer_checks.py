@@ -24,8 +24,10 @@ class BufferChecks:
     """Reads the buffers in two of the first steps, and in no later one."""
 
     def __init__(self, state: RunState, dense: DenseSet) -> None:
-        self._cluster, self._model = state.cluster, state.model
-        self._dense, self._steps = dense, 0
+        self._cluster = state.cluster
+        self._model = state.model
+        self._dense = dense
+        self._steps = 0
         self._first: dict[str, int] = {}  # the checksums in the first step
 
     def before_step(self, member: Membership, is_expected: bool) -> None:
@@ -78,7 +80,8 @@ class BufferChecks:
 
         A buffer may change alike on all workers, as in spectral normalization.
         """
-        job, workers = member.job, member.workers
+        job = member.job
+        workers = member.workers
         moment = [member.sessions(fetch=True)[0], job.step]
         # `JobTeam.gather` uses the slots below `workers`.
         mailbox = Mailbox(self._cluster, f"{job.name}.mail")

@@ -28,7 +28,8 @@ class SteppedBuffers:
         # A list is copied in one operation only if its types are equal.
         lists: dict[object, list[tuple[Tensor, Tensor]]] = {}
         for name, buffer in self._buffers():
-            mark, copy = _mark(buffer), self._copies.get(name)
+            mark = _mark(buffer)
+            copy = self._copies.get(name)
             # The kernels of BatchNorm do not raise the version of statistics.
             if mark != self._marks.get(name) or is_running_statistic(name):
                 if copy is None or _form(copy) != _form(buffer):

@@ -24,7 +24,8 @@ class DensePulls:
         by_device: dict[torch.device, list[RemoteParameter]] = {}
         for remote in remotes:
             by_device.setdefault(remote.parameter.device, []).append(remote)
-        blocks, self._spare = self._spare, []
+        blocks = self._spare
+        self._spare = []
         if _layout(blocks) != by_device:
             blocks = [_Block(*item) for item in by_device.items()]
         return DensePull(self, blocks)
@@ -33,7 +34,8 @@ class DensePulls:
         # Pinned memory may still be uploading; PyTorch's pool recycles it.
         if _layout(blocks).keys() != {transfer.CPU}:
             blocks = []
-        earlier, self._current = self._current, blocks
+        earlier = self._current
+        self._current = blocks
         if earlier is not blocks and _layout(earlier) == _layout(blocks):
             self._spare = earlier
 
@@ -42,7 +44,8 @@ class DensePull:
     """The memory of one pull. A pull that fails halfway changes nothing."""
 
     def __init__(self, pulls: DensePulls, blocks: list[_Block]) -> None:
-        self._pulls, self._blocks = pulls, blocks
+        self._pulls = pulls
+        self._blocks = blocks
         self._has_begun = False
 
     def __iter__(self) -> Iterator[tuple[RemoteParameter, Tensor]]:
@@ -78,7 +81,8 @@ class _Block:
     def __init__(
         self, device: torch.device, remotes: list[RemoteParameter]
     ) -> None:
-        self.device, self.remotes = device, remotes
+        self.device = device
+        self.remotes = remotes
         self._sizes = [remote.base.numel() for remote in remotes]
         self._host = transfer.host_buffer(
             sum(self._sizes), torch.float32, device
@@ -87,7 +91,8 @@ class _Block:
         self.parts = list(map(RemoteParameter.pull_part, remotes, self.views))
 
     def accept(self, may_be_modified: bool) -> bool:
-        remotes, bases = self.remotes, self.views
+        remotes = self.remotes
+        bases = self.views
         changed = find_modified(remotes) if may_be_modified else set()
         if self.device != transfer.CPU:
             bases = self._split(transfer.upload(self._host, self.device))

@@ -44,10 +44,13 @@ class DenseSet:
     """
 
     def __init__(self, state: RunState, options: dict[str, Any]) -> None:
-        self._cluster, self._name = state.cluster, state.name
-        self._optimizer, self._options = state.optimizer, options
+        self._cluster = state.cluster
+        self._name = state.name
+        self._optimizer = state.optimizer
+        self._options = options
         self._steps = state.pipeline.steps
-        self.model, self.naming = state.model, Naming(state.name, state.model)
+        self.model = state.model
+        self.naming = Naming(state.name, state.model)
         self.remotes: dict[Tensor, RemoteParameter] = {}
         link = self._link = Link(state.cluster)
         self.gradients = GradientWatch(lambda: link.shared)
@@ -174,7 +177,8 @@ class DenseSet:
             name: table["rule_params"].get("lr")
             for name, table in marks.tables.items()
         }
-        taken, named = {x.name for x in self.remotes.values()}, []
+        taken = {x.name for x in self.remotes.values()}
+        named = []
         for name, parameter, group in new:
             if isinstance(
                 translate.member(self._optimizer, group), torch.optim.SparseAdam
@@ -272,14 +276,16 @@ class DenseSet:
             self.record_names()
             for remote, values in self.pull(new):
                 remote.base = values
-        changed, modified = [], self.modified()
+        changed = []
+        modified = self.modified()
         for parameter, remote in self.remotes.items():
             state = self._optimizer.state.pop(parameter, None)
             if not state or not translate.is_started(state, remote.rule):
                 state = None
             if state or remote in modified:
                 changed.append((remote, state))
-        is_load, self.was_loaded = self.was_loaded, False
+        is_load = self.was_loaded
+        self.was_loaded = False
         if changed:
             self._steps.drain()
             if not team_of(self._cluster).prepare_assign():
@@ -296,7 +302,8 @@ class DenseSet:
 
     def upload_moments(self, loaded: Changed) -> None:
         """Uploads loaded moments together with the present weights."""
-        has_weights, self.was_loaded = self.was_loaded, False
+        has_weights = self.was_loaded
+        self.was_loaded = False
         self._upload_load(loaded, LOAD_SEED if has_weights else MOMENTS_SEED)
         self._report_upload()
 
@@ -309,16 +316,21 @@ class DenseSet:
             _assign_changed(changed)
 
     def _report_upload(self) -> None:
-        waiting, self.after_upload = self.after_upload, []
+        waiting = self.after_upload
+        self.after_upload = []
         for callback in waiting:
             callback()
 
     def push_parts(self) -> list[Any]:
         """Downloads all gradients in one copy."""
-        remotes, grads, scales = [], [], []
+        remotes = []
+        grads = []
+        scales = []
         for group in self._optimizer.param_groups:
             rule = translate.rule_of(self._optimizer, group)
-            stored, scale, held = None, 1.0, []
+            stored = None
+            scale = 1.0
+            held = []
             for parameter in group["params"]:
                 if (remote := self.remotes.get(parameter)) is None:
                     continue

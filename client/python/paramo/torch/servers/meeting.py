@@ -15,7 +15,8 @@ from paramo.torch.model.values import decode, encode
 
 _FIRST_SLOT = 1 << 32  # those below belong to `JobTeam.gather`
 _STEPS = 32  # more than the staleness of `prefetch`
-_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.0005, 0.05
+_PAUSE_SECONDS_MIN = 0.0005
+_PAUSE_SECONDS_MAX = 0.05
 # The step of a job's last call, and the call's number within it. The optimizers
 # of a job share its slots.
 _last_calls = weakref.WeakKeyDictionary[Job, tuple[int, int]]()
@@ -28,7 +29,8 @@ class Meeting:
     """
 
     def __init__(self, cluster: Cluster, timeout: float) -> None:
-        self._cluster, self._link = cluster, Link(cluster)
+        self._cluster = cluster
+        self._link = Link(cluster)
         self._timeout = timeout
         self._job_id: int | None = None
 
@@ -48,14 +50,19 @@ class Meeting:
     def gather(self, value: Any) -> list[Any]:
         member = self._link.shared
         assert member is not None
-        step, rank, mailbox = member.job.step, member.job.rank, self._mailbox()
+        step = member.job.step
+        rank = member.job.rank
+        mailbox = self._mailbox()
         if member.is_rejoining:
             return [value]
         earlier, number = _last_calls.get(member.job, (-1, 0))
         call = _last_calls[member.job] = step, (number + 1) * (earlier == step)
-        tag, found, absent = (self._job(), *call), {rank: value}, {rank}
+        tag = (self._job(), *call)
+        found = {rank: value}
+        absent = {rank}
         mailbox.write(_slot(rank, call), encode((tag, value)))
-        deadline, pause = time.monotonic() + self._timeout, _PAUSE_SECONDS_MIN
+        deadline = time.monotonic() + self._timeout
+        pause = _PAUSE_SECONDS_MIN
         while True:
             live = {
                 x.rank for x in member.sessions(fetch=False)[1] if x.is_live

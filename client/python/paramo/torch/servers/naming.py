@@ -40,7 +40,8 @@ class Naming:
     """
 
     def __init__(self, name: str, model: BoundModel | None) -> None:
-        self._name, self._model = name, model
+        self._name = name
+        self._model = model
         self.prefix = name
         self.is_first = not model or (
             model.name == name and not model.is_in_use

@@ -57,10 +57,13 @@ class JobPace(Pace):
     ) -> None:
         keeper = StoredKeeper(state.pipeline, model)
         super().__init__(state.pipeline, state.progress, keeper)
-        self._cluster, self._link = state.cluster, Link(state.cluster)
-        self._saves, self._all_saves = saves, all_saves
+        self._cluster = state.cluster
+        self._link = Link(state.cluster)
+        self._saves = saves
+        self._all_saves = all_saves
         self._is_behind = self.averages = False
-        self._empty_rounds, self._meeting = 0, meeting
+        self._empty_rounds = 0
+        self._meeting = meeting
         self._at_begin: list[object] | None = None  # until the second batch
         self._skipped_first = False
 
@@ -72,10 +75,12 @@ class JobPace(Pace):
         self._meeting.prepare()
         for saves in self._all_saves():
             saves.leads = self._leads
-        self._at_begin, self._skipped_first = self._work(), False
+        self._at_begin = self._work()
+        self._skipped_first = False
 
     def after_batch(self) -> None:
-        before, self._at_begin = self._at_begin, None
+        before = self._at_begin
+        self._at_begin = None
         self._skipped_first |= bool(before) and before == self._work()
 
     def after_step(self) -> None:
@@ -141,7 +146,8 @@ class JobPace(Pace):
         if any(_Flag.STEPPED not in x for _, x in last) and self._leads():
             for saves in self._all_saves():
                 saves.save_extras()  # for the peers that missed the last step
-        clock, flags = member.job.step, _Flag.UNFINISHED * is_unfinished
+        clock = member.job.step
+        flags = _Flag.UNFINISHED * is_unfinished
         note = self._note(member.job, epoch, _Flag(flags))
         member.end_step(clock, parts=self.keeper.receipts.part([], 0, note))
         member.begin_step(clock + 1)
@@ -173,7 +179,8 @@ class JobPace(Pace):
         return bool(stepped[-1] and not stepped[:-1].any())
 
     def _notes(self, is_main: bool) -> Notes:
-        member, epoch = self._link.shared, self.cursor.epoch
+        member = self._link.shared
+        epoch = self.cursor.epoch
         notes: Notes = {}
         for saves in self._all_saves():
             notes |= saves.note.take()

@@ -23,18 +23,26 @@ _NO_VALUE = 1.2345678e-30
 
 class RemoteParameter:
     """Attributes:
-        base: the last pulled value, which reveals local modifications. It is
-            part of a pull's buffer, so it is replaced and never written to.
-        rule: the one that the servers have.
-        was_undefined: some of the program's first values were not finite.
+    base: the last pulled value, which reveals local modifications. It is
+        part of a pull's buffer, so it is replaced and never written to.
+    rule: the one that the servers have.
+    was_undefined: some of the program's first values were not finite.
     """
 
-    def __init__(self, dense: Dense, parameter: Tensor, base: Tensor,
-                 rule: Rule, was_undefined: bool) -> None:
+    def __init__(
+        self,
+        dense: Dense,
+        parameter: Tensor,
+        base: Tensor,
+        rule: Rule,
+        was_undefined: bool,
+    ) -> None:
         self.was_undefined = was_undefined
         (self._key,) = dense.shapes
         self.name = f"{dense.name}.{self._key}"
-        self.parameter, self.base, self.rule = parameter, base, rule
+        self.parameter = parameter
+        self.base = base
+        self.rule = rule
         self._shape = parameter.shape or torch.Size([1])  # in the cluster
         self._dense = dense
 
@@ -67,15 +75,23 @@ class RemoteParameter:
     def differs_from_base(self, buffer: Tensor) -> bool:
         return not buffer.equal(self.base.cpu())
 
-    def assign(self, moments: dict[str, Any] | None = None,
-               host: Tensor | None = None) -> None:
+    def assign(
+        self, moments: dict[str, Any] | None = None, host: Tensor | None = None
+    ) -> None:
         """Uploads the local value and, if given, PyTorch's optimizer state.
 
         Args:
             host: the local value, if the caller has downloaded it.
         """
-        state = None if moments is None else {self._key: translate.from_torch(
-            self.rule.name, moments, self._shape)}
+        state = (
+            None
+            if moments is None
+            else {
+                self._key: translate.from_torch(
+                    self.rule.name, moments, self._shape
+                )
+            }
+        )
         values = self.local().cpu() if host is None else host
         self._dense.assign(self._arrays(values), state)
         self.base = self.local().clone()
@@ -95,31 +111,46 @@ class RemoteParameter:
         return _named_array(self._key, host)
 
 
-def open_parameters(cluster: Cluster, named: Sequence[tuple[str, Tensor, Rule]],
-                    options: dict[str, Any]) -> list[RemoteParameter]:
+def open_parameters(
+    cluster: Cluster,
+    named: Sequence[tuple[str, Tensor, Rule]],
+    options: dict[str, Any],
+) -> list[RemoteParameter]:
     """Creates or opens the tensors of these names; creates all or none."""
-    bases, groups, undefined = [], [], []
+    bases = []
+    groups = []
+    undefined = []
     for name, parameter, rule in named:
-        bases.append(parameter.detach().to(
-            "cpu", copy=True, memory_format=torch.contiguous_format))
+        bases.append(
+            parameter.detach().to(
+                "cpu", copy=True, memory_format=torch.contiguous_format
+            )
+        )
         undefined.append(not bases[-1].isfinite().all())
         if undefined[-1]:
             bases[-1].nan_to_num_(_NO_VALUE, _NO_VALUE, _NO_VALUE)
         prefix, key = name.rsplit(".", 1)
         groups.append((prefix, _named_array(key, bases[-1]), rule))
     opened = Link(cluster).create_tensors(list(groups), **options)
-    return [RemoteParameter(dense, parameter, base, rule, flag)
-            for dense, base, (_, parameter, rule), flag
-            in zip(opened, bases, named, undefined, strict=True)]
+    return [
+        RemoteParameter(dense, parameter, base, rule, flag)
+        for dense, base, (_, parameter, rule), flag in zip(
+            opened, bases, named, undefined, strict=True
+        )
+    ]
 
 
-def read_moments(cluster: Cluster, remotes: Sequence[RemoteParameter]
-                 ) -> dict[Tensor, dict[str, Tensor]]:
+def read_moments(
+    cluster: Cluster, remotes: Sequence[RemoteParameter]
+) -> dict[Tensor, dict[str, Tensor]]:
     """Returns the cluster's optimizer state in PyTorch's format."""
     states = Link(cluster).read_states([x.tensor for x in remotes])
-    return {x.parameter: translate.to_torch(x.rule.name, x.rule.params(), state,
-                                            x.parameter.shape)
-            for x, state in zip(remotes, states, strict=True)}
+    return {
+        x.parameter: translate.to_torch(
+            x.rule.name, x.rule.params(), state, x.parameter.shape
+        )
+        for x, state in zip(remotes, states, strict=True)
+    }
 
 
 def _named_array(key: str, host: Tensor) -> dict[str, Any]:
@@ -140,8 +171,12 @@ def find_modified(remotes: Iterable[RemoteParameter]) -> set[RemoteParameter]:
         elif (remote.local().numpy() != remote.base.numpy()).any():
             found.add(remote)
     for own in by_device.values():
-        distances = private.foreach_norm(private.foreach_add(
-            [x.local() for x in own], [x.base for x in own], alpha=-1), 1)
+        distances = private.foreach_norm(
+            private.foreach_add(
+                [x.local() for x in own], [x.base for x in own], alpha=-1
+            ),
+            1,
+        )
         flags = transfer.download(torch.stack(distances)).tolist()
         found.update(x for x, flag in zip(own, flags, strict=True) if flag)
     return found

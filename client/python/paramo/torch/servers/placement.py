@@ -69,11 +69,10 @@ class OnServers(Placement):
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
         """Joins the job of `sync`, which the connection's optimizers share."""
-        cluster, (sync, workers, timeout) = (
-            self._state.cluster,
-            self._job_options,
-        )
-        member, users = Link(cluster).member, registry(cluster).job_users
+        cluster = self._state.cluster
+        (sync, workers, timeout) = self._job_options
+        member = Link(cluster).member
+        users = registry(cluster).job_users
         cleanup.callback(self.dense.close)
         if member:
             member.await_leases()
@@ -93,7 +92,8 @@ class OnServers(Placement):
             job.__enter__()
             if self._state.label:
                 labelled_jobs.add(job)
-        self._job, users[job] = job, users.get(job, 0) + 1
+        users[job] = users.get(job, 0) + 1
+        self._job = job
 
         @cleanup.push
         def leave(*error: Any) -> None:
@@ -116,7 +116,8 @@ class OnServers(Placement):
         """Only the job tells whether such a run is unfinished."""
         if self.team.is_rejoining:
             self._meeting.excuse()
-        model, cluster = self._state.model, self._state.cluster
+        model = self._state.model
+        cluster = self._state.cluster
         self.dense.naming.load()
         is_stored = bool(model and model.stored)
         phase = model and self.dense.naming.is_first and model.store.phase()
@@ -159,7 +160,8 @@ class OnServers(Placement):
         return Saved(has_moments=has_moments, has_rate=has_rate)
 
     def load(self, plan: StartPlan) -> None:
-        dense, startup = self.dense, self._startup
+        dense = self.dense
+        startup = self._startup
         startup.load_values(plan)
         # Workers of release 0.4.0, which has no labels, always meet here.
         is_created = self._state.label and dense.is_recorded()
@@ -194,8 +196,10 @@ class OnServers(Placement):
 
     def reduce(self, step: Step) -> tuple[Push, Verdict]:
         """Only prepares the push, because the servers average the gradients."""
-        pipeline, startup = self._state.pipeline, self._startup
-        tables, is_first = pipeline.tables, not pipeline.steps.count
+        pipeline = self._state.pipeline
+        startup = self._startup
+        tables = pipeline.tables
+        is_first = not pipeline.steps.count
         startup.before_step()
         tables.bind()
         is_valid = self.dense.upload_changes()
@@ -219,7 +223,8 @@ class OnServers(Placement):
             self._pace.after_step()
 
     def can_save(self, purpose: Purpose) -> bool:
-        pipeline, dense = self._state.pipeline, self.dense
+        pipeline = self._state.pipeline
+        dense = self.dense
         pipeline.steps.drain()
         if purpose is Purpose.PUBLISH and self.team.rank is None:
             self._startup.settle()
@@ -296,7 +301,8 @@ class OnServers(Placement):
                 self.save()
 
     def average_gradients(self, examples: int) -> None:
-        dense, pipeline = self.dense.parameters(), self._state.pipeline
+        dense = self.dense.parameters()
+        pipeline = self._state.pipeline
         rows = pipeline.share()
         held = {p: p.grad.to_dense() for p in dense if p.grad is not None}
         hosts = transfer.download_all([x.detach() for x in held.values()])
@@ -306,7 +312,8 @@ class OnServers(Placement):
         ranks = list(filter(None, self.team.gather(own)))
         if self._pace:
             self._pace.averages = True
-        counts, means = [rank[0] for rank in ranks], {}
+        counts = [rank[0] for rank in ranks]
+        means = {}
         for index, parameter in enumerate(dense):
             if terms := [
                 grads[index] * (count / sum(counts))

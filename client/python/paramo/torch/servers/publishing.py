@@ -26,7 +26,8 @@ class StepClaim:
     """
 
     def __init__(self, model: BoundModel) -> None:
-        self._model, self._cluster = model, model.cluster
+        self._model = model
+        self._cluster = model.cluster
         self._records = model.store.records
         self._token = secrets.token_hex(8)
         # A claim from before this worker started may never be fulfilled.
@@ -37,7 +38,8 @@ class StepClaim:
 
     def take(self, step: int) -> bool:
         """Returns whether this worker publishes the step."""
-        cluster, store = self._cluster, self._model.store
+        cluster = self._cluster
+        store = self._model.store
         if team_of(cluster).rank is not None and not self._claim(step):
             return False
         fault_point("run.publish.claimed")

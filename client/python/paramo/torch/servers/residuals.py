@@ -19,12 +19,14 @@ class Residuals:
     """
 
     def __init__(self, model: BoundModel, dense: DenseSet) -> None:
-        self._model, self._dense = model, dense
+        self._model = model
+        self._dense = dense
         self._rank = 0
 
     def take(self, discard: bool) -> None:
         """Adds this rank's records, and its share of those of further ranks."""
-        cluster, store = self._model.cluster, self._model.store
+        cluster = self._model.cluster
+        store = self._model.store
         self._rank = team_of(cluster).rank or 0
         if not (remotes := self._remotes()):
             return
@@ -37,7 +39,8 @@ class Residuals:
         if keys and not store.run().get("moments", True):
             discard = True  # the model is a copy without moments
         for name, data in store.take(keys).items():
-            remote, values = remotes[keys[name]], decode(data)
+            remote = remotes[keys[name]]
+            values = decode(data)
             if not discard and values.shape == remote.residual().shape:
                 remote.set_residual(remote.residual() + values)
 

@@ -24,8 +24,10 @@ class SaveLeader:
     """
 
     def __init__(self, model: BoundModel, every: int | None) -> None:
-        self._cluster, self._store = model.cluster, model.store
-        self._every, self._has_taken_over = every, False
+        self._cluster = model.cluster
+        self._store = model.store
+        self._every = every
+        self._has_taken_over = False
         self._seen = 0, time.monotonic()  # the stored step, and since when
         self._token: object = None  # identifies the last recorded membership
 
@@ -46,7 +48,8 @@ class SaveLeader:
         """
         if team_of(self._cluster).is_leader:
             return True
-        stored, now = self._store.run().get("step", 0), time.monotonic()
+        stored = self._store.run().get("step", 0)
+        now = time.monotonic()
         if stored != self._seen[0]:
             self._seen = stored, now
         if self._every and steps - stored >= 2 * self._every:

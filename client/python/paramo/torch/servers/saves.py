@@ -40,10 +40,14 @@ class Saves:
     """
 
     def __init__(self, state: RunState, is_first: bool) -> None:
-        self._cluster, model = state.cluster, state.model
-        self._model, self.is_first = model, is_first
-        self._progress, self._periodic = state.progress, state.periodic
-        self._guard, self._pipeline = state.guard, state.pipeline
+        self._cluster = state.cluster
+        model = state.model
+        self._model = model
+        self.is_first = is_first
+        self._progress = state.progress
+        self._periodic = state.periodic
+        self._guard = state.guard
+        self._pipeline = state.pipeline
         self._leader = model and SaveLeader(model, state.periodic.every)
         self._extras = Extras(state)
         self._extras_record = EXTRAS + ("first" if is_first else state.name)
@@ -54,7 +58,8 @@ class Saves:
         self._are_extras_due = False
         self._is_clock_due = False  # the last save has another job's clock
         # The writer's tasks also use these two.
-        self._extras_lock, self._extras_saves = threading.Lock(), 0
+        self._extras_lock = threading.Lock()
+        self._extras_saves = 0
         self.leads: Callable[[], bool] = lambda: False
 
     def has_schedule(self) -> bool:
@@ -67,7 +72,8 @@ class Saves:
         member = Link(self._cluster).member
         if not (self._model and member):
             return
-        store, periodic = self._model.store, self._periodic
+        store = self._model.store
+        periodic = self._periodic
 
         def commit(kept: dict[str, Any]) -> None:
             def check(run: Mapping[str, Any]) -> None:
@@ -114,7 +120,8 @@ class Saves:
         """Saves the extras, which the loop has updated for the last step."""
         self.statistics.check()
         self._record_leader()
-        is_due, self._is_clock_due = self._is_clock_due, False
+        is_due = self._is_clock_due
+        self._is_clock_due = False
         if is_due and self._model and team_of(self._cluster).is_leader:
             self._model.store.write(run=self._run())
         if self._extras.objects:
@@ -132,9 +139,12 @@ class Saves:
         self._missed += 1
 
     def catch_up(self) -> None:
-        missed, self._missed, steps = self._missed, 0, self._progress.steps
+        missed = self._missed
+        self._missed = 0
+        steps = self._progress.steps
         if missed and self._model and self._extras.objects:
-            noted, data = self.note.read(self._model.name), self._read_extras()
+            noted = self.note.read(self._model.name)
+            data = self._read_extras()
             self._extras.follow(data, noted, steps - missed, steps)
 
     def after_step(self) -> None:
@@ -150,7 +160,8 @@ class Saves:
             self._start_extras(is_periodic=True)
 
     def is_chosen(self, is_periodic: bool = False) -> bool:
-        leader, steps = self._leader, self._progress.steps
+        leader = self._leader
+        steps = self._progress.steps
         return bool(leader and leader.is_chosen(steps, is_periodic))
 
     @interrupts.protected()
@@ -187,7 +198,8 @@ class Saves:
             self._start_values(is_early=True)
 
     def _resume(self, model: BoundModel, plan: StartPlan) -> None:
-        run, member = model.store.run(), Link(self._cluster).member
+        run = model.store.run()
+        member = Link(self._cluster).member
         since = -1  # the job's rounds since the last save
         if member and run.get("job") == member.job.name:
             since = member.first_clock - run["job_step"]
@@ -251,9 +263,12 @@ class Saves:
         """
         if not (self._model and self._guard.allows()):
             return
-        store, steps = self._model.store, self._progress.steps
+        store = self._model.store
+        steps = self._progress.steps
         state = self._extras.objects and copy_state(self._extras.state(steps))
-        run, check, saves = self._run(), self._check(), self._extras_saves
+        run = self._run()
+        check = self._check()
+        saves = self._extras_saves
 
         def task() -> None:
             if state:
@@ -272,7 +287,8 @@ class Saves:
         Args:
             yields: a stored save of the same step also supersedes this one.
         """
-        steps, member = self._progress.steps, Link(self._cluster).shared
+        steps = self._progress.steps
+        member = Link(self._cluster).shared
         clock = member.job.step if member else 0
         # These rounds may be open. Without dense layers, no pull ends a step.
         ahead = self._pipeline.steps.lead + (not self._pipeline.dense.remotes)

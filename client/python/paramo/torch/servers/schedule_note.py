@@ -34,7 +34,8 @@ class ScheduleNote:
 
     def take(self) -> Notes:
         """Returns the row for the next push, once."""
-        notes, self._unsent = self._unsent, {}
+        notes = self._unsent
+        self._unsent = {}
         return notes
 
     def read(self, model: str) -> Course | None:

@@ -33,7 +33,9 @@ class Startup:
     """
 
     def __init__(self, state: RunState, dense: DenseSet) -> None:
-        self._state, self._model, self._dense = state, state.model, dense
+        self._state = state
+        self._model = state.model
+        self._dense = dense
         self._tables = state.pipeline.tables
         self._loaded: set[Rows] = set()  # the tables that the script has loaded
         self.holds_own = self.has_loaded_moments = self._resumed = False
@@ -44,7 +46,8 @@ class Startup:
     def share_early_state(self) -> None:
         """Gives a new model the moments and the position that the leader has
         loaded. A later upload would wait for peers that have loaded nothing."""
-        cluster, states = self._state.cluster, self._state.optimizer.state
+        cluster = self._state.cluster
+        states = self._state.optimizer.state
         remotes = self._dense.remotes.items()
         loaded = [(remote, states.pop(p, None)) for p, remote in remotes]
         if self._resumed or not team_of(cluster).is_leader:
@@ -64,7 +67,8 @@ class Startup:
 
     def hold_moments(self) -> None:
         """Reads them from tensors that are about to be replaced."""
-        cluster, rules = self._state.cluster, self._dense.rules()
+        cluster = self._state.cluster
+        rules = self._dense.rules()
         tables = {table["name"]: table for table in cluster.tables()}
         for name, parameter, _ in self._dense.listed():
             rule = rules[parameter]
@@ -87,7 +91,9 @@ class Startup:
 
     def load_values(self, plan: StartPlan) -> None:
         """Sets the parts of the model that no pull updates."""
-        model, dense, survey = self._model, self._dense, plan.facts.survey
+        model = self._model
+        dense = self._dense
+        survey = plan.facts.survey
         if plan.action is Action.GIVE_WAY:
             self.holds_own = plan.weights.dense is Source.SCRIPT
         if plan.action is Action.RESET:
@@ -129,7 +135,8 @@ class Startup:
         if not self._has_stepped:
             self._dense.check_defined()
             self._has_stepped = True
-        writes, self._replaced_at = self._replaced_at, None
+        writes = self._replaced_at
+        self._replaced_at = None
         if writes is not None and self.has_loaded_moments:
             if writes == self._writes():
                 warn(

@@ -28,8 +28,10 @@ class StepChecks:
     """
 
     def __init__(self, state: RunState, dense: DenseSet) -> None:
-        self._cluster, self._name = state.cluster, state.name
-        self._optimizer, self._dense = state.optimizer, dense
+        self._cluster = state.cluster
+        self._name = state.name
+        self._optimizer = state.optimizer
+        self._dense = dense
         self._model = state.model.module if state.model else None
         self._buffers = BufferChecks(state, dense)
         self.averaged = self.buffers_checked = self._is_stale = False
@@ -38,8 +40,10 @@ class StepChecks:
         self._sized = 0  # dense parameters at the last check of the traffic
 
     def before_step(self, tables: TableSet, is_first: bool) -> None:
-        averaged, self.averaged = self.averaged, False
-        clipped, self.clipped = self.clipped, False
+        averaged = self.averaged
+        self.averaged = False
+        clipped = self.clipped
+        self.clipped = False
         remotes = self._dense.remotes
         if tables.adopted and len(list(registry(self._cluster).pipelines)) > 1:
             warn(
@@ -105,7 +109,8 @@ class StepChecks:
         if (member := Link(self._cluster).member) is None or not member.is_bsp:
             return
         sizes = [4 * parameter.numel() for parameter in self._dense.remotes]
-        before, self._sized = sum(sizes[: self._sized]), len(sizes)
+        before = sum(sizes[: self._sized])
+        self._sized = len(sizes)
         workers = member.workers
         limit = _DENSE_ROUND_BYTES_HIGH / workers
         if before <= limit < sum(sizes) and not self._dense.compressed():

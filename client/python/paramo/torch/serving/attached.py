@@ -175,7 +175,9 @@ class Attached:
         deadline: float | None,
         every: float | None,
     ) -> None:
-        self._model, self._open_source, self._bind = model, open_source, bind
+        self._model = model
+        self._open_source = open_source
+        self._bind = bind
         self._every = every
         self._source: Source | None = None
         self._timer: threading.Thread | None = None
@@ -237,7 +239,8 @@ class Attached:
         Raises:
             DeadlineExceeded: at the deadline, even if the function hangs.
         """
-        outer, end = self._follower.request(), _end(deadline)
+        outer = self._follower.request()
+        end = _end(deadline)
         if outer and outer.end:
             end = min(end or outer.end, outer.end)
         end = end or _end(self._follower.deadline)
@@ -293,7 +296,8 @@ class Attached:
 
     @contextlib.contextmanager
     def _request(self, end: float | None = None) -> Iterator[Request]:
-        request, succeeded = self._follower.open(end), False
+        request = self._follower.open(end)
+        succeeded = False
         try:
             yield request
             succeeded = True

@@ -48,7 +48,8 @@ class _FollowedTable:
     """Stands for a table in the version of the caller's request."""
 
     def __init__(self, name: str, weights: Callable[[], Weights]) -> None:
-        self._key, self._weights = name, weights
+        self._key = name
+        self._weights = weights
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._weights().tables[self._key].table, name)
@@ -63,7 +64,9 @@ class Binding:
     def __init__(
         self, module: nn.Module, cluster: Cluster, strict: bool, prefix: str
     ) -> None:
-        self._module, self._cluster, self._strict = module, cluster, strict
+        self._module = module
+        self._cluster = cluster
+        self._strict = strict
         self._prefix = prefix and prefix.removesuffix(".") + "."
         self._parts = Parts(module)
         plain = selection.plain_names(module)
@@ -129,7 +132,8 @@ class Binding:
         for key, module in chosen.items():
             name = first.tables[key].table.name
             to_table(module, cluster=self._cluster, name=name)
-        self._parts, self._convertible = Parts(self._module), {}
+        self._parts = Parts(self._module)
+        self._convertible = {}
 
     def serve(self, weights: Weights, current: Callable[[], Weights]) -> None:
         """Redirects the tables' `weight`; `current` gives the caller's view."""
@@ -178,7 +182,8 @@ class Binding:
     ) -> dict[str, BoundTable]:
         tables = {}
         for key in (*self._convertible, *self.rows):
-            entry, rows = entries.get(key), self.rows.get(key)
+            entry = entries.get(key)
+            rows = self.rows.get(key)
             if self._keeps_own_table(view, key, entry):
                 continue
             if entry is None or entry.placement != "table" or not entry.table:
@@ -190,7 +195,8 @@ class Binding:
                 if rows
                 else self._convertible[key].weight.shape
             )
-            table, stored = view.table(entry.table), count and entry.shape[0]
+            table = view.table(entry.table)
+            stored = count and entry.shape[0]
             needed = stored if self._strict and stored else count
             _check_shape(module_of(key), (count, dim), (needed, table.dim))
             tables[key] = BoundTable(table, stored and max(stored, count or 0))

@@ -35,8 +35,10 @@ class GuardedMethod:
     def __init__(
         self, module: nn.Module, name: str, follower: Follower, owner: Any
     ) -> None:
-        self._module, self._name = module, name
-        self._follower, self.owner = follower, owner
+        self._module = module
+        self._name = name
+        self._follower = follower
+        self.owner = owner
         self._has_tables = (
             _has(module, TableModule)
             if follower.is_started
@@ -135,7 +137,8 @@ def in_request(
             is_repeatable = inputs == _fingerprint((args, kwargs))
             if not (follower.recover(request) and is_repeatable):
                 raise
-            inputs, end = None, request.end
+            inputs = None
+            end = request.end
 
 
 @eager

@@ -67,7 +67,8 @@ class _Layout:
     """
 
     def __init__(self, module: nn.Module) -> None:
-        self.parts, plain = Parts(module), selection.plain_names(module)
+        self.parts = Parts(module)
+        plain = selection.plain_names(module)
         self.shapes: dict[str, list[int | None]] = {
             f"{plain[path]}.weight".lstrip("."): list(x.weight.shape)
             for path, x in selection.embeddings(module)
@@ -133,7 +134,9 @@ def _unwrapped(key: str) -> str:
 
 
 def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
-    parts, entries, records = layout.parts, {}, {}
+    parts = layout.parts
+    entries = {}
+    records = {}
     for index, name in enumerate(layout.names):
         found: dict[str, Any] = {}
         for key in filter(

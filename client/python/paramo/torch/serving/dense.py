@@ -63,7 +63,8 @@ class DenseValues:
         current: Callable[[], Attributes],
     ) -> None:
         parts = Parts(model)
-        self._own, self._is_fixed = parts.tensors, is_fixed
+        self._own = parts.tensors
+        self._is_fixed = is_fixed
         self.queued = QueuedWork(self._own.values())
         self._buffers = frozenset(parts.buffers)
         self._written: frozenset[str] = frozenset()
@@ -209,10 +210,8 @@ class DenseValues:
     def _compare(self, loaded: Loaded, names: Iterable[str]) -> bool:
         differing = set()
         for name in names:
-            (held, key), (known, count) = (
-                loaded.places[name],
-                loaded.stamps[name],
-            )
+            (held, key) = loaded.places[name]
+            (known, count) = loaded.stamps[name]
             if held[key] is not known and private.version(known) == count:
                 continue  # swapped for one call, as by `functional_call`
             if not _is_equal(held[key], loaded.originals[name]):

@@ -47,7 +47,8 @@ class DensePart(nn.Module):
         @contextlib.contextmanager
         def record(args: Any, count: int | None) -> Iterator[Any]:
             with open_request() as request:
-                request.outputs, request.outputs_max = [], count
+                request.outputs = []
+                request.outputs_max = count
                 with contextlib.suppress(Recorded):
                     model(*args)
                 yield request.weights.view, request.outputs
@@ -95,7 +96,8 @@ class DensePart(nn.Module):
 
 class _GivenRows(ServedTables):
     def __init__(self, module: nn.Module, names: dict[str, str]) -> None:
-        self._module, self.names = module, names
+        self._module = module
+        self.names = names
 
     def topk(self, *args: Any, **options: Any) -> Any:
         raise refusal("topk cannot be exported", "call it outside `forward`")

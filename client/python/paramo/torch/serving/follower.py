@@ -60,7 +60,8 @@ class Follower:
         unknown: str,
         deadline: float | None,
     ) -> None:
-        self._connect, self._unknown = connect, unknown
+        self._connect = connect
+        self._unknown = unknown
         self.deadline = deadline
         self.context: contextvars.ContextVar[Request | None] = (
             contextvars.ContextVar("paramo.request", default=None)
@@ -157,7 +158,8 @@ class Follower:
                 request.complete()
         finally:
             self.context.set(request.outer)
-            loaded, queued = request.loaded, self._connection.dense.queued
+            loaded = request.loaded
+            queued = self._connection.dense.queued
             if queued.devices:
                 queued.note()
             with self._counting:
@@ -169,7 +171,8 @@ class Follower:
                     self._background.submit(self._settle)
 
     def refresh(self, is_periodic: bool = False) -> None:
-        known, read_at = self.start().weights, time.monotonic()
+        known = self.start().weights
+        read_at = time.monotonic()
         try:
             weights = self._connection.source.read(
                 lambda view: self._load(view, known, read_at)
@@ -209,7 +212,8 @@ class Follower:
         try:
             return self._connection.binding.load(view, known)
         except InvalidArgument as error:
-            wanted, held = view.number, known.view.number
+            wanted = view.number
+            held = known.view.number
             source = self._connection.source
             if wanted and held and source.has_withdrawn(held, wanted):
                 with self._switching:
@@ -259,7 +263,8 @@ class PinningLock:
     """A reentrant lock whose holder keeps its version, and delays no switch."""
 
     def __init__(self, follower: Follower) -> None:
-        self._follower, self._lock = follower, threading.RLock()
+        self._follower = follower
+        self._lock = threading.RLock()
         self._requests: list[Request] = []
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:

@@ -35,7 +35,9 @@ class LiveSource:
     """Follows whichever model has the name."""
 
     def __init__(self, cluster: Cluster, name: str, is_fixed: bool) -> None:
-        self.cluster, self._name, self.is_fixed = cluster, name, is_fixed
+        self.cluster = cluster
+        self._name = name
+        self.is_fixed = is_fixed
         self._steps = StepReader(cluster)
         self._is_first_read = True
 
@@ -61,7 +63,8 @@ class LiveSource:
 
     def _warn_of_incomplete_tables(self, manifest: Manifest) -> None:
         if self._is_first_read:
-            self._is_first_read, marks = False, Marks(self.cluster)
+            marks = Marks(self.cluster)
+            self._is_first_read = False
             for entry in manifest.entries.values():
                 marks.warn_of(entry.table or "")
 
@@ -79,7 +82,8 @@ class LiveView:
     snapshot_id: int | None = None
 
     def __init__(self, cluster: Cluster, name: str, steps: StepReader) -> None:
-        self._cluster, self._steps = cluster, steps
+        self._cluster = cluster
+        self._steps = steps
         self.manifest = _find_manifest(cluster, name)
         self._store = ModelStore(cluster, self.manifest.name)
         self.records = self._store.versions()
@@ -142,7 +146,8 @@ class StepReader:
             counts = np.concatenate([_counts(part) for part in parts])
             now = time.monotonic()
             if not np.array_equal(counts, earlier):
-                earlier, since = counts, now
+                earlier = counts
+                since = now
             gaps = np.diff(np.unique(counts))
             looks_torn = 1 in gaps or any(np.ptp(_counts(x)) for x in parts)
             if (

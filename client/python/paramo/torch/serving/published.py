@@ -45,7 +45,8 @@ class PublishedSource:
             if self._versions:
                 self._versions.get(version)  # refuses that of another model
             version = version.number
-        self._name, self._version = name, version
+        self._name = name
+        self._version = version
         self._in_use: paramo.ServedVersion | None = None
         self._slow: int | None = None  # was still loading at a deadline
         private = contextlib.ExitStack()
@@ -97,7 +98,8 @@ class PublishedSource:
         A publisher that is faster than loading would otherwise move the alias
         on before every attempt succeeds.
         """
-        slow, self._slow = self._slow, None
+        slow = self._slow
+        self._slow = None
         try:
             return self._replicas.describe(version=number)
         except _NOT_YET:
@@ -137,7 +139,8 @@ class VersionView:
     """Names its version in every request."""
 
     def __init__(self, replicas: paramo.Replicas, served: Any) -> None:
-        self.replicas, self.served = replicas, served
+        self.replicas = replicas
+        self.served = served
         self._options = {
             entry.get("table"): entry.get("options")
             for entry in served.manifest["entries"].values()
@@ -181,14 +184,17 @@ class VersionTable:
     """The part of `Table` that a module's `weight` and `topk` use."""
 
     def __init__(self, view: VersionView, name: str, options: Any) -> None:
-        self._view, self.name, self.dim = view, name, options["dim"]
+        self._view = view
+        self.name = name
+        self.dim = options["dim"]
         self._options = options
 
     def _limits(self) -> RowLimits:
         return RowLimits.of(self._options)
 
     def pull(self, keys: Keys, codec: str = "f32") -> Rows:
-        view, name = self._view, self.name
+        view = self._view
+        name = self.name
         return view.replicas.lookup({name: keys}, version=view.served).rows[
             name
         ]

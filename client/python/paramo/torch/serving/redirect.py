@@ -69,7 +69,9 @@ class _Resolver(types.ModuleType):
         self, module: nn.Module, current: Callable[[], Attributes]
     ) -> None:
         super().__init__("paramo_attached")
-        self.own, self.owner, self.current = vars(module), id(module), current
+        self.own = vars(module)
+        self.owner = id(module)
+        self.current = current
 
     def read(self, name: str) -> Any:
         if replaced := self.current():
@@ -103,7 +105,8 @@ def _subclass(plain: Any, names: frozenset[str]) -> Any:
     """Returns the subclass. Copies and pickles have the class `plain`."""
 
     class Redirected(plain):  # type: ignore[misc]
-        _plain, _resolver = plain, None
+        _plain = plain
+        _resolver = None
         __jit_unused_properties__ = [
             *getattr(plain, "__jit_unused_properties__", ()),
             *names,

@@ -38,7 +38,8 @@ class _Output(Joinable):
         self, request: Request, lookup: Lookup, buffer: Tensor
     ) -> None:
         self._request: Any = request
-        self._lock, self.lookup = request.lock, lookup
+        self._lock = request.lock
+        self.lookup = lookup
         self.buffer: Any = buffer
         self.result: Any = None
 
@@ -88,9 +89,12 @@ class Request:
         end: float | None,
         outer: Request | None,
     ) -> None:
-        self.loaded, self.weights = loaded, loaded.weights
+        self.loaded = loaded
+        self.weights = loaded.weights
         self.attributes = loaded.attributes
-        self._unknown, self.end, self.outer = unknown, end, outer
+        self._unknown = unknown
+        self.end = end
+        self.outer = outer
         self.is_open = True
         self.thread: int | None = threading.get_ident()
         self.outputs: list[tuple[str, Tensor]] | None = None
@@ -139,7 +143,8 @@ class Request:
     def flush(self) -> None:
         """Reads all rows, with one call and one copy each way per device."""
         with self.lock:
-            outputs, self._waiting = self._waiting, []
+            outputs = self._waiting
+            self._waiting = []
             if not outputs:
                 return
             try:
@@ -165,7 +170,8 @@ class Request:
                 output()
 
     def close(self) -> None:
-        self.is_open, self.thread = False, None
+        self.is_open = False
+        self.thread = None
 
     def _read(self, lookups: Sequence[Lookup]) -> list[Any]:
         bound = self.weights.tables

@@ -30,7 +30,9 @@ class ServedTables:
     def __init__(
         self, module: Any, names: dict[str, str], follower: Follower
     ) -> None:
-        self._module, self.names, self._follower = module, names, follower
+        self._module = module
+        self.names = names
+        self._follower = follower
 
     def __deepcopy__(self, memo: Any) -> None:
         """A copy of the module has its own rows."""

@@ -96,7 +96,8 @@ class RoundTrip:
         self._digest = _digest(state) if is_possible else None
 
     def is_completed_by(self, state: Any) -> bool:
-        digest, self._digest = self._digest, None
+        digest = self._digest
+        self._digest = None
         is_possible = bool(digest) and not self._steps.count
         return is_possible and digest == _digest(state)
 

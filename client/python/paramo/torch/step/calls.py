@@ -67,11 +67,16 @@ class Call:
         is_weighted: bool,
         receive: Receiver,
     ) -> None:
-        self.number, self.rows = next(_numbers), rows
+        self.number = next(_numbers)
+        self.rows = rows
         self.table = rows.table or rows.source()
-        self.pooling, self.shape = pooling, shape
-        self.device, self.dtype, self.receive = device, dtype, receive
-        self.is_weighted, self.has_graph = is_weighted, torch.is_grad_enabled()
+        self.pooling = pooling
+        self.shape = shape
+        self.device = device
+        self.dtype = dtype
+        self.receive = receive
+        self.is_weighted = is_weighted
+        self.has_graph = torch.is_grad_enabled()
         is_cpu = device == transfer.CPU
         self.is_native = is_cpu and dtype is torch.float32
         self.stream = None if is_cpu else transfer.current_stream(device)
@@ -89,8 +94,10 @@ class Call:
         Raises:
             ValueError, RuntimeError, IndexError: as PyTorch does.
         """
-        rows, (mode, padding, _) = self.rows, self.pooling
-        self.ids_shape, self.unread = ids.shape, None
+        rows = self.rows
+        (mode, padding, _) = self.pooling
+        self.ids_shape = ids.shape
+        self.unread = None
         try:
             self.arguments = _core.TableCall(
                 self.table._core,

@@ -67,7 +67,8 @@ def _in_backward(ref: Callable[[], Any], tables: list[Rows], _: Any) -> None:
 
 def _edges_to(nodes: set[Any], parameters: set[Tensor]) -> Iterator[Any]:
     """Yields each node that uses a parameter, and that parameter's node."""
-    level, seen = nodes, {None}
+    level = nodes
+    seen = {None}
     while level := level - seen:
         edges = [(x, child) for x in level for child, _ in x.next_functions]
         for node, child in edges:
@@ -89,7 +90,8 @@ class _Reduction:
         self._ddp = weakref.proxy(ddp)
         self._all = {x.variable for _, x in edges} or {spare}
         self._missing = set(self._all)
-        self._is_awaited, self._is_due = bool(edges), True
+        self._is_awaited = bool(edges)
+        self._is_due = True
         self._hooks = [x.register_prehook(self._repeat) for x, _ in edges] + [
             x.register_prehook(functools.partial(self._note, x.variable))
             for _, x in edges
@@ -99,13 +101,16 @@ class _Reduction:
         parameters = self._missing if self._is_awaited else self._all
         if not (self._is_due and parameters):
             return
-        missing, self._missing = self._missing, set()  # hides the pass below
+        missing = self._missing
+        self._missing = set()  # hides the pass below
         with torch.enable_grad():
             root = _Reach.apply(*parameters)
         if not self._is_awaited:
             self._ddp.reducer.prepare_for_backward([root])
         root.backward()
-        self._missing, self._is_awaited, self._is_due = missing, False, False
+        self._missing = missing
+        self._is_awaited = False
+        self._is_due = False
 
     def close(self) -> None:
         for hook in self._hooks:

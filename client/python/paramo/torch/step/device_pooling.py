@@ -27,9 +27,12 @@ class DeviceGroup:
     def __init__(
         self, calls: Sequence[Call], for_gradients: bool = False
     ) -> None:
-        self._calls, first = calls, calls[0]
-        self._device, self._dtype = first.device, first.dtype
-        self._dim, self._mode = first.rows.dim, first.pooling[0]
+        self._calls = calls
+        first = calls[0]
+        self._device = first.device
+        self._dtype = first.dtype
+        self._dim = first.rows.dim
+        self._mode = first.pooling[0]
         self._core = _core.CallGroup(
             [x.arguments for x in calls], for_gradients
         )
@@ -44,7 +47,8 @@ class DeviceGroup:
 
     def fill(self, outputs: Sequence[Tensor]) -> None:
         """Writes each call's output into its contiguous tensor."""
-        pooled, dim = self.pool(), self._dim
+        pooled = self.pool()
+        dim = self._dim
         if not len(pooled):
             return
         is_inference = any(map(Tensor.is_inference, outputs))
@@ -72,13 +76,15 @@ class DeviceGroup:
         self, grads: Sequence[Tensor], like: Tensor
     ) -> list[Tensor]:
         """Returns those of each call's weights, with the type of `like`."""
-        pads, calls = self._has_padding, self._calls
+        pads = self._has_padding
+        calls = self._calls
         rows, ids, offsets, weights = self._upload(pads, with_rows=True)
         sums = weights
         if len(ids):
             with torch.enable_grad():
                 # PyTorch 2.4 fails if only the weights require a gradient.
-                rows, weights = rows.requires_grad_(), weights.requires_grad_()
+                rows = rows.requires_grad_()
+                weights = weights.requires_grad_()
                 pooled = self._pool(pads, rows, ids, offsets, weights)
                 [sums] = torch.autograd.grad(pooled, weights, self._join(grads))
         sizes = [math.prod(x.ids_shape) for x in calls]

@@ -17,7 +17,8 @@ class EarlyPulls:
     """Watches the early pulls of one pass over a loader."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._batches = cluster, 0
+        self._cluster = cluster
+        self._batches = 0
         self._wasted: dict[Rows, int] = {}
 
     def start(self, lookups: Lookups) -> None:

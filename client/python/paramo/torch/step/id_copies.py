@@ -31,7 +31,8 @@ class _Memory:
     """Holds a storage that never changes, and that `source` may share."""
 
     def __init__(self, tensor: Tensor, source: Any = None) -> None:
-        self.tensor, self._source = tensor, source
+        self.tensor = tensor
+        self._source = source
 
     def __del__(self) -> None:
         del self.tensor
@@ -91,7 +92,8 @@ def download(copies: Sequence[IdCopy]) -> list[Any]:
     pieces: list[Tensor] = []
     places: dict[int, tuple[int, int | None]] = {}  # the piece, and its start
     for memory, indices in views.items():
-        tensor, is_plain = memory.tensor, type(memory.tensor) is Tensor
+        tensor = memory.tensor
+        is_plain = type(memory.tensor) is Tensor
         if is_plain and (span := _common_range([copies[i] for i in indices])):
             places |= dict.fromkeys(indices, (len(pieces), span.start))
             pieces.append(tensor.as_strided((len(span),), (1,), span.start))
@@ -108,7 +110,8 @@ def download(copies: Sequence[IdCopy]) -> list[Any]:
         array = arrays[piece]
         if start is not None:
             item = array.itemsize
-            first, steps = item * (offset - start), [item * x for x in strides]
+            first = item * (offset - start)
+            steps = [item * x for x in strides]
             array = np.ndarray(shape, array.dtype, array, first, steps)
         results.append(array)
     return results
@@ -118,14 +121,16 @@ def _common_range(copies: Sequence[IdCopy]) -> range | None:
     """Returns the elements that cover them, unless most would be gaps."""
     starts: list[int] = []
     ends: list[int] = []
-    used, has_gaps = 0, False
+    used = 0
+    has_gaps = False
     for _, shape, strides, offset in copies:
         if not (count := shape.numel()):
             return None
         size = sum(map(operator.mul, shape, strides)) - sum(strides) + 1
         starts += (offset,)
         ends += (offset + size,)
-        used, has_gaps = used + count, has_gaps or size != count
+        used = used + count
+        has_gaps = has_gaps or size != count
     span = range(min(starts), max(ends))
     # Separate pieces with gaps would each need an operator.
     limit = _SPREAD_MAX if has_gaps else min(_SPREAD_MAX, 2)

@@ -34,7 +34,8 @@ class KeyPredictor:
     """
 
     def __init__(self, keys: KeysOf | None) -> None:
-        self._keys, self.takes_lists = keys, False
+        self._keys = keys
+        self.takes_lists = False
         self._batch: Any = None  # the current one
         self._tensors: Named | None = None  # its own, on the host
         # Those of the current batch's lookups so far, and of an earlier batch.
@@ -53,8 +54,10 @@ class KeyPredictor:
 
     def begin(self, batch: Any, last_was_predicted: bool) -> None:
         self.misses.end_batch(last_was_predicted)
-        self._batch, self._tensors = batch, None
-        self._earlier, self._sources = self.sources, {}
+        self._batch = batch
+        self._tensors = None
+        self._earlier = self.sources
+        self._sources = {}
 
     def predict(self, batch: Any) -> list[Predicted]:
         if self._keys is not None:
@@ -107,11 +110,15 @@ def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:
             raise invalid(f"keys= names a {type(module).__name__}", KEYS_HINT)
         rows: Rows | None = getattr(module, "_rows", {}).get("")
         if rows is None:
-            raise invalid(f"keys= names {module}, which is a dense parameter",
-                          "leave it out; only tables are prefetched")
+            raise invalid(
+                f"keys= names {module}, which is a dense parameter",
+                "leave it out; only tables are prefetched",
+            )
         for ids in inputs if isinstance(inputs, (list, tuple)) else [inputs]:
             if not isinstance(ids, Tensor):
-                raise invalid(f"keys= returned a {type(ids).__name__} for "
-                              f"{rows.name}", KEYS_HINT)
+                raise invalid(
+                    f"keys= returned a {type(ids).__name__} for {rows.name}",
+                    KEYS_HINT,
+                )
             check_keys(rows, ids)
             yield rows, jagged.flat(ids)

@@ -43,7 +43,9 @@ class Slice(NamedTuple):
         path = self.path if self.path in tensors else self.path_in(tensors)
         if path is None:
             return None
-        whole, dim, end = tensors[path], self.dim, self.start + self.width
+        whole = tensors[path]
+        dim = self.dim
+        end = self.start + self.width
         if dim is None:
             return whole
         if dim >= whole.ndim or end > whole.shape[dim]:
@@ -76,15 +78,23 @@ def predicts(source: KeySource, tensors: Named, ids: Tensor) -> bool:
         return False
     keys = torch.as_tensor(keys, device="cpu")
     return keys.numel() == ids.numel() and bool(
-        keys.reshape(-1).long().equal(ids.reshape(-1)))
+        keys.reshape(-1).long().equal(ids.reshape(-1))
+    )
 
 
 def find(tensors: Named, ids: Tensor) -> Slice | None:
     """Returns the first slice that equals `ids`, whatever its shape."""
-    return next((source for index, path in enumerate(tensors)
-                 for source in _candidates(Slice(path, (index, len(tensors))),
-                                           tensors[path], ids)
-                 if predicts(source, tensors, ids)), None)
+    return next(
+        (
+            source
+            for index, path in enumerate(tensors)
+            for source in _candidates(
+                Slice(path, (index, len(tensors))), tensors[path], ids
+            )
+            if predicts(source, tensors, ids)
+        ),
+        None,
+    )
 
 
 def _candidates(whole: Slice, tensor: Tensor, ids: Tensor) -> Iterator[Slice]:
@@ -99,8 +109,12 @@ def _candidates(whole: Slice, tensor: Tensor, ids: Tensor) -> Iterator[Slice]:
         width, rest = divmod(count * size, tensor.numel())
         if rest:
             continue
-        line = tensor[tuple(slice(size - width + 1) if at == dim else 0
-                            for at in range(tensor.dim()))]
+        line = tensor[
+            tuple(
+                slice(size - width + 1) if at == dim else 0
+                for at in range(tensor.dim())
+            )
+        ]
         starts = (line.long() == first).nonzero().reshape(-1)
         for start in starts[:_CANDIDATES_MAX].tolist():
             yield Slice(whole.path, whole.place, dim, start, width)

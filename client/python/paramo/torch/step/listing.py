@@ -64,7 +64,8 @@ class Binding:
 
     def __init__(self, optimizer: Optimizer, listing: Listing) -> None:
         self._members = combined.members_of(optimizer)
-        self._listing, tables = listing, listing.groups
+        self._listing = listing
+        tables = listing.groups
         self._states = self._all_states()
         self._moments = [optimizer.state.get(x.gradient.handle) for x in tables]
         self._tables = list(map(_BINDING, tables))

@@ -38,8 +38,10 @@ class Misses:
             self._mispredicted.add(rows)
 
     def end_batch(self, was_prefetched: bool) -> None:
-        served, self._served = self._served, {}
-        mispredicted, self._mispredicted = self._mispredicted, set()
+        served = self._served
+        self._served = {}
+        mispredicted = self._mispredicted
+        self._mispredicted = set()
         if was_prefetched:
             self._wrong = {
                 rows: count

@@ -47,40 +47,50 @@ class TableModule(nn.Module):
     def flush(self) -> None:
         """Waits for the pushes that backward passes have started."""
 
-    def named_parameters(self, prefix: str = "", recurse: bool = True,
-                         remove_duplicate: bool = True
-                         ) -> Iterator[tuple[str, nn.Parameter]]:
+    def named_parameters(
+        self,
+        prefix: str = "",
+        recurse: bool = True,
+        remove_duplicate: bool = True,
+    ) -> Iterator[tuple[str, nn.Parameter]]:
         # DDP collects what it reduces with recurse=False, and must not wait
         # for gradients of the tables.
         if recurse or not self._hides_from_caller():
-            yield from super().named_parameters(prefix, recurse,
-                                                remove_duplicate)
+            yield from super().named_parameters(
+                prefix, recurse, remove_duplicate
+            )
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[Any]:
         if not self._hides_from_ddp:
             foreign.check_not_sharding()
-        if not (self._hides_from_ddp and distributed.is_available()
-                and distributed.is_initialized()  # even with one rank
-                and callers.lister() == callers.BROADCASTER):
+        if not (
+            self._hides_from_ddp
+            and distributed.is_available()
+            and distributed.is_initialized()  # even with one rank
+            and callers.lister() == callers.BROADCASTER
+        ):
             yield from super().named_modules(*args, **kwargs)
 
     def _hides_from_caller(self) -> bool:
         """A late `fully_shard` would fail obscurely on a converted table. If it
         is hidden, the next step reports the right order of calls."""
         if self._hides_from_ddp:
-            return ((lister := callers.lister()).startswith(callers.REDUCERS)
-                    and not lister.startswith(callers.CHECKPOINT))
+            return (lister := callers.lister()).startswith(
+                callers.REDUCERS
+            ) and not lister.startswith(callers.CHECKPOINT)
         team = registry(self.cluster).team
         return bool(team and team.is_exclusive) and callers.lister().startswith(
-            "torch.distributed.fsdp.")
+            "torch.distributed.fsdp."
+        )
 
     def _apply(self, fn: Any, recurse: bool = True) -> Any:
         """Lets `to` and `to_empty` change only a weight's dtype and device."""
         for rows in self._rows.values():
             weight = rows.gradient.handle
             like = fn(torch.empty(0, dtype=weight.dtype, device=weight.device))
-            weight.move(like.dtype, weight.device if like.is_meta
-                        else like.device)
+            weight.move(
+                like.dtype, weight.device if like.is_meta else like.device
+            )
         with self._without_tables():
             return super()._apply(fn, recurse)  # type: ignore[no-untyped-call]
 
@@ -88,8 +98,11 @@ class TableModule(nn.Module):
     def _without_tables(self) -> Iterator[None]:
         """Lets `nn.Module` handle the parameters that a subclass adds."""
         listed = self._parameters
-        self._parameters = {name: p for name, p in listed.items()
-                            if not isinstance(p, TableWeight)}
+        self._parameters = {
+            name: p
+            for name, p in listed.items()
+            if not isinstance(p, TableWeight)
+        }
         try:
             yield
         finally:
@@ -108,16 +121,19 @@ class TableModule(nn.Module):
         self.flush()
         reads(self.cluster).settle()
 
-    def _save_to_state_dict(self, destination: Any, prefix: str,
-                            keep_vars: bool = False) -> None:
+    def _save_to_state_dict(
+        self, destination: Any, prefix: str, keep_vars: bool = False
+    ) -> None:
         self._save_tables(destination, prefix)
         with self._without_tables():
             nn.Module._save_to_state_dict(self, destination, prefix, keep_vars)
 
     def _save_tables(self, destination: Any, prefix: str) -> None:
         if self.cluster.closed:
-            warn("state_dict omits the embedding rows; call it before the "
-                 "connection is closed")
+            warn(
+                "state_dict omits the embedding rows; call it before the "
+                "connection is closed"
+            )
             return
         self._settle()
         planners.wrap()
@@ -131,25 +147,33 @@ class TableModule(nn.Module):
             is_plain = "weight" in entries and not name  # as in torch.nn
             if not is_plain and callers.in_distributed_checkpoint():
                 destination[prefix + _parameter_name(name, index)] = (
-                    checkpoint.in_one_entry(rows, entries))
+                    checkpoint.in_one_entry(rows, entries)
+                )
                 rows.checks.saved_rows.note_copy(entries.values())
                 continue
             if not entries:
-                warn(f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
-                     "snapshots=URL to the module to save a snapshot reference")
+                warn(
+                    f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
+                    "snapshots=URL to the module to save a snapshot reference"
+                )
             rows.checks.watch(entries.get("weight", entries.get("values")))
             for key, value in entries.items():
                 destination[prefix + name + key] = (
-                    value if key in ("weight", "seed")
-                    else value.as_subclass(Resizable))
+                    value
+                    if key in ("weight", "seed")
+                    else value.as_subclass(Resizable)
+                )
             rows.checks.saved_rows.note_copy(
-                destination[prefix + name + key] for key in entries)
+                destination[prefix + name + key] for key in entries
+            )
             if "snapshot" in entries and rows.spec.is_bounded:
                 destination[prefix + name + ORDER_HINT] = torch.ones(
-                    1, dtype=torch.bool, device="cpu")
+                    1, dtype=torch.bool, device="cpu"
+                )
 
-    def _check_loaded_tables(self, state: dict[str, Any], prefix: str,
-                             is_final: bool) -> Iterator[str]:
+    def _check_loaded_tables(
+        self, state: dict[str, Any], prefix: str, is_final: bool
+    ) -> Iterator[str]:
         """Takes the tables' entries out of `state`, and yields missing keys."""
         for index, (name, rows) in enumerate(self._rows.items()):
             packed = prefix + _parameter_name(name, index)
@@ -160,12 +184,18 @@ class TableModule(nn.Module):
             elif not rows.spec.pushes_in_backward:
                 yield f"{prefix}{name}weight"
 
-    def _load_from_state_dict(self, state_dict: Any, prefix: str,
-                              *results: Any, **_: Any) -> None:
-        metadata, missing, errors = results[0], results[2], results[4]
+    def _load_from_state_dict(
+        self, state_dict: Any, prefix: str, *results: Any, **_: Any
+    ) -> None:
+        metadata = results[0]
+        missing = results[2]
+        errors = results[4]
         self._settle()
-        left = {key[len(prefix):]: value for key, value in state_dict.items()
-                if key.startswith(prefix)}
+        left = {
+            key[len(prefix) :]: value
+            for key, value in state_dict.items()
+            if key.startswith(prefix)
+        }
         with ModelLoad.join(errors) as load:
             if load.has_dense and (team := registry(self.cluster).team):
                 team.allow_loads()  # or the model would mix two states
@@ -177,14 +207,19 @@ class TableModule(nn.Module):
                     with rows.loading():
                         checkpoint.load_rows(rows, entries, own)
                 elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
-                    warn(f"the state_dict has no rows for {rows.name}; the "
-                         "table is unchanged")
+                    warn(
+                        f"the state_dict has no rows for {rows.name}; the "
+                        "table is unchanged"
+                    )
                 else:
                     missing.append(f"{prefix}{name}weight")
         with self._without_tables():
             nn.Module._load_from_state_dict(
-                self, {prefix + key: x for key, x in left.items()}, prefix,
-                *results)
+                self,
+                {prefix + key: x for key, x in left.items()},
+                prefix,
+                *results,
+            )
 
 
 def _tables_in(model: nn.Module) -> list[Rows]:

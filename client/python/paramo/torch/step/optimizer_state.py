@@ -65,14 +65,16 @@ class AbsentState(defaultdict[Any, Any]):
 
 def save(pipeline: Pipeline) -> dict[str, Any]:
     """Returns PyTorch's format, with further keys where that has no place."""
-    dense, tables = pipeline.dense, pipeline.tables
+    dense = pipeline.dense
+    tables = pipeline.tables
     pipeline.steps.drain()
     tables.bind()
     # torch.distributed.checkpoint drops those keys.
     plain = callers.in_distributed_checkpoint()
     saved: dict[str, Any] = {"state": {}, "param_groups": []}
     moments = dense.moments() if dense else {}
-    first, table_numbers = 0, []
+    first = 0
+    table_numbers = []
     for group in pipeline.optimizer.param_groups:
         listed = group["params"] if plain else tables.given(group)
         for index, parameter in enumerate(listed, first):
@@ -159,8 +161,10 @@ def check_dense(optimizer: Any, state_dict: Any, keys: Any = None) -> None:
 
 def load(pipeline: Pipeline, state_dict: Any, takes_moments: bool) -> None:
     """Accepts both forms of `save`, and the wrapped optimizer's own."""
-    dense, tables = pipeline.dense, pipeline.tables
-    groups, states = pipeline.optimizer.param_groups, states_by_key(state_dict)
+    dense = pipeline.dense
+    tables = pipeline.tables
+    groups = pipeline.optimizer.param_groups
+    states = states_by_key(state_dict)
     given = [{"params": tables.given(group)} for group in groups]
     keys = saved_keys(state_dict, groups, given)
     check_dense(pipeline.optimizer, {"state": states}, keys)

@@ -133,7 +133,8 @@ class _Sum(torch.autograd.Function):
 
     @staticmethod
     def forward(ctx: Any, leaf: Tensor) -> Tensor:
-        ctx.handed, ctx.has_run = {}, False
+        ctx.handed = {}
+        ctx.has_run = False
         ctx.set_materialize_grads(False)
         return leaf.clone()
 

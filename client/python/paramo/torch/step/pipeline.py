@@ -56,7 +56,8 @@ class Pipeline:
     def __init__(
         self, cluster: Cluster, optimizer: Optimizer, names: Mapping[Rows, str]
     ) -> None:
-        self.cluster, self.optimizer = cluster, optimizer
+        self.cluster = cluster
+        self.optimizer = optimizer
         self._shared = registry(cluster)
         self.tables = TableSet(cluster, optimizer, names)
         self.steps = Steps(cluster)
@@ -107,7 +108,8 @@ class Pipeline:
     def prepare(self, push: Push, loss: Any) -> PendingStep:
         """Makes the step's push. This is the only place that decides whether
         a step is refused for lack of room; the shards accept all others."""
-        dense, pushes = self.dense, self._shared.pushes
+        dense = self.dense
+        pushes = self._shared.pushes
         self.steps.settle()  # a timeout must not leave the batch marked
         parts = pushes.before_push(self, push.counts) if pushes else []
         examples = push.examples
@@ -117,10 +119,13 @@ class Pipeline:
             grads = self.tables.push_parts()
             grads += dense.push_parts() if dense else []
             if rejection := _check_finite(grads):
-                examples, grads = 0, []
+                examples = 0
+                grads = []
                 self._forget_step_counts()
             elif refusal := _admit(self.cluster, grads):
-                examples, grads, parts = 0, [], []  # the batch is not trained
+                examples = 0
+                grads = []
+                parts = []  # the batch is not trained
                 self._forget_step_counts()
             parts += grads
         pull = dense.plan_pull() if dense else None
@@ -135,7 +140,8 @@ class Pipeline:
 
     def discard(self, pending: PendingStep) -> None:
         """Leaves a prepared push nothing but the end of the job's step."""
-        pending.parts, pending.examples = [], 0
+        pending.parts = []
+        pending.examples = 0
         self._forget_step_counts()
 
     def mark_sent(self) -> None:

@@ -24,7 +24,8 @@ def fill(calls: Sequence[Call], outputs: Sequence[Tensor]) -> None:
     """Writes each call's output into its contiguous tensor."""
     wait_for_rows(calls)
     for indices in partition([x.is_native or x.kind for x in calls]):
-        own, outs = [calls[i] for i in indices], [outputs[i] for i in indices]
+        own = [calls[i] for i in indices]
+        outs = [outputs[i] for i in indices]
         if own[0].is_native:
             _core.pool([x.arguments for x in own], [x.numpy() for x in outs])
         else:
@@ -67,7 +68,8 @@ def sum_gradients(
     wait_for_rows(calls)
     results = []
     for indices in partition([x.kind for x in calls]):
-        own, given = [calls[i] for i in indices], [grads[i] for i in indices]
+        own = [calls[i] for i in indices]
+        given = [grads[i] for i in indices]
         if own[0].is_native:
             group = _core.CallGroup([x.arguments for x in own], True)
             plans, firsts, count = group.layout()
@@ -76,7 +78,8 @@ def sum_gradients(
             sums = torch.from_numpy(array)
         else:
             on_device = DeviceGroup(own, for_gradients=True)
-            plans, firsts = on_device.plans, on_device.firsts
+            plans = on_device.plans
+            firsts = on_device.firsts
             sums = on_device.sum_gradients(given)
         gradient = GroupGradient(plans, [own[i].table for i in firsts], sums)
         results.append(Summed([own[i].rows for i in firsts], gradient))

@@ -36,8 +36,13 @@ _STEP_BATCHES_MAX = 64
 class _Prediction:
     """The expected lookups of one batch; `options` as for `Lookups`."""
 
-    def __init__(self, cluster: Cluster, predictor: KeyPredictor, batch: Any,
-                 **options: Any) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        predictor: KeyPredictor,
+        batch: Any,
+        **options: Any,
+    ) -> None:
         found = predictor.predict(batch)
         self._known = set(predictor.sources)
         self.sources = [source for _, source, _ in found]  # of each lookup
@@ -46,8 +51,10 @@ class _Prediction:
 
     def is_current(self, predictor: KeyPredictor) -> bool:
         return predictor.sources.keys() <= self._known and not [
-            rows for rows, table in self.lookups.tables
-            if table is not (rows.table or rows.source())]
+            rows
+            for rows, table in self.lookups.tables
+            if table is not (rows.table or rows.source())
+        ]
 
 
 @dataclass
@@ -67,7 +74,8 @@ class PrefetchedLoader(Generic[T]):
     """
 
     def __init__(self, loader: Any, start: Callable[[Any], Prefetcher]) -> None:
-        self._loader, self._start = loader, start
+        self._loader = loader
+        self._start = start
         self._pass: Prefetcher | None = None
 
     def __iter__(self) -> Iterator[T]:
@@ -86,7 +94,8 @@ class PrefetchedLoader(Generic[T]):
     def over(self, batches: Iterator[Any], are_lists: bool) -> Iterator[Any]:
         """Prefetches other batches, or lists of them, with the same options."""
         prefetcher = self._start(batches)
-        prefetcher.predictor.takes_lists, prefetcher.is_inner = are_lists, True
+        prefetcher.predictor.takes_lists = are_lists
+        prefetcher.is_inner = True
         prefetcher.order = ReadOrder(self._loader)
         return prefetcher.run()
 
@@ -111,16 +120,24 @@ def unwrap(loader: Any) -> Any:
     return loader._loader if isinstance(loader, PrefetchedLoader) else loader
 
 
-def prefetched(cluster: Cluster, steps: Steps, loader: Iterable[T],
-               staleness: int, keys: KeysOf | None) -> PrefetchedLoader[T]:
+def prefetched(
+    cluster: Cluster,
+    steps: Steps,
+    loader: Iterable[T],
+    staleness: int,
+    keys: KeysOf | None,
+) -> PrefetchedLoader[T]:
     """Implements an optimizer's `prefetch`."""
     if type(staleness) is not int or not 0 <= staleness <= 16:
-        raise invalid(f"staleness is {staleness!r}",
-                      "pass a number of steps from 0 to 16")
+        raise invalid(
+            f"staleness is {staleness!r}", "pass a number of steps from 0 to 16"
+        )
     if keys is not None and not callable(keys):
         raise invalid(f"keys is a {type(keys).__name__}", KEYS_HINT)
-    return PrefetchedLoader(loader, lambda batches: Prefetcher(
-        cluster, steps, batches, staleness, keys))
+    return PrefetchedLoader(
+        loader,
+        lambda batches: Prefetcher(cluster, steps, batches, staleness, keys),
+    )
 
 
 class Prefetcher:
@@ -135,12 +152,20 @@ class Prefetcher:
     rows, `FAR_BATCHES` more batches are read, but only planned and announced.
     """
 
-    def __init__(self, cluster: Cluster, steps: Steps, loader: Iterable[Any],
-                 staleness: int, keys: KeysOf | None) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        steps: Steps,
+        loader: Iterable[Any],
+        staleness: int,
+        keys: KeysOf | None,
+    ) -> None:
         self.staleness = staleness
-        self.predictor, self.order = KeyPredictor(keys), ReadOrder(loader)
+        self.predictor = KeyPredictor(keys)
+        self.order = ReadOrder(loader)
         self.is_inner = False  # `batches` reads it, and not the reverse
-        self._cluster, self._steps = cluster, steps
+        self._cluster = cluster
+        self._steps = steps
         self._early = EarlyPulls(cluster)
         self._loader: Iterator[Any] | None = iter(loader)
         self._save = getattr(loader, "state_dict", None)
@@ -158,7 +183,8 @@ class Prefetcher:
         return self._coming[0].state if self._coming else self._end
 
     def run(self) -> Iterator[Any]:
-        steps, shared = self._steps, reads(self._cluster)
+        steps = self._steps
+        shared = reads(self._cluster)
         outer = steps.lookahead, shared.source
         shared.settle()
         steps.lookahead = shared.source = self
@@ -190,9 +216,11 @@ class Prefetcher:
         """Returns the lookups to pull with `step`, for the coming batches."""
         self._current.prediction = None
         if self._is_outside_batches():
-            warn("prefetch does not read ahead of batches() or job.shards(), "
-                 "which would count a batch as trained before its step. Write "
-                 "optimizer.batches(optimizer.prefetch(loader))")
+            warn(
+                "prefetch does not read ahead of batches() or job.shards(), "
+                "which would count a batch as trained before its step. Write "
+                "optimizer.batches(optimizer.prefetch(loader))"
+            )
             return []
         # The coming steps are expected to have as many batches as this one.
         each = self._step_batches = min(max(self._taken, 1), _STEP_BATCHES_MAX)
@@ -200,8 +228,9 @@ class Prefetcher:
         if self.staleness or self.order.allows_ahead():
             before = self.order.contents(self._current.value)
             if self._read_ahead(self._near) and before is not None:
-                self.order.compare(before, self._current.value,
-                                   self._coming[-1].value)
+                self.order.compare(
+                    before, self._current.value, self._coming[-1].value
+                )
         self.order.watch(self._current.value, self._near + FAR_BATCHES)
         lookups = []
         for index, batch in enumerate(self._coming):
@@ -210,21 +239,27 @@ class Prefetcher:
             age = step + index // each - batch.step  # when it is used
             if batch.step and age <= self.staleness:
                 continue
-            if (batch.step or not batch.prediction
-                    or not batch.prediction.is_current(self.predictor)):
+            if (
+                batch.step
+                or not batch.prediction
+                or not batch.prediction.is_current(self.predictor)
+            ):
                 self._finish_early(batch)
                 batch.prediction = self._predict(batch)
-            batch.step, batch.is_near = step, True
+            batch.step = step
+            batch.is_near = True
             lookups.append(batch.prediction.lookups)
         return lookups
 
     def serve(self, calls: Sequence[Call]) -> None:
         """Gives their rows to the calls whose ids it has predicted."""
         prediction = self._current.prediction if self._current.step else None
-        found, sources = [-1] * len(calls), []
+        found = [-1] * len(calls)
+        sources = []
         predicted: set[Rows] = set()
         if prediction:
-            lookups, sources = prediction.lookups, prediction.sources
+            lookups = prediction.lookups
+            sources = prediction.sources
             found = lookups.serve(calls) if lookups.arrived else found
             predicted = {rows for rows, _ in lookups.tables}
         predictor = self.predictor
@@ -237,8 +272,9 @@ class Prefetcher:
 
     def _note_miss(self, call: Call, was_predicted: bool) -> None:
         if len(ids := call.ids()):  # an empty lookup equals any empty tensor
-            self.predictor.misses.note_miss(call.rows,
-                                            call.has_graph and was_predicted)
+            self.predictor.misses.note_miss(
+                call.rows, call.has_graph and was_predicted
+            )
             if call.has_graph:
                 self.predictor.learn(call.rows, ids)
 
@@ -246,7 +282,8 @@ class Prefetcher:
         """Drops the rows that no step is going to refresh."""
         for batch in (self._current, *self._coming):
             if batch.step:
-                batch.step, batch.prediction = 0, None
+                batch.step = 0
+                batch.prediction = None
 
     def _begin(self, batch: _Batch) -> None:
         self.predictor.begin(batch.value, bool(self._current.step))
@@ -256,22 +293,27 @@ class Prefetcher:
         self._taken += 1
 
     def _start_early(self) -> None:
-        if (self._taken > self._step_batches or self._is_outside_batches()
-                or not self.order.allows_early()):
+        if (
+            self._taken > self._step_batches
+            or self._is_outside_batches()
+            or not self.order.allows_early()
+        ):
             return
         self._read_ahead(self._near)
         for batch in islice(self._coming, self._near):
             if batch.is_near:
                 continue
             batch.is_near = True
-            if not (batch.prediction
-                    and batch.prediction.is_current(self.predictor)):
+            if not (
+                batch.prediction and batch.prediction.is_current(self.predictor)
+            ):
                 batch.prediction = self._predict(batch, on_thread=True)
             if not self.staleness:
                 self._early.start(batch.prediction.lookups)
         far = self._near + FAR_BATCHES
-        if (self.order.allows_far(far)
-                and _core.announcing_helps(Link(self._cluster).native)):
+        if self.order.allows_far(far) and _core.announcing_helps(
+            Link(self._cluster).native
+        ):
             for batch in self._read_ahead(far):
                 # The batch's own turn raises an error of `keys=` again.
                 with contextlib.suppress(Exception):
@@ -289,14 +331,20 @@ class Prefetcher:
     def _predict(self, batch: _Batch, on_thread: bool = False) -> _Prediction:
         # A backup applies a step about one step after its primary.
         keep = self._near + FAR_BATCHES + 2 * self._step_batches
-        return _Prediction(self._cluster, self.predictor, batch.value,
-                           on_thread=on_thread, keep=keep)
+        return _Prediction(
+            self._cluster,
+            self.predictor,
+            batch.value,
+            on_thread=on_thread,
+            keep=keep,
+        )
 
     def _is_outside_batches(self) -> bool:
         member = Link(self._cluster).member
         pushes = registry(self._cluster).pushes
         return bool(member and member.holds_batch) or bool(
-            pushes and pushes.is_in_loop and not self.is_inner)
+            pushes and pushes.is_in_loop and not self.is_inner
+        )
 
     def _read_ahead(self, wanted: int) -> list[_Batch]:
         """Returns the batches that it has added."""
@@ -323,7 +371,8 @@ class Prefetcher:
             except StopIteration:
                 self._end = state
             except Exception as error:
-                self._error, self._end = error, state
+                self._error = error
+                self._end = state
         self._loader = None
         return False
 

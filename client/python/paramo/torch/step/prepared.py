@@ -78,7 +78,9 @@ class PreparedOutputs:
             earlier = self._passes.get(first)
             if earlier is None or earlier.keys != self._keys:
                 self._passes[first] = _Pass(self._keys)
-        self._keys, self._made, self._ready = [], set(), {}
+        self._keys = []
+        self._made = set()
+        self._ready = {}
 
     def _make(self, call: Call, form: _Form, graph: Graph | None) -> None:
         # A shared node would call a weight's hook with None if the loss used
@@ -106,7 +108,8 @@ class PreparedOutputs:
                 )
         ready = self._ready
         for i, rows in enumerate(tables):
-            key, output = (rows.ref, form), (outputs[i], buffers[i], *places[i])
+            key = (rows.ref, form)
+            output = (outputs[i], buffers[i], *places[i])
             ready[key] = [output, *ready[key]] if key in ready else [output]
 
     def _expected(self, rows: Rows, form: _Form) -> list[Rows]:

@@ -56,7 +56,8 @@ class PushPlan:
     def __init__(
         self, optimizer: Optimizer, tables: Mapping[Rows, Group]
     ) -> None:
-        self._optimizer, self._groups = optimizer, tables
+        self._optimizer = optimizer
+        self._groups = tables
         self._tables = list(tables)
         self._gradients = [rows.gradient for rows in tables]
         rulers = [x.pusher.ruled_by(optimizer, tables[x]) for x in tables]
@@ -100,7 +101,8 @@ class PushPlan:
             for rows in self._tables:  # a frozen table never gets a push
                 rows.write_check.check_step()
             self._options = copy.deepcopy(options)
-            self._decisions, self._rates = {}, {}
+            self._decisions = {}
+            self._rates = {}
             self._scales = translate.Scales()
 
     def _separate(self) -> None:
@@ -118,7 +120,8 @@ class PushPlan:
     ) -> tuple[dict[int, float], list[Any]]:
         """Returns the factor on each table's rate, and the parts that count
         the steps of SparseAdam."""
-        decisions, tables = self._decisions, self._tables
+        decisions = self._decisions
+        tables = self._tables
         for i in positions:
             if i not in decisions:
                 self._decide(i)
@@ -155,13 +158,15 @@ class PushPlan:
     def _single_parts(
         self, grads: Mapping[int, Sparse], factors: Mapping[int, float]
     ) -> list[Any]:
-        decisions, tables = self._decisions, self._tables
+        decisions = self._decisions
+        tables = self._tables
         weights = _pull(
             {tables[i]: x[0] for i, x in grads.items() if decisions[i].decays}
         )
         parts = []
         for i, (keys, grad) in grads.items():
-            rows, decision = tables[i], decisions[i]
+            rows = tables[i]
+            decision = decisions[i]
             if decision.adjust:
                 grad = decision.adjust(grad, weights.get(rows))
             planned = rows.gradient.handle.planned
@@ -172,14 +177,19 @@ class PushPlan:
 
     def _decide(self, position: int) -> _Decision:
         rows = self._tables[position]
-        table, pusher, group = rows.source(), rows.pusher, self._groups[rows]
-        ruler, rule = pusher.ruled_by(self._optimizer, group), pusher.rule
-        adjust, decays = None, pusher.decays(table, self._optimizer, group)
+        table = rows.source()
+        pusher = rows.pusher
+        group = self._groups[rows]
+        ruler = pusher.ruled_by(self._optimizer, group)
+        rule = pusher.rule
+        adjust = None
+        decays = pusher.decays(table, self._optimizer, group)
         key: Any
         if rule and ruler:
             self._check_state(rows)
             self._scales.of(rule, *ruler)  # raises if the rule has changed
-            group, rate = ruler[1], rule.params()["lr"]
+            group = ruler[1]
+            rate = rule.params()["lr"]
             key = id(group), rate
             self._rates[key] = lambda: float(group["lr"]) / rate
             if (stored := decay.stored(table)) and decays:

@@ -33,7 +33,8 @@ class ReadOrder:
 
     def __init__(self, loader: Any) -> None:
         self._is_stored = type(loader) in (list, tuple, range, Tensor)
-        self._keeps_batches, self._trials = self._is_stored, _TRIALS
+        self._keeps_batches = self._is_stored
+        self._trials = _TRIALS
         self._states: list[Any] = []  # of the global generators
         self._drawing_reads = 0  # in a row; a shuffle draws only in the first
         self._loop_draws = False
@@ -76,7 +77,8 @@ class ReadOrder:
             self._watched = trained, _contents(trained), self._reads
         batch, before, first = self._watched
         if self._reads - first >= count:
-            self._watched, self._overwrites = None, _contents(batch) != before
+            self._overwrites = _contents(batch) != before
+            self._watched = None
             if not self._overwrites and _contents(trained) != before:
                 self._survived = count
 
@@ -104,7 +106,8 @@ class ReadOrder:
         """Whether a generator has advanced since the last call."""
         if self._is_stored:
             return False
-        before, self._states = self._states, _generator_states()
+        before = self._states
+        self._states = _generator_states()
         return before != self._states[: len(before)]
 
 

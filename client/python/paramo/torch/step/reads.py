@@ -45,8 +45,10 @@ class _Unfilled(Joinable):
     joined: Sequence[weakref.ref[_Unfilled]] = ()
 
     def __init__(self, shared: Reads, call: Call, buffer: Tensor) -> None:
-        self._reads, self.call = shared, call
-        self.buffer, self.width = buffer, call.rows.dim
+        self._reads = shared
+        self.call = call
+        self.buffer = buffer
+        self.width = call.rows.dim
 
     def __call__(self) -> None:
         if self.buffer is None:

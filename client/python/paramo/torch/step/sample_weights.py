@@ -78,7 +78,8 @@ def _guard(call: Call, grad: Tensor, *inputs: Tensor) -> Tensor:
 class _FromOutput(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, rows: Tensor, late: Tensor, given: Any) -> Tensor:
-        ctx.rows, ctx.late = rows, late
+        ctx.rows = rows
+        ctx.late = late
         ctx.shared, ctx.call, ctx.like, values = given
         result: Tensor = values
         return result

@@ -117,7 +117,8 @@ class _Selection:
 
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def __init__(self, accumulates: bool) -> None:
-        self.accumulates, self.is_wider = accumulates, False
+        self.accumulates = accumulates
+        self.is_wider = False
         self.masked: set[Any] = set()
         self.hooks: list[Any] = []
         self.captured: dict[_Edge, Tensor] = {}
@@ -148,7 +149,8 @@ class _Selection:
         # Separate modules would reach only the `needed` nodes, and the `edges`
         # of shared nodes. This pass also reaches the other `reached` nodes.
         reached = {node for node, _ in inputs}
-        needed, edges = reached - shared, set(inputs)
+        needed = reached - shared
+        edges = set(inputs)
         for node in _children_first([node for node, _ in roots]):
             following = node.next_functions
             if _leaf_id(node) in leaves:
@@ -163,7 +165,8 @@ class _Selection:
                 edges |= used
                 self._capture(node, inputs - used)
                 continue
-            masked, must_run = {}, self.accumulates and node in needed
+            masked = {}
+            must_run = self.accumulates and node in needed
             for index, edge in enumerate(following):
                 if edge[0] in needed or edge in edges:
                     must_run = True

@@ -28,13 +28,18 @@ from paramo.torch.step.reads import Source, reads
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
 _RESTART = "start the program again, which completes this step exactly once"
-_LOST = ("the rows that have refused this step lack its batches, and a restart "
-         "does not repeat them")
+_LOST = (
+    "the rows that have refused this step lack its batches, and a restart "
+    "does not repeat them"
+)
 _LABEL = "with run=, a step that raises an error changes nothing"
-_KEPT = ("the worker keeps sending the push, so the loop may try its batch "
-         "again. A batch that it skips is not trained")
+_KEPT = (
+    "the worker keeps sending the push, so the loop may try its batch "
+    "again. A batch that it skips is not trained"
+)
 # The limits of the first wait for a push without a deadline, and of later ones.
-_WAIT_SECONDS_MAX, _RETRY_SECONDS_MAX = 600.0, 30.0
+_WAIT_SECONDS_MAX = 600.0
+_RETRY_SECONDS_MAX = 30.0
 _ROWS_PER_SHARD = 20  # on average; a push then misses a shard once in 10^8
 
 
@@ -59,7 +64,8 @@ class Steps:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._link = cluster, Link(cluster)
+        self._cluster = cluster
+        self._link = Link(cluster)
         self._pending: deque[PendingStep] = deque()
         self._ack = _NO_ACK
         self._unreported: Exception | None = None
@@ -70,7 +76,8 @@ class Steps:
         self._reads = reads(cluster)
         self._reads.raise_deferred()
         self._reads.drains = [x for x in self._reads.drains if x()] + [
-            weakref.WeakMethod(self.drain)]
+            weakref.WeakMethod(self.drain)
+        ]
 
     @property
     def staleness(self) -> int:
@@ -91,10 +98,12 @@ class Steps:
         else:
             self._reads.settle()
 
-    def prepare(self, parts: list[Any], dense: Any, examples: int,
-                loss: Any) -> PendingStep:
+    def prepare(
+        self, parts: list[Any], dense: Any, examples: int, loss: Any
+    ) -> PendingStep:
         """Follows `settle`, and does the rest that may raise an error."""
-        ahead, member = self.lookahead, self._link.member
+        ahead = self.lookahead
+        member = self._link.member
         loss = _loss_value(loss) if member else None
         timeout = self.timeout
         if staleness := self.staleness:
@@ -105,33 +114,51 @@ class Steps:
             if member is None:
                 self._keep_order(parts)
             # The program may change its gradients while they are in flight.
-            parts = [(*x[:2], x[2].copy(), *x[3:]) if x[2].flags.writeable
-                     else x for x in parts]
+            parts = [
+                (*x[:2], x[2].copy(), *x[3:]) if x[2].flags.writeable else x
+                for x in parts
+            ]
         self.count += 1
         lookups = ahead.plan(self.count) if ahead else []
         if member:
             member.ensure_joined()
-        return PendingStep(self.count, member, member and member.token, parts,
-                      examples, loss, dense, lookups, staleness, timeout)
+        return PendingStep(
+            self.count,
+            member,
+            member and member.token,
+            parts,
+            examples,
+            loss,
+            dense,
+            lookups,
+            staleness,
+            timeout,
+        )
 
     def send(self, pending: PendingStep) -> None:
         """Pushes its parts, ends the job's step, and starts the pulls."""
-        parts, pending.parts, dense = pending.parts, [], pending.dense
+        parts = pending.parts
+        pending.parts = []
+        dense = pending.dense
         if member := pending.member:
             if member.token is not pending.token:  # peers train its batches
                 self._warn_of_expiry(member)
-                parts, pending.examples = [], 0
+                parts = []
+                pending.examples = 0
             member.weigh(pending.examples)
-            pending.clock, pending.token = member.job.step, member.token
-        pulls = [*(dense.parts() if dense else ()),
-                 *(lookup.part() for lookup in pending.lookups)]
+            pending.clock = member.job.step
+            pending.token = member.token
+        pulls = [
+            *(dense.parts() if dense else ()),
+            *(lookup.part() for lookup in pending.lookups),
+        ]
         fault_point("run.step.pushing")
         with self._reads.lock:
             self._pending.append(pending)
             pending.is_sent = True
             pending.call = self._link.start_step(
-                parts, pulls, pending.timeout is not None,
-                pending.staleness > 0)
+                parts, pulls, pending.timeout is not None, pending.staleness > 0
+            )
         fault_point("run.step.pushed")
 
     def finish(self, pending: PendingStep) -> Ack:
@@ -229,7 +256,8 @@ class Steps:
                 if is_member and x.call and not x.call.is_answered(0):
                     raise self._timeout_error()
 
-        self._unreported, self._reads.deferred = None, check if late else None
+        self._unreported = None
+        self._reads.deferred = check if late else None
         if late:
             self._pending.clear()
 
@@ -265,7 +293,10 @@ class Steps:
         return DeadlineExceeded(
             "an earlier step has not reached all shards: "
             + self._link.describe_wait(),
-            action="complete a step", applied="unknown", hint=_KEPT + restart)
+            action="complete a step",
+            applied="unknown",
+            hint=_KEPT + restart,
+        )
 
     def _take(self, pending: PendingStep, fresh: bool) -> None:
         if pending.call is None:
@@ -289,14 +320,18 @@ class Steps:
         changed = dense and dense.accept(may_be_modified=not fresh)
         if changed and self.lookahead and self.lookahead.staleness:
             self.lookahead.staleness = 0
-            warn("the program changed a dense parameter while steps were in "
-                 "flight, so the changed elements lack those steps. This loop "
-                 "continues with staleness=0")
+            warn(
+                "the program changed a dense parameter while steps were in "
+                "flight, so the changed elements lack those steps. This loop "
+                "continues with staleness=0"
+            )
 
     def _warn_of_expiry(self, member: Membership) -> None:
         if not registry(self._cluster).pushes:
-            warn(f"this worker's lease in job {member.job.name} expired during "
-                 "a push, so the tables may lack one of its batches")
+            warn(
+                f"this worker's lease in job {member.job.name} expired during "
+                "a push, so the tables may lack one of its batches"
+            )
 
     def _recover(self, pending: PendingStep, error: ParamoError) -> None:
         """Prepares the job and the model for the step after a failed one."""
@@ -305,7 +340,8 @@ class Steps:
         # the steps that follow.
         is_passed = bool(self._pending) or (
             error.applied == "partly"
-            and isinstance(error, (InvalidArgument, NotFound)))
+            and isinstance(error, (InvalidArgument, NotFound))
+        )
         if pushes and is_passed and not pending.is_acknowledged:
             error.hint = "; ".join(filter(None, (error.hint, _LOST)))
         elif error.applied in ("partly", "unknown"):

@@ -41,7 +41,9 @@ class TableSet:
         optimizer: torch.optim.Optimizer,
         names: Mapping[Rows, str],
     ) -> None:
-        self._cluster, self._optimizer, self.names = cluster, optimizer, names
+        self._cluster = cluster
+        self._optimizer = optimizer
+        self.names = names
         self._owner = weakref.ref(self)
         self.adopted: list[Rows] = []
         self.winner: Winner | None = None
@@ -57,7 +59,8 @@ class TableSet:
 
     def take_role(self, role: Role) -> None:
         """Called before the start, which may already create tables."""
-        self.role, held = role, self.groups()
+        held = self.groups()
+        self.role = role
         for rows in held.keys() | self.names.keys():
             if rows in held or rows.owner() is None:
                 if rows.role.model == role.model:

@@ -68,7 +68,8 @@ def _add_shares(
     for index, weight in enumerate(weights):
         if weight.sent_share:
             weight.graph_inputs = ()
-        share, weight.sent_share = weight.share, None
+        share = weight.share
+        weight.sent_share = None
         if (
             weight.held is not None
             or weight.shown is not None
@@ -79,7 +80,8 @@ def _add_shares(
             terms.append((weight, weight.planned.keys, rows))
         else:
             shares[index] = share
-    indices, found = list(shares), list(shares.values())
+    indices = list(shares)
+    found = list(shares.values())
     for earlier, positions in by_group(found).items():
         members = [x[1] for i in positions if (x := found[i])]
         partners = [indices[i] for i in positions]
@@ -133,7 +135,8 @@ def sums(groups: Sequence[Sequence[Sparse]]) -> list[Sparse]:
         [results[index][1] for index in merged],
     )
     for index, inverse in zip(merged, inverses, strict=True):
-        keys, first = merged[index][0], results[index][1]
+        keys = merged[index][0]
+        first = results[index][1]
         dtype = torch.promote_types(first.dtype, groups[index][-1][1].dtype)
         total = first.new_zeros(len(keys), first.shape[1], dtype=dtype)
         # One at a time, because a device adds equal indices in any order.

@@ -30,7 +30,8 @@ def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
     if not (new := {x: moments[x] for x in groups if x.table is None}):
         return
     cluster = next(iter(new)).cluster
-    team, unbound = team_of(cluster), list(new)
+    team = team_of(cluster)
+    unbound = list(new)
     if team.is_rejoining:
         _join(cluster, {x: new.pop(x) for x in unbound if x.target.find()})
     if new:

@@ -140,11 +140,13 @@ def check_rows(rows: Rows, entries: dict[str, Any], is_training: bool) -> None:
         return
     if "snapshot" not in entries:
         keys, values = inline_rows(entries)
-        count, shape = len(keys), values.shape
+        count = len(keys)
+        shape = values.shape
         fits = "weight" not in entries or count == rows.count
     elif saved := SavedTable.decode(entries["snapshot"]):
         found = saved.describe()
-        count, shape = found.rows, torch.Size([found.rows, found.dim])
+        count = found.rows
+        shape = torch.Size([found.rows, found.dim])
         fits = count <= (rows.count or 0)
     else:
         return
@@ -309,7 +311,8 @@ def _assign_all(
 ) -> None:
     """Deletes the other rows last, so that a refusal loses none. Only under
     max_rows must they first make room for the new rows."""
-    table, keeps_moments = rows.source(), _keeps_later_moments(rows)
+    table = rows.source()
+    keeps_moments = _keeps_later_moments(rows)
 
     def delete_others() -> None:
         for batch in table.scan():

@@ -30,37 +30,52 @@ class RowChecks:
         """Whether the last step had another entry; see `check_step`."""
         return self._state is not None and self._state[0] is not state
 
-    def check_step(self, state: dict[str, Any], rule: Rule,
-                   group: translate.Group) -> None:
+    def check_step(
+        self, state: dict[str, Any], rule: Rule, group: translate.Group
+    ) -> None:
         """Checks a step of a table that has the optimizer's rule.
 
         `state` is the weight's entry in the optimizer's state. No step
         changes it, so a change is an attempt to reset or load the moments.
         """
-        writes = sum(private.version(x) for x in state.values()
-                     if isinstance(x, Tensor))
-        earlier, self._state = self._state, (state, writes)
+        writes = sum(
+            private.version(x) for x in state.values() if isinstance(x, Tensor)
+        )
+        earlier = self._state
+        self._state = (state, writes)
         self.knows_state = True
-        if earlier and rule.name != "sgd" and (earlier[0] is not state
-                                               or earlier[1] != writes):
-            warn(f"{self._name} keeps its moments on the servers although the "
-                 f"optimizer or its state was replaced; {RESET_MOMENTS}")
-        if (not self._warned_of_rule
-                and translate.updates_unused_rows(rule, group)):
+        if (
+            earlier
+            and rule.name != "sgd"
+            and (earlier[0] is not state or earlier[1] != writes)
+        ):
+            warn(
+                f"{self._name} keeps its moments on the servers although the "
+                f"optimizer or its state was replaced; {RESET_MOMENTS}"
+            )
+        if not self._warned_of_rule and translate.updates_unused_rows(
+            rule, group
+        ):
             self._warned_of_rule = True
-            warn(f"{self._name}: moments and weight decay advance only in the "
-                 "rows that a step uses" + (
-                     ", and the bias correction counts each row's own steps"
-                     if rule.name in translate.COUNTING else "")
-                 + ". To accept this, pass rule=, or name torch.nn's module "
-                 "in tables=. Otherwise keep that module as a dense parameter")
+            warn(
+                f"{self._name}: moments and weight decay advance only in the "
+                "rows that a step uses"
+                + (
+                    ", and the bias correction counts each row's own steps"
+                    if rule.name in translate.COUNTING
+                    else ""
+                )
+                + ". To accept this, pass rule=, or name torch.nn's module "
+                "in tables=. Otherwise keep that module as a dense parameter"
+            )
 
     def accept_rule(self) -> None:
         """The program knows that only the rows in use advance."""
         self._warned_of_rule = True
 
     def moments_loaded(self) -> None:
-        self._state, self.knows_state = None, False
+        self._state = None
+        self.knows_state = False
 
     def watch(self, saved: Tensor | None) -> None:
         """Holds the rows of a state_dict until the next `check_saved`."""
@@ -76,17 +91,22 @@ class RowChecks:
     def check_saved(self) -> None:
         """Reports a change to a copy that the program takes for the rows."""
         if self._shared is not None:
-            value, version = self._shared[0](), self._shared[1]
+            value = self._shared[0]()
+            version = self._shared[1]
             if value is not None and private.version(value) != version:
                 self._shared = None
                 raise invalid(
                     f"the tensor assigned to the `data` of {self._name} has "
                     "changed, but the table holds a copy of it",
-                    "assign it again, or change the weight itself")
-        saved, self._saved = self._saved, None
+                    "assign it again, or change the weight itself",
+                )
+        saved = self._saved
+        self._saved = None
         if saved and _checksum(saved[0]) != saved[1]:
-            warn(f"state_dict() holds a copy of {self._name}, so modifying it "
-                 "does not change the rows; pass it to load_state_dict")
+            warn(
+                f"state_dict() holds a copy of {self._name}, so modifying it "
+                "does not change the rows; pass it to load_state_dict"
+            )
 
 
 def _checksum(rows: Tensor) -> int:

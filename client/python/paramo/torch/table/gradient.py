@@ -23,7 +23,8 @@ class RowGradient:
 
     def __init__(self, source: TableSource) -> None:
         self.handle: TableWeight = TableWeight.of(
-            source, torch.float32, torch.device("cpu")).requires_grad_()
+            source, torch.float32, torch.device("cpu")
+        ).requires_grad_()
 
     def get(self) -> Sparse | None:
         held = self.handle.gradient()
@@ -39,14 +40,19 @@ class RowGradient:
             self.handle.clear_gradient()
         else:
             self.handle.gradient()  # drops what autograd has left
-            self.handle.replace_gradient(value[0],
-                                         value[1].to(self.handle.device))
+            self.handle.replace_gradient(
+                value[0], value[1].to(self.handle.device)
+            )
 
     def modified(self) -> bool:
         """Returns whether the gradient was changed after the backward pass."""
         held = self.handle.gradient()
-        return (held is not None and not held.is_sent and held.changed
-                and bool(held.values.any()))
+        return (
+            held is not None
+            and not held.is_sent
+            and held.changed
+            and bool(held.values.any())
+        )
 
 
 class Collected(NamedTuple):
@@ -102,8 +108,11 @@ def _outside_groups(gradients: Sequence[RowGradient]) -> list[int]:
     autograd has given a gradient."""
     weights = [x.handle for x in gradients]
     dense = list(map(private.PlainTensor.grad.__get__, weights))
-    return [i for i, x in enumerate(weights) if x.held is not None
-            or x.shown is not None or dense[i] is not None]
+    return [
+        i
+        for i, x in enumerate(weights)
+        if x.held is not None or x.shown is not None or dense[i] is not None
+    ]
 
 
 def get_all(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
@@ -122,15 +131,18 @@ def on_host(gradients: Sequence[RowGradient]) -> list[Sparse | None]:
 
 def all_finite(tensors: Sequence[Tensor]) -> bool:
     """Waits once for a device."""
-    return all(tensors[i].isfinite().all()
-               for i in foreach.may_be_infinite(tensors))
+    return all(
+        tensors[i].isfinite().all() for i in foreach.may_be_infinite(tensors)
+    )
 
 
 def by_name(tables: Mapping[str, RowGradient]) -> dict[str, Sparse | None]:
     """Returns host tensors with memory of their own, to send to peers."""
     found = on_host(list(tables.values()))
-    return {name: (x[0], x[1].clone()) if x else _without_rows(own)
-            for (name, own), x in zip(tables.items(), found, strict=True)}
+    return {
+        name: (x[0], x[1].clone()) if x else _without_rows(own)
+        for (name, own), x in zip(tables.items(), found, strict=True)
+    }
 
 
 def _without_rows(gradient: RowGradient) -> Sparse | None:
@@ -138,24 +150,31 @@ def _without_rows(gradient: RowGradient) -> Sparse | None:
     if (held := gradient.handle.held) is None or held.is_sent:
         return None
     shape = 0, held.values.shape[1]
-    return (held.keys[:0].clone(),
-            torch.empty(shape, dtype=torch.float32, device="cpu"))
+    return (
+        held.keys[:0].clone(),
+        torch.empty(shape, dtype=torch.float32, device="cpu"),
+    )
 
 
-def set_means(tables: Mapping[str, RowGradient],
-              ranks: Sequence[Mapping[str, Sparse | None]],
-              weights: Sequence[float]) -> None:
+def set_means(
+    tables: Mapping[str, RowGradient],
+    ranks: Sequence[Mapping[str, Sparse | None]],
+    weights: Sequence[float],
+) -> None:
     """Sets the weighted mean of the workers' results of `by_name`."""
     groups = {}
     for name, gradient in tables.items():
-        if parts := [(x[0], x[1].cpu() * (weights[index] / sum(weights)))
-                     for index, rank in enumerate(ranks)
-                     if (x := rank.get(name))]:
+        if parts := [
+            (x[0], x[1].cpu() * (weights[index] / sum(weights)))
+            for index, rank in enumerate(ranks)
+            if (x := rank.get(name))
+        ]:
             groups[gradient] = parts
         elif gradient.get() is not None:  # zeros stay, as in PyTorch
             gradient.set(None)
     means = accumulate.sums(list(groups.values()))
-    placed = accumulate.place([rows for _, rows in means],
-                              [gradient.handle for gradient in groups])
+    placed = accumulate.place(
+        [rows for _, rows in means], [gradient.handle for gradient in groups]
+    )
     for gradient, (keys, _), rows in zip(groups, means, placed, strict=True):
         gradient.set((keys, rows))

@@ -39,7 +39,9 @@ class GroupGradient:
     def __init__(
         self, plans: _core.KeyPlans, tables: list[Table], values: Tensor
     ) -> None:
-        self.plans, self.tables, self.values = plans, tables, values
+        self.plans = plans
+        self.tables = tables
+        self.values = values
         self._is_lent = False
 
     @functools.cached_property
@@ -58,7 +60,8 @@ class GroupGradient:
         with torch.inference_mode(False):
             self.values = _moved(self.values, device)
             if self._is_lent:
-                self.values, self._is_lent = self.values.clone(), False
+                self.values = self.values.clone()
+                self._is_lent = False
             keys = np.frombuffer(self.plans.keys(index), np.int64)
             planned = PlannedKeys(
                 torch.from_numpy(keys), self.tables[index], self.plans, index
@@ -100,7 +103,8 @@ class GroupGradient:
         """Returns a new group, in which member i of `earlier` is added to
         member `partners[i]` of this group."""
         plans, places = earlier.plans.unite(partners, self.plans)
-        device, count = self.values.device, len(earlier.values)
+        device = self.values.device
+        count = len(earlier.values)
         host = torch.from_numpy(np.frombuffer(places, np.int64))
         [rows] = transfer.upload_all([host], device)
         total = self.values.new_zeros(plans.bounds()[-1], self.values.shape[1])

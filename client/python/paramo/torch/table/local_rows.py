@@ -36,7 +36,8 @@ class LocalRows:
         self.staged = self.pending = None
 
     def take(self) -> Sparse | None:
-        staged, self.staged = self.staged, None
+        staged = self.staged
+        self.staged = None
         return staged
 
     def add(self, keys: Tensor, values: Tensor) -> None:
@@ -48,7 +49,8 @@ class LocalRows:
         self.staged = keys, values[order]
 
     def keep_only_padding(self) -> None:
-        self.staged, self.is_whole = None, False
+        self.staged = None
+        self.is_whole = False
         if self.padding is not None:
             key, row = self.padding
             self.staged = torch.tensor([key], device="cpu"), row[None]
@@ -76,7 +78,8 @@ class LocalRows:
         self, table: Table, keys: Tensor, rows: Tensor, key: int, row: Tensor
     ) -> None:
         if table is not self._table:
-            self._table, self._expires = table, False
+            self._table = table
+            self._expires = False
         if len(places := (keys.cpu().numpy() == key).nonzero()[0]) == 0:
             return
         # The table may be altered at any time; a changed row is the sign.

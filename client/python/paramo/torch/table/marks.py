@@ -19,7 +19,8 @@ from paramo.torch.messages import warn
 from paramo.torch.names import find_table
 from paramo.torch.table import model_load
 
-LOAD_SEED, MOMENTS_SEED = 1, 2
+LOAD_SEED = 1
+MOMENTS_SEED = 2
 
 
 def mark_name(table: str) -> str:
@@ -88,7 +89,8 @@ class Load:
     """
 
     def __init__(self, cluster: Cluster, table: str, seed: int) -> None:
-        self._cluster, self._seeds = cluster, {mark_name(table): seed}
+        self._cluster = cluster
+        self._seeds = {mark_name(table): seed}
         self.has_begun = self.is_own = self._is_new = False
 
     def begin(self) -> None:
@@ -130,7 +132,8 @@ class WriteCheck:
 
     def forget(self) -> None:
         """Forgets all marks when other tables replace the known tables."""
-        self._marked, self._finished = {}, set()
+        self._marked = {}
+        self._finished = set()
 
     def check_step(self) -> None:
         """Raises FailedPrecondition if a table is incomplete."""
@@ -156,7 +159,8 @@ class WriteCheck:
         if seed == MOMENTS_SEED and whole and whole.has_weights:
             seed = LOAD_SEED  # the weights belong to the same load
         load = Load(self.cluster, table, seed)
-        earlier, self._finished = self._finished, set()
+        earlier = self._finished
+        self._finished = set()
         try:
             yield load
         finally:

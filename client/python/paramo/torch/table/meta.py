@@ -134,7 +134,8 @@ class _Writes(private.TorchDispatchMode):
 
     def __init__(self, module: Any) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
-        self._weight, self._padding_idx = module.weight, module.padding_idx
+        self._weight = module.weight
+        self._padding_idx = module.padding_idx
         self.initializer: rules.Initializer | None = None
 
     def __torch_dispatch__(

@@ -44,7 +44,8 @@ class ModelLoad:
         self._held: set[Any] = set()  # the `WriteCheck` of each written part
         # These three describe a call of PyTorch that `join` has found.
         self._errors: list[str] | None = None
-        self._is_strict, self._hooks = True, contextlib.ExitStack()
+        self._is_strict = True
+        self._hooks = contextlib.ExitStack()
 
     def __enter__(self) -> ModelLoad:
         self._token = running.set(self)
@@ -99,9 +100,11 @@ class ModelLoad:
         load = _unfinished.get(module := call["self"])
         if load is None or load._errors is not errors:
             load = _unfinished[module] = ModelLoad._begin(module)
-            load._errors, load._parameters = errors, ()
+            load._errors = errors
+            load._parameters = ()
             if errors is not None:
-                state, load._is_strict = call["state_dict"], call["strict"]
+                state = call["state_dict"]
+                load._is_strict = call["strict"]
                 load.has_dense = check_state(module, state, load._is_strict)
         token = running.set(load)
         try:
@@ -135,8 +138,10 @@ class ModelLoad:
         if load := _unfinished.get(module):
             if not (load._errors or (load._is_strict and any(keys))):
                 with ModelLoad(module.parameters()) as commit:
-                    commit._held, commit.uploads = load._held, load.uploads
-            load._held, load.uploads = set(), []
+                    commit._held = load._held
+                    commit.uploads = load.uploads
+            load._held = set()
+            load.uploads = []
 
     def _drop_marks(self, loaded: set[Tensor]) -> None:
         """Waits for the next upload if the servers lack a loaded parameter."""

@@ -55,7 +55,8 @@ def save_in_fixed_keys(rows: Rows) -> dict[str, Any]:
     """Returns the result of `save` under the keys that PyTorch's own state
     would have; see `checkpoint.in_one_entry`."""
     table = rows.source()
-    shape, row = torch.Size([1, rows.dim]), table.read([0]).state
+    shape = torch.Size([1, rows.dim])
+    row = table.read([0]).state
     names = list(translate.to_torch(table.rule, table.rule_params, row, shape))
     state: dict[str, Any] = save(rows)
     rows.checks.saved_rows.note_moments()
@@ -79,7 +80,8 @@ def unpack(data: Tensor) -> dict[str, Any]:
 
 def check(rows: Rows, state: dict[str, Any]) -> None:
     """Raises InvalidArgument unless `load` can take this state."""
-    state, table = _unpacked(state), rows.source()
+    state = _unpacked(state)
+    table = rows.source()
     if not table.slots or state.keys() & {"omitted", "snapshot"}:
         return
     count = next((len(x) for x in state.values() if np.ndim(x)), 0)
@@ -169,9 +171,11 @@ def _read(rows: Rows) -> dict[str, Tensor] | None:
     """Returns the moments in PyTorch's format if that format loses nothing, or
     else the slots and steps by key. Returns None if the rows exceed 1 GiB."""
     table = rows.source()
-    batches, size = [], 0
+    batches = []
+    size = 0
     for batch in table.scan(state=True) if table.slots else ():
-        keys, steps = batch.keys.view("int64"), batch.state["step"]
+        keys = batch.keys.view("int64")
+        steps = batch.state["step"]
         batches.append(
             {"keys": keys, **batch.state, "step": steps.astype("int64")}
         )
@@ -206,7 +210,8 @@ def _write(rows: Rows, state: dict[str, Any]) -> None:
             chosen = loaded_rows.has_moments(table, old) | (old["step"] > 0)
             zeros = row_ages.counters_of(table, old) | zeros
             zeros = {name: x[chosen] for name, x in zeros.items()}
-            keys, values = keys[chosen], values[chosen]
+            keys = keys[chosen]
+            values = values[chosen]
         table.assign(keys, values, zeros)
     if "keys" in state:
         ids = state["keys"]

@@ -25,7 +25,8 @@ def wrap() -> None:
 
 @functools.cache
 def _wrap_once(saver: Any, loader: Any) -> None:
-    set_up_save, set_up_load = saver.set_up_planner, loader.set_up_planner
+    set_up_save = saver.set_up_planner
+    set_up_load = loader.set_up_planner
 
     @functools.wraps(set_up_save)
     def check(self: Any, state_dict: Any, *args: Any, **kw: Any) -> None:
@@ -39,4 +40,5 @@ def _wrap_once(saver: Any, loader: Any) -> None:
         templates.fit(state_dict, metadata)
         set_up_load(self, state_dict, metadata, *args, **kw)
 
-    saver.set_up_planner, loader.set_up_planner = check, fit
+    saver.set_up_planner = check
+    loader.set_up_planner = fit

@@ -25,7 +25,8 @@ class Pusher:
     """
 
     def __init__(self, rule: Rule | None, step_count: StepCount) -> None:
-        self.rule, self.has_own_rule = rule, rule is not None
+        self.rule = rule
+        self.has_own_rule = rule is not None
         self.step_count = step_count
         self._followed: Optimizer | None = None
         self.first_lr = 0.0
@@ -39,7 +40,8 @@ class Pusher:
 
     def follow(self, optimizer: Optimizer) -> None:
         """Takes the place of an optimizer that steps in the backward pass."""
-        self._followed, self.has_own_rule = optimizer, True
+        self._followed = optimizer
+        self.has_own_rule = True
         group = optimizer.param_groups[0]
         self.rule = translate.table_rule_of(optimizer, group)
 

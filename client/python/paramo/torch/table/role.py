@@ -28,7 +28,8 @@ class Role:
     is_detached = False
 
     def __init__(self, cluster: Cluster, model: str = "") -> None:
-        self.model, self.sharing = model, sharing.Sharing(cluster, model)
+        self.model = model
+        self.sharing = sharing.Sharing(cluster, model)
 
     @property
     def steps(self) -> int:

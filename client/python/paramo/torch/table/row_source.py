@@ -60,7 +60,8 @@ class TableRows(TableSource):
     """
 
     def __init__(self, rows: Owner) -> None:
-        self._rows, self.name = weakref.ref(rows), rows.spec.declared
+        self._rows = weakref.ref(rows)
+        self.name = rows.spec.declared
         self.count = rows.count
         self.shape = (rows.count, rows.dim) if rows.count else (1, 1)
         self.is_exact = bool(rows.count)
@@ -107,7 +108,8 @@ class TableRows(TableSource):
     def rebind(self, tensor: Virtual, value: Tensor) -> None:
         if not isinstance(tensor, TableWeight):
             raise view_refuses_data()
-        rows, new = self.rows, TableRows(self.rows)
+        rows = self.rows
+        new = TableRows(self.rows)
         is_view = isinstance(value, Virtual)
         source = getattr(value, "source", None)
         if isinstance(source, TableRows) and value.is_contiguous():
@@ -122,7 +124,9 @@ class TableRows(TableSource):
             before = self.read(keys, for_write=True)
             after = before.clone().copy_(value)
         self.write_changes("data", keys, after, (after != before).any(1))
-        tensor.source, new._copy, self._copy = new, None, before
+        tensor.source = new
+        new._copy = None
+        self._copy = before
         rows.checks.watch_data(None if is_view else value)
 
     def stand_in(self) -> Tensor:

@@ -37,7 +37,8 @@ from paramo.torch.tensor.virtual import Virtual
 
 # All live tables, by the id of their weight.
 by_handle: weakref.WeakValueDictionary[int, Rows] = (
-    weakref.WeakValueDictionary())
+    weakref.WeakValueDictionary()
+)
 _numbers = itertools.count()
 
 
@@ -50,8 +51,10 @@ def all_rows() -> list[Rows]:
 
 def are_unused(moments: Mapping[str, Any]) -> bool:
     """Returns whether an optimizer has only created them for the weight."""
-    return any(isinstance(x, Virtual) or getattr(x, "shape", ()) == (1, 1)
-               for x in moments.values())
+    return any(
+        isinstance(x, Virtual) or getattr(x, "shape", ()) == (1, 1)
+        for x in moments.values()
+    )
 
 
 class Staged(NamedTuple):
@@ -86,18 +89,29 @@ class Rows:
             and the part of a checkpoint that has not yet used it.
     """
 
-    def __init__(self, cluster: Cluster, spec: TableSpec, rule: Rule | None,
-                 options: dict[str, Any], winner: Winner | None = None) -> None:
-        self.cluster, self.spec, self.winner = cluster, spec, winner
-        self.dim, self.count = spec.dim, spec.count
+    def __init__(
+        self,
+        cluster: Cluster,
+        spec: TableSpec,
+        rule: Rule | None,
+        options: dict[str, Any],
+        winner: Winner | None = None,
+    ) -> None:
+        self.cluster = cluster
+        self.spec = spec
+        self.winner = winner
+        self.dim = spec.dim
+        self.count = spec.count
         target = Target(cluster, spec, options)
-        self.target, self.local = target, LocalRows()
+        self.target = target
+        self.local = LocalRows()
         self.pusher = Pusher(rule, StepCount(cluster, lambda: target.name))
         self.gradient = RowGradient(TableRows(self))
         self.checks = RowChecks(spec.declared)
         self.write_check = WriteCheck(cluster)
         self._writes = WeightWrites(self.write_check)
-        self.number, self.ref = next(_numbers), weakref.ref(self)
+        self.number = next(_numbers)
+        self.ref = weakref.ref(self)
         self._back(Staged())
         self.owner: Callable[[], Any] = lambda: None
         self.role = Role(cluster)
@@ -113,17 +127,28 @@ class Rows:
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Rows:
         stored = self.stored()  # raises for a served version, which has no seed
-        pusher, handle = self.pusher, self.gradient.handle
+        pusher = self.pusher
+        handle = self.gradient.handle
         spec = dataclasses.replace(
-            self.spec, declared=self.target.helper_name("copy"), is_copy=True,
-            is_numbered=False, unscaled=False, is_derived=False)
-        other = Rows(self.cluster, spec,
-                     pusher.rule if pusher.has_own_rule else None,
-                     {**self.target.options, "seed": self.seed})
-        other.local.staged, other.local.padding = stored, self.local.padding
+            self.spec,
+            declared=self.target.helper_name("copy"),
+            is_copy=True,
+            is_numbered=False,
+            unscaled=False,
+            is_derived=False,
+        )
+        other = Rows(
+            self.cluster,
+            spec,
+            pusher.rule if pusher.has_own_rule else None,
+            {**self.target.options, "seed": self.seed},
+        )
+        other.local.staged = stored
+        other.local.padding = self.local.padding
         other.store = self.store
         memo[id(handle)] = other.gradient.handle.requires_grad_(
-            handle.requires_grad)
+            handle.requires_grad
+        )
         return other
 
     @property
@@ -140,7 +165,8 @@ class Rows:
         cluster's dense layers would not follow the table of a run that has
         ended."""
         is_detached = self.role.is_detached and not (
-            self.spec.pushes_in_backward or self.owner())
+            self.spec.pushes_in_backward or self.owner()
+        )
         return self.table is not None and not (self.is_closed or is_detached)
 
     def take_over(self, weight: Tensor) -> None:
@@ -151,7 +177,8 @@ class Rows:
 
     def drive(self, owner: Callable[[], Any], winner: Winner | None) -> None:
         """Gives it to an optimizer, whose `winner` is the default."""
-        self.owner, self.winner = owner, self.winner or winner
+        self.owner = owner
+        self.winner = self.winner or winner
 
     def release(self, closes: bool = False) -> None:
         """Takes it from its optimizer."""
@@ -190,7 +217,8 @@ class Rows:
 
     def take_load(self) -> bool:
         """Returns whether rows were loaded since the last step or call."""
-        loaded, self.was_loaded = self.was_loaded, False
+        loaded = self.was_loaded
+        self.was_loaded = False
         return loaded
 
     def redirect(self, name: str) -> None:
@@ -212,7 +240,8 @@ class Rows:
         """Returns whether its table has been dropped, renamed or restored."""
         if self.table is None:
             return False
-        found, own = self.target.find(), self.table._core.info["id"]
+        found = self.target.find()
+        own = self.table._core.info["id"]
         return found is None or found._core.info["id"] != own
 
     def serve(self, table: Table, reader: Table) -> None:
@@ -223,8 +252,10 @@ class Rows:
 
     def check_writable(self) -> None:
         if self.is_served:
-            raise invalid(f"{self.name} was opened read-only by attach",
-                          "load or train a model that is not attached")
+            raise invalid(
+                f"{self.name} was opened read-only by attach",
+                "load or train a model that is not attached",
+            )
 
     def source(self) -> Table:
         """Returns the table that lookups read."""
@@ -257,8 +288,9 @@ class Rows:
     def create(self, moments: dict[str, Any] | None = None) -> Table:
         """Opens the table and, unless it resumes, uploads the staged rows."""
         marks = Marks(self.cluster, self.name)
-        replaces = (self.name in marks.tables
-                    and upload.replaces_table(self, moments, marks))
+        replaces = self.name in marks.tables and upload.replaces_table(
+            self, moments, marks
+        )
         if replaces:
             self.check_replaceable()
             check_options(self.cluster, [self.target])
@@ -271,11 +303,17 @@ class Rows:
         return table
 
     @contextlib.contextmanager
-    def uploading(self, table: Table, resumes: bool, has_rows: bool,
-                  moments: dict[str, Any] | None,
-                  edits: Edits) -> Iterator[None]:
+    def uploading(
+        self,
+        table: Table,
+        resumes: bool,
+        has_rows: bool,
+        moments: dict[str, Any] | None,
+        edits: Edits,
+    ) -> Iterator[None]:
         """Binds the table, unless the block fails to send the `edits`."""
-        staged, backing = self.local.staged, self._backing
+        staged = self.local.staged
+        backing = self._backing
         self._back(Bound(table))
         try:
             self._note_rows(resumes)
@@ -292,12 +330,19 @@ class Rows:
                 if moments and not has_moments and len(keys) != self.count:
                     moments = {
                         name: x.to_dense()[keys] if getattr(x, "ndim", 0) else x
-                        for name, x in moments.items()}
+                        for name, x in moments.items()
+                    }
                 write = upload.complete if has_rows else edits.assign
                 write(
-                    table, key_array(keys), array(values),
-                    None if has_moments else translate.from_torch(
-                        table.rule, moments or {}, values.shape))
+                    table,
+                    key_array(keys),
+                    array(values),
+                    None
+                    if has_moments
+                    else translate.from_torch(
+                        table.rule, moments or {}, values.shape
+                    ),
+                )
             yield
         except BaseException:
             self.local.staged = staged
@@ -306,8 +351,9 @@ class Rows:
         self.local.clear()
         self.is_preloaded = False
 
-    def take_rule(self, optimizer: torch.optim.Optimizer,
-                  group: Group) -> dict[str, Any] | None:
+    def take_rule(
+        self, optimizer: torch.optim.Optimizer, group: Group
+    ) -> dict[str, Any] | None:
         """Prepares it for an optimizer. Returns the moments to upload."""
         self.check_writable()
         self.is_closed = False
@@ -326,8 +372,9 @@ class Rows:
         """
         is_undecided = for_write and self._backing.table is None
         table = self.target.blank() if is_undecided else self.source()
-        return self.overlay(keys, torch.from_numpy(
-            table.pull(key_array(keys), codec="f32")))
+        return self.overlay(
+            keys, torch.from_numpy(table.pull(key_array(keys), codec="f32"))
+        )
 
     def overlay(self, keys: Tensor, rows: Tensor) -> Tensor:
         """Replaces pulled rows with those that only this process has."""
@@ -357,7 +404,8 @@ class Rows:
         table. They are its only rows."""
         if not self.is_closed:
             self.is_preloaded |= self.winner is not Winner.LOCAL or bool(
-                self.table)
+                self.table
+            )
         self._unbind(self.target.blank() if self.is_closed else None)
         self.winner = None if self.is_closed else Winner.LOCAL
         self.local.clear()
@@ -366,8 +414,9 @@ class Rows:
         else:
             self.local.staged = loaded
 
-    def write(self, keys: Tensor, values: Tensor,
-              result: Result | None = None) -> None:
+    def write(
+        self, keys: Tensor, values: Tensor, result: Result | None = None
+    ) -> None:
         """Sets some rows; before the first step, the rows to start from.
 
         Args:
@@ -378,14 +427,15 @@ class Rows:
         if (table := self.table) and self.local.staged is None:
             whole = result or Result(None, keys, values)
             team_of(self.cluster).assign(
-                lambda: self._writes.assign(table, keys, values, whole))
+                lambda: self._writes.assign(table, keys, values, whole)
+            )
             self.last_snapshot = None
         elif not self._ignores_initial_rows():
             self.local.add(keys, values)
 
     def stage_first(self, weight: Tensor) -> None:
         """Starts the rows from key 0 on with `weight`, [n, dim]."""
-        weight = weight[:self.count].float()
+        weight = weight[: self.count].float()
         self.write(torch.arange(len(weight), device="cpu"), weight)
 
     def set_init(self, init: Initializer) -> bool:
@@ -402,16 +452,19 @@ class Rows:
         self.last_snapshot = None
 
     def _back(self, backing: Staged | Bound | Served) -> None:
-        self._backing, self.is_served = backing, type(backing) is Served
+        self.is_served = type(backing) is Served
+        self._backing = backing
         self.table = None if type(backing) is Staged else backing.table
 
-    def _load_snapshots(self, table: Table,
-                        moments: dict[str, Any] | None) -> bool:
+    def _load_snapshots(
+        self, table: Table, moments: dict[str, Any] | None
+    ) -> bool:
         """Fills a new table from the snapshots that the program has loaded.
 
         Returns whether they have given it moments.
         """
-        part, pending = Part.VALUES, self.local.pending
+        part = Part.VALUES
+        pending = self.local.pending
         if self.pusher.has_sparse_adam:
             self.pusher.step_count.open()
         if pending:
@@ -420,8 +473,9 @@ class Rows:
             saved.load(table, part := Part.MOMENTS)
         return part is not Part.VALUES
 
-    def _add_missing(self, table: Table, keys: Tensor, values: Tensor,
-                     edits: Edits) -> None:
+    def _add_missing(
+        self, table: Table, keys: Tensor, values: Tensor, edits: Edits
+    ) -> None:
         """Uploads the rows by which a vocabulary has grown, or that a limit
         has dropped. Under max_rows they would displace the trained rows."""
         probes = keys[-1:].tolist() + list((self.local.padding or ())[:1])
@@ -442,8 +496,10 @@ class Rows:
     def _ignores_initial_rows(self) -> bool:
         source = None if self.table else self._backing.table
         if resumes := source is not None and source.name == self.name:
-            warn(f"{self.name} resumes from the cluster's rows, so this write "
-                 "before the first step is ignored; use load_state_dict")
+            warn(
+                f"{self.name} resumes from the cluster's rows, so this write "
+                "before the first step is ignored; use load_state_dict"
+            )
         return resumes
 
     def _note_rows(self, found: bool) -> bool:
@@ -453,8 +509,13 @@ class Rows:
         return found
 
     def _warn_of_similar_tables(self) -> None:
-        if names := [x["name"] for x in self.cluster.tables()
-                     if x["name"].endswith(f".rows.{self.name}")]:
-            warn(f"the cluster has no table {self.name!r} to resume, so all "
-                 f"rows have initial values. It has {', '.join(names)}; to "
-                 "read a model that distribute trains, call attach")
+        if names := [
+            x["name"]
+            for x in self.cluster.tables()
+            if x["name"].endswith(f".rows.{self.name}")
+        ]:
+            warn(
+                f"the cluster has no table {self.name!r} to resume, so all "
+                f"rows have initial values. It has {', '.join(names)}; to "
+                "read a model that distribute trains, call attach"
+            )

@@ -57,7 +57,8 @@ class SavedRows:
         self._has_new_moments = True
 
     def note_load(self) -> None:
-        self._expects_load, self._is_current = False, True
+        self._expects_load = False
+        self._is_current = True
 
     def check_lookup(self) -> None:
         if self._expects_load:

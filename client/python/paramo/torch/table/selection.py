@@ -34,11 +34,17 @@ def plain_names(model: nn.Module) -> dict[str, str]:
     names = {"": ""}
     for path in list(modules)[1:]:
         parent, _, own = path.rpartition(".")
-        hidden = own == private.COMPILED or (
-            own == "module" and isinstance(modules[parent], wrappers)) or (
-            own == private.RECOMPUTED and _HIDES_CHILD in vars(modules[parent]))
-        names[path] = (names[parent] if hidden
-                       else f"{names[parent]}.{own}".lstrip("."))
+        hidden = (
+            own == private.COMPILED
+            or (own == "module" and isinstance(modules[parent], wrappers))
+            or (
+                own == private.RECOMPUTED
+                and _HIDES_CHILD in vars(modules[parent])
+            )
+        )
+        names[path] = (
+            names[parent] if hidden else f"{names[parent]}.{own}".lstrip(".")
+        )
     return names
 
 
@@ -63,8 +69,11 @@ def parameter_names(model: nn.Module) -> dict[Tensor, str]:
 def embedding_names(model: nn.Module) -> dict[Any, str]:
     """Returns the name of each embedding and table, without wrappers."""
     plain = plain_names(model)
-    return {module: plain[path] for path, module in model.named_modules()
-            if isinstance(module, _PLAIN)}
+    return {
+        module: plain[path]
+        for path, module in model.named_modules()
+        if isinstance(module, _PLAIN)
+    }
 
 
 def embeddings(model: nn.Module) -> Iterator[tuple[str, Any]]:
@@ -92,8 +101,11 @@ def obstacle(module: Any, uses: Counter[Tensor]) -> str | None:
     return None
 
 
-def _named(tables: Tables, names: Mapping[Any, str],
-           obstacles: Mapping[Any, str | None]) -> list[nn.Module]:
+def _named(
+    tables: Tables,
+    names: Mapping[Any, str],
+    obstacles: Mapping[Any, str | None],
+) -> list[nn.Module]:
     """Returns the embeddings that `tables` names or that its modules contain.
 
     Raises:
@@ -107,61 +119,90 @@ def _named(tables: Tables, names: Mapping[Any, str],
             if reason := obstacles.get(module):
                 raise invalid(
                     f"{names[module]!r} cannot be a table, because {reason}",
-                    "leave it out of tables=")
+                    "leave it out of tables=",
+                )
     return chosen
 
 
-def matching(item: Any, names: Mapping[Any, str], argument: str,
-             noun: str) -> list[nn.Module]:
+def matching(
+    item: Any, names: Mapping[Any, str], argument: str, noun: str
+) -> list[nn.Module]:
     """Returns those of `names` that a pattern names or a module contains.
 
     Raises:
         InvalidArgument: `item`, which is part of `argument`, matches no `noun`.
     """
     if isinstance(item, str):
-        found = [x for x, name in names.items()
-                 if fnmatchcase(name, item) or fnmatchcase(name, f"{item}.*")]
+        found = [
+            x
+            for x, name in names.items()
+            if fnmatchcase(name, item) or fnmatchcase(name, f"{item}.*")
+        ]
     else:
-        found = [x for x in names
-                 if isinstance(item, nn.Module) and x in item.modules()]
+        found = [
+            x
+            for x in names
+            if isinstance(item, nn.Module) and x in item.modules()
+        ]
     if not found:
         label = repr(item) if isinstance(item, str) else type(item).__name__
-        raise invalid(f"{argument} has {label}, which names no {noun}",
-                      "use one of " + ", ".join(map(repr, names.values())))
+        raise invalid(
+            f"{argument} has {label}, which names no {noun}",
+            "use one of " + ", ".join(map(repr, names.values())),
+        )
     return found
 
 
-def choose(model: nn.Module, optimizer: optim.Optimizer,
-           tables: Tables | None,
-           stored_dense: Collection[str] = ()) -> dict[Any, str | None]:
+def choose(
+    model: nn.Module,
+    optimizer: optim.Optimizer,
+    tables: Tables | None,
+    stored_dense: Collection[str] = (),
+) -> dict[Any, str | None]:
     """Returns why each embedding stays dense, or None if it becomes a table.
 
     `stored_dense` names the dense parameters of the model that is resumed.
     Releases up to 0.3.0 converted no subclass, so those among them stay dense.
     """
-    groups = {parameter: group for group in optimizer.param_groups
-              for parameter in group["params"]}
+    groups = {
+        parameter: group
+        for group in optimizer.param_groups
+        for parameter in group["params"]
+    }
     # With a generator, callers.py would take Counter for the program.
-    uses = Counter[Tensor]([x for module in model.modules()
-                            for x in module.parameters(recurse=False)])
+    uses = Counter[Tensor](
+        [
+            x
+            for module in model.modules()
+            for x in module.parameters(recurse=False)
+        ]
+    )
     names = embedding_names(model)
     reasons = {x: obstacle(x, uses) for _, x in embeddings(model)}
     wanted = None if tables is None else _named(tables, names, reasons)
-    large, fixable = [], []
+    large = []
+    fixable = []
     for module, reason in reasons.items():
-        weight, could_be = module.weight, False
+        weight = module.weight
+        could_be = False
         if wanted is not None and not weight.is_meta:
             reason = None if module in wanted else "tables= leaves it out"
         elif type(module) not in _PLAIN and (
-                f"{names[module]}.weight".lstrip(".") in stored_dense):
+            f"{names[module]}.weight".lstrip(".") in stored_dense
+        ):
             reason = "the cluster has it as a dense parameter"
         elif reason is None and not weight.is_meta:
             reason = _default_reason(module, optimizer, groups.get(weight))
             could_be = bool(reason) and not combined.clips(optimizer, weight)
         reasons[module] = reason
         size = 4 * weight.numel()
-        if (reason and wanted is None and weight in groups
-                and weight.requires_grad and size >= _WARN_BYTES):
+        if (
+            reason
+            and wanted is None
+            and weight in groups
+            and weight.requires_grad
+            and size >= _WARN_BYTES
+        ):
             large.append(f"{names[module]!r} ({size / 1e6:.1f} MB; {reason})")
             fixable += [names[module]] * could_be
     if large:
@@ -169,17 +210,24 @@ def choose(model: nn.Module, optimizer: optim.Optimizer,
         warnings.warn(
             "these embeddings stay dense parameters, so every step sends and "
             f"receives all their rows: {', '.join(large)}. Pass tables="
-            f"{chosen + fixable!r} to " + (
+            f"{chosen + fixable!r} to "
+            + (
                 "make tables, in which only the rows that a step uses advance"
-                if fixable else "accept this"),
-            DenseEmbeddingWarning, stacklevel=3)
+                if fixable
+                else "accept this"
+            ),
+            DenseEmbeddingWarning,
+            stacklevel=3,
+        )
     return reasons
 
 
-def _default_reason(module: Any, optimizer: optim.Optimizer,
-                    group: translate.Group | None) -> str | None:
+def _default_reason(
+    module: Any, optimizer: optim.Optimizer, group: translate.Group | None
+) -> str | None:
     if own := translate.optimizer_in_backward(module.weight):
-        optimizer, group = own, own.param_groups[0]
+        optimizer = own
+        group = own.param_groups[0]
     if group is None:
         return "the optimizer does not hold it"
     if combined.clips(optimizer, module.weight):
@@ -187,5 +235,7 @@ def _default_reason(module: Any, optimizer: optim.Optimizer,
     rule = translate.rule_of(optimizer, group)
     if own or module.sparse or not translate.updates_unused_rows(rule, group):
         return None
-    return (f"{type(translate.member(optimizer, group)).__name__} also changes "
-            "unused rows")
+    return (
+        f"{type(translate.member(optimizer, group)).__name__} also changes "
+        "unused rows"
+    )

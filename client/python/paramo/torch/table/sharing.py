@@ -21,7 +21,8 @@ class Sharing:
     """
 
     def __init__(self, cluster: Cluster, model: str) -> None:
-        self._cluster, self._model = cluster, model
+        self._cluster = cluster
+        self._model = model
         self._users: dict[str, str] | None = None
         self._asked: set[str] = set()
 

@@ -51,7 +51,8 @@ def take(rows: Rows, part: Part) -> SavedTable:
     """
     assert rows.store is not None
     if (last := rows.last_snapshot) and last[1:] == (rows.role.steps, part):
-        name, rows.last_snapshot = last[0], None
+        name = last[0]
+        rows.last_snapshot = None
     else:
         name = new_name(rows)
         rows.role.note_snapshot(rows.store)

@@ -32,7 +32,8 @@ class StepCount:
 
     def __init__(self, cluster: Cluster, table: Callable[[], str]) -> None:
         """`table` returns the name of the counted table, once it is needed."""
-        self._cluster, self._counted = cluster, table
+        self._cluster = cluster
+        self._counted = table
         self._table: Table | None = None
         self._known: int | None = None
         self._known_at: int | None = None  # the step of a shared job
@@ -53,8 +54,9 @@ class StepCount:
         assert self._known is not None
         self._known += 1
         self._known_at = job.step + 1 if job else None
-        factor = (math.sqrt(1 - table.rule_params["beta2"]**self._known)
-                  / (1 - table.rule_params["beta1"]**self._known))
+        factor = math.sqrt(1 - table.rule_params["beta2"] ** self._known) / (
+            1 - table.rule_params["beta1"] ** self._known
+        )
         return factor, self.open()._push_part(_KEY, [[0.0]])
 
     @staticmethod
@@ -66,7 +68,8 @@ class StepCount:
         old = [x for x in counts if x._known is None or x._known_at != step]
         found = count_updates([(x.open(), _KEY) for x in old])
         for count, (known,) in zip(old, found, strict=True):
-            count._known, count._known_at = int(known), step
+            count._known = int(known)
+            count._known_at = step
 
     def open(self) -> Table:
         if self._table is None:
@@ -76,7 +79,8 @@ class StepCount:
 
     def forget(self, table: Table | None = None) -> None:
         """Call this when the table may have been changed or replaced."""
-        self._table, self._known = table, None
+        self._table = table
+        self._known = None
 
     def read(self) -> int:
         return int(self.open().read(_KEY).state["count"][0])
@@ -88,12 +92,15 @@ class StepCount:
         self.start(state, edits := Edits(self._cluster))
         edits.send()
         steps = torch.as_tensor(state.get("step", 0))
-        return {name: torch.zeros_like(steps) if name == "step" else value
-                for name, value in state.items()}
+        return {
+            name: torch.zeros_like(steps) if name == "step" else value
+            for name, value in state.items()
+        }
 
     def start(self, state: Mapping[str, Any], edits: Edits) -> None:
         """Adds the change that `load` makes."""
-        steps, self._known = torch.as_tensor(state.get("step", 0)), None
+        steps = torch.as_tensor(state.get("step", 0))
+        self._known = None
         if count := int(steps.max()) if steps.numel() else 0:
             counters = {"step": 0, "count": count}
             edits.assign(self.open(), _KEY, [[0.0]], counters)

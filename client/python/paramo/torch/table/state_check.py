@@ -22,7 +22,9 @@ def check_state(model: nn.Module, state: Any, strict: bool) -> bool:
     """
     if not isinstance(state, Mapping):
         return False
-    left, missing, errors = dict(state), list[str](), list[str]()
+    left = dict(state)
+    missing = list[str]()
+    errors = list[str]()
     skipped: tuple[str, ...] = ()
     for prefix, module in private.load_order(model):
         edits_state, edits_result = private.customizes_load(module)
@@ -32,7 +34,8 @@ def check_state(model: nn.Module, state: Any, strict: bool) -> bool:
         if check_tables := getattr(type(module), "_check_loaded_tables", None):
             missing += check_tables(module, left, prefix, is_final)
         for held, name in private.saved_tensors(module) if is_final else ():
-            key, own = prefix + name, held[name]
+            key = prefix + name
+            own = held[name]
             if own is None or isinstance(own, TableWeight):
                 continue
             if key not in left and name != "num_batches_tracked":

@@ -46,8 +46,10 @@ class Target:
     def __init__(
         self, cluster: Cluster, spec: TableSpec, options: dict[str, Any]
     ) -> None:
-        self._cluster, self._spec = cluster, spec
-        self.options, self._given_init = options, options.get("init")
+        self._cluster = cluster
+        self._spec = spec
+        self.options = options
+        self._given_init = options.get("init")
 
     @functools.cached_property
     def declared_table(self) -> str:
@@ -72,7 +74,8 @@ class Target:
     def blank(self) -> Table:
         """Returns an empty table with this one's initial rows."""
         keys = (x for x in ("init", "seed", "storage") if x in self.options)
-        dim, options = self._spec.dim, {x: self.options[x] for x in keys}
+        dim = self._spec.dim
+        options = {x: self.options[x] for x in keys}
         name = self.helper_name("initial", digest(repr((dim, options))))
         return self._cluster.table(name, dim, **options)
 
@@ -131,7 +134,8 @@ class Target:
         """Returns the settings in which the existing table differs."""
         if (table := self.find()) is None:
             return []
-        info, limits = table._core.info, _changed_limits(table, self.options)
+        info = table._core.info
+        limits = _changed_limits(table, self.options)
         found = [key for key in limits if key != "memory_budget"]
         found += ["width"] * (table.dim != self._spec.dim)
         storage = self.options.get("storage", info["storage"])
@@ -264,10 +268,12 @@ def _alter(
     cluster: Cluster, table: Table, options: Mapping[str, Any], sharing: Sharing
 ) -> Table:
     """Alters the table if `options` name other limits, and returns it."""
-    info, changes = table._core.info, _changed_limits(table, options)
+    info = table._core.info
+    changes = _changed_limits(table, options)
     budget = options.get("memory_budget")
     # A restarted worker must not undo an operator's change of the budget.
-    is_altered, has_budget = info["version"] > 1, "memory_budget" in changes
+    is_altered = info["version"] > 1
+    has_budget = "memory_budget" in changes
     if has_budget and (is_altered or sharing.user_of(table.name)):
         del changes["memory_budget"]
         cause = "has been altered" if is_altered else "has other users"
@@ -278,7 +284,8 @@ def _alter(
         )
     if not changes:
         return table
-    init, scale = options.get("init"), info["initializer"][1]
+    init = options.get("init")
+    scale = info["initializer"][1]
     drops = changes.keys() != {"memory_budget"}
     if drops:
         sharing.check(

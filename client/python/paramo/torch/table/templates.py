@@ -20,7 +20,8 @@ from paramo.torch.table.saved_rows import SavedRows
 from paramo.torch.tensor.resizable import Resizable
 
 # Those of data/position.py. A flattened state has them at the end of its keys.
-_POSITION, _PLACEMENT = "paramo_position", "paramo_placement"
+_POSITION = "paramo_position"
+_PLACEMENT = "paramo_placement"
 # A converted table's state has this entry beside a reference to a snapshot.
 # A plain module cannot load the reference, and names this key in its error.
 ORDER_HINT = "load_after_paramo_distribute_or_use_attach"

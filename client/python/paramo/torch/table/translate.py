@@ -18,13 +18,25 @@ Group = dict[str, Any]
 
 _UNSUPPORTED = ("dampening", "lr_decay", "amsgrad", "centered")
 # The options of a group, besides its rate, that decide how a table is pushed.
-RULE_OPTIONS = ("momentum", "nesterov", "eps", "alpha", "betas", "beta1",
-                "beta2", "weight_decay", "decoupled_weight_decay", "maximize",
-                *_UNSUPPORTED)
+RULE_OPTIONS = (
+    "momentum",
+    "nesterov",
+    "eps",
+    "alpha",
+    "betas",
+    "beta1",
+    "beta2",
+    "weight_decay",
+    "decoupled_weight_decay",
+    "maximize",
+    *_UNSUPPORTED,
+)
 INITIAL_SUM = "initial_accumulator_value"
 # The slot that has one number per row, by rule.
-ROW_SLOTS = {"rowwise_adagrad": "square_sum",
-             "partial_rowwise_adam": "mean_square"}
+ROW_SLOTS = {
+    "rowwise_adagrad": "square_sum",
+    "partial_rowwise_adam": "mean_square",
+}
 # The rules that count the steps of each row.
 COUNTING = ("adam", "adamw", "partial_rowwise_adam")
 # PyTorch's name for each slot, by rule.
@@ -64,11 +76,18 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
         if kind is optim.Adagrad:
             return rules.Adagrad(lr, group["eps"], 0.0, initial)
         if (kind.__module__, kind.__name__) == (
-                "torchrec.optim.rowwise_adagrad", "RowWiseAdagrad"):
+            "torchrec.optim.rowwise_adagrad",
+            "RowWiseAdagrad",
+        ):
             return rules.RowwiseAdagrad(lr, group["eps"], 0.0, initial)
         if placeholder.is_partial_rowwise_adam(kind):
-            return rules.PartialRowwiseAdam(lr, group["beta1"], group["beta2"],
-                                            group["eps"], group["weight_decay"])
+            return rules.PartialRowwiseAdam(
+                lr,
+                group["beta1"],
+                group["beta2"],
+                group["eps"],
+                group["weight_decay"],
+            )
         if kind is optim.RMSprop and not group["momentum"]:
             return rules.RMSprop(lr, group["alpha"], group["eps"])
         if kind in (optim.Adam, optim.AdamW, optim.SparseAdam):
@@ -76,8 +95,9 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
             if kind is optim.SparseAdam:  # see sparse_adam.py
                 return rules.UncorrectedAdam(lr, beta1, beta2, group["eps"])
             if kind is optim.AdamW or group.get("decoupled_weight_decay"):
-                return rules.AdamW(lr, beta1, beta2, group["eps"],
-                                   group["weight_decay"])
+                return rules.AdamW(
+                    lr, beta1, beta2, group["eps"], group["weight_decay"]
+                )
             return rules.Adam(lr, beta1, beta2, group["eps"])
     refused = _UNSUPPORTED + ("momentum",) * (kind is optim.RMSprop)
     causes = ", ".join(f"{x}={group[x]}" for x in refused if group.get(x))
@@ -87,7 +107,8 @@ def rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
         "use SGD, Adagrad, Adam, AdamW, momentum-free RMSprop or TorchRec's "
         "RowWiseAdagrad or PartialRowWiseAdam, without "
         f"{', '.join(_UNSUPPORTED)}; or leave the optimizer unwrapped and "
-        "give each embedding a rule=")
+        "give each embedding a rule=",
+    )
 
 
 def table_rule_of(optimizer: optim.Optimizer, group: Group) -> rules.Rule:
@@ -102,9 +123,12 @@ def has_options(table: Table, rule: rules.Rule) -> bool:
     ignored = {"lr"}
     if decay.is_of_group(rule) and not decay.stored(table):
         ignored.add(decay.PARAM)
-    stored, wanted = table.rule_params, rule.params()
-    return all(stored.get(key, 0) == wanted.get(key, 0)
-               for key in (stored.keys() | wanted.keys()) - ignored)
+    stored = table.rule_params
+    wanted = rule.params()
+    return all(
+        stored.get(key, 0) == wanted.get(key, 0)
+        for key in (stored.keys() | wanted.keys()) - ignored
+    )
 
 
 def optimizer_in_backward(parameter: Tensor) -> optim.Optimizer | None:
@@ -133,7 +157,8 @@ def lr_scale(stored: rules.Rule, wanted: rules.Rule, group: Group) -> float:
         raise invalid(
             f"the optimizer changed to {wanted}; the servers have {stored}",
             "change only the learning rate. For OneCycleLR or CyclicLR, pass "
-            "cycle_momentum=False")
+            "cycle_momentum=False",
+        )
     return float(group["lr"]) / lr
 
 
@@ -143,8 +168,9 @@ class Scales:
     def __init__(self) -> None:
         self._last: dict[int, tuple[rules.Rule, float]] = {}
 
-    def of(self, stored: rules.Rule, optimizer: optim.Optimizer,
-           group: Group) -> float:
+    def of(
+        self, stored: rules.Rule, optimizer: optim.Optimizer, group: Group
+    ) -> float:
         last = self._last.get(id(group))
         if last is None or last[0] != stored:
             scale = lr_scale(stored, rule_of(optimizer, group), group)
@@ -152,8 +178,13 @@ class Scales:
         return last[1]
 
 
-def effective_gradient(grad: Tensor, weights: Any, rule: rules.Rule,
-                       group: Group, stored_decay: float = 0.0) -> Tensor:
+def effective_gradient(
+    grad: Tensor,
+    weights: Any,
+    rule: rules.Rule,
+    group: Group,
+    stored_decay: float = 0.0,
+) -> Tensor:
     """Applies the options that the servers' rule lacks."""
     if group.get("maximize"):
         grad = -grad
@@ -163,24 +194,36 @@ def effective_gradient(grad: Tensor, weights: Any, rule: rules.Rule,
 
 
 def updates_unused_rows(rule: rules.Rule, group: Group) -> bool:
-    return (rule.name not in ("sgd", "adagrad", "rowwise_adagrad",
-                              "uncorrected_adam")
-            or bool(group.get("weight_decay")))
+    return rule.name not in (
+        "sgd",
+        "adagrad",
+        "rowwise_adagrad",
+        "uncorrected_adam",
+    ) or bool(group.get("weight_decay"))
 
 
 def is_started(state: Mapping[str, Any], rule: rules.Rule) -> bool:
     """Whether PyTorch's state differs from that of a new optimizer."""
     initial = rule.params().get(INITIAL_SUM)
-    return any((value != initial if initial and name == "sum" else value).any()
-               for name, value in state.items() if torch.is_tensor(value))
+    return any(
+        (value != initial if initial and name == "sum" else value).any()
+        for name, value in state.items()
+        if torch.is_tensor(value)
+    )
 
 
-def _slot_shapes(rule: str, shape: torch.Size
-                 ) -> list[tuple[str, str, torch.Size]]:
+def _slot_shapes(
+    rule: str, shape: torch.Size
+) -> list[tuple[str, str, torch.Size]]:
     """Returns each slot with PyTorch's name and shape."""
-    return [(slot, name, torch.Size([shape[0], 1])
-             if slot == ROW_SLOTS.get(rule) else shape)
-            for slot, name in _SLOTS.get(rule, {}).items()]
+    return [
+        (
+            slot,
+            name,
+            torch.Size([shape[0], 1]) if slot == ROW_SLOTS.get(rule) else shape,
+        )
+        for slot, name in _SLOTS.get(rule, {}).items()
+    ]
 
 
 def state_shapes(rule: str, shape: torch.Size) -> dict[str, Any]:
@@ -189,10 +232,16 @@ def state_shapes(rule: str, shape: torch.Size) -> dict[str, Any]:
     return {**shapes, "step": ()} if rule in COUNTING else shapes
 
 
-def to_torch(rule: str, params: Mapping[str, float], state: Mapping[str, Any],
-             shape: torch.Size) -> dict[str, Tensor]:
-    moments = {name: torch.from_numpy(state[slot]).reshape(own)
-               for slot, name, own in _slot_shapes(rule, shape)}
+def to_torch(
+    rule: str,
+    params: Mapping[str, float],
+    state: Mapping[str, Any],
+    shape: torch.Size,
+) -> dict[str, Tensor]:
+    moments = {
+        name: torch.from_numpy(state[slot]).reshape(own)
+        for slot, name, own in _slot_shapes(rule, shape)
+    }
     if initial := params.get(INITIAL_SUM):  # the servers take 0 for it
         moments["sum"] = moments["sum"].where(moments["sum"] != 0, initial)
     if moments and "momentum_buffer" not in moments:
@@ -200,13 +249,18 @@ def to_torch(rule: str, params: Mapping[str, float], state: Mapping[str, Any],
     return moments
 
 
-def from_torch(rule: str, state: Mapping[str, Any],
-               shape: torch.Size) -> dict[str, Any]:
+def from_torch(
+    rule: str, state: Mapping[str, Any], shape: torch.Size
+) -> dict[str, Any]:
     """Returns the state for an assign; missing moments are zero."""
     slots: dict[str, Any] = {
-        slot: array(torch.zeros(own, device="cpu") if state.get(name) is None
-                    else state[name].to_dense().reshape(own).cpu())
-        for slot, name, own in _slot_shapes(rule, shape)}
+        slot: array(
+            torch.zeros(own, device="cpu")
+            if state.get(name) is None
+            else state[name].to_dense().reshape(own).cpu()
+        )
+        for slot, name, own in _slot_shapes(rule, shape)
+    }
     if rule in COUNTING:
         slots["step"] = int(state.get("step", 0))
     return slots

@@ -68,7 +68,8 @@ class TableWeight(Virtual, nn.Parameter):
             with torch.inference_mode(False):
                 self.shown = held.tensor()
                 if inputs := self.graph_inputs:
-                    name, self.graph_inputs = self.source.name, ()
+                    name = self.source.name
+                    self.graph_inputs = ()
                     self.shown = second_order.guard(name, self.shown, inputs)
         return self.on_read(self.shown) if self.on_read else self.shown
 
@@ -79,7 +80,8 @@ class TableWeight(Virtual, nn.Parameter):
         if value is None:
             self.share = self.sent_share = None
         self._leave_group()
-        source, is_same = getattr(value, "source", None), False
+        source = getattr(value, "source", None)
+        is_same = False
         if value is None or isinstance(source, SparseRows):
             self.held = source
             is_same = isinstance(value, Virtual) and value.is_matrix()
@@ -98,7 +100,8 @@ class TableWeight(Virtual, nn.Parameter):
             self.held = None
             if value.any():
                 warn_of_placeholder()
-        self.shown, self.graph_inputs = value, ()
+        self.shown = value
+        self.graph_inputs = ()
         if value is not None and not is_same:
             self._drop_shown()
         if self.held is not None:
@@ -146,7 +149,8 @@ class TableWeight(Virtual, nn.Parameter):
     def mark_sent(self) -> None:
         """Keeps `grad` readable, but excludes it from later steps."""
         if self.share:
-            self.share, self.sent_share = None, self.share
+            self.sent_share = self.share
+            self.share = None
         elif self.held is not None:
             self.held.is_sent = True
 
@@ -176,13 +180,17 @@ class TableWeight(Virtual, nn.Parameter):
         """Returns the gradient to which a backward pass adds."""
         self._follow_shown()
         if self.held is not None and self.held.is_sent:
-            self.held, self.shown, self.graph_inputs = None, None, ()
+            self.held = None
+            self.shown = None
+            self.graph_inputs = ()
         return self.held
 
     def replace_gradient(self, keys: Tensor, rows: Tensor) -> None:
         """Sets the gradient, in the tensor that the program may have kept."""
         self._follow_shown()
-        held, shown, count = self.held, self.shown, self.source.count
+        held = self.held
+        shown = self.shown
+        count = self.source.count
         self.held = SparseRows(count, keys, rows)
         if held is None or shown is None:
             return
@@ -191,7 +199,9 @@ class TableWeight(Virtual, nn.Parameter):
         elif not isinstance(shown, Virtual):
             shown.data.zero_()[keys] = rows.to(shown)
         elif held.is_exact:
-            held.keys, held.values, held.rest = keys, rows.to(shown.dtype), None
+            held.values = rows.to(shown.dtype)
+            held.keys = keys
+            held.rest = None
             held.changed = held.was_zeroed = held.is_sent = False
             self.held = held
         else:
@@ -200,7 +210,8 @@ class TableWeight(Virtual, nn.Parameter):
     def _follow_shown(self) -> None:
         """Takes what the program has done to the tensor in `grad`."""
         self._leave_group()
-        held, shown = self.held, self.shown
+        held = self.held
+        shown = self.shown
         if isinstance(shown, Virtual):
             self.held = shown.source  # type: ignore[assignment]
         elif shown is not None and held is not None and not held.is_sent:
@@ -254,7 +265,8 @@ class TableWeight(Virtual, nn.Parameter):
         grad = None if parameter.is_meta else parameter.grad
         self.requires_grad_(parameter.requires_grad)
         private.swap_impl(parameter, self)
-        self.__class__, parameter.__class__ = type(parameter), TableWeight
+        self.__class__ = type(parameter)
+        parameter.__class__ = TableWeight
         vars(parameter).update(vars(self))
         parameter.grad = grad
         weight: TableWeight = parameter

@@ -23,7 +23,8 @@ class Result(NamedTuple):
     rows: Tensor  # [n, dim]
 
     def checksum(self) -> int:
-        keys, rows = self.keys.cpu(), self.rows.detach().cpu().float()
+        keys = self.keys.cpu()
+        rows = self.rows.detach().cpu().float()
         of_keys = zlib.crc32(keys.contiguous().numpy().data)
         return zlib.crc32(rows.contiguous().numpy().data, of_keys)
 
@@ -40,7 +41,8 @@ class WeightWrites:
     """
 
     def __init__(self, check: WriteCheck) -> None:
-        self._check, self.steps = check, 0
+        self._check = check
+        self.steps = 0
         # Each operator's last step, and its calls in consecutive steps.
         self._calls: dict[object, tuple[int, int]] = {}
 

@@ -15,8 +15,12 @@ from paramo.torch.tensor import retained
 
 _aten: Any = torch.ops.aten
 # These read no values, so their results can wait too.
-_RESHAPES = {_aten.view.default, _aten.unsqueeze.default, _aten.squeeze.dim,
-             _aten.squeeze.default}
+_RESHAPES = {
+    _aten.view.default,
+    _aten.unsqueeze.default,
+    _aten.squeeze.dim,
+    _aten.squeeze.default,
+}
 _JOINS = {_aten.cat.default, _aten.stack.default}
 _JOINED_KINDS = {(True, torch.float32, torch.strided)}
 
@@ -35,8 +39,9 @@ class Joinable:
     def __call__(self) -> None:
         raise NotImplementedError
 
-    def write_all(self, waits: Sequence[Any], matrix: Any,
-                  bounds: list[tuple[int, int]]) -> None:
+    def write_all(
+        self, waits: Sequence[Any], matrix: Any, bounds: list[tuple[int, int]]
+    ) -> None:
         """Takes objects of its own class, and the columns of each."""
         raise NotImplementedError
 
@@ -68,8 +73,9 @@ class Deferred(Tensor):
     # PyTorch 2.4 would compile this method when a compiled function calls it.
     @classmethod
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def __torch_dispatch__(cls, func: Any, types: Any,
-                           args: Any = (), kwargs: Any = None) -> Any:
+    def __torch_dispatch__(
+        cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
         if func in _JOINS and len(types) == 1 and not kwargs:
             with private.without_dispatch():
                 joined = _join(func is _aten.stack.default, *args)
@@ -77,13 +83,15 @@ class Deferred(Tensor):
                 return joined
         wait = args[0]._wait if func in _RESHAPES else None
         is_traced = wait is None and wait_for(
-            (*args, *kwargs.values()) if kwargs else args)
+            (*args, *kwargs.values()) if kwargs else args
+        )
         if is_traced and _stays_traced(func, args[0]):
             result = func(args[0]._memory, **(kwargs or {}))
             return _traced(result, result.size(), result.stride(), False)
         if is_traced or len(types) > 1:  # another subclass must see it too
-            args, kwargs = private.tree_map_only(Deferred, Deferred._plain,
-                                                 (args, kwargs or {}))
+            args, kwargs = private.tree_map_only(
+                Deferred, Deferred._plain, (args, kwargs or {})
+            )
             return func(*args, **kwargs)
         with private.without_dispatch():
             result = func(*args, **(kwargs or {}))
@@ -97,8 +105,9 @@ class Deferred(Tensor):
         return ["_memory"], self._is_traced and _is_result(self)
 
     @staticmethod
-    def __tensor_unflatten__(inner: dict[str, Tensor], is_result: bool,
-                             size: Any, stride: Any) -> Tensor:
+    def __tensor_unflatten__(
+        inner: dict[str, Tensor], is_result: bool, size: Any, stride: Any
+    ) -> Tensor:
         memory = inner["_memory"]
         if type(memory) is Tensor:  # a compiled graph has returned it
             return memory
@@ -122,9 +131,11 @@ class Deferred(Tensor):
         """
         if self._is_traced:
             return self._plain()
-        if self._wait is not None and callers.is_within(
-                private.COMPILED_RUNTIME) and not callers.is_within(
-                    private.COMPILER):
+        if (
+            self._wait is not None
+            and callers.is_within(private.COMPILED_RUNTIME)
+            and not callers.is_within(private.COMPILER)
+        ):
             wait_for([self])
         with private.without_dispatch():
             alias = self._alias
@@ -141,7 +152,8 @@ class Deferred(Tensor):
         """The outputs of a group share a node, which would call the hooks of
         those that the loss does not use with None."""
         return Tensor.register_hook(  # type: ignore[no-untyped-call]
-            self, private.skipping_none(hook))
+            self, private.skipping_none(hook)
+        )
 
     def retain_grad(self) -> None:
         if self._shares_node and not self.is_leaf:
@@ -234,14 +246,21 @@ class Deferred(Tensor):
         return plain
 
 
-def _traced(memory: Tensor, size: Any, stride: Any,
-            is_result: bool) -> Deferred:
+def _traced(
+    memory: Tensor, size: Any, stride: Any, is_result: bool
+) -> Deferred:
     """Returns the stand-in for an output with which the compiler traces."""
     assumptions.check_compiler()
     tensor: Deferred = private.make_wrapper_subclass(
-        Deferred, size, stride, memory.storage_offset(), dtype=memory.dtype,
-        device=memory.device)
-    tensor._alias, tensor._is_traced = memory, True
+        Deferred,
+        size,
+        stride,
+        memory.storage_offset(),
+        dtype=memory.dtype,
+        device=memory.device,
+    )
+    tensor._alias = memory
+    tensor._is_traced = True
     tensor._was_result = is_result
     return tensor
 
@@ -257,23 +276,31 @@ def _stays_traced(func: Any, first: Any) -> bool:
     Both must keep their class. It also detaches a result to predict the class
     of its gradient, which will be plain."""
     return func is _aten.clone.default or (
-        func is _aten.detach.default and not _is_result(first))
+        func is _aten.detach.default and not _is_result(first)
+    )
 
 
 def _tracks_base(func: Any, args: Any) -> bool:
     """Whether autograd records the first argument as the result's base."""
-    return (func.is_view and func is not _aten.detach.default
-            and not args[0].is_inference())
+    return (
+        func.is_view
+        and func is not _aten.detach.default
+        and not args[0].is_inference()
+    )
 
 
 def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
     """Runs `cat` or `stack` without filling the operands, which saves a copy
     of all outputs. Returns None if the operator must run as usual."""
     waits: list[Any] = [
-        x._wait if type(x) is Deferred else None for x in tensors]
+        x._wait if type(x) is Deferred else None for x in tensors
+    ]
     leader = next((x for x in waits if isinstance(x, Joinable)), None)
-    if leader is None or not tensors[0].is_cpu or {
-            (x.is_cpu, x.dtype, x.layout) for x in tensors} != _JOINED_KINDS:
+    if (
+        leader is None
+        or not tensors[0].is_cpu
+        or {(x.is_cpu, x.dtype, x.layout) for x in tensors} != _JOINED_KINDS
+    ):
         return None
     shapes = [x.shape for x in tensors]
     first = shapes[0]
@@ -281,25 +308,36 @@ def _join(stacks: bool, tensors: Sequence[Any], dim: int = 0) -> Tensor | None:
     if not 0 < dim < len(first) + stacks <= 3 or 0 in first:
         return None
     rest = dim + 1 - stacks
-    outer, inner = first[:dim], first[rest:]
+    outer = first[:dim]
+    inner = first[rest:]
     if {(len(x), x[:dim], x[rest:]) for x in set(shapes)} != {
-            (len(first), outer, inner)}:
+        (len(first), outer, inner)
+    }:
         return None
     unit = math.prod(inner)
     widths = [unit * (1 if stacks else x[dim]) for x in shapes]
     ends = list(itertools.accumulate(widths, initial=0))
-    direct = [i for i, x in enumerate(waits) if type(x) is type(leader)
-              and x.buffer is not None and x.width in (None, widths[i])]
+    direct = [
+        i
+        for i, x in enumerate(waits)
+        if type(x) is type(leader)
+        and x.buffer is not None
+        and x.width in (None, widths[i])
+    ]
     if not direct:
         return None
-    result = torch.empty((*outer, ends[-1] // unit, *inner),
-                         dtype=torch.float32, device="cpu")
+    result = torch.empty(
+        (*outer, ends[-1] // unit, *inner), dtype=torch.float32, device="cpu"
+    )
     matrix = result.view(-1, ends[-1])
-    waits[direct[0]].write_all([waits[i] for i in direct], matrix.numpy(),
-                               [(ends[i], ends[i + 1]) for i in direct])
+    waits[direct[0]].write_all(
+        [waits[i] for i in direct],
+        matrix.numpy(),
+        [(ends[i], ends[i + 1]) for i in direct],
+    )
     for i in sorted(set(range(len(tensors))).difference(direct)):
         wait_for([tensors[i]])
-        out = matrix[:, ends[i]:ends[i + 1]]
+        out = matrix[:, ends[i] : ends[i + 1]]
         out.copy_(tensors[i].reshape(out.shape))
     return result
 

@@ -59,7 +59,8 @@ class QueuedWork:
         If the tensors have moved to another device since the last call, no work
         was noted there. This call then waits for that whole device.
         """
-        known, self.devices = self.devices, _devices_of(tensors)
+        known = self.devices
+        self.devices = _devices_of(tensors)
         for device in self.devices:
             backend: Any = getattr(torch, device.type, None)
             if (stream := transfer.current_stream(device)) is None:

@@ -47,7 +47,8 @@ class GradientWatch:
                 else:
                     private.after_backward(copy_views)
 
-        self._recorded, self._record = recorded, record
+        self._recorded = recorded
+        self._record = record
         self._parameters: list[Tensor] = []
         self._hooks: list[Any] = []
 

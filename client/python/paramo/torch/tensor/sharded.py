@@ -38,7 +38,8 @@ def whole(tensor: Any) -> Tensor:
     """Returns all values. All ranks of the tensor's mesh must call this."""
     if not is_sharded(tensor):
         return tensor  # type: ignore[no-any-return]
-    device, mesh = tensor.device, tensor.device_mesh.device_type
+    device = tensor.device
+    mesh = tensor.device_mesh.device_type
     if device.type != mesh:  # NCCL refuses the shards that FSDP2 has offloaded
         tensor = tensor.detach().to(mesh)
     full: Tensor = tensor.full_tensor().to(device)

@@ -61,14 +61,17 @@ class SparseRows(Source):
         values: Tensor,
         rest: Tensor | None = None,
     ) -> None:
-        self.count, self.keys = count, keys
-        self.values, self.rest = values, rest
+        self.count = count
+        self.keys = keys
+        self.values = values
+        self.rest = rest
         self.changed = self.was_zeroed = self.is_sent = False
         self.has_rest: bool | None = None
 
     def tensor(self, view: Tensor | None = None) -> Virtual:
         """Has the table's shape, or one row per key if keys lie outside it."""
-        keys, count = self.keys, self.count or 0
+        keys = self.keys
+        count = self.count or 0
         self.is_exact = bool(count and ((keys >= 0) & (keys < count)).all())
         self.shape = (
             count if self.is_exact else len(keys),
@@ -123,7 +126,8 @@ class SparseRows(Source):
             empty = SparseRows(self.count, self.keys[:0], self.values[:0])
             value = empty.tensor().copy_(value.detach())
         source: Any = value.source  # type: ignore[attr-defined]
-        tensor.source, source.changed = source, True
+        tensor.source = source
+        source.changed = True
 
     def stand_in(self) -> Tensor:
         warn(
@@ -234,8 +238,11 @@ class SparseRows(Source):
         is_zero = func.overloadpacket is aten.zero_
         rest = None if is_zero else run(lambda x: x._rest())
         if targets:
-            self.keys, self.values, self.rest = keys, values, rest
-            self.changed, self.has_rest = True, None
+            self.keys = keys
+            self.values = values
+            self.rest = rest
+            self.changed = True
+            self.has_rest = None
             return targets[0]
         return SparseRows(self.count, keys, values, rest).tensor(
             None if operands[0].is_matrix() else operands[0]
@@ -243,7 +250,8 @@ class SparseRows(Source):
 
     def _reduce(self, func: Any, args: Any, kwargs: Any) -> Any:
         """Reduces all elements to one."""
-        kind, tensor = func.overloadpacket, args[0]
+        kind = func.overloadpacket
+        tensor = args[0]
         named = (
             dict(
                 zip(
@@ -284,7 +292,8 @@ class SparseRows(Source):
 
     def _align(self, keys: Tensor) -> None:
         """Gives each of these ascending keys a row of its own."""
-        self.keys, self.values = keys, self.read(keys)
+        self.values = self.read(keys)
+        self.keys = keys
 
 
 def check_rests(sources: Iterable[SparseRows]) -> None:
@@ -343,7 +352,8 @@ def _is_direct(tensor: Tensor) -> bool:
 def _run_on_values(func: Any, args: Any, kwargs: Any) -> Any:
     """Runs one `foreach` operator for tables and dense gradients together."""
     is_norm = func.overloadpacket is aten._foreach_norm
-    arrays, zeros = [], {}
+    arrays = []
+    zeros = {}
     for tensor in args[0]:
         if isinstance(tensor, Virtual):
             source: Any = tensor.source

@@ -179,7 +179,8 @@ def _as_bytes(tensors: Sequence[Tensor]) -> list[Tensor]:
 
 
 def _split(data: Tensor, like: Sequence[Tensor]) -> list[Tensor]:
-    order, results = _order(like), list(like)
+    order = _order(like)
+    results = list(like)
     parts = data.split_with_sizes([like[index].nbytes for index in order])
     for index, part in zip(order, parts, strict=True):
         results[index] = part.view(like[index].dtype).view(like[index].shape)

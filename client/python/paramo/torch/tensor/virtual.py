@@ -171,7 +171,8 @@ class Virtual(Tensor):
 
     def _range(self) -> tuple[int, int]:
         """Returns the first row that it covers, and the one after the last."""
-        start, dim = int(self.storage_offset()), self.source.shape[1]
+        start = int(self.storage_offset())
+        dim = self.source.shape[1]
         span = sum(
             (size - 1) * stride
             for size, stride in zip(self.shape, self.stride(), strict=True)
