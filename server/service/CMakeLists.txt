@@ -17,7 +17,7 @@ paramo_library(server/service
     storage/purge.cc storage/purge_service.cc
     storage/copy_sizes.cc storage/storage_reporter.cc peers/copy_meter.cc
     startup/log_replayer.cc startup/mark_copies.cc
-    startup/replay_plan.cc startup/startup_progress.cc
+    startup/replay_plan.cc startup/start_verdict.cc startup/startup_progress.cc
     startup/startup_damage.cc startup/startup_reporter.cc startup/stored_meta.cc
     startup/stored_rows.cc
     control/coordinator_link.cc control/progress_reporter.cc control/restart.cc

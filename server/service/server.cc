@@ -399,6 +399,7 @@ absl::Status Server::Parts::Join() {
   joining.cluster_id = storage.data_dir().cluster_id();
   joining.server_id = storage.data_dir().server_id();
   joining.continues = storage.continues();
+  joining.former_incarnations = storage.data_dir().former();
   PARAMO_ASSIGN_OR_RETURN(v1::ClusterState last,
                           LastClusterState(storage.meta()));
   if (last.version() > 0) {

@@ -101,6 +101,17 @@ void ReportState(const v1::ClusterState& state, v1::ClusterState& report) {
   report.clear_jobs();
 }
 
+void ReportFormerIncarnations(absl::Span<const FormerIncarnation> former,
+                              v1::RegisterServerRequest& request) {
+  for (const FormerIncarnation& one : former) {
+    v1::FormerIncarnation& added = *request.add_former_incarnations();
+    added.set_incarnation(one.incarnation);
+    added.set_kept(one.kept == FormerIncarnation::Kept::kLogged
+                       ? v1::FormerIncarnation::LOGGED
+                       : v1::FormerIncarnation::SYNCED);
+  }
+}
+
 }  // namespace
 
 struct CoordinatorLink::Rpc {
@@ -189,6 +200,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     }
     request.set_damage(Printable(damage.cause, kDamageTextBytes));
     request.set_continues(options_.continues);
+    ReportFormerIncarnations(options_.former_incarnations, request);
     absl::Duration attempt_time = absl::Seconds(2);
     if (const auto last = LastState()) {
       ReportState(*last, *request.mutable_last_state());

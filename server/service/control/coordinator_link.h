@@ -20,6 +20,7 @@
 #include "common/clock/clock.h"
 #include "common/tls/credentials_ptr.h"
 #include "server/service/storage/damage.h"
+#include "server/store/disk/former_incarnation.h"
 
 namespace paramo {
 
@@ -53,6 +54,7 @@ class CoordinatorLink {
     std::string zone = {};
     bool restored = false;
     uint64_t capacity_bytes = 0;  // see MeasureRowCapacity
+    std::vector<FormerIncarnation> former_incarnations = {};
     // Gets the newest version of the cluster state from each heartbeat, with
     // the time at which that was sent. May be null; must not block.
     std::function<void(uint64_t, absl::Duration)> on_confirmed = nullptr;

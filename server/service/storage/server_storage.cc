@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -11,6 +12,7 @@
 #include "common/base/status.h"
 #include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/service/startup/start_verdict.h"
 #include "server/service/startup/stored_meta.h"
 #include "server/service/startup/stored_rows.h"
 #include "server/service/storage/memory_plan.h"
@@ -27,6 +29,18 @@ bool AllTablesAreSynced(const v1::ClusterState& state) {
       state.tables().begin(), state.tables().end(), [](const v1::Table& table) {
         return table.spec().durability() == v1::DURABILITY_SYNCED;
       });
+}
+
+std::set<uint64_t> InSyncIncarnations(const v1::ClusterState& state,
+                                      uint32_t server) {
+  std::set<uint64_t> incarnations;
+  for (const auto& shard : state.shards()) {
+    for (const auto& replica : shard.in_sync()) {
+      if (replica.server() != server) continue;
+      incarnations.insert(replica.incarnation());
+    }
+  }
+  return incarnations;
 }
 
 }  // namespace
@@ -297,8 +311,6 @@ absl::Status ServerStorage::NoteLogDamage(const LogRecovery& recovery,
   return shards_->startup_damage().Load();
 }
 
-// Rule 3.4: an incarnation survives a restart only with proof that nothing
-// acknowledged can be missing.
 absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
   if (!recovery.cut().empty()) LogInfo("log: %s", recovery.cut());
   for (const std::string& corruption : recovery.corruptions()) {
@@ -309,36 +321,25 @@ absl::Status ServerStorage::ProveIncarnation(const LogRecovery& recovery) {
     LogError("the data directory %s is incomplete: %s", options_.data_dir,
              damaged.cause);
   }
-  if (restored()) {
-    LogWarning(
-        "the data directory is a restored copy: its shards are out of sync, "
-        "and later pushes that no other replica has are lost");
-    return data_dir_->EndIncarnation(/*continues=*/0);
-  }
-  // After a reboot the log holds only what was synced.
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last,
                           LastClusterState(*meta_));
-  const bool kept_in_log = data_dir_->same_boot()
-                               ? shards_->LogHoldsEverything()
-                               : AllTablesAreSynced(last);
-  const bool proven = (data_dir_->last_stop_was_clean() || kept_in_log) &&
-                      shards_->IsLoggedInFull(recovery);
-  if (proven && recovery.corruptions().empty() && damaged.shards.empty()) {
-    return data_dir_->KeepIncarnation();
-  }
-  // Of the last one the coordinator may never have heard.
-  const uint64_t known = data_dir_->continues();
-  if (proven) continues_ = known != 0 ? known : data_dir_->incarnation();
-  LogWarning(
-      "pushes that the last run acknowledged may be missing%s: this server "
-      "goes on as another incarnation",
-      proven                             ? " from damaged shards"
-      : data_dir_->last_stop_was_clean() ? ", for only its memory had them"
-                                         : ", for it did not stop cleanly");
-  // Should this start come to nothing, the next one may take a damaged log for
-  // a whole one. Rows that are lost are noted.
-  return data_dir_->EndIncarnation(recovery.corruptions().empty() ? continues_
-                                                                  : 0);
+  const StartVerdict verdict =
+      JudgeStart({.incarnation = data_dir_->incarnation(),
+                  .continues = data_dir_->continues(),
+                  .former = data_dir_->former(),
+                  .stopped_cleanly = data_dir_->last_stop_was_clean(),
+                  .restored = restored(),
+                  .kept_unsynced_writes = data_dir_->same_boot(),
+                  .lacks_payloads = !shards_->IsLoggedInFull(recovery),
+                  .log_is_corrupt = !recovery.corruptions().empty(),
+                  .has_damaged_shards = !damaged.shards.empty(),
+                  .has_replicated_table = !shards_->LogHoldsEverything(),
+                  .all_tables_are_synced = AllTablesAreSynced(last),
+                  .in_sync = InSyncIncarnations(last, data_dir_->server_id())});
+  if (verdict.keeps_incarnation) return data_dir_->KeepIncarnation();
+  LogWarning("%s", verdict.warning);
+  continues_ = verdict.continues;
+  return data_dir_->EndIncarnation(verdict.stored_continues, verdict.former);
 }
 
 absl::Status ServerStorage::Apply(std::shared_ptr<const ClusterView> view,

@@ -11,6 +11,7 @@
 #include <iterator>
 #include <optional>
 #include <system_error>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
@@ -27,6 +28,7 @@ namespace fs = std::filesystem;
 
 constexpr char kFileName[] = "PARAMO";
 constexpr char kLockName[] = "LOCK";
+constexpr char kLostBoot[] = "lost";  // equals no kernel's boot id
 
 std::string KernelBootId() {
   std::ifstream in("/proc/sys/kernel/random/boot_id");
@@ -203,7 +205,7 @@ absl::Status DataDir::ReadIdentity(const DataDirOptions& options) {
   PARAMO_ASSIGN_OR_RETURN(auto text,
                           ReadFile(absl::StrCat(path_, "/", kFileName)));
   if (options.recreate && text.value_or("").empty()) {
-    file_.boot_id = "lost";
+    file_.boot_id = kLostBoot;
     last_stop_was_clean_ = same_boot_ = false;
     recreated_ = true;
     return absl::OkStatus();
@@ -231,8 +233,17 @@ absl::Status DataDir::Adopt(uint64_t cluster_id, uint32_t server_id) {
   return WriteFile(file);
 }
 
-absl::Status DataDir::EndIncarnation(uint64_t continues) {
+absl::Status DataDir::NoteLostWrites() {
+  if (!std::exchange(same_boot_, false)) return absl::OkStatus();
   DataDirFile file = file_;
+  file.boot_id = kLostBoot;
+  return WriteFile(file);
+}
+
+absl::Status DataDir::EndIncarnation(uint64_t continues,
+                                     std::vector<FormerIncarnation> former) {
+  DataDirFile file = file_;
+  file.former = std::move(former);
   file.continues = continues;
   file.incarnation = MakeRandomId();
   file.boot_id = KernelBootId();

@@ -10,10 +10,12 @@
 #include <cstdint>
 #include <memory>
 #include <string>
+#include <vector>
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "server/store/disk/former_incarnation.h"
 
 namespace paramo {
 
@@ -37,6 +39,7 @@ struct DataDirFile {
   // While the coordinator has yet to hear of this incarnation: the one that it
   // knows, if nothing can be missing but what every start finds to be. Else 0.
   uint64_t continues = 0;
+  std::vector<FormerIncarnation> former;  // oldest first
 
   std::string Format() const;
   // DATA_LOSS: not such a file, or its checksum is wrong.
@@ -72,9 +75,14 @@ class DataDir {
 
   // Draws another incarnation: something that was acknowledged under the old
   // one may be missing. It is kept while there is proof that nothing is: after
-  // a clean stop, or when the log has everything. `continues`: as in
+  // a clean stop, or when the log has everything. The arguments are as in
   // DataDirFile.
-  absl::Status EndIncarnation(uint64_t continues);
+  absl::Status EndIncarnation(uint64_t continues,
+                              std::vector<FormerIncarnation> former = {});
+
+  // Records that unsynced writes of the last run may be lost. From then on
+  // same_boot() is false, as after a reboot.
+  absl::Status NoteLostWrites();
 
   // Keeps the incarnation across a reboot, when nothing acknowledged can be
   // missing, and records the boot id of the running kernel.
@@ -93,11 +101,12 @@ class DataDir {
   uint32_t server_id() const { return file_.server_id; }
   uint64_t incarnation() const { return file_.incarnation; }
   uint64_t continues() const { return file_.continues; }
+  const std::vector<FormerIncarnation>& former() const { return file_.former; }
 
   // How the last use ended. Clean, too, is a directory of no cluster yet:
   // nothing was acknowledged there, so nothing can be missing.
   bool last_stop_was_clean() const { return last_stop_was_clean_; }
-  // The kernel has not restarted since: what it was handed is still there.
+  // The kernel has not restarted since, and no lost writes were noted.
   // Stays false over further starts until the incarnation ends.
   bool same_boot() const { return same_boot_; }
   // PARAMO was missing, so nothing is known about the last use.

@@ -9,7 +9,7 @@
 //   boot 5d7a2c1e-0b0f-4a57-9c0e-6f3c2b1a0d9e
 //   crc32 dad46c48
 //
-// and at times a line `continues` behind `boot`, which earlier versions skip.
+// Lines `continues` and `former` may follow `boot`; earlier versions skip them.
 // Numbers in hexadecimal but for format and server. The checksum (zlib's) is
 // of all bytes before its line.
 #include <zlib.h>
@@ -20,6 +20,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_split.h"
+#include "absl/strings/strip.h"
 #include "server/store/disk/data_dir.h"
 
 namespace paramo {
@@ -59,6 +60,15 @@ bool ParseClean(absl::string_view value, bool& clean) {
   return clean || value == "no";
 }
 
+bool ParseFormer(absl::string_view value, FormerIncarnation& former) {
+  if (absl::ConsumeSuffix(&value, " logged")) {
+    former.kept = FormerIncarnation::Kept::kLogged;
+  } else if (!absl::ConsumeSuffix(&value, " synced")) {
+    return false;
+  }
+  return absl::SimpleHexAtoi(value, &former.incarnation);
+}
+
 }  // namespace
 
 std::string DataDirFile::Format() const {
@@ -69,6 +79,11 @@ std::string DataDirFile::Format() const {
       clean ? "yes" : "no", boot_id);
   if (continues != 0) {
     absl::StrAppendFormat(&text, "continues %016x\n", continues);
+  }
+  for (const FormerIncarnation& one : former) {
+    const bool logged = one.kept == FormerIncarnation::Kept::kLogged;
+    absl::StrAppendFormat(&text, "former %016x %s\n", one.incarnation,
+                          logged ? "logged" : "synced");
   }
   return absl::StrCat(text, ChecksumLine(text));
 }
@@ -103,6 +118,12 @@ absl::StatusOr<DataDirFile> DataDirFile::Parse(absl::string_view text) {
   const absl::string_view continues = TakeLine("continues", rest);
   if (!continues.empty() && !absl::SimpleHexAtoi(continues, &file.continues)) {
     return Damaged("a line is wrong");
+  }
+  for (absl::string_view line = TakeLine("former", rest); !line.empty();
+       line = TakeLine("former", rest)) {
+    if (!ParseFormer(line, file.former.emplace_back())) {
+      return Damaged("a line is wrong");
+    }
   }
   return file;
 }
