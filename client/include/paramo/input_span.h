@@ -13,10 +13,24 @@
 namespace paramo {
 inline namespace sdk {
 
-// Accepts whatever std::span<const T> accepts. It owns a temporary or moved
-// container, and borrows a named container, a view, or a pointer with a size.
+namespace internal {
+
+// Whether a moved Array keeps its elements alive. An allocator with state may
+// point to an arena that ends earlier.
+template <typename Array>
+inline constexpr bool kOwnsElements = false;
+template <typename T, typename Allocator>
+inline constexpr bool kOwnsElements<std::vector<T, Allocator>> =
+    std::allocator_traits<Allocator>::is_always_equal::value;
+
+}  // namespace internal
+
+// Accepts whatever std::span<const T> accepts. It takes over a temporary or
+// moved std::vector. It borrows a named array, a standard view (a borrowed
+// range such as std::span), or a pointer with a size. It copies the elements of
+// every other temporary, whose type does not say who owns them.
 //
-// Cost: borrowing is free. Owning moves the container to the heap.
+// Cost: borrowing is free. Taking over a vector costs one small allocation.
 template <typename T>
 class InputSpan : public std::span<const T> {
   using View = std::span<const T>;
@@ -33,8 +47,7 @@ class InputSpan : public std::span<const T> {
     if constexpr (std::is_lvalue_reference_v<Array> ||
                   std::ranges::enable_borrowed_range<Plain>) {
       Borrow(std::forward<Array>(array));
-    } else if constexpr (std::is_constructible_v<Plain, Array> &&
-                         std::is_convertible_v<Plain&, View>) {
+    } else if constexpr (internal::kOwnsElements<Plain>) {
       Own(std::make_shared<Plain>(std::forward<Array>(array)));
     } else {
       Copy(std::forward<Array>(array));
