@@ -77,10 +77,11 @@ Status ReadFrames(const ByteRows& rows, const std::vector<uint64_t>& keys,
 
 inline namespace sdk {
 
-Mailbox::Mailbox(Cluster& cluster, std::string table, RecordOptions options)
+Mailbox::Mailbox(Cluster& cluster, std::string table, RecordOptions options,
+                 Durability durability)
     : table_(std::make_shared<records::NamedTable>(
           cluster, std::move(table), records::NamedTable::Kind::kMailbox,
-          std::move(options.cancelled))) {}
+          durability, std::move(options.cancelled))) {}
 
 Status Mailbox::Write(uint64_t slot, std::string_view message) const {
   PARAMO_ASSIGN_OR_RETURN(const uint64_t key, records::KeyOfSlot(slot));

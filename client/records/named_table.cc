@@ -15,13 +15,14 @@ namespace {
 // Each further attempt needs another drop or restore during the call.
 constexpr int kOpenAttemptsMax = 8;
 
-TableSpec SpecFor(std::string name, NamedTable::Kind kind) {
+TableSpec SpecFor(std::string name, NamedTable::Kind kind,
+                  sdk::Durability durability) {
   const bool store = kind == NamedTable::Kind::kRecordStore;
   TableSpec spec;
   spec.name = std::move(name);
   spec.dim = kRecordTableDim;
   spec.seed = store ? kRecordStoreSeed : kMailboxSeed;
-  spec.durability = store ? sdk::Durability::kSynced : sdk::Durability::kLogged;
+  spec.durability = durability;
   return spec;
 }
 
@@ -38,10 +39,11 @@ Result<sdk::Table> Describe(client::Core& core, const std::string& name) {
 }  // namespace
 
 NamedTable::NamedTable(Cluster& cluster, std::string name, Kind kind,
+                       sdk::Durability durability,
                        std::function<bool()> cancelled)
     : cluster_(cluster),
       kind_(kind),
-      spec_(SpecFor(std::move(name), kind)),
+      spec_(SpecFor(std::move(name), kind, durability)),
       cancelled_(std::move(cancelled)) {}
 
 Result<bool> NamedTable::Use(IfMissing if_missing,

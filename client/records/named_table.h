@@ -20,7 +20,7 @@ class NamedTable {
   enum class IfMissing { kSkip, kCreate };
 
   NamedTable(Cluster& cluster, std::string name, Kind kind,
-             std::function<bool()> cancelled);
+             sdk::Durability durability, std::function<bool()> cancelled);
 
   const std::string& name() const { return spec_.name; }
 

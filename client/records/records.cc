@@ -101,7 +101,7 @@ bool IsRecordStore(const TableSpec& spec) {
 Records::Records(Cluster& cluster, std::string table, RecordOptions options)
     : table_(std::make_shared<records::NamedTable>(
           cluster, std::move(table), records::NamedTable::Kind::kRecordStore,
-          std::move(options.cancelled))),
+          Durability::kSynced, std::move(options.cancelled))),
       log_(std::make_shared<records::CommitLog>()) {}
 
 Result<bool> Records::Exists() const {

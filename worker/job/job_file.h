@@ -6,6 +6,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -91,6 +92,8 @@ struct JobFile {
   std::string table_storage = "f32";  // of embeddings
   size_t table_block = 4096;          // elements of one row of a dense tensor
   bool derives_blocks = false;        // overrides table_block in a cluster
+  // Of the model's tables, if the file sets it.
+  std::optional<sdk::Durability> durability;
   // Admission, expiry and max_rows of sparse tables, if the file sets them.
   TableChanges row_limits;
 
@@ -127,6 +130,10 @@ struct JobFile {
   // All that the file says of table PREFIX.`name`, the `index`-th; the model
   // says the rest.
   TableSpec SpecOf(const std::string& name, size_t index) const;
+
+  // Of the tables that describe the model or the job. It is never kReplicated,
+  // because a model cannot continue with a part of its description.
+  sdk::Durability BookkeepingDurability() const;
 };
 
 // Errors: INVALID_ARGUMENT  "file:line:column: what is wrong and what to do"

@@ -58,6 +58,8 @@ struct ModelInfo {
   // The label of the run that trained the present state; empty without one.
   std::string run = {};
   std::vector<ModelRun> runs = {};  // oldest first
+  // The tables of entries in use that do not exist, as after a drop. Sorted.
+  std::vector<std::string> missing_tables = {};
 };
 
 // Returns the models sorted by name. Cost: a read of each manifest.

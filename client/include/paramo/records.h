@@ -114,14 +114,15 @@ class Records {
 
 // Numbered slots for messages between processes that synchronize by other
 // means. A slot has one writer at a time, and a write is not atomic. The table
-// is handled as by Records, and has durability kLogged.
+// is handled as by Records, and a new one gets `durability`.
 //
 // Errors: INVALID_ARGUMENT for a slot or a message beyond the limits; otherwise
 //         as Records.
 // Valid as long as its Cluster. Threads: any.
 class Mailbox {
  public:
-  Mailbox(Cluster& cluster, std::string table, RecordOptions options = {});
+  Mailbox(Cluster& cluster, std::string table, RecordOptions options = {},
+          Durability durability = Durability::kLogged);
 
   Status Write(uint64_t slot, std::string_view message) const;
   // Omits slots that are empty or partly written.

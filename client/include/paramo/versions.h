@@ -138,7 +138,8 @@ struct PublishOptions {
 // Errors: FAILED_PRECONDITION  the workers have not saved the dense layers; a
 //                              tensor holds a NaN; a parameter or a running
 //                              statistic holds an infinity; the store ignores
-//                              conditional writes
+//                              conditional writes; a table of the model is
+//                              missing
 // Cost:   the rows changed since the last version
 Result<VersionInfo> PublishModel(Cluster& cluster, const std::string& model,
                                  const PublishOptions& options = {});
