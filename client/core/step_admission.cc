@@ -55,6 +55,7 @@ Status JudgeKeyChecks(const std::vector<KeyCheck>& checks) {
         client::FromAbsl(check.refusal, "push", check.handle->info.spec.name)
             .details();
     details.applied = Applied::kNo;
+    details.is_quota_full = true;
     details.hint = client::kFullQuotaHint;
     return {Code::kResourceExhausted, std::move(details)};
   }
@@ -107,7 +108,7 @@ Future<Status> Cluster::AdmitStepAsync(std::span<const PushPart> parts) {
   }
   // A failed check is ignored. The push meets the same failure, and retries.
   CheckQuotasAsync(parts).then([promise](const Status& checked) mutable {
-    promise.Set(IsFullQuotaError(checked.message()) ? checked : Status());
+    promise.Set(checked.details().is_quota_full ? checked : Status());
   });
   return promise.future();
 }

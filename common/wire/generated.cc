@@ -213,6 +213,7 @@ SectionReplyView FromProto(const v1::SectionReply& proto,
   h.table_version = proto.table_version();
   h.codec = proto.codec();
   h.crc32c = proto.crc32c();
+  h.is_quota_full = proto.is_quota_full();
   view.message = proto.message();
   view.values = blocks.Add(proto.values());
   for (const v1::Redirect& redirect : proto.redirects()) {

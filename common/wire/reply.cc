@@ -21,6 +21,8 @@ constexpr int kMessageField = 17;
 constexpr int kValuesField = 18;
 constexpr int kRedirectsField = 19;
 constexpr int kPartsField = 20;
+constexpr int kQuotaFullField = 21;
+constexpr size_t kQuotaFullBytes = 3;  // a 2-byte tag and the value
 
 bool TakeSectionReply(Cursor& cursor, SectionReplyView& section) {
   size_t end;
@@ -84,6 +86,7 @@ size_t BodyBytes(const SectionReply& reply, bool with_values, size_t values) {
   for (const PartReply& part : reply.parts) {
     bytes += BlockBytes(PartBytes(part));
   }
+  if (reply.header.is_quota_full) bytes += kQuotaFullBytes;
   return bytes;
 }
 
@@ -142,6 +145,10 @@ uint8_t* PutSection(uint8_t* out, int field, const SectionReply& reply,
     out = PutRedirect(out, redirect);
   }
   for (const PartReply& part : reply.parts) out = PutPart(out, part);
+  if (reply.header.is_quota_full) {
+    out = PutVarint(out, kQuotaFullField << 3 | kVarint);
+    out = PutVarint(out, 1);
+  }
   return out;
 }
 
@@ -223,7 +230,8 @@ Message ReplyWriter::Take(absl::Span<SectionReply> push,
   bool as_planned = total == block_.size() ||
                     (total < block_.size() && block_.owner() != nullptr);
   for (const SectionReply& reply : push) {
-    as_planned &= reply.message.empty() && reply.parts.empty();
+    as_planned &= reply.message.empty() && reply.parts.empty() &&
+                  !reply.header.is_quota_full;
   }
   for (const SectionReply& reply : pull) as_planned &= reply.header.code == 0;
   Buffer fresh;

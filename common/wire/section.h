@@ -99,6 +99,8 @@ struct SectionReplyHeader {
   uint32_t table_version = 0;
   uint32_t codec = 0;
   uint32_t crc32c = 0;
+  // Refines Reason::kRows. It is encoded only if set, after all other fields.
+  bool is_quota_full = false;
 };
 
 // The same numbers as the enums of data.proto; reason_test.cc compares them.

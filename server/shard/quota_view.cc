@@ -51,7 +51,7 @@ Refusal QuotaView::CheckNewKeys(absl::Span<const TablePart> parts,
     const auto is_new = [&](Key key) { return IsNewKey(table, key); };
     if (absl::c_any_of(part.keys, is_new)) {
       return {NewKeysError(*closed->second, table.config().name),
-              wire::Reason::kRows};
+              wire::Reason::kRows, /*is_quota_full=*/true};
     }
   }
   return {};

@@ -16,6 +16,7 @@ struct TablePart;
 struct Refusal {
   absl::Status status;
   wire::Reason reason = wire::Reason::kNone;
+  bool is_quota_full = false;
   bool refused() const { return !status.ok(); }
 };
 

@@ -205,6 +205,7 @@ void Shard::RunFollowers(const std::vector<SectionTask*>& pulls) {
 
 void Shard::NoteRefusal(wire::SectionReply& reply, const Refusal& refusal) {
   WriteRefusal(refusal.status, refusal.reason, *options_.counters, reply);
+  reply.header.is_quota_full = refusal.is_quota_full;
 }
 
 void Shard::RefusePart(SectionTask* task, const TablePart& part,

@@ -313,7 +313,9 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
       progress.answer.code == static_cast<uint32_t>(progress.error.code());
   const uint32_t reason = is_named ? named->reason : progress.answer.reason;
   details.hint = HintFor(code, answered ? reason : 0);
-  if (IsFullQuotaError(message)) details.hint = kFullQuotaHint;
+  details.is_quota_full =
+      (answered && progress.answer.is_quota_full) || IsFullQuotaError(message);
+  if (details.is_quota_full) details.hint = kFullQuotaHint;
   if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
   if (const absl::Status* cause =
           code == Code::kDeadlineExceeded ? CauseOf(call) : nullptr) {

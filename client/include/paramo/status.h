@@ -63,6 +63,8 @@ struct ErrorDetails {
   // The server's own word for why it refused, "session_expired", ...
   // (Reason of data.proto); empty when no server did.
   std::string reason = {};
+  // A full quota refused new keys, in a push or in the check before a push.
+  bool is_quota_full = false;
 };
 
 // The outcome of a call. OK costs nothing; copies share the details.

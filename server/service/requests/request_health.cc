@@ -5,7 +5,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
-#include "common/routing/quotas.h"
 #include "server/service/requests/request.h"
 #include "server/shard/shard.h"
 
@@ -96,6 +95,7 @@ void RequestHealth::End(const ServedRequest& request, Entry& entry) {
 void RequestHealth::NoteReply(const Section& section,
                               const wire::SectionReply& reply,
                               absl::Duration began) {
+  if (reply.header.is_quota_full) return;  // the server works as configured
   if (reply.header.code != 0) {
     const bool timed_out =
         reply.header.reason == static_cast<uint32_t>(wire::Reason::kDeadline);
@@ -136,7 +136,7 @@ void RequestHealth::NoteError(const Section& section, uint32_t code,
                               absl::Duration waited) {
   const auto why = static_cast<wire::Reason>(reason);
   const Fault fault = ClassifyError(static_cast<absl::StatusCode>(code), why);
-  if (fault == Fault::kNone || IsFullQuotaError(message)) return;
+  if (fault == Fault::kNone) return;
   if (why == wire::Reason::kOverloaded) {
     OverloadCounters& overload =
         overloads_[section.activity == Activity::kPull];
