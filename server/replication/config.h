@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "common/base/ids.h"
+#include "common/routing/commit_position.h"
 
 namespace paramo {
 
@@ -35,6 +36,9 @@ struct ShardConfig {
   std::vector<ReplicaId> learners;
   bool fencing = false;  // nobody serves; in_sync names who must promise
   uint32_t min_insync = 1;
+  // Rule 3.19.
+  std::vector<uint32_t> conflicting = {};  // servers
+  std::vector<UncheckedTakeover> unchecked_takeovers = {};
 
   friend bool operator==(const ShardConfig&, const ShardConfig&) = default;
 };
@@ -72,7 +76,8 @@ struct ReplicaReport {
     kDrop,       // primary: remove `peer` from in_sync or learners
     kTakeAgain,  // named primary of a term that it led before a restart
     kStopped,    // this replica has stopped
-    kDamaged,    // it cannot read some of its stored rows (rule 3.13)
+    kDamaged,    // it has unreadable rows or is outdated (rules 3.13, 3.18)
+    kConflict,   // it has committed records that the primary lacks (rule 3.19)
   };
   Kind kind = Kind::kFenced;
   ShardId shard = 0;
@@ -82,6 +87,8 @@ struct ReplicaReport {
   Epoch last_epoch = 0;  // of its last record
   Lsn last_lsn = 0;
   uint32_t waited_ms = 0;  // kDrop: since `peer` last made progress
+  CommitPosition committed = {};
+  bool unconfirmed = false;  // see RestartCheck
 
   friend bool operator==(const ReplicaReport&, const ReplicaReport&) = default;
 };

@@ -33,6 +33,7 @@ void Replica::Restore(RestoredReplica restored) {
   committed_ = applied_ = matched_ = restored.applied.lsn;
   replaying_ = restored.replays;
   incomplete_ = restored.incomplete;
+  if (restored.restarted && !options_.bugs.lead_again) restart_.NoteRestart();
   AddRestored(std::move(restored.tail));
   if (restored.log_damaged) broken_log_ = restored.applied;
 }

@@ -7,6 +7,7 @@
 //   replica_backup.cc      follower: match, truncate, append, acknowledge
 //   replica_takeover.cc    promises, configurations, becoming primary
 //   replica_membership.cc  peers, joins, drops, reports
+//   replica_evidence.cc    positions, outdated copies, conflicts
 //
 //   primary                              backup
 //   Append -> WriteLog
@@ -32,6 +33,7 @@
 #include "server/replication/message.h"
 #include "server/replication/peer.h"
 #include "server/replication/peer_signs.h"
+#include "server/replication/restart_check.h"
 #include "server/replication/seeded_bugs.h"
 #include "server/replication/tail.h"
 
@@ -46,7 +48,7 @@ enum class PeerVerdict {
   kGap,        // what comes before it is not here
   kMalformed,  // records not chained, or an acknowledgement of none there is
   kConflict,   // another record is in its place, not committed
-  kDiverged,   // another record or state is here for good: the replica stops
+  kDiverged,   // another record or state is here for good
 };
 inline constexpr size_t kPeerVerdictCount = 7;
 
@@ -152,6 +154,8 @@ struct RestoredReplica {
   bool replays = false;
   // The state includes records whose payloads the log lacked (rule 3.11).
   bool incomplete = false;
+  // It was read from the disk, which may have gone back (rule 3.18).
+  bool restarted = false;
 };
 
 // Owned by the shard, used on its strand only. One history in its life, but
@@ -262,6 +266,10 @@ class Replica {
   bool lacks_log() const { return broken_log_.has_value(); }
   // Some restored records lack their payloads (rule 3.11).
   bool incomplete() const { return incomplete_; }
+  CopyPosition position() const;
+  // It has committed records that the primary lacks, so its data must stay
+  // until an operator decides (rule 3.19).
+  bool conflicts() const { return conflicts_; }
   // As things are, nothing will be committed here: no configuration names this
   // replica, or it has stopped, or its primary has been silent for long.
   bool IsLeftAlone() const;
@@ -384,6 +392,12 @@ class Replica {
   void Report(ReplicaReport::Kind kind, const ReplicaId& peer = {});
   std::optional<ReplicaId> PrimaryId() const;
 
+  // replica_evidence.cc
+  void NoteMissing(const PeerMessage& message);
+  void NoteConflict();
+  void UpdateConflict(const ShardConfig& config);
+  void ReportEvidence();
+
   // Fixed at construction.
   const Options options_;
   ReplicaListener& listener_;
@@ -409,6 +423,8 @@ class Replica {
   bool damaged_ = false;
   bool incomplete_ = false;  // records were restored that are not whole
   bool replaying_ = false;   // the log on disk continues after last()
+  bool conflicts_ = false;
+  RestartCheck restart_;
 
   // The log. stored_: all up to here counts as held (durability reached).
   Tail tail_;

@@ -58,6 +58,13 @@ PeerVerdict Replica::OnAck(const ReplicaId& from, const PeerMessage& message,
     if (options_.signs != nullptr) options_.signs->NoteStored(from.server, now);
     if (peer->next <= peer->have) peer->SendFrom(peer->have + 1);
   }
+  // Rule 3.18: a learner may have restarted on an older disk. If the message is
+  // only late, some records are sent twice.
+  if (message.has(PeerMessage::kRewind) && message.last < peer->have &&
+      message.attempt() == peer->attempt && !peer->member && !peer->asked) {
+    peer->have = message.position;
+    peer->required = false;
+  }
   if (message.has(PeerMessage::kRewind)) Rewind(*peer, message, now);
   if (message.has(PeerMessage::kLeaving)) peer->leaving = true;
   TryJoin(*peer);

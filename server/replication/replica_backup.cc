@@ -45,7 +45,10 @@ PeerVerdict Replica::OnAppend(const ReplicaId& from, const PeerMessage& message,
   for (const SentRecord& sent : message.records) {
     if (!TakeRecord(sent, message.term)) break;
   }
-  if (role_ == Role::kStopped) return PeerVerdict::kDiverged;
+  if (role_ == Role::kStopped || conflicts_) return PeerVerdict::kDiverged;
+  if (message.epoch >= config_.epoch && matched_ >= message.committed) {
+    restart_.NoteMatched(message.committed);
+  }
   if (message.has(PeerMessage::kWithSum) && message.sum_lsn >= applied_) {
     sum_lsn_ = message.sum_lsn;
     sum_ = message.sum;
@@ -134,6 +137,7 @@ bool Replica::WellFormed(const PeerMessage& message) const {
 
 // Whether the position before the records is ours too.
 PeerVerdict Replica::MatchStart(const PeerMessage& message) {
+  if (message.committed > last()) NoteMissing(message);
   if (message.position > last()) {
     SendAck(PeerMessage::kRewind);
     return PeerVerdict::kGap;
@@ -141,11 +145,10 @@ PeerVerdict Replica::MatchStart(const PeerMessage& message) {
   const std::optional<uint32_t> crc = tail_.CrcOf(message.position);
   if (crc && *crc != message.position_crc && !options_.bugs.match_unchecked) {
     if (message.position <= committed_) {
-      Stop(absl::DataLossError(absl::StrCat(
-          "shard ", options_.shard, ": the primary has another record ",
-          message.position, ", committed here up to ", committed_)));
+      NoteConflict();
       return PeerVerdict::kDiverged;
     }
+    if (message.position <= message.committed) NoteMissing(message);
     SendAck(PeerMessage::kRewind);
     return PeerVerdict::kConflict;
   }
@@ -162,9 +165,13 @@ bool Replica::TakeRecord(const SentRecord& sent, Epoch term) {
       matched_ = std::max(matched_, lsn);
       return true;
     }
-    // Two records in one place: at or below commit, or both of this term, that
-    // is no unlucky tail but a divergence.
-    if (lsn <= committed_ || tail_.EpochOf(lsn) >= term) {
+    if (lsn <= committed_) {
+      NoteConflict();
+      return false;
+    }
+    // Two records of this term in one place are no unlucky tail but a
+    // divergence.
+    if (tail_.EpochOf(lsn) >= term) {
       Stop(absl::DataLossError(absl::StrCat("shard ", options_.shard,
                                             ": the primary has another "
                                             "record ",

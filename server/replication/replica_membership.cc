@@ -239,6 +239,7 @@ void Replica::TickReports(absl::Duration now) {
   reported_at_ = now;
   if (role_ == Role::kStopped) Report(ReplicaReport::Kind::kStopped);
   if (damaged_) ReportDamage();
+  ReportEvidence();
   // The rows of a committed record may be readable now, or known to be lost.
   if (applied_ < committed_ && !deferred_) Resume();
   if (role_ == Role::kFenced) {
@@ -275,6 +276,8 @@ void Replica::Report(ReplicaReport::Kind kind, const ReplicaId& peer) {
   report.peer = peer;
   report.last_epoch = tail_.last().epoch;
   report.last_lsn = last();
+  report.committed = position().committed;
+  report.unconfirmed = restart_.is_unconfirmed();
   if (kind == ReplicaReport::Kind::kDrop) {
     const Peer& silent = peers_.at(peer);
     report.waited_ms = static_cast<uint32_t>(absl::ToInt64Milliseconds(

@@ -17,6 +17,7 @@ bool Names(const std::vector<ReplicaId>& replicas, const ReplicaId& id) {
 void Replica::Configure(const ShardConfig& config, absl::Duration now) {
   if (role_ == Role::kStopped || config.epoch < promised_.epoch) return;
   if (history_ == 0) history_ = config.history;
+  UpdateConflict(config);
   if (MustBeginAnew(config)) {
     if (!options_.bugs.keep_history) return Retire();
     history_ = config.history;
@@ -47,6 +48,7 @@ void Replica::Configure(const ShardConfig& config, absl::Duration now) {
 // primary's, and its rows do not. Who is not named keeps what it has: somebody
 // may want it yet.
 bool Replica::MustBeginAnew(const ShardConfig& config) const {
+  if (conflicts_) return false;
   const bool learns = Names(config.learners, options_.self);
   if (incomplete_ && learns && !options_.bugs.keep_incomplete) return true;
   // Rule 3.13. A primary relies on every acknowledgement of its term, so the
@@ -77,6 +79,12 @@ void Replica::OnPromiseSaved(const Promise& promise, absl::Duration now) {
 
 void Replica::Adopt(const ShardConfig& config, absl::Duration now) {
   const bool same_term = config.term == config_.term && !config_.fencing;
+  // Rule 3.18: a restarted replica leads only after a fence has compared it with
+  // the others, or as the base of a new history.
+  if (config.history != history_ && config.base == options_.self) {
+    restart_.Confirm();
+  }
+  const bool may_lead = !restart_.is_unconfirmed() || config_.fencing;
   config_ = config;
   heard_at_ = now;
   if (!same_term) {
@@ -95,10 +103,12 @@ void Replica::Adopt(const ShardConfig& config, absl::Duration now) {
   }
   peers_.clear();
   SetServing(Serving::kNothing);
-  if (config.fencing) {
+  if (conflicts_) {
+    NoteConflict();
+  } else if (config.fencing) {
     role_ = in_sync ? Role::kFenced : Role::kNone;
     if (in_sync) Report(ReplicaReport::Kind::kFenced);
-  } else if (primary && config.term > led_term_) {
+  } else if (primary && may_lead && config.term > led_term_) {
     TakeOver(now);
   } else if (primary) {
     // It led this term before a restart and may have lost what it appended
@@ -147,6 +157,7 @@ void Replica::TakeOver(absl::Duration now) {
 // Rule 3.2: the tail is committed and applied, the no-op behind it too.
 void Replica::CompleteTakeover() {
   role_ = Role::kPrimary;
+  restart_.Confirm();
   UpdateServing();
 }
 

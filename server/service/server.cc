@@ -475,6 +475,7 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
       beat);
   quota_meter.Fill(beat);
   storage.reporter()->Fill(beat);
+  storage.shards().positions().Fill(clock.Now(), beat);
   for (const ReplicaReport& report : reports.Take()) {
     v1::ReplicaReport& out = *beat.add_replicas();
     // A damaged replica asks to be dropped itself, which older coordinators
@@ -489,6 +490,8 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
     out.mutable_peer()->set_incarnation(report.peer.incarnation);
     out.set_last_epoch(report.last_epoch);
     out.set_last_lsn(report.last_lsn);
+    FillCommitPosition(report.committed, *out.mutable_committed());
+    out.set_unconfirmed(report.unconfirmed);
     if (report.kind == ReplicaReport::Kind::kDrop) {
       out.set_waited_ms(report.waited_ms);
     }

@@ -557,6 +557,7 @@ void ShardHost::TickShard(Shard& shard, bool waiting) {
     replica.Tick(now);
     watch_.Sample(shard, now);
     copy_sizes_.Update(shard, now);
+    if (!shard.replaying()) positions_.Note(shard.id(), replica.position());
   });
   if (shard.replica().role() == Role::kStopped) {
     MutexLock lock(stopped_mu_);

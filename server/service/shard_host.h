@@ -17,6 +17,7 @@
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
 #include "server/service/control/active_sessions.h"
+#include "server/service/control/position_reporter.h"
 #include "server/service/control/shard_watch.h"
 #include "server/service/peers/replica_port.h"
 #include "server/service/startup/log_replayer.h"
@@ -113,6 +114,7 @@ class ShardHost {
   StartupDamage& startup_damage() { return startup_damage_; }
 
   const CopySizes& copy_sizes() const { return copy_sizes_; }
+  PositionReporter& positions() { return positions_; }
   StateConfirmation& confirmation() { return confirmation_; }
   ShardWatch& watch() { return watch_; }
   PeerSigns& peer_signs() { return peer_signs_; }
@@ -160,6 +162,7 @@ class ShardHost {
   std::set<ShardId> noted_;  // have an entry in LoadIncompleteNotes
   UsedShards used_;
   CopySizes copy_sizes_;
+  PositionReporter positions_;
   StateConfirmation confirmation_;
   StartupProgress unreported_;
   StartupProgress* progress_ = &unreported_;

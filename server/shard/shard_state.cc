@@ -86,6 +86,7 @@ absl::Status Shard::Restore(Stored stored) {
   }
   replica.log_damaged = stored.log_damaged;
   replica.incomplete = stored.incomplete;
+  replica.restarted = true;
   replay_ = std::move(stored.replay);
   replica.replays = replaying();
   if (stored.rows_lost) checkpoints_.LoseRows();
@@ -184,6 +185,7 @@ bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
 
 void Shard::DeleteLeftover(Epoch epoch) {
   if (replaying() || !checkpoints_.may_flush() || replica_->last() == 0) return;
+  if (replica_->conflicts()) return;
   if (replica_->role() == Role::kNone && config().epoch == epoch &&
       view_->shards[options_.id].config.epoch == epoch &&
       replica_->history() == config().history) {

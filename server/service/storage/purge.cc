@@ -66,10 +66,18 @@ absl::Status Purge::AwaitShards() {
         context_.request.shards(static_cast<int>(shard->id()));
     const auto is_current = [&]() -> absl::StatusOr<bool> {
       bool current = false;
+      bool conflicts = false;
       RunOn(*shard, [&] {
-        current = shard->CatchUpOrDiscard(position.epoch(), position.history(),
+        conflicts = shard->replica().conflicts();
+        current = !conflicts &&
+                  shard->CatchUpOrDiscard(position.epoch(), position.history(),
                                           position.lsn());
       });
+      if (conflicts) {
+        return absl::FailedPreconditionError(
+            absl::StrCat("it keeps a conflicting copy of shard ", shard->id(),
+                         "; see `paramo status`"));
+      }
       return current;
     };
     PARAMO_RETURN_IF_ERROR(
