@@ -15,6 +15,7 @@
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
 #include "common/health/quota_check.h"
+#include "common/health/recovery_checks.h"
 #include "common/health/room_check.h"
 #include "common/health/server_traffic.h"
 #include "common/health/shard_count.h"
@@ -223,8 +224,21 @@ Result Shards(const Observation& seen) {
                    absl::StrCat(found, "; damaged: ", JoinNames(damaged)),
                    kLossAdvice};
   }
+  if (const std::optional<OutageCause> outage = ExplainOutage(seen.state)) {
+    return Finding{"", Verdict::kBad, absl::StrCat(found, ": ", outage->cause),
+                   outage->advice};
+  }
+  const bool are_all_up =
+      std::ranges::all_of(seen.state.servers(), [&](const v1::Server& one) {
+        return one.status() == v1::SERVER_STATUS_UP ||
+               IsRetired(seen.state, one);
+      });
+  const char* remedy =
+      are_all_up
+          ? "if this lasts, check that the servers run, and read their logs"
+          : "start the missing servers";
   return Finding{"", Verdict::kBad, found,
-                 absl::StrCat(RemedyOf(seen.state, "start the missing servers"),
+                 absl::StrCat(RemedyOf(seen.state, remedy),
                               "; see `paramo shard list` and "
                               "`paramo shard describe`")};
 }
@@ -259,6 +273,16 @@ Result Replicas(const Observation& seen) {
   }
   if (wanted == 0 || std::ranges::count(all, v1::SHARD_HEALTH_OK) == 0) {
     return std::nullopt;
+  }
+  const auto servers =
+      std::ranges::count(seen.state.servers(), false, &v1::Server::drained);
+  if (wanted == 1 && servers > 1 && seen.state.replicas_are_default()) {
+    return Finding{"", Verdict::kCare,
+                   absl::StrCat("the cluster has grown to ", servers,
+                                " servers but keeps one replica, so the loss "
+                                "of any server loses rows"),
+                   "restart the coordinator with --replicas 2, or with "
+                   "--replicas 1 to accept that"};
   }
   return Good(absl::StrCat(wanted, " of each serving shard"));
 }
@@ -538,6 +562,8 @@ std::vector<Check> AllChecks() {
       {"requests", {"ParamoRequestsFailing"}, Requests},
       {"background work", {"ParamoWorkStalled"}, BackgroundWork},
       {"damage", {"ParamoReplicasDamaged"}, Damage},
+      {"conflicts", {"ParamoCopiesConflict"}, CheckConflicts},
+      {"losses", {"ParamoDataLost"}, CheckLosses},
       {"server disks", {"ParamoDiskFull"}, Disks},
       {"table growth", {"ParamoTableFillsServer"}, LargestTables},
       {"quotas", {"ParamoQuotaNearlyFull"}, CheckQuotas},

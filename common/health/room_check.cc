@@ -70,8 +70,10 @@ Result CheckRoom(const Observation& seen) {
                "add a server, enlarge these disks or delete rows; otherwise a "
                "failure leaves shards short of a replica");
   }
+  // A single replica cannot be repaired, so it has no forecast.
   if (finding.verdict == Verdict::kGood &&
-      !ReportsMetric(seen, "paramo_coordinator_loss_lacking_bytes")) {
+      (seen.state.replicas() == 1 ||
+       !ReportsMetric(seen, "paramo_coordinator_loss_lacking_bytes"))) {
     return std::nullopt;
   }
   return finding;

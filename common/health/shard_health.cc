@@ -33,6 +33,24 @@ bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
          });
 }
 
+bool IsOutdated(const v1::Shard& shard, uint32_t server) {
+  return std::ranges::count(shard.outdated(), server) > 0;
+}
+
+const v1::FormerIncarnation* FindProof(const v1::Server& server,
+                                       const v1::Shard& shard) {
+  const auto replica =
+      std::ranges::find(shard.in_sync(), server.id(), &v1::Replica::server);
+  if (replica == shard.in_sync().end() ||
+      std::ranges::count(server.damaged_shards(), shard.id()) > 0) {
+    return nullptr;
+  }
+  for (const v1::FormerIncarnation& former : server.former_incarnations()) {
+    if (former.incarnation() == replica->incarnation()) return &former;
+  }
+  return nullptr;
+}
+
 bool HasIntactReplica(const v1::ClusterState& state, const v1::Shard& shard) {
   for (const v1::Replica& replica : shard.in_sync()) {
     const auto server =
@@ -40,6 +58,7 @@ bool HasIntactReplica(const v1::ClusterState& state, const v1::Shard& shard) {
     if (server != state.servers().end() &&
         server->status() == v1::SERVER_STATUS_UP &&
         server->incarnation() == replica.incarnation() &&
+        !IsOutdated(shard, replica.server()) &&
         std::ranges::count(server->damaged_shards(), shard.id()) == 0) {
       return true;
     }
@@ -75,6 +94,7 @@ std::vector<v1::ShardHealth> ComputeShardHealth(const v1::ClusterState& state) {
     bool is_blocked = false;  // by a backup that cannot acknowledge
     for (const v1::Replica& replica : shard.in_sync()) {
       if (!up.contains({replica.server(), replica.incarnation()})) continue;
+      if (IsOutdated(shard, replica.server())) continue;
       ++replicas;
       has_primary |= replica.server() == shard.primary();
       is_blocked |= stalled.contains(replica.server()) ||

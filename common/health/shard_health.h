@@ -7,6 +7,7 @@
 namespace paramo {
 namespace v1 {
 class ClusterState;
+class FormerIncarnation;
 class Server;
 class Shard;
 enum ShardHealth : int;
@@ -22,6 +23,14 @@ bool IsStalled(const v1::Server& server);
 
 // Whether it is drained and down, and no shard names it any more.
 bool IsRetired(const v1::ClusterState& state, const v1::Server& server);
+
+// Whether the server has returned with less of the shard than it acknowledged.
+bool IsOutdated(const v1::Shard& shard, uint32_t server);
+
+// What the server has kept of an earlier incarnation's in-sync replica. Returns
+// null if the server can prove nothing, or the replica is damaged.
+const v1::FormerIncarnation* FindProof(const v1::Server& server,
+                                       const v1::Shard& shard);
 
 // Whether a running server has an in-sync replica that it has not reported as
 // damaged.
