@@ -92,6 +92,8 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/LimitRebuilds", kAdmin, kAudited},
     {"paramo.v1.Coordinator/SetQuota", kAdmin, kAudited},
     {"paramo.v1.Coordinator/RecoverCluster", kAdmin, kAudited},
+    {"paramo.v1.Coordinator/AcknowledgeLosses", kAdmin, kAudited},
+    {"paramo.v1.Coordinator/RecordErasure", kAdmin, kAudited},
 
     {"paramo.v1.Snapshots/CreateSnapshot", kWriters, kScoped | kAudited},
     {"paramo.v1.Snapshots/SetSchedule", kAdmin, kScoped | kAudited},

@@ -90,7 +90,8 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
         job->written().MergeInto((*reply.mutable_job_tables())[id]);
       }
     }
-    const bool held = request.all_replicas() && report.last.lsn > 0;
+    const bool held =
+        request.all_replicas() && (report.last.lsn > 0 || shard.replaying());
     if (!report.serving && !held) return;
     v1::ShardStats& stats = *reply.add_shards();
     stats.set_shard(report.shard);
@@ -106,6 +107,7 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     stats.set_bytes(report.bytes);
     stats.set_sessions(report.sessions);
     stats.set_parked(report.parked);
+    stats.set_replaying(shard.replaying());
   });
   if (usage_ != nullptr) tables.AddTraffic(usage_->Traffic());
   tables.AppendMetrics(reply);

@@ -223,6 +223,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.shards = options.shards;
   core_options.servers_expected = options.servers_expected;
   core_options.replicas = options.replicas;
+  core_options.recover_after_power_loss = options.recover_after_power_loss;
   core_options.session_floor =
       options.tls != nullptr
           ? BoundSessionFloor(absl::Now())

@@ -41,6 +41,7 @@ struct CoordinatorOptions {
   uint32_t shards = 0;  // of a new cluster, a power of two; 0 = by servers
   uint32_t servers_expected = 1;  // shards are placed once so many are up
   uint32_t replicas = 0;          // of every shard; 0: as in CoreOptions
+  bool recover_after_power_loss = false;  // likewise
   // Primaries are balanced when nothing has failed for so long; 0 = never.
   absl::Duration balance_after = absl::Seconds(10);
   absl::Duration restart_grace;  // as in ReplicaSetsOptions

@@ -84,6 +84,11 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
                 "rebalance replicas and primaries once all shards have been "
                 "fully replicated for this long; 0s disables rebalancing")
       .Rare();
+  config
+      .Switch("recover-after-power-loss", options.recover_after_power_loss,
+              "recover an offline shard once all its in-sync replicas are back "
+              "with undamaged files, and accept the loss of unsynced pushes")
+      .Rare();
   DeclareTimeFlags(config, options);
   config.Int(
       "shards", options.shards, {0, kShardsMax},

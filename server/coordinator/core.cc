@@ -8,6 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/strings/strip.h"
+#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
@@ -86,6 +87,7 @@ absl::Status Core::Load(absl::Duration now) {
   if (!entries.contains(Catalogue::kDroppedKey)) catalogue_->InferDropped();
   jobs_.sessions().SkipPast(options_.session_floor);
   session_leases_.Load(cluster_->session_leases());
+  records_.Load(membership_->replica_sets().sets(), membership_->evidence());
   membership_->Reconcile(now);
   jobs_.Resume(now);
   // Two suspicion periods of grace: servers have to find this process first.
@@ -178,7 +180,10 @@ void Core::ChooseReplicas(const std::map<std::string, std::string>& entries) {
     LogWarning("the replication factor changes from %d to %d", before,
                replicas);
   }
-  if (replicas == cluster_->replicas()) return;
+  const bool is_newly_chosen =
+      options_.replicas != 0 && !cluster_->replicas_are_chosen();
+  if (replicas == cluster_->replicas() && !is_newly_chosen) return;
+  if (is_newly_chosen) cluster_->set_replicas_are_chosen(true);
   cluster_->set_replicas(replicas);
   changes_.Put(kClusterKey, cluster_->SerializeAsString());
 }
@@ -308,6 +313,7 @@ absl::Status Core::Restore(const v1::ClusterState& state, absl::Duration now) {
 
 absl::Status Core::Commit(absl::Duration now) {
   jobs_.StoreChangedData();
+  RecordLosses(membership_->TakeLosses(), now);
   // Reserved ids are published too, so that servers notice when they are lost.
   const bool publish = suspension().ok() && (changes_.state_changed() ||
                                              !changes_.reservations().empty());
@@ -342,6 +348,8 @@ void Core::PublishState() {
   session_leases_.FillState(*state);
   state->set_rebuild_bytes_per_second(cluster_->rebuild_bytes_per_second());
   *state->mutable_quotas() = cluster_->quotas();
+  state->set_replicas_are_default(!cluster_->replicas_are_chosen());
+  records_.FillState(*state);
   versions_.FillState(state.get());
   version_ = state->version();
   published_ = state;
@@ -465,6 +473,36 @@ void Core::Tick(absl::Duration now) {
   CheckApplied(now);
   liveness_.ForgetJobs([this](uint32_t job) { return !jobs_.Find(job).ok(); });
   TickSessionLeases(now);
+  TickRecovery(now);
+}
+
+void Core::TickRecovery(absl::Duration now) {
+  if (options_.recover_after_power_loss) {
+    for (const auto& [id, server] :
+         membership_->replica_sets().ListRecoverable()) {
+      v1::Shard shard;
+      // It fails only for a stopped replica, which health reports as damage.
+      membership_->PromoteUnsafely(id, server, jobs_.sessions().Take(), &shard)
+          .IgnoreError();
+    }
+  }
+  if (records_.ForgetDroppedTables(*published_, membership_->evidence())) {
+    PublishCluster();
+  }
+  if (records_.SaveCommittedIfDue(membership_->evidence(), now)) {
+    changes_.Put(kClusterKey, cluster_->SerializeAsString());
+  }
+}
+
+// The cluster's key sorts before those of the shards, so a loss is never stored
+// later than the configuration that accepts it.
+void Core::RecordLosses(const std::vector<ShardLoss>& losses,
+                        absl::Duration now) {
+  if (losses.empty()) return;
+  v1::ClusterState tables;
+  catalogue_->FillState(&tables);
+  records_.AddLosses(losses, tables, absl::Now(), now, membership_->evidence());
+  PublishCluster();
 }
 
 // The leases are part of the cluster's entry, because an earlier release
@@ -524,6 +562,11 @@ void Core::MarkDown(uint32_t server, uint64_t incarnation,
 }
 
 void Core::Close(absl::Duration now) {
+  // A coordinator that is one of several may no longer be allowed to write.
+  if (options_.fence.absent() && suspension().ok() &&
+      records_.SaveCommitted(membership_->evidence())) {
+    changes_.Put(kClusterKey, cluster_->SerializeAsString());
+  }
   jobs_.Close();
   for (AppliedWait& wait : std::exchange(waits_, {})) {
     Reply(std::move(wait.answer.done),

@@ -33,6 +33,7 @@
 #include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/recovery/duplicates.h"
 #include "server/coordinator/recovery/recovery.h"
+#include "server/coordinator/recovery/recovery_records.h"
 #include "server/coordinator/server_contact.h"
 #include "server/coordinator/session_leases.h"
 #include "server/coordinator/snapshots/history.h"
@@ -44,6 +45,8 @@
 
 namespace paramo {
 namespace v1 {
+class AcknowledgeLossesReply;
+class AcknowledgeLossesRequest;
 class CreateJobRequest;
 class CreateTableReply;
 class CreateTableRequest;
@@ -68,6 +71,7 @@ class OpenSessionReply;
 class OpenSessionRequest;
 class PublishRestoreReply;
 class PublishRestoreRequest;
+class RecordErasureReply;
 class RenewSessionReply;
 class RenewSessionRequest;
 class ReportUnreachableReply;
@@ -85,6 +89,8 @@ struct CoreOptions {
   uint32_t servers_expected = 1;  // shards are placed once so many are up
   // Of every shard. 0 = as stored, and at least min(servers_expected, 2).
   uint32_t replicas = 0;
+  // Offline shards that lost only unsynced writes need no operator.
+  bool recover_after_power_loss = false;
   // Session ids start above this. The time of day keeps them unique even when
   // the store was rolled back and no server has said so yet.
   SessionId session_floor = 0;
@@ -186,6 +192,12 @@ class Core {
   void RecoverCluster(const v1::RecoverClusterRequest& request,
                       v1::RecoverClusterReply* reply, absl::Duration now,
                       Done done);
+  void AcknowledgeLosses(const v1::AcknowledgeLossesRequest& request,
+                         v1::AcknowledgeLossesReply* reply, absl::Duration now,
+                         Done done);
+  void RecordErasure(const v1::RecordErasureRequest& request,
+                     v1::RecordErasureReply* reply, absl::Duration now,
+                     Done done);
 
   // The methods of service Snapshots that change or read stored state.
   void SetSchedule(const v1::SnapshotSchedule& request,
@@ -301,6 +313,8 @@ class Core {
                 absl::Duration now);
   void CheckReach(absl::Duration now);
   void TickSessionLeases(absl::Duration now);
+  void TickRecovery(absl::Duration now);
+  void RecordLosses(const std::vector<ShardLoss>& losses, absl::Duration now);
   bool Decided(AppliedWait& wait);
   bool AppliedEverywhere(uint64_t version) const;
   void PublishState();
@@ -327,6 +341,7 @@ class Core {
   StateVersion versions_{changes_};
   Duplicates duplicates_{liveness_, versions_, changes_};
   Recovery recovery_;
+  RecoveryRecords records_{*cluster_};
   std::shared_ptr<const v1::ClusterState> published_;  // shared with watchers
   bool has_registration_ = false;  // a server has registered in this run
 

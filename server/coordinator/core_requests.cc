@@ -76,6 +76,26 @@ void Core::RecoverCluster(const v1::RecoverClusterRequest& request,
                      " shards; restart the coordinator without --shards"));
   }
   if (status.ok()) store_failed_ = Restore(*state, now);
+  if (status.ok() && store_failed_.ok()) {
+    RecordLosses(ListShardsOfMissing(*state, reply->missing_servers()), now);
+  }
+  Reply(std::move(done), std::move(status));
+}
+
+void Core::AcknowledgeLosses(const v1::AcknowledgeLossesRequest& request,
+                             v1::AcknowledgeLossesReply*, absl::Duration,
+                             Done done) {
+  records_.Acknowledge(request.ids());
+  PublishCluster();
+  Reply(std::move(done), absl::OkStatus());
+}
+
+void Core::RecordErasure(const v1::RecordErasureRequest& request,
+                         v1::RecordErasureReply*, absl::Duration, Done done) {
+  absl::Status status = records_.AddErasure(request, *published_,
+                                            membership_->replica_sets().sets(),
+                                            membership_->evidence());
+  if (status.ok()) PublishCluster();
   Reply(std::move(done), std::move(status));
 }
 
@@ -405,6 +425,13 @@ void Core::UnsafePromote(const v1::UnsafePromoteRequest& request,
     answer.status = absl::InvalidArgumentError(
         "pushes that were acknowledged may be lost; say that this is accepted");
   } else {
+    if (request.has_copy()) {
+      membership_->evidence().NoteObservedCopy(
+          request.server(), request.shard(),
+          {.committed = ReadCommitPosition(request.copy().committed()),
+           .last_epoch = request.copy().last_epoch(),
+           .last_lsn = request.copy().last_lsn()});
+    }
     // A number of its own: every session that there has been has a lower one.
     answer.status = membership_->PromoteUnsafely(
         request.shard(), request.server(), jobs_.sessions().Take(),

@@ -137,6 +137,8 @@ void Membership::ServerUp(const v1::Server& server, absl::Duration now,
     sets_.SetStorage(server.id(), std::nullopt);
   }
   sets_.SetZone(server.id(), server.zone());
+  sets_.evidence().NoteStart(server.id(), ReadClaimedLosses(server));
+  warned_outdated_.erase(server.id());
   sets_.ServerUp(
       {server.id(), server.incarnation()}, now,
       {server.damaged_shards().begin(), server.damaged_shards().end()},
@@ -215,6 +217,7 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_damage(Printable(request.damage(), kDamageBytesMax));
   server->set_name(request.name());
   server->set_zone(request.zone());
+  FillFormerIncarnations(request, sets_.sets(), *server);
   server->clear_stopping();
   if (server->replaced_by() != 0) {  // its disk was not lost after all
     server->clear_replaced_by();
@@ -360,7 +363,7 @@ absl::Status Membership::PromoteUnsafely(ShardId id, uint32_t server,
   StoreChangedSets();
   FillShard(id, shard);
   LogWarning(
-      "shard %d goes on %s server %d, in history %016x, at an operator's word: "
+      "shard %d goes on %s server %d, in history %016x: "
       "pushes that were acknowledged may be lost",
       id, server == 0 ? "empty, on" : "from what was left on", shard->primary(),
       shard->history());
@@ -433,14 +436,36 @@ void Membership::OnReports(const v1::HeartbeatRequest& beat,
     sets_.SetStorage(beat.server_id(), ReadStorageNews(beat.storage()));
   }
   if (beat.has_damage()) NoteDamage(beat.server_id(), beat.damage());
+  if (beat.has_positions()) {
+    sets_.evidence().NoteCopies(
+        beat.server_id(), ReadCopyPositions(beat.positions()), sets_.sets());
+  }
   if (beat.has_progress()) NoteProgress(beat, now);
   for (const v1::ReplicaReport& report : beat.replicas()) {
     const std::optional<ReplicaNews> news = ReadReplicaNews(beat, report);
     if (!news) continue;
+    WarnIfOutdated(*news);
     sets_.OnNews(*news, now);
     if (news->kind == ReplicaNews::Kind::kTakeAgain) TellIfItWaits(*news);
   }
   StoreChangedSets();
+}
+
+void Membership::WarnIfOutdated(const ReplicaNews& news) {
+  if (!news.unconfirmed || news.shard >= sets_.sets().size()) return;
+  const ReplicaSet& set = sets_.sets()[news.shard];
+  // A running primary may have committed more since it sent the report.
+  const Lsn committed = news.kind == ReplicaNews::Kind::kFenced
+                            ? sets_.evidence().committed()[news.shard].lsn
+                            : news.committed.lsn;
+  if (news.epoch != set.epoch || news.last_lsn >= committed ||
+      !warned_outdated_.insert(news.from.server).second) {
+    return;
+  }
+  LogWarning(
+      "server %d has returned with less than it acknowledged: shard %d ends at "
+      "record %d, but record %d was committed; check the server's volume",
+      news.from.server, news.shard, news.last_lsn, committed);
 }
 
 void Membership::NoteProgress(const v1::HeartbeatRequest& beat,

@@ -104,6 +104,10 @@ class Membership {
   // A fence is under way: tick often.
   bool needs_tick() const { return sets_.needs_tick(); }
 
+  // For the RecoveryRecords.
+  ShardEvidence& evidence() { return sets_.evidence(); }
+  std::vector<ShardLoss> TakeLosses() { return sets_.TakeLosses(); }
+
   // ---- Reading --------------------------------------------------------------
 
   // Null when there is no such server.
@@ -119,6 +123,7 @@ class Membership {
   // Shards whose restarted primary may not serve until half of the servers are
   // up. The published state does not show them.
   size_t CountWaiting() const;
+  const ReplicaSets& replica_sets() const { return sets_; }
   const ProgressJudge& progress() const { return sets_.progress(); }
   std::set<uint32_t> ListReplacedStalled() const {
     return sets_.ListReplacedStalled();
@@ -137,6 +142,7 @@ class Membership {
   void DrainReplaced(const std::string& name);
   void NoteDamage(uint32_t id, const v1::DamageReport& report);
   void TellIfItWaits(const ReplicaNews& news);
+  void WarnIfOutdated(const ReplicaNews& news);
   void NoteProgress(const v1::HeartbeatRequest& beat, absl::Duration now);
   void PublishVerdicts();
   void Store(const v1::Server& server);
@@ -157,6 +163,7 @@ class Membership {
   std::map<uint32_t, ServerRoom> rooms_;
   PendingMoves moves_;  // as published
   bool has_warned_of_shards_ = false;
+  std::set<uint32_t> warned_outdated_;  // servers, since they registered
   bool alarmed_ = false;       // safe mode was told
   // Shards that wait for its end, which was told, with their epoch then.
   std::map<ShardId, uint64_t> waiting_;

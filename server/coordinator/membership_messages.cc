@@ -83,6 +83,9 @@ std::optional<ReplicaNews> ReadReplicaNews(const v1::HeartbeatRequest& beat,
     case v1::ReplicaReport::STOPPED:
       news.kind = ReplicaNews::Kind::kStopped;
       break;
+    case v1::ReplicaReport::CONFLICT:
+      news.kind = ReplicaNews::Kind::kConflict;
+      break;
     default:
       return std::nullopt;  // of a newer build
   }
@@ -92,10 +95,51 @@ std::optional<ReplicaNews> ReadReplicaNews(const v1::HeartbeatRequest& beat,
   news.peer = {report.peer().server(), report.peer().incarnation()};
   news.last_epoch = report.last_epoch();
   news.last_lsn = report.last_lsn();
+  news.committed = ReadCommitPosition(report.committed());
+  news.unconfirmed = report.unconfirmed();
   if (report.has_waited_ms()) {
     news.waited = absl::Milliseconds(report.waited_ms());
   }
   return news;
+}
+
+std::map<ShardId, CopyPosition> ReadCopyPositions(
+    const v1::PositionReport& report) {
+  std::map<ShardId, CopyPosition> copies;
+  for (const v1::PositionReport::Copy& copy : report.copies()) {
+    copies[copy.shard()] = {ReadCommitPosition(copy.committed()),
+                            copy.last_epoch(), copy.last_lsn(),
+                            copy.incomplete()};
+  }
+  return copies;
+}
+
+std::map<uint64_t, LossCause> ReadClaimedLosses(const v1::Server& server) {
+  std::map<uint64_t, LossCause> losses;
+  for (const v1::FormerIncarnation& former : server.former_incarnations()) {
+    losses[former.incarnation()] =
+        former.kept() == v1::FormerIncarnation::LOGGED
+            ? LossCause::kCrash
+            : LossCause::kUnsyncedWrites;
+  }
+  return losses;
+}
+
+void FillFormerIncarnations(const v1::RegisterServerRequest& request,
+                            const std::vector<ReplicaSet>& sets,
+                            v1::Server& server) {
+  std::set<uint64_t> named;
+  for (const ReplicaSet& set : sets) {
+    if (const std::optional<ServerLife> member = MemberOf(set, server.id())) {
+      named.insert(member->incarnation);
+    }
+  }
+  named.erase(request.incarnation());
+  server.clear_former_incarnations();
+  for (const v1::FormerIncarnation& former : request.former_incarnations()) {
+    if (named.erase(former.incarnation()) == 0) continue;
+    *server.add_former_incarnations() = former;
+  }
 }
 
 ReplicaSet ReadReplicaSet(const v1::Shard& shard) {
@@ -110,6 +154,11 @@ ReplicaSet ReadReplicaSet(const v1::Shard& shard) {
   set.in_sync = LivesOf(shard.in_sync());
   set.learners = LivesOf(shard.learners());
   set.leaving = shard.leaving();
+  set.outdated = {shard.outdated().begin(), shard.outdated().end()};
+  set.conflicting = {shard.conflicting().begin(), shard.conflicting().end()};
+  for (const v1::UncheckedTakeover& takeover : shard.unchecked_takeovers()) {
+    set.unchecked_takeovers.push_back({takeover.term(), takeover.lsn()});
+  }
   return set;
 }
 
@@ -122,6 +171,13 @@ void FillReplicaSet(const ReplicaSet& set, v1::Shard* shard) {
   shard->set_primary(set.primary);
   shard->set_fencing(set.fencing);
   shard->set_leaving(set.leaving);
+  for (const uint32_t server : set.outdated) shard->add_outdated(server);
+  for (const uint32_t server : set.conflicting) shard->add_conflicting(server);
+  for (const UncheckedTakeover& takeover : set.unchecked_takeovers) {
+    v1::UncheckedTakeover& entry = *shard->add_unchecked_takeovers();
+    entry.set_term(takeover.term);
+    entry.set_lsn(takeover.lsn);
+  }
   for (const ServerLife& life : set.in_sync) {
     ToProto(life, shard->add_in_sync());
   }

@@ -2,7 +2,9 @@
 // stores.
 #pragma once
 
+#include <map>
 #include <optional>
+#include <vector>
 
 #include "absl/status/status.h"
 #include "server/coordinator/placement/replica_sets.h"
@@ -11,6 +13,7 @@ namespace paramo {
 namespace v1 {
 class HeartbeatRequest;
 class PendingMoves;
+class PositionReport;
 class RegisterServerRequest;
 class ReplicaReport;
 class Server;
@@ -25,6 +28,15 @@ absl::Status ValidateRegistration(const v1::RegisterServerRequest& request);
 // Returns nothing for a kind of report that this build does not know.
 std::optional<ReplicaNews> ReadReplicaNews(const v1::HeartbeatRequest& beat,
                                            const v1::ReplicaReport& report);
+
+std::map<ShardId, CopyPosition> ReadCopyPositions(
+    const v1::PositionReport& report);
+// By earlier incarnation of the server, the worst that it may have lost.
+std::map<uint64_t, LossCause> ReadClaimedLosses(const v1::Server& server);
+// Copies the proofs of the incarnations that an in-sync set still names.
+void FillFormerIncarnations(const v1::RegisterServerRequest& request,
+                            const std::vector<ReplicaSet>& sets,
+                            v1::Server& server);
 
 ReplicaSet ReadReplicaSet(const v1::Shard& shard);
 // Sets all fields but `id` and `min_insync`.

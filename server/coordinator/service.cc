@@ -161,7 +161,8 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     if (advanced.ok() &&
         (request->stopping() || request->has_damage() ||
          request->has_progress() || !request->replicas().empty() ||
-         request->has_storage() || !request->active_sessions().empty())) {
+         request->has_storage() || request->has_positions() ||
+         !request->active_sessions().empty())) {
       // Dropped when the inbox is full: replicas say it again.
       (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
         core.OnReports(beat, now);
@@ -282,6 +283,9 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
   PARAMO_FORWARD(LimitRebuilds, LimitRebuildsRequest, LimitRebuildsReply)
   PARAMO_FORWARD(SetQuota, SetQuotaRequest, Quota)
   PARAMO_FORWARD(RecoverCluster, RecoverClusterRequest, RecoverClusterReply)
+  PARAMO_FORWARD(AcknowledgeLosses, AcknowledgeLossesRequest,
+                 AcknowledgeLossesReply)
+  PARAMO_FORWARD(RecordErasure, RecordErasureRequest, RecordErasureReply)
 };
 
 class SnapshotService final : public v1::Snapshots::CallbackService,

@@ -12,6 +12,7 @@
 #include "absl/time/clock.h"
 #include "common/base/build.h"
 #include "common/base/periodic_thread.h"
+#include "common/health/recovery_checks.h"
 #include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
 #include "common/health/zone_check.h"
@@ -49,6 +50,14 @@ uint64_t SumLossLacking(const v1::ClusterState& state) {
   return bytes;
 }
 
+size_t SumCommitted(const ReplicaSets& sets) {
+  size_t records = 0;
+  for (const CommitPosition& position : sets.evidence().committed()) {
+    records += position.lsn;
+  }
+  return records;
+}
+
 class SamplingMonitor final : public Monitor {
  public:
   explicit SamplingMonitor(const Options& options);
@@ -81,6 +90,7 @@ class SamplingMonitor final : public Monitor {
   std::atomic<size_t> duplicates_{0};
   std::atomic<size_t> waiting_shards_{0};
   std::atomic<size_t> held_up_jobs_{0};
+  std::atomic<size_t> committed_records_{0};
 
   mutable Mutex mu_;
   v1::Overview sample_ ABSL_GUARDED_BY(mu_);  // jobs, snapshots and schedules
@@ -151,6 +161,12 @@ void SamplingMonitor::AddServerGauges() {
   add("paramo_coordinator_loss_lacking_bytes",
       "Disk space that the cluster lacks to absorb the loss of any one server.",
       SumLossLacking);
+  add("paramo_coordinator_losses",
+      "Recoveries that may have lost pushes, and are not yet acknowledged.",
+      health::CountLosses);
+  add("paramo_coordinator_shards_conflicting",
+      "Shards with a conflicting copy that waits for an operator.",
+      health::CountConflicts);
   add("paramo_coordinator_servers_unheard",
       "Servers that count as up but have sent this leader no heartbeat yet.",
       [this](const auto& state) { return CountUnheard(state); });
@@ -182,6 +198,9 @@ void SamplingMonitor::AddSampledGauges() {
       &waiting_shards_);
   add("paramo_coordinator_jobs_held_up",
       "Jobs whose workers wait for a slow or hung worker.", &held_up_jobs_);
+  add("paramo_known_committed_records",
+      "Log records that servers have reported as committed, over all shards.",
+      &committed_records_);
 }
 
 void SamplingMonitor::AddSnapshotGauges() {
@@ -221,6 +240,8 @@ v1::Overview SamplingMonitor::FetchSample() {
                       std::memory_order_relaxed);
     waiting_shards_.store(core.membership().CountWaiting(),
                           std::memory_order_relaxed);
+    committed_records_.store(SumCommitted(core.membership().replica_sets()),
+                             std::memory_order_relaxed);
     v1::ListJobsReply jobs;
     core.jobs().FillList(now, &jobs);
     jobs.mutable_jobs()->MergeFrom(jobs.federations());

@@ -38,6 +38,7 @@ bool ClusterFacts::CanReceive(ShardId shard, const ReplicaSet& set,
   const ServerLife life = {server, entry.incarnation.value_or(0)};
   return entry.TakesShards() && !Names(set.in_sync, life) &&
          !NamesServer(set.learners, server) && !HasStopped(shard, life) &&
+         !set.conflicting.contains(server) &&
          (entry.IsFull() || CanLearn(set, server));
 }
 

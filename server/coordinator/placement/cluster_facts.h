@@ -70,9 +70,10 @@ struct ClusterFacts {
   bool HasStopped(ShardId shard, const ServerLife& life) const {
     return stopped.contains({shard, life});
   }
-  // Up, and its replica has not stopped.
+  // Up, and its replica is neither stopped nor outdated.
   bool IsLive(ShardId shard, const ServerLife& life) const {
-    return IsUp(life) && !HasStopped(shard, life);
+    return IsUp(life) && !HasStopped(shard, life) &&
+           !sets[shard].outdated.contains(life.server);
   }
   // Live, and there to stay.
   bool IsUseful(ShardId shard, const ServerLife& life) const {

@@ -4,9 +4,11 @@
 #include <algorithm>
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <vector>
 
 #include "common/base/ids.h"
+#include "common/routing/commit_position.h"
 
 namespace paramo {
 
@@ -30,6 +32,10 @@ struct ReplicaSet {
   std::vector<ServerLife> in_sync;
   std::vector<ServerLife> learners;
   uint32_t leaving = 0;  // during a move, the server that is being replaced
+  // See Shard in cluster.proto.
+  std::set<uint32_t> outdated = {};
+  std::set<uint32_t> conflicting = {};
+  std::vector<UncheckedTakeover> unchecked_takeovers = {};
 
   friend bool operator==(const ReplicaSet&, const ReplicaSet&) = default;
 };

@@ -18,8 +18,8 @@ constexpr absl::Duration kFlapMemory = absl::Seconds(60);
 // A server's sizes reach the coordinator within this time.
 constexpr absl::Duration kReportAgeMax = absl::Seconds(2);
 
-// A fence that only sick servers have answered waits this many times as long
-// for the others: 3 s by default.
+// A fence that only sick or restarted servers have answered waits this many
+// times as long for the others: 3 s by default.
 constexpr int kSickAnswerFactor = 30;
 
 void Remove(std::vector<ServerLife>& lives, const ServerLife& life) {
@@ -35,7 +35,8 @@ bool IsChanging(const ReplicaSet& set) {
 ReplicaSets::ReplicaSets(const ReplicaSetsOptions& options)
     : options_(options),
       facts_(options.shard_count, options.replicas, options.progress),
-      rebalancer_(options) {}
+      rebalancer_(options),
+      evidence_(options.shard_count) {}
 
 void ReplicaSets::Load(ShardId shard, ReplicaSet set) {
   PARAMO_CHECK(shard < facts_.sets.size());
@@ -65,7 +66,7 @@ void ReplicaSets::ServerUp(const ServerLife& life, absl::Duration now,
 
 // Where a server held the only replica in sync and has proof that it has all of
 // it, that goes on. With one replica wanted it needs no proof: what it comes
-// back with is all there is, and it has said in its log what may be missing.
+// back with is all there is, and the loss is recorded.
 // Where it knows that something is, the shard waits for somebody to decide.
 void ReplicaSets::AdoptAlone(const ServerLife& life,
                              const std::set<ShardId>& damaged,
@@ -77,9 +78,13 @@ void ReplicaSets::AdoptAlone(const ServerLife& life,
         damaged.contains(shard)) {
       continue;
     }
-    if (options_.replicas > 1 && set.in_sync[0].incarnation != continues) {
-      continue;
+    if (set.in_sync[0].incarnation != continues) {
+      if (options_.replicas > 1) continue;
+      const LossCause cause = evidence_.ClaimedLoss(set.in_sync[0]);
+      claimed_losses_[shard] = std::max(claimed_losses_[shard], cause);
+      losses_.push_back({shard, cause});
     }
+    set.outdated.clear();
     if (set.base == set.in_sync[0]) set.base = life;  // it may not know yet
     set.in_sync[0] = life;
     set.primary = life.server;
@@ -167,6 +172,10 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
     return;
   }
   if (news.epoch != set.epoch) return;
+  if (news.kind == ReplicaNews::Kind::kConflict) return OnConflict(news);
+  if (Names(set.in_sync, news.from)) {
+    evidence_.NoteCommitted(news.shard, set, news.committed);
+  }
   if (set.fencing) {
     if (news.kind != ReplicaNews::Kind::kFenced) return;
     if (!Names(set.in_sync, news.from)) return;
@@ -174,6 +183,7 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
     if (first) answer->second.at = now;
     answer->second.last_epoch = news.last_epoch;
     answer->second.last_lsn = news.last_lsn;
+    answer->second.unconfirmed = news.unconfirmed && !options_.trust_restarted;
     TryCompleteFence(news.shard, now);
     return;
   }
@@ -203,6 +213,9 @@ void ReplicaSets::Tick(absl::Duration now) {
   JudgeProgress(now);
   const std::map<ShardId, Fence> under_way = fences_;
   for (const auto& [shard, fence] : under_way) TryCompleteFence(shard, now);
+  for (ShardId shard = 0; shard < facts_.sets.size(); ++shard) {
+    ReviewOutage(shard);
+  }
   graces().Tick(facts_, /*is_paused=*/safe_mode(), now);
   if (safe_mode()) return HandOverInSafeMode();
   FenceWherePrimaryIsGone();
@@ -247,6 +260,7 @@ bool ReplicaSets::TryForget(uint32_t server) {
   facts_.servers.erase(server);
   rebalancer_.planner().Forget(server);
   graces().Forget(server);
+  evidence_.Forget(server);
   return true;
 }
 
@@ -343,24 +357,27 @@ void ReplicaSets::TryCompleteFence(ShardId shard, absl::Duration now) {
     std::erase_if(answers,
                   [&](const auto& a) { return !facts_.IsUp(a.first); });
   }
-  if (answers.empty()) return;
   const bool all = std::all_of(
       set.in_sync.begin(), set.in_sync.end(), [&](const ServerLife& life) {
         return answers.contains(life) || !may_answer(life);
       });
+  RemoveOutdated(shard, answers);
+  if (answers.empty()) return;
   const absl::Duration first =
       std::min_element(answers.begin(), answers.end(), [](auto& a, auto& b) {
         return a.second.at < b.second.at;
       })->second.at;
-  const bool only_sick = std::ranges::all_of(answers, [&](const auto& answer) {
-    return facts_.progress.IsSick(answer.first.server);
+  const bool in_doubt = std::ranges::all_of(answers, [&](const auto& answer) {
+    return facts_.progress.IsSick(answer.first.server) ||
+           answer.second.unconfirmed;
   });
   const absl::Duration wait =
-      options_.fence_wait * (only_sick ? kSickAnswerFactor : 1);
+      options_.fence_wait * (in_doubt ? kSickAnswerFactor : 1);
   if (!all && now - first < wait) return;
   set.primary = ChoosePrimary(answers).server;
   set.fencing = false;
   set.term = set.epoch + 1;
+  NoteTakeover(shard, answers, set);
   for (const ServerLife& life : std::exchange(set.in_sync, {})) {
     if (!answers.contains(life)) graces().OnDropped(life.server, shard, facts_);
   }

@@ -4,7 +4,8 @@
 // out. Split by verb: replica_sets.cc, and replica_sets_move.cc for what
 // happens while nothing has failed, replica_sets_promote.cc for what is left
 // when too much has, replica_sets_progress.cc for servers and links that are up
-// but make no progress. The Rebalancer decides which replicas are copied and
+// but make no progress, replica_sets_return.cc for replicas that have
+// restarted. The Rebalancer decides which replicas are copied and
 // moved.
 //
 //   primary down -> fencing, epoch + 1 -> in-sync replicas promise and answer
@@ -37,6 +38,7 @@
 #include "common/base/ids.h"
 #include "server/coordinator/placement/cluster_facts.h"
 #include "server/coordinator/placement/rebalancer.h"
+#include "server/coordinator/placement/shard_evidence.h"
 
 namespace paramo {
 
@@ -48,7 +50,15 @@ enum class Reach {
 
 // What a replica tells. Repeated by it while it holds; guarded by the epoch.
 struct ReplicaNews {
-  enum class Kind { kFenced, kJoin, kDrop, kTakeAgain, kStopped, kDamaged };
+  enum class Kind {
+    kFenced,
+    kJoin,
+    kDrop,
+    kTakeAgain,
+    kStopped,
+    kDamaged,
+    kConflict,
+  };
   Kind kind = Kind::kFenced;
   ShardId shard = 0;
   ServerLife from;
@@ -59,6 +69,8 @@ struct ReplicaNews {
   // kDrop: since `peer` last made progress. Without it, as from release 0.4.0,
   // the request is not weighed.
   std::optional<absl::Duration> waited;
+  CommitPosition committed = {};
+  bool unconfirmed = false;  // it has restarted, and may have gone back
 };
 
 struct ReplicaSetsOptions : RebalancerOptions {
@@ -71,6 +83,7 @@ struct ReplicaSetsOptions : RebalancerOptions {
   // Seeded bugs, for tests/sim only.
   bool promote_lagging = false;   // a takeover chooses a learner
   bool transfer_lagging = false;  // a transfer goes to one
+  bool trust_restarted = false;   // a fence accepts an outdated replica
 };
 
 // Invariants
@@ -123,6 +136,8 @@ class ReplicaSets {
   void OnNews(const ReplicaNews& news, absl::Duration now);
   // Takes the waits of servers and clients. Tick acts on its verdicts.
   ProgressJudge& progress() { return facts_.progress; }
+  // Takes the proofs and positions of servers. Call NoteStart before ServerUp.
+  ShardEvidence& evidence() { return evidence_; }
   // Starts and completes fences, places learners. Every few milliseconds while
   // needs_tick(), else with each heartbeat period.
   void Tick(absl::Duration now);
@@ -138,7 +153,8 @@ class ReplicaSets {
 
   // The shard goes on in another history, from what `server` has of it, or (0)
   // empty on a server of our choice. What was acknowledged may be lost; so
-  // sessions up to `ended_sessions` are over. Only while it is offline.
+  // sessions up to `ended_sessions` are over. Only while it is offline or has
+  // a conflicting copy.
   // Errors: NOT_FOUND            no such shard or server
   //         FAILED_PRECONDITION  the shard is not placed, or not offline; the
   //                              server, or every one, is down or has stopped
@@ -169,6 +185,12 @@ class ReplicaSets {
   const std::vector<ReplicaSet>& sets() const { return facts_.sets; }
   // Shards whose configuration changed since the last call.
   std::set<ShardId> TakeChanged();
+  // The losses that were accepted since the last call.
+  std::vector<ShardLoss> TakeLosses() { return std::exchange(losses_, {}); }
+  const ShardEvidence& evidence() const { return evidence_; }
+  // The offline shards that have lost only unsynced writes, each with the server
+  // of its best copy.
+  std::map<ShardId, uint32_t> ListRecoverable() const;
   // Servers whose copyset changed since the last call, with the new number.
   std::map<uint32_t, uint32_t> TakeReassigned() {
     return rebalancer_.planner().TakeReassigned();
@@ -197,6 +219,9 @@ class ReplicaSets {
     Epoch last_epoch = 0;
     Lsn last_lsn = 0;
     absl::Duration at;  // the first time
+    bool unconfirmed = false;
+
+    CopyEnd end() const { return {last_epoch, last_lsn}; }
   };
   using Fence = std::map<ServerLife, Answer>;  // who has answered it
 
@@ -241,6 +266,15 @@ class ReplicaSets {
   std::optional<ServerLife> ChooseEmptiest(ShardId shard) const;
   absl::Status CheckPromotion(ShardId shard, uint32_t server) const;
 
+  // replica_sets_return.cc
+  bool IsOutdated(ShardId shard, const Answer& answer) const;
+  void RemoveOutdated(ShardId shard, Fence& answers) const;
+  void NoteTakeover(ShardId shard, const Fence& answers, ReplicaSet& set);
+  void OnConflict(const ReplicaNews& news);
+  void ReviewOutage(ShardId shard);
+  std::optional<bool> IsBackOutdated(ShardId shard,
+                                     const ServerLife& member) const;
+
   // replica_sets_move.cc
   absl::Status CheckExists(ShardId shard) const;
   void HandOver(ShardId shard, const ServerLife& successor);
@@ -253,6 +287,10 @@ class ReplicaSets {
   const ReplicaSetsOptions options_;
   ClusterFacts facts_;
   Rebalancer rebalancer_;
+  ShardEvidence evidence_;
+  std::vector<ShardLoss> losses_;
+  // What single replicas were taken to have lost, until a fence has checked them.
+  std::map<ShardId, LossCause> claimed_losses_;
   std::map<ShardId, Fence> fences_;  // under way
   std::set<ShardId> changed_;
 };

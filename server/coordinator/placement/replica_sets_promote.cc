@@ -27,6 +27,19 @@ absl::Status ReplicaSets::PromoteUnsafely(ShardId shard, uint32_t server,
                                    ", where its replica has stopped: start "
                                    "that server again, or choose another")));
   }
+  losses_.push_back(
+      {.shard = shard,
+       .cause = set.conflicting.empty()
+                    ? evidence_.JudgeCopy(shard, facts_, server)
+                    : LossCause::kIncompleteCopy,
+       .unchecked_end =
+           evidence_.FindEnd(shard, set, server).value_or(CopyEnd()),
+       .is_empty = server == 0});
+  evidence_.ForgetCommitted(shard);
+  claimed_losses_.erase(shard);
+  set.outdated.clear();
+  set.conflicting.clear();
+  set.unchecked_takeovers.clear();
   // One that nobody has: histories are named by where they begin.
   set.history = Mix64(Mix64(set.history + shard) + set.epoch) | 1;
   set.base = server != 0 ? *chosen : ServerLife{};
@@ -61,8 +74,12 @@ absl::Status ReplicaSets::CheckPromotion(ShardId shard, uint32_t server) const {
     return absl::FailedPreconditionError(
         absl::StrCat("shard ", shard, " has not been placed yet"));
   }
-  for (const ServerLife& life : facts_.sets[shard].in_sync) {
-    if (!facts_.IsUp(life) || facts_.HasStopped(shard, life)) continue;
+  const ReplicaSet& set = facts_.sets[shard];
+  const std::optional<ServerLife> member = MemberOf(set, server);
+  const bool ends_conflict =
+      !set.conflicting.empty() && (member || set.conflicting.contains(server));
+  for (const ServerLife& life : set.in_sync) {
+    if (ends_conflict || !facts_.IsLive(shard, life)) continue;
     return absl::FailedPreconditionError(absl::StrCat(
         "shard ", shard, " is served, or will be by itself: server ",
         life.server, ", which has everything, is up; nothing need be lost"));

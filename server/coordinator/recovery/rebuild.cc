@@ -140,6 +140,12 @@ void ReplaceEntries(const std::map<std::string, std::string>& entries,
   cluster.set_replicas(state.replicas());
   cluster.set_rebuild_bytes_per_second(state.rebuild_bytes_per_second());
   *cluster.mutable_quotas() = state.quotas();
+  *cluster.mutable_losses() = state.losses();
+  *cluster.mutable_erasures() = state.erasures();
+  if (!state.losses().empty()) {
+    cluster.set_newest_loss(state.losses().rbegin()->id());
+  }
+  cluster.set_replicas_are_chosen(!state.replicas_are_default());
   changes.Put("cluster", cluster.SerializeAsString());
   changes.Reserve(Catalogue::kDroppedKey,
                   state.dropped_tables().SerializeAsString());

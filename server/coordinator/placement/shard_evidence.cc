@@ -1,0 +1,126 @@
+#include "server/coordinator/placement/shard_evidence.h"
+
+#include <algorithm>
+#include <tuple>
+#include <utility>
+
+namespace paramo {
+
+void ShardEvidence::NoteStart(uint32_t server,
+                              std::map<uint64_t, LossCause> former) {
+  servers_[server] = {.former = std::move(former), .copies = {}};
+}
+
+// A copy outside the in-sync set may be from before a loss that an earlier
+// release accepted, so it says nothing about what the shard must have.
+void ShardEvidence::NoteCopies(uint32_t server,
+                               std::map<ShardId, CopyPosition> copies,
+                               const std::vector<ReplicaSet>& sets) {
+  copies.erase(copies.lower_bound(sets.size()), copies.end());
+  for (const auto& [shard, copy] : copies) {
+    if (NamesServer(sets[shard].in_sync, server)) {
+      NoteCommitted(shard, sets[shard], copy.committed);
+    }
+  }
+  servers_[server].copies = std::move(copies);
+}
+
+void ShardEvidence::NoteObservedCopy(uint32_t server, ShardId shard,
+                                     const CopyPosition& copy) {
+  const auto known = servers_.find(server);
+  if (known == servers_.end() || shard >= committed_.size()) return;
+  known->second.copies.try_emplace(shard, copy);
+}
+
+void ShardEvidence::NoteCommitted(ShardId shard, const ReplicaSet& set,
+                                  const CommitPosition& position) {
+  if (position.history != set.history) return;
+  for (const UncheckedTakeover& takeover : set.unchecked_takeovers) {
+    if (takeover.Omits(position.epoch, position.lsn)) return;
+  }
+  CommitPosition& known = committed_[shard];
+  known.history = position.history;
+  known.epoch = std::max(known.epoch, position.epoch);
+  known.lsn = std::max(known.lsn, position.lsn);
+  known.synced_lsn = std::max(known.synced_lsn, position.synced_lsn);
+}
+
+bool ShardEvidence::LacksCommitted(ShardId shard, const CopyEnd& end,
+                                   LossCause explained) const {
+  const CommitPosition& known = committed_[shard];
+  switch (explained) {
+    case LossCause::kCrash:
+      return end.epoch < known.epoch || end.lsn < known.lsn;
+    case LossCause::kUnsyncedWrites:
+      return end.lsn < known.synced_lsn;
+    default:
+      return false;
+  }
+}
+
+bool ShardEvidence::LacksErasure(ShardId shard, const CopyEnd& end) const {
+  // The first record of a history is a no-op, which erases nothing.
+  return end.epoch < erased_[shard].epoch ||
+         std::max<Lsn>(end.lsn, 1) < erased_[shard].lsn;
+}
+
+LossCause ShardEvidence::ClaimedLoss(const ServerLife& former) const {
+  const auto server = servers_.find(former.server);
+  if (server == servers_.end()) return LossCause::kIncompleteCopy;
+  const auto proof = server->second.former.find(former.incarnation);
+  return proof == server->second.former.end() ? LossCause::kIncompleteCopy
+                                              : proof->second;
+}
+
+std::optional<CopyEnd> ShardEvidence::FindEnd(ShardId shard,
+                                              const ReplicaSet& set,
+                                              uint32_t server) const {
+  const auto known = servers_.find(server);
+  if (known == servers_.end()) return std::nullopt;
+  const auto copy = known->second.copies.find(shard);
+  if (copy == known->second.copies.end()) return std::nullopt;
+  if (copy->second.committed.history != set.history) return CopyEnd();
+  return CopyEnd{copy->second.last_epoch, copy->second.last_lsn};
+}
+
+LossCause ShardEvidence::JudgeCopy(ShardId shard, const ClusterFacts& facts,
+                                   uint32_t server) const {
+  const ReplicaSet& set = facts.sets[shard];
+  const std::optional<ServerLife> former = MemberOf(set, server);
+  const std::optional<CopyEnd> end = FindEnd(shard, set, server);
+  if (!former || !end || *end == CopyEnd() ||
+      facts.Of(server).damaged.contains(shard) || LacksErasure(shard, *end)) {
+    return LossCause::kIncompleteCopy;
+  }
+  const LossCause claimed = ClaimedLoss(*former);
+  return LacksCommitted(shard, *end, claimed) ? LossCause::kIncompleteCopy
+                                              : claimed;
+}
+
+// The most advanced log contains all committed records of the other logs, so
+// the best proof among the replicas applies to it.
+std::optional<ShardReturn> ShardEvidence::PlanReturn(
+    ShardId shard, const ClusterFacts& facts) const {
+  const ReplicaSet& set = facts.sets[shard];
+  ShardReturn plan = {.replica = {}, .cause = LossCause::kIncompleteCopy};
+  std::tuple<CopyEnd, bool, bool> best;
+  for (const ServerLife& former : set.in_sync) {
+    const ServerFacts& server = facts.Of(former.server);
+    const std::optional<CopyEnd> end = FindEnd(shard, set, former.server);
+    if (!server.IsUp() || server.damaged.contains(shard) || !end ||
+        ClaimedLoss(former) == LossCause::kIncompleteCopy) {
+      return std::nullopt;
+    }
+    plan.cause = std::min(plan.cause, JudgeCopy(shard, facts, former.server));
+    const std::tuple<CopyEnd, bool, bool> rank = {
+        *end, !servers_.at(former.server).copies.at(shard).incomplete,
+        former.server == set.primary};
+    if (plan.replica.server != 0 && rank <= best) continue;
+    plan.replica = facts.LifeOf(former.server);
+    best = rank;
+  }
+  if (plan.cause == LossCause::kIncompleteCopy) return std::nullopt;
+  return plan;
+}
+
+}  // namespace paramo
