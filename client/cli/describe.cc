@@ -16,6 +16,7 @@
 #include "common/codec/codec.h"
 #include "common/config/value.h"
 #include "common/health/holdup_watch.h"
+#include "common/health/recovery_checks.h"
 #include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
 #include "common/routing/storage_formats.h"
@@ -94,7 +95,8 @@ static Holders HoldersOf(const v1::ClusterState& state,
   for (const v1::Replica& replica : shard.in_sync()) {
     for (const v1::Server& server : state.servers()) {
       if (server.id() != replica.server()) continue;
-      const bool same = server.incarnation() == replica.incarnation();
+      const bool same = server.incarnation() == replica.incarnation() &&
+                        !IsOutdated(shard, server.id());
       (server.status() != v1::SERVER_STATUS_UP ? holders.down
        : same                                  ? holders.up
                                                : holders.without)
@@ -102,6 +104,17 @@ static Holders HoldersOf(const v1::ClusterState& state,
     }
   }
   return holders;
+}
+
+void KeepOwnTables(const tls::CredentialsPtr& tls, v1::ClusterState& state) {
+  if (tls == nullptr) return;
+  const std::string prefix = tls->Current()->identity.prefix;
+  auto& tables = *state.mutable_tables();
+  tables.erase(std::remove_if(tables.begin(), tables.end(),
+                              [&](const v1::Table& table) {
+                                return !table.spec().name().starts_with(prefix);
+                              }),
+               tables.end());
 }
 
 bool IsOffline(const v1::ClusterState& state, const v1::Shard& shard) {
@@ -127,11 +140,12 @@ std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard) {
                       " reports: ", server.damage(), ".\n");
     }
   }
-  if (!holders.down.empty()) {
+  if (const auto outage = health::ExplainOutage(state, shard)) {
+    absl::StrAppend(&text, "Cause: ", outage->cause,
+                    ".\nAdvice: ", outage->advice, ".\n");
+  } else if (!holders.down.empty()) {
     absl::StrAppend(&text, "Start again, they may have it: ",
                     absl::StrJoin(holders.down, ", "), ".\n");
-  } else {
-    absl::StrAppend(&text, "It waits for ever: nobody is left who has it.\n");
   }
   absl::StrAppend(
       &text,
@@ -158,7 +172,7 @@ std::string LostShardsText(const v1::ClusterState& state) {
   if (lost.empty()) return "";
   return absl::StrCat(
       "All servers that had all of these shards came back without it, and they "
-      "wait for ever: ",
+      "are offline: ",
       absl::StrJoin(lost, ", "), ".\n`paramo shard describe ", lost[0],
       "` says the way out; `paramo cluster recover` handles all of them.\n");
 }

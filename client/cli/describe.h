@@ -6,6 +6,7 @@
 
 #include "client/cli/output.h"
 #include "common/health/observation.h"
+#include "common/tls/credentials.h"
 
 namespace paramo::v1 {
 class ClusterState;
@@ -34,6 +35,9 @@ bool IsOffline(const v1::ClusterState& state, const v1::Shard& shard);
 std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard);
 // Which shards wait for nobody who could come back; empty when none does.
 std::string LostShardsText(const v1::ClusterState& state);
+
+// Leaves the tables that `paramo table list` shows to this certificate.
+void KeepOwnTables(const tls::CredentialsPtr& tls, v1::ClusterState& state);
 
 // A server that is up has the status "no answer" if `processes` shows that.
 // The traffic is known only for the servers among `processes`.

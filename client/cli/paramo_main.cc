@@ -113,6 +113,8 @@ constexpr Command kCommands[] = {
      "restart an offline shard, possibly losing data", RunShardUnsafePromote},
     {"cluster", "recover", "recover from a lost coordinator or a power loss",
      RunClusterRecover},
+    {"cluster", "losses", "list or acknowledge what recoveries may have lost",
+     RunClusterLosses},
     {"cluster", "rebuild-limit", "limit the bandwidth of rebuilds and moves",
      RunClusterRebuildLimit},
     {"quota", "set", "limit the stored bytes or the traffic of a prefix",
@@ -168,7 +170,7 @@ Operate a cluster:
   snapshot ...          create, restore, verify and schedule snapshots
   server ...            list and drain servers
   shard ...             list, describe, transfer and promote shards
-  cluster ...           recover a cluster, or limit its rebuilds
+  cluster ...           recover a cluster, list its losses, limit rebuilds
   quota ...             limit each team's stored bytes and traffic
   certs ...             issue and revoke TLS certificates
   config ...            show a program's effective settings

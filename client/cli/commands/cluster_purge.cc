@@ -14,6 +14,7 @@
 #include "common/clock/deadline.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
 
 namespace paramo::cli {
 namespace {
@@ -50,6 +51,35 @@ absl::StatusOr<v1::PurgeRequest> FetchPurgePositions(
                      " responds; `paramo shard describe ", id, "` says why"));
   }
   return request;
+}
+
+// Lets recoveries recognize a copy that still has the erased rows.
+absl::Status RecordPurgePositions(client::Control& control,
+                                  const v1::PurgeRequest& purge,
+                                  absl::Duration timeout) {
+  v1::RecordErasureRequest request;
+  request.set_table(purge.table());
+  for (const v1::PurgeRequest::Position& shard : purge.shards()) {
+    v1::CommitPosition& position = *request.add_shards();
+    position.set_history(shard.history());
+    position.set_lsn(shard.lsn());
+  }
+  absl::Status status = control.RecordErasure(request, timeout);
+  if (!absl::IsUnimplemented(status)) return status;
+  std::fputs(
+      "paramo: a coordinator before 0.9.0 does not record erasures; repeat "
+      "this one after any recovery\n",
+      stderr);
+  return absl::OkStatus();
+}
+
+// Returns the id of the table's newest loss, or 0.
+uint64_t FindNewestLoss(const v1::ClusterState& state, uint32_t table) {
+  uint64_t id = 0;
+  for (const v1::DataLoss& loss : state.losses()) {
+    if (std::ranges::binary_search(loss.tables(), table)) id = loss.id();
+  }
+  return id;
 }
 
 // The purge of one server.
@@ -166,8 +196,16 @@ absl::StatusOr<std::vector<UnpurgedServer>> PurgeCluster(
   const SteadyClock clock;
   const Deadline deadline(clock, times.total);
   Deadline patience = deadline.Within(times.call);
+  std::optional<uint64_t> known_loss;
   while (true) {
     PARAMO_ASSIGN_OR_RETURN(const auto before, control.State(times.call));
+    const uint64_t loss = FindNewestLoss(*before, table);
+    if (loss > known_loss.value_or(loss)) {
+      return absl::AbortedError(
+          "a recovery may have undone the deletions; repeat them and this "
+          "command");
+    }
+    known_loss = loss;
     auto request = FetchPurgePositions(control, *before, times.call);
     if (!request.ok()) {
       if (patience.SleepBeforeRetry(kPurgePollPeriod)) continue;
@@ -175,6 +213,7 @@ absl::StatusOr<std::vector<UnpurgedServer>> PurgeCluster(
     }
     request->set_id(MakeRandomId());
     request->set_table(table);
+    PARAMO_RETURN_IF_ERROR(RecordPurgePositions(control, *request, times.call));
     std::vector<UnpurgedServer> unpurged =
         PurgeServers(control, *before, *request, deadline, times.call);
     PARAMO_ASSIGN_OR_RETURN(const auto after, control.State(times.call));

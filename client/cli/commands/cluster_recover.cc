@@ -14,6 +14,7 @@
 #include "client/cli/describe.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -32,7 +33,8 @@ struct RecoverFlags {
 struct Report {
   v1::RecoverClusterReply store;
   Records shards{{"shard", "from_server", "last_lsn", "intact"}};
-  Records tables{{"table", "may_lose"}};
+  Records tables{{"table", "may_lose", "erase_again"}};
+  std::string to_erase;  // names of tables
   int promoted = 0;
 };
 
@@ -53,6 +55,12 @@ std::map<uint32_t, v1::StatsReply> FetchStats(const v1::ClusterState& state,
 }
 
 absl::Status CheckConsent(const RecoveryPlan& plan, const RecoverFlags& flags) {
+  if (!plan.replaying_servers.empty()) {
+    return absl::UnavailableError(
+        absl::StrCat("server ", absl::StrJoin(plan.replaying_servers, ", "),
+                     " is still replaying its log; run this command again when "
+                     "the server has finished"));
+  }
   if (!plan.missing_servers.empty() && !flags.allow_missing_servers) {
     return absl::FailedPreconditionError(absl::StrCat(
         "no response from server ", absl::StrJoin(plan.missing_servers, ", "),
@@ -70,10 +78,13 @@ absl::Status Promote(client::Control& control,
                      const RecoveryPlan::Promotion& promotion,
                      absl::Duration timeout) {
   const absl::Status status =
-      control.UnsafePromote(promotion.shard, promotion.server, timeout)
+      control
+          .UnsafePromote(promotion.shard, promotion.server, promotion.copy,
+                         timeout)
           .status();
-  if (absl::IsUnavailable(status)) {
-    // The promotion may be stored while the replica still replays its log.
+  if (absl::IsUnavailable(status) || absl::IsFailedPrecondition(status)) {
+    // The promotion may be stored but not yet served, or the shard may have
+    // returned by itself.
     PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(timeout));
     if (!IsOffline(*state, state->shards(static_cast<int>(promotion.shard)))) {
       return absl::OkStatus();
@@ -86,10 +97,18 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
                            Report& report) {
   const absl::Duration timeout = flags.cluster.timeout;
   PARAMO_ASSIGN_OR_RETURN(auto state, control.State(timeout));
-  const auto stats = FetchStats(*state, timeout, control.tls());
-  // Servers may have registered or failed while FetchStats waited.
-  PARAMO_ASSIGN_OR_RETURN(state, control.State(timeout));
-  RecoveryPlan plan = PlanRecovery(*state, stats);
+  const SteadyClock clock;
+  const Deadline deadline(clock, timeout);
+  std::map<uint32_t, v1::StatsReply> stats;
+  RecoveryPlan plan;
+  do {
+    stats = FetchStats(*state, timeout, control.tls());
+    // Servers may have registered or failed while FetchStats waited.
+    PARAMO_ASSIGN_OR_RETURN(state, control.State(timeout));
+    plan = PlanRecovery(*state, stats);
+  } while (!plan.replaying_servers.empty() &&
+           deadline.SleepBeforeRetry(absl::Milliseconds(200)));
+  report.to_erase = absl::StrJoin(plan.tables_to_erase_again, ", ");
   if (flags.allow_empty) {
     for (const ShardId shard : std::exchange(plan.without_replica, {})) {
       plan.promotions.push_back({.shard = shard});
@@ -101,13 +120,20 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
   if (!plan.promotions.empty()) {
     for (const v1::Table& table : state->tables()) {
       report.tables.Add(
-          {table.spec().name(), DescribeLoss(plan, table.spec())});
+          {table.spec().name(), DescribeLoss(plan, table.spec()),
+           plan.tables_to_erase_again.contains(table.spec().name())});
     }
   }
   PARAMO_RETURN_IF_ERROR(CheckConsent(plan, flags));
   for (const RecoveryPlan::Promotion& promotion : plan.promotions) {
     PARAMO_RETURN_IF_ERROR(Promote(control, promotion, timeout));
     ++report.promoted;
+  }
+  if (!plan.conflicting.empty()) {
+    return absl::FailedPreconditionError(
+        absl::StrCat("shard ", absl::StrJoin(plan.conflicting, ", "),
+                     " has conflicting copies; choose one with `paramo shard "
+                     "unsafe-promote SHARD --server SERVER`"));
   }
   if (plan.without_replica.empty()) return absl::OkStatus();
   return absl::DataLossError(absl::StrCat(
@@ -133,9 +159,17 @@ std::string ToText(const Report& report) {
     absl::StrAppend(&text, "\n", report.shards.Table(), "\n",
                     report.tables.Table(), "\n");
   }
+  if (!report.to_erase.empty()) {
+    absl::StrAppend(&text,
+                    "These replicas are from before an erasure. After the "
+                    "recovery, repeat `paramo table erase` for: ",
+                    report.to_erase, "\n");
+  }
   if (report.promoted > 0) {
-    absl::StrAppend(&text, "Recovered ", report.promoted,
-                    " shards. Clients must reconnect and workers rejoin.\n");
+    absl::StrAppend(
+        &text, "Recovered ", report.promoted,
+        " shards. Clients must reconnect and workers rejoin.\n"
+        "`paramo cluster losses` has the record of this recovery.\n");
   }
   return text;
 }

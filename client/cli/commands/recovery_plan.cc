@@ -5,6 +5,8 @@
 
 #include "absl/algorithm/container.h"
 #include "client/cli/describe.h"
+#include "common/health/shard_health.h"
+#include "common/routing/losses.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 
@@ -12,10 +14,7 @@ namespace paramo::cli {
 namespace {
 
 bool IsIntact(const v1::Server& server, const v1::Shard& shard) {
-  return !absl::c_linear_search(server.damaged_shards(), shard.id()) &&
-         absl::c_any_of(shard.in_sync(), [&](const v1::Replica& replica) {
-           return replica.server() == server.id();
-         });
+  return FindProof(server, shard) != nullptr && !IsOutdated(shard, server.id());
 }
 
 std::optional<RecoveryPlan::Promotion> ChooseReplica(
@@ -33,7 +32,7 @@ std::optional<RecoveryPlan::Promotion> ChooseReplica(
       const auto rank = std::make_tuple(copy.last_epoch(), copy.last_lsn(),
                                         intact, copy.lsn());
       if (best && rank <= best_rank) continue;
-      best = {shard.id(), server.id(), copy.last_lsn(), intact};
+      best = {shard.id(), server.id(), copy.last_lsn(), intact, &copy};
       best_rank = rank;
     }
   }
@@ -51,13 +50,40 @@ RecoveryPlan PlanRecovery(const v1::ClusterState& state,
       if (stats.contains(replica.server())) continue;
       plan.missing_servers.insert(replica.server());
     }
-    if (const auto promotion = ChooseReplica(state, shard, stats)) {
+    if (!shard.conflicting().empty()) {
+      plan.conflicting.push_back(shard.id());
+    } else if (const auto promotion = ChooseReplica(state, shard, stats)) {
       plan.promotions.push_back(*promotion);
+      const auto tables = ListUndoneErasures(state, *promotion->copy);
+      plan.tables_to_erase_again.insert(tables.begin(), tables.end());
     } else {
       plan.without_replica.push_back(shard.id());
     }
   }
+  for (const auto& [server, reply] : stats) {
+    for (const v1::ShardStats& copy : reply.shards()) {
+      if (copy.replaying() &&
+          IsOffline(state, state.shards(static_cast<int>(copy.shard())))) {
+        plan.replaying_servers.insert(server);
+      }
+    }
+  }
   return plan;
+}
+
+std::vector<std::string> ListUndoneErasures(const v1::ClusterState& state,
+                                            const v1::ShardStats& copy) {
+  const bool is_of_history =
+      copy.history() == state.shards(static_cast<int>(copy.shard())).history();
+  std::vector<uint32_t> ids;
+  for (const v1::Erasure& erasure : state.erasures()) {
+    if (!is_of_history || PredatesErasure(erasure, copy.shard(),
+                                          copy.last_epoch(), copy.last_lsn())) {
+      ids.insert(ids.end(), erasure.tables().begin(), erasure.tables().end());
+    }
+  }
+  absl::c_sort(ids);
+  return ListTableNames(state, ids);
 }
 
 std::string DescribeLoss(const RecoveryPlan& plan, const v1::TableSpec& table) {

@@ -5,6 +5,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
+#include "client/cli/commands/recovery_plan.h"
 #include "client/cli/commands/shard.h"
 #include "client/cli/describe.h"
 #include "client/core/control/control.h"
@@ -24,6 +25,11 @@ constexpr char kSessionsEnd[] =
 struct Copies {
   std::map<uint32_t, v1::ShardStats> by_server;
   std::vector<std::string> silent;  // servers that say nothing
+
+  const v1::ShardStats* Find(uint32_t server) const {
+    const auto copy = by_server.find(server);
+    return copy == by_server.end() ? nullptr : &copy->second;
+  }
 };
 
 Copies AskForCopies(client::Control& control, const ClusterFlags& flags,
@@ -49,6 +55,7 @@ std::string CopyText(const v1::ShardStats& copy) {
   const std::string text =
       absl::StrCat("records up to ", copy.last_lsn(), " of epoch ",
                    copy.last_epoch(), ", ", Thousands(copy.rows()), " rows");
+  if (copy.replaying()) return text + ", and is still replaying its log";
   // Which nobody has told it to apply yet: all of them will be.
   if (copy.last_lsn() <= copy.lsn()) return text;
   return absl::StrCat(text, " so far and those of ",
@@ -64,10 +71,24 @@ std::string BaseText(const Copies& copies, uint32_t server) {
       copy == copies.by_server.end() ? "nothing" : CopyText(copy->second));
 }
 
+// Empty unless the copy on `server` is from before an erasure.
+std::string ErasuresText(const v1::ClusterState& state, const Copies& copies,
+                         uint32_t server) {
+  const v1::ShardStats* copy = copies.Find(server);
+  if (copy == nullptr) return "";
+  const std::vector<std::string> tables = ListUndoneErasures(state, *copy);
+  if (tables.empty()) return "";
+  return absl::StrCat(
+      "This copy is from before an erasure, so repeat `paramo table erase` "
+      "for: ",
+      absl::StrJoin(tables, ", "), ". ");
+}
+
 // Everything that is known of what would be lost.
 absl::Status NeedsConsent(const v1::ClusterState& state, const Copies& copies,
                           uint32_t shard, uint32_t server) {
-  if (!IsOffline(state, state.shards(static_cast<int>(shard)))) {
+  const v1::Shard& set = state.shards(static_cast<int>(shard));
+  if (!IsOffline(state, set) && set.conflicting().empty()) {
     return absl::FailedPreconditionError(
         absl::StrCat("a replica in sync of shard ", shard,
                      " is up, so it is served or will "
@@ -75,7 +96,8 @@ absl::Status NeedsConsent(const v1::ClusterState& state, const Copies& copies,
                      shard, "` says where"));
   }
   std::string text = absl::StrCat("shard ", shard, " would go on ",
-                                  BaseText(copies, server), ". ");
+                                  BaseText(copies, server), ". ",
+                                  ErasuresText(state, copies, server));
   for (const auto& [id, copy] : copies.by_server) {
     if (id == server) continue;
     absl::StrAppend(&text, "Server ", id, " (", copy.role(), ") has ",
@@ -129,12 +151,14 @@ int RunShardUnsafePromote(const Args& args) {
   }
   const Copies copies = AskForCopies(control, flags, **state, which.shard);
   if (!consent) return Fail(NeedsConsent(**state, copies, which.shard, server));
-  auto promoted = control.UnsafePromote(which.shard, server, flags.timeout);
+  auto promoted = control.UnsafePromote(which.shard, server,
+                                        copies.Find(server), flags.timeout);
   if (!promoted.ok()) return Fail(promoted.status());
   if (flags.json()) return ShowShard(flags, control, which.shard);
   const v1::Shard& shard = (*promoted)->shard();
   Print(absl::StrCat(
-      "shard ", shard.id(), " goes on ", BaseText(copies, server), ". Server ",
+      "shard ", shard.id(), " goes on ", BaseText(copies, server), ". ",
+      ErasuresText(**state, copies, server), "Server ",
       shard.primary(), " leads it in epoch ", shard.epoch(), ", history ",
       absl::Hex(shard.history(), absl::kZeroPad16), "; ", kSessionsEnd, "\n"));
   return kExitOk;

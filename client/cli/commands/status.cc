@@ -48,18 +48,6 @@ Records CoordinatorRecords(const std::vector<health::Process>& processes) {
   return records;
 }
 
-// Leaves the tables that `paramo table list` shows to this certificate.
-void KeepOwnTables(const tls::CredentialsPtr& tls, v1::ClusterState& state) {
-  if (tls == nullptr) return;
-  const std::string prefix = tls->Current()->identity.prefix;
-  auto& tables = *state.mutable_tables();
-  tables.erase(std::remove_if(tables.begin(), tables.end(),
-                              [&](const v1::Table& table) {
-                                return !table.spec().name().starts_with(prefix);
-                              }),
-               tables.end());
-}
-
 // `paramo table describe` shows the other settings.
 Records TableOverview(const v1::ClusterState& state) {
   Records records({"table", "id", "dim", "shape", "rule"});
@@ -116,6 +104,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
         "{\"cluster\": ", JsonString(id), ", \"version\": ", state->version(),
         ", \"shards\": ", state->shard_count(), ", \"unplaced\": ", unplaced,
         ", \"offline\": ", offline, ", \"health\": ", JsonString(verdict),
+        ", \"replicas\": ", state->replicas(),
         ", \"rebuild_bytes_per_second\": ", limit,
         ", \"moves\": ", MovesJson(state->moves()),
         ", \"problems\": ", problems.Json(),
@@ -130,17 +119,13 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   return absl::StrCat(
       "cluster ", id, "  shards ", state->shard_count(),
       unplaced == 0 ? "" : absl::StrCat(" (", unplaced, " without a server)"),
-      "  state version ", state->version(), "  health ", verdict, "\n",
+      "  replicas ", state->replicas(), "  state version ", state->version(),
+      "  health ", verdict, "\n",
       NoLeaderText(checked.processes),
       limit == 0 ? ""
                  : RebuildLimitText(limit) +
                        "; `paramo cluster rebuild-limit` changes that\n",
       MovesText(state->moves()), StagesText(flags, *state),
-      offline == 0
-          ? ""
-          : absl::StrCat(offline,
-                         " offline: no replica that has all of them is up; see "
-                         "`paramo shard list` and the servers' logs\n"),
       MostAreDown(*state)
           ? "more than half of the servers are down: nothing is moved, and "
             "a primary that starts again may have to wait, until half are "

@@ -54,9 +54,11 @@ class PublishRestoreRequest;
 class PurgeReply;
 class PurgeRequest;
 class Quota;
+class RecordErasureRequest;
 class RecoverClusterReply;
 class ReportUnreachableRequest;
 class SetQuotaRequest;
+class ShardStats;
 class SnapshotProgress;
 class SnapshotSchedule;
 class StartCopyRequest;
@@ -208,9 +210,15 @@ class Control {
   absl::Status TransferShard(uint32_t shard, uint32_t server,
                              absl::Duration timeout);
   // The shard goes on from what `server` has, or (0) empty; all else is lost.
-  // Returns once it is served.
+  // Returns once it is served. `copy` is what that server showed, or null.
   Answer<v1::UnsafePromoteReply> UnsafePromote(uint32_t shard, uint32_t server,
+                                               const v1::ShardStats* copy,
                                                absl::Duration timeout);
+  absl::Status AcknowledgeLosses(const std::vector<uint64_t>& ids,
+                                 absl::Duration timeout);
+  // Errors: also UNIMPLEMENTED, from a coordinator before 0.9.0
+  absl::Status RecordErasure(const v1::RecordErasureRequest& request,
+                             absl::Duration timeout);
   // Sent at most once.
   absl::Status ReportUnreachable(const v1::ReportUnreachableRequest& request,
                                  absl::Duration timeout);

@@ -1,6 +1,7 @@
 // The methods of Control that wrap one RPC each.
 #include <grpcpp/generic/generic_stub.h>
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/core/control/control_internal.h"
 #include "common/base/random.h"
@@ -246,16 +247,47 @@ absl::Status Control::TransferShard(uint32_t shard, uint32_t server,
       .status();
 }
 
-Answer<v1::UnsafePromoteReply> Control::UnsafePromote(uint32_t shard,
-                                                      uint32_t server,
-                                                      absl::Duration timeout) {
+Answer<v1::UnsafePromoteReply> Control::UnsafePromote(
+    uint32_t shard, uint32_t server, const v1::ShardStats* copy,
+    absl::Duration timeout) {
   v1::UnsafePromoteRequest request;
   request.set_shard(shard);
   request.set_server(server);
   request.set_empty(server == 0);
   request.set_accept_data_loss(true);
+  if (copy != nullptr && !copy->replaying()) {
+    request.mutable_copy()->mutable_committed()->set_history(copy->history());
+    request.mutable_copy()->set_last_epoch(copy->last_epoch());
+    request.mutable_copy()->set_last_lsn(copy->last_lsn());
+  }
   return Ask<v1::UnsafePromoteReply>(&Coordinator::UnsafePromote, request,
                                      timeout, Repeat::kNo);
+}
+
+absl::Status Control::AcknowledgeLosses(const std::vector<uint64_t>& ids,
+                                        absl::Duration timeout) {
+  v1::AcknowledgeLossesRequest request;
+  request.mutable_ids()->Assign(ids.begin(), ids.end());
+  return Ask<v1::AcknowledgeLossesReply>(&Coordinator::AcknowledgeLosses,
+                                         request, timeout)
+      .status();
+}
+
+absl::Status Control::RecordErasure(const v1::RecordErasureRequest& request,
+                                    absl::Duration timeout) {
+  absl::Status status =
+      Ask<v1::RecordErasureReply>(&Coordinator::RecordErasure, request, timeout)
+          .status();
+  // Ask takes a process that lacks the method for a server. With TLS, such a
+  // process denies the method to every role.
+  const bool is_unknown =
+      absl::IsPermissionDenied(status)
+          ? absl::StrContains(status.message(), "no role may call it")
+          : absl::IsFailedPrecondition(status);
+  if (is_unknown && ListTables(timeout).ok()) {
+    return absl::UnimplementedError("this coordinator records no erasures");
+  }
+  return status;
 }
 
 absl::Status Control::ReportUnreachable(
