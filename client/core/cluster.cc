@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <map>
+#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -12,6 +13,7 @@
 #include "client/core/control/outage_wait.h"
 #include "client/core/core.h"
 #include "client/core/lifetime/caller.h"
+#include "common/routing/losses.h"
 #include "common/routing/table_error.h"
 #include "common/tls/credentials.h"
 #include "paramo/job.h"
@@ -214,6 +216,19 @@ Status Cluster::DropTable(const std::string& name) {
 Status Cluster::DropTables(const std::vector<std::string>& names) {
   return FromAbsl(core_->control().DropTables(names, core_->Deadline({})),
                   "drop tables");
+}
+
+std::vector<std::string> Cluster::DescribeLosses(
+    const std::vector<std::string>& tables) const {
+  const std::set<std::string> wanted(tables.begin(), tables.end());
+  const auto is_wanted = [&wanted](const std::string& table) {
+    return wanted.contains(table);
+  };
+  std::vector<std::string> warnings;
+  core_->view().ReadState([&](const v1::ClusterState& state) {
+    warnings = paramo::DescribeLosses(state, is_wanted);
+  });
+  return warnings;
 }
 
 Result<std::vector<TableInfo>> Cluster::ListTables() {

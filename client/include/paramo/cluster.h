@@ -155,6 +155,10 @@ class Cluster {
   // ListTables does not show.
   Status DropTables(const std::vector<std::string>& names);
   Result<std::vector<TableInfo>> ListTables();
+  // Returns one warning for each recovery that may have lost pushes to some of
+  // `tables`, and that no operator has acknowledged. Sends no request.
+  std::vector<std::string> DescribeLosses(
+      const std::vector<std::string>& tables) const;
 
   // ---- Several tables at once -----------------------------------------------
 
