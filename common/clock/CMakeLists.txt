@@ -1,1 +1,1 @@
-paramo_library(common/clock SOURCES clock.cc DEPS paramo::common_base)
+paramo_library(common/clock SOURCES calendar.cc clock.cc DEPS paramo::common_base)
