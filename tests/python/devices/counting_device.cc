@@ -63,7 +63,6 @@ class Allocator final : public c10::Allocator {
     return {data, data, &c10::free_cpu, device_};
   }
   void copy_data(void* to, const void* from, size_t bytes) const override {
-    operators += !device_.is_cpu();  // a write to a lazy clone or its source
     default_copy_data(to, from, bytes);
   }
 
@@ -158,7 +157,7 @@ class Operands {
     for (const auto& [device, host] : storages_) {
       if (device.is_alias_of(storage)) return host;
     }
-    void* data = const_cast<void*>(storage.data());  // see `PrepareWrite`
+    void* data = storage.mutable_data();
     storages_.emplace_back(
         storage, Storage(Storage::use_byte_size_t(), storage.nbytes(),
                          {data, Device(c10::kCPU)}, c10::GetCPUAllocator(),
@@ -272,12 +271,6 @@ bool HasOneKernel(c10::ArrayRef<c10::IValue> arguments) {
   return true;
 }
 
-// Separates a tensor from its lazy clones, as a kernel that writes to it does.
-Tensor PrepareWrite(const Tensor& tensor) {
-  if (tensor.defined() && tensor.has_storage()) tensor.storage().mutable_data();
-  return tensor;
-}
-
 void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   const DeviceWork work;
   const std::string& name = op.schema().name();
@@ -288,12 +281,6 @@ void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
               "CUDA's ", name, " divides by the length of an empty tensor");
   if (ReadsData(name, torch::jit::last(*stack, count))) Wait();
   operators += Computes(op.schema());
-  for (size_t i = 0; i < count; ++i) {
-    const c10::AliasInfo* alias = op.schema().arguments()[i].alias_info();
-    if (alias != nullptr && alias->isWrite()) {
-      MapTensors((*stack)[first + i], PrepareWrite);
-    }
-  }
   Operands operands;
   for (size_t i = first; i < stack->size(); ++i) {
     c10::IValue& value = (*stack)[i];
@@ -327,7 +314,6 @@ void RunForeach(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
 Tensor CopyFrom(const Tensor& from, const Tensor& to, bool non_blocking) {
   const DeviceWork work;
   if (to.numel() == 0) return to;
-  PrepareWrite(to);
   Operands operands;
   const Tensor source = operands.ToHost(from);
   if (from.is_cpu() || to.is_cpu()) {

@@ -19,7 +19,6 @@ from torch import nn  # noqa: E402
 import paramo.torch as remote  # noqa: E402
 from paramo.torch import private  # noqa: E402
 from paramo.torch.step import id_copies  # noqa: E402
-from paramo.torch.tensor import transfer  # noqa: E402
 
 LOOPS = ["plain", "prefetch", "prefetch on the device", "accumulate", "clip"]
 
@@ -116,7 +115,7 @@ def arguments(case, size, tables):
         "learned weights offsets",
     ],
 )
-def test_operators_do_not_grow_with_tables_of_equal_width(client, name, case):
+def test_a_further_table_only_copies_its_arguments(client, name, case):
     def count(tables):
         mode = "mean" if "mean" in case else "sum"
         model = nn.ModuleList(
@@ -142,6 +141,8 @@ def test_operators_do_not_grow_with_tables_of_equal_width(client, name, case):
                         loss.backward()
                 with counting() as step:
                     optimizer.step()
+        given = [x for call in calls for x in call if x is not None]
+        forward.operators -= sum(not x.is_cpu for x in given)
         assert forward.operators > 0
         return [(x, x.operators) for x in (forward, backward, step)]
 
@@ -188,9 +189,19 @@ def test_an_unfilled_output_holds_nan(client, name, monkeypatch):
             assert torch.cat(outputs).isfinite().all()
 
 
-@pytest.mark.parametrize("limit", [None, "_SHARED_BYTES_MAX", "_SPREAD_MAX"])
+@pytest.mark.parametrize("spread", [0, id_copies._SPREAD_MAX])
+def test_views_of_one_storage_are_read(spread, monkeypatch):
+    def views(ids):
+        return ids[1], ids[:, 2], ids.T[1:], ids[2, 1].expand(3), ids.int()[:0]
+
+    monkeypatch.setattr(id_copies, "_SPREAD_MAX", spread)
+    ids = torch.arange(12).view(3, 4)
+    found = id_copies.read(views(ids.to(DEVICE)))
+    assert [x.tolist() for x in found] == [x.tolist() for x in views(ids)]
+
+
 @pytest.mark.parametrize("mode", [torch.enable_grad, torch.inference_mode])
-def test_each_call_keeps_its_ids(client, name, mode, limit, monkeypatch):
+def test_each_call_keeps_its_ids(client, name, mode):
     def calls(model, ids):
         views = ids[1], ids[:, 2], ids.T[1:], ids[:0], ids[2, 1].expand(3)
         outputs = [model(x) for x in views]
@@ -203,8 +214,6 @@ def test_each_call_keeps_its_ids(client, name, mode, limit, monkeypatch):
         ids.zero_()
         return [x.cpu() for x in (*outputs, ids)]
 
-    if limit:
-        monkeypatch.setattr(id_copies, limit, 0)
     model = nn.Embedding(24, 2, sparse=True)
     expected = calls(model, torch.arange(12).view(3, 4))
     with remote.distribute(model.to(DEVICE), sgd(model), client, name=name):
@@ -228,43 +237,13 @@ def test_a_call_keeps_its_offsets_and_weights(client, name):
         torch.testing.assert_close(call(model, DEVICE), expected)
 
 
-@needs_counts
-@pytest.mark.parametrize(
-    "cause", [None, "earlier graph", "later graph", "other graph", "copying"]
-)
-def test_a_reused_buffer_keeps_its_address(client, name, cause, monkeypatch):
-    """With a graph, or if PyTorch copies to end the sharing, it does so even
-    before the output's use. Graphs cannot be created without a GPU."""
-
-    class Graph:
-        def capture_begin(self):
-            pass
-
-    graphs, hooks = [Graph()] if cause == "earlier graph" else [], []
-    monkeypatch.setattr(id_copies, "_may_share", None)
-    monkeypatch.setattr(torch.accelerator, "Graph", Graph, raising=False)
-    hook = "register_graph_capture_start_hook"
-    monkeypatch.setattr(torch.cuda.graphs, hook, hooks.append, raising=False)
-    if cause == "copying":
-        lazy_clone = id_copies.private.lazy_clone
-        monkeypatch.setattr(
-            id_copies.private,
-            "lazy_clone",
-            lambda x: graphs.append(lazy_clone(x)) or graphs[-1],
-        )
-    ids = torch.ones(1).to(DEVICE)
-    id_copies.take(ids, transfer.current_stream(ids.device))
-    if cause == "later graph":
-        hooks[0](None)
-    elif cause == "other graph":
-        Graph().capture_begin()
+def test_a_reused_buffer_keeps_its_address(client, name):
+    """A CUDA graph reads and writes fixed addresses."""
     model = nn.Embedding(3, 2, sparse=True).to(DEVICE)
     ids = torch.arange(3).to(DEVICE)
     address, expected = ids.data_ptr(), model(ids).cpu()
     with remote.distribute(model, sgd(model), client, name=name):
         output = model(ids)
-        if cause is None:
-            output.sum()
         ids.zero_()
         torch.testing.assert_close(output.cpu(), expected)
     assert ids.data_ptr() == address

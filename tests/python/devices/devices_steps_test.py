@@ -73,7 +73,8 @@ def take_step(loop, model, optimizer, scaler, has_peers):
 
 
 def count_steps(address, name, dense, workers, size):
-    """Returns the work of all workers in one step of each loop."""
+    """Returns the work of all workers in one step of each loop, without the
+    operator with which each call of a table copies its ids."""
     together = threading.Barrier(workers, timeout=WAIT)
     options = {"dense": dense, "workers": workers, "tables": ["bags"]}
     if dense == "servers":
@@ -98,7 +99,8 @@ def count_steps(address, name, dense, workers, size):
                     take_step(loop, model, optimizer, scaler, workers > 1)
                     together.wait()
                 together.wait()
-                found[loop] = counts, counts.operators
+                calls = workers * size * (1 + (loop == "accumulate"))
+                found[loop] = counts, counts.operators - calls
         return found
 
     return in_threads(address, workers, work)[0]

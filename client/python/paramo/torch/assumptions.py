@@ -163,18 +163,6 @@ def check_compiler() -> None:
             )
 
 
-def ends_sharing_in_place(device: torch.device) -> bool:
-    """Whether a tensor keeps its memory once its lazy clone has been freed."""
-    if not all(map(private.exists, (private.lazy_clone, private.data_address))):
-        return False
-    with torch.inference_mode(False), contextlib.suppress(RuntimeError):
-        source = torch.empty(1, device=device)
-        address = source.data_ptr()
-        private.lazy_clone(source)
-        return source.data_ptr() == address
-    return False
-
-
 @contextlib.contextmanager
 def _probing() -> Iterator[None]:
     with torch.device("cpu"), torch.inference_mode(False):

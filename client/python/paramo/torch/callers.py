@@ -18,7 +18,7 @@ PyTorch has no hook for these cases:
 
 import inspect
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from types import FrameType
 from typing import Any
 
@@ -159,8 +159,3 @@ def schedulers_of(group: dict[str, Any]) -> list[LRScheduler]:
         if (optimizer := getattr(scheduler, "optimizer", None))
         and any(x is group for x in optimizer.param_groups)
     ]
-
-
-def has_instances(kinds: Iterable[type]) -> bool:
-    """Searches the heap for an object of one of these classes."""
-    return any(map(instances_of, kinds))

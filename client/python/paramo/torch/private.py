@@ -49,9 +49,9 @@ def exists(found: Any) -> bool:
 
 def check_names() -> None:
     """Raises if PyTorch lacks a name for which there is no fallback."""
-    optional = _forbid, _allow, _foreach_types, _run_backward, data_address
+    optional = _forbid, _allow, _foreach_types, _run_backward
     for found in list(globals().values()):
-        if not (exists(found) or found in (*optional, lazy_clone)):
+        if not (exists(found) or found in optional):
             found()
 
 
@@ -99,9 +99,6 @@ swap_impl = _find("torch._C", "_swap_tensor_impl")
 DATA_CHECK = _find(
     "torch", "ops.aten._has_compatible_shallow_copy_type.default"
 )
-# The result shares its source's memory until something writes to either.
-lazy_clone = _find("torch", "_lazy_clone")
-data_address = _find("torch._C", "_data_address")  # unlike `data_ptr`, no write
 foreach_add = _find("torch", "_foreach_add")
 foreach_copy = _find("torch", "_foreach_copy_")
 foreach_mul = _find("torch", "_foreach_mul_")

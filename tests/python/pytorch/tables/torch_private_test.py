@@ -472,16 +472,6 @@ def test_a_trace_has_a_state():
     assert [bool(x) for x in found] == [False, True]
 
 
-def test_a_write_moves_the_source_of_a_lazy_clone():
-    clone = private.lazy_clone(source := torch.ones(2))
-    address = private.data_address(source)
-    source.data[1:].zero_()
-    assert (
-        private.data_address(clone) == address != private.data_address(source)
-    )
-    assert clone.tolist() == [1, 1]
-
-
 def test_nodes_can_run_last_in_a_given_order():
     order, x = [], torch.ones(1, requires_grad=True)
     earlier = sum(x * 1 for _ in range(3))  # takes the low sequence numbers
@@ -539,7 +529,7 @@ def test_code_that_customizes_a_load_is_found():
 
 
 def test_only_a_name_without_a_fallback_must_exist(monkeypatch):
-    monkeypatch.setattr(private, "lazy_clone", private._find("torch", "_a"))
+    monkeypatch.setattr(private, "_forbid", private._find("torch", "_a"))
     private.check_names()
     monkeypatch.setattr(private, "swap_impl", private._find("torch", "_b"))
     with pytest.raises(Exception, match="torch._b is missing"):

@@ -68,7 +68,7 @@ def make_call(
     else:
         given = {"ids": ids, "offsets": offsets, "weights": weights}
         call.unread = {
-            name: id_copies.take(x, call.stream)
+            name: id_copies.take(x)
             for name, x in given.items()
             if x is not None
         }
