@@ -17,6 +17,7 @@ import paramo
 
 torch = pytest.importorskip("torch")
 
+from support.torchscript import HAS_TORCHSCRIPT  # noqa: E402
 import paramo.torch as remote  # noqa: E402
 
 IDS = torch.tensor([2, 0])
@@ -83,12 +84,13 @@ READS = {
     "to_dlpack": lambda x: torch.from_dlpack(torch.utils.dlpack.to_dlpack(x)),
     "as_subclass": lambda x: x.as_subclass(torch.Tensor),
     "function": ThroughPointer.apply,
-    "script": scripted,
     "save": saved,
     "pickle": lambda x: pickle.loads(pickle.dumps(x)),
     "copy": copy.copy,
     "share": lambda x: x.share_memory_(),
 }
+if HAS_TORCHSCRIPT:
+    READS["script"] = scripted
 if hasattr(torch.Tensor, "const_data_ptr"):
     READS["const_data_ptr"] = lambda x: at(x.const_data_ptr())
 

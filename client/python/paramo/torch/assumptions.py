@@ -21,7 +21,7 @@ from torch import Tensor, nn
 from paramo.torch import callers, private
 from paramo.torch.messages import warn
 
-NEWEST_TESTED = 2, 14
+NEWEST_TESTED = 2, 16
 # The operators with which PyTorch's clipping computes a norm.
 NORMS = "linalg_vector_norm", "_foreach_norm"
 # Names that the package only sets or compares, by the file that defines them.
@@ -145,8 +145,7 @@ def check_state_functions(module: Any) -> None:
         function = inspect.unwrap(getattr(module, name))
         arguments = inspect.signature(function).parameters
         if function.__globals__["__name__"] != module.__name__ or (
-            name.startswith("set_")
-            and not any(x.endswith("_state_dict") for x in arguments)
+            name.startswith("set_") and "optim_state_dict" not in arguments
         ):
             raise private.unsupported(f"Paramo cannot recognize {name}")
 

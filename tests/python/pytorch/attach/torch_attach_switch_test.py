@@ -18,6 +18,7 @@ torch = pytest.importorskip("torch")
 from paramo.torch import DifferenceWarning, attach  # noqa: E402
 from support.attached_shop import distribute  # noqa: E402
 from support.serving import serve  # noqa: E402
+from support.torchscript import HAS_TORCHSCRIPT  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.testing import assert_close  # noqa: E402
 
@@ -179,7 +180,8 @@ def test_a_dense_part_is_still_scripted_and_called_functionally(store, follow):
     changed = {"1.weight": torch.zeros(4), "1.running_mean": torch.ones(4)}
     found = torch.func.functional_call(model.top, changed, ROWS)
     assert_close(found, model.top[1].bias.expand(6, 4))
-    assert_close(torch.jit.script(model.top)(ROWS), store[1][1][1])
+    if HAS_TORCHSCRIPT:
+        assert_close(torch.jit.script(model.top)(ROWS), store[1][1][1])
 
 
 def test_a_rollback_that_does_not_fit_stops_the_bad_version(store, follow):

@@ -38,6 +38,8 @@ class Run(contextlib.ExitStack):
             table = nn.Embedding(6, 2)
             options |= {"tables": "0", "table_options": own}
         self.model = nn.Sequential(table, nn.Linear(2, 1))
+        if kind == "only a table":
+            del self.model[1]
         plain = rule(self.model.parameters(), 0.1)
         self.optimizer = self.enter_context(
             remote.distribute(self.model, plain, cluster, name=name, **options)
@@ -111,6 +113,42 @@ def test_a_new_run_gets_the_rows_the_moments_and_the_position(
             states.get_optimizer_state_dict(second.model, second.optimizer)
         second.load(tmp_path)
         torch.testing.assert_close(list(second.steps()), expected)
+
+
+def test_a_flat_state_of_only_a_table_has_its_moments(start, tmp_path):
+    """A pipeline's first stage may have no local moments."""
+    begin = partial(start, "only a table", optim.Adam, "flat", dense="external")
+    with begin() as first:
+        expected = first.save_midway("direct", tmp_path)
+    with begin() as second:
+        second.load(tmp_path)
+        torch.testing.assert_close(list(second.steps()), expected)
+
+
+@pytest.mark.parametrize("dense", ["servers", "external"])
+@pytest.mark.parametrize("style", ["nested", "full"])
+def test_a_release_that_drops_moments_is_refused(
+    start, tmp_path, dense, style, monkeypatch
+):
+    """With a full state, the present moments would take their place."""
+    split = states._split_optim_state_dict
+    monkeypatch.setattr(
+        states, "_split_optim_state_dict", lambda *x: split(*x) | {"state": {}}
+    )
+    with start("converted", style=style, dense=dense) as run:
+        run.save_midway("direct", tmp_path)
+        with pytest.raises(paramo.FailedPrecondition, match="not pass on"):
+            run.load(tmp_path)
+
+
+def test_a_release_with_other_flat_keys_is_refused(start, monkeypatch):
+    monkeypatch.setattr(states, "_flatten_optim_state_dict", lambda x: {"a": x})
+    monkeypatch.setattr(
+        states, "_unflatten_optim_state_dict", lambda _, flat, __: flat["a"]
+    )
+    with start("converted", style="flat") as run:
+        with pytest.raises(paramo.FailedPrecondition, match="flattened"):
+            states.set_state_dict(run.model, run.optimizer, **run.state())
 
 
 @pytest.mark.parametrize("dense", ["allreduce", "external"])

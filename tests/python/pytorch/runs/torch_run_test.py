@@ -25,6 +25,7 @@ from pytorch.fixtures.placed_model import (  # noqa: E402
 )
 from support.replicas import await_save  # noqa: E402
 
+from support.torchscript import needs_torchscript  # noqa: E402
 import paramo.torch as remote  # noqa: E402
 
 young_clusters, address, cluster = young_cluster.FIXTURES
@@ -77,6 +78,7 @@ def test_steps_equal_those_of_pytorch(start, capsys):
 
 
 @released
+@needs_torchscript
 @pytest.mark.filterwarnings("ignore:.*torch.jit.script")
 def test_a_scripted_model_trains_and_resumes(placement, client, name):
     def build():

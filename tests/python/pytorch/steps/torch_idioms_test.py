@@ -17,6 +17,7 @@ from support import young_cluster
 import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
+from support.torchscript import needs_torchscript  # noqa: E402
 remote = pytest.importorskip("paramo.torch")
 nn, optim, close = torch.nn, torch.optim, torch.testing.assert_close
 
@@ -314,7 +315,8 @@ def test_a_parameter_cannot_take_the_position_of_another(loop):
 @pytest.mark.filterwarnings("ignore:.*torch.jit")  # deprecated
 @pytest.mark.parametrize(("use", "message"), [
     (lambda model: torch.save(model, io.BytesIO()), "pickled"),
-    (lambda model: torch.jit.trace(model, BATCHES), "traced"),
+    pytest.param(lambda model: torch.jit.trace(model, BATCHES), "traced",
+                 marks=needs_torchscript),
     (lambda model: torch.func.functional_call(
         model, {"0.weight": torch.ones(5, 2)}, BATCHES), "replaced"),
 ])
@@ -376,8 +378,13 @@ PLACEMENTS = {
 def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
         address, name, placement, global_hooks, process_group, monkeypatch):
     uses = []
-    # Another test's import; see `callers.in_distributed_checkpoint`.
-    monkeypatch.delitem(sys.modules, "torch.distributed.checkpoint", False)
+    # Only a program that has imported these modules is inspected for their
+    # calls, and an earlier test may have imported them.
+    for module in ("torch.distributed.checkpoint",
+                   "torch.distributed.checkpoint.state_dict",
+                   "torchrec.distributed.model_parallel",
+                   "torchrec.distributed.train_pipeline"):
+        monkeypatch.delitem(sys.modules, module, False)
 
     def record_inspection():
         """ADR 25 allows one: the load of a model without tables."""

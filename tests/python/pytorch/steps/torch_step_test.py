@@ -15,6 +15,7 @@ from support.waiting import TIMEOUT, wait_until
 import paramo
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
+from support.torchscript import HAS_TORCHSCRIPT  # noqa: E402
 remote = pytest.importorskip("paramo.torch")
 count_waits = pytest.importorskip("support.lookup_models").count_waits
 nn = torch.nn
@@ -235,7 +236,6 @@ USES = {
     "print": lambda x: torch.tensor([float(repr(x)[9:14].strip(" ,"))]),
     "save": lambda x: saved(x).detach(),
     "function": Twice.apply,
-    "script": lambda x: torch.jit.script(scripted)(x),
     "compile": compiled,
     "checkpoint": lambda x: torch.utils.checkpoint.checkpoint(
         torch.sin, x, use_reentrant=True
@@ -246,6 +246,8 @@ USES = {
     "parameter": lambda x: saved(copy.deepcopy(nn.Parameter(x))).detach(),
     "nothing": lambda x: x,
 }
+if HAS_TORCHSCRIPT:
+    USES["script"] = lambda x: torch.jit.script(scripted)(x)
 
 
 @pytest.mark.filterwarnings("ignore:.*(copy construct|deprecated|not a leaf)")

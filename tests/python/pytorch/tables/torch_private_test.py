@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 torch = pytest.importorskip("torch")
+from support.torchscript import needs_torchscript  # noqa: E402
 from torch import distributed, nn  # noqa: E402
 
 from paramo.torch import callers, private  # noqa: E402
@@ -460,6 +461,7 @@ def test_a_module_keeps_its_tensors_in_two_dicts():
     assert names == list(module.state_dict())
 
 
+@needs_torchscript
 @pytest.mark.filterwarnings("ignore:.*torch.jit.trace")
 def test_a_trace_has_a_state():
     found = [private.tracing_state()]

@@ -87,6 +87,8 @@ class Checkpoints:
 
     def load(self, saved: dict[str, Any]) -> None:
         """Also takes the state of a plain optimizer, which has no position."""
+        groups = self._state.optimizer.param_groups
+        given_state.complete(saved, groups, lambda x: id(x) in by_handle)
         given = _ExternalState(self._run, self._templates, saved)
         load_state(self._state.decision, given)
         if given.own:

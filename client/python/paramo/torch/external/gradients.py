@@ -123,14 +123,18 @@ class Norms:
             self._unused[rows, order] = total ** (1 / power) / team.size
 
 
-def _norms(tensors: Any, ord: float = 2.0) -> Any:  # noqa: A002
+def _norms(
+    tensors: Any,
+    ord: float = 2.0,  # noqa: A002
+    dtype: torch.dtype | None = None,
+) -> Any:
     """Takes the arguments of `vector_norm` or of its `foreach` version."""
 
     def of_one_kind(alike: list[Any]) -> Any:
         if not isinstance(first := alike[0], SharedGradient):
-            return private.foreach_norm(alike, ord)
+            return private.foreach_norm(alike, ord, dtype=dtype)
         norms = [x.shared_norm(float(ord)) for x in alike]
-        host = torch.tensor(norms, dtype=first.dtype, device="cpu")
+        host = torch.tensor(norms, dtype=dtype or first.dtype, device="cpu")
         return transfer.upload_all([host], first.device)[0].unbind()
 
     if _is_list(tensors):

@@ -7,12 +7,15 @@ has no position.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from torch import Tensor
 
 from paramo.torch import callers, private
 from paramo.torch.data.position import PLACEMENT, POSITION
+from paramo.torch.table import planners
+from paramo.torch.tensor import samples, sharded
 
 _RUN_KEYS = POSITION, PLACEMENT
 
@@ -44,21 +47,83 @@ def to_one_device(state_dict: dict[str, Any]) -> None:
     state_dict.update(private.tree_map_only(Tensor, move, state_dict))
 
 
-def add_flattened_entries(state_dict: dict[str, Any]) -> None:
-    """Completes the state that PyTorch has rebuilt from a flattened one."""
-    flat = callers.state_setter().get("optim_state_dict")
-    if not flat or "state" in flat:
+def complete(
+    state_dict: dict[str, Any],
+    groups: list[dict[str, Any]],
+    is_loaded: Callable[[Tensor], bool] = lambda _: True,
+) -> None:
+    """Makes sure that `state_dict`, which PyTorch has derived from the argument
+    of `set_state_dict`, has that argument's moments.
+
+    Args:
+        groups: the optimizer's parameter groups.
+        is_loaded: whether Paramo is responsible for a parameter's moments.
+
+    Raises:
+        FailedPrecondition: PyTorch has dropped or replaced a saved moment.
+    """
+    planners.wrap()  # checks that `set_state_dict` can be recognized
+    if not (given := callers.state_setter().get("optim_state_dict")):
         return
+    names = {
+        name
+        for own, saved in zip(groups, state_dict["param_groups"], strict=False)
+        for parameter, name in zip(own["params"], saved["params"], strict=False)
+        if parameter.requires_grad and is_loaded(parameter)
+    }
+    if "state" in given:
+        _check_moments(state_dict["state"], given["state"], names)
+    else:
+        _add_flattened_entries(state_dict, given, names)
+
+
+def _check_moments(states: Any, given: Any, names: set[Any]) -> None:
+    for name in names & given.keys():
+        for key, saved in given[name].items():
+            found = states.get(name, {}).get(key)
+            if isinstance(saved, Tensor) and not _is_same(found, saved):
+                raise private.unsupported(
+                    f"set_state_dict does not pass on the saved {key} of {name}"
+                )
+
+
+def _is_same(found: Any, saved: Tensor) -> bool:
+    """PyTorch may move or shard the tensors of a full state."""
+    if not isinstance(found, Tensor):
+        return False
+    if found is saved or any(map(sharded.is_sharded, (found, saved))):
+        return True
+    return samples.checksum([found]) == samples.checksum([saved])
+
+
+def _add_flattened_entries(
+    state_dict: dict[str, Any], flat: dict[str, Any], names: set[Any]
+) -> None:
+    """Takes the entries from `flat` itself, whichever PyTorch has passed on."""
+    options = list(_entries(flat, "param_groups"))
+    if names and names.isdisjoint(name for name, _, _ in options):
+        raise private.unsupported(
+            "Paramo cannot find the parameters in a flattened optimizer state"
+        )
     states = state_dict["state"]
+    for name in names:  # before 2.16, PyTorch gives absent entries as {}
+        own = states.get(name, {}).items()
+        states[name] = {k: x for k, x in own if not isinstance(x, dict) or x}
+    for name, key, value in _entries(flat, "state"):
+        if name in names:
+            states[name][key] = value
     group = state_dict["param_groups"][0]
-    for parameter, state in states.items():  # PyTorch gives absent ones as {}
-        states[parameter] = {
-            name: x for name, x in state.items() if not isinstance(x, dict) or x
-        }
-    for key, value in flat.items():
-        section, _, rest = key.partition(".")
-        parameter, _, name = rest.rpartition(".")
-        if section == "state" and parameter in states:
-            states[parameter][name] = value
-        elif name in _RUN_KEYS and parameter in group["params"][:1]:
-            group[name] = value
+    for name, key, value in options:
+        if key in _RUN_KEYS and name in group["params"][:1]:
+            group[key] = value
+
+
+def _entries(
+    flat: dict[str, Any], section: str
+) -> Iterator[tuple[str, str, Any]]:
+    """Yields the parameter's name, the key and the value of each entry."""
+    for path, value in flat.items():
+        first, _, rest = path.partition(".")
+        if first == section:
+            name, _, key = rest.rpartition(".")
+            yield name, key, value

@@ -261,7 +261,7 @@ class Run(Generic[P]):
         return saved
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        given_state.add_flattened_entries(saved)
+        given_state.complete(saved, self.state.optimizer.param_groups)
         if not self._round_trip.is_completed_by(without_position(saved)):
             given = PlainState(self.state, self.placement, self._batches, saved)
             load_state(self.state.decision, given)
