@@ -70,7 +70,7 @@ struct LogBuffer::Notes {
 absl::StatusOr<std::unique_ptr<LogBuffer>> LogBuffer::Open(
     LogDisk& disk, const std::string& dir, size_t bytes,
     const std::string& boot_id) {
-  static_assert(sizeof(Notes) <= kNotesBytes);
+  static_assert(sizeof(Notes) <= kStampOffset);
   static_assert(std::atomic<uint64_t>::is_always_lock_free);
   PARAMO_ASSIGN_OR_RETURN(
       LogMemory memory,

@@ -29,6 +29,8 @@ inline constexpr char kLogBufferName[] = "buffer";  // in the log's directory
 // only user once the log is open.
 class LogBuffer {
  public:
+  static constexpr size_t kStampOffset = kLogPageBytes - 8;  // exit_stamp.h
+
   // The file in `dir` with what is in it, or a new one, of `bytes` of blocks.
   // `boot_id`: of the kernel that runs now.
   // Errors: of the disk; a file that was there is still there

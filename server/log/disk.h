@@ -89,6 +89,8 @@ class LogDisk {
   // Whether overwriting a file in `dir` needs free space. On a full disk, a
   // write to the memory of MapShared then ends the process.
   virtual bool CopiesOnWrite(const std::string& /*dir*/) { return false; }
+  // Whether its paths name files of the kernel, as an ExitStamp needs.
+  virtual bool HasKernelFiles() const { return false; }
   virtual absl::Status Rename(const std::string& dir, const std::string& from,
                               const std::string& to) = 0;
   virtual absl::Status Remove(const std::string& dir,

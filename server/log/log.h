@@ -44,14 +44,17 @@
 #include "server/log/batch.h"
 #include "server/log/buffer.h"
 #include "server/log/disk.h"
+#include "server/log/exit_stamp.h"
 #include "server/log/index.h"
 #include "server/log/mark.h"
+#include "server/log/new_segment.h"
+#include "server/log/options.h"
 #include "server/log/record.h"
 #include "server/log/recovery.h"
 
 namespace paramo {
 
-class LogRecoveryBuilder;
+struct OpenedLog;
 
 struct LogProgress {
   ShardId shard = 0;
@@ -70,34 +73,6 @@ class LogListener {
   // Once. Nothing is logged any more and nothing is tried again: after a
   // failed fsync nobody knows what the disk has. The process should exit.
   virtual void OnLogFailed(const absl::Status& status) = 0;
-};
-
-struct LogOptions {
-  std::string path;         // of its own; made when it does not exist
-  std::string mark_path;    // outside `path` (mark.h); empty: no mark
-  bool existed = false;     // so an empty directory is a loss, mark or not
-  LogDisk* disk = nullptr;  // PosixLogDisk() when null; outlives the log
-  uint64_t cluster_id = 0;
-  uint32_t server_id = 0;
-  uint64_t incarnation = 0;  // of the server that opens the log now
-  std::string boot_id;       // KernelBootId() when empty
-  // Per shard, the last lsn that is needed no more (its rows are stored). A
-  // first record above the next one then counts as damage. Also Release()s.
-  absl::flat_hash_map<ShardId, Lsn> released;
-  size_t segment_bytes = kLogSegmentBytesDefault;  // a batch may go beyond
-  size_t buffer_bytes = kLogBufferBytesDefault;    // appended, not written yet
-  size_t kept_bytes = kLogKeptBytes;  // of these, what outlives the process
-  uint64_t bytes_max = ~uint64_t{0};  // of all segments; then there is no room
-  bool keep_all = false;  // Release cuts nothing: whole logs, for proofs
-  // Called by Open as it checks the segments, with the bytes checked so far and
-  // the bytes of all segments. May be null.
-  std::function<void(uint64_t checked, uint64_t total)> on_progress;
-  // Called by Open before it begins a segment and resets the mark, after which
-  // the next Open may not find the same loss again. May be null.
-  std::function<absl::Status(const LogRecovery&)> on_recovered;
-  // Called by the writer after each attempt that found the disk full, about 20
-  // times a second. Must not block. May be null.
-  std::function<void()> on_out_of_space;
 };
 
 struct LogStats {
@@ -230,12 +205,6 @@ class Log {
   bool keeps_all() const { return options_.keep_all; }
 
  private:
-  struct Segment {  // the one being written
-    uint64_t number = 0;
-    uint64_t first_position = 0;
-    uint32_t header_crc = 0;
-    std::shared_ptr<LogFile> file;  // shared with the index, for readers
-  };
   struct Chain {
     Lsn lsn = 0;
     uint32_t crc = 0;
@@ -243,23 +212,11 @@ class Log {
   };
   using LastLsns = absl::flat_hash_map<ShardId, Lsn>;
 
-  explicit Log(LogOptions options);
-  absl::Status CheckOptions() const;
-  absl::Status Recover();
-  std::optional<SegmentHeader> ReadHeader(const SegmentName& name) const;
-  std::string FindMissingEnd(const std::vector<SegmentName>& names,
-                             const std::optional<LogExtent>& mark,
-                             uint64_t end) const;
-  uint64_t EndOfNewest(const SegmentName& name) const;
-  absl::Status ReadSegment(const SegmentName& name, const SegmentName* next,
-                           uint64_t written, LogRecoveryBuilder& builder)
-      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  absl::Status OpenBuffer();
+  Log(LogOptions options, LogDisk& disk, OpenedLog opened);
+  absl::Status BeginWriting(uint64_t oldest_segment);
+  absl::Status ArmExitStamps();
   void FindSpares();
   std::optional<size_t> IdleSpare() const ABSL_LOCKS_EXCLUDED(mu_);
-  absl::StatusOr<Segment> MakeSegment(const SegmentName& name,
-                                      const std::string& records,
-                                      std::optional<size_t> spare);
   absl::Status OpenSegment();
 
   absl::Status CheckChain(const RecordHeader& header)
@@ -319,6 +276,7 @@ class Log {
   std::unique_ptr<LogBuffer> buffer_;  // null: records do not outlive us
   LogBlockPool pool_;                  // has its own lock
   LogMark mark_;                       // likewise
+  std::vector<std::unique_ptr<ExitStamp>> exit_stamps_;
   std::thread writer_;
   std::thread syncer_;
   std::thread cutter_;
@@ -327,7 +285,7 @@ class Log {
 
   // The writer's, and Open's before there is one. The syncer reads
   // segment_.file, which is changed under mu_.
-  Segment segment_;
+  WritableSegment segment_;
   uint64_t position_ = 0;  // where the next batch goes
 
   // Held while the listener is told, so that it hears of a sync behind the

@@ -17,7 +17,7 @@ struct StoredExtent {
   LogExtent extent;
   uint64_t checksum = 0;
 };
-static_assert(sizeof(StoredExtent) == 56);
+static_assert(sizeof(StoredExtent) == LogMark::kStampOffset);
 
 }  // namespace
 

@@ -3,6 +3,7 @@
 // or first files are gone. See docs/formats/data_dir.md.
 #pragma once
 
+#include <cstddef>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -31,6 +32,9 @@ struct LogExtent {
 // Owned by the log. Until Open, updates do nothing. Threads: any.
 class LogMark {
  public:
+  // The extent and its checksum end here, and an ExitStamp follows.
+  static constexpr size_t kStampOffset = 56;
+
   // Returns nullopt if the file is missing or damaged.
   static std::optional<LogExtent> Read(const std::string& path);
 

@@ -283,6 +283,8 @@ class PosixLogDiskImpl final : public LogDisk {
     return statfs(dir.c_str(), &disk) == 0 && disk.f_type == BTRFS_SUPER_MAGIC;
   }
 
+  bool HasKernelFiles() const override { return true; }
+
   absl::Status Rename(const std::string& dir, const std::string& from,
                       const std::string& to) override {
     if (std::rename(Join(dir, from).c_str(), Join(dir, to).c_str()) == 0) {

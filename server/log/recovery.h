@@ -3,9 +3,9 @@
 //
 //   A bad byte is *corruption* when what lay there was promised: below the
 //   durable offset (the greatest one that any batch carries; whatever lies
-//   before the last segment), or written under the kernel that still runs.
-//   Anything else is the tail of a crash and is cut, with all behind it. Under
-//   the running kernel the tail is cut only where the file ends within the
+//   before the last segment), or written to a page cache that has survived.
+//   Anything else is the tail of a crash and is cut, with all behind it. With
+//   that page cache the tail is cut only where the file ends within the
 //   last write: a killed process leaves a prefix of it, and nothing else.
 //
 //   Corruption affects a shard unless its records before and behind it chain
@@ -85,6 +85,9 @@ class LogRecovery {
   absl::Span<const std::string> corruptions() const { return corruptions_; }
   // The tail that was cut, for people; "" when there was none.
   const std::string& cut() const { return cut_; }
+  // Whether unsynced records of the last run may be gone without a trace, as
+  // after a power loss or the failure of a volume.
+  bool may_lack_unsynced() const { return may_lack_unsynced_; }
 
   uint64_t position() const { return position_; }  // end of the good stream
   uint64_t durable() const { return durable_; }    // all below was promised
@@ -107,6 +110,7 @@ class LogRecovery {
   std::vector<std::string> corruptions_;
   std::string last_corruption_;  // that may have held records
   std::string cut_;
+  bool may_lack_unsynced_ = false;
   uint64_t position_ = 0;
   uint64_t durable_ = 0;
   uint64_t bytes_ = 0;

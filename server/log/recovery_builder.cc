@@ -28,9 +28,9 @@ std::string Describe(const LogRange& range, absl::string_view what,
 // What begins the tail of a crash; null when there is none. Everything bad
 // before it was promised.
 const ScannedBad* FindTail(const SegmentScan& scan, uint64_t durable,
-                           bool same_boot) {
+                           bool cache_kept) {
   for (const ScannedBad& bad : scan.bad) {
-    if (bad.range.begin < durable || (same_boot && !bad.torn)) continue;
+    if (bad.range.begin < durable || (cache_kept && !bad.torn)) continue;
     return &bad;
   }
   return nullptr;
@@ -65,13 +65,13 @@ void LogRecoveryBuilder::AddPromised(const SegmentName& name,
 }
 
 void LogRecoveryBuilder::AddNewest(const SegmentName& name,
-                                   const SegmentScan& scan, bool same_boot) {
+                                   const SegmentScan& scan, bool cache_kept) {
   const uint64_t body = name.first_position + sizeof(SegmentHeader);
   const uint64_t durable = std::max(scan.durable, body);
-  const ScannedBad* tail = FindTail(scan, durable, same_boot);
+  const ScannedBad* tail = FindTail(scan, durable, cache_kept);
   // A power loss may leave records in a torn batch that lay there before.
   const uint64_t end = std::max(body, tail == nullptr ? scan.end
-                                      : same_boot     ? tail->range.begin
+                                      : cache_kept    ? tail->range.begin
                                                       : tail->batch);
   Walk(name, scan, end);
   if (tail != nullptr && end < scan.end) {

@@ -32,10 +32,12 @@ class LogRecoveryBuilder {
   // made, or the buffer says so.
   void AddPromised(const SegmentName& name, const SegmentScan& scan,
                    uint64_t end);
-  // The newest, when nobody says where it ends. `same_boot`: its writer's
-  // kernel runs still.
+  // The newest, when nobody says where it ends. `cache_kept`: its writer's
+  // unsynced writes have survived.
   void AddNewest(const SegmentName& name, const SegmentScan& scan,
-                 bool same_boot);
+                 bool cache_kept);
+  // See LogRecovery::may_lack_unsynced.
+  void NoteLostWrites() { recovery_->may_lack_unsynced_ = true; }
   // Precedes AddPromised or AddNewest of a segment with `bytes` bytes.
   void AddSegment(const SegmentName& name, std::shared_ptr<LogFile> file,
                   uint64_t bytes);

@@ -24,6 +24,8 @@ constexpr char kRowsCopyKey[] = "marks/rows";
 std::string ReadMarkBytes(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   std::string bytes(std::istreambuf_iterator<char>(file), {});
+  // The exit stamp of the log's mark is not copied. The other mark is shorter.
+  bytes = bytes.substr(0, LogMark::kStampOffset);
   uint64_t hash = 0;
   if (bytes.size() <= sizeof(hash)) return "";
   const size_t size = bytes.size() - sizeof(hash);

@@ -15,7 +15,7 @@ struct StartEvidence {
   // From the file PARAMO.
   uint64_t incarnation = 0;
   uint64_t continues = 0;
-  std::vector<FormerIncarnation> former;  // oldest first
+  std::vector<FormerIncarnation> former = {};  // oldest first
   bool stopped_cleanly = false;
 
   // From the other files.
@@ -28,7 +28,7 @@ struct StartEvidence {
   // From the last cluster state.
   bool has_replicated_table = false;
   bool all_tables_are_synced = false;
-  std::set<uint64_t> in_sync;  // this server's incarnations in in-sync sets
+  std::set<uint64_t> in_sync = {};  // of this server, in any in-sync set
 };
 
 struct StartVerdict {
@@ -37,8 +37,8 @@ struct StartVerdict {
   uint64_t continues = 0;
   // For the next start, in case this one ends before the registration.
   uint64_t stored_continues = 0;
-  std::vector<FormerIncarnation> former;  // oldest first
-  std::string warning;                    // why the incarnation ends
+  std::vector<FormerIncarnation> former = {};  // oldest first
+  std::string warning = {};                    // why the incarnation ends
 };
 
 // Requires that the log has been synced since the last run. A later loss of

@@ -240,7 +240,10 @@ absl::Status ServerStorage::OpenLog() {
   PARAMO_ASSIGN_OR_RETURN(const v1::ClusterState last,
                           LastClusterState(*meta_));
   opening.existed = last.version() > 0;
-  opening.on_recovered = [&](const LogRecovery& recovery) {
+  opening.on_recovered = [&](const LogRecovery& recovery) -> absl::Status {
+    if (recovery.may_lack_unsynced()) {
+      PARAMO_RETURN_IF_ERROR(data_dir_->NoteLostWrites());
+    }
     return NoteLogDamage(recovery, last.shard_count());
   };
   opening.cluster_id = data_dir_->cluster_id();

@@ -19,6 +19,6 @@ paramo_test(server_health
   LABELS unit)
 paramo_test(server_pacing
   SOURCES memory_governor_test.cc pacing_test.cc quota_pacer_test.cc
-          rebuild_limiter_test.cc
+          rebuild_limiter_test.cc start_verdict_test.cc
   DEPS paramo::server_service paramo::proto
   LABELS unit)

@@ -102,6 +102,22 @@ TEST(DataDir, KnowsWhichIncarnationItContinuesUntilTheCoordinatorDoes) {
   EXPECT_EQ(MustOpenDir(At(temp.path()))->continues(), 0u);
 }
 
+TEST(DataDir, RemembersFormerIncarnationsAndLostWrites) {
+  using Kept = FormerIncarnation::Kept;
+  const std::vector<FormerIncarnation> former = {{0xa, Kept::kLogged},
+                                                 {0xb, Kept::kSynced}};
+  TempDir temp;
+  {
+    auto dir = MustOpenDir(At(temp.path(), 5, 1));
+    ASSERT_TRUE(dir->EndIncarnation(/*continues=*/0xb, former).ok());
+  }
+  ASSERT_TRUE(MustOpenDir(At(temp.path()))->Adopt(5, 1).ok());
+  ASSERT_TRUE(MustOpenDir(At(temp.path()))->NoteLostWrites().ok());
+  const auto dir = MustOpenDir(At(temp.path()));
+  EXPECT_EQ(dir->former(), former);
+  EXPECT_FALSE(dir->same_boot());
+}
+
 TEST(DataDir, OpeningTakesTheCleanMarkAway) {
   TempDir temp;
   { ASSERT_TRUE(MustOpenDir(At(temp.path(), 5, 1))->MarkClean().ok()); }

@@ -1,0 +1,42 @@
+// Decides, without I/O, what may be believed about the end of a log that is
+// being opened. See docs/formats/log.md, "The end of the log".
+#pragma once
+
+#include "server/log/exit_stamp.h"
+
+namespace paramo {
+
+struct TailEvidence {
+  // How the buffer's `written` compares with the newest segment.
+  enum class Buffer {
+    kUnusable,          // missing, damaged or of another boot
+    kCurrent,           // at most one batch follows, as after a kill
+    kBehind,            // several batches follow
+    kOfEarlierSegment,  // likewise, and it lies before the segment
+  };
+
+  // What the newest segment says of its writer.
+  bool same_boot = true;
+  bool had_buffer = true;
+
+  Buffer buffer = Buffer::kCurrent;
+  ExitStamp::State buffer_stamp = ExitStamp::State::kAbsent;
+  ExitStamp::State mark_stamp = ExitStamp::State::kAbsent;
+};
+
+struct TailVerdict {
+  // If not, the log is read as after a power loss.
+  bool kept_unsynced_writes = false;
+  // The buffer has the end of the newest segment, and the records after it.
+  bool uses_buffer = false;
+  // Records were lost with the buffer, unless the writer stopped cleanly.
+  bool lacks_buffer = false;
+  // The log must reach the mark's written position, not only its synced one.
+  bool needs_written_mark = false;
+
+  bool operator==(const TailVerdict&) const = default;
+};
+
+TailVerdict JudgeTail(const TailEvidence& evidence);
+
+}  // namespace paramo
