@@ -279,12 +279,15 @@ void Catalog::Locate(const std::string& name, StoredModel& model) const {
   info.name = name;
   info.dense = model.manifest.dense;
   info.entries = model.manifest.entries;
+  std::set<std::string> missing;
   for (ModelEntry& entry : info.entries) {
     if (entry.table.empty()) continue;
     entry.table = TableName(relocation.Resolve(entry.table));
     const auto found = tables_.find(entry.table);
     if (found != tables_.end()) entry.spec = found->second.spec;
+    if (found == tables_.end() && !entry.unused) missing.insert(entry.table);
   }
+  info.missing_tables.assign(missing.begin(), missing.end());
   std::set<std::string> existing;
   for (const ModelTable& table : TablesUnder(model, name)) {
     if (Has(table)) existing.insert(table.name);

@@ -395,6 +395,7 @@ std::string DescribeAsJson(const Manifest& manifest, const ModelInfo& info) {
          {"finished", run.finished}});
   }
   json["tables"] = info.tables;
+  json["missing_tables"] = info.missing_tables;
   for (const ModelEntry& entry : info.entries) {
     if (entry.table.empty()) continue;
     Json& out = json["entries"][entry.name];

@@ -6,6 +6,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
 #include "client/model/finite_check.h"
 #include "client/model/names.h"
@@ -54,6 +55,15 @@ absl::StatusOr<LiveModel> FetchLiveModel(Cluster& cluster,
   return LiveModel{std::move(model.info),
                    catalog.tables().at(TableName(name, kStoreSuffix)),
                    is_marked};
+}
+
+absl::Status CheckNoTableMissing(const ModelInfo& model) {
+  if (model.missing_tables.empty()) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      "model ", Printable(model.name), " lacks its table(s) ",
+      Printable(absl::StrJoin(model.missing_tables, ", "), 800),
+      "; after a drop, restore the model from a snapshot or with `paramo model "
+      "resume`, or train it again"));
 }
 
 absl::Status CheckPaused(const v1::Manifest& snapshot,
@@ -177,6 +187,9 @@ class PublishAttempt {
       if (!absl::StrContains(warning, kDidNotPause)) {
         warnings_.push_back(warning);
       }
+    }
+    for (std::string& loss : cluster_.DescribeLosses(model.info.tables)) {
+      warnings_.push_back(std::move(loss));
     }
     WarnOfOldBuffers(saved.model.info);
     PARAMO_RETURN_IF_ERROR(CheckWorkersSave(*snapshot, saved));
@@ -326,6 +339,7 @@ absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
   absl::Status captured;
   for (int number = 0; number < kPublishAttemptsMax; ++number) {
     PARAMO_ASSIGN_OR_RETURN(const auto model, FetchLiveModel(cluster, name));
+    PARAMO_RETURN_IF_ERROR(CheckNoTableMissing(model.info));
     PARAMO_ASSIGN_OR_RETURN(const std::string url,
                             options.store.empty()
                                 ? ReadVersionStore(cluster, name, model.records)

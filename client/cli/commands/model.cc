@@ -111,13 +111,14 @@ int RunModelList(const Args& args) {
     const auto models = ListModels(cluster);
     if (!models.ok()) return Fail(models.status());
     Records records({"name", "dense", "step", "phase", "tables", "parameters",
-                     "released", "error"});
+                     "released", "error", "missing_tables"});
     for (const ModelInfo& model : *models) {
       records.Add({model.name, TextOrNull(model.dense),
                    model.step ? Cell(*model.step) : NullCell(),
                    TextOrNull(model.phase), model.tables.size(),
                    std::ranges::count_if(model.entries, IsUsedParameter),
-                   model.released, model.error});
+                   model.released, model.error,
+                   ListCell(model.missing_tables)});
     }
     return ShowRecords(flags, records);
   });

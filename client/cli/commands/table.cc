@@ -1,4 +1,4 @@
-// `paramo table ...`, except export.
+// `paramo table ...`, except the commands that have a file of their own.
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
@@ -260,29 +260,6 @@ int RunTableAlter(const Args& args) {
   auto altered = control.AlterTable(request, flags.timeout);
   if (!altered.ok()) return Fail(altered.status());
   return ShowTable(flags, **altered);
-}
-
-int RunTableDrop(const Args& args) {
-  ClusterFlags flags;
-  std::string name;
-  bool yes = false;
-  Config config("paramo table drop",
-                "permanently deletes a table and its rows");
-  config.Positional("table", name, "the table's name");
-  config.Switch("yes", yes, "confirm the deletion").FlagOnly();
-  flags.AddTo(config);
-  config.Check([&]() -> absl::Status {
-    if (yes) return absl::OkStatus();
-    return absl::InvalidArgumentError(
-        "this removes the rows for good; repeat it with --yes");
-  });
-  config.Example("paramo table drop ads --yes");
-  if (auto status = config.ParseMain(args)) return *status;
-  ClusterControl control(flags);
-  const absl::Status dropped = control.DropTable(name, flags.timeout);
-  if (!dropped.ok()) return Fail(dropped);
-  return ShowDone(flags, absl::StrCat("dropped ", name),
-                  {{"table", name}, {"dropped", true}});
 }
 
 }  // namespace paramo::cli
