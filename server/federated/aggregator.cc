@@ -57,8 +57,7 @@ absl::StatusOr<std::unique_ptr<Aggregator>> Aggregator::Load(
   PARAMO_ASSIGN_OR_RETURN(const int64_t term, host.CurrentTerm());
   PARAMO_ASSIGN_OR_RETURN(auto cluster, ConnectToOwnCluster(host));
   PARAMO_ASSIGN_OR_RETURN(BlobTable table,
-                          BlobTable::Open(*cluster, StateTableName(name),
-                                          sdk::Durability::kSynced));
+                          BlobTable::Open(*cluster, StateTableName(name)));
   std::unique_ptr<Aggregator> self(new Aggregator(
       metrics, std::move(cluster), {host, term, name, std::move(table)}));
   PARAMO_RETURN_IF_ERROR(self->state_.Load());
@@ -88,8 +87,7 @@ absl::Status Aggregator::Start() {
   definition_id_ = HashBytes64(bytes.data(), bytes.size());
   PARAMO_ASSIGN_OR_RETURN(
       BlobTable updates,
-      BlobTable::Open(*cluster_, UpdatesTableName(state_.name()),
-                      sdk::Durability::kLogged));
+      BlobTable::Open(*cluster_, UpdatesTableName(state_.name())));
   now_ = absl::ZeroDuration();
   driver_.emplace(std::move(settings), *std::move(parts), state_, sites_,
                   std::move(updates));

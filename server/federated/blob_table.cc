@@ -23,14 +23,13 @@ void BlobTable::AppendKeys(uint64_t first, size_t rows,
 }
 
 absl::StatusOr<BlobTable> BlobTable::Open(Cluster& cluster,
-                                          const std::string& name,
-                                          sdk::Durability durability) {
+                                          const std::string& name) {
   Result<sdk::Table> table = cluster.OpenTable(name);
   if (table.status().code() == Code::kNotFound) {
     sdk::TableSpec spec;
     spec.name = name;
     spec.dim = kRowValues;
-    spec.durability = durability;
+    spec.durability = sdk::Durability::kSynced;
     table = cluster.CreateTable(spec);
   }
   PARAMO_RETURN_IF_ERROR(StorageStatus(table.status()));

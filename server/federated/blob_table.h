@@ -34,8 +34,7 @@ class BlobTable {
 
   // Creates the table if necessary. `cluster` must outlive the result.
   static absl::StatusOr<BlobTable> Open(Cluster& cluster,
-                                        const std::string& name,
-                                        sdk::Durability durability);
+                                        const std::string& name);
 
   uint32_t id() const { return table_.info().id; }
 
