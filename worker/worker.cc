@@ -103,8 +103,9 @@ absl::StatusOr<Trainer::Ending> TrainAsMember(
 absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
                     const std::atomic<bool>& stop) {
   if (work.train != nullptr) return absl::OkStatus();
-  PARAMO_ASSIGN_OR_RETURN(const SurveyExchange exchange,
-                          OpenSurveyTable(cluster, job, stop));
+  PARAMO_ASSIGN_OR_RETURN(
+      const SurveyExchange exchange,
+      OpenSurveyTable(cluster, job, work.job.BookkeepingDurability(), stop));
   return SurveyWorkload(work, exchange);
 }
 
@@ -311,9 +312,13 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
   PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
+  PARAMO_ASSIGN_OR_RETURN(const auto missing, FindMissingTables(cluster, work));
   auto created = cluster.CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
   LogIfModelContinues(cluster, work);
+  // Any other worker may have looked while a peer was creating the tables.
+  if (*created) WarnOfNewTables(cluster, work.job, missing);
+  PARAMO_RETURN_IF_ERROR(WarnOfLosses(cluster, work.job));
   return *created;
 }
 

@@ -60,12 +60,17 @@ void ReadFederated(YamlMap& map, JobFile& job) {
 absl::Status CheckFederated(const YamlNode& root, const JobFile& job) {
   const YamlNode& data = *root.Find("data");
   const YamlNode& optimizer = *root.Find("optimizer");
+  const YamlNode* tables = root.Find("tables");
+  const bool asks_only_for_synced = tables != nullptr &&
+                                    tables->keys.size() == 1 &&
+                                    job.durability == sdk::Durability::kSynced;
   const std::pair<const YamlNode*, const char*> unused[] = {
       {root.Find("workers"), "set federated.sites"},
       {root.Find("epochs"), "set federated.rounds and local.epochs"},
       {root.Find("sync"), "set federated.quorum and federated.deadline"},
       {root.Find("averaging"), "set federated.server"},
-      {root.Find("tables"), "remove it"},
+      {asks_only_for_synced ? nullptr : tables,
+       "remove it; a federation's tables are always synced"},
       {root.Find("checkpoint_steps"), "every round is saved"},
       {data.Find("global_batch"), "set local.batch"},
       {data.Find("partition"), "set simulation.partition"},

@@ -155,6 +155,16 @@ void ReadRowLimits(YamlMap& tables, JobFile& job) {
   }
 }
 
+void ReadDurability(YamlMap& tables, JobFile& job) {
+  std::string name;
+  tables.Choice("durability", name, {"replicated", "logged", "synced"});
+  if (name == "replicated") job.durability = sdk::Durability::kReplicated;
+  if (name == "synced") job.durability = sdk::Durability::kSynced;
+  if (!name.empty() && job.strategy == Strategy::kGossip) {
+    tables.Refuse("durability", "strategy gossip stores no tables; remove it");
+  }
+}
+
 void ReadTables(YamlMap& tables, JobFile& job) {
   tables.Text("prefix", job.table_prefix);
   CheckName(tables, "prefix", job.table_prefix, kPrefixBytesMax);
@@ -169,6 +179,7 @@ void ReadTables(YamlMap& tables, JobFile& job) {
   }
   if (job.dense()) ReadBlock(tables, job);
   ReadRowLimits(tables, job);
+  ReadDurability(tables, job);
 }
 
 }  // namespace
@@ -217,7 +228,13 @@ TableSpec JobFile::SpecOf(const std::string& name, size_t index) const {
   spec.clipping = clipping;
   spec.schedule = schedule;
   spec.seed = TensorSeed(index);
+  spec.durability = durability;
   return spec;
+}
+
+sdk::Durability JobFile::BookkeepingDurability() const {
+  return durability == sdk::Durability::kSynced ? durability
+                                                : sdk::Durability::kLogged;
 }
 
 absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,

@@ -6,7 +6,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <map>
-#include <optional>
 #include <string>
 #include <vector>
 
@@ -92,8 +91,7 @@ struct JobFile {
   std::string table_storage = "f32";  // of embeddings
   size_t table_block = 4096;          // elements of one row of a dense tensor
   bool derives_blocks = false;        // overrides table_block in a cluster
-  // Of the model's tables, if the file sets it.
-  std::optional<sdk::Durability> durability;
+  sdk::Durability durability = sdk::Durability::kLogged;
   // Admission, expiry and max_rows of sparse tables, if the file sets them.
   TableChanges row_limits;
 

@@ -78,7 +78,7 @@ absl::StatusOr<Checkpoint> Checkpoint::Open(Cluster& cluster,
   TableSpec spec;
   spec.name = job.table_prefix + kTableSuffix;
   spec.dim = kRowFloats;
-  Result<Table> table = CreateMetadataTable(cluster, spec);
+  Result<Table> table = CreateMetadataTable(cluster, job, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   Checkpoint checkpoint(*std::move(table), job);
   if (job_created) {

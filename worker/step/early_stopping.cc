@@ -50,7 +50,7 @@ absl::StatusOr<EarlyStopping> EarlyStopping::Open(Cluster& cluster,
   TableSpec spec;
   spec.name = job.table_prefix + ".stopping";
   spec.dim = kColumns;
-  Result<Table> table = CreateMetadataTable(cluster, spec);
+  Result<Table> table = CreateMetadataTable(cluster, job, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   EarlyStopping stopping(cluster, *std::move(table), job);
   if (job_created) {

@@ -101,6 +101,29 @@ std::string DropTablesCommand(Cluster& cluster, const JobFile& job) {
                       "; do paramo table drop $t --yes; done");
 }
 
+bool IsKnownToHaveRows(Cluster& cluster, const std::string& name) {
+  const Result<Table> table = cluster.OpenTable(name);
+  if (!table.ok()) return false;
+  RowBatch batch;
+  const Result<bool> has_rows = table->Scan({.batch_rows = 1}).Next(batch);
+  return has_rows.ok() && *has_rows;
+}
+
+// Returns the existing tables of the built-in model `prefix`.
+absl::StatusOr<std::vector<std::string>> ListBuiltInTables(
+    Cluster& cluster, const std::string& prefix) {
+  const auto tables = cluster.ListTables();
+  PARAMO_RETURN_IF_ERROR(FromClient(tables.status()));
+  std::vector<std::string> names;
+  for (const TableInfo& table : *tables) {
+    absl::string_view own = table.spec.name;
+    if (absl::ConsumePrefix(&own, prefix + ".") && IsBuiltIn(own)) {
+      names.push_back(table.spec.name);
+    }
+  }
+  return names;
+}
+
 }  // namespace
 
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
@@ -162,16 +185,53 @@ void LogIfModelContinues(Cluster& cluster, const Workload& work) {
   if (work.start_fingerprint != 0) return;
   // With derived blocks, only the biases have no rows before the first step.
   const std::vector<TableSpec> specs = ModelSpecs(work);
-  const Result<Table> table = cluster.OpenTable(
-      (work.job.derives_blocks ? specs.back() : specs.front()).name);
-  if (!table.ok()) return;
-  RowBatch batch;
-  const Result<bool> has_rows = table->Scan({.batch_rows = 1}).Next(batch);
-  if (!has_rows.ok() || !*has_rows) return;
+  const TableSpec& probe =
+      work.job.derives_blocks ? specs.back() : specs.front();
+  if (!IsKnownToHaveRows(cluster, probe.name)) return;
   LogInfo(
       "continuing the stored model %s; to start over, stop the workers and run "
       "%s",
       work.job.table_prefix, StartOverCommands(cluster, work.job));
+}
+
+absl::StatusOr<std::vector<std::string>> FindMissingTables(
+    Cluster& cluster, const Workload& work) {
+  std::vector<std::string> missing;
+  if (work.start_fingerprint != 0) return missing;
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          ListBuiltInTables(cluster, work.job.table_prefix));
+  std::vector<std::string> present;
+  for (const TableSpec& spec : ModelSpecs(work)) {
+    const bool exists = std::ranges::count(stored, spec.name) > 0;
+    (exists ? present : missing).push_back(spec.name);
+  }
+  const auto has_rows = [&cluster](const std::string& name) {
+    return IsKnownToHaveRows(cluster, name);
+  };
+  if (!missing.empty() && std::ranges::none_of(present, has_rows)) {
+    missing.clear();
+  }
+  return missing;
+}
+
+void WarnOfNewTables(Cluster& cluster, const JobFile& job,
+                     const std::vector<std::string>& missing) {
+  for (const std::string& table : missing) {
+    LogWarning(
+        "table %s is new and untrained, while the rest of model %s is trained. "
+        "If the table was dropped, stop the workers, and restore the model or "
+        "start over with %s",
+        table, job.table_prefix, StartOverCommands(cluster, job));
+  }
+}
+
+absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job) {
+  PARAMO_ASSIGN_OR_RETURN(const auto tables,
+                          ListBuiltInTables(cluster, job.table_prefix));
+  for (const std::string& warning : cluster.DescribeLosses(tables)) {
+    LogWarning("%s", warning);
+  }
+  return absl::OkStatus();
 }
 
 std::string FetchWorkerManifest(Cluster& cluster, const std::string& prefix) {

@@ -2,8 +2,10 @@
 #pragma once
 
 #include <string>
+#include <vector>
 
 #include "absl/status/status.h"
+#include "absl/status/statusor.h"
 #include "paramo/cluster.h"
 #include "worker/step/workload.h"
 
@@ -17,6 +19,18 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work);
 // Logs how to start over if the model's tables hold trained rows, unless
 // --load-weights replaces them. Call it before joining the job.
 void LogIfModelContinues(Cluster& cluster, const Workload& work);
+
+// Returns the tables that the job needs and that its stored model lacks. There
+// are none if the whole model is new, or if --load-weights replaces it.
+// Errors: those of the cluster
+absl::StatusOr<std::vector<std::string>> FindMissingTables(
+    Cluster& cluster, const Workload& work);
+void WarnOfNewTables(Cluster& cluster, const JobFile& job,
+                     const std::vector<std::string>& missing);
+
+// Logs the unacknowledged losses of the model's tables.
+// Errors: those of the cluster
+absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job);
 
 // Empty unless paramo-worker has stored a manifest, which only logistic and
 // deepfm models have. ClusterModel::Publish writes it.

@@ -292,7 +292,7 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
   if (loaded.version == 0) {
     LogInfo("loading the saved model into tables %s.*", job.table_prefix);
     // One mark stands for all tables.
-    PARAMO_RETURN_IF_ERROR(MarkLoad(*cluster_, tables.front()));
+    PARAMO_RETURN_IF_ERROR(MarkLoad(*cluster_, job, tables.front()));
     for (size_t t = 0; t < tables.size(); ++t) {
       PARAMO_RETURN_IF_ERROR(
           ReplaceTableRows(*cluster_, tables[t], trained_->tables[t]));

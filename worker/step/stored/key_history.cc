@@ -143,7 +143,7 @@ absl::StatusOr<Table> KeyHistory::Freeze(const Start& start) const {
   spec.name = uses_name_;
   spec.dim = kUsesColumns;
   spec.seed = kUsesTableSeed;
-  Result<Table> uses = CreateMetadataTable(*cluster_, spec);
+  Result<Table> uses = CreateMetadataTable(*cluster_, start.work.job, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(uses.status()));
   // An old server must fail the job now, and not after its training.
   const std::vector<uint64_t> probes = uses->KeyPerShard();

@@ -37,7 +37,7 @@ absl::StatusOr<ResidualStore> ResidualStore::Open(Cluster& cluster,
   TableSpec spec;
   spec.name = file.table_prefix + ".residuals";
   spec.dim = kResidualDim;
-  Result<Table> table = CreateMetadataTable(cluster, spec);
+  Result<Table> table = CreateMetadataTable(cluster, file, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   if (job_created) {
     std::vector<uint64_t> records(file.workers);

@@ -89,7 +89,7 @@ absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
   TableSpec spec;
   spec.name = work.job.table_prefix + kSchemaSuffix;
   spec.dim = kSchemaDim;
-  const Result<Table> table = CreateMetadataTable(cluster, spec);
+  const Result<Table> table = CreateMetadataTable(cluster, work.job, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
                   "storing the model's schema in table " + spec.name);

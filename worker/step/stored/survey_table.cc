@@ -37,8 +37,9 @@ class SurveyRecords {
     bool shared = false;  // other workers can still publish the record
   };
 
-  static absl::StatusOr<SurveyRecords> Open(Cluster& cluster, const Job& job) {
-    SurveyRecords records(cluster, job);
+  static absl::StatusOr<SurveyRecords> Open(Cluster& cluster, const Job& job,
+                                            sdk::Durability durability) {
+    SurveyRecords records(cluster, job, durability);
     const Result<Table> table = cluster.OpenTable(TableNameOf(job.spec().name));
     if (table.ok() && IsReleasedSurvey(*table)) {
       records.released_ = *table;
@@ -86,8 +87,8 @@ class SurveyRecords {
   static constexpr uint64_t kOpenedTopic = 7;
   static_assert(kWorkersPerJobMax <= 1 << kShareBits);
 
-  SurveyRecords(Cluster& cluster, const Job& job)
-      : mailbox_(cluster, TableNameOf(job.spec().name)),
+  SurveyRecords(Cluster& cluster, const Job& job, sdk::Durability durability)
+      : mailbox_(cluster, TableNameOf(job.spec().name), {}, durability),
         job_(HashBytes64(job.spec().definition.data(),
                          job.spec().definition.size())),
         rank_(job.rank()) {}
@@ -178,11 +179,12 @@ absl::Status AwaitJobStart(Job& job, const std::atomic<bool>& stop) {
 }
 
 absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
+                                               sdk::Durability durability,
                                                const std::atomic<bool>& stop) {
   // The job's creator drops an old table before it joins.
   PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
   PARAMO_ASSIGN_OR_RETURN(const SurveyRecords records,
-                          SurveyRecords::Open(cluster, job));
+                          SurveyRecords::Open(cluster, job, durability));
   return SurveyExchange{
       [records, &job, &stop](SurveyTopic topic, const auto& compute) {
         return Gather(records, job, stop, topic, compute);

@@ -24,6 +24,7 @@ absl::Status AwaitJobStart(Job& job, const std::atomic<bool>& stop);
 // borrows `job` and `stop`, except for `put` and `get`.
 // Errors, also of the exchange: as AwaitJobStart.
 absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
+                                               sdk::Durability durability,
                                                const std::atomic<bool>& stop);
 
 // Drops the table if there is one. Errors: those of the cluster.

@@ -196,12 +196,22 @@ absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
                   [&](RowBatch& batch) { return RevertBatch(batch, *to); });
 }
 
-Result<Table> CreateMetadataTable(Cluster& cluster, TableSpec spec) {
+Result<Table> CreateMetadataTable(Cluster& cluster, const JobFile& job,
+                                  TableSpec spec) {
+  spec.durability = job.BookkeepingDurability();
   if (const Result<Table> table = cluster.OpenTable(spec.name); table.ok()) {
     const TableSpec& stored = table->info().spec;
     if (stored.rule.name == spec.rule.name) spec.rule = stored.rule;
     spec.schedule = stored.schedule;
     spec.clipping = stored.clipping;
+    if (spec.durability == sdk::Durability::kSynced &&
+        stored.durability != spec.durability) {
+      LogWarning(
+          "tables.durability: table %s remains from an earlier model, and is "
+          "not synced; use another tables.prefix to get only synced tables",
+          spec.name);
+    }
+    spec.durability = stored.durability;
   }
   return cluster.CreateTable(spec);
 }
@@ -212,11 +222,13 @@ absl::Status DropIfPresent(Cluster& cluster, const std::string& name) {
                                            : FromClient(dropped);
 }
 
-absl::Status MarkLoad(Cluster& cluster, const std::string& table) {
+absl::Status MarkLoad(Cluster& cluster, const JobFile& job,
+                      const std::string& table) {
   TableSpec mark;
   mark.name = WriteMarkName(table);
   mark.dim = 1;
   mark.seed = kLoadMarkSeed;
+  mark.durability = job.BookkeepingDurability();
   const Status created = cluster.CreateTable(mark).status();
   return created.code() == Code::kAlreadyExists ? absl::OkStatus()
                                                 : FromClient(created);

@@ -9,6 +9,7 @@
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
+#include "worker/job/job_file.h"
 #include "worker/step/stored/model_state.h"
 
 namespace paramo {
@@ -41,12 +42,15 @@ absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
 
 // Creates or opens a table whose rows are only assigned, such as a model's
 // schema. Its optimizer settings have no effect, so an operator who has altered
-// them on all tables of the model causes no conflict.
-Result<Table> CreateMetadataTable(Cluster& cluster, TableSpec spec);
+// them on all tables of the model causes no conflict. An existing table also
+// keeps its durability, with a warning if that is less than the job asks for.
+Result<Table> CreateMetadataTable(Cluster& cluster, const JobFile& job,
+                                  TableSpec spec);
 
 absl::Status DropIfPresent(Cluster& cluster, const std::string& name);
 
 // Creates the mark that shows an unfinished load (common/routing/write_mark.h).
-absl::Status MarkLoad(Cluster& cluster, const std::string& table);
+absl::Status MarkLoad(Cluster& cluster, const JobFile& job,
+                      const std::string& table);
 
 }  // namespace paramo
