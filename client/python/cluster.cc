@@ -336,6 +336,10 @@ void BindCluster(py::module_& module) {
       .def("row_limits", &RowLimits)
       .def("drop_table", &DropTable)
       .def("drop_tables", &DropTables)
+      .def("describe_losses",
+           [](const Handle& handle, const std::vector<std::string>& tables) {
+             return (*handle->Open())->DescribeLosses(tables);
+           })
       .def("list_tables", &ListTables)
       .def("scan", &Scan)
       .def("topk", &TopK)

@@ -26,9 +26,12 @@ namespace {
 template <typename Store>
 class StoreHandle {
  public:
-  StoreHandle(ClusterHandle& cluster, const std::string& table)
+  template <typename... Settings>
+  StoreHandle(ClusterHandle& cluster, const std::string& table,
+              Settings... settings)
       : cluster_(cluster.shared_from_this()),
-        store_(**cluster.Open(), table, {.cancelled = &SignalRaised}) {}
+        store_(**cluster.Open(), table, {.cancelled = &SignalRaised},
+               settings...) {}
 
   // Runs `call` without the GIL. Raises the error of a signal handler.
   template <typename Call>
@@ -127,6 +130,11 @@ void BindRecords(py::module_& module) {
       .def("exists", &StoreExists);
   py::class_<MailboxHandle>(module, "Mailbox")
       .def(py::init<ClusterHandle&, const std::string&>())
+      .def_static("synced",
+                  [](ClusterHandle& cluster, const std::string& table) {
+                    return MailboxHandle(cluster, table,
+                                         sdk::Durability::kSynced);
+                  })
       .def("write", &WriteSlot)
       .def("read", &ReadSlots)
       .def("delete", &DeleteSlot);
