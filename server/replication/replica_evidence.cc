@@ -21,10 +21,7 @@ CopyPosition Replica::position() const {
 // This replica lacks a record that `message` calls committed. In another epoch,
 // the primary may rightly have committed without this replica.
 void Replica::NoteMissing(const PeerMessage& message) {
-  if (role_ != Role::kBackup || message.epoch != config_.epoch ||
-      options_.bugs.outdated_unnoticed) {
-    return;
-  }
+  if (role_ != Role::kBackup || message.epoch != config_.epoch) return;
   const bool was_outdated = restart_.is_outdated();
   restart_.NoteMissing(message.committed);
   if (!was_outdated) ReportEvidence();

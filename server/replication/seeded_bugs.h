@@ -32,7 +32,6 @@ struct SeededBugs {
   PARAMO_SEEDED_BUG(keep_incomplete);     // and states without their rows
   PARAMO_SEEDED_BUG(wipe_in_term);        // a damaged learner wipes at once
   PARAMO_SEEDED_BUG(keep_old_acks);       // also those of a deleted copy
-  PARAMO_SEEDED_BUG(outdated_unnoticed);  // a backup on an older disk stays
 };
 
 #undef PARAMO_SEEDED_BUG

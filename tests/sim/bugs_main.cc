@@ -20,6 +20,7 @@ bool Catch(const Control& control, uint64_t first, uint64_t seeds) {
     options.trace = seeds == 1;
     options.gray = control.gray;
     options.leases = control.leases;
+    options.older_disks = control.older_disks;
     control.plant(options.bugs);
     const Result result = Run(options);
     if (result.violations.empty()) continue;

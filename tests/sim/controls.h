@@ -16,6 +16,7 @@ struct Control {
   bool gray = false;  // see Options
   bool leases = false;
   uint64_t first_seed = 1;  // near one that catches a rare bug
+  bool older_disks = false;
 };
 
 const std::vector<Control>& Controls();

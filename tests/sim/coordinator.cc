@@ -34,7 +34,7 @@ std::string Describe(ShardId shard, const ReplicaSet& set) {
 
 Coordinator::Coordinator(World& world, uint32_t shards, uint32_t replicas,
                          uint32_t servers)
-    : world_(world), store_(shards) {
+    : world_(world), store_(shards), committed_(shards) {
   options_.shard_count = shards;
   options_.replicas = replicas;
   options_.servers_expected = servers;
@@ -52,6 +52,7 @@ Coordinator::Coordinator(World& world, uint32_t shards, uint32_t replicas,
   }
   options_.promote_lagging = world.options().bugs.promote_lagging;
   options_.transfer_lagging = world.options().bugs.transfer_lagging;
+  options_.trust_restarted = world.options().bugs.trust_restarted;
 }
 
 void Coordinator::Start() {
@@ -63,6 +64,7 @@ void Coordinator::Start() {
   sets_ = std::make_unique<ReplicaSets>(options_);
   for (ShardId shard = 0; shard < store_.size(); ++shard) {
     sets_->Load(shard, store_[shard]);
+    sets_->evidence().NoteCommitted(shard, store_[shard], committed_[shard]);
   }
   for (const auto& [server, incarnation] : incarnations_) {
     // Two suspicion periods of grace: nobody could be heard before.
@@ -97,7 +99,8 @@ void Coordinator::After(Micros delay, std::function<void()> run) {
 }
 
 void Coordinator::Hear(const ServerLife& life, uint64_t version,
-                       const ProgressNews& news) {
+                       const ProgressNews& news,
+                       const std::map<ShardId, CopyPosition>& copies) {
   uint64_t& newest = incarnations_[life.server];
   if (life.incarnation < newest) return;  // a message of a life that is over
   newest = life.incarnation;
@@ -106,6 +109,7 @@ void Coordinator::Hear(const ServerLife& life, uint64_t version,
   }
   last_heard_[life] = world_.loop().now();
   sets_->progress().OnReport(life.server, news, world_.loop().time());
+  sets_->evidence().NoteCopies(life.server, copies, sets_->sets());
   if (version < version_) world_.SendState(life.server, version_, store_);
 }
 
@@ -124,6 +128,12 @@ void Coordinator::Told(const ReplicaReport& report) {
   news.peer = {report.peer.server, report.peer.incarnation};
   news.last_epoch = report.last_epoch;
   news.last_lsn = report.last_lsn;
+  news.committed = report.committed;
+  news.unconfirmed = report.unconfirmed;
+  if (report.kind == ReplicaReport::Kind::kConflict) {
+    world_.checker().Violation(absl::StrCat(
+        "shard ", report.shard, ": server ", report.from.server, " conflicts"));
+  }
   if (world_.reports_waits() && report.kind == ReplicaReport::Kind::kDrop) {
     news.waited = absl::Milliseconds(report.waited_ms);
   }
@@ -227,7 +237,10 @@ void Coordinator::UpdateStandings() {
 void Coordinator::Commit() {
   if (committing_) return;
   const std::set<ShardId> changed = sets_->TakeChanged();
-  if (changed.empty()) return;
+  if (changed.empty()) {
+    committed_ = sets_->evidence().committed();
+    return;
+  }
   committing_ = true;
   std::map<ShardId, ReplicaSet> writes;
   for (ShardId shard : changed) writes[shard] = sets_->sets()[shard];
@@ -235,6 +248,10 @@ void Coordinator::Commit() {
     for (const auto& [shard, set] : writes) {
       if (set.epoch <= store_[shard].epoch) {
         world_.checker().Violation("an epoch does not grow");
+      }
+      for (const uint32_t server : set.outdated) {
+        if (world_.servers()[server - 1]->MayHaveLost(shard, 1)) continue;
+        world_.checker().Violation("an intact replica is called outdated");
       }
       store_[shard] = set;
       world_.checker().OnStored({shard, set.history});

@@ -35,7 +35,8 @@ class Coordinator {
   bool alive() const { return sets_ != nullptr; }
   std::function<void()> Inside(std::function<void()> run);
 
-  void Hear(const ServerLife& life, uint64_t version, const ProgressNews& news);
+  void Hear(const ServerLife& life, uint64_t version, const ProgressNews& news,
+            const std::map<ShardId, CopyPosition>& copies);
   // A client has failed to reach the server for `waited`.
   void HearOfSilence(uint32_t server, Micros waited);
   void Told(const ReplicaReport& report);
@@ -47,6 +48,9 @@ class Coordinator {
 
   // What the store has.
   const ReplicaSet& stored(ShardId shard) const { return store_[shard]; }
+  const CommitPosition& stored_committed(ShardId shard) const {
+    return committed_[shard];
+  }
   uint32_t replicas() const { return options_.replicas; }
   const Standings& standings() const { return standings_; }
   bool Offline(ShardId shard) const;
@@ -65,6 +69,7 @@ class Coordinator {
 
   // Durable.
   std::vector<ReplicaSet> store_;
+  std::vector<CommitPosition> committed_;
   std::map<uint32_t, uint64_t> incarnations_;  // newest of each server
   std::set<uint32_t> drained_;
   uint64_t version_ = 0;

@@ -31,6 +31,8 @@ ShardConfig ConfigOf(const ReplicaSet& set, uint32_t min_insync) {
   config.primary = set.primary;
   config.fencing = set.fencing;
   config.min_insync = min_insync;
+  config.conflicting = {set.conflicting.begin(), set.conflicting.end()};
+  config.unchecked_takeovers = set.unchecked_takeovers;
   for (const ServerLife& life : set.in_sync) {
     config.in_sync.push_back({life.server, life.incarnation});
   }
@@ -65,6 +67,7 @@ void Server::Start() {
   log_keeps_ = (node_ + life_) % 2 == 0;
   CheckRestored(restored);
   for (auto& [id, replica] : restored) {
+    replica.restarted = true;
     shards_[id] = std::make_unique<HostedShard>(*this, id, std::move(replica));
   }
   Tick();
@@ -144,6 +147,15 @@ void Server::LosePower() {
   disk_.LosePower(world_.loop());
 }
 
+void Server::GoBackTo(const Disk& copy) {
+  for (const auto& [id, shard] : shards_) {
+    lost_up_to_[id] = std::max(lost_up_to_[id], shard->replica().last());
+  }
+  Kill();
+  disk_ = copy;
+  acknowledged_.clear();
+}
+
 void Server::StopCleanly() {
   if (!alive_) return;
   std::string bytes;
@@ -191,11 +203,13 @@ void Server::Tick() {
 }
 
 void Server::Heartbeat() {
-  world_.SendToCoordinator(*this,
-                           [this, life = ServerLife{node_, disk_.incarnation},
-                            version = state_version_, news = CollectWaits()] {
-                             world_.coordinator().Hear(life, version, news);
-                           });
+  std::map<ShardId, CopyPosition> copies;
+  for (auto& [id, shard] : shards_) copies[id] = shard->replica().position();
+  world_.SendToCoordinator(
+      *this, [this, life = ServerLife{node_, disk_.incarnation},
+              version = state_version_, news = CollectWaits(), copies] {
+        world_.coordinator().Hear(life, version, news, copies);
+      });
   After(50 * kMilli, [this] { Heartbeat(); });
 }
 

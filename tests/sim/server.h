@@ -45,6 +45,9 @@ class Server {
   void Kill();
   void LosePower();
   void StopCleanly();
+  // Kills the process, and replaces the disk with an earlier copy.
+  void GoBackTo(const Disk& copy);
+  bool MayHaveLost(ShardId shard, Lsn lsn) { return lsn <= lost_up_to_[shard]; }
   void Pause(Micros until) { paused_until_ = until; }
   void set_slow_disk(bool slow) { slow_disk_ = slow; }
   // Every write and sync takes this much longer; kHung stops them.
@@ -112,6 +115,7 @@ class Server {
   std::vector<std::function<void()>> hung_;  // to run when the disk recovers
   uint64_t incarnations_ = 0;
   std::map<ShardId, std::map<Lsn, uint32_t>> acknowledged_;
+  std::map<ShardId, Lsn> lost_up_to_;  // by GoBackTo
 
   // Of the process.
   bool alive_ = false;

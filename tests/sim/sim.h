@@ -23,6 +23,7 @@ struct Bugs {
   bool promote_lagging = false;   // the coordinator promotes a learner
   bool transfer_lagging = false;  // an orderly transfer goes to a learner
   bool restart_unproven = false;  // an incarnation outlives lost data
+  bool trust_restarted = false;   // a fence accepts an older disk
   bool dedup_by_applied = false;  // a pending push is not seen as appended
   bool sessions_lost = false;     // a new primary knows no sessions
   bool session_reused = false;    // a new client counts from 1 again
@@ -44,6 +45,8 @@ struct Options {
   bool gray = false;
   // Sessions are released, and pushes of ended ones arrive late; see Leases.
   bool leases = false;
+  // Servers also return on earlier copies of their disks; see OlderDisks.
+  bool older_disks = false;
   Micros faults_for = 5 * kSecond;
   Micros heal_for = 30 * kSecond;  // at most; progress ends it
   bool trace = false;

@@ -4,6 +4,7 @@
 //   paramo-sim --first 17 --trace     one seed, and what happened in it
 //   paramo-sim --gray --seeds 100     300 gray failures, with progress checks
 //   paramo-sim --leases --seeds 50    with released sessions and late pushes
+//   paramo-sim --older-disks --seeds 100  with disks that go back
 //   paramo-sim --repairs --seeds 2000  placement alone, on disks that fill
 #include <algorithm>
 #include <cstdio>
@@ -23,6 +24,7 @@ struct Flags {
   bool trace = false;
   bool gray = false;
   bool leases = false;
+  bool older_disks = false;
   bool repairs = false;
   bool admission_bug = false;
 };
@@ -37,6 +39,8 @@ Flags Parse(int argc, char** argv) {
       flags.gray = true;
     } else if (std::strcmp(argv[i], "--leases") == 0) {
       flags.leases = true;
+    } else if (std::strcmp(argv[i], "--older-disks") == 0) {
+      flags.older_disks = true;
     } else if (std::strcmp(argv[i], "--repairs") == 0) {
       flags.repairs = true;
     } else if (std::strcmp(argv[i], "--admission-bug") == 0) {
@@ -48,7 +52,7 @@ Flags Parse(int argc, char** argv) {
     } else {
       std::fprintf(stderr,
                    "paramo-sim [--first N] [--seeds N] [--gray] [--leases] "
-                   "[--repairs [--admission-bug]] [--trace]\n");
+                   "[--older-disks] [--repairs [--admission-bug]] [--trace]\n");
       std::exit(2);
     }
   }
@@ -81,6 +85,7 @@ int Main(int argc, char** argv) {
     options.trace = flags.trace;
     options.gray = flags.gray;
     options.leases = flags.leases;
+    options.older_disks = flags.older_disks;
     const Result result = flags.repairs
                               ? RunRepairHistory(options, flags.admission_bug)
                               : Run(options);

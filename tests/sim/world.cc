@@ -49,6 +49,7 @@ void World::Run() {
   const Micros begin = loop_.now() + kSecond / 2;
   faults_->Start(begin);
   if (options_.leases) leases_.Start();
+  if (options_.older_disks) older_disks_.Start();
   const Micros healed = begin + options_.faults_for;
   while (!checker_.failed() && loop_.Step(healed)) {
   }
@@ -57,6 +58,7 @@ void World::Run() {
   healed_ = true;
   faults_->Heal();
   leases_.Stop();
+  older_disks_.Stop();
   for (auto& client : clients_) client->WantMore(5);
   const Micros end = healed + options_.heal_for +
                      (options_.gray ? 30 * kSecond : 0);  // for a hold-down
@@ -221,7 +223,8 @@ void World::OnApply(Server& server, ShardId shard, const Record& record,
 void World::CheckInSyncHas(ShardId shard, Lsn lsn, uint32_t crc) {
   for (const ServerLife& life : coordinator_->stored(shard).in_sync) {
     Server* server = FindServer({life.server, life.incarnation});
-    if (!server) continue;
+    // A primary may still count what the server acknowledged before.
+    if (!server || server->MayHaveLost(shard, lsn)) continue;
     HostedShard* host = server->shard(shard);
     if (host && host->replica().role() == Role::kStopped) continue;
     if (!host || host->replica().CrcOf(lsn) != crc) {

@@ -18,6 +18,7 @@
 #include "tests/sim/leases.h"
 #include "tests/sim/loop.h"
 #include "tests/sim/network.h"
+#include "tests/sim/older_disks.h"
 #include "tests/sim/server.h"
 
 namespace paramo::sim {
@@ -110,6 +111,7 @@ class World {
   std::vector<std::unique_ptr<Client>> clients_;
   std::unique_ptr<Faults> faults_;
   Leases leases_{*this};
+  OlderDisks older_disks_{*this};
 };
 
 }  // namespace paramo::sim
