@@ -47,6 +47,12 @@ FormerReplicas SurveyFormerReplicas(const v1::ClusterState& state,
   return former;
 }
 
+// A coordinator of an earlier release records neither losses nor conflicts.
+Result GoodIfRecorded(const Observation& seen, const char* found) {
+  if (!ReportsMetric(seen, "paramo_coordinator_losses")) return std::nullopt;
+  return Good(found);
+}
+
 }  // namespace
 
 std::optional<OutageCause> ExplainOutage(const v1::ClusterState& state,
@@ -120,7 +126,7 @@ Result CheckLosses(const Observation& seen) {
         ListTableNames(seen.state, loss.tables_to_erase_again());
     to_erase.insert(erased.begin(), erased.end());
   }
-  if (newest.empty()) return std::nullopt;
+  if (newest.empty()) return GoodIfRecorded(seen, "none is unacknowledged");
   Finding finding = {"", Verdict::kCare, newest,
                      "see `paramo cluster losses`, check or restore the "
                      "tables, and then add --acknowledge"};
@@ -139,7 +145,8 @@ Result CheckConflicts(const Observation& seen) {
       shards_by_server[server].push_back(absl::StrCat(shard.id()));
     }
   }
-  if (shards_by_server.empty()) return std::nullopt;
+  if (shards_by_server.empty())
+    return GoodIfRecorded(seen, "no copy conflicts");
   Finding finding = Good("");
   for (const auto& [server, shards] : shards_by_server) {
     AddProblem(

@@ -311,6 +311,24 @@ tests:
       - expr: *firing
         eval_time: 25m
         exp_samples: [{labels: '{alertname="ParamoReplicasDamaged"}', value: 1}]
+  - name: Copies conflict
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_shards_conflicting{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="ParamoCopiesConflict"}', value: 1}]
+  - name: A loss is not acknowledged
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_losses{job="paramo"}', values: 0x19 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+      - expr: *firing
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="ParamoDataLost"}', value: 1}]
   - name: A certificate expires within 14 days
     interval: 1m
     input_series:

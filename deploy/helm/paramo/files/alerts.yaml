@@ -140,6 +140,20 @@ groups:
         annotations:
           summary: The server has damaged replicas that are not repaired yet.
           runbook: docs/operate/runbook.md#paramoreplicasdamaged
+      - alert: ParamoCopiesConflict
+        expr: paramo_coordinator_shards_conflicting > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A copy has acknowledged pushes that its primary lacks.
+          runbook: docs/operate/runbook.md#paramocopiesconflict
+      - alert: ParamoDataLost
+        expr: paramo_coordinator_losses > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A recovery may have lost acknowledged pushes.
+          runbook: docs/operate/runbook.md#paramodatalost
       - alert: ParamoServerOutOfReach
         expr: paramo_coordinator_servers_out_of_reach > 0
         for: 5m

@@ -52,6 +52,7 @@ struct Cluster {
                      {"paramo_coordinator_servers_sick", 0},
                      {"paramo_coordinator_loss_lacking_bytes", 0},
                      {"paramo_coordinator_links_broken", 0},
+                     {"paramo_coordinator_losses", 0},
                      {ProbeMetric(1), 0},
                      {ProbeMetric(2), 0.02},
                      {ProbeMetric(3), 0},
@@ -230,6 +231,17 @@ std::map<std::string, Fault> FaultsByAlert() {
       {"ParamoReplicasDamaged",
        {[](Cluster& c) { c.Set(2, "paramo_damaged_shards", 1); },
         "damaged replicas on: s2"}},
+      {"ParamoCopiesConflict",
+       {[](Cluster& c) { c.state.mutable_shards(0)->add_conflicting(2); },
+        "server 2 (s2) has acknowledged pushes that the primaries lack, in "
+        "shards: 0"}},
+      {"ParamoDataLost",
+       {[](Cluster& c) {
+          c.state.add_tables()->mutable_spec()->set_name("ads");
+          c.state.add_losses()->add_tables(0);
+        },
+        "table ads may have lost acknowledged pushes in a recovery at "
+        "1970-01-01T00:00:00Z, because all replicas crashed"}},
       {"ParamoDiskFull",
        {[](Cluster& c) { c.Set(3, "paramo_disk_full", 1); },
         "full, so pushes are refused: s3"}},
@@ -331,6 +343,35 @@ TEST(HealthChecks, ProcessesThatCouldNotBeAskedAreProblems) {
                           "care no answer from: standby"));
   cluster.seen.processes.clear();
   EXPECT_THAT(cluster.Report(), ElementsAre(EndsWith("are not checked")));
+}
+
+TEST(HealthChecks, AnOutageIsExplainedByWhatBecameOfTheReplicas) {
+  using ::testing::HasSubstr;
+  Cluster cluster;
+  for (const int id : {1, 2, 3}) cluster.server(id).set_incarnation(9);
+  EXPECT_THAT(cluster.Report(), ElementsAre(HasSubstr("without proof")));
+  for (const int id : {1, 2, 3}) cluster.server(id).add_former_incarnations();
+  EXPECT_THAT(cluster.Report(), ElementsAre(HasSubstr("power loss")));
+  cluster.server(1).mutable_former_incarnations(0)->set_kept(
+      v1::FormerIncarnation::LOGGED);
+  EXPECT_THAT(cluster.Report(), ElementsAre(HasSubstr("replay their logs")));
+  cluster.state.mutable_shards(0)->add_outdated(1);
+  EXPECT_THAT(cluster.Report(),
+              ElementsAre(EndsWith("server 1 (s1) returned with older data")));
+  cluster.Stop({2});
+  EXPECT_EQ(cluster.Report().at(0), "BAD 0 of 1 serving, 1 offline");
+  cluster.server(2).set_replaced_by(4);
+  EXPECT_THAT(cluster.Report().at(0), EndsWith("have replaced server 2 (s2)"));
+}
+
+TEST(HealthChecks, OneReplicaOnSeveralServersIsAProblemUnlessChosen) {
+  Cluster cluster;
+  cluster.state.set_replicas(1);
+  EXPECT_THAT(cluster.Report(), IsEmpty());
+  cluster.state.set_replicas_are_default(true);
+  EXPECT_THAT(cluster.Report(), ElementsAre(EndsWith("any server loses rows")));
+  for (const int id : {2, 3}) cluster.server(id).set_drained(true);
+  EXPECT_THAT(cluster.Report(), IsEmpty());
 }
 
 TEST(HealthChecks, AStalledServerIsNotCalledUnreachable) {
