@@ -79,8 +79,8 @@ void Replica::OnPromiseSaved(const Promise& promise, absl::Duration now) {
 
 void Replica::Adopt(const ShardConfig& config, absl::Duration now) {
   const bool same_term = config.term == config_.term && !config_.fencing;
-  // Rule 3.18: a restarted replica leads only after a fence has compared it with
-  // the others, or as the base of a new history.
+  // Rule 3.18: a restarted replica leads only after a fence has compared it
+  // with the others, or as the base of a new history.
   if (config.history != history_ && config.base == options_.self) {
     restart_.Confirm();
   }

@@ -188,8 +188,8 @@ class ReplicaSets {
   // The losses that were accepted since the last call.
   std::vector<ShardLoss> TakeLosses() { return std::exchange(losses_, {}); }
   const ShardEvidence& evidence() const { return evidence_; }
-  // The offline shards that have lost only unsynced writes, each with the server
-  // of its best copy.
+  // The offline shards that have lost only unsynced writes, each with the
+  // server of its best copy.
   std::map<ShardId, uint32_t> ListRecoverable() const;
   // Servers whose copyset changed since the last call, with the new number.
   std::map<uint32_t, uint32_t> TakeReassigned() {
@@ -289,7 +289,7 @@ class ReplicaSets {
   Rebalancer rebalancer_;
   ShardEvidence evidence_;
   std::vector<ShardLoss> losses_;
-  // What single replicas were taken to have lost, until a fence has checked them.
+  // What single replicas were taken to have lost, until a fence checks them.
   std::map<ShardId, LossCause> claimed_losses_;
   std::map<ShardId, Fence> fences_;  // under way
   std::set<ShardId> changed_;

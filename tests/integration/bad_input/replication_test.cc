@@ -362,17 +362,16 @@ TEST_F(ReplicationTest, R2_AReplicaOfAnotherClusterIsNotHeard) {
   EXPECT_EQ(status.code(), Code::kFailedPrecondition) << status;
 }
 
-// Another record where a committed one is: somebody's data is wrong. The
+// Another state at the same record: somebody's data is wrong. The
 // replica stops and says so and takes nothing more; when its server is started
 // again it is made anew from those that are well.
 TEST(DivergenceTest, R3_DivergenceStopsTheReplicaAndIsNotMendedSilently) {
   ReplicatedShard shard(kShortFailureTimeout);
   const int backup = shard.IndexOf(shard.backup());
   PeerMessage message = shard.Heartbeat();
-  message.records = {shard.FirstRecord()};
-  message.records[0].record.header.kind =
-      static_cast<uint16_t>(RecordKind::kPush);
-  SealRecord(message.records[0].record.header, {});
+  message.flags = PeerMessage::kWithSum;
+  message.committed = message.sum_lsn = shard.Last();
+  message.sum = 12345;
   const auto sum = shard.Checksum();
   ASSERT_TRUE(shard
                   .Send(shard.backup(),
@@ -384,7 +383,7 @@ TEST(DivergenceTest, R3_DivergenceStopsTheReplicaAndIsNotMendedSilently) {
   };
   EXPECT_TRUE(WaitUntil([&] { return diverged() == 1; }));
   EXPECT_THAT(shard.cluster().log(backup),
-              ::testing::HasSubstr("the primary has another record 1"));
+              ::testing::HasSubstr("differs from its primary"));
   // It leaves; the third server takes its place, and pushes go on.
   EXPECT_TRUE(WaitUntil([&] {
     const v1::Shard now = shard.Now();

@@ -167,7 +167,7 @@ TEST_F(DamagedStoreTest, WhatEveryServerHasLostIsSaidWithTheWayOut) {
     return RunBinary("paramo", args).output;
   };
   EXPECT_TRUE(WaitUntil([&] {
-    return absl::StrContains(told({"server", "list"}), "they wait for ever: 0");
+    return absl::StrContains(told({"server", "list"}), "they are offline: 0");
   })) << told({"server", "list"});
   EXPECT_THAT(told({"server", "list"}), HasSubstr("`paramo shard describe 0`"));
   const std::string described = told({"shard", "describe", "3"});

@@ -188,7 +188,7 @@ TEST_F(ReplicaConflictTest, Rule3_3_ACutWaitsForAQuietLog) {
   EXPECT_THAT(a().truncated, ElementsAre(2u));
 }
 
-TEST_F(ReplicaTakeoverTest, Rule3_3_ConflictAtCommitStops) {
+TEST_F(ReplicaTakeoverTest, Rule3_19_AConflictAtCommitIsReported) {
   PeerMessage message;
   message.shard = 7;
   message.history = 5;
@@ -196,8 +196,8 @@ TEST_F(ReplicaTakeoverTest, Rule3_3_ConflictAtCommitStops) {
   message.position = 2;
   message.position_crc = 12345;  // not the crc32c of record 2 here
   b().replica.OnMessage(kA, message, wiring_.now());
-  ASSERT_TRUE(b().stopped);
-  EXPECT_EQ(b().stopped->code(), absl::StatusCode::kDataLoss);
+  EXPECT_FALSE(b().stopped);
+  EXPECT_EQ(b().Reports(ReplicaReport::Kind::kConflict), 1u);
   EXPECT_EQ(b().replica.committed(), 2u);  // and nothing was cut
 }
 
