@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import importlib.util
 import inspect
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,7 +19,6 @@ from torch import Tensor, nn
 from paramo.torch import callers, private
 from paramo.torch.messages import warn
 
-NEWEST_TESTED = 2, 16
 # The operators with which PyTorch's clipping computes a norm.
 NORMS = "linalg_vector_norm", "_foreach_norm"
 # Names that the package only sets or compares, by the file that defines them.
@@ -30,7 +27,11 @@ _WORDS = {
     "_subclasses/fake_tensor.py": ["FakeTensor"],
     "distributed/optim/apply_optimizer_in_backward.py": [private.IN_BACKWARD],
     "distributed/utils.py": ["named_parameters"],
-    "nn/parallel/distributed.py": [private.DDP_IGNORED, "named_parameters"],
+    "nn/parallel/distributed.py": [
+        private.DDP_IGNORED,
+        "named_parameters",
+        "self._post_forward(",
+    ],
     "optim/lr_scheduler.py": [private.STEP_REPORTS, private.HAS_STEPPED],
 }
 
@@ -38,13 +39,15 @@ _WORDS = {
 @functools.cache
 def check_release() -> None:
     """Warns of an untested release, and of each assumption that fails."""
-    if tuple(map(int, torch.__version__.split(".")[:2])) > NEWEST_TESTED:
+    if not private.IS_TESTED:
         warn(
             f"PyTorch {torch.__version__} is newer than the releases that "
-            "Paramo was tested with. Upgrade Paramo, or install PyTorch "
-            + ".".join(map(str, NEWEST_TESTED))
+            "Paramo was tested with, so Paramo turns off its shortcuts, and "
+            "each call of a table pulls its own rows. For full speed, upgrade "
+            "Paramo or install PyTorch "
+            + ".".join(map(str, private.NEWEST_TESTED))
         )
-    probes = check_loading, check_clipping, check_scaler, check_compiler
+    probes = check_tensors, check_loading, check_clipping, check_scaler
     for check in private.check_names, check_words, *probes:
         try:
             check()
@@ -60,6 +63,22 @@ def check_words() -> None:
         text = (root / name).read_text("utf-8")
         if gone := [word for word in words if word not in text]:
             raise private.unsupported(f"{name} does not use {gone[0]}")
+
+
+@functools.cache
+def check_tensors() -> None:
+    """Checks that a write to a tensor and its hooks can be seen. Otherwise a
+    changed weight would not be uploaded, and a table's hook would not run."""
+    with _probing():
+        weights: Any = [nn.Parameter(torch.ones(1)) for _ in range(3)]
+        before = private.version(weights[0])
+        weights[0].detach().zero_()
+        weights[1].register_hook(lambda _: None)
+        weights[2].register_post_accumulate_grad_hook(lambda _: None)
+    if private.version(weights[0]) == before:
+        raise private.unsupported("Paramo cannot see a write to a tensor")
+    if private.hooked(weights) != [1, 2]:
+        raise private.unsupported("Paramo cannot see the hooks of a tensor")
 
 
 @functools.cache
@@ -83,25 +102,27 @@ def check_loading() -> None:
 
 @functools.cache
 def check_clipping() -> None:
-    """Checks that PyTorch's clipping can be recognized. Otherwise each rank
-    would clip by its own gradient of a table."""
-    seen = []
+    """Checks that PyTorch clips by the norm that a gradient reports. Otherwise
+    each rank would clip by its own gradient of a table."""
 
     class Probe(Tensor):
         @classmethod
         def __torch_function__(
             cls, func: Any, types: Any, args: Any = (), kwargs: Any = None
         ) -> Any:
-            if getattr(func, "__name__", "") in NORMS:
-                seen.append(callers.clips_gradients())
             with private.without_functions():
-                return func(*args, **(kwargs or {}))
+                result = func(*args, **(kwargs or {}))
+            is_norm = getattr(func, "__name__", "") in NORMS
+            if is_norm and callers.clips_gradients():
+                return private.tree_map_only(Tensor, lambda x: 4 * x, result)
+            return result
 
     with _probing():
         weight = nn.Parameter(torch.ones(1))
-        weight.grad = torch.ones(1).as_subclass(Probe)
+        grad = torch.ones(1)
+        weight.grad = grad.as_subclass(Probe)
         nn.utils.clip_grad_norm_([weight], 1.0)
-    if not (seen and all(seen)):
+    if round(grad.item(), 2) != 1 / 4:
         raise private.unsupported(
             "Paramo cannot recognize clip_grad_norm_, so the ranks would clip "
             "by different norms"
@@ -148,18 +169,6 @@ def check_state_functions(module: Any) -> None:
             name.startswith("set_") and "optim_state_dict" not in arguments
         ):
             raise private.unsupported(f"Paramo cannot recognize {name}")
-
-
-@functools.cache
-def check_compiler() -> None:
-    """Checks that the compiler's modules have the expected names. Otherwise a
-    compiled graph would not wait for a table's rows."""
-    for name in private.COMPILED_RUNTIME, private.COMPILER:
-        if name not in sys.modules and not importlib.util.find_spec(name):
-            raise private.unsupported(
-                f"{name} is missing, so a compiled graph can take a table's "
-                "output only with defer=False"
-            )
 
 
 @contextlib.contextmanager

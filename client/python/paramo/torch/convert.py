@@ -174,7 +174,8 @@ def distribute(
             called until then share one request. With False, each call pulls.
             So does each call of a `paramo.torch.Embedding` or `EmbeddingBag`
             once a C++ extension is loaded that takes tensors without being a
-            registered operator, unless this is "always".
+            registered operator, unless this is "always". On an untested release
+            of PyTorch, each call pulls.
         dense: with "allreduce", the workers keep the dense layers and run
             their optimizer, and the result is a `HybridOptimizer`. With
             "external", they stay with DDP, FSDP2 or another wrapper of PyTorch,

@@ -4,19 +4,25 @@ Other modules only override private methods of the classes that they extend,
 and name the operators that they intercept. Each name here has a test in
 tests/python/pytorch/tables/torch_private_test.py. A name that PyTorch no longer
 has raises an error when it is used, and not at the import.
+
+A shortcut that relies on private behaviour must depend on `IS_TESTED`.
 """
 
 from __future__ import annotations
 
 import functools
 import importlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import torch
 from torch import Tensor, nn
 
 from paramo.errors import FailedPrecondition
+
+# Raise this after deploy/dev/newest_torch has passed on a new release.
+NEWEST_TESTED = 2, 16
+IS_TESTED = tuple(map(int, torch.__version__.split(".")[:2])) <= NEWEST_TESTED
 
 
 def unsupported(problem: str) -> FailedPrecondition:
@@ -49,7 +55,7 @@ def exists(found: Any) -> bool:
 
 def check_names() -> None:
     """Raises if PyTorch lacks a name for which there is no fallback."""
-    optional = _forbid, _allow, _foreach_types, _run_backward
+    optional = _forbid, _allow, _foreach_types, is_profiling
     for found in list(globals().values()):
         if not (exists(found) or found in optional):
             found()
@@ -63,6 +69,18 @@ def _find(module: str, path: str) -> Any:
     except (ImportError, AttributeError):
         return _Missing(path, (), {"_path": f"{module}.{path}"})
     return found
+
+
+def _foreach(name: str, plain: Callable[..., Tensor]) -> Any:
+    """Returns an operator on lists. On an untested release, the result calls
+    `plain` for each tensor."""
+
+    def loop(*args: Any, **kwargs: Any) -> list[Tensor]:
+        count = len(args[0])
+        lists = (x if isinstance(x, Sequence) else [x] * count for x in args)
+        return [plain(*own, **kwargs) for own in zip(*lists, strict=True)]
+
+    return _find("torch", name) if IS_TESTED else loop
 
 
 if TYPE_CHECKING:
@@ -99,15 +117,17 @@ swap_impl = _find("torch._C", "_swap_tensor_impl")
 DATA_CHECK = _find(
     "torch", "ops.aten._has_compatible_shallow_copy_type.default"
 )
-foreach_add = _find("torch", "_foreach_add")
-foreach_copy = _find("torch", "_foreach_copy_")
-foreach_mul = _find("torch", "_foreach_mul_")
-foreach_norm = _find("torch", "_foreach_norm")
+foreach_add = _foreach("_foreach_add", torch.add)
+foreach_copy = _foreach("_foreach_copy_", Tensor.copy_)
+foreach_mul = _foreach("_foreach_mul_", Tensor.mul_)
+foreach_norm = _foreach("_foreach_norm", torch.linalg.vector_norm)
 _foreach_types = _find("torch.utils._foreach_utils", "_foreach_supported_types")
 custom_backend = _find("torch._C", "_get_privateuse1_backend_name")
 is_profiling = _find("torch._C", "_autograd._profiler_enabled")
-# Returns None outside `torch.jit.trace`.
+# The result is false outside `torch.jit.trace`, which PyTorch is removing.
 tracing_state = _find("torch._C", "_get_tracing_state")
+if not IS_TESTED:
+    tracing_state = getattr(torch.jit, "is_tracing", lambda: False)
 _forbid = _find("torch._C", "_set_storage_data_ptr_access_error_msg")
 _allow = _find("torch._C", "_clear_storage_data_ptr_access_error_msg")
 FORBIDS_ACCESS = exists(_forbid) and exists(_allow)
@@ -119,7 +139,6 @@ after_backward = _find(
 # Returns False within `torch.autograd.grad`.
 is_plain_backward = _find("torch.autograd", "_is_checkpoint_valid")
 _will_execute = _find("torch._C", "_will_engine_execute_node")
-_run_backward = _find("torch.autograd", "_engine_run_backward")
 _is_batched = _find("torch._C", "_functorch.is_batchedtensor")
 _is_legacy_batched = _find("torch._C", "_functorch.is_legacy_batchedtensor")
 backward_uses_threads = _find("torch._C", "_is_multithreading_enabled")
@@ -184,7 +203,8 @@ def run_last(node: Any, number: int) -> None:
     Among such nodes, a higher `number` runs first. Equal numbers would run in
     an order that depends on the timing of autograd's threads.
     """
-    node._set_sequence_nr(number)
+    if IS_TESTED:
+        node._set_sequence_nr(number)
 
 
 def values_of(tensor: Tensor) -> Tensor:
@@ -216,16 +236,11 @@ def is_wanted(node: Any) -> bool:
         return True
 
 
-def wrap_backward(wrapper: Any) -> bool:
-    """Sends each backward pass to `wrapper(run, *arguments_of_run)`.
-
-    Returns False if this release of PyTorch does not allow that.
-    """
-    if exists(_run_backward):
-        names = vars(torch.autograd)
-        name = "_engine_run_backward"
-        names[name] = functools.partial(wrapper, names[name])
-    return exists(_run_backward)
+def wrap_backward(wrapper: Any) -> None:
+    """Sends each backward pass to `wrapper(run, *arguments_of_run)`."""
+    names = vars(torch.autograd)
+    name = "_engine_run_backward"
+    names[name] = functools.partial(wrapper, names[name])
 
 
 def skipping_none(hook: Any) -> Any:
@@ -246,7 +261,7 @@ def is_batched(tensor: Tensor) -> bool:
 
 def allow_foreach(kind: type) -> None:
     """Lets clipping use `foreach` operators on lists with this subclass."""
-    if exists(_foreach_types) and kind not in _foreach_types:
+    if IS_TESTED and kind not in _foreach_types:
         _foreach_types.append(kind)
 
 

@@ -11,10 +11,8 @@ import paramo
 
 torch = pytest.importorskip("torch")
 from torch.distributed.checkpoint import state_dict as states  # noqa: E402
-from torch.utils.data import DataLoader  # noqa: E402
 
 from paramo.torch import assumptions, callers, private  # noqa: E402
-from paramo.torch.data import seek  # noqa: E402
 
 # Any optimizer imports torch._dynamo, which changes PyTorch itself.
 IMPORT = r"""
@@ -48,7 +46,7 @@ assert plain is not to_dlpack is torch.utils.dlpack.to_dlpack
 # A second import, without any of the names that can be deleted.
 source = open(paramo.torch.private.__file__).read()
 names = re.findall(r'_find\(\s*"(.*?)",\s*"(\w+)"', source)
-assert len(names) > 20
+assert len(names) > 15
 for module, name in names:
     vars(importlib.import_module(module)).pop(name, None)
 for name in [x for x in sys.modules if x.startswith("paramo.torch")]:
@@ -85,7 +83,8 @@ def test_the_import_changes_nothing_and_needs_no_private_name():
         ("check_scaler", private, "mark_overflow", lambda x, _: x.renamed),
         ("check_loading", callers, "_stack", tuple),
         ("check_words", assumptions, "_WORDS", {"hub.py": ["_renamed_"]}),
-        ("check_compiler", private, "COMPILED_RUNTIME", "torch.moved"),
+        ("check_tensors", private, "version", lambda _: 0),
+        ("check_tensors", private, "hooked", lambda _: [1]),
     ],
 )
 def test_a_broken_assumption_names_the_release(
@@ -101,7 +100,8 @@ def test_a_broken_assumption_names_the_release(
 
 def test_a_start_warns_of_a_newer_release_and_a_missing_name(monkeypatch):
     check = assumptions.check_release.__wrapped__
-    check()  # a warning is an error, so NEWEST_TESTED must be up to date
+    check()  # a warning is an error
+    monkeypatch.setattr(private, "IS_TESTED", False)
     monkeypatch.setattr(torch, "__version__", "3.0.0a0+git1")
     monkeypatch.setattr(private, "swap_impl", private._find("torch", "_gone"))
     with pytest.warns(paramo.torch.DifferenceWarning) as seen:
@@ -115,11 +115,3 @@ def test_state_functions_that_have_moved_are_refused():
     moved = types.SimpleNamespace(**vars(states) | {"__name__": "torch.moved"})
     with pytest.raises(paramo.FailedPrecondition, match="get_state_dict"):
         assumptions.check_state_functions.__wrapped__(moved)
-
-
-def test_a_loader_with_other_fields_is_skipped_batch_by_batch(monkeypatch):
-    probe, loader = seek._can_skip_indices.__wrapped__, DataLoader(range(4), 1)
-    assert probe()
-    monkeypatch.setattr(seek, "_without_first", lambda loader, _: loader)
-    monkeypatch.setattr(seek, "_can_skip_indices", probe)
-    assert list(map(int, seek.Seek(loader, 3).result())) == [3]

@@ -75,6 +75,10 @@ def test_this_release_has_all_names():
     assert torch.__version__ in private.unsupported("it differs").message
 
 
+def test_this_release_counts_as_tested():
+    assert private.IS_TESTED, f"it is newer than {private.NEWEST_TESTED}"
+
+
 def test_trees_include_nested_containers():
     tree = {"a": [1, (2.0,)], "b": None}
     assert private.tree_leaves(tree) == [1, 2.0, None]
@@ -157,7 +161,7 @@ def test_a_wrapper_sees_the_arguments_of_each_backward_pass(monkeypatch):
 
     seen, name = [], "_engine_run_backward"
     monkeypatch.setattr(torch.autograd, name, getattr(torch.autograd, name))
-    assert private.wrap_backward(wrapper)
+    private.wrap_backward(wrapper)
     (x := torch.ones(1, requires_grad=True)).backward()
     torch.autograd.grad(x * 2, x, retain_graph=True)
     assert seen == [(False, False, 0, True), (True, False, 1, False)]

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import copy
-import functools
 import itertools
 from collections.abc import Iterable, Iterator
 from concurrent import futures
 from typing import Any
 
-import torch
 from torch.utils.data import DataLoader, IterableDataset
 
+from paramo.torch import private
 from paramo.torch.data.background import in_background
 
 # A seek that takes longer lets the peers go on meanwhile.
@@ -31,19 +29,6 @@ def _without_first(loader: Any, count: int) -> Any:
     fields[name] = _skipping(fields[name], count)
     fields["persistent_workers"] = False
     return loader
-
-
-@functools.cache
-def _can_skip_indices() -> bool:
-    """Whether this release's DataLoader follows the fields of its copy."""
-    data: Any = range(3)
-    with torch.device("cpu"), contextlib.suppress(KeyError):
-        for size in None, 1:
-            loader = DataLoader(data, size, generator=torch.Generator())
-            if list(map(int, _without_first(loader, 1))) != [1, 2]:
-                return False
-        return True
-    return False
 
 
 class Seek:
@@ -74,5 +59,5 @@ def has_indices(loader: Any) -> bool:
         isinstance(loader, DataLoader)
         and type(loader).__iter__ is DataLoader.__iter__
         and not isinstance(loader.dataset, IterableDataset)
-        and _can_skip_indices()
+        and private.IS_TESTED  # `_without_first` replaces read-only fields
     )

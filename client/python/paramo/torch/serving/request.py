@@ -13,6 +13,7 @@ import torch
 from torch import Tensor
 
 from paramo.errors import DeadlineExceeded
+from paramo.torch import private
 from paramo.torch.serving.dense import Loaded
 from paramo.torch.serving.lookup import Lookup, Pooling
 from paramo.torch.serving.source import Found
@@ -120,11 +121,13 @@ class Request:
         weights: Tensor | None,
     ) -> Tensor:
         output: Tensor
-        if weights is not None and weights.requires_grad:
+        learns_weights = weights is not None and weights.requires_grad
+        if learns_weights or not private.IS_TESTED:
             offsets = None if offsets is None else offsets.cpu()
-            lookup = Lookup(how, ids.cpu(), offsets, weights.cpu())
+            weights = None if weights is None else weights.cpu()
+            lookup = Lookup(how, ids.cpu(), offsets, weights)
             pooled = torch.as_tensor(self._read([lookup])[0])
-            output = pooled.to(ids.device, how.dtype)
+            output = pooled.to(ids.device, how.dtype, copy=True)
         else:
             lookup = Lookup(how, ids, offsets, weights)
             buffer = raw_access.unfilled(lookup.shape, how.dtype, ids.device)

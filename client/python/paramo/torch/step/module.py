@@ -39,7 +39,8 @@ class TableModule(nn.Module):
         assumptions.check_release()
         data_setter.register()
         ddp_outputs.watch(_tables_in)
-        raw_access.wrap_to_dlpack()
+        if private.IS_TESTED:
+            raw_access.wrap_to_dlpack()
         private.allow_foreach(Virtual)
         self.cluster = cluster
         self._rows: dict[str, Rows] = {}  # by prefix in the state_dict

@@ -38,7 +38,8 @@ _shared: set[weakref.ref[Any]] = set()
 
 def may_share(rows: Rows) -> bool:
     """Returns whether this table's next output may share its node."""
-    return _watch_passes() and rows not in _separate
+    _watch_passes()
+    return rows not in _separate
 
 
 def add(outputs: Sequence[Any]) -> None:
@@ -49,8 +50,8 @@ def add(outputs: Sequence[Any]) -> None:
 
 
 @functools.cache
-def _watch_passes() -> bool:
-    return private.wrap_backward(private.run_uncompiled(_run_pass))
+def _watch_passes() -> None:
+    private.wrap_backward(private.run_uncompiled(_run_pass))
 
 
 def _run_pass(

@@ -1,4 +1,8 @@
-"""A tensor whose values arrive when it is first used."""
+"""A tensor whose values arrive when it is first used.
+
+It must know every way in which PyTorch reads memory, so only tested releases
+get such tensors.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from typing import Any, cast
 import torch
 from torch import Tensor
 
-from paramo.torch import assumptions, callers, private
+from paramo.torch import callers, private
 from paramo.torch.tensor import retained
 
 _aten: Any = torch.ops.aten
@@ -250,7 +254,6 @@ def _traced(
     memory: Tensor, size: Any, stride: Any, is_result: bool
 ) -> Deferred:
     """Returns the stand-in for an output with which the compiler traces."""
-    assumptions.check_compiler()
     tensor: Deferred = private.make_wrapper_subclass(
         Deferred,
         size,
