@@ -14,10 +14,12 @@ PyTorch has no hook for these cases:
 - DDP's constructor needs a parameter that nothing else may see.
 - A module cannot tell which parent module is loading a state.
 - A compiled graph and its guards read the same attribute of a deferred output.
+- A warning shows the program's own line.
 """
 
 import inspect
 import sys
+import traceback
 from collections.abc import Iterator
 from types import FrameType
 from typing import Any
@@ -45,6 +47,7 @@ _LIBRARIES = (
 STATE_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
 _LIGHTNING = ("lightning.", "lightning_fabric.", "pytorch_lightning.")
 _LISTINGS = ("parameters", "named_parameters")
+_NOT_THE_PROGRAM = {"paramo", "torch", *sys.stdlib_module_names}
 
 
 def program_lists_parameters() -> bool:
@@ -122,6 +125,18 @@ def scaler_in_step() -> tuple[Any, Any] | None:
     """Returns the `GradScaler` whose `step` is running, and its optimizer."""
     call = arguments_of(torch.amp.GradScaler.__module__, "step")
     return (call["self"], call["optimizer"]) if call else None
+
+
+def warning_frames() -> tuple[FrameType, FrameType] | None:
+    """For `messages.warn`. Returns its caller's frame and the program's
+    innermost frame, or None in the compiler or on a thread of Paramo."""
+    if torch.compiler.is_dynamo_compiling():
+        return None
+    caller = sys._getframe(2)
+    for frame, _ in traceback.walk_stack(caller):
+        if _module(frame).partition(".")[0] not in _NOT_THE_PROGRAM:
+            return caller, frame
+    return None
 
 
 def _consumer() -> FrameType | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 
 from paramo.internal import Link
 from paramo.torch.legacy import heap
@@ -114,11 +113,10 @@ class StepChecks:
         workers = member.workers
         limit = _DENSE_ROUND_BYTES_HIGH / workers
         if before <= limit < sum(sizes) and not self._dense.compressed():
-            warnings.warn(
+            warn(
                 f"with workers={workers}, the servers receive and log "
                 f"{sum(sizes) * workers / 1e6:.0f} MB of dense gradients in "
                 f'each step of {self._name!r}; pass dense="allreduce" to '
                 "paramo.torch.distribute to keep those layers on the workers",
                 DenseTrafficWarning,
-                stacklevel=2,
             )
