@@ -14,6 +14,7 @@ CALLS = [
     "deploy/dev/sanitize tsan",
     "deploy/dev/upgrade",
     "deploy/dev/oldest_torch",
+    "deploy/dev/newest_torch",
     "deploy/dev/debian13",
     "deploy/dev/arm",
     "deploy/dev/wheel_nghttp2",
@@ -60,7 +61,7 @@ def slow_checks(tmp_path):
 def test_all_checks_run_by_default(slow_checks):
     status, calls, summary = slow_checks()
     assert (status, calls) == (0, CALLS)
-    assert list(summary.values()) == ["passed"] * 9
+    assert list(summary.values()) == ["passed"] * 10
 
 
 def test_a_failure_does_not_stop_the_other_named_checks(slow_checks, tmp_path):

@@ -1,0 +1,29 @@
+# Runs the PyTorch tests on its newest release, every Monday.
+# Checked with actionlint. This workflow has not run on a hosted service.
+name: Newest PyTorch
+on:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+permissions:
+  contents: read
+defaults:
+  run:
+    shell: bash
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: buildpack-deps:bookworm-scm
+      # The tests of several hosts create network namespaces.
+      options: --privileged --init --shm-size=12g
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/cache/restore@v4
+        with:
+          path: ~/.cache/ccache
+          key: ccache-x86-${{ github.sha }}
+          restore-keys: ccache-x86-
+      - run: deploy/dev/newest_torch
