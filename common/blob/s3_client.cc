@@ -15,6 +15,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/blob/s3_signature.h"
+#include "common/clock/calendar.h"
 
 namespace paramo {
 namespace {
@@ -157,19 +158,40 @@ absl::StatusOr<S3Response> S3Client::Send(const S3Request& request) {
 }
 
 absl::StatusOr<S3Response> S3Client::SendOnce(const S3Request& request) {
-  PARAMO_ASSIGN_OR_RETURN(const AwsCredentials used,
-                          credentials_.Get(absl::Now()));
+  const absl::Time date = ServiceDate();
+  PARAMO_ASSIGN_OR_RETURN(const AwsCredentials used, credentials_.Get(date));
   PARAMO_ASSIGN_OR_RETURN(S3Response response, SendSigned(request, used));
   if (MayRejectCredentials(response)) {
+    const bool was_skewed = CorrectDate(response, date);
     credentials_.Reject(used);
     PARAMO_ASSIGN_OR_RETURN(const AwsCredentials fresh,
-                            credentials_.Get(absl::Now()));
-    if (fresh != used) {
+                            credentials_.Get(ServiceDate()));
+    if (fresh != used || was_skewed) {
       PARAMO_ASSIGN_OR_RETURN(response, SendSigned(request, fresh));
     }
   }
   PARAMO_RETURN_IF_ERROR(S3ResponseStatus(request, response));
   return response;
+}
+
+absl::Time S3Client::ServiceDate() const {
+  return ReadHostDate().time +
+         absl::Seconds(skew_seconds_.load(std::memory_order_relaxed));
+}
+
+bool S3Client::CorrectDate(const S3Response& refusal, absl::Time signed_at) {
+  constexpr absl::Duration kSkewMin = absl::Minutes(4);  // S3 tolerates 15
+  const auto header = refusal.headers.find("date");
+  absl::Time date;
+  if (header == refusal.headers.end() || !header->second.ends_with(" GMT") ||
+      !absl::ParseTime("%a, %d %b %E4Y %H:%M:%S GMT", header->second, &date,
+                       nullptr) ||
+      absl::AbsDuration(date - signed_at) < kSkewMin) {
+    return false;
+  }
+  skew_seconds_.store(absl::ToInt64Seconds(date - ReadHostDate().time),
+                      std::memory_order_relaxed);
+  return true;
 }
 
 absl::StatusOr<S3Response> S3Client::SendSigned(
@@ -180,7 +202,7 @@ absl::StatusOr<S3Response> S3Client::SendSigned(
                    .body = request.body};
   call.headers["content-type"] = "application/octet-stream";
   if (request.method == "PUT") AddContentMd5(call);
-  SignS3Call(credentials, settings_.region, absl::Now(), call);
+  SignS3Call(credentials, settings_.region, ServiceDate(), call);
   return http_.Perform(call);
 }
 

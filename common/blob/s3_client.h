@@ -1,6 +1,8 @@
 // Signed HTTP requests to one S3 bucket, with retries.
 #pragma once
 
+#include <atomic>
+#include <cstdint>
 #include <map>
 #include <string>
 
@@ -37,10 +39,14 @@ class S3Client {
   // Retries network errors and server errors with exponential backoff.
   absl::StatusOr<S3Response> Send(const S3Request& request);
   // Makes one attempt, and a second if S3 rejects temporary credentials and
-  // their source has others.
+  // their source has others, or if S3 rejects this host's date.
   absl::StatusOr<S3Response> SendOnce(const S3Request& request);
 
  private:
+  // This host's date, corrected after S3 has rejected it.
+  absl::Time ServiceDate() const;
+  // Returns whether `refusal` shows that S3's date is far from `signed_at`.
+  bool CorrectDate(const S3Response& refusal, absl::Time signed_at);
   absl::StatusOr<S3Response> SendSigned(const S3Request& request,
                                         const AwsCredentials& credentials);
 
@@ -48,6 +54,7 @@ class S3Client {
   const std::string bucket_;
   HttpClient http_;
   CredentialCache credentials_;
+  std::atomic<int64_t> skew_seconds_{0};  // relaxed: a number on its own
 };
 
 }  // namespace paramo
