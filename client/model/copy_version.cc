@@ -6,11 +6,11 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/model/version_operations.h"
 #include "client/snapshot/copy.h"
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/snapshot/repository.h"
 #include "common/versions/retention.h"
 #include "paramo/v1/manifest.pb.h"
@@ -42,13 +42,13 @@ std::set<std::string> ChunksOfNewest(const versions::Registry& target,
 
 absl::StatusOr<VersionInfo> RegisterCopy(const versions::Registry& target,
                                          versions::Version copy,
-                                         absl::Time started) {
+                                         const Deadline& deadline) {
   const uint64_t source_number = copy.number;
   std::optional<VersionInfo> rival;
   const auto add = [&](versions::VersionList& now) {
     rival = FindCopy(target, now, copy.snapshot_id);
     if (rival) return absl::AlreadyExistsError("a concurrent copy was faster");
-    if (absl::Now() - started > versions::kPublishTimeMax) {
+    if (deadline.passed()) {
       return absl::DeadlineExceededError(
           "copying took more than a day; repeat the command to resume it");
     }
@@ -62,7 +62,7 @@ absl::StatusOr<VersionInfo> RegisterCopy(const versions::Registry& target,
       target.Update(add, [](const versions::VersionList&) { return false; });
   if (list.ok()) ForgetPublish(target, copy.snapshot).IgnoreError();
   if (rival) {
-    DeleteUnusedSnapshots(target, {copy}, absl::Now()).IgnoreError();
+    DeleteUnusedSnapshots(target, {copy}, ReadHostDate()).IgnoreError();
     return *std::move(rival);
   }
   PARAMO_RETURN_IF_ERROR(list.status());
@@ -80,7 +80,12 @@ absl::StatusOr<VersionInfo> CopyVersion(const versions::Registry& source,
   const auto earlier = FindCopy(target, list, version.snapshot_id);
   if (!earlier) PARAMO_RETURN_IF_ERROR(target.CheckCanAdd());
   // Under its old name, retention could take the snapshot for an abandoned one.
-  const absl::Time started = absl::Now();
+  // The same holds for a name from a host whose date is behind.
+  const absl::Time started =
+      std::max({ReadHostDate().time, versions::DateOfNewest(list),
+                absl::FromUnixMillis(version.created_unix_ms)});
+  const SteadyClock clock;
+  const Deadline deadline(clock, versions::kPublishTimeMax);
   version.snapshot =
       earlier ? earlier->snapshot : versions::MakeSnapshotName(started);
   manifest.set_name(version.snapshot);
@@ -103,7 +108,7 @@ absl::StatusOr<VersionInfo> CopyVersion(const versions::Registry& source,
   for (const Chunk& chunk : AllChunks(manifest)) {
     if (!shared.contains(chunk.key())) version.new_bytes += chunk.file_bytes();
   }
-  return RegisterCopy(target, std::move(version), started);
+  return RegisterCopy(target, std::move(version), deadline);
 }
 
 }  // namespace paramo::model

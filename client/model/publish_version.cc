@@ -7,7 +7,6 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
-#include "absl/time/clock.h"
 #include "client/model/finite_check.h"
 #include "client/model/names.h"
 #include "client/model/publication.h"
@@ -16,11 +15,13 @@
 #include "client/model/version_shapes.h"
 #include "client/model/version_store.h"
 #include "client/snapshot/chunk_pool.h"
+#include "client/snapshot/cluster_date.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/clock/deadline.h"
 #include "common/snapshot/repository.h"
 #include "common/versions/retention.h"
 #include "paramo/v1/manifest.pb.h"
@@ -80,9 +81,12 @@ absl::Status CheckPaused(const v1::Manifest& snapshot,
 class PublishAttempt {
  public:
   PublishAttempt(Cluster& cluster, const versions::Registry& registry,
-                 const PublishOptions& options)
-      : cluster_(cluster), registry_(registry), options_(options) {
-    version_.snapshot = versions::MakeSnapshotName(started_);
+                 const PublishOptions& options, Date started)
+      : cluster_(cluster),
+        registry_(registry),
+        options_(options),
+        started_(started) {
+    version_.snapshot = versions::MakeSnapshotName(started_.time);
     version_.metrics = options.metrics;
     version_.notes = options.notes;
   }
@@ -109,7 +113,7 @@ class PublishAttempt {
     absl::Status status = ListTablesOnce(created->attempts);
     if (status.ok()) status = Inspect(model, created->attempts);
     if (!status.ok() &&
-        DeleteUnusedSnapshots(registry_, {version_}, absl::Now()).ok()) {
+        DeleteUnusedSnapshots(registry_, {version_}, started_).ok()) {
       ForgetPublish(registry_, version_.snapshot).IgnoreError();
     }
     return status;
@@ -135,7 +139,7 @@ class PublishAttempt {
     FaultPoint("client.publish.pinned");
     std::vector<versions::Version> expired;
     const auto add = [&](versions::VersionList& list) -> absl::Status {
-      if (absl::Now() - started_ > versions::kPublishTimeMax) {
+      if (deadline_.passed()) {
         return absl::DeadlineExceededError("publishing took more than a day");
       }
       PARAMO_ASSIGN_OR_RETURN(version_.number, list.Add(version_));
@@ -149,7 +153,7 @@ class PublishAttempt {
     PARAMO_ASSIGN_OR_RETURN(const auto list, registry_.Update(add, needs_all));
     FaultPoint("client.publish.registered");
     const absl::Status deleted =
-        FinishPublish(registry_, version_.snapshot, list, expired, absl::Now());
+        FinishPublish(registry_, version_.snapshot, list, expired, started_);
     if (!deleted.ok()) {
       warnings_.push_back(absl::StrCat("the files of old versions remain: ",
                                        deleted.message()));
@@ -316,7 +320,9 @@ class PublishAttempt {
   const versions::Registry& registry_;
   const PublishOptions& options_;
   const SnapshotRepository repository_{registry_.store()};
-  const absl::Time started_ = absl::Now();
+  const Date started_;
+  const SteadyClock clock_{};
+  const Deadline deadline_{clock_, versions::kPublishTimeMax};
   std::optional<uint32_t> listed_cut_;
   TableSpecs tables_after_cut_;
   versions::Version version_;
@@ -348,7 +354,8 @@ absl::StatusOr<VersionInfo> PublishVersion(Cluster& cluster,
                             versions::Registry::Open(url, name));
     PARAMO_RETURN_IF_ERROR(registry.CheckCanAdd());
     FaultPoint("client.publish.planned");
-    PublishAttempt attempt(cluster, registry, options);
+    PARAMO_ASSIGN_OR_RETURN(const Date now, client::FetchClusterDate(cluster));
+    PublishAttempt attempt(cluster, registry, options, now);
     captured = attempt.Capture(model);
     if (absl::IsAborted(captured)) continue;
     PARAMO_RETURN_IF_ERROR(captured);

@@ -97,7 +97,7 @@ absl::StatusOr<std::vector<uint64_t>> PruneRegistry(const Registry& registry,
   };
   PARAMO_RETURN_IF_ERROR(registry.Update(expire).status());
   PARAMO_RETURN_IF_ERROR(
-      Annotate(DeleteUnusedSnapshots(registry, expired, absl::Now()),
+      Annotate(DeleteUnusedSnapshots(registry, expired, ReadHostDate()),
                "the versions are deleted, but their files remain"));
   std::vector<uint64_t> numbers;
   numbers.reserve(expired.size());

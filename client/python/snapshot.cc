@@ -143,6 +143,10 @@ bool LoadSavedRows(ClusterHandle& handle, const Table& target, Text name,
   });
 }
 
+uint32_t FetchDateOfRows(ClusterHandle& handle) {
+  return ValueOrRaise(AwaitCoordinator(handle, &FetchRowDate));
+}
+
 // The width, the rows and the seed of each table.
 std::map<std::string, std::tuple<uint32_t, uint64_t, uint64_t>>
 DescribeSavedTables(Text name, Text url) {
@@ -270,6 +274,7 @@ void BindSnapshot(py::module_& module) {
   module.def("restore_snapshot", &RestoreNamed);
   module.def("restore_keeping_rows", &RestoreKeepingRows);
   module.def("load_snapshot_rows", &LoadSavedRows);
+  module.def("fetch_row_date", &FetchDateOfRows);
   module.def("describe_saved_tables", &DescribeSavedTables);
   module.def("plan_restore", &PlanNamed);
   module.def("pin_snapshot", &PinStored);

@@ -1,7 +1,6 @@
 // Copies a snapshot from one store to another.
 #include "client/snapshot/copy.h"
 
-#include "absl/time/clock.h"
 #include "client/snapshot/results.h"
 #include "common/base/status.h"
 #include "common/snapshot/repository.h"
@@ -100,7 +99,7 @@ absl::StatusOr<uint64_t> client::CopySnapshotFiles(
     return copier.CopyAll(chunks);
   };
   PARAMO_RETURN_IF_ERROR(
-      SnapshotRepository(to).AddCopy(manifest, absl::Now(), copy_chunks));
+      SnapshotRepository(to).AddCopy(manifest, ReadHostDate(), copy_chunks));
   return copier.bytes_written();
 }
 

@@ -1,7 +1,6 @@
 // List, describe, verify, pin and delete, which need only the store.
 #include <algorithm>
 
-#include "absl/time/clock.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/snapshot_reader.h"
 #include "common/base/status.h"
@@ -66,7 +65,7 @@ absl::StatusOr<SnapshotInfo> Verify(const std::string& name,
 absl::StatusOr<uint64_t> Delete(const std::string& name,
                                 const std::string& url) {
   PARAMO_ASSIGN_OR_RETURN(const auto store, OpenBlobStore(url));
-  return SnapshotRepository(*store).Delete(name, absl::Now());
+  return SnapshotRepository(*store).Delete(name, ReadHostDate());
 }
 
 absl::Status SetPinned(const std::string& name, const std::string& url,

@@ -6,10 +6,10 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/core/core.h"
 #include "client/core/key_lister.h"
 #include "client/snapshot/chunk_pool.h"
+#include "client/snapshot/cluster_date.h"
 #include "client/snapshot/final_rows.h"
 #include "client/snapshot/results.h"
 #include "client/snapshot/row_merger.h"
@@ -57,7 +57,7 @@ bool HaveSameChunks(const v1::ManifestTable& a, const v1::ManifestTable& b) {
 // caller compares the rows instead.
 bool ProbeUnchanged(Cluster& cluster, BlobStore& store,
                     const v1::ManifestTable& saved, const Table& target,
-                    const std::string& probe) {
+                    const std::string& probe, Date now) {
   const auto is_empty = [](const SnapshotProgress& now) {
     return now.bytes_written == 0 && now.attempt <= 1;
   };
@@ -67,7 +67,7 @@ bool ProbeUnchanged(Cluster& cluster, BlobStore& store,
   if (!created.ok()) return false;
   SnapshotRepository repository(store);
   const auto manifest = repository.Load(probe);
-  repository.Delete(probe, absl::Now()).IgnoreError();
+  repository.Delete(probe, now).IgnoreError();
   return manifest.ok() && manifest->tables_size() == 1 &&
          HaveSameChunks(manifest->tables(0), saved);
 }
@@ -145,11 +145,12 @@ absl::StatusOr<bool> LoadRows(Cluster& cluster, const Table& target,
   const bool is_own =
       manifest.cluster_id() == cluster.core().view().map()->cluster_id() &&
       saved->id() == target.info().id;
+  PARAMO_ASSIGN_OR_RETURN(const Date date, FetchClusterDate(cluster));
   if (is_own && !options.probe.empty() && entry.bytes >= kProbedBytesMin &&
-      ProbeUnchanged(cluster, *store, *saved, target, options.probe)) {
+      ProbeUnchanged(cluster, *store, *saved, target, options.probe, date)) {
     return false;
   }
-  const int64_t now = absl::ToUnixSeconds(absl::Now());
+  const int64_t now = date.unix_seconds();
   const int64_t age = now - manifest.created_unix_ms() / 1000;
   RowMerger merger(
       target, {.part = part,
@@ -185,6 +186,14 @@ Result<bool> LoadSnapshotRows(Cluster& cluster, const Table& target,
                               const LoadRowsOptions& options) {
   return client::SnapshotResult(
       "restore", client::LoadRows(cluster, target, name, url, options));
+}
+
+Result<uint32_t> FetchRowDate(Cluster& cluster) {
+  const auto fetch = [&]() -> absl::StatusOr<uint32_t> {
+    PARAMO_ASSIGN_OR_RETURN(const Date now, client::FetchClusterDate(cluster));
+    return now.unix_seconds();
+  };
+  return client::SnapshotResult("restore", fetch());
 }
 
 }  // namespace sdk

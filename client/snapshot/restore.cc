@@ -4,8 +4,8 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/core/core.h"
+#include "client/snapshot/cluster_date.h"
 #include "client/snapshot/job_writes.h"
 #include "client/snapshot/lost_settings.h"
 #include "client/snapshot/quota_room.h"
@@ -170,7 +170,8 @@ absl::StatusOr<SnapshotInfo> Restore(Cluster& cluster, const std::string& name,
   PARAMO_ASSIGN_OR_RETURN(v1::Manifest manifest,
                           SnapshotRepository(*store).Load(name));
   if (options.keep_rows) RaiseRowLimits(manifest);
-  StagedLoad load(cluster, *store, options, absl::Now());
+  PARAMO_ASSIGN_OR_RETURN(const Date now, FetchClusterDate(cluster));
+  StagedLoad load(cluster, *store, options, now.time);
   PARAMO_RETURN_IF_ERROR(load.Start());
   if (options.load.part > 0) {
     PARAMO_RETURN_IF_ERROR(load.Assist(manifest));

@@ -32,7 +32,7 @@ absl::Status CheckLoadOptions(const RestoreOptions& options);
 // Errors: those of Stage and ParallelLoader. Threads: one.
 class StagedLoad {
  public:
-  // The arguments outlive this object. `now` is calendar time.
+  // The arguments outlive this object. `now` is the cluster's date.
   StagedLoad(Cluster& cluster, BlobStore& store, const RestoreOptions& options,
              absl::Time now);
   ~StagedLoad();

@@ -1,5 +1,5 @@
 paramo_library(common/health COLD
-  SOURCES findings.cc gauge_family.cc latency.cc shard_service.cc sickness_checks.cc
+  SOURCES date_check.cc findings.cc gauge_family.cc latency.cc shard_service.cc sickness_checks.cc
           speed_checks.cc table_check.cc zone_check.cc server_traffic.cc shard_count.cc
           checks.cc observation.cc shard_health.cc trouble_monitor.cc troubles.cc
           holdup_watch.cc job_check.cc limit_check.cc old_jobs.cc quota_check.cc room_check.cc

@@ -11,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "common/base/log.h"
+#include "common/health/date_check.h"
 #include "common/health/findings.h"
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
@@ -553,6 +554,7 @@ std::vector<Check> AllChecks() {
       {"server progress", {"ParamoServerSick"}, ServerProgress},
       {"links", {"ParamoLinkBroken"}, BrokenLinks},
       {"zones", {"ParamoZoneCritical"}, Zones},
+      {"dates", {"ParamoClockWrong"}, CheckDates},
       {"shard count", {}, CheckShardCount},
       {"server traffic", {}, CheckServerTraffic},
       {"server speed", {"ParamoServerSlow"}, ServerSpeed},

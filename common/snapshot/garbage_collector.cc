@@ -1,5 +1,7 @@
 #include "common/snapshot/garbage_collector.h"
 
+#include <algorithm>
+
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
@@ -56,7 +58,7 @@ void GarbageCollector::Release(const v1::Manifest& deleted) {
 }
 
 absl::Status GarbageCollector::CheckManifests(BlobStore& store) {
-  return GarbageCollector(store, absl::Time()).MarkCommitted();
+  return GarbageCollector(store, Date()).MarkCommitted();
 }
 
 absl::StatusOr<uint64_t> GarbageCollector::Run() {
@@ -89,6 +91,11 @@ absl::StatusOr<uint64_t> GarbageCollector::Run() {
   return freed_bytes_;
 }
 
+absl::Duration GarbageCollector::AgeOf(absl::Time time) const {
+  if (now_.agreed) return now_.time - time;
+  return std::min(now_.time, newest_snapshot_) - time;
+}
+
 absl::Status GarbageCollector::MarkCommitted() {
   PARAMO_ASSIGN_OR_RETURN(const auto blobs, store_.ListAll("manifests"));
   for (const BlobInfo& blob : blobs) {
@@ -105,6 +112,8 @@ absl::Status GarbageCollector::MarkCommitted() {
     PARAMO_RETURN_IF_ERROR(Annotate(
         manifest.status(), absl::StrCat("no space is freed until snapshot ",
                                         *name, " is readable or deleted")));
+    newest_snapshot_ = std::max(
+        newest_snapshot_, absl::FromUnixMillis(manifest->created_unix_ms()));
     for (const Chunk& chunk : AllChunks(*manifest)) {
       needed_keys_.insert(chunk.key());
     }
@@ -116,7 +125,7 @@ absl::Status GarbageCollector::MarkPending() {
   PARAMO_ASSIGN_OR_RETURN(const auto all, LoadPending(store_));
   for (const auto& [id, pending] : all) {
     const absl::Time started = absl::FromUnixMillis(pending.started_unix_ms());
-    if (now_ - started <= kAbandonedAfter) {
+    if (pending.started_unix_ms() != 0 && AgeOf(started) <= kAbandonedAfter) {
       needed_ids_.insert(pending.snapshot_ids().begin(),
                          pending.snapshot_ids().end());
       continue;
@@ -136,9 +145,11 @@ absl::Status GarbageCollector::SweepAfterGrace(const Folders& unreferenced) {
     const std::string stem = NoteStem(folder, blobs);
     std::set<int64_t>& times = notes[stem];
     if (times.empty()) {
+      // A note from a host that is behind would shorten the grace period.
+      if (!now_.agreed && now_.time < newest_snapshot_) continue;
       // If the store is full, a later collection starts the grace period.
-      store_.Put(NoteKey(stem, absl::ToUnixSeconds(now_)), "").IgnoreError();
-    } else if (now_ - absl::FromUnixSeconds(*times.rbegin()) <=
+      store_.Put(NoteKey(stem, now_.unix_seconds()), "").IgnoreError();
+    } else if (AgeOf(absl::FromUnixSeconds(*times.rbegin())) <=
                kUnreferencedGrace) {
       times.erase(*times.rbegin());
     } else {

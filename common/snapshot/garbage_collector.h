@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "absl/time/time.h"
+#include "common/clock/calendar.h"
 #include "common/snapshot/manifest.h"
 
 namespace paramo {
@@ -17,11 +18,13 @@ namespace paramo {
 // that another tool is copying into the store.
 inline constexpr absl::Duration kUnreferencedGrace = absl::Hours(7 * 24);
 
-// One collection. Errors: those of BlobStore. Threads: one; blocks on I/O.
+// One collection. Unless `now` is agreed, files count as old only if they are
+// also old by the date of the store's newest snapshot.
+//
+// Errors: those of BlobStore. Threads: one; blocks on I/O.
 class GarbageCollector {
  public:
-  GarbageCollector(BlobStore& store, absl::Time now)
-      : store_(store), now_(now) {}
+  GarbageCollector(BlobStore& store, Date now) : store_(store), now_(now) {}
 
   // Names the chunks of a deleted snapshot or of an aborted attempt. Unless
   // something else needs them, they are deleted without a grace period.
@@ -38,13 +41,15 @@ class GarbageCollector {
  private:
   using Folders = std::map<uint64_t, std::vector<BlobInfo>>;  // by snapshot id
 
+  absl::Duration AgeOf(absl::Time time) const;
   absl::Status MarkCommitted();
   absl::Status MarkPending();
   absl::Status SweepAfterGrace(const Folders& unreferenced);
   absl::Status Sweep(const BlobInfo& blob);
 
   BlobStore& store_;
-  const absl::Time now_;
+  const Date now_;
+  absl::Time newest_snapshot_ = absl::UnixEpoch();
   std::set<std::string> released_keys_;
   std::set<uint64_t> released_ids_;
   std::set<std::string> needed_keys_;

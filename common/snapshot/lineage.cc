@@ -1,5 +1,8 @@
 #include "common/snapshot/lineage.h"
 
+#include <algorithm>
+#include <tuple>
+
 #include "paramo/v1/manifest.pb.h"
 
 namespace paramo {
@@ -25,6 +28,16 @@ bool Lineage::Contains(const v1::Manifest& manifest) const {
 
 bool Lineage::Contains(const v1::PendingSnapshot& pending) const {
   return HasAttempt(*this, pending, pending.started_unix_ms());
+}
+
+// A snapshot without a writer is older than all others, and has only its date.
+bool Lineage::IsNewer(const v1::Manifest& a, const v1::Manifest& b) const {
+  const auto position = [this](const v1::Manifest& manifest) {
+    const auto writer = std::ranges::find(writers, manifest.writer_id());
+    return std::tuple(writer == writers.end() ? -1 : writer - writers.begin(),
+                      manifest.sequence(), manifest.created_unix_ms());
+  };
+  return position(a) > position(b);
 }
 
 }  // namespace paramo

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <map>
+#include <vector>
 
 #include "absl/time/time.h"
 
@@ -21,12 +22,17 @@ struct Lineage {
   std::map<uint64_t, uint64_t> last_sequence;  // by writer id
   // Snapshots of release 0.2.0 name no writer. They count if they are older.
   absl::Time since;
+  std::vector<uint64_t> writers = {};  // their ids, oldest first
 
   // Of the newest attempt.
   uint64_t sequence() const { return last_sequence.at(writer_id); }
 
   bool Contains(const v1::Manifest& manifest) const;
   bool Contains(const v1::PendingSnapshot& pending) const;
+
+  // Orders two snapshots of the lineage by their attempts, whatever their
+  // dates.
+  bool IsNewer(const v1::Manifest& a, const v1::Manifest& b) const;
 };
 
 }  // namespace paramo

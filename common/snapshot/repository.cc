@@ -66,11 +66,13 @@ absl::Status CheckChunkSizes(BlobStore& store, const v1::Manifest& manifest) {
 
 // Protects the folder `id` and the chunks of `shared`.
 v1::PendingSnapshot MakeMarker(uint64_t id, const v1::Manifest& shared,
-                               absl::Time now) {
+                               Date now) {
   std::set<uint64_t> ids = {id};
   for (const Chunk& chunk : AllChunks(shared)) ids.insert(chunk.snapshot_id);
   v1::PendingSnapshot marker;
-  marker.set_started_unix_ms(absl::ToUnixMillis(now));
+  // This host's date may be behind, and the marker must not look abandoned.
+  marker.set_started_unix_ms(std::max(
+      absl::ToUnixMillis(now.time), now.agreed ? 0 : shared.created_unix_ms()));
   marker.mutable_snapshot_ids()->Add(ids.begin(), ids.end());
   return marker;
 }
@@ -154,7 +156,7 @@ absl::StatusOr<std::optional<v1::Manifest>> FindParent(
     if (manifest.ok() && options.lineage.Contains(*manifest) &&
         (options.tables.empty() ||
          std::ranges::any_of(manifest->tables(), is_wanted)) &&
-        (!parent || manifest->created_unix_ms() > parent->created_unix_ms())) {
+        (!parent || options.lineage.IsNewer(*manifest, *parent))) {
       parent = *std::move(manifest);
     }
   }
@@ -232,10 +234,6 @@ absl::StatusOr<std::vector<v1::Manifest>> SnapshotRepository::LoadAll(
       manifests.push_back(*std::move(manifest));
     }
   }
-  std::sort(manifests.begin(), manifests.end(),
-            [](const v1::Manifest& a, const v1::Manifest& b) {
-              return a.created_unix_ms() > b.created_unix_ms();
-            });
   return manifests;
 }
 
@@ -284,7 +282,7 @@ absl::Status SnapshotRepository::Commit(const v1::Manifest& manifest) const {
       "shared file system or S3"));
 }
 
-absl::Status SnapshotRepository::Abort(uint64_t id, absl::Time now) const {
+absl::Status SnapshotRepository::Abort(uint64_t id, Date now) const {
   PARAMO_RETURN_IF_ERROR(store_.Delete(PendingKey(id)));
   store_.DiscardUncommitted(ChunkFolder(id)).IgnoreError();
   GarbageCollector collector(store_, now);
@@ -293,7 +291,7 @@ absl::Status SnapshotRepository::Abort(uint64_t id, absl::Time now) const {
 }
 
 absl::Status SnapshotRepository::AddCopy(
-    v1::Manifest manifest, absl::Time now,
+    v1::Manifest manifest, Date now,
     absl::FunctionRef<absl::Status()> copy_chunks) const {
   manifest.clear_schedule();
   const auto existing = Load(manifest.name());
@@ -345,7 +343,7 @@ absl::StatusOr<std::set<std::string>> SnapshotRepository::PinnedNames() const {
 }
 
 absl::StatusOr<uint64_t> SnapshotRepository::Delete(const std::string& name,
-                                                    absl::Time now) const {
+                                                    Date now) const {
   PARAMO_RETURN_IF_ERROR(CheckListed(store_, name));
   // An unreadable manifest can always be deleted, since that is the remedy.
   if (Load(name).ok()) {
@@ -363,7 +361,7 @@ absl::StatusOr<uint64_t> SnapshotRepository::Delete(const std::string& name,
 }
 
 absl::Status SnapshotRepository::Expire(const std::vector<std::string>& names,
-                                        absl::Time now) const {
+                                        Date now) const {
   PARAMO_RETURN_IF_ERROR(GarbageCollector::CheckManifests(store_));
   GarbageCollector collector(store_, now);
   absl::Status status;

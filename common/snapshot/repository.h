@@ -10,6 +10,7 @@
 #include "absl/functional/function_ref.h"
 #include "absl/time/time.h"
 #include "common/blob/blob_store.h"
+#include "common/clock/calendar.h"
 #include "common/snapshot/lineage.h"
 #include "common/snapshot/manifest.h"
 
@@ -20,8 +21,8 @@ namespace paramo {
 //
 //   Begin -> servers write chunks -> Commit or Abort
 //
-// `now` is wall-clock time. A snapshot that has been pending for a day counts
-// as abandoned.
+// A snapshot that has been pending for a day counts as abandoned. See
+// GarbageCollector for a `now` that is not agreed.
 //
 // Errors: those of BlobStore. Threads: any. Every method blocks on I/O.
 class SnapshotRepository {
@@ -32,7 +33,7 @@ class SnapshotRepository {
   absl::StatusOr<std::vector<std::string>> Names() const;
   // Errors: NOT_FOUND; those of CheckSnapshotName and DecodeManifest.
   absl::StatusOr<v1::Manifest> Load(const std::string& name) const;
-  // Returns the readable manifests with this cluster id, newest first. Sets
+  // Returns the readable manifests with this cluster id, sorted by name. Sets
   // `unreadable` to the error of a manifest that it skips.
   absl::StatusOr<std::vector<v1::Manifest>> LoadAll(
       uint64_t cluster_id, absl::Status& unreadable) const;
@@ -42,7 +43,7 @@ class SnapshotRepository {
     uint64_t id = 0;  // random; use a new one for each attempt
     Lineage lineage;  // ends with this attempt
     bool incremental = true;
-    absl::Time now;
+    Date now;
     std::set<uint64_t> running = {};  // ids of attempts that are in progress
     // If not empty, the parent must contain one of these table ids.
     std::set<uint32_t> tables = {};
@@ -65,13 +66,13 @@ class SnapshotRepository {
   absl::Status Commit(const v1::Manifest& manifest) const;
   // Removes the files of a pending snapshot. It is safe after a Commit with an
   // unknown outcome: a committed snapshot is kept.
-  absl::Status Abort(uint64_t id, absl::Time now) const;
+  absl::Status Abort(uint64_t id, Date now) const;
 
   // Commits a snapshot of another store, exempt from retention. `copy_chunks`
   // runs while its chunks are protected. If this store has the same snapshot
   // already, only `copy_chunks` has an effect.
   // Errors: those of `copy_chunks`; ALREADY_EXISTS; ABORTED, worth repeating.
-  absl::Status AddCopy(v1::Manifest manifest, absl::Time now,
+  absl::Status AddCopy(v1::Manifest manifest, Date now,
                        absl::FunctionRef<absl::Status()> copy_chunks) const;
 
   // A pinned snapshot cannot be deleted. Errors: NOT_FOUND.
@@ -82,11 +83,9 @@ class SnapshotRepository {
   // snapshot needs. Returns the bytes freed.
   // Errors: NOT_FOUND; FAILED_PRECONDITION if it is pinned; those of
   //         GarbageCollector::CheckManifests, which keep a readable snapshot.
-  absl::StatusOr<uint64_t> Delete(const std::string& name,
-                                  absl::Time now) const;
+  absl::StatusOr<uint64_t> Delete(const std::string& name, Date now) const;
   // The same for any number of snapshots. It skips pinned and missing ones.
-  absl::Status Expire(const std::vector<std::string>& names,
-                      absl::Time now) const;
+  absl::Status Expire(const std::vector<std::string>& names, Date now) const;
 
  private:
   BlobStore& store_;

@@ -57,6 +57,7 @@ constexpr Permission kPermissions[] = {
 
     {"paramo.v1.Coordinator/DescribeTable", kNode | kClients, kScoped},
     {"paramo.v1.Coordinator/ReportUnreachable", kNode | kClients, kScoped},
+    {"paramo.v1.Coordinator/ReadDate", kNode | kClients, kScoped},
     {"paramo.v1.Coordinator/ListTables", kNode | kClients, kScoped},
     {"paramo.v1.Coordinator/CreateTable", kNode | kWriters, kScoped | kAudited},
     {"paramo.v1.Coordinator/AlterTable", kNode | kWriters, kScoped | kAudited},

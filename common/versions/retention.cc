@@ -1,5 +1,6 @@
 #include "common/versions/retention.h"
 
+#include <algorithm>
 #include <set>
 
 #include "absl/strings/str_cat.h"
@@ -44,11 +45,20 @@ absl::StatusOr<std::vector<std::string>> ListAbandonedNotes(BlobStore& store,
   return keys;
 }
 
+absl::Time ConfirmedDate(Date now, const VersionList& list) {
+  return now.agreed ? now.time : std::min(now.time, DateOfNewest(list));
+}
+
 }  // namespace
 
 std::string MakeSnapshotName(absl::Time now) {
   return absl::StrCat(absl::FormatTime(kNameFormat, now, absl::UTCTimeZone()),
                       "-", absl::Hex(MakeRandomId(), absl::kZeroPad16));
+}
+
+absl::Time DateOfNewest(const VersionList& list) {
+  if (list.versions.empty()) return absl::UnixEpoch();
+  return absl::FromUnixMillis(list.versions.rbegin()->second.created_unix_ms);
 }
 
 bool MayArchiveSnapshot(const std::string& name) {
@@ -69,11 +79,11 @@ absl::Status ForgetPublish(const Registry& registry,
 
 absl::Status FinishPublish(const Registry& registry,
                            const std::string& snapshot, const VersionList& list,
-                           const std::vector<Version>& expired,
-                           absl::Time now) {
+                           const std::vector<Version>& expired, Date now) {
   BlobStore& store = registry.store();
   PARAMO_RETURN_IF_ERROR(ForgetPublish(registry, snapshot));
-  PARAMO_ASSIGN_OR_RETURN(const auto notes, ListAbandonedNotes(store, now));
+  PARAMO_ASSIGN_OR_RETURN(const auto notes,
+                          ListAbandonedNotes(store, ConfirmedDate(now, list)));
   if (expired.empty() && notes.empty() && list.archived_versions > 0) {
     return absl::OkStatus();
   }
@@ -85,16 +95,21 @@ absl::Status FinishPublish(const Registry& registry,
 
 absl::Status DeleteUnusedSnapshots(const Registry& registry,
                                    const std::vector<Version>& released,
-                                   absl::Time now) {
+                                   Date now) {
   const SnapshotRepository repository(registry.store());
   std::set<std::string> unused;
   for (const Version& version : released) unused.insert(version.snapshot);
   PARAMO_ASSIGN_OR_RETURN(const auto names, repository.Names());
-  for (const std::string& name : names) {
-    if (IsAbandoned(name, now)) unused.insert(name);
+  const auto looks_old = [&](const std::string& name) {
+    return IsAbandoned(name, now.time);
+  };
+  if (unused.empty() && std::ranges::none_of(names, looks_old)) {
+    return absl::OkStatus();
   }
-  if (unused.empty()) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const VersionList list, registry.Fetch());
+  for (const std::string& name : names) {
+    if (IsAbandoned(name, ConfirmedDate(now, list))) unused.insert(name);
+  }
   for (const auto& entry : list.versions) unused.erase(entry.second.snapshot);
   if (unused.empty()) return absl::OkStatus();
   for (const std::string& name : unused) {

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "absl/time/time.h"
+#include "common/clock/calendar.h"
 #include "common/versions/registry.h"
 
 namespace paramo::versions {
@@ -15,6 +16,9 @@ inline constexpr absl::Duration kPublishTimeMax = absl::Hours(24);
 
 // Returns a unique name, which includes the time.
 std::string MakeSnapshotName(absl::Time now);
+
+// Returns the date of the version with the highest number, or 1970.
+absl::Time DateOfNewest(const VersionList& list);
 
 // False for the names that release 0.5.0 and earlier ones made. Those releases
 // delete such a snapshot unless the registry's newest file lists its version.
@@ -30,7 +34,7 @@ void NotePublish(const Registry& registry, const std::string& snapshot);
 // large.
 absl::Status FinishPublish(const Registry& registry,
                            const std::string& snapshot, const VersionList& list,
-                           const std::vector<Version>& expired, absl::Time now);
+                           const std::vector<Version>& expired, Date now);
 
 // Removes the note of a snapshot that needs no cleaning up any more.
 absl::Status ForgetPublish(const Registry& registry,
@@ -38,10 +42,11 @@ absl::Status ForgetPublish(const Registry& registry,
 
 // Deletes the snapshots `released`, and those that killed processes left. It
 // keeps those of the registry's versions, and all files that they share.
+// Unless `now` is agreed, a leftover must also be old by DateOfNewest.
 // Errors: those of Registry and SnapshotRepository::Expire
 // Cost:   lists all snapshots, and reads their manifests if it deletes any.
 absl::Status DeleteUnusedSnapshots(const Registry& registry,
                                    const std::vector<Version>& released,
-                                   absl::Time now);
+                                   Date now);
 
 }  // namespace paramo::versions

@@ -8,6 +8,7 @@ paramo_library(server/coordinator COLD
     dashboard/server_poller.cc dashboard/version_poller.cc
     closed_session_log.cc time_flags.cc
     federation_host.cc membership_messages.cc server_contact.cc session_leases.cc
+    dates/date_keeper.cc dates/date_record.cc dates/date_vote.cc
     groups/groups.cc groups/roster.cc
     jobs/federation_reports.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc

@@ -12,7 +12,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
-#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -135,10 +134,12 @@ struct Coordinator::Parts {
                                          [this] { SampleHealth(); }};
   std::unique_ptr<KvStore> kv;
   Leadership leadership;
-  SnapshotDriver snapshots{leadership, clock, metrics, options.tls,
-                           options.snapshot_locations};
-  const std::unique_ptr<Monitor> monitor = Monitor::Start(
-      {leadership, watch, metrics, !options.dashboard_listen.empty()});
+  DateKeeper dates{{leadership, watch, clock, options.tls}};
+  SnapshotDriver snapshots{leadership, clock,       dates.calendar(),
+                           metrics,    options.tls, options.snapshot_locations};
+  const std::unique_ptr<Monitor> monitor =
+      Monitor::Start({leadership, watch, dates.calendar(), metrics,
+                      !options.dashboard_listen.empty()});
   std::string address;  // that others reach
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
@@ -174,12 +175,10 @@ struct Coordinator::Parts {
 absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   PARAMO_ASSIGN_OR_RETURN(Address bound, ParseAddress(options.listen));
   watch.Withdraw("this coordinator is starting; try again");
-  coordinator_service =
-      MakeCoordinatorService({leadership, time, watch, metrics});
-  snapshot_service =
-      MakeSnapshotService({leadership, time, watch, metrics}, snapshots);
-  rendezvous_service =
-      MakeRendezvousService({leadership, time, watch, metrics});
+  const ServiceParts shared = {leadership, time, watch, metrics, dates};
+  coordinator_service = MakeCoordinatorService(shared);
+  snapshot_service = MakeSnapshotService(shared, snapshots);
+  rendezvous_service = MakeRendezvousService(shared);
   stats_service = MakeStatsService(metrics, troubles);
   federation_host = std::make_unique<FederationHost>(
       leadership, watch, *kv, tls::DirectoryOf(options.tls));
@@ -211,6 +210,7 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   }
   address = advertised.value_or(bound).ToString();
   snapshots.SetAddress(address);
+  dates.Start(address);
   return bound.ToString();
 }
 
@@ -224,10 +224,10 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.servers_expected = options.servers_expected;
   core_options.replicas = options.replicas;
   core_options.recover_after_power_loss = options.recover_after_power_loss;
+  const absl::Time date = dates.calendar().Now().time;
   core_options.session_floor =
-      options.tls != nullptr
-          ? BoundSessionFloor(absl::Now())
-          : static_cast<SessionId>(absl::ToUnixMicros(absl::Now()));
+      options.tls != nullptr ? BoundSessionFloor(date)
+                             : static_cast<SessionId>(absl::ToUnixMicros(date));
   core_options.withdraw = [this](const std::string& why) {
     watch.Withdraw(why);
   };
@@ -253,6 +253,7 @@ absl::Status Coordinator::Parts::BeginTerm(
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(core.status()));
   term->fence = fence;
   term->core = *std::move(core);
+  dates.BeginTerm(term->core->agreed_unix_ms());
   term->loop = std::make_unique<Loop>(*term->core, time, std::move(on_failed),
                                       options.times);
   term->prober = std::make_unique<Prober>(
@@ -286,6 +287,7 @@ void Coordinator::Parts::Campaign() {
   hooks.end = [this] { EndTerm(); };
   hooks.follow = [this](const std::string& leader) {
     leadership.Follow(leader);
+    dates.Follow(leader);
     if (!leader.empty()) has_joined = true;
     watch.Withdraw(leader.empty()
                        ? "no coordinator leads; try again"

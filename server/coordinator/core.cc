@@ -51,6 +51,8 @@ Core::~Core() = default;
 
 uint64_t Core::cluster_id() const { return cluster_->cluster_id(); }
 
+int64_t Core::agreed_unix_ms() const { return cluster_->agreed_unix_ms(); }
+
 absl::StatusOr<std::unique_ptr<Core>> Core::Open(const CoreOptions& options,
                                                  KvStore& kv,
                                                  Liveness& liveness,
@@ -346,6 +348,7 @@ void Core::PublishState() {
   state->set_newest_job(static_cast<uint32_t>(jobs_.ids().last()));
   state->set_newest_session(jobs_.sessions().last());
   session_leases_.FillState(*state);
+  dates_.FillState(*state);
   state->set_rebuild_bytes_per_second(cluster_->rebuild_bytes_per_second());
   *state->mutable_quotas() = cluster_->quotas();
   state->set_replicas_are_default(!cluster_->replicas_are_chosen());
@@ -515,6 +518,14 @@ void Core::TickSessionLeases(absl::Duration now) {
   session_leases_.Save(*cluster_->mutable_session_leases());
   changes_.Put(kClusterKey, cluster_->SerializeAsString());
   if (change == Change::kStoreAndPublish) changes_.MarkStateChanged();
+}
+
+void Core::OnDates(const DateVote::Outcome& outcome, absl::Duration now) {
+  if (!suspension().ok()) return;
+  if (dates_.Update(outcome, now)) changes_.MarkStateChanged();
+  if (UpdateAgreedDate(outcome.date, *cluster_)) {
+    changes_.Put(kClusterKey, cluster_->SerializeAsString());
+  }
 }
 
 void Core::CheckReach(absl::Duration now) {

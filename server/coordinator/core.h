@@ -27,6 +27,7 @@
 #include "absl/time/time.h"
 #include "server/coordinator/changes.h"
 #include "server/coordinator/closed_session_log.h"
+#include "server/coordinator/dates/date_record.h"
 #include "server/coordinator/groups/groups.h"
 #include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/membership.h"
@@ -201,7 +202,7 @@ class Core {
 
   // The methods of service Snapshots that change or read stored state.
   void SetSchedule(const v1::SnapshotSchedule& request,
-                   v1::ScheduleStatus* reply, absl::Duration now, Done done);
+                   v1::ScheduleStatus* reply, absl::Time date, Done done);
   void DeleteSchedule(const v1::DeleteScheduleRequest& request,
                       v1::DeleteScheduleReply* reply, absl::Duration now,
                       Done done);
@@ -246,6 +247,8 @@ class Core {
                   absl::Duration now);
   // The replicas of a server have something to tell.
   void OnReports(const v1::HeartbeatRequest& beat, absl::Duration now);
+  // The votes on the date have been counted.
+  void OnDates(const DateVote::Outcome& outcome, absl::Duration now);
   // Time has passed, or a server has applied a newer state: finds the silent,
   // the dead and the late.
   void Tick(absl::Duration now);
@@ -259,6 +262,7 @@ class Core {
   void Close(absl::Duration now);
 
   uint64_t cluster_id() const;
+  int64_t agreed_unix_ms() const;  // as in StoredCluster
 
   // Threads: any.
   bool has_applied_waits() const {
@@ -338,6 +342,7 @@ class Core {
                    return jobs_.ChooseLease(group);
                  }};
   ServerContact contact_;
+  PublishedDates dates_;
   StateVersion versions_{changes_};
   Duplicates duplicates_{liveness_, versions_, changes_};
   Recovery recovery_;

@@ -1,7 +1,6 @@
 // One function per method of service Coordinator: find the machine, call it,
 // say when the answer may leave.
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/routing/capabilities.h"
@@ -363,13 +362,13 @@ void Core::DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply*,
 // ---- Snapshots --------------------------------------------------------------
 
 void Core::SetSchedule(const v1::SnapshotSchedule& request,
-                       v1::ScheduleStatus* reply, absl::Duration, Done done) {
+                       v1::ScheduleStatus* reply, absl::Time date, Done done) {
   absl::Status status;
   v1::Table unused;
   for (const std::string& table : request.tables()) {
     if (status.ok()) status = catalogue_->Describe(table, &unused);
   }
-  if (status.ok()) status = schedules_.Set(request, absl::Now(), reply);
+  if (status.ok()) status = schedules_.Set(request, date, reply);
   Reply(std::move(done), std::move(status));
 }
 

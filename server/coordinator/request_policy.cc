@@ -102,6 +102,16 @@ void KeepQuotasInScope(const tls::Identity& caller,
                quotas.end());
 }
 
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::ReadDateRequest& request) {
+  if (request.coordinator().empty() || !caller.authenticated() ||
+      caller.role == tls::kNode) {
+    return absl::OkStatus();
+  }
+  return absl::PermissionDeniedError(
+      caller.ToString() + " may not report a date: it requires the role node");
+}
+
 void BindNextSession(const tls::Identity& caller, IdCounter& sessions) {
   if (!caller.authenticated()) return;
   const uint64_t count = (sessions.last() >> tls::kSessionOwnerBits) + 1;

@@ -27,6 +27,7 @@ class CreateTableRequest;
 class DropTableRequest;
 class ListQuotasReply;
 class PublishRestoreRequest;
+class ReadDateRequest;
 class RegisterServerRequest;
 class SnapshotSchedule;
 class WorkerHeartbeatRequest;
@@ -55,6 +56,10 @@ inline absl::Status CheckRequestScope(const tls::Identity&,
                                       const v1::RegisterServerRequest&) {
   return absl::OkStatus();
 }
+
+// Any client may read the date, but only a node may vote on it.
+absl::Status CheckRequestScope(const tls::Identity& caller,
+                               const v1::ReadDateRequest& request);
 
 // A worker that is only listed has a name instead of a session.
 absl::Status CheckRequestScope(const tls::Identity& caller,

@@ -177,6 +177,10 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
           });
     }
     if (state != nullptr) reply->set_version(state->version());
+    if (advanced.ok()) {
+      parts_.dates.Cast({request->server_id()}, request->date());
+      parts_.dates.Fill(*reply->mutable_date());
+    }
     // A server of release 0.6.0 or earlier has no cursor to advance.
     if (advanced.ok() && request->closed_sessions_cursor() != 0) {
       term.core->closed_sessions().Read(request->closed_sessions_cursor(),
@@ -198,6 +202,38 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     }
     Finish("Heartbeat", reactor, status);
     return reactor;
+  }
+
+  // The response has the date, because the server replays its log next.
+  Reactor* RegisterServer(Context* context,
+                          const v1::RegisterServerRequest* request,
+                          v1::RegisterServerReply* reply) override {
+    const auto call = [=, this](Core& core, absl::Duration now,
+                                const Core::Done& done) {
+      const auto finish = [=, this](const absl::Status& status) {
+        if (status.ok()) {
+          parts_.dates.Cast({reply->server_id()}, request->date());
+          parts_.dates.Fill(*reply->mutable_date());
+        }
+        done(status);
+      };
+      core.RegisterServer(*request, reply, now, finish);
+    };
+    return Run("RegisterServer", context, request, call);
+  }
+
+  Reactor* ReadDate(Context* context, const v1::ReadDateRequest* request,
+                    v1::ClusterDate* reply) override {
+    return Run("ReadDate", context, request,
+               [=, this](Core&, absl::Duration, const Core::Done& done) {
+                 if (!request->coordinator().empty()) {
+                   parts_.dates.Cast(
+                       {.coordinator = Printable(request->coordinator())},
+                       request->date());
+                 }
+                 parts_.dates.Fill(*reply);
+                 done(absl::OkStatus());
+               });
   }
 
   Reactor* Barrier(Context* context, const v1::BarrierRequest* request,
@@ -260,7 +296,6 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
           core.method(*request, reply, now, std::move(done));               \
         });                                                                 \
   }
-  PARAMO_FORWARD(RegisterServer, RegisterServerRequest, RegisterServerReply)
   PARAMO_FORWARD(ReportUnreachable, ReportUnreachableRequest,
                  ReportUnreachableReply)
   PARAMO_FORWARD(CreateTable, CreateTableRequest, CreateTableReply)
@@ -305,13 +340,14 @@ class SnapshotService final : public v1::Snapshots::CallbackService,
   Reactor* SetSchedule(Context* context, const v1::SnapshotSchedule* request,
                        v1::ScheduleStatus* reply) override {
     return Run("SetSchedule", context, request,
-               [=, this](Core& core, absl::Duration now, Core::Done done) {
+               [=, this](Core& core, absl::Duration, Core::Done done) {
                  const absl::Status allowed =
                      CheckStoreLocation(driver_.locations(), request->url());
                  if (!allowed.ok()) return done(allowed);
                  v1::SnapshotSchedule schedule = *request;
                  schedule.set_prefix(CallerOf(*context).prefix);
-                 core.SetSchedule(schedule, reply, now, std::move(done));
+                 const absl::Time date = parts_.dates.calendar().Now().time;
+                 core.SetSchedule(schedule, reply, date, std::move(done));
                });
   }
   PARAMO_FORWARD(DeleteSchedule, DeleteScheduleRequest, DeleteScheduleReply)

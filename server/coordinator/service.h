@@ -7,10 +7,11 @@
 #include <vector>
 
 #include "absl/time/time.h"
+#include "common/health/troubles.h"
 #include "common/metrics/metrics.h"
 #include "common/transport/client/state_watch.h"
-#include "common/health/troubles.h"
 #include "server/coordinator/awake_time.h"
+#include "server/coordinator/dates/date_keeper.h"
 #include "server/coordinator/leader/leadership.h"
 #include "server/coordinator/snapshots/snapshot_driver.h"
 
@@ -26,6 +27,7 @@ struct ServiceParts {
   AwakeTime& time;
   const StateWatch& watch;
   MetricsRegistry& metrics;
+  DateKeeper& dates;
 };
 
 // To register with the gRPC server, which they outlive. Without a term, every

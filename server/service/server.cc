@@ -410,6 +410,7 @@ absl::Status Server::Parts::Join() {
   joining.capacity_bytes = MeasureRowCapacity(options.data_dir, storage.disk());
   joining.on_confirmed = std::bind_front(&StateConfirmation::Note,
                                          &storage.shards().confirmation());
+  joining.calendar = &storage.shards().calendar();
   link = std::make_unique<CoordinatorLink>(std::move(joining), clock);
   PARAMO_ASSIGN_OR_RETURN(CoordinatorLink::Registration me,
                           link->Register(options.register_timeout));

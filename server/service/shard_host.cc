@@ -1,7 +1,6 @@
 #include "server/service/shard_host.h"
 
 #include <algorithm>
-#include <ctime>
 #include <set>
 #include <utility>
 
@@ -142,6 +141,7 @@ absl::Status ShardHost::MakeShards(const ClusterView& view,
     options.shard_count = static_cast<uint32_t>(view.shards.size());
     options.self = self;
     options.clock = &clock_;
+    options.calendar = &calendar_;
     options.counters = &counters_;
     options.parked = &parked_;
     options.rounds = &round_board_;
@@ -565,7 +565,7 @@ void ShardHost::TickShard(Shard& shard, bool waiting) {
   }
   if (waiting) shard.ExpireNow();
   active_sessions_.Add(shard.AgeSessions(clock_.Now(), closed_sessions_));
-  shard.ExpireRows(static_cast<uint32_t>(std::time(nullptr)));
+  shard.ExpireRows(calendar_.Now());
   if (!shard.replica().AwaitsLog()) log_->StopExpecting(shard.id());
   schedule_->NoteTick(shard.id(), shard.NeedOfTicks(),
                       shard.strand().tasks_run() + 1);

@@ -15,6 +15,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "common/base/mutex.h"
+#include "common/clock/calendar.h"
 #include "common/clock/clock.h"
 #include "server/service/control/active_sessions.h"
 #include "server/service/control/position_reporter.h"
@@ -116,6 +117,7 @@ class ShardHost {
   const CopySizes& copy_sizes() const { return copy_sizes_; }
   PositionReporter& positions() { return positions_; }
   StateConfirmation& confirmation() { return confirmation_; }
+  Calendar& calendar() { return calendar_; }
   ShardWatch& watch() { return watch_; }
   PeerSigns& peer_signs() { return peer_signs_; }
 
@@ -175,6 +177,7 @@ class ShardHost {
   RowMemory* row_memory_ = nullptr;
   ReplicaWorld world_;
   const Clock& clock_;
+  Calendar calendar_{clock_};
   ShardCounters& counters_;
   const std::function<void()> on_in_force_;
   uint64_t told_version_ = 0;  // of the ticking thread

@@ -77,7 +77,7 @@ uint32_t ApplyParts(const wire::SectionHeader& header,
 
 ReplicatedState::ReplicatedState(Options options)
     : options_(std::move(options)),
-      tables_(options_.shard, options_.counters),
+      tables_(options_.shard, options_.calendar, options_.counters),
       sessions_({.shard = options_.shard,
                  .refuse = options_.refuse,
                  .is_member =

@@ -36,6 +36,7 @@ class ReplicatedState {
   struct Options {
     ShardId shard;
     const Clock& clock;
+    const Calendar& calendar;
     ShardCounters& counters;
     RoundBoard& rounds;
     RoundMemory& round_memory;

@@ -27,6 +27,7 @@ Shard::Shard(const Options& options)
       parking_(*options.parked, *options.clock, *options.counters),
       state_({.shard = options.id,
               .clock = *options.clock,
+              .calendar = *options.calendar,
               .counters = *options.counters,
               .rounds = *options.rounds,
               .round_memory = *options.round_memory,

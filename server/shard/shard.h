@@ -88,6 +88,7 @@ class Shard final : public ReplicaListener, public FlushSource {
     uint32_t shard_count = 0;
     ReplicaId self;  // this server
     const Clock* clock = nullptr;
+    const Calendar* calendar = nullptr;  // stamps the rows
     ShardCounters* counters = nullptr;
     // Pulls parked on this server, all shards together; at most
     // kParkedPullsMax.
@@ -199,8 +200,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   void ExpireNow() { Expire(options_.clock->Now()); }
 
   // On a primary, logs the deletion of some rows that have expired or exceed
-  // max_rows. Called every tick with the time in seconds since 1970.
-  void ExpireRows(uint32_t now);
+  // max_rows. Called every tick. Rows expire only if `now` is agreed.
+  void ExpireRows(Date now);
 
   // Shrinks the sessions that have become idle. Called every tick; now and then
   // it returns the active ones.

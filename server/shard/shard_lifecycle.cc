@@ -305,7 +305,7 @@ void Shard::Announce(const Announcement& announcement) {
 }
 
 // A proposed record may lift the limit that a deletion would be based on.
-void Shard::ExpireRows(uint32_t now) {
+void Shard::ExpireRows(Date now) {
   if (serving_ != Serving::kAll || stopping_ ||
       applied() < std::max(expiring_, proposed_) ||
       view_->shards[options_.id].has_old_replica) {

@@ -1,7 +1,6 @@
 #include "server/shard/shard_tables.h"
 
 #include <algorithm>
-#include <ctime>
 #include <string>
 #include <utility>
 
@@ -90,7 +89,7 @@ void ShardTables::Reset(std::vector<std::unique_ptr<TableShard>> tables) {
 }
 
 ShardTables::Update::Update(ShardTables& tables)
-    : tables_(tables), now_(static_cast<uint32_t>(std::time(nullptr))) {
+    : tables_(tables), now_(tables.calendar_.Now().unix_seconds()) {
   tables_.checksum_.reset();
 }
 

@@ -12,6 +12,7 @@
 
 #include "absl/container/btree_map.h"
 #include "absl/container/flat_hash_map.h"
+#include "common/clock/calendar.h"
 #include "server/shard/counters.h"
 #include "server/shard/section_task.h"
 #include "server/table/table_shard.h"
@@ -28,8 +29,8 @@ namespace paramo {
 // Threads: the shard's strand.
 class ShardTables {
  public:
-  ShardTables(ShardId shard, ShardCounters& counters)
-      : shard_(shard), counters_(counters) {}
+  ShardTables(ShardId shard, const Calendar& calendar, ShardCounters& counters)
+      : shard_(shard), calendar_(calendar), counters_(counters) {}
 
   // Iterates over (id, table) in order of id, until a Put or Drop.
   auto begin() const {
@@ -112,7 +113,7 @@ class ShardTables {
 
    private:
     ShardTables& tables_;
-    const uint32_t now_;  // wall time, for expiry; replicas do not compare it
+    const uint32_t now_;  // the cluster's date; replicas do not compare it
     size_t rows_pushed_ = 0;
     ApplyResult total_;
   };
@@ -159,6 +160,7 @@ class ShardTables {
   void Free(std::unique_ptr<TableShard> table);
 
   const ShardId shard_;
+  const Calendar& calendar_;
   ShardCounters& counters_;
   absl::btree_map<TableId, std::unique_ptr<TableShard>> tables_;
   absl::flat_hash_map<TableId, TableEntry> by_id_;  // the same tables

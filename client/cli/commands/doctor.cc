@@ -124,11 +124,12 @@ Finding WallClock() {
   if (absl::Now() <
       absl::FromCivil(absl::CivilYear(2024), absl::UTCTimeZone())) {
     return {"clock", Verdict::kCare, "in the past",
-            "set the date; certificates and logs will be wrong"};
+            "set the date; certificates and the expiry of rows depend on it"};
   }
   if (synchronised) return {"clock", Verdict::kGood, "synchronised", ""};
   return {"clock", Verdict::kCare, "not synchronised",
-          "no harm to training; run chrony so that logs of machines line up"};
+          "run chrony; on a cluster of one host, a wrong date can delete rows "
+          "that have an expiry"};
 }
 
 std::vector<Finding> AskCluster(const ClusterFlags& flags) {

@@ -28,6 +28,7 @@ namespace v1 {
 class AlterTableRequest;
 class BarrierRequest;
 class ChecksumReply;
+class ClusterDate;
 class ClusterState;
 class CreateJobReply;
 class CopyId;
@@ -171,6 +172,9 @@ class Control {
   absl::Status DropTables(const std::vector<std::string>& names,
                           absl::Duration timeout);
   Answer<v1::ListTablesReply> ListTables(absl::Duration timeout);
+
+  // Errors: FAILED_PRECONDITION  the coordinator is of a release before 0.9.0
+  Answer<v1::ClusterDate> ReadDate(absl::Duration timeout);
 
   Answer<v1::OpenSessionReply> OpenSession(absl::Duration timeout);
   Answer<v1::RenewSessionReply> RenewSession(uint64_t session,

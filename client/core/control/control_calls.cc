@@ -331,6 +331,11 @@ Answer<v1::Quota> Control::SetQuota(const v1::SetQuotaRequest& request,
   return absl::IsUnimplemented(listed) ? listed : reply.status();
 }
 
+Answer<v1::ClusterDate> Control::ReadDate(absl::Duration timeout) {
+  return Ask<v1::ClusterDate>(&Coordinator::ReadDate, v1::ReadDateRequest(),
+                              timeout);
+}
+
 Answer<v1::ListQuotasReply> Control::ListQuotas(absl::Duration timeout) {
   auto reply = Ask<v1::ListQuotasReply>(&Coordinator::ListQuotas,
                                         v1::ListQuotasRequest(), timeout);

@@ -214,7 +214,9 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       }
       if (repeat == Repeat::kNo) return last;
     }
-    if (not_coordinators == addresses_.size()) {
+    // The date is optional, so nobody waits for a leader of a later release.
+    const bool is_optional = std::is_same_v<Reply, v1::ClusterDate>;
+    if (not_coordinators >= (is_optional ? 1 : addresses_.size())) {
       return absl::FailedPreconditionError(
           absl::StrCat("none of the addresses is a coordinator's (",
                        addresses_[0], addresses_.size() > 1 ? ", ..." : "",

@@ -50,5 +50,9 @@ Result<bool> LoadSnapshotRows(Cluster& cluster, const Table& target,
                               const std::string& name, const std::string& url,
                               const LoadRowsOptions& options);
 
+// Returns the RowCounters::last_use that a push would give a row now. That is
+// the cluster's date, which may differ from this host's. Asks the coordinator.
+Result<uint32_t> FetchRowDate(Cluster& cluster);
+
 }  // namespace sdk
 }  // namespace paramo

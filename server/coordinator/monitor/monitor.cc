@@ -9,7 +9,6 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/build.h"
 #include "common/base/periodic_thread.h"
 #include "common/health/recovery_checks.h"
@@ -25,7 +24,9 @@ namespace {
 
 constexpr absl::Duration kSamplePeriod = absl::Seconds(1);
 
-double UnixSecondsNow() { return absl::GetCurrentTimeNanos() / 1e9; }
+double UnixSecondsOf(const Calendar& calendar) {
+  return absl::ToDoubleSeconds(calendar.Now().time - absl::UnixEpoch());
+}
 
 bool IsHeldUp(const v1::JobReport& job) {
   return job.holdup().kind() != v1::JobHoldup::NONE && !job.holdup().expected();
@@ -167,6 +168,12 @@ void SamplingMonitor::AddServerGauges() {
   add("paramo_coordinator_shards_conflicting",
       "Shards with a conflicting copy that waits for an operator.",
       health::CountConflicts);
+  add("paramo_coordinator_clocks_wrong",
+      "Servers and coordinators whose date differs from the cluster's.",
+      [](const auto& state) { return state.dates().outliers_size(); });
+  add("paramo_coordinator_date_lacks_majority",
+      "1 while rows do not expire because no date has a majority.",
+      [](const auto& state) { return state.dates().lacks_majority(); });
   add("paramo_coordinator_servers_unheard",
       "Servers that count as up but have sent this leader no heartbeat yet.",
       [this](const auto& state) { return CountUnheard(state); });
@@ -210,7 +217,7 @@ void SamplingMonitor::AddSnapshotGauges() {
       {}, [this] {
         MutexLock lock(mu_);
         const double newest = sample_.snapshots().newest_committed();
-        return newest == 0 ? NAN : UnixSecondsNow() - newest;
+        return newest == 0 ? NAN : UnixSecondsOf(options_.calendar) - newest;
       }));
   gauges_.push_back(options_.metrics.AddGaugeFunction(
       "paramo_coordinator_snapshot_schedules_failing",
@@ -225,7 +232,7 @@ void SamplingMonitor::AddSnapshotGauges() {
 void SamplingMonitor::OnState(const v1::ClusterState& state) {
   if (!options_.dashboard) return;
   MutexLock lock(mu_);
-  events_.Observe(state, UnixSecondsNow());
+  events_.Observe(state, UnixSecondsOf(options_.calendar));
 }
 
 // Returns an empty sample while this coordinator does not lead.
@@ -251,7 +258,7 @@ v1::Overview SamplingMonitor::FetchSample() {
     v1::ListSchedulesReply schedules;
     core.schedules().FillList(&schedules);
     v1::Overview sample;
-    sample.set_now(UnixSecondsNow());
+    sample.set_now(UnixSecondsOf(options_.calendar));
     sample.mutable_jobs()->Swap(jobs.mutable_jobs());
     sample.mutable_schedules()->Swap(schedules.mutable_schedules());
     v1::ListQuotasReply quotas;
@@ -301,7 +308,7 @@ v1::Overview SamplingMonitor::ComputeOverview(const std::string& job) const {
   }
   for (v1::JobReport& listed : *overview.mutable_jobs()) listed.clear_workers();
   overview.set_build(kBuild);
-  overview.set_now(UnixSecondsNow());
+  overview.set_now(UnixSecondsOf(options_.calendar));
   if (!leading.ok()) overview.set_unavailable(std::string(leading.message()));
   if (!leading.ok() || state == nullptr) return overview;
   *overview.mutable_state() = *state;

@@ -4,6 +4,7 @@
 #include <memory>
 #include <string>
 
+#include "common/clock/calendar.h"
 #include "common/metrics/metrics.h"
 #include "common/transport/client/state_watch.h"
 #include "server/coordinator/leader/leadership.h"
@@ -20,6 +21,7 @@ class Monitor {
   struct Options {
     const Leadership& leadership;
     const StateWatch& watch;
+    const Calendar& calendar;
     MetricsRegistry& metrics;
     bool dashboard;  // also record jobs and events
   };

@@ -123,6 +123,7 @@ Lineage SnapshotHistory::BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,
                      .since = absl::FromUnixMillis(stored.since_unix_ms())};
   for (const v1::StoredLineage::Writer& writer : writers) {
     lineage.last_sequence[writer.id()] = writer.last_sequence();
+    lineage.writers.push_back(writer.id());
   }
   return lineage;
 }

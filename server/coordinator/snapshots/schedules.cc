@@ -128,6 +128,12 @@ absl::Duration RewriteAfter(const v1::SnapshotSchedule& schedule) {
              : kRewriteAfterDefault;
 }
 
+bool IsDue(const v1::ScheduleStatus& status, absl::Time now) {
+  const absl::Duration left = absl::FromUnixMillis(status.next_unix_ms()) - now;
+  const absl::Duration interval = absl::Seconds(status.interval_seconds());
+  return left <= absl::ZeroDuration() || left > interval + kRetryDelayMax;
+}
+
 std::string DescribeDelay(const v1::ScheduleStatus& status,
                           const PendingRun& run) {
   const auto text = [](absl::Duration time) {
@@ -225,10 +231,7 @@ void Schedules::FillList(v1::ListSchedulesReply* reply) const {
 const v1::ScheduleStatus* Schedules::FindDue(const std::string& name,
                                              absl::Time now) const {
   const auto found = schedules_.find(name);
-  if (found == schedules_.end() ||
-      found->second->next_unix_ms() > absl::ToUnixMillis(now)) {
-    return nullptr;
-  }
+  if (found == schedules_.end() || !IsDue(*found->second, now)) return nullptr;
   return found->second.get();
 }
 

@@ -25,6 +25,10 @@ absl::Duration DalyInterval(absl::Duration cost, absl::Duration mtbf);
 // How old a table's last full copy may become.
 absl::Duration RewriteAfter(const v1::SnapshotSchedule& schedule);
 
+// A schedule is also due if its next run is further away than Finish would
+// have planned, because the date has then gone back.
+bool IsDue(const v1::ScheduleStatus& status, absl::Time now);
+
 // A run that is due and has not finished.
 struct PendingRun {
   absl::Duration age;   // since it was queued
@@ -37,8 +41,8 @@ std::string DescribeDelay(const v1::ScheduleStatus& status,
 // Errors: INVALID_ARGUMENT  malformed, too long, or a relative path
 absl::Status ValidateStoreUrl(const std::string& url);
 
-// A pure state machine. It uses wall-clock time, because schedules outlive the
-// coordinator's process.
+// A pure state machine. It uses the cluster's date, because schedules outlive
+// the coordinator's process.
 class Schedules {
  public:
   static constexpr const char* kKeyPrefix = "schedules/";

@@ -9,7 +9,6 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
@@ -28,6 +27,8 @@ constexpr size_t kQueuedMax = 16;  // requests per store
 constexpr size_t kBusyStoresMax = 32;
 constexpr size_t kFinishedMax = 64;  // results that clients can still poll
 constexpr absl::Duration kScheduleCheckPeriod = absl::Milliseconds(200);
+// After a start, the time for the servers to correct this host's date.
+constexpr absl::Duration kFirstVoteWait = absl::Seconds(3);
 // At shutdown, the time for removing the files of unfinished snapshots.
 constexpr absl::Duration kShutdownGrace = absl::Seconds(2);
 
@@ -44,11 +45,11 @@ absl::Status ValidateRequest(const v1::CreateSnapshotRequest& request) {
   return ValidateStoreUrl(request.url());
 }
 
-v1::CreateSnapshotRequest RequestOf(const v1::SnapshotSchedule& schedule) {
+v1::CreateSnapshotRequest RequestOf(const v1::SnapshotSchedule& schedule,
+                                    absl::Time now) {
   v1::CreateSnapshotRequest request;
   request.set_request_id(MakeRandomId());
-  request.set_name(schedule.name() + absl::FormatTime("-%Y%m%d-%H%M%S",
-                                                      absl::Now(),
+  request.set_name(schedule.name() + absl::FormatTime("-%Y%m%d-%H%M%S", now,
                                                       absl::UTCTimeZone()));
   request.set_url(schedule.url());
   *request.mutable_tables() = schedule.tables();
@@ -142,11 +143,13 @@ struct SnapshotDriver::StoreQueue {
 };
 
 SnapshotDriver::SnapshotDriver(const Leadership& leadership, const Clock& clock,
+                               const Calendar& calendar,
                                MetricsRegistry& metrics,
                                tls::CredentialsPtr tls,
                                StoreLocations locations)
     : leadership_(leadership),
       clock_(clock),
+      calendar_(calendar),
       tls_(std::move(tls)),
       locations_(std::move(locations)),
       committed_(SnapshotCounter(metrics, "committed")),
@@ -276,6 +279,8 @@ void SnapshotDriver::Watch() {
 // Also drops the idle queues that no schedule uses.
 void SnapshotDriver::QueueDueSchedules(
     const v1::ListSchedulesReply& schedules) {
+  const Date now = calendar_.Now();
+  if (!now.agreed && clock_.Now() - started_at_ < kFirstVoteWait) return;
   std::set<std::string> scheduled;
   for (const v1::ScheduleStatus& status : schedules.schedules()) {
     const std::string& name = status.schedule().name();
@@ -283,7 +288,7 @@ void SnapshotDriver::QueueDueSchedules(
     scheduled.insert(url);
     const auto queue = queues_.find(url);
     const auto is_its_run = [&](const Task& t) { return t.schedule == name; };
-    if (status.next_unix_ms() <= absl::ToUnixMillis(absl::Now()) &&
+    if (IsDue(status, now.time) &&
         (queue == queues_.end() ||
          absl::c_none_of(queue->second->tasks, is_its_run))) {
       const auto& tables = status.schedule().tables();
@@ -384,7 +389,8 @@ void SnapshotDriver::RunSchedule(StoreQueue& queue, Task& task) {
   // It may have run, changed or been deleted since it was queued.
   v1::ScheduleStatus due;
   TryWithCore(leadership_, [&](Core& core) {
-    const auto* found = core.schedules().FindDue(task.schedule, absl::Now());
+    const auto* found =
+        core.schedules().FindDue(task.schedule, calendar_.Now().time);
     if (found != nullptr) due = *found;
   });
   const auto& tables = due.schedule().tables();
@@ -394,7 +400,7 @@ void SnapshotDriver::RunSchedule(StoreQueue& queue, Task& task) {
     return;
   }
 
-  task.request = RequestOf(due.schedule());
+  task.request = RequestOf(due.schedule(), calendar_.Now().time);
   const absl::Duration started = clock_.Now();
   const auto taken = Take(queue, task, RewriteAfter(due.schedule()));
   Schedules::Run run = {"", clock_.Now() - started, OutcomeOf(taken)};
@@ -415,7 +421,7 @@ void SnapshotDriver::RunSchedule(StoreQueue& queue, Task& task) {
   }
   // If this fails, the schedule is still due at the next leader.
   TryWithCore(leadership_, [&](Core& core) {
-    core.schedules().Finish(due, run, absl::Now());
+    core.schedules().Finish(due, run, calendar_.Now().time);
   });
 }
 
@@ -439,7 +445,8 @@ void SnapshotDriver::KeepUp(StoreQueue& queue, Task& task,
     before = queue.scrubber;
   }
   Scrubber scrubber = before;
-  RunUpkeep({due, lineage, **store, scrubber, clock_, is_awaited}, run);
+  RunUpkeep({due, lineage, **store, scrubber, clock_, calendar_, is_awaited},
+            run);
   MutexLock lock(mu_);
   queue.scrubber.Merge(before, scrubber);
 }
@@ -459,7 +466,7 @@ absl::StatusOr<std::unique_ptr<BlobStore>> SnapshotDriver::Open(
 
 absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
     StoreQueue& queue, Task& task, absl::Duration rewrite_after) {
-  const absl::Time started = absl::Now();
+  const absl::Time started = calendar_.Now().time;
   const absl::Duration steady_start = clock_.Now();
   std::string description;
   Scrubber::Damage damage;
@@ -487,6 +494,7 @@ absl::StatusOr<TakenSnapshot> SnapshotDriver::Take(
                                   .store = **store,
                                   .damage = damage,
                                   .rewrite_after = rewrite_after,
+                                  .calendar = calendar_,
                                   .cut = cut});
   Record(task, started, clock_.Now() - steady_start, taken);
   if (taken.ok()) RecordVersion(leadership_, task.request, *std::move(store));

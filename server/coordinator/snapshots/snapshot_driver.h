@@ -30,8 +30,8 @@ namespace paramo {
 class SnapshotDriver {
  public:
   SnapshotDriver(const Leadership& leadership, const Clock& clock,
-                 MetricsRegistry& metrics, tls::CredentialsPtr tls,
-                 StoreLocations locations);
+                 const Calendar& calendar, MetricsRegistry& metrics,
+                 tls::CredentialsPtr tls, StoreLocations locations);
   // Waits at most 2 s for the stores.
   ~SnapshotDriver();
 
@@ -77,6 +77,8 @@ class SnapshotDriver {
 
   const Leadership& leadership_;
   const Clock& clock_;
+  const Calendar& calendar_;
+  const absl::Duration started_at_ = clock_.Now();
   const tls::CredentialsPtr tls_;
   const StoreLocations locations_;
   Counter& committed_;

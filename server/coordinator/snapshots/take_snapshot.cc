@@ -9,7 +9,6 @@
 
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/build.h"
 #include "common/base/fault_point.h"
 #include "common/base/limits.h"
@@ -110,12 +109,13 @@ class Attempt final : private CutSubject {
     if (status.ok()) status = Commit();
     if (status.ok()) return taken_;
     // If this fails too, the next snapshot removes the files.
-    repository_.Abort(id_, absl::Now()).IgnoreError();
+    repository_.Abort(id_, context_.calendar.Now()).IgnoreError();
     return status;
   }
 
  private:
   absl::Duration Now() const { return context_.cut.clock.Now(); }
+  absl::Time ReadDate() const { return context_.calendar.Now().time; }
 
   absl::Status Report(v1::SnapshotProgress::Phase phase) {
     progress_.set_phase(phase);
@@ -128,7 +128,7 @@ class Attempt final : private CutSubject {
     std::shared_ptr<const v1::ClusterState> state;
     PARAMO_RETURN_IF_ERROR(context_.cut.with_core([&](Core& core) {
       taken_.lineage = core.snapshot_history().BeginAttempt(core.cluster_id(),
-                                                            id_, absl::Now());
+                                                            id_, ReadDate());
       return absl::OkStatus();
     }));
     std::optional<std::string> newest_version;
@@ -150,7 +150,7 @@ class Attempt final : private CutSubject {
                            .id = id_,
                            .lineage = taken_.lineage,
                            .incremental = incremental_,
-                           .now = absl::Now(),
+                           .now = context_.calendar.Now(),
                            .running = context_.cut.attempts.running(),
                            .tables = std::move(tables),
                            .newest_version = std::move(newest_version)}));
@@ -197,10 +197,10 @@ class Attempt final : private CutSubject {
     v1::CapturePlan& plan = *request.mutable_plan();
     plan = InheritLayers(parent_, state, manifest_);
     const std::string rewrite = DropUnfitLayers(
-        context_.damage, absl::Now() - context_.rewrite_after, plan, manifest_);
+        context_.damage, ReadDate() - context_.rewrite_after, plan, manifest_);
     if (parent_.id() != id_) taken_.rewrite = rewrite;
     if (context_.schedule.empty()) {
-      DropLayersWithDeletions(absl::Now() - kDeletedRowsKeptMax, plan,
+      DropLayersWithDeletions(ReadDate() - kDeletedRowsKeptMax, plan,
                               manifest_);
     }
     request.set_url(context_.request.url());
@@ -223,7 +223,7 @@ class Attempt final : private CutSubject {
       if (!later.empty() && !selection_.is_fixed()) return CutStateChanged();
       NoteLeftOut(later, "created", manifest_);
     }
-    manifest_.set_created_unix_ms(absl::ToUnixMillis(absl::Now()));
+    manifest_.set_created_unix_ms(absl::ToUnixMillis(ReadDate()));
     NoteTornSteps(level, *core.published(), manifest_);
     Groups::Pauses pauses = held.pauses;
     for (const auto& [name, step] : pauses) {

@@ -22,6 +22,7 @@ struct SnapshotContext {
   // The snapshot shares no damaged chunk and no older full copy.
   const Scrubber::Damage& damage;
   absl::Duration rewrite_after;
+  const Calendar& calendar;
   CutContext cut;
 };
 

@@ -8,7 +8,6 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "common/base/status.h"
 #include "common/snapshot/repository.h"
 #include "paramo/v1/snapshot.pb.h"
@@ -64,7 +63,7 @@ class Upkeep {
     PARAMO_ASSIGN_OR_RETURN(const auto pinned, repository_.PinnedNames());
     const std::vector<std::string> expired = Classify(pinned);
     if (context_.schedule.schedule().keep() == 0) return unreadable_;
-    absl::Status status = repository_.Expire(expired, absl::Now());
+    absl::Status status = repository_.Expire(expired, context_.calendar.Now());
     if (!expired.empty()) status.Update(ReportExpiredTables());
     return Annotate(status, "retention");
   }
@@ -86,6 +85,9 @@ class Upkeep {
         ++foreign_;
       }
     }
+    std::ranges::sort(own_, [this](const auto& a, const auto& b) {
+      return context_.lineage.IsNewer(a, b);
+    });
     context_.scrubber.KeepOnly(keys);
     return absl::OkStatus();
   }

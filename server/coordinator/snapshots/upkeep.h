@@ -3,6 +3,7 @@
 
 #include <functional>
 
+#include "common/clock/calendar.h"
 #include "common/clock/clock.h"
 #include "common/snapshot/lineage.h"
 #include "server/coordinator/snapshots/schedules.h"
@@ -16,6 +17,7 @@ struct UpkeepContext {
   BlobStore& store;
   Scrubber& scrubber;
   const Clock& clock;
+  const Calendar& calendar;
   // Whether another snapshot waits for this run.
   std::function<bool()> is_awaited;
 };

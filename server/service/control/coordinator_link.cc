@@ -92,6 +92,11 @@ void ReportDamage(const Damage& damage, const v1::ClusterState& state,
   report.set_cause(Printable(damage.cause, kDamageTextBytes));
 }
 
+void ReportHostDate(uint64_t host, v1::LocalDate& date) {
+  date.set_unix_ms(absl::ToUnixMillis(ReadHostDate().time));
+  date.set_host(host);
+}
+
 // Jobs are not recovered, and their members could exceed the message limit.
 void ReportState(const v1::ClusterState& state, v1::ClusterState& report) {
   report = state;
@@ -207,6 +212,8 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
       attempt_time +=
           FailureSlack(last->failure_detection().failure_timeout_ms());
     }
+    ReportHostDate(host_, *request.mutable_date());
+    const absl::Duration sent_at = clock_.Now();
     v1::RegisterServerReply reply;
     grpc::ClientContext context;
     context.set_deadline(GrpcDeadline(attempt_time));
@@ -216,6 +223,7 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
         FromGrpc(v1::Coordinator::NewStub(channel.Get())
                      ->RegisterServer(&context, request, &reply)));
     if (status.ok()) {
+      FollowDate(reply.date(), sent_at);
       const MutexLock lock(mu_);
       registration_ = {reply.cluster_id(), reply.cluster_incarnation(),
                        reply.server_id()};
@@ -338,6 +346,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
         timeout,
         absl::Milliseconds(last->failure_detection().failure_timeout_ms()) / 2);
   }
+  ReportHostDate(host_, *request.mutable_date());
   const absl::Duration sent_at = clock_.Now();
   v1::HeartbeatReply reply;
   grpc::ClientContext context;
@@ -351,7 +360,17 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
     if (on_closed_) on_closed_(reply.closed_sessions());
   }
   if (options_.on_confirmed) options_.on_confirmed(reply.version(), sent_at);
+  FollowDate(reply.date(), sent_at);
   return reply.version();
+}
+
+void CoordinatorLink::FollowDate(const v1::ClusterDate& date,
+                                 absl::Duration asked_at) {
+  if (options_.calendar == nullptr) return;
+  Date told = {absl::FromUnixMillis(date.unix_ms()), date.has_majority()};
+  // A coordinator of release 0.8.0 holds no vote, and rows must still expire.
+  if (date.unix_ms() == 0) told = {ReadHostDate().time, /*agreed=*/true};
+  options_.calendar->Set(told, clock_.Now() - asked_at);
 }
 
 // A coordinator may restart with another interval. While none responds, the

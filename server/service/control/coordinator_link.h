@@ -17,6 +17,7 @@
 #include "absl/time/time.h"
 #include "absl/types/span.h"
 #include "common/base/mutex.h"
+#include "common/clock/calendar.h"
 #include "common/clock/clock.h"
 #include "common/tls/credentials_ptr.h"
 #include "server/service/storage/damage.h"
@@ -25,6 +26,7 @@
 namespace paramo {
 
 namespace v1 {
+class ClusterDate;
 class ClusterState;
 class HeartbeatRequest;
 }  // namespace v1
@@ -58,6 +60,8 @@ class CoordinatorLink {
     // Gets the newest version of the cluster state from each heartbeat, with
     // the time at which that was sent. May be null; must not block.
     std::function<void(uint64_t, absl::Duration)> on_confirmed = nullptr;
+    // Follows the cluster's date from the registration on. May be null.
+    Calendar* calendar = nullptr;
   };
 
   struct Registration {
@@ -116,6 +120,7 @@ class CoordinatorLink {
   std::shared_ptr<const v1::ClusterState> LastState();
   // The newest version of the cluster's state.
   absl::StatusOr<uint64_t> SendHeartbeat(size_t coordinator, bool leaving);
+  void FollowDate(const v1::ClusterDate& date, absl::Duration asked_at);
   bool WaitUnlessStopping(absl::Duration time);
   // The one to ask; and that it was the wrong one. Both threads ask, so the
   // second complaint about the same one changes nothing.
@@ -124,6 +129,7 @@ class CoordinatorLink {
 
   const Options options_;
   const Clock& clock_;
+  const uint64_t host_ = ReadHostId();
   Registration registration_;
   OnState on_state_;
   FillBeat fill_beat_;

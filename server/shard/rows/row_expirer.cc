@@ -70,6 +70,13 @@ void RowExpirer::Reset() {
   candidates_.Release();
 }
 
+void RowExpirer::Suspend() {
+  if (scanning()) checked_ = 0;
+  due_.clear();
+  next_slot_ = 0;
+  Reset();
+}
+
 void RowExpirer::FindDueTables(const ShardTables& tables, uint32_t now) {
   const auto is_due = [&](uint32_t period) {
     return now / period != checked_ / period ||

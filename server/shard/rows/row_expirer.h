@@ -49,6 +49,8 @@ class RowExpirer {
 
   // Abandons the scans in progress, and releases their rows.
   void Reset();
+  // As Reset, and the next call of Next repeats the abandoned scans.
+  void Suspend();
 
  private:
   struct Reading;

@@ -311,13 +311,16 @@ void RowResidency::StartDeleting() {
 }
 
 void RowResidency::ChooseDeletions(
-    uint32_t now, RowExpirer::InUse in_use,
+    Date date, RowExpirer::InUse in_use,
     absl::FunctionRef<void(RowExpirer::Batch&)> remove) {
+  const auto now =
+      static_cast<uint32_t>(absl::ToInt64Seconds(options_.clock.Now()));
   if (limiter_.Continue(now)) {
     state_.FinishRound();  // the limiter keeps pointers to its tables
     for (RowExpirer::Batch& batch : limiter_.Next(now, in_use)) remove(batch);
   }
-  RowExpirer::Batch batch = expirer_.Next(tables_, now, in_use);
+  if (!date.agreed) return expirer_.Suspend();
+  RowExpirer::Batch batch = expirer_.Next(tables_, date.unix_seconds(), in_use);
   remove(batch);
 }
 

@@ -85,9 +85,9 @@ class RowResidency {
   double pressure() const { return pressure_.load(std::memory_order_relaxed); }
 
   // A primary deletes the rows that have expired or exceed max_rows. `remove`
-  // gets the next batches, which may be empty. `now` is in seconds since 1970.
+  // gets the next batches, which may be empty. Only expiry depends on `date`.
   void StartDeleting();
-  void ChooseDeletions(uint32_t now, RowExpirer::InUse in_use,
+  void ChooseDeletions(Date date, RowExpirer::InUse in_use,
                        absl::FunctionRef<void(RowExpirer::Batch&)> remove);
   void StopDeleting();
 

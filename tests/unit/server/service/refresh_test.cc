@@ -102,7 +102,8 @@ TEST(RefreshTest, SendsTheInitialValueOfAnExpiredRow) {
   EarlyRows early(server, {{1, {1}}});
   const auto now = static_cast<uint32_t>(std::time(nullptr));
   for (uint32_t second = 10; second < 200; ++second) {
-    server.shard().Post([&] { server.shard().ExpireRows(now + second); });
+    const Date date = {absl::FromUnixSeconds(now + second), /*agreed=*/true};
+    server.shard().Post([&] { server.shard().ExpireRows(date); });
   }
   EXPECT_THAT(early.Refresh(server), ElementsAre(0));
   EXPECT_EQ(early.rows, std::string(kStepRowBytes, 0));
@@ -152,7 +153,7 @@ TEST(RefreshTest, PatchedRowsEqualAPlainPullAfterAnyChanges) {
       for (StepPart& part : parts) part.codec = codecs[gen.Below(4)];
       EarlyRows early(server, parts);
       Disturb(server, gen);
-      server.shard().Post([&] { server.shard().ExpireRows(/*now=*/1); });
+      server.shard().Post([&] { server.shard().ExpireRows(Date()); });
       if (gen.Below(20) == 0) server.NextTerm();
       Disturb(server, gen);
       const auto response = server.Send(

@@ -55,6 +55,7 @@ class ServedShards {
       options.shard_count = static_cast<uint32_t>(view->shards.size());
       options.self = {1, 99};
       options.clock = &clock_;
+      options.calendar = &calendar_;
       options.counters = &counters_;
       options.parked = &parked_;
       options.rounds = &rounds_;
@@ -71,6 +72,8 @@ class ServedShards {
   }
 
   FakeClock clock_;
+  SteadyClock real_clock_;
+  Calendar calendar_{real_clock_};
   MetricsRegistry metrics_;
   ShardCounters counters_{metrics_};
   Budget held_;

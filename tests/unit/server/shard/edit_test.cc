@@ -5,7 +5,6 @@
 #include <array>
 #include <bit>
 #include <cmath>
-#include <ctime>
 #include <optional>
 
 #include "common/base/random.h"
@@ -24,7 +23,7 @@ using wire::Reason;
 
 constexpr uint32_t kHour = 3600;
 
-uint32_t Now() { return static_cast<uint32_t>(std::time(nullptr)); }
+uint32_t Now() { return ReadHostDate().unix_seconds(); }
 
 // The value block of one gradient with a learning-rate scale.
 std::vector<float> Scaled(double scale, float grad) {
@@ -72,10 +71,11 @@ class EditHarness : public ShardHarness {
     return Push(Header(), keys, std::vector<float>(keys.size() * 3, 1));
   }
   void Tick(int ticks) {
-    for (; ticks > 0; --ticks) ExpireRows(Now());
+    for (; ticks > 0; --ticks) ExpireRows(Now(), /*agreed=*/false);
   }
-  void ExpireRows(uint32_t now) {
-    shard().Post([this, now] { shard().ExpireRows(now); });
+  void ExpireRows(uint32_t now, bool agreed = true) {
+    const Date date = {absl::FromUnixSeconds(now), agreed};
+    shard().Post([this, date] { shard().ExpireRows(date); });
   }
 };
 

@@ -14,7 +14,7 @@ class ShardPartsTest : public ::testing::Test {
 };
 
 TEST_F(ShardPartsTest, LogIsReleasedOnlyWhenStoredAndNotNeededByAPeer) {
-  ShardTables tables(0, counters_);
+  ShardTables tables(0, calendar_, counters_);
   FlushProgress progress(tables);
   progress.RecordApplied(100);
   for (const bool stored : {false, true}) {

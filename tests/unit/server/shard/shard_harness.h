@@ -80,6 +80,7 @@ class ShardHarness {
     options.shard_count = kShardCount;
     options.self = kSelf;
     options.clock = &clock_;
+    options.calendar = &calendar_;
     options.counters = &counters_;
     options.parked = &parked_;
     options.rounds = &rounds_;
@@ -444,6 +445,8 @@ class ShardHarness {
 
   RowStore* const store_;
   FakeClock clock_;
+  SteadyClock real_clock_;
+  Calendar calendar_{real_clock_};
   InstantPort port_;
   MetricsRegistry metrics_;
   ShardCounters counters_{metrics_};

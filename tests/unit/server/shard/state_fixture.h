@@ -59,6 +59,7 @@ class StateFixture : public testing::Test {
   std::function<void(const TableShard&)> before_drop_;
 
   FakeClock clock_;
+  Calendar calendar_{clock_};
   MetricsRegistry metrics_;
   ShardCounters counters_{metrics_};
   RoundBoard rounds_;
@@ -69,6 +70,7 @@ class StateFixture : public testing::Test {
   ReplicatedState state_{
       {.shard = 2,
        .clock = clock_,
+       .calendar = calendar_,
        .counters = counters_,
        .rounds = rounds_,
        .round_memory = round_memory_,
@@ -109,6 +111,7 @@ class TransferFixture : public StateFixture, private ReplicaListener {
   CheckpointTransfer transfer_{
       {.shard = 2,
        .clock = clock_,
+       .calendar = calendar_,
        .port = port_,
        .state = state_,
        .flush = flush_,

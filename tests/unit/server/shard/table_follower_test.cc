@@ -75,7 +75,9 @@ class TableFollowerTest : public testing::Test {
 
   MetricsRegistry metrics_;
   ShardCounters counters_{metrics_};
-  ShardTables tables_{/*shard=*/0, counters_};
+  FakeClock clock_;
+  Calendar calendar_{clock_};
+  ShardTables tables_{/*shard=*/0, calendar_, counters_};
   TableFollower follower_{tables_};
   v1::ClusterState state_;
   std::shared_ptr<const ClusterView> view_;

@@ -1,0 +1,14 @@
+// Lets a client use the cluster's date instead of its own host's.
+#pragma once
+
+#include "absl/status/statusor.h"
+#include "common/clock/calendar.h"
+#include "paramo/cluster.h"
+
+namespace paramo::client {
+
+// Asks the coordinator. Returns this host's date if the coordinator is of
+// release 0.8.0 or earlier. Errors: those of Control.
+absl::StatusOr<Date> FetchClusterDate(Cluster& cluster);
+
+}  // namespace paramo::client
