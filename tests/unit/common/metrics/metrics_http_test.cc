@@ -124,6 +124,15 @@ TEST_F(MetricsHttpTest, IgnoresRangesAndCompression) {
               ::testing::EndsWith("\r\n\r\nok\n"));
 }
 
+// The library's parser would answer 416, and can overflow a small stack.
+TEST_F(MetricsHttpTest, DoesNotParseARange) {
+  Start();
+  for (const std::string name : {"Range", "rANGE", "A: b\r\n\nRange"}) {
+    EXPECT_THAT(Ask("GET /healthz HTTP/1.1\r\n" + name + ": x\r\n\r\n"),
+                StartsWith("HTTP/1.1 200"));
+  }
+}
+
 TEST_F(MetricsHttpTest, StopsWhileAPeerIsConnected) {
   Start();
   const int silent = Connect();
