@@ -39,9 +39,20 @@ std::optional<Grace> Graces::Save(uint32_t server) const {
   return grace;
 }
 
-void Graces::OnStopping(uint32_t server, const std::set<ShardId>& shards) {
+void Graces::OnStopping(uint32_t server, const std::set<ShardId>& shards,
+                        const ClusterFacts& facts) {
   Grace& grace = entries_[server].grace;
-  grace.shards.insert(shards.begin(), shards.end());
+  std::erase_if(grace.shards, [&](ShardId shard) {
+    return IsWaitOver(facts, server, shard);
+  });
+  const bool is_behind = !grace.shards.empty();
+  for (const ShardId shard : shards) {
+    const bool learns = shard < facts.sets.size() &&
+                        NamesServer(facts.sets[shard].learners, server);
+    if (!learns) grace.shards.insert(shard);
+  }
+  const bool only_learns = grace.shards.empty() && !shards.empty();
+  if (is_behind || only_learns) return;
   grace.left = restart_;
   grace.failures = 0;
 }

@@ -26,6 +26,8 @@ struct Grace {
 //   1. A failure gets a new budget only after the server has been well for as
 //      long as the crash grace.
 //   2. An election can shorten a grace, and never lengthens it.
+//   3. A stop gets a new budget only if no shard still waits for the server,
+//      and makes no shard wait for a mere learner.
 class Graces {
  public:
   Graces(absl::Duration restart, absl::Duration crash)
@@ -37,7 +39,8 @@ class Graces {
   void Forget(uint32_t server) { entries_.erase(server); }
 
   // The server was told to stop. Its grace runs once it is down.
-  void OnStopping(uint32_t server, const std::set<ShardId>& shards);
+  void OnStopping(uint32_t server, const std::set<ShardId>& shards,
+                  const ClusterFacts& facts);
   // The server is down or out of reach.
   void OnDown(uint32_t server, const ClusterFacts& facts, absl::Duration now);
   // The shard has gone on without the server, which did not keep up.

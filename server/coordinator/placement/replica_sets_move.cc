@@ -105,7 +105,7 @@ void ReplicaSets::SetDrained(uint32_t server, bool drained) {
 void ReplicaSets::SetStopping(uint32_t server,
                               const std::set<ShardId>& reserved) {
   facts_.servers[server].stopping = true;
-  graces().OnStopping(server, reserved);
+  graces().OnStopping(server, reserved, facts_);
 }
 
 // To the member that leads fewest. Where all others are missing or behind, this

@@ -193,6 +193,30 @@ TEST_F(RebalancerTest, CrashesAndElectionsDoNotRenewTheGrace) {
   EXPECT_EQ(fleet.CountHeld(1), 12);
 }
 
+// The server stops every three minutes, and its copies take ten.
+TEST_F(RebalancerTest, OrderlyRestartsDoNotPostponeARepairForEver) {
+  sim::DiskFleet& fleet = Start({100, 100, 100, 100});
+  fleet.load() = {.copy_rate = kShard / 600, .log_seconds = 5};
+  for (int restart = 0; restart < 6; ++restart) {
+    fleet.Stop(1);
+    fleet.Run(20);
+    fleet.Start(1);
+    fleet.Run(160);
+  }
+  EXPECT_EQ(fleet.CountMissing(), 0);
+}
+
+TEST_F(RebalancerTest, AServerThatWasInSyncAgainGetsAWholeRestartGrace) {
+  sim::DiskFleet& fleet = Start({100, 100, 100, 100});
+  for (int restart = 0; restart < 3; ++restart) {
+    fleet.Stop(1);
+    fleet.Run(200);
+    fleet.Start(1);
+    ExpectWhole();
+  }
+  EXPECT_EQ(fleet.tally().checkpoints, 0);
+}
+
 TEST_F(RebalancerTest, ADrainEndsTheGrace) {
   sim::DiskFleet& fleet = Start({100, 100, 100, 100});
   fleet.Crash(1);
