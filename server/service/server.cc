@@ -407,7 +407,7 @@ absl::Status Server::Parts::Join() {
   }
   joining.cancelled = options.cancelled;
   joining.damage = [this] { return storage.damage(); };
-  joining.capacity_bytes = MeasureRowCapacity(options.data_dir, storage.disk());
+  joining.capacity_bytes = storage.MeasureCapacity();
   joining.on_confirmed = std::bind_front(&StateConfirmation::Note,
                                          &storage.shards().confirmation());
   joining.calendar = &storage.shards().calendar();

@@ -37,6 +37,7 @@ struct ServerOptions {
   size_t connections_per_peer_max = kConnectionsPerPeerMax;
   bool shm = true;             // with clients of this user on this machine
   std::string tcp_congestion;  // by the kernel's name; empty: its default
+  uint64_t disk_limit = 0;     // bytes in data_dir; 0: no limit
   uint64_t spill_bytes = kSpillBytesDefault;  // 0: no such file
   absl::Duration flush_interval = absl::Seconds(10);
   bool flush_interval_is_fixed = false;  // also for tables that take longer

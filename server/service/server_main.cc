@@ -27,6 +27,9 @@
 namespace paramo {
 namespace {
 
+// The log's buffer alone may take 64 MiB.
+constexpr int64_t kSmallestDiskLimit = int64_t{256} << 20;
+
 struct Options {
   ServerOptions server;
   std::vector<std::string> address;
@@ -54,6 +57,11 @@ void DeclareResources(Config& config, ServerOptions& server) {
   size("memory-limit", server.memory_limit, {kMemoryLimitMin},
        "memory to use; rows that do not fit are evicted to disk")
       .Default("from cgroup, rlimits and RAM");
+  config
+      .Size("disk-limit", server.disk_limit, {kSmallestDiskLimit},
+            "disk space to use; at this size the disk counts as full")
+      .Default("unlimited")
+      .value = "unlimited";  // for --show-config
   size("held-bytes", server.held_bytes_max, {1 << 20},
        "memory for requests; further ones are refused");
   size("reply-bytes", server.reply_bytes_max, {1 << 20},

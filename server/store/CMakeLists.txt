@@ -4,7 +4,7 @@ paramo_library(server/store
     row_store.cc row_store_merge.cc row_store_write.cc shard_flush.cc
     write_behind.cc
     disk/data_dir.cc disk/data_dir_file.cc disk/disk_guard.cc disk/disk_room.cc
-    disk/marks.cc disk/replace_database.cc disk/scrubber.cc
+    disk/disk_meter.cc disk/marks.cc disk/replace_database.cc disk/scrubber.cc
     pages/page.cc pages/page_fetcher.cc pages/page_map.cc pages/page_store.cc
     pages/page_store_write.cc pages/read_queue.cc pages/sst_format.cc
     runs/merge_cursor.cc runs/merge_policy.cc runs/merger.cc runs/run.cc

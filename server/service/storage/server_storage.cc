@@ -43,6 +43,12 @@ std::set<uint64_t> InSyncIncarnations(const v1::ClusterState& state,
   return incarnations;
 }
 
+// The other half is for what a primary sends: nobody refuses that, but it is
+// acknowledged only when it is kept or written, which slows the primary down.
+size_t MappedLogBytes(const ServerOptions& options) {
+  return std::min(kLogKeptBytes, options.log_buffer_bytes / 2);
+}
+
 }  // namespace
 
 ServerStorage::ServerStorage(Context context)
@@ -178,8 +184,10 @@ absl::Status ServerStorage::StartWatching() {
     log.SetDiskFull(full);
     rows_->SetDiskFull(full);
   };
-  PARAMO_ASSIGN_OR_RETURN(disk_, DiskGuard::Open({.path = options_.data_dir,
-                                                  .on_change = on_change}));
+  PARAMO_ASSIGN_OR_RETURN(
+      disk_, DiskGuard::Open({.path = options_.data_dir,
+                              .on_change = on_change,
+                              .limit_bytes = options_.disk_limit}));
   watched_disk_.store(disk_.get(), std::memory_order_release);
   merger_ = std::make_unique<Merger>(
       *rows_,
@@ -257,9 +265,7 @@ absl::Status ServerStorage::OpenLog() {
                                 options_.log_segment_bytes);
   opening.on_out_of_space = [this] { ReportOutOfSpace(); };
   opening.buffer_bytes = options_.log_buffer_bytes;
-  // The other half is for what a primary sends: nobody refuses that, but it is
-  // acknowledged only when it is kept or written, which slows the primary down.
-  opening.kept_bytes = std::min(kLogKeptBytes, options_.log_buffer_bytes / 2);
+  opening.kept_bytes = MappedLogBytes(options_);
   opening.released = shards_->StoredLsns();
   opening.on_progress = [this](uint64_t checked, uint64_t total) {
     progress_.Set("checking the log", checked, total);
@@ -355,6 +361,19 @@ absl::Status ServerStorage::Apply(std::shared_ptr<const ClusterView> view,
   PARAMO_RETURN_IF_ERROR(shards_->Apply(std::move(view), self));
   reporter_->OnState(needs_room);
   return absl::OkStatus();
+}
+
+// A new server has neither its reserve nor its log's buffer yet, but the first
+// placement compares it with servers that have both.
+uint64_t ServerStorage::MeasureCapacity() const {
+  const std::string& dir = options_.data_dir;
+  if (disk() != nullptr) return MeasureRowCapacity(dir, *disk());
+  const DiskSpace space = DiskMeter(dir, options_.disk_limit).Read().allowed;
+  const uint64_t buffer = MappedLogBytes(options_);
+  const bool gets_buffer =
+      space.free > buffer && !PosixLogDisk().CopiesOnWrite(dir);
+  return MeasureRowCapacity(dir, space,
+                            space.marks.reserve + (gets_buffer ? buffer : 0));
 }
 
 Damage ServerStorage::damage() {

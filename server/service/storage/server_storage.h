@@ -80,6 +80,8 @@ class ServerStorage {
   ReplicaIo* replica_io() { return replica_io_.get(); }
   // See CoordinatorLink::Options.
   uint64_t continues() const { return continues_; }
+  // See MeasureRowCapacity.
+  uint64_t MeasureCapacity() const;
   // Brings the shards to `view`; see ShardHost::Apply.
   absl::Status Apply(std::shared_ptr<const ClusterView> view,
                      const ReplicaId& self);

@@ -1,9 +1,6 @@
 #include "server/service/storage/storage_reporter.h"
 
-#include <sys/stat.h>
-
 #include <algorithm>
-#include <filesystem>
 #include <utility>
 
 #include "paramo/v1/control.pb.h"
@@ -26,37 +23,6 @@ constexpr uint64_t kUnlimitedDiskBytes = uint64_t{1} << 50;
 
 uint64_t Less(uint64_t bytes, uint64_t taken) {
   return bytes - std::min(bytes, taken);
-}
-
-uint64_t MeasureFiles(const std::string& folder) {
-  uint64_t bytes = 0;
-  std::error_code error;
-  for (std::filesystem::recursive_directory_iterator file(folder, error), end;
-       !error && file != end; file.increment(error)) {
-    if (file->path().filename() == kLogBufferName) continue;  // of fixed size
-    struct stat status = {};
-    if (lstat(file->path().c_str(), &status) != 0) continue;  // deleted since
-    bytes += static_cast<uint64_t>(status.st_blocks) * S_BLKSIZE;
-  }
-  return bytes;
-}
-
-struct DiskReading {
-  uint64_t free = kUnlimitedDiskBytes;
-  DiskMarks marks;
-};
-
-// The guard also knows about quotas.
-DiskReading ReadDisk(const std::string& data_dir, const DiskGuard* guard) {
-  std::error_code error;
-  const auto space = std::filesystem::space(data_dir, error);
-  if (error || space.capacity == 0) return {};
-  uint64_t free = std::min<uint64_t>(space.available, kUnlimitedDiskBytes);
-  const DiskMarks marks = DiskMarks::For(space.capacity);
-  if (guard != nullptr && guard->full()) {
-    free = std::min(free, guard->free_bytes());
-  }
-  return {free, marks};
 }
 
 // Finds the oldest copy that would get records instead of a checkpoint.
@@ -92,13 +58,20 @@ double ComputeRoomRatio(const v1::StorageReport& report) {
 }  // namespace
 
 uint64_t MeasureRowCapacity(const std::string& data_dir,
-                            const DiskGuard* guard) {
-  const DiskReading disk = ReadDisk(data_dir, guard);
-  const bool holds_reserve = guard != nullptr && !guard->full();
-  const uint64_t space = Less(disk.free + MeasureFiles(data_dir + "/rows") +
-                                  MeasureFiles(data_dir + "/rows.ingest") +
-                                  MeasureFiles(data_dir + "/log"),
-                              holds_reserve ? 0 : disk.marks.reserve);
+                            const DiskGuard& guard) {
+  const DiskSpace disk = guard.MeasureSpace();
+  return MeasureRowCapacity(data_dir, disk,
+                            guard.full() ? disk.marks.reserve : 0);
+}
+
+uint64_t MeasureRowCapacity(const std::string& data_dir, const DiskSpace& disk,
+                            uint64_t promised_bytes) {
+  const uint64_t files = MeasureFiles(data_dir + "/rows") +
+                         MeasureFiles(data_dir + "/rows.ingest") +
+                         MeasureFiles(data_dir + "/log");
+  const uint64_t buffer = MeasureFiles(data_dir + "/log/" + kLogBufferName);
+  const uint64_t space = Less(std::min(disk.free, kUnlimitedDiskBytes) + files,
+                              buffer + promised_bytes);
   return Less(space, disk.marks.high + space / kLogShareDivisor);
 }
 
@@ -127,13 +100,14 @@ void StorageReporter::Fill(v1::HeartbeatRequest& beat) {
 bool StorageReporter::TryMeasure() {
   auto report = std::make_unique<v1::StorageReport>();
   if (!TryAddCopies(*report)) return false;
-  capacities_.push_back(MeasureRowCapacity(context_.data_dir, &context_.disk));
+  capacities_.push_back(MeasureRowCapacity(context_.data_dir, context_.disk));
   if (capacities_.size() > kCapacityReadings) capacities_.pop_front();
   std::deque<uint64_t> sorted = capacities_;
   std::ranges::sort(sorted);
   report->set_capacity_bytes(sorted[sorted.size() / 2]);
-  const DiskReading disk = ReadDisk(context_.data_dir, &context_.disk);
-  report->set_free_bytes(Less(disk.free, disk.marks.low));
+  const DiskSpace disk = context_.disk.MeasureSpace();
+  report->set_free_bytes(
+      Less(std::min(disk.free, kUnlimitedDiskBytes), disk.marks.low));
   report->set_disk_full(context_.disk.full());
   report->set_memory_bytes(context_.memory_bytes);
 

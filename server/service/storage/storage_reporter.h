@@ -22,13 +22,17 @@ class DiskGuard;
 class Log;
 class RowStore;
 class ShardHost;
+struct DiskSpace;
 
 // Returns the bytes that the rows in `data_dir` may take: the space that is
 // free or holds rows or log, less a reserve and the log's share. Files of other
-// programs lower the result. `guard` is null until the disk is watched.
+// programs lower the result.
 // Cost: one system call for each file of rows and log.
 uint64_t MeasureRowCapacity(const std::string& data_dir,
-                            const DiskGuard* guard);
+                            const DiskGuard& guard);
+// The same for a disk of whose free space `promised_bytes` will soon be taken.
+uint64_t MeasureRowCapacity(const std::string& data_dir, const DiskSpace& disk,
+                            uint64_t promised_bytes);
 
 // Measures once a second on its own thread, because a disk may hang. While
 // space is short, it also makes the store and the log give up what they can.

@@ -2,18 +2,16 @@
 
 #include <fcntl.h>
 #include <pthread.h>
-#include <sys/statvfs.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
 #include <chrono>
-#include <limits>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/time/time.h"
+#include "common/base/descriptor.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 
@@ -28,6 +26,9 @@ constexpr absl::Duration kSlowPoll = absl::Milliseconds(250);
 constexpr absl::Duration kFastPoll = absl::Milliseconds(25);
 constexpr int kHoldPolls = 20;  // 20 x 25 ms = 0.5 s
 
+// A quota is measured exactly if it leaves less room than this.
+constexpr uint64_t kQuotaProbeBytes = 512 * kMiB;
+
 // A deleted key takes 8 bytes in the log and 20 as a tombstone: 28 / 8 < 4.
 constexpr uint64_t kDiskBytesPerKeyByte = 4;
 constexpr uint64_t kDeleteHeaderBytes = 256;  // of its record and its batch
@@ -38,49 +39,32 @@ double InMiB(uint64_t bytes) {
 
 }  // namespace
 
-DiskMarks DiskMarks::For(uint64_t total_bytes) {
-  const uint64_t share = total_bytes / 20;
-  DiskMarks marks;
-  // Half of the smallest reserve lets the metadata store reopen (2 MiB).
-  marks.reserve =
-      std::clamp(share, std::min(8 * kMiB, total_bytes / 8), 64 * kMiB);
-  // The log's buffer (128 MiB by default), and as much again between two polls.
-  marks.low = std::min(share, 256 * kMiB);
-  marks.high = marks.low + marks.low / 2;
-  marks.control = std::min(marks.reserve / 2, 8 * kMiB);
-  marks.quota = marks.reserve + std::min(marks.low, marks.reserve / 2);
-  return marks;
-}
-
 absl::StatusOr<std::unique_ptr<DiskGuard>> DiskGuard::Open(
     DiskGuardOptions options) {
-  const int directory =
-      open(options.path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-  if (directory < 0) {
+  const Descriptor directory(
+      open(options.path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  if (!directory.valid()) {
     const int error = errno;
     return ErrnoStatus(error, absl::StrCat("opening ", options.path));
   }
-  std::unique_ptr<DiskGuard> guard(
-      new DiskGuard(std::move(options), directory));
-  const Space space = guard->Measure();
-  if (space.free < space.marks.reserve + space.marks.low ||
-      !guard->reserve_.GrowTo(space.marks.reserve)) {
-    guard->BecomeFull(guard->Measure());
+  std::unique_ptr<DiskGuard> guard(new DiskGuard(std::move(options)));
+  const DiskSpace space = guard->Measure().allowed;
+  if (!space.Leaves(space.marks.low, space.marks.reserve)) {
+    guard->BecomeFull(/*write_failed=*/false);
+  } else if (!guard->reserve_.GrowTo(space.marks.reserve)) {
+    guard->BecomeFull(/*write_failed=*/true);
   }
   guard->Refresh();
   guard->thread_ = std::thread([self = guard.get()] { self->Run(); });
   return guard;
 }
 
-DiskGuard::DiskGuard(DiskGuardOptions options, int directory)
+DiskGuard::DiskGuard(DiskGuardOptions options)
     : options_(std::move(options)),
-      directory_(directory),
+      meter_(options_.path, options_.limit_bytes),
       reserve_(options_.path) {}
 
-DiskGuard::~DiskGuard() {
-  Stop();
-  close(directory_);
-}
+DiskGuard::~DiskGuard() { Stop(); }
 
 void DiskGuard::Stop() {
   {
@@ -94,18 +78,24 @@ void DiskGuard::Stop() {
 
 absl::Status DiskGuard::Check() const {
   if (!full()) return absl::OkStatus();
-  const bool has_quota = withheld_bytes_.load(std::memory_order_relaxed) > 0;
+  const char* detail = "";
+  const char* remedy = "enlarge the disk";
+  if (withheld_bytes_.load(std::memory_order_relaxed) > 0) {
+    detail = " although its disk has more (check quotas and inodes)";
+    remedy = "raise the quota";
+  } else if (at_limit_.load(std::memory_order_relaxed)) {
+    detail = " within its limit";
+    remedy = "raise --disk-limit";
+  }
   return absl::ResourceExhaustedError(absl::StrFormat(
       "the disk is full: data directory %s has %.1f MiB free%s; drop a table, "
       "delete rows or other files, or %s; pushes resume at %.1f MiB",
-      Printable(options_.path), InMiB(free_bytes()),
-      has_quota ? " although its disk has more (check quotas and inodes)" : "",
-      has_quota ? "raise the quota" : "enlarge the disk",
+      Printable(options_.path), InMiB(free_bytes()), detail, remedy,
       InMiB(resume_bytes_.load(std::memory_order_relaxed))));
 }
 
 bool DiskGuard::MayWrite(uint64_t bytes) const {
-  const Space space = Measure();
+  const DiskSpace space = Measure().writable;
   const bool lends = full() && dropped_.load(std::memory_order_relaxed);
   const uint64_t kept = lends ? space.marks.control / 2 : space.marks.control;
   return space.Leaves(kept, bytes);
@@ -113,13 +103,15 @@ bool DiskGuard::MayWrite(uint64_t bytes) const {
 
 bool DiskGuard::MayMerge(uint64_t bytes) const {
   const Space space = Measure();
-  const DiskMarks& marks = space.marks;
-  return space.Leaves(
-      full() ? marks.control / 2 : std::max(marks.low, marks.control), bytes);
+  if (full()) {
+    return space.writable.Leaves(space.writable.marks.control / 2, bytes);
+  }
+  const DiskMarks& marks = space.expected.marks;
+  return space.expected.Leaves(std::max(marks.low, marks.control), bytes);
 }
 
 bool DiskGuard::MayCopy(uint64_t bytes) const {
-  const Space space = Measure();
+  const DiskSpace space = MeasureSpace();
   return space.Leaves(space.marks.high, bytes);
 }
 
@@ -142,28 +134,27 @@ void DiskGuard::ReportOutOfSpace() {
   if (!full()) wake_.NotifyOne();
 }
 
-// A file system that reports no size counts as unlimited.
 DiskGuard::Space DiskGuard::Measure() const {
-  struct statvfs disk = {};
-  Space space = {.shown_free = std::numeric_limits<int64_t>::max(),
-                 .marks = {}};
-  if (fstatvfs(directory_, &disk) == 0 && disk.f_blocks != 0) {
-    space.shown_free = uint64_t{disk.f_bavail} * disk.f_frsize;
-    space.marks = DiskMarks::For(uint64_t{disk.f_blocks} * disk.f_frsize);
-  }
+  const DiskMeter::Reading reading = meter_.Read();
   const uint64_t withheld = withheld_bytes_.load(std::memory_order_relaxed);
-  space.free = space.shown_free - std::min(space.shown_free, withheld);
+  const uint64_t free =
+      reading.shown_free - std::min(reading.shown_free, withheld);
+  Space space = {reading, {free, reading.allowed.marks}};
+  space.expected.free = std::min(space.expected.free, free);
   return space;
 }
 
 // Measures, and publishes the result.
 DiskGuard::Space DiskGuard::Refresh() {
+  meter_.Update(reserve_.bytes());
   const Space space = Measure();
-  const DiskMarks& marks = space.marks;
-  free_bytes_.store(space.free, std::memory_order_relaxed);
-  resume_bytes_.store(
-      space.free < space.shown_free ? marks.quota : marks.reserve + marks.high,
-      std::memory_order_relaxed);
+  const DiskMarks& marks = space.allowed.marks;
+  const bool withholds = space.writable.free < space.shown_free;
+  free_bytes_.store(space.expected.free, std::memory_order_relaxed);
+  at_limit_.store(space.allowed.free < space.shown_free,
+                  std::memory_order_relaxed);
+  resume_bytes_.store(withholds ? marks.quota : marks.reserve + marks.high,
+                      std::memory_order_relaxed);
   return space;
 }
 
@@ -185,9 +176,9 @@ void DiskGuard::Run() {
 }
 
 void DiskGuard::Poll(bool reported) {
-  const Space space = Refresh();
+  const DiskSpace space = Refresh().allowed;
   if (!full()) {
-    if (reported || space.free < space.marks.low) BecomeFull(space);
+    if (reported || space.free < space.marks.low) BecomeFull(reported);
     return;
   }
   if (polls_to_release_ > 0 && --polls_to_release_ == 0) reserve_.ShrinkTo(0);
@@ -196,18 +187,21 @@ void DiskGuard::Poll(bool reported) {
     delete_bytes_.store(0, std::memory_order_relaxed);
     polls_to_admit_ = kHoldPolls;
   }
-  if (--polls_to_probe_ <= 0) TryResume(Measure());
+  if (--polls_to_probe_ <= 0) TryResume(Refresh());
 }
 
 // Releases half of the reserve now and the rest later: another process that is
 // filling the disk takes all that is released before its own write fails.
-void DiskGuard::BecomeFull(const Space& space) {
+void DiskGuard::BecomeFull(bool write_failed) {
+  const Space space = Measure();
+  const DiskMarks& marks = space.allowed.marks;
   dropped_.store(false, std::memory_order_relaxed);
   // A write failed although the disk shows room, so none of that is ours.
-  if (space.shown_free >= space.marks.reserve + space.marks.high) {
+  if (write_failed && space.shown_free >= marks.reserve + marks.high) {
+    meter_.NoteQuotaReached(reserve_.bytes());
     withheld_bytes_.store(space.shown_free, std::memory_order_relaxed);
   }
-  reserve_.ShrinkTo(space.marks.reserve / 2);
+  reserve_.ShrinkTo(marks.reserve / 2);
   polls_to_release_ = kHoldPolls;
   polls_to_resume_ = kHoldPolls;
   polls_to_probe_ = kHoldPolls;
@@ -218,12 +212,12 @@ void DiskGuard::BecomeFull(const Space& space) {
 }
 
 void DiskGuard::TryResume(const Space& space) {
-  const DiskMarks& marks = space.marks;
-  if (space.shown_free < marks.reserve + marks.high) {
+  const DiskMarks& marks = space.allowed.marks;
+  if (space.allowed.free < marks.reserve + marks.high) {
     return withheld_bytes_.store(0, std::memory_order_relaxed);
   }
   const auto began = std::chrono::steady_clock::now();
-  const bool has_room = reserve_.GrowTo(marks.quota);
+  const bool has_room = Probe(marks.quota);
   withheld_bytes_.store(has_room ? 0 : space.shown_free - reserve_.bytes(),
                         std::memory_order_relaxed);
   if (!has_room || polls_to_resume_ > 0) {
@@ -234,12 +228,30 @@ void DiskGuard::TryResume(const Space& space) {
     polls_to_probe_ = std::max<int64_t>(kHoldPolls, 4 * took / kFastPoll);
     return;
   }
+  // No push can fail now, so this is the time to see what the quota allows.
+  if (meter_.knows_quota()) {
+    Probe(std::min(kQuotaProbeBytes, space.allowed.free - marks.high));
+  }
   reserve_.ShrinkTo(marks.reserve);
   Refresh();
   full_.store(false, std::memory_order_relaxed);
   LogInfo("accepting pushes again: data directory %s has %.1f MiB free",
-          options_.path, InMiB(space.shown_free));
+          options_.path, InMiB(free_bytes()));
   if (options_.on_change) options_.on_change(false);
+}
+
+// Grows the reserve to `bytes`, and tells the meter what that shows.
+bool DiskGuard::Probe(uint64_t bytes) {
+  if (reserve_.GrowTo(bytes)) {
+    meter_.Update(reserve_.bytes());
+    return true;
+  }
+  // Another process may have filled the disk meanwhile.
+  const Space space = Measure();
+  if (space.shown_free >= space.allowed.marks.low) {
+    meter_.NoteQuotaReached(reserve_.bytes());
+  }
+  return false;
 }
 
 }  // namespace paramo

@@ -7,7 +7,8 @@
 //            free >= reserve + high mark: take the reserve again
 //
 // A quota does not show in the free space. It makes the disk full when a write
-// fails, and the guard then measures the room by allocating it.
+// fails, and the guard then measures the room by allocating it. Copies, merges
+// and reports keep to that measurement until the server's usage exceeds it.
 #pragma once
 
 #include <atomic>
@@ -21,25 +22,16 @@
 #include "absl/status/statusor.h"
 #include "common/base/mutex.h"
 #include "common/base/reserved_space.h"
+#include "server/store/disk/disk_meter.h"
 
 namespace paramo {
-
-// Thresholds in bytes. They scale with the file system, up to a fixed size.
-struct DiskMarks {
-  static DiskMarks For(uint64_t total_bytes);
-
-  uint64_t reserve = 0;  // held while the disk is not full
-  uint64_t low = 0;      // room for the pushes in flight
-  uint64_t high = 0;
-  uint64_t control = 0;  // left by flushes for control records and promises
-  uint64_t quota = 0;    // room under a quota at which pushes resume
-};
 
 struct DiskGuardOptions {
   std::string path;  // an existing directory
   // Called after each change of full(), one call at a time: by Open if the disk
   // is full already, and later by the guard's thread. May be null.
   std::function<void(bool full)> on_change;
+  uint64_t limit_bytes = 0;  // of the directory's files; 0 means no limit
 };
 
 // Owned by the server. Its thread, "disk-guard", runs from Open until Stop. The
@@ -68,6 +60,9 @@ class DiskGuard {
   uint64_t free_bytes() const {
     return free_bytes_.load(std::memory_order_relaxed);
   }
+
+  // The same, measured now. Cost: one system call.
+  DiskSpace MeasureSpace() const { return Measure().expected; }
 
   // Whether a flush that writes `bytes` leaves the space that control records
   // need. May be true while full(), since a flush frees log.
@@ -98,30 +93,27 @@ class DiskGuard {
   void ReportOutOfSpace();
 
  private:
-  struct Space {
-    uint64_t free = 0;
-    uint64_t shown_free = 0;  // by statvfs
-    DiskMarks marks;
-
-    bool Leaves(uint64_t kept, uint64_t written) const {
-      return free >= kept && written <= free - kept;
-    }
+  struct Space : DiskMeter::Reading {
+    // For the writes that free space, which may exceed the operator's limit.
+    DiskSpace writable;
   };
 
-  DiskGuard(DiskGuardOptions options, int directory);
+  explicit DiskGuard(DiskGuardOptions options);
   Space Measure() const;
   Space Refresh();
   void Run();
   void Poll(bool reported);
-  void BecomeFull(const Space& space);
+  void BecomeFull(bool write_failed);
   void TryResume(const Space& space);
+  bool Probe(uint64_t bytes);
 
   const DiskGuardOptions options_;
-  const int directory_;
+  DiskMeter meter_;
   std::thread thread_;
 
   // Written by the thread. Relaxed: they order no other memory.
   std::atomic<bool> full_ = false;
+  std::atomic<bool> at_limit_ = false;
   std::atomic<uint64_t> free_bytes_ = 0;
   std::atomic<uint64_t> resume_bytes_ = 0;
   std::atomic<uint64_t> withheld_bytes_ = 0;  // free, but beyond a quota

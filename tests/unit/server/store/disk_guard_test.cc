@@ -144,6 +144,31 @@ TEST_F(DiskGuardTest, AReportedErrorMakesItFullForAWhile) {
   EXPECT_TRUE(WaitForChanges({true, false}));
   guard_->Stop();
   EXPECT_THAT(ToString(refusal), HasSubstr("check quotas"));
+  EXPECT_EQ(guard_->MeasureSpace().free, Free());  // a probe found no quota
+}
+
+TEST_F(DiskGuardTest, ALimitRefusesPushesAndCopiesButNotFlushes) {
+  guard_ = DiskGuard::Open({dir_.path(), nullptr, 16 * kMiB}).value();
+  EXPECT_EQ(guard_->free_bytes(), 14 * kMiB);  // less a reserve of 2
+  Take(17 * kMiB);
+  ASSERT_TRUE(WaitUntil([&] { return guard_->full(); }));
+  EXPECT_THAT(ToString(guard_->Check()), HasSubstr("raise --disk-limit"));
+  EXPECT_FALSE(guard_->MayCopy(kMiB));
+  EXPECT_TRUE(guard_->MayWrite(kMiB));
+  fs::resize_file(disk_.ballast(), 10 * kMiB);
+  ASSERT_TRUE(WaitUntil([&] { return !guard_->full(); }));
+  EXPECT_TRUE(WaitForFreeBytes(4 * kMiB));
+}
+
+TEST_F(DiskGuardTest, AQuotaIsRememberedUntilTheUsageExceedsIt) {
+  DiskMeter meter(dir_.path(), /*limit_bytes=*/0);
+  Take(8 * kMiB);
+  meter.NoteQuotaReached(/*reserved=*/4 * kMiB);
+  meter.Update(/*reserved=*/kMiB);
+  EXPECT_EQ(meter.Read().expected.free, 3 * kMiB);
+  EXPECT_EQ(meter.Read().allowed.free, 24 * kMiB);
+  meter.Update(/*reserved=*/6 * kMiB);
+  EXPECT_EQ(meter.Read().expected.free, 24 * kMiB);
 }
 
 TEST_F(DiskGuardTest, OpensOnAFullDiskAndResumesWhenItGrows) {
