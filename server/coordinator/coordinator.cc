@@ -224,7 +224,8 @@ absl::Status Coordinator::Parts::BeginTerm(
   core_options.servers_expected = options.servers_expected;
   core_options.replicas = options.replicas;
   core_options.recover_after_power_loss = options.recover_after_power_loss;
-  const absl::Time date = dates.calendar().Now().time;
+  core_options.read_date = [this] { return dates.calendar().Now().time; };
+  const absl::Time date = core_options.read_date();
   core_options.session_floor =
       options.tls != nullptr ? BoundSessionFloor(date)
                              : static_cast<SessionId>(absl::ToUnixMicros(date));

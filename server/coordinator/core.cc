@@ -8,7 +8,6 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/strings/strip.h"
-#include "absl/time/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
@@ -504,7 +503,8 @@ void Core::RecordLosses(const std::vector<ShardLoss>& losses,
   if (losses.empty()) return;
   v1::ClusterState tables;
   catalogue_->FillState(&tables);
-  records_.AddLosses(losses, tables, absl::Now(), now, membership_->evidence());
+  records_.AddLosses(losses, tables, options_.read_date(), now,
+                     membership_->evidence());
   PublishCluster();
 }
 

@@ -98,6 +98,8 @@ struct CoreOptions {
   absl::Duration session_lease = absl::Hours(7 * 24);  // see SessionLeases
   // Of jobs and groups whose workers state no lease.
   absl::Duration worker_lease = kBaseWorkerLease;
+  // Returns the cluster's date, for the records of losses.
+  std::function<absl::Time()> read_date = absl::UnixEpoch;
   // Called with the reason when the published state turns out to be stale.
   std::function<void(const std::string&)> withdraw = [](const std::string&) {};
   // Primaries are balanced when nothing has failed for so long; 0 = never.

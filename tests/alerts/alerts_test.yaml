@@ -201,6 +201,16 @@ tests:
       - expr: *firing
         eval_time: 50m
         exp_samples: [{labels: '{alertname="ParamoZoneCritical"}', value: 1}]
+  - name: A clock is wrong
+    interval: 1m
+    input_series:
+      - {series: 'paramo_coordinator_clocks_wrong{job="paramo"}', values: 0x19 1x40}
+      - {series: 'paramo_coordinator_date_lacks_majority{job="paramo"}', values: 0x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 49m, exp_samples: []}
+      - expr: *firing
+        eval_time: 50m
+        exp_samples: [{labels: '{alertname="ParamoClockWrong"}', value: 1}]
   - name: One of three servers is slow, and its links with it
     interval: 1m
     input_series:

@@ -1,13 +1,12 @@
 """Leases and heartbeats survive when a machine's date is set."""
 
 import os
-import struct
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
+from support.calendars import Calendar, compile_library
 from support.forked_python import FORKED_PYTHON
 from support.processes import Processes
 from support.snapshots import train
@@ -39,31 +38,9 @@ with paramo.connect(sys.argv[1]) as cluster:
 """
 
 
-class Calendar:
-    """The calendar clock of the processes that have its `environment`."""
-
-    def __init__(self, path, library):
-        self._path = path
-        path.write_bytes(bytes(8))
-        self.environment = {
-            "LD_PRELOAD": str(library),
-            "CALENDAR_OFFSET_FILE": str(path),
-        }
-
-    def set(self, offset):
-        with open(self._path, "r+b") as file:  # it is mapped, so not truncated
-            file.write(struct.pack("q", offset))
-
-    def is_used_by(self, process):
-        return str(self._path) in Path(f"/proc/{process.pid}/maps").read_text()
-
-
 @pytest.fixture(scope="module")
 def library(tmp_path_factory):
-    path = tmp_path_factory.mktemp("calendar") / "calendar.so"
-    source = Path(__file__).with_name("calendar_preload.cc")
-    subprocess.run(["c++", "-shared", "-fPIC", "-o", path, source], check=True)
-    return path
+    return compile_library(tmp_path_factory.mktemp("calendar"))
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 Leases, heartbeats, deadlines and elapsed times use common/clock, or
 time.monotonic() in Python, because a machine's date can be set at any time.
+Whatever stamps or deletes data uses a Calendar, which has the cluster's date.
 """
 
 import re
@@ -14,29 +15,22 @@ DATES = {
     "client/cli/cluster_health.cc": "expiry of certificates",
     "client/cli/commands/doctor.cc": "checks the date itself",
     "client/model/copy_version.cc": "retention by the date in a name",
-    "client/model/publish_version.cc": "retention by the date in a name",
     "client/model/versions.cc": "history of an alias, and retention",
-    "client/python/paramo/torch/table/row_ages.py": "ages of rows",
     "client/python/paramo/trace.py": "aligns the traces of several hosts",
+    "client/snapshot/cluster_date.cc": "stands in for an old coordinator's",
     "client/snapshot/copy.cc": "stored time of a copy",
     "client/snapshot/inspect.cc": "retention of unfinished snapshots",
-    "client/snapshot/load_rows.cc": "ages of loaded rows",
-    "client/snapshot/restore.cc": "ages of restored rows",
     "common/base/log.cc": "time of a log line",
     "common/blob/s3_client.cc": "signatures, and expiry of credentials",
+    "common/clock/calendar.cc": "reads the host's date",
+    "common/clock/calendar.h": "declares that function",
     "common/tls/authority.cc": "expiry of certificates",
     "common/tls/credentials.cc": "start of a certificate's validity",
-    "server/coordinator/coordinator.cc": "session ids that outlast the store",
-    "server/coordinator/core_requests.cc": "snapshot schedules",
     "server/coordinator/dashboard/health_json.cc": "expiry of certificates",
     "server/coordinator/dashboard/server_poller.cc": "time axis of charts",
-    "server/coordinator/monitor/monitor.cc": "times of events and samples",
-    "server/coordinator/snapshots/snapshot_driver.cc": "schedules and history",
-    "server/coordinator/snapshots/take_snapshot.cc": "times in a manifest",
-    "server/coordinator/snapshots/upkeep.cc": "retention of snapshots",
-    "server/service/shard_host.cc": "ages of rows",
+    "server/coordinator/dates/date_keeper.cc": "votes on the date",
+    "server/service/control/coordinator_link.cc": "votes on the date",
     "server/serving/replica.cc": "age of the current version",
-    "server/shard/shard_tables.cc": "ages of rows",
     "worker/reference_run.cc": "ages of saved rows",
     "worker/step/stored/table_rows.cc": "ages of loaded rows",
     "worker/step/trace.cc": "aligns the traces of several hosts",
@@ -44,6 +38,7 @@ DATES = {
 READS = {
     "c++": re.compile(
         r"absl::(Now|GetCurrentTimeNanos)\b|(system|high_resolution)_clock"
+        r"|ReadHostDate"
         r"|CLOCK_REALTIME|gettimeofday|\btime\((nullptr|NULL|0|&\w+)\)"
     ),
     "python": re.compile(

@@ -76,6 +76,15 @@ groups:
         annotations:
           summary: The loss of one zone would stop training.
           runbook: docs/operate/runbook.md#paramozonecritical
+      - alert: ParamoClockWrong
+        expr: >-
+          paramo_coordinator_clocks_wrong
+          + paramo_coordinator_date_lacks_majority > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A host has a wrong date, or no date has a majority.
+          runbook: docs/operate/runbook.md#paramoclockwrong
       - alert: ParamoServerSlow
         # The typical value is the median, or the lower one of two.
         expr: |

@@ -183,6 +183,13 @@ std::map<std::string, Fault> FaultsByAlert() {
        {[](Cluster& c) { c.server(2).set_zone("z1"); },
         "losing zone z1 would stop training: it has 2 of 3 servers, and "
         "failover needs half of them"}},
+      {"ParamoClockWrong",
+       {[](Cluster& c) {
+          auto& outlier = *c.state.mutable_dates()->add_outliers();
+          outlier.set_server(2);
+          outlier.set_offset_seconds(-7200);
+        },
+        "wrong clocks: server 2 (s2) is 2.0 hours behind"}},
       {"ParamoServerSlow",
        {[](Cluster& c) { c.Set(0, ProbeMetric(2), 0.021); },
         "slow to answer: server 2 (s2) takes 21 ms against 0.0 ms from the "

@@ -225,9 +225,9 @@ TEST_F(ArchiveTest, APublishFindsAKilledOneWithoutListingTheSnapshots) {
   const Registry counted(
       std::make_unique<HookedStore>(store_, [&] { ++operations; }));
   const VersionList list = *registry_.FetchRecent();
-  EXPECT_TRUE(FinishPublish(counted, "s48", list, {}, kToday).ok());
+  EXPECT_TRUE(FinishPublish(counted, "s48", list, {}, {kToday, true}).ok());
   EXPECT_EQ(operations, 2);  // its own note, and the list of notes
-  const absl::Time later = kToday + 3 * kPublishTimeMax;
+  const Date later = {kToday + 3 * kPublishTimeMax, /*agreed=*/true};
   EXPECT_TRUE(FinishPublish(registry_, "s48", list, {}, later).ok());
   EXPECT_THAT(*SnapshotRepository(store_).Names(), testing::IsEmpty());
   EXPECT_THAT(*store_.List("publishing"), testing::IsEmpty());

@@ -22,13 +22,16 @@ namespace {
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 
-constexpr absl::Time kNow = absl::FromUnixSeconds(1'000'000'000);
+constexpr Date kNow = {absl::FromUnixSeconds(1'000'000'000), /*agreed=*/true};
 constexpr uint64_t kCluster = 7;
+
+Date After(absl::Duration time) { return {kNow.time + time, /*agreed=*/true}; }
 
 // Attempt `id` of a cluster. A `writer` other than 1 is a copy of the cluster,
 // made after attempt 1.
 Lineage LineageAt(uint64_t id, uint64_t cluster, uint64_t writer) {
-  Lineage lineage = {cluster, writer, {{1, 1}}, kNow};
+  Lineage lineage = {cluster, writer, {{1, 1}}, kNow.time, {1}};
+  if (writer != 1) lineage.writers.push_back(writer);
   lineage.last_sequence[writer] = id;
   return lineage;
 }
@@ -182,9 +185,24 @@ TEST_F(RepositoryTest, UnfinishedSnapshotsAreCleanedUp) {
   ASSERT_TRUE(Prepare(*store_, 2, kCluster + 1).ok());
   ASSERT_TRUE(Take(*store_, 3).ok());
   EXPECT_EQ(ChunkCount(), 2u);  // the other cluster may still be writing
-  ASSERT_TRUE(repository_.Abort(3, kNow + absl::Hours(25)).ok());
+  ASSERT_TRUE(repository_.Abort(3, After(absl::Hours(25))).ok());
   EXPECT_EQ(ChunkCount(), 1u);
   EXPECT_THAT(CompleteSnapshots(), ElementsAre("s3"));
+}
+
+TEST_F(RepositoryTest, OneHostsDateAbandonsNoSnapshot) {
+  const v1::Manifest running = Prepare(*store_, 1).value();
+  const Date wrong = {kNow.time + absl::Hours(999), /*agreed=*/false};
+  ASSERT_EQ(repository_.Expire({}, wrong), absl::OkStatus());
+  EXPECT_EQ(repository_.Commit(running), absl::OkStatus());
+}
+
+TEST_F(RepositoryTest, TheParentIsTheLatestAttemptWhateverItsDate) {
+  ASSERT_TRUE(Take(*store_, 1).ok());
+  v1::Manifest backdated = Prepare(*store_, 2).value();
+  backdated.set_created_unix_ms(0);
+  ASSERT_EQ(repository_.Commit(backdated), absl::OkStatus());
+  EXPECT_EQ(Prepare(*store_, 3)->parent(), "s2");
 }
 
 TEST_F(RepositoryTest, ACopyOfTheClusterSharesOnlyEarlierSnapshots) {
@@ -202,10 +220,10 @@ TEST_F(RepositoryTest, ACopyOfTheClusterSharesOnlyEarlierSnapshots) {
 TEST(LineageTest, ContainsOnlyOlderSnapshotsOfRelease020) {
   v1::Manifest manifest;
   manifest.set_cluster_id(kCluster);
-  manifest.set_created_unix_ms(absl::ToUnixMillis(kNow) - 1);
+  manifest.set_created_unix_ms(absl::ToUnixMillis(kNow.time) - 1);
   EXPECT_TRUE(LineageAt(1, kCluster, 1).Contains(manifest));
   EXPECT_FALSE(LineageAt(1, kCluster + 1, 1).Contains(manifest));
-  manifest.set_created_unix_ms(absl::ToUnixMillis(kNow) + 1);
+  manifest.set_created_unix_ms(absl::ToUnixMillis(kNow.time) + 1);
   EXPECT_FALSE(LineageAt(1, kCluster, 1).Contains(manifest));
 }
 
@@ -233,7 +251,7 @@ TEST_F(RepositoryTest, NothingIsDeletedWhileAFileMayBeAManifest) {
 
 TEST_F(RepositoryTest, UnreferencedChunksGetAGracePeriod) {
   const auto collect_after = [&](absl::Duration time) {
-    EXPECT_EQ(repository_.Expire({}, kNow + time), absl::OkStatus());
+    EXPECT_EQ(repository_.Expire({}, After(time)), absl::OkStatus());
     return ChunkCount();
   };
   ASSERT_TRUE(store_->Put(Chunk{9, 1}.key(), "x").ok());

@@ -128,7 +128,11 @@ TEST_F(RegistryTest, DeletesOnlyOldSnapshotsOfKilledPublishers) {
     ASSERT_TRUE(repository.SetPinned(name, true).ok());
   }
   ASSERT_TRUE(AddTo(registry_, used).ok());
-  EXPECT_EQ(DeleteUnusedSnapshots(registry_, {}, now), absl::OkStatus());
+  EXPECT_EQ(DeleteUnusedSnapshots(registry_, {}, {now, /*agreed=*/false}),
+            absl::OkStatus());
+  EXPECT_EQ(repository.Names()->size(), 4u);  // this host may be ahead
+  EXPECT_EQ(DeleteUnusedSnapshots(registry_, {}, {now, /*agreed=*/true}),
+            absl::OkStatus());
   EXPECT_THAT(*repository.Names(), ElementsAre("by-hand", used, recent));
 }
 

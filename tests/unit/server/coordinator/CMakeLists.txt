@@ -12,7 +12,7 @@ paramo_test(server_coordinator
           replica_sets_promote_test.cc replica_sets_test.cc state_store_test.cc
           rebalancer_test.cc ${PROJECT_SOURCE_DIR}/tests/sim/disk_fleet.cc
           progress_judge_test.cc replica_sets_progress_test.cc
-          replica_sets_return_test.cc recovery_records_test.cc
+          replica_sets_return_test.cc recovery_records_test.cc date_vote_test.cc
           storage_support_test.cc table_batch_test.cc validate_test.cc
   DEPS paramo::server_coordinator paramo::common_routing paramo::proto
   LABELS unit)

@@ -276,6 +276,14 @@ TEST_F(SchedulesTest, RetriesAFailedSnapshotEarly) {
   EXPECT_EQ(schedules_.FindDue("auto", now_ + Seconds(3599)), nullptr);
 }
 
+TEST_F(SchedulesTest, IsDueAfterTheDateHasGoneBack) {
+  schedule_.set_interval_seconds(3600);
+  ASSERT_TRUE(Set().ok());
+  Finish({"a", Seconds(1), {}});
+  EXPECT_EQ(schedules_.FindDue("auto", now_), nullptr);
+  EXPECT_NE(schedules_.FindDue("auto", now_ - absl::Hours(24)), nullptr);
+}
+
 TEST_F(SchedulesTest, KeepsEventsForAWeekAndWarningsForOneRun) {
   ASSERT_TRUE(Set().ok());
   Finish({.snapshot = "a",

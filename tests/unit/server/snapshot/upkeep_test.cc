@@ -35,7 +35,7 @@ class UpkeepTest : public testing::Test {
     const Lineage lineage = history.BeginAttempt(7, id, absl::Now());
     if (&history == &history_) lineage_ = lineage;
     EXPECT_TRUE(
-        repository_.Begin({name, id, lineage, false, absl::Now()}).ok());
+        repository_.Begin({name, id, lineage, false, calendar_.Now()}).ok());
     ChunkWriter writer(*store_, id, RowRecordBytes(1, 0));
     EXPECT_TRUE(writer.Append(std::string(RowRecordBytes(1, 0), 'x')).ok());
     const Chunk chunk = writer.Finish().value().at(0);
@@ -43,7 +43,7 @@ class UpkeepTest : public testing::Test {
     manifest.set_name(name);
     manifest.set_id(id);
     manifest.set_cluster_id(7);
-    manifest.set_created_unix_ms(id);
+    manifest.set_created_unix_ms(1000 - id);  // the date goes backwards
     manifest.set_schedule(schedule);
     manifest.set_writer_id(lineage.writer_id);
     manifest.set_sequence(lineage.sequence());
@@ -61,9 +61,9 @@ class UpkeepTest : public testing::Test {
   Schedules::Run RunAfter(const std::string& snapshot) {
     clock_.Advance(absl::Hours(1));
     Schedules::Run run = {snapshot, absl::Seconds(1), {}};
-    RunUpkeep(
-        {schedule_, lineage_, *store_, scrubber_, clock_, [] { return false; }},
-        run);
+    RunUpkeep({schedule_, lineage_, *store_, scrubber_, clock_, calendar_,
+               [] { return false; }},
+              run);
     return run;
   }
 
@@ -82,6 +82,7 @@ class UpkeepTest : public testing::Test {
   v1::ScheduleStatus schedule_;
   Scrubber scrubber_;
   FakeClock clock_;
+  Calendar calendar_{clock_};
   uint64_t last_id_ = 0;
   std::string table_ = "t";
   std::string missing_;

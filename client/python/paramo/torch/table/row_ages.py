@@ -6,7 +6,6 @@ would drop rows by key, whether they were recently trained or not.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,6 +13,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from paramo import _core
 from paramo.row_state import RowBatch, State
 from paramo.table import Table
 from paramo.torch.table.translate import key_array
@@ -75,5 +75,5 @@ def loaded_counters(
     )
     if expiry := table._limits().expire_after:
         ages.clamp_(max=expiry // _GROUPS)
-    last_use = int(time.time()) - ages.numpy()
+    last_use = _core.fetch_row_date(table._cluster._core) - ages.numpy()
     return kept_counters(table, keys) | {"last_use": last_use}
