@@ -23,6 +23,9 @@ server:
   storage:
     size: 20Gi  # To raise it later, see "Grow the volumes" in the docs.
     className: ""  # Empty selects the default StorageClass.
+  # Such as 18Gi. Set it if the volume does not enforce its size, as on a node's
+  # own disk. Empty means no limit.
+  diskLimit: ""
   # A server sizes its buffers and row cache from the memory limit, at least
   # 256Mi.
   resources:
@@ -43,6 +46,9 @@ coordinator:
   storage:  # Unused with etcd.
     size: 1Gi
     className: ""
+  # After a power loss of all replicas, accept the loss of unsynced pushes
+  # without an operator.
+  recoverAfterPowerLoss: false
   etcd:
     endpoints: []  # HOST:PORT of each member.
     caSecret: ""  # A Secret with ca.crt. It enables TLS.

@@ -62,6 +62,24 @@ def test_the_coordinator_chooses_shards_and_times_unless_they_are_set() -> None:
     assert (stated["--shards"], stated["--crash-grace"]) == ("16", "0s")
 
 
+def test_the_disk_limit_and_automatic_recovery_are_off_unless_set():
+    def read(settings, component, flag):
+        """Returns the value that the real program takes from the arguments."""
+        pod = rendered(settings, "StatefulSet")[f"-{component}"]["template"]
+        arguments = pod["spec"]["containers"][0]["args"]
+        given = [x for x in arguments if x.startswith(f"--{flag}=")]
+        shown = subprocess.check_output(
+            [binary(f"paramo-{component}"), *given, "--show-config"], text=True)
+        return yaml.safe_load(shown)[flag]
+
+    recovery = ("coordinator", "recover-after-power-loss")
+    assert read("shards=16", "server", "disk-limit") == "unlimited"
+    assert read("shards=16", *recovery) is False
+    settings = "server.diskLimit=1.5Gi,coordinator.recoverAfterPowerLoss=true"
+    assert read(settings, "server", "disk-limit") == "1536MiB"
+    assert read(settings, *recovery) is True
+
+
 def test_serving_groups_have_their_own_values_and_the_stores_credentials():
     settings = ("snapshots.url=s3://b/p,snapshots.credentialsSecret=s3,"
                 "serving.a.resources.limits.memory=9Gi,serving.b.alias=canary")

@@ -9,6 +9,9 @@
   "dashboard-listen" "127.0.0.1:7780"
   "shards" .Values.shards
   "replicas" .Values.replicationFactor }}
+{{- if .Values.coordinator.recoverAfterPowerLoss }}
+  {{- $_ := set $flags "recover-after-power-loss" true }}
+{{- end }}
 {{- with include "paramo.snapshotStore" . }}
   {{- $_ := set $flags "snapshot-locations" . }}
 {{- end }}

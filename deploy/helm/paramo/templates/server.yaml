@@ -5,7 +5,10 @@
   "listen" "0.0.0.0:7701"
   "advertise" "$(POD_IP):7701"
   "metrics-listen" "0.0.0.0:7790"
-  "data-dir" "/var/lib/paramo/server" -}}
+  "data-dir" "/var/lib/paramo/server" }}
+{{- with .Values.server.diskLimit }}
+  {{- $_ := set $flags "disk-limit" (print (include "paramo.bytes" .) "B") }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "paramo.metadata" $this | nindent 2 }}
