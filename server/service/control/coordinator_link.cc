@@ -9,6 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/build.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -361,6 +362,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
   }
   if (options_.on_confirmed) options_.on_confirmed(reply.version(), sent_at);
   FollowDate(reply.date(), sent_at);
+  if (request.has_positions()) IsFaultPointHeld("server.positions.reported");
   return reply.version();
 }
 
