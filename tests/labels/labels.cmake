@@ -71,7 +71,8 @@ first_and_alone(bad_input.OverloadTest bad_input.FrozenBackupTest)
 # These mostly wait, so they run beside the chaos tests, which have a cost of 100.
 cost(90 coordinators etcd_kv transport.Stall bad_input.DeadlineTest
   python.network$ python.coordinator_recovery$ python.copied_directory$
-  python.storage_damage$ python.storage_loss$)
+  python.storage_damage$ python.storage_loss$ python.durability$
+  python.recovery_chaos$)
 # These are long, and would otherwise finish alone.
 cost(60 python.kubernetes$)
 cost(40 e2e.Demo e2e.Training cluster python.parallel$ python.strategy$

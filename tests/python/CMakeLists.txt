@@ -74,10 +74,10 @@ endforeach()
 paramo_python_test(doctest ${pytest} -p conftest --doctest-modules
   --ignore ${PROJECT_BINARY_DIR}/python/paramo/torch ${PROJECT_BINARY_DIR}/python/paramo)
 
-# paramo_soak_test(NAME COMMAND ... [LABEL x] [ENVIRONMENT A=B]) runs only with
-# `ctest -C soak`.
+# paramo_soak_test(NAME COMMAND ... [LABEL x] [ENVIRONMENT A=B ...]) runs only
+# with `ctest -C soak`.
 function(paramo_soak_test name)
-  cmake_parse_arguments(ARG "" "LABEL;ENVIRONMENT" "COMMAND" ${ARGN})
+  cmake_parse_arguments(ARG "" "LABEL" "COMMAND;ENVIRONMENT" ${ARGN})
   add_test(NAME soak.${name} CONFIGURATIONS soak COMMAND ${ARG_COMMAND}
     WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR})
   set(labels soak ${ARG_LABEL})
@@ -89,6 +89,11 @@ endfunction()
 set(soak ${pytest} -s -o python_functions=soak_)
 paramo_soak_test(snapshot_chaos ENVIRONMENT PARAMO_CHAOS_SEEDS=2-21
   COMMAND ${pytest} snapshots/snapshot_chaos_test.py)
+paramo_soak_test(storage_recovery ENVIRONMENT PARAMO_CHAOS_SEEDS=1-12
+  COMMAND ${pytest} -s storage/recovery_chaos_test.py)
+paramo_soak_test(storage_recovery_xfs
+  ENVIRONMENT PARAMO_CHAOS_SEEDS=13-24 PARAMO_CHAOS_FILE_SYSTEM=xfs
+  COMMAND ${pytest} -s storage/recovery_chaos_test.py)
 paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(scale COMMAND ${soak} coordinator/scale_soak.py)

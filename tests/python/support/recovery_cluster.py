@@ -39,7 +39,7 @@ class RecoveryCluster(StorageCluster):
     def start_servers(self, *names, wait=True):
         for name in names or self.servers:
             self._start(name, [binary("paramo-server"),
-                               f"--coordinator={self.address}"])
+                               f"--coordinator={self.address}", *self.flags])
         for name in (names or self.servers) if wait else ():
             self._wait(name)
 
@@ -68,11 +68,15 @@ class RecoveryCluster(StorageCluster):
     def recover(self, *flags):
         return self.cli("cluster", "recover", "--timeout=30s", *flags)
 
-    def refused(self, *args):
-        """Runs a command that must fail; returns its report and its error."""
-        done = subprocess.run(
+    def run(self, *args):
+        """Runs a command that may fail."""
+        return subprocess.run(
             [binary("paramo"), *args, f"--address={self.address}",
              "--output=json"], capture_output=True, text=True, check=False)
+
+    def refused(self, *args):
+        """Runs a command that must fail; returns its report and its error."""
+        done = self.run(*args)
         assert done.returncode == 1, done
         return json.loads(done.stdout or "null"), done.stderr
 
