@@ -259,6 +259,14 @@ def is_batched(tensor: Tensor) -> bool:
     return bool(_is_batched(tensor) or _is_legacy_batched(tensor))
 
 
+def chained_schedulers(scheduler: Any) -> Sequence[Any]:
+    """Returns the members of a `ChainedScheduler`, and nothing for any other
+    object or if it cannot find them."""
+    if isinstance(scheduler, torch.optim.lr_scheduler.ChainedScheduler):
+        return getattr(scheduler, "_schedulers", ())
+    return ()
+
+
 def allow_foreach(kind: type) -> None:
     """Lets clipping use `foreach` operators on lists with this subclass."""
     if IS_TESTED and kind not in _foreach_types:

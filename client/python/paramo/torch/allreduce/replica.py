@@ -14,7 +14,7 @@ from paramo.torch.allreduce import dormant
 from paramo.torch.allreduce.buckets import Buckets
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
-from paramo.torch.model.extras import is_scheduler, with_own_options
+from paramo.torch.model.extras import with_own_options
 from paramo.torch.model.parts import DenseTensors
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.model.values import encode
@@ -50,6 +50,7 @@ class Replica:
         self.progress = run.progress
         self.extras = list(run.extras.values())
         self.epochs = run.epochs
+        self.drift = run.drift
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self.anchors: list[Tensor] = []  # with local steps, only these agree
@@ -137,6 +138,8 @@ class Replica:
             }
         if self.buckets and (factors := self.buckets.factors()):
             training["factors"] = factors
+        if (steps := self.drift.rate_steps(self.progress.steps)) is not None:
+            training["rate_steps"] = steps
         if self.dormant.moments:
             training[dormant.KEY] = self.dormant.moments
         agreed = self.buffers if in_step else overflowed(tensors, self.buffers)
@@ -175,6 +178,7 @@ class Replica:
             self.parameters[index].requires_grad_(trained)
         self._load_extras(training["extras"])
         self.epochs.start = training.get("epoch_start")
+        self.drift.load(training.get("rate_steps"))
         if self.buckets is not None and moments and "factors" in training:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
@@ -194,7 +198,7 @@ class Replica:
             own = extra.state_dict()
             kind = type(extra).__name__
             found = [i for i, (name, _) in enumerate(saved) if name == kind]
-            if found and not is_scheduler(extra):
+            if found and not self.epochs.follows(extra):
                 own = with_own_options(own, saved.pop(found[0])[1])
             extras.append(own)
         names = [optimizer, *(type(x).__name__ for x in self.extras)]
@@ -209,6 +213,7 @@ class Replica:
             dormant.KEY: dormant.beyond(training, len(options["param_groups"])),
             "extras": extras,
             "epoch_start": None,
+            "rate_steps": None,
             "trained": [p.requires_grad for p in self.parameters],
             "progress": asdict(Position(**training["progress"]).renewed()),
         }

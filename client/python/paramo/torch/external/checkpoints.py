@@ -227,7 +227,7 @@ class _ExternalState(SavedState):
                 warn(f"the checkpoint has no {name}=, which starts anew")
             elif is_same_run:
                 sharded_state.load(extra, saved[name])
-            elif not extras.is_scheduler(extra):
+            elif not extras.is_scheduler(extra, name):
                 state = extras.with_own_options(extra.state_dict(), saved[name])
                 sharded_state.load(extra, state)
 

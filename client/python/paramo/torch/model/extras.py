@@ -12,7 +12,7 @@ from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from paramo.torch.messages import invalid
 from paramo.torch.model.values import decode, encode
-from paramo.torch.private import HAS_STEPPED, STEP_REPORTS
+from paramo.torch.private import HAS_STEPPED, STEP_REPORTS, chained_schedulers
 from paramo.torch.step.accelerated import plain_scheduler
 
 Step = TypeVar("Step", bound=Callable[..., Any])
@@ -51,20 +51,31 @@ def _check(extra: Any) -> None:
         ) from error
 
 
-def is_scheduler(extra: Any) -> bool:
+def is_scheduler(extra: Any, argument: str = "") -> bool:
+    """Any object is one if its `argument` in `by_argument` says so."""
+    if argument == "scheduler":
+        return True
     return isinstance(extra, LRScheduler) or hasattr(extra, "last_epoch")
 
 
+def count_of(extra: Any) -> int | None:
+    """Returns a scheduler's `last_epoch`, or None if it has no such count.
+    The members of a `ChainedScheduler` advance together."""
+    if members := chained_schedulers(extra):
+        return count_of(members[0])
+    return getattr(extra, "last_epoch", None)
+
+
 def can_step(extra: Any) -> bool:
-    """Whether it is a scheduler whose `step` needs no metric."""
+    """Whether it is a scheduler whose `step` needs no argument."""
     return is_scheduler(extra) and not isinstance(extra, ReduceLROnPlateau)
 
 
 def step_to(scheduler: Any, count: int) -> None:
-    """Steps a scheduler in place of the script, up to this `last_epoch`."""
+    """Steps a scheduler in place of the script, up to this count."""
     if hasattr(scheduler, "optimizer"):  # or the scheduler warns
         vars(scheduler.optimizer)[HAS_STEPPED] = True
-    for _ in range(count - scheduler.last_epoch):
+    for _ in range(count - (count_of(scheduler) or 0)):
         scheduler.step()
 
 

@@ -9,6 +9,7 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from paramo.torch.data.position import Position
+from paramo.torch.model.extras import count_of
 from paramo.torch.run import notice
 from paramo.torch.run.facts import Early, Facts
 from paramo.torch.run.plan import Source, StartPlan, decide
@@ -52,7 +53,7 @@ class Decision:
     def note_start(self, scheduler: Any) -> None:
         """Remembers the scheduler's list of rates, which a load replaces."""
         self._scheduler = scheduler
-        is_loaded = getattr(scheduler, "last_epoch", 0) > 0
+        is_loaded = (count_of(scheduler) or 0) > 0
         if self.plan.rate is Source.CLUSTER or not is_loaded:
             self._rates_at_start = self._scheduled_rates()
         self.note_rates()

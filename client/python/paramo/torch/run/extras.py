@@ -11,7 +11,7 @@ from paramo.torch.run.state import RunState
 
 
 class Course(NamedTuple):
-    """A scheduler's `last_epoch` after `steps`, and what each step adds."""
+    """A scheduler's count after `steps`, and what each step adds."""
 
     steps: int
     epoch: int
@@ -34,18 +34,20 @@ class Extras:
         self.objects = state.extras
         self._scheduler: Any = state.extras.get("scheduler")
         self._epochs = state.epochs
+        self._drift = state.drift
         self._observed_start = state.epochs.start
         self._line: tuple[int, int] | None = None  # base and rate
         self._counts: list[int] = []  # before the last three steps
 
     def observe(self, steps: int) -> bool:
         """Called before each step. Returns whether the last save is wrong."""
-        count = getattr(self._scheduler, "last_epoch", 0)
+        count = extras.count_of(self._scheduler) or 0
         counts = self._counts = [*self._counts[-2:], count]
         start = self._observed_start
         self._observed_start = self._epochs.start
         if self._line and count == self._line[0] + self._line[1] * steps:
-            return start != self._epochs.start and not self._line[1]
+            has_begun = start != self._epochs.start and not self._line[1]
+            return has_begun or self._drift.is_outdated
         rate = int(len(set(counts)) == len(counts) > 1 and self._can_step())
         self._line = count - rate * steps, rate
         return True
@@ -70,6 +72,7 @@ class Extras:
             "line": self._line,
             "epoch_start": self._epochs.start,
             "steps": steps,
+            "rate_steps": self._drift.rate_steps(steps),
         }
 
     def load(
@@ -87,9 +90,10 @@ class Extras:
         if not saved or self._restore(saved, adapts):
             since = saved.get("steps", 0)
             self._advance(saved.get("line"), noted, since, steps)
+            self._drift.load(saved.get("rate_steps"))
             if self._can_step() and steps > 1 and not (self._line or (0, 0))[1]:
                 # One step at the end of an epoch must not look like a rate.
-                self._counts = [self._scheduler.last_epoch] * 2
+                self._counts = [extras.count_of(self._scheduler) or 0] * 2
         self._epochs.start = saved.get("epoch_start")
 
     def has_schedule(self, data: bytes | None) -> bool:
@@ -104,7 +108,7 @@ class Extras:
         for key, (kind, state) in decode(data)["objects"].items():
             own = self.objects.get(key)
             if own is not None and kind == type(own).__name__:
-                if not extras.is_scheduler(own):
+                if not extras.is_scheduler(own, key):
                     own.load_state_dict(
                         extras.with_own_options(own.state_dict(), state)
                     )
@@ -122,7 +126,7 @@ class Extras:
             self._advance(self._line, noted, since, steps)
 
     def _can_step(self) -> bool:
-        has_count = hasattr(self._scheduler, "last_epoch")
+        has_count = extras.count_of(self._scheduler) is not None
         return has_count and extras.can_step(self._scheduler)
 
     def _advance(

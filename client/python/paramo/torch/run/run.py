@@ -31,6 +31,7 @@ from paramo.torch.registry import registry
 from paramo.torch.run import given_state, preemption, process, start, stopping
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.decision import Decision
+from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.ending import (
     ENDINGS,
     OUTAGES,
@@ -116,7 +117,7 @@ class Run(Generic[P]):
             timing, progress, periodic, guard, label,
             JobListing(cluster, name, policy.has_tables),
             StopRequest(), Decision(facts, optimizer, progress),
-            EpochSchedule(optimizer, extras.values()),
+            EpochSchedule(optimizer, extras), RateDrift(optimizer, extras),
         )  # fmt: skip
         self.recorder = RunRecorder(self.state, model) if model else None
         self.role: RunRole | None = None
@@ -177,6 +178,7 @@ class Run(Generic[P]):
         open_runs.note_training(self)
         state.timing.use(self.job)
         self.pipeline.steps.catch_up()
+        state.drift.observe(state.progress.steps)
         self.placement.before_step()
         if state.decision.is_open:
             state.decision.close()
@@ -322,6 +324,7 @@ class Run(Generic[P]):
             self._hooks = ModuleHooks(state, placement, cleanup)
         if recorder and state.epochs.start:
             state.epochs.catch_up(self.batches.epoch, recorder.steps)
+        state.drift.check_resumed(state.progress.steps)
         state.decision.note_start(state.extras.get("scheduler"))
         holds = bool(state.label) or state.policy.saves_together
         open_runs.add(self, shared, process.place_of(state.cluster), holds)

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from paramo.torch.messages import NEW_RUN, say, warn
+from paramo.torch.model.extras import count_of
 from paramo.torch.run.state import RunState
 
 _LENGTHS = "T_max", "total_iters", "total_steps"  # of PyTorch's schedulers
@@ -54,7 +55,7 @@ class Script:
 
     def check_schedule(self) -> None:
         """Called before the first step of a resumed run without a label."""
-        count = getattr(self._scheduler, "last_epoch", 0)
+        count = count_of(self._scheduler) or 0
         ends = (getattr(self._scheduler, x, None) for x in _LENGTHS)
         is_over = any(isinstance(end, int) and count >= end for end in ends)
         groups = self._state.optimizer.param_groups

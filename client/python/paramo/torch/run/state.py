@@ -13,6 +13,7 @@ from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
 from paramo.torch.registry import registry
 from paramo.torch.run.decision import Decision
+from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.epochs import EpochSchedule
 from paramo.torch.run.job_listing import JobListing
 from paramo.torch.run.periodic import PeriodicSaves
@@ -82,6 +83,7 @@ class RunState:
     stop: StopRequest
     decision: Decision
     epochs: EpochSchedule
+    drift: RateDrift
 
     def model_runs(self) -> list[Any]:
         """Returns the model's open runs, one for each optimizer."""
