@@ -70,6 +70,11 @@ TableSpec SpecOf(const py::dict& in) {
   return spec;
 }
 
+const char* NameOf(sdk::Durability durability) {
+  if (durability == sdk::Durability::kSynced) return "synced";
+  return durability == sdk::Durability::kReplicated ? "replicated" : "logged";
+}
+
 py::dict DictOf(const TableInfo& info) {
   const TableSpec& spec = info.spec;
   py::dict out;
@@ -83,6 +88,7 @@ py::dict DictOf(const TableInfo& info) {
   out["seed"] = spec.seed;
   out["codec"] = spec.codec;
   out["storage"] = spec.storage;
+  out["durability"] = NameOf(spec.durability);
   out["admit_after"] = std::max(spec.admit_after, 1u);
   out["expire_after"] = spec.expire_after_seconds;
   out["max_rows"] = spec.max_rows;

@@ -147,6 +147,7 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._job: Job | None = None  # whose steps pulls and pushes belong to
         self._listed_meters: list[StepMeter] = []  # time them without a job
         self._barriers = 0  # that its workers have come to
+        self._synced_runs = 0  # the open ones that ask for synced tables
         self._awaited: set[Future[Ack]] = set()  # by close()
         self._unread = UnreadPushes()
         self._sender = Sender()
@@ -370,7 +371,7 @@ class Cluster(GroupMethods, SnapshotMethods):
              for table, x in keys.items()], _count(keep, "keep"))
 
     def tables(self) -> list[dict[str, Any]]:
-        """Name, dim, shape, rule of every table there is."""
+        """Name, dim, shape, rule and durability of every table there is."""
         return self._core.list_tables()
 
     def drop(self, name: str) -> None:

@@ -21,9 +21,11 @@ from paramo.errors import (
     FailedPrecondition,
     NotFound,
     ParamoError,
+    SchemaMismatch,
 )
 from paramo.futures import Future, PushPull
 from paramo.job import Job, Shards
+from paramo.records import Mailbox
 from paramo.row_state import State
 from paramo.rules import Rule
 from paramo.snapshot import Location, SnapshotStore
@@ -185,19 +187,88 @@ class Link:
             return error.message.partition("still waiting: ")[2]
         return ""
 
+    @property
+    def durability(self) -> str:
+        """That of a new table whose options do not name one."""
+        return "synced" if self._cluster._synced_runs else "logged"
+
+    @contextlib.contextmanager
+    def syncing(self) -> Iterator[None]:
+        """Makes `durability` "synced" within the block."""
+        self._cluster._synced_runs += 1
+        try:
+            yield
+        finally:
+            self._cluster._synced_runs -= 1
+
+    def mailbox(self, job: str) -> Mailbox:
+        """Returns the mailbox of the job of this name."""
+        mailbox = Mailbox(self._cluster, f"{job}.mail")
+        if self.durability == "synced":
+            mailbox._create_as_synced()
+        return mailbox
+
+    def create_table(self, name: str, dim: int, **options: Any) -> Table:
+        """As `create_tables`, for one table."""
+        return self.create_tables([(name, dim, options)])[0][0]
+
     def create_tables(
         self, tables: Iterable[tuple[str, int, dict[str, Any]]]
     ) -> list[tuple[Table, bool]]:
-        """Takes names, widths and options; tells which tables are new."""
-        return self._cluster._tables(tables)
+        """Takes names, widths and options; tells which tables are new.
+
+        An existing table keeps its durability, unless its options name one.
+        """
+        tables = list(tables)
+
+        def create(kept: Mapping[str, str]) -> list[tuple[Table, bool]]:
+            return self._cluster._tables(
+                (name, dim, {"durability": kept.get(name, self.durability)} | x)
+                for name, dim, x in tables
+            )
+
+        try:
+            return create({})
+        except SchemaMismatch:
+            names = (name for name, _, x in tables if "durability" not in x)
+            if not (kept := self.other_durabilities(names)):
+                raise
+        return create(kept)
 
     def create_tensors(
         self,
         groups: list[tuple[str, Mapping[str, Any], Rule | None]],
         **options: Any,
     ) -> list[Dense]:
-        """Does what `Cluster.dense` does for each group, in one request."""
-        return self._cluster._dense_groups(groups, **options)
+        """Does what `Cluster.dense` does for each group, in one request.
+
+        A group has one tensor, whose durability is as in `create_tables`.
+        """
+        create = self._cluster._dense_groups
+        if "durability" in options:
+            return create(groups, **options)
+        names = [f"{name}.{key}" for name, (key,), _ in groups]
+        try:
+            return create(groups, self.durability, **options)
+        except SchemaMismatch:
+            if not (kept := self.other_durabilities(names)):
+                raise
+        wanted = [kept.get(name, self.durability) for name in names]
+        opened = {}
+        for durability in dict.fromkeys([*kept.values(), *wanted]):
+            pairs = zip(groups, wanted, strict=True)
+            alike = [group for group, x in pairs if x == durability]
+            opened[durability] = iter(create(alike, durability, **options))
+        return [next(opened[x]) for x in wanted]
+
+    def other_durabilities(self, names: Iterable[str]) -> dict[str, str]:
+        """Returns those of these tables that differ from `durability`."""
+        asked = set(names)
+        return {
+            x["name"]: x["durability"]
+            for x in (self._cluster.tables() if asked else ())
+            if x["name"] in asked and x["durability"] != self.durability
+        }
 
     def drop_tables(self, names: Iterable[str]) -> None:
         """Skips the tables that do not exist."""

@@ -108,6 +108,10 @@ class Mailbox:
         self._cluster = cluster  # keeps the connection open
         self._core = _core.Mailbox(cluster._core, table)
 
+    def _create_as_synced(self) -> None:
+        """Applies if a later `write` creates the table."""
+        self._core = _core.Mailbox.synced(self._cluster._core, self.table)
+
     def write(self, slot: int, data: bytes) -> None:
         """Replaces the message in a slot."""
         self._core.write(_unsigned(slot, "a slot"), _bytes(data))

@@ -17,7 +17,6 @@ from paramo.cluster import Cluster
 from paramo.errors import DeadlineExceeded
 from paramo.internal import Link, Membership
 from paramo.job import Job
-from paramo.records import Mailbox
 from paramo.torch.cpu_group import CpuGroup, count_calls
 from paramo.torch.messages import warn
 from paramo.torch.private import collectives_of, tree_map_only
@@ -246,7 +245,7 @@ class JobTeam(Team):
             return self.once(task)
         if tables < _ANNOUNCED_TABLES_MIN:
             return super().once_for_tables(task, tables)
-        mailbox = Mailbox(self._cluster, f"{job.name}.mail")
+        mailbox = Link(self._cluster).mailbox(job.name)
         step = job.step  # joins the job
         mark = f"{self._member.sessions(fetch=True)[0]}/{step}".encode()
         mailbox.write(_ANNOUNCEMENT_SLOT + job.rank, mark)
@@ -261,7 +260,7 @@ class JobTeam(Team):
     def gather(self, value: Any) -> list[Any]:
         job = self._job
         stream = io.BytesIO()
-        mailbox = Mailbox(self._cluster, f"{job.name}.mail")
+        mailbox = Link(self._cluster).mailbox(job.name)
         torch.save((job.step, value), stream)
         mailbox.write(job.rank, stream.getvalue())
         job.barrier("mail-written")
@@ -335,7 +334,8 @@ class JobTeam(Team):
         """Returns the number of workers that have announced one too."""
         job = self._job
         step = self._job.step + 1
-        table = self._cluster.table(f"{job.name}.exchange", _MARK_DIM, seed=1)
+        name = f"{job.name}.exchange"
+        table = Link(self._cluster).create_table(name, _MARK_DIM, seed=1)
         mark = np.zeros((1, table.dim), np.float32)
         mark[0, :2] = divmod(step, 1 << 16)
         mark[0, 2:4] = divmod(_own_late_load.get(job, 0), 1 << 16)

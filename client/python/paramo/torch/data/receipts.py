@@ -81,7 +81,7 @@ class Receipts:
 
     def __init__(self, cluster: Cluster, model: str) -> None:
         self._link = Link(cluster)
-        self._table = cluster.table(
+        self._table = self._link.create_table(
             table_of(model), WIDTH, rule=_Latest(), seed=1
         )
         self.id: int = self._table._core.info["id"]

@@ -140,6 +140,7 @@ class Facts(NamedTuple):
             the position only if another position may replace it.
         separate: the tables that do not follow the model, because they are
             shared or empty, or their modules have an `existing=` of their own.
+        dropped: the parameters whose tables the trained model has lost.
         keeps_tables: `keep_tables=True` applies.
         checkpoint: the origin of the weights that the script has loaded last.
         loaded_tables, loaded_parameters: the numbers of tables and dense
@@ -165,6 +166,7 @@ class Facts(NamedTuple):
     saved: Saved | None = None
     data: str = ""
     separate: tuple[str, ...] = ()
+    dropped: tuple[str, ...] = ()
     keeps_tables: bool = False
     checkpoint: Checkpoint | None = None
     loaded_tables: int = 0

@@ -114,6 +114,9 @@ def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
     if facts.separate and plan.weights.tables is not Source.EARLY:
         source = _WEIGHTS[Source.SCRIPT if plan.keeps else Source.CLUSTER]
         yield f"as an exception, {', '.join(facts.separate)} is {source}"
+    if facts.dropped:
+        names = ", ".join(facts.dropped)
+        yield f"as an exception, {names} is new, because its table is gone"
     has_early = facts.early.has_state or facts.early.tables
     if has_early and Source.CLUSTER in _used(facts, plan.weights):
         part = "weights" if plan.weights.dense is Source.CLUSTER else "rows"

@@ -32,6 +32,7 @@ from paramo.torch.run import given_state, preemption, process, start, stopping
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.decision import Decision
 from paramo.torch.run.drift import RateDrift
+from paramo.torch.run.durability import asks_for_synced
 from paramo.torch.run.ending import (
     ENDINGS,
     OUTAGES,
@@ -276,6 +277,8 @@ class Run(Generic[P]):
         feed = None
         recorder = self.recorder
         existing = self._existing
+        if asks_for_synced(state):
+            cleanup.enter_context(Link(state.cluster).syncing())
         if recorder:
             recorder.admit()
         if state.policy.has_tables:

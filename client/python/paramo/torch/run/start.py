@@ -15,6 +15,7 @@ from paramo.torch.model import checks, separation
 from paramo.torch.model.adapt import Adaptation, changes_only_options
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
+from paramo.torch.run import durability
 from paramo.torch.run.decision import find_early_state
 from paramo.torch.run.facts import Facts, Kind, Occasion
 from paramo.torch.run.placement import StartPlacement
@@ -77,6 +78,8 @@ def begin(
     elif model:
         _check_shared_tables(state, model)
         _fit_stored_model(state, placement, model, plan)
+        if is_first and plan.keeps and not plan.adapts:
+            _report_dropped(state, placement, model)
         model.take_shared_seeds()
     if plan.renews and team.has_lost_worker():
         raise _interrupted(state)
@@ -84,6 +87,8 @@ def begin(
         saved=placement.find_saved(plan), data=_stored_data(state, plan)
     )
     _load(state, placement, plan)
+    if is_first or not model:
+        durability.report_risks(state, plan.keeps)
     if plan.spared_run:
         warn(f'existing="reset" resumes, because {plan.spared_run}')
     if recorder:
@@ -276,6 +281,19 @@ def _fit_stored_model(
         team.once(adapt)
         placement.reload()
     model.resume_tables()
+
+
+def _report_dropped(
+    state: RunState, placement: StartPlacement, model: BoundModel
+) -> None:
+    """An untrained model may lack tables, because its start was interrupted."""
+    if not any(entry.table for entry in model.entries.values()):
+        return
+    present = {table["name"] for table in state.cluster.tables()}
+    dropped = durability.find_dropped(model, present)
+    if dropped and placement.is_trained():
+        durability.warn_of_dropped(model, dropped)
+        state.decision.learn(dropped=tuple(dropped))
 
 
 def _reset(state: RunState, placement: StartPlacement, plan: StartPlan) -> None:

@@ -8,8 +8,7 @@ import zlib
 import torch
 from torch import Tensor, nn
 
-from paramo.internal import Membership
-from paramo.records import Mailbox
+from paramo.internal import Link, Membership
 from paramo.torch.legacy import heap
 from paramo.torch.messages import warn
 from paramo.torch.private import NormBase
@@ -84,7 +83,7 @@ class BufferChecks:
         workers = member.workers
         moment = [member.sessions(fetch=True)[0], job.step]
         # `JobTeam.gather` uses the slots below `workers`.
-        mailbox = Mailbox(self._cluster, f"{job.name}.mail")
+        mailbox = Link(self._cluster).mailbox(job.name)
         mailbox.write(workers + job.rank, json.dumps([moment, own]).encode())
         messages = mailbox.read(range(workers, 2 * workers)).values()
         peers = [x for at, x in map(json.loads, messages) if at == moment]

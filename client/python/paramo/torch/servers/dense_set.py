@@ -48,6 +48,7 @@ class DenseSet:
         self._name = state.name
         self._optimizer = state.optimizer
         self._options = options
+        self.durability: str | None = options.get("durability")
         self._steps = state.pipeline.steps
         self.model = state.model
         self.naming = Naming(state.name, state.model)
@@ -112,7 +113,7 @@ class DenseSet:
         if self._options:  # invalid ones must raise before anything is lost
             probe = {"probe": torch.zeros(1, device="cpu")}
             name = table_name(self._name)
-            self._cluster.dense(name, probe, **self._options)
+            self._link.create_tensors([(name, probe, None)], **self._options)
             self._cluster.drop(f"{name}.probe")
         self._link.settle()
         self._link.drop_tables(self.stored_names())

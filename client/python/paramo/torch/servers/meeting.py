@@ -99,7 +99,7 @@ class Meeting:
     def _mailbox(self) -> Mailbox:
         member = self._link.shared
         assert member is not None
-        return Mailbox(self._cluster, f"{member.job.name}.mail")
+        return self._link.mailbox(member.job.name)
 
 
 def _slot(rank: int, call: tuple[int, int] | None = None) -> int:

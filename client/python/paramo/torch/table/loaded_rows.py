@@ -12,6 +12,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from paramo.internal import Link
 from paramo.rules import Constant, Normal, Uniform, Xavier, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
@@ -112,7 +113,7 @@ def _initial_values(rows: Rows, keys: Tensor) -> Tensor:
     info = rows.table._core.info
     kind, a, fan_in, fan_out = info["initializer"]
     known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
-    empty = rows.cluster.table(
+    empty = Link(rows.cluster).create_table(
         rows.target.helper_name("probe"),
         rows.dim,
         init=next(x for x in known if x.kind == kind),

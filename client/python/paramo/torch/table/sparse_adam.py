@@ -74,7 +74,7 @@ class StepCount:
     def open(self) -> Table:
         if self._table is None:
             name, dim, options = self.request
-            self._table = self._cluster.table(name, dim, **options)
+            self._table = Link(self._cluster).create_table(name, dim, **options)
         return self._table
 
     def forget(self, table: Table | None = None) -> None:

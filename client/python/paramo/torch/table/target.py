@@ -63,6 +63,10 @@ class Target:
         """Differs from `declared_table` in a copy or an adapted model."""
         return self.declared_table
 
+    @property
+    def is_synced(self) -> bool:
+        return self.options.get("durability") == "synced"
+
     def find(self) -> Table | None:
         return find_table(self._cluster, self.name)
 
@@ -76,6 +80,8 @@ class Target:
         keys = (x for x in ("init", "seed", "storage") if x in self.options)
         dim = self._spec.dim
         options = {x: self.options[x] for x in keys}
+        if self.is_synced:
+            options["durability"] = "synced"
         name = self.helper_name("initial", digest(repr((dim, options))))
         return self._cluster.table(name, dim, **options)
 
@@ -92,7 +98,7 @@ class Target:
         An existing table keeps its schedule, an optimizer's weight decay, and
         the limits that the options do not name.
         """
-        options = dict(self.options)
+        options = {"durability": "logged"} | self.options
         if found:
             options = {"schedule": found.schedule} | options | limits_of(found)
             if self._is_measured():

@@ -1,0 +1,90 @@
+"""Keeps a run's tables durable, and reports what a stored model has lost."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from paramo.internal import Link
+from paramo.torch.data import receipts
+from paramo.torch.messages import say, warn
+from paramo.torch.model.bound import BoundModel
+from paramo.torch.names import step_count_name
+from paramo.torch.run.state import RunState
+from paramo.torch.table.spec import Winner
+
+
+def asks_for_synced(state: RunState) -> bool:
+    """Whether all the run's tables are synced or, without tables, its dense
+    layers. Its other tables must then be synced too, because a single logged
+    table keeps the cluster offline after a power loss."""
+    tables = state.pipeline.tables
+    if own := {*tables.groups(), *tables.names}:
+        return all(rows.target.is_synced for rows in own)
+    dense = state.pipeline.dense
+    return bool(dense and dense.durability == "synced")
+
+
+def find_dropped(model: BoundModel, present: Collection[str]) -> dict[str, str]:
+    """Returns the tables of the stored model that the start will create anew,
+    by the name of their parameter.
+
+    Args:
+        present: the cluster's tables.
+    """
+    tables = model.parts.tables.items()
+    resumed = {name for name, x in tables if x.winner is not Winner.LOCAL}
+    resumed |= set(model.parts.names.values())
+    return {
+        name: entry.table
+        for name, entry in model.entries.items()
+        if name in resumed and not entry.unused
+        if entry.table and entry.table not in present
+    }
+
+
+def warn_of_dropped(model: BoundModel, dropped: dict[str, str]) -> None:
+    tables = ", ".join(f"{x} ({name})" for name, x in dropped.items())
+    warn(
+        f"the cluster lacks the table(s) {tables} of model {model.name!r}, as "
+        "after a drop. They are new and untrained, while the rest of the model "
+        "resumes. To get them back, restore the model from a snapshot or with "
+        '`paramo model resume`. With existing="resume", such a start is refused'
+    )
+
+
+def report_risks(state: RunState, resumes: bool) -> None:
+    """Warns of the unacknowledged losses of the run's tables, and names those
+    that keep a lower durability than the run asks for.
+
+    Args:
+        resumes: otherwise a loss of the model's bookkeeping does not matter.
+    """
+    link = Link(state.cluster)
+    trained = _trained_tables(state)
+    all_tables = trained | _bookkeeping_tables(state, trained)
+    exposed = sorted(all_tables if resumes else trained)
+    for loss in link.native.describe_losses(exposed):
+        warn(loss, RuntimeWarning)
+    if link.durability == "synced":
+        if others := link.other_durabilities(all_tables):
+            say(
+                f"{state.name!r} has synced tables, but a power loss can still "
+                f"keep it offline, because these are not synced: "
+                f"{', '.join(sorted(others))}"
+            )
+
+
+def _trained_tables(state: RunState) -> set[str]:
+    pipeline = state.pipeline
+    names = {rows.name for rows in pipeline.tables.groups()}
+    if pipeline.dense:
+        names |= {remote.name for remote in pipeline.dense.remotes.values()}
+    entries = state.model.entries.values() if state.model else ()
+    return names | {x.table for x in entries if x.table and not x.unused}
+
+
+def _bookkeeping_tables(state: RunState, trained: set[str]) -> set[str]:
+    names = set(map(step_count_name, trained))
+    if model := state.model:
+        names |= {model.store.table, receipts.table_of(model.name)}
+    return names
