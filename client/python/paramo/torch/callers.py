@@ -14,6 +14,7 @@ PyTorch has no hook for these cases:
 - DDP's constructor needs a parameter that nothing else may see.
 - A module cannot tell which parent module is loading a state.
 - A compiled graph and its guards read the same attribute of a deferred output.
+- A framework's trainer resumes before it puts the model in training mode.
 - A warning shows the program's own line.
 """
 
@@ -46,6 +47,11 @@ _LIBRARIES = (
 )
 STATE_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
 _LIGHTNING = ("lightning.", "lightning_fabric.", "pytorch_lightning.")
+_TRAINING_CALLS = {
+    "lightning.pytorch.trainer.trainer": "fit",
+    "pytorch_lightning.trainer.trainer": "fit",
+    "transformers.trainer": "train",
+}
 _LISTINGS = ("parameters", "named_parameters")
 _NOT_THE_PROGRAM = {"paramo", "torch", *sys.stdlib_module_names}
 
@@ -119,6 +125,11 @@ def is_lightning() -> bool:
     """Whether the nearest caller outside this package is Lightning."""
     names = (x for x in map(_module, _stack()) if not x.startswith("paramo."))
     return next(names, "").startswith(_LIGHTNING)
+
+
+def framework_trains() -> bool:
+    """Whether the training method of a framework's `Trainer` is running."""
+    return any(arguments_of(*call) for call in _TRAINING_CALLS.items())
 
 
 def scaler_in_step() -> tuple[Any, Any] | None:

@@ -11,6 +11,7 @@ from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.rules import Constant, Zeros
 from paramo.table import RowLimits, Table
+from paramo.torch import callers
 from paramo.torch.messages import invalid, warn
 from paramo.torch.table import loaded_rows, row_ages, snapshots
 from paramo.torch.table.marks import LOAD_SEED, MOMENTS_SEED, Load
@@ -129,11 +130,12 @@ def load_rows(
 def check_rows(rows: Rows, entries: dict[str, Any], is_training: bool) -> None:
     """Raises InvalidArgument unless `load_rows` can take these entries."""
     is_open = rows.table is not None and not rows.is_closed
-    if is_open and rows.was_resumed and not is_training:
+    is_at_risk = is_open and rows.was_resumed and not is_training
+    if is_at_risk and not callers.framework_trains():
         raise invalid(
             f"loading would overwrite the trained rows of {rows.name}",
             "evaluate with paramo.torch.attach(model, checkpoint=...); to roll "
-            "training back, call model.train() first",
+            "training back or to resume it, call model.train() first",
         )
     rows.check_writable()
     if team_of(rows.cluster).keeps_rows:
