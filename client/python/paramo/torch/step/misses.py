@@ -50,17 +50,21 @@ class Misses:
             }
         for rows in mispredicted:
             self._wrong[rows] = self._wrong.get(rows, 0) + 1
-            if self._wrong[rows] == _MISSES_MAX:
-                warn(self._report(rows))
+        if wrong := [x for x in mispredicted if self._wrong[x] == _MISSES_MAX]:
+            warn(self._report(wrong))
+        unpredicted = []
         for rows in served if was_prefetched else ():
             waits = 0 if served[rows] else self._waits.get(rows, 0) + 1
             self._waits[rows] = waits
             if waits > _MISSES_MAX and rows not in _reported:
-                say(self._report(rows))
+                unpredicted.append(rows)
+        if unpredicted:
+            say(self._report(unpredicted))
 
-    def _report(self, rows: Rows) -> str:
-        _reported.add(rows)
+    def _report(self, tables: list[Rows]) -> str:
+        _reported.update(tables)
+        names = ", ".join(sorted({rows.name for rows in tables}))
         return (
-            f"prefetch cannot predict the keys of {rows.name}, so each step "
+            f"prefetch cannot predict the keys of {names}, so each step "
             f"waits for them. {self._advice}"
         )
