@@ -67,7 +67,7 @@ def count_of(extra: Any) -> int | None:
 
 
 def can_step(extra: Any) -> bool:
-    """Whether it is a scheduler whose `step` needs no argument."""
+    """Whether it is a scheduler whose `step` needs no metric."""
     return is_scheduler(extra) and not isinstance(extra, ReduceLROnPlateau)
 
 

@@ -28,7 +28,8 @@ class RateDrift:
     def __init__(self, optimizer: Optimizer, extras: Mapping[str, Any]) -> None:
         self._optimizer = optimizer
         self._scheduler = extras.get("scheduler")
-        # These three are those of the last `observe`.
+        # These three are those of the last `observe`. Before the first one,
+        # the rates are those of a loaded save.
         self._steps: int | None = None
         self._count: int | None = None
         self._rates: list[float] = []
@@ -53,6 +54,8 @@ class RateDrift:
         rates = rates_of(self._optimizer.param_groups)
         if self._steps is not None:
             self._note(count != self._count, rates != self._rates)
+        elif rates == self._rates:
+            self._check_loaded(steps)
         self._steps = steps
         self._count = count
         self._rates = rates
@@ -70,20 +73,20 @@ class RateDrift:
     def load(self, rate_steps: int | None) -> None:
         """Takes what `rate_steps` has returned for the save that was loaded."""
         self._loaded_steps = None if self._scheduler is None else rate_steps
-        if self._loaded_steps is not None:
+        if self._steps is None and self._loaded_steps is not None:
+            self._rates = rates_of(self._optimizer.param_groups)
             self._changes = _CHANGES_MIN
 
-    def check_resumed(self, steps: int) -> None:
-        """Warns if the start has loaded the rate of an earlier step."""
+    def _check_loaded(self, steps: int) -> None:
+        """Warns if the first step has the rate of an earlier one."""
         loaded = self._loaded_steps
         if loaded is not None and loaded < steps:
             warn(
-                f"the run resumes at step {steps}, but its learning rate is "
-                f"that of step {loaded}, because Paramo cannot advance its "
-                f"{type(self._scheduler).__name__} as the script does. That "
-                "rate stays until the script steps the scheduler. To avoid "
-                "this, compute the scheduler's position from optimizer.steps, "
-                "and step it before optimizer.step()"
+                f"the run resumes at step {steps} with the learning rate of "
+                f"step {loaded}, because Paramo cannot advance its "
+                f"{type(self._scheduler).__name__} as the script does. To "
+                "avoid that, step the scheduler to the run's position before "
+                "optimizer.step()"
             )
 
     def _note(self, is_counted: bool, has_changed: bool) -> None:

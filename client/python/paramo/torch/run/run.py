@@ -327,7 +327,6 @@ class Run(Generic[P]):
             self._hooks = ModuleHooks(state, placement, cleanup)
         if recorder and state.epochs.start:
             state.epochs.catch_up(self.batches.epoch, recorder.steps)
-        state.drift.check_resumed(state.progress.steps)
         state.decision.note_start(state.extras.get("scheduler"))
         holds = bool(state.label) or state.policy.saves_together
         open_runs.add(self, shared, process.place_of(state.cluster), holds)
