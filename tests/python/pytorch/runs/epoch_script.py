@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
+from support.replicas import await_save
 from torch import nn
+from torch.optim import lr_scheduler
 
 import paramo
 import paramo.torch as remote
@@ -49,9 +51,13 @@ class Script:
         torch.manual_seed(0)
         self.model = nn.Sequential(nn.Embedding(BATCHES, 2), nn.Linear(2, 1))
         self.optimizer: Any = torch.optim.SGD(self.model.parameters(), 0.1)
-        self.scheduler = torch.optim.lr_scheduler.StepLR(self.optimizer, 1, 0.5)
+        self.scheduler = self.make_scheduler()
         self.sizes: list[int] = []
+        self.epoch = 0
         self._failure = failure
+
+    def make_scheduler(self) -> Any:
+        return lr_scheduler.StepLR(self.optimizer, 1, 0.5)
 
     def start(self, placement: str, cluster: Any, name: str) -> Any:
         is_plain = placement == "replicate"
@@ -76,6 +82,7 @@ class Script:
                 self._save(file)
             self.before_loop()
             while (epoch := optimizer.epoch) < EPOCHS:
+                self.epoch = epoch
                 self._reach("batches", epoch)
                 self.sizes.append(0)
                 for [batch] in optimizer.batches(sampler):
@@ -93,6 +100,7 @@ class Script:
 
     def run_plain(self) -> Any:
         for epoch in range(EPOCHS):
+            self.epoch = epoch
             for batch in range(BATCHES):
                 self.train(epoch, batch)
             self.end_epoch()
@@ -134,6 +142,77 @@ class BatchSchedule(Script):
 
     def end_epoch(self) -> None:
         pass
+
+
+class Chained(Script):
+    """A ChainedScheduler has no `last_epoch`."""
+
+    def make_scheduler(self) -> Any:
+        warm_up = lr_scheduler.LinearLR(self.optimizer, 0.1, total_iters=2)
+        decay = lr_scheduler.ExponentialLR(self.optimizer, 0.8)
+        return lr_scheduler.ChainedScheduler([warm_up, decay])
+
+
+class ChainedByBatch(Chained, BatchSchedule):
+    pass
+
+
+class Stateless:
+    """Like a scheduler of timm, it takes its position as an argument."""
+
+    def __init__(self, optimizer: Any, decay: float = 0.5) -> None:
+        self.optimizer = optimizer
+        self.decay = decay
+        for group in optimizer.param_groups:
+            group.setdefault("initial_lr", group["lr"])
+
+    def state_dict(self) -> dict[str, float]:
+        return {"decay": self.decay}
+
+    def load_state_dict(self, state: dict[str, float]) -> None:
+        self.decay = state["decay"]
+
+    def step(self, position: int) -> None:
+        for group in self.optimizer.param_groups:
+            group["lr"] = group["initial_lr"] * self.decay**position
+
+
+class ByPosition(Script):
+    """Tells its scheduler the next epoch, after each epoch."""
+
+    def make_scheduler(self) -> Any:
+        return Stateless(self.optimizer)
+
+    def end_epoch(self) -> None:
+        self.scheduler.step(self.epoch + 1)
+
+    def _reach(self, statement: str, epoch: int, batch: Any = None) -> None:
+        """A kill must not overtake a save in the background."""
+        if self._failure and self._failure.kind == "kill":
+            await_save(self.optimizer)
+        super()._reach(statement, epoch, batch)
+
+
+class ByBatchPosition(ByPosition):
+    """Tells its scheduler the next step, after each batch."""
+
+    def move_to(self, step: int) -> None:
+        self.scheduler.step(step)
+
+    def end_batch(self, epoch: int, batch: int) -> None:
+        self._reach("schedule", epoch, batch)
+        self.move_to(epoch * BATCHES + batch + 1)
+
+    def end_epoch(self) -> None:
+        pass
+
+
+class FractionalEpochs(ByBatchPosition):
+    def make_scheduler(self) -> Any:
+        return lr_scheduler.CosineAnnealingWarmRestarts(self.optimizer, 4)
+
+    def move_to(self, step: int) -> None:
+        self.scheduler.step(step / BATCHES)
 
 
 def main(script: type[Script], failure: Failure, *arguments: Any) -> None:

@@ -17,11 +17,18 @@ from pytorch.runs.epoch_script import (  # noqa: E402
     OPTIONS,
     OUTSIDE,
     BatchSchedule,
+    ByBatchPosition,
+    ByPosition,
+    Chained,
+    ChainedByBatch,
     Failure,
+    FractionalEpochs,
     Script,
+    Stateless,
 )
 
 from paramo.torch import DifferenceWarning  # noqa: E402
+from paramo.torch.model.extras import count_of  # noqa: E402
 
 young_clusters, address, cluster = young_cluster.FIXTURES
 context = fork_context("paramo.torch")
@@ -53,7 +60,7 @@ def check(placement, address, cluster, name, tmp_path, recwarn, capsys):
         recwarn.clear(), capsys.readouterr()
         found = (script := kind()).run(placement, address, file)
         torch.testing.assert_close(found, (plain := kind()).run_plain())
-        assert script.scheduler.last_epoch == plain.scheduler.last_epoch
+        assert count_of(script.scheduler) == count_of(plain.scheduler)
         assert cluster.models.show(file.name)["runs"][0]["finished"]
         notices = capsys.readouterr().err
         assert (0 in script.sizes) == ("no batches left" in notices)
@@ -127,6 +134,93 @@ def test_a_restart_at_the_last_batch_learns_no_wrong_pattern(
     interrupt(Failure("exception", "step", 0, 2), *arguments)
     interrupt(Failure("exception", "next batch", 1, 0), *arguments)
     torch.testing.assert_close(Script().run(*arguments), Script().run_plain())
+
+
+@each_placement
+def test_a_chained_scheduler_gets_its_missing_step(check):
+    check([Failure("exception", "validate", 1)], Chained)
+
+
+@pytest.mark.parametrize("placement", ["servers"])
+def test_a_chained_scheduler_in_the_loop_catches_up_after_a_kill(check):
+    check([Failure("kill", "step", 1, 2)], ChainedByBatch)
+
+
+@pytest.mark.parametrize("placement", ["servers"])
+def test_a_kill_keeps_the_epochs_rate_of_a_scheduler_without_a_count(check):
+    check([Failure("kill", "step", 1, 2)], ByPosition)
+
+
+@pytest.mark.parametrize("placement", ["servers", "job", "external"])
+def test_a_scheduler_without_a_count_warns_and_the_remedy_works(
+    placement, address, name, tmp_path
+):
+    class WithRemedy(ByPosition):
+        def before_loop(self):
+            self.scheduler.step(self.optimizer.epoch)
+
+    arguments = placement, address, tmp_path / name
+    interrupt(Failure("exception", "validate", 1), *arguments, kind=ByPosition)
+    with pytest.raises(DifferenceWarning, match="after epoch 1.*may lag"):
+        ByPosition().run(*arguments)
+    found = WithRemedy().run(*arguments)
+    torch.testing.assert_close(found, ByPosition().run_plain())
+
+
+@pytest.mark.parametrize("placement", ["hybrid", "replicate"])
+def test_a_group_leaves_a_scheduler_without_a_count_to_the_script(
+    placement, address, name, tmp_path
+):
+    arguments = placement, address, tmp_path / name
+    interrupt(Failure("exception", "validate", 1), *arguments, kind=ByPosition)
+    found = ByPosition().run(*arguments)
+    torch.testing.assert_close(found, ByPosition().run_plain())
+
+
+@covering(placement=list(OPTIONS), kind=[ByBatchPosition, FractionalEpochs])
+def test_a_rate_for_each_batch_continues_after_a_whole_iteration(check, kind):
+    check([Failure("exception", "step", 1, 2)], kind)
+
+
+@pytest.mark.parametrize(
+    ("placement", "kind", "failure"),
+    [
+        ("servers", ByBatchPosition, Failure("kill", "step", 1, 2)),
+        ("servers", FractionalEpochs, Failure("kill", "step", 1, 2)),
+        ("job", FractionalEpochs, Failure("exception", "schedule", 1, 1)),
+        ("hybrid", FractionalEpochs, Failure("exception", "schedule", 1, 1)),
+        ("replicate", ByBatchPosition, Failure("exception", "schedule", 1, 1)),
+    ],
+)
+def test_the_rate_of_an_earlier_batch_warns_and_the_remedy_works(
+    placement, kind, failure, address, name, tmp_path
+):
+    class WithRemedy(kind):
+        def train(self, epoch, batch):
+            self.move_to(self.optimizer.steps)
+            super().train(epoch, batch)
+
+    arguments = placement, address, tmp_path / name
+    interrupt(failure, *arguments, kind=kind)
+    with pytest.raises(DifferenceWarning, match="step 5 with the learning"):
+        kind().run(*arguments)
+    torch.testing.assert_close(WithRemedy().run(*arguments), kind().run_plain())
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid"])
+def test_a_new_run_keeps_its_own_scheduler_without_a_count(
+    placement, cluster, name
+):
+    for run, decay in ("a", 0.5), ("b", 0.9):
+        script = Script()
+        scheduler = Stateless(script.optimizer, decay)
+        options = {"name": name, "run": run, "scheduler": scheduler}
+        with paramo.torch.distribute(
+            script.model, script.optimizer, cluster,
+            **options, **OPTIONS[placement],
+        ) as script.optimizer:  # fmt: skip
+            script.train(0, 0)
+        assert scheduler.decay == decay
 
 
 class Plateau(Script):

@@ -86,6 +86,15 @@ def test_trees_include_nested_containers():
     assert private.tree_map_only(int, str, tree)["a"] == ["1", (2.0,)]
 
 
+def test_a_chained_scheduler_has_its_members():
+    schedulers = torch.optim.lr_scheduler
+    optimizer = torch.optim.SGD([torch.ones(1)], 0.1)
+    members = [schedulers.ExponentialLR(optimizer, x) for x in (0.5, 0.9)]
+    chained = schedulers.ChainedScheduler(members)
+    assert list(private.chained_schedulers(chained)) == members
+    assert not private.chained_schedulers(members[0])
+
+
 def test_a_subclass_shares_memory_and_sees_each_operator():
     plain = torch.ones(2)
     tensor = private.make_subclass(Refusing, plain)

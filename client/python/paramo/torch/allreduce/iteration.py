@@ -15,7 +15,7 @@ from torch.optim import Optimizer
 from paramo.torch import private
 from paramo.torch.allreduce.replica import Replica
 from paramo.torch.data.position import Position
-from paramo.torch.model.extras import can_step, is_scheduler, rates_of
+from paramo.torch.model.extras import can_step, count_of, rates_of
 
 
 class Iteration:
@@ -30,7 +30,9 @@ class Iteration:
         """Without `watches_all`, it follows only the schedulers."""
         self._replica = replica
         self._trailing = [
-            x for x in replica.extras if watches_all or is_scheduler(x)
+            x
+            for x in replica.extras
+            if watches_all or replica.epochs.follows(x)
         ]
         self._marks: list[Any] | None = None  # of those, from step to backward
         self._other_steps: collections.Counter[Any] = collections.Counter()
@@ -145,4 +147,6 @@ class Iteration:
             if isinstance(extra, nn.Module)
             else private.tree_leaves(extra.state_dict())
         )
+        if self._replica.epochs.follows(extra) and count_of(extra) is None:
+            leaves += rates_of(self._replica.optimizer.param_groups)
         return [private.version(x) if torch.is_tensor(x) else x for x in leaves]
