@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from paramo.internal import Link
 from paramo.torch.data import receipts
-from paramo.torch.messages import say, warn
+from paramo.torch.messages import ADAPT, invalid, say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import step_count_name
 from paramo.torch.run.state import RunState
@@ -42,13 +42,18 @@ def find_dropped(model: BoundModel, present: Collection[str]) -> dict[str, str]:
     }
 
 
-def warn_of_dropped(model: BoundModel, dropped: dict[str, str]) -> None:
-    tables = ", ".join(f"{x} ({name})" for name, x in dropped.items())
+def report_dropped(
+    model: BoundModel, dropped: dict[str, str], refuses: bool
+) -> None:
+    """Warns of the result of `find_dropped`, or raises InvalidArgument."""
+    tables = ", ".join(f"{name} ({x})" for name, x in dropped.items())
+    problem = f"the cluster's {model.name!r} has no table for {tables}"
+    remedy = "restore the model from a snapshot or with `paramo model resume`"
+    if refuses:
+        raise invalid(problem, f"after a drop, {remedy}; or {ADAPT}")
     warn(
-        f"the cluster lacks the table(s) {tables} of model {model.name!r}, as "
-        "after a drop. They are new and untrained, while the rest of the model "
-        "resumes. To get them back, restore the model from a snapshot or with "
-        '`paramo model resume`. With existing="resume", such a start is refused'
+        f"{problem}, as after a drop. Each such table is new and untrained, "
+        f"while the rest of the model resumes. To get it back, {remedy}"
     )
 
 

@@ -292,7 +292,8 @@ def _report_dropped(
     present = {table["name"] for table in state.cluster.tables()}
     dropped = durability.find_dropped(model, present)
     if dropped and placement.is_trained():
-        durability.warn_of_dropped(model, dropped)
+        refuses = state.decision.plan.existing == "resume"
+        durability.report_dropped(model, dropped, refuses)
         state.decision.learn(dropped=tuple(dropped))
 
 
