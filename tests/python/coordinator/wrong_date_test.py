@@ -139,5 +139,7 @@ def test_a_schedule_outlasts_the_coordinators_wrong_date(calendar, tmp_path):
                 calendar.set(days * DAY)
                 await_finding(nodes, finding)
                 await_snapshot_of(value)
-            newest = nodes.cli("snapshot", "schedules")[0]["last_snapshot"]
-            assert newest in [snapshot.name for snapshot in store.list()]
+            # A run in progress may still delete all but the newest snapshot.
+            nodes.cli("snapshot", "unschedule", "auto")
+            client.restore(store.list()[-1].name, store.url, prefix="old.")
+            assert (client.table("old.t").pull(KEYS) == len(steps)).all()

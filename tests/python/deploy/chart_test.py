@@ -70,14 +70,15 @@ def test_the_disk_limit_and_automatic_recovery_are_off_unless_set():
         given = [x for x in arguments if x.startswith(f"--{flag}=")]
         shown = subprocess.check_output(
             [binary(f"paramo-{component}"), *given, "--show-config"], text=True)
-        return yaml.safe_load(shown)[flag]
+        lines = map(str.split, shown.splitlines())
+        return next(words[1] for words in lines if words[0] == flag)
 
     recovery = ("coordinator", "recover-after-power-loss")
     assert read("shards=16", "server", "disk-limit") == "unlimited"
-    assert read("shards=16", *recovery) is False
+    assert read("shards=16", *recovery) == "false"
     settings = "server.diskLimit=1.5Gi,coordinator.recoverAfterPowerLoss=true"
-    assert read(settings, "server", "disk-limit") == "1536MiB"
-    assert read(settings, *recovery) is True
+    assert read(settings, "server", "disk-limit") == f"{3 << 29}B"
+    assert read(settings, *recovery) == "true"
 
 
 def test_serving_groups_have_their_own_values_and_the_stores_credentials():

@@ -131,6 +131,7 @@ class StepServer : ServedShards<KeepingPort> {
     return std::make_unique<ReplicatedState>(ReplicatedState::Options{
         .shard = 0,
         .clock = clock_,
+        .calendar = calendar_,
         .counters = counters_,
         .rounds = rounds_,
         .round_memory = round_memory_,
