@@ -300,7 +300,7 @@ class JobTeam(Team):
                 "are ignored; load them before distribute instead"
             )
             return False
-        if self._member.policy == "bsp":
+        if self._member.policy == "bsp" and self._has_training_peer(count):
             warn(
                 f"only {count} of {workers} workers load or change weights in "
                 "this step. The change reaches all of them, and overwrites the "
@@ -329,6 +329,12 @@ class JobTeam(Team):
     def load_together(self) -> bool:
         has_all = _assigners.get(self._job, 0) >= self.size
         return has_all and self._member.policy == "bsp"
+
+    def _has_training_peer(self, assigners: int) -> bool:
+        """Returns False if the others have left without a further step."""
+        live = sum(x.is_live for x in self._member.sessions(fetch=True)[1])
+        pipelines = registry(self._cluster).pipelines
+        return assigners < live or any(x.dense.moved() for x in pipelines)
 
     def _end_empty_step(self) -> int:
         """Returns the number of workers that have announced one too."""

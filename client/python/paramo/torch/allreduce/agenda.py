@@ -10,6 +10,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from paramo.torch.run.changes import Change
+
 
 class Kind(enum.IntEnum):
     """Names what a member waits for. A round serves the highest of these."""
@@ -45,9 +47,10 @@ class Header(NamedTuple):
     steps: int
     joined_in: int  # the generation in which it first had the state
     clock: int  # of its job, if it has one
-    weight: float
+    weight: float  # for FINISH and the MEET of a save, a `Change`
     # Of its learning rates; for STEP, of its gradients; for IDLE, 1 + the epoch
-    # that it knows to be unfinished, or 0.
+    # that it knows to be unfinished, or 0; for FINISH, of its parameters, and 0
+    # only in earlier releases.
     checksum: int
     weights_checksum: int  # of a sample of its parameters
     # Of the bytes that it has for the round's body; for STEP, 1 if it sends its
@@ -111,6 +114,8 @@ class Agenda:
             ]
             if self.kind == Kind.IDLE:  # no step may come for a long time
                 self.behind += admitted
+            elif all(x.kind == Kind.FINISH and x.checksum for x in headers):
+                self._prefer_changes()
         elif admitted and all(header.is_first for header in asking):
             self.kind = Kind.ADMIT
             self.behind = admitted
@@ -166,6 +171,18 @@ class Agenda:
             for rank, x in enumerate(self.headers)
         ]
         return np.frombuffer(b"".join(rows), np.uint8).reshape(len(rows), -1)
+
+    def _prefer_changes(self) -> None:
+        """Finishes with the weights that a member has loaded or written since
+        the last step, and copies them to the members without changes."""
+        changes = {
+            rank: self.headers[rank].weight
+            for rank in self.ranks
+            if rank not in self.behind
+        }
+        self.root = max(changes, key=changes.__getitem__)
+        if changes[self.root] > Change.NONE:
+            self.behind += [x for x in changes if changes[x] <= Change.NONE]
 
     def _waiting_for(self, kind: Kind) -> list[int]:
         return [rank for rank, x in enumerate(self.headers) if x.kind == kind]

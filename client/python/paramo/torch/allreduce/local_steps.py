@@ -89,6 +89,7 @@ class LocalSteps:
                 else:
                     parameter.copy_(anchor)
         member.tally.note_step()
+        member.replica.last_step.note_state()
         self._taken = 0
         self._weight = 0.0
         self._is_open = False

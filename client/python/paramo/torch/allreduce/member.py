@@ -99,6 +99,10 @@ class Member:
         return self._rounds.has_released_member
 
     @property
+    def has_reported_divergence(self) -> bool:
+        return not self._checks_weights
+
+    @property
     def is_open(self) -> bool:
         return not self.group._closed
 

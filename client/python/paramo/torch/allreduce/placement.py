@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from torch import nn
+from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, InvalidArgument
@@ -25,11 +25,13 @@ from paramo.torch.allreduce.saves import Saves
 from paramo.torch.allreduce.startup import Startup
 from paramo.torch.allreduce.team import GroupTeam, join_group, own_rank
 from paramo.torch.allreduce.update import Update
+from paramo.torch.messages import changes_conflict, changes_overtaken, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
+from paramo.torch.run.changes import Change
 from paramo.torch.run.ending import Purpose
 from paramo.torch.run.module_hooks import WeakHook
 from paramo.torch.run.placement import Placement
@@ -127,6 +129,15 @@ class OnWorkers(Placement):
         self.update.watch_optimizers(cleanup)
         cleanup.callback(setattr, self._team, "is_open", False)
 
+    def before_step(self) -> None:
+        self.replica.last_step.before_step()
+
+    def note_load(self, tensors: Collection[Tensor]) -> None:
+        self.replica.last_step.before_load(tensors)
+
+    def withholds_changes(self) -> bool:
+        return self.replica.last_step.is_withheld()
+
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
             return True
@@ -143,14 +154,27 @@ class OnWorkers(Placement):
     @contextlib.contextmanager
     def saving(self, purpose: Purpose) -> Iterator[bool]:
         """Chooses the lowest rank that calls, while the others wait."""
-        if purpose is Purpose.CLOSE:  # one member saves within this round
-            self._team.perform(Request(Kind.FINISH))
-            self._member.is_leader = False
+        last_step = self.replica.last_step
+        change = last_step.change()
+        if purpose is Purpose.CLOSE:
+            self._finish(change)
             yield False
-        elif outcome := self._team.perform(Request(Kind.MEET)):
+        elif outcome := self._team.perform(Request(Kind.MEET, weight=change)):
+            agenda = outcome.agenda
+            is_root = agenda.rank == agenda.root
+            is_asked = purpose in (Purpose.CHECKPOINT, Purpose.PUBLISH)
             self._saves.residuals.save()
-            yield outcome.agenda.rank == outcome.agenda.root
+            if is_root and not is_asked:
+                self._saves.save_without_changes()
+            yield is_root and is_asked
             self._team.perform(Request(Kind.MEET))
+            if is_asked and change <= agenda.headers[agenda.root].weight:
+                last_step.note_saved()
+            elif is_asked and last_step.differs():
+                warn(
+                    f"the save has the dense layers of worker {agenda.root}, "
+                    "and not those that this worker has loaded or written"
+                )
         else:
             yield False
 
@@ -193,13 +217,40 @@ class OnWorkers(Placement):
         if is_stopping:
             self._member.tally.stops = False
             self._saves.iteration.settle()
-        self._team.end_period()
+        replica = self.replica
+        with contextlib.ExitStack() as stack:
+            if self._local and replica.last_step.differs():
+                # The outer step must not move the program's weights.
+                tensors = replica.state.tensors().values()
+                stack.enter_context(replica.last_step.restored(tensors))
+            self._team.end_period()
 
     @contextlib.contextmanager
     def after_error(self, error: BaseException) -> Iterator[None]:
         self._is_interrupted = isinstance(error, KeyboardInterrupt)
         self._saves.iteration.reopen_epoch()
         yield
+
+    def _finish(self, change: Change) -> None:
+        """Takes part in the round in which one member saves."""
+        member = self._member
+        checksum = self.replica.exact_checksum() if self._team.size > 1 else 0
+        request = Request(Kind.FINISH, weight=change, checksum=checksum or 1)
+        outcome = self._team.perform(request)
+        assert outcome is not None
+        member.is_leader = False
+        agenda = outcome.agenda
+        own = agenda.headers[agenda.rank]
+        root = agenda.headers[agenda.root]
+        has_tables = self._state.policy.has_tables
+        if not (own.weight and own.is_current) or own.steps < root.steps:
+            if change > Change.NONE:
+                warn(changes_overtaken(has_tables))
+        elif agenda.rank not in agenda.behind and own.checksum != root.checksum:
+            # A write through `data` may show only in the checksums.
+            is_news = root.checksum and not member.has_reported_divergence
+            if change > Change.NONE or (is_news and root.weight):
+                warn(changes_conflict(agenda.root, has_tables))
 
     def _can_draft(self) -> bool:
         return self._member.is_leader and self._saves.iteration.is_complete()

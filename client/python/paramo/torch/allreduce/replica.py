@@ -12,6 +12,7 @@ from torch import Tensor, nn
 from paramo.model_state import ModelState, assign
 from paramo.torch.allreduce import dormant
 from paramo.torch.allreduce.buckets import Buckets
+from paramo.torch.allreduce.last_step import LastStep
 from paramo.torch.data.position import Position
 from paramo.torch.messages import invalid
 from paramo.torch.model.extras import with_own_options
@@ -37,6 +38,7 @@ class Replica:
             are ahead of these during a step.
         earlier_buffers: those of `buffers` that this step has since changed.
         extras: further objects with `state_dict` and `load_state_dict`.
+        last_step: knows what the program has changed since.
         dormant: the moments of the groups that this run may yet add.
         buckets: have the state of the compression; set after joining.
     """
@@ -67,6 +69,7 @@ class Replica:
             if tensor not in self._positions
         }
         self.earlier_buffers: dict[str, Tensor] = {}
+        self.last_step = LastStep(self.parameters, run.pipeline.tables)
         for group in self.optimizer.param_groups:
             self.check_group(group)
 
@@ -113,19 +116,27 @@ class Replica:
         parameter = self.parameters[self.progress.steps % len(self.parameters)]
         return samples.checksum(self.anchors or [parameter])
 
+    def exact_checksum(self) -> int:
+        """Covers all bits of the parameters."""
+        sums = list(map(samples.exact_checksum, self.parameters))
+        return zlib.crc32(repr(sums).encode())
+
     def save(self, in_step: bool) -> list[bytes]:
         """Returns the encoded parts of `parts`."""
         return list(map(encode, self.parts(in_step)))
 
-    def parts(self, in_step: bool) -> list[Any]:
+    def parts(
+        self, in_step: bool, instead: Mapping[Tensor, Tensor] | None = None
+    ) -> list[Any]:
         """Returns the model, and what only training needs, without a copy.
 
-        `in_step` leaves out the forward pass's changes to the buffers.
+        Args:
+            in_step: leaves out the forward pass's changes to the buffers.
+            instead: values to take in place of these tensors' own.
         """
-        tensors = {
-            entry.name: self.tensors[entry.name].detach()
-            for entry in self.state.entries
-        }
+        held = {x.name: self.tensors[x.name] for x in self.state.entries}
+        instead = instead or {}
+        tensors = {k: instead.get(x, x).detach() for k, x in held.items()}
         with hiding_tables(self.optimizer) as optimizer:
             training: dict[str, Any] = {
                 "signature": self.signature(),
@@ -183,6 +194,7 @@ class Replica:
             self.buckets.arrange(self.buckets.trained())
             self.buckets.load_factors(training["factors"])
         self.progress.assign(Position(**training["progress"]))
+        self.last_step.note_state()
 
     def renewed(self, training: Any) -> Any:
         """Returns a save's training state as a new run takes it.

@@ -15,7 +15,7 @@ from paramo.torch.allreduce.residuals import Residuals
 from paramo.torch.allreduce.status import RunStatus
 from paramo.torch.data.position import Position
 from paramo.torch.data.stored import RECORD
-from paramo.torch.messages import warn
+from paramo.torch.messages import say, warn, warn_while_failing
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Check, Phase
 from paramo.torch.model.values import copy_state, decode, encode
@@ -147,6 +147,14 @@ class Saves:
         self._write(self._replica.parts(in_step=False), self.clock(), **run)
         self._periodic.note_saved()
 
+    @interrupts.protected()
+    def save_without_changes(self) -> None:
+        """Makes a save that the program has not asked for."""
+        self._writer.wait()
+        if parts := self._parts_of_last_step(in_step=False):
+            self._write(parts, self.clock())
+            self._periodic.note_saved()
+
     def save_last_residuals(self) -> None:
         """Saves the residuals of a worker that leaves between two steps."""
         try:
@@ -163,19 +171,24 @@ class Saves:
         """
         replica = self._replica
         self._writer.wait()
-        if not (
-            (is_leader or preemption.is_exiting())
-            # The tables have the step, so an older save would fit even less.
-            and self.iteration.complete(needs_extras=not self._has_tables)
-            and self._guard.allows()
-        ):
+        if not (is_leader or preemption.is_exiting()):
+            return
+        # The tables have the step, so an older save would fit even less.
+        if not self.iteration.complete(needs_extras=not self._has_tables):
+            say(
+                f"step {self._progress.steps} was not saved, because the run "
+                "has ended within an iteration. The cluster keeps its last save"
+            )
+            return
+        if not self._guard.allows():
             return
         replica.buffers.update(replica.earlier_buffers)
         try:
             stored = self._store.run().get("clock", 0)
             if stored < self._step_clock or stored == self._epoch_clock:
                 is_spare = not (preemption.is_exiting() or self._is_expected())
-                parts = replica.parts(shares_buffers)
+                if not (parts := self._parts_of_last_step(shares_buffers)):
+                    return
                 self._write(parts, self._step_clock, is_spare)
                 self._periodic.note_saved()
             if self._has_tables and self._label:  # the next run deletes the job
@@ -211,6 +224,17 @@ class Saves:
             )
         if phase is Phase.FINISHED and steps > self._progress.steps:
             raise self.status.refusal()
+
+    def _parts_of_last_step(self, in_step: bool) -> list[Any] | None:
+        """Warns if the program has overwritten them."""
+        if (values := self._replica.last_step.values()) is not None:
+            return self._replica.parts(in_step, values)
+        warn_while_failing(
+            f"step {self._progress.steps} was not saved, because the program "
+            "has since written other weights, which may be temporary. The "
+            "cluster keeps its last save; checkpoint() would store them"
+        )
+        return None
 
     def _is_expected(self) -> bool:
         """Returns whether the program has asked for saves."""

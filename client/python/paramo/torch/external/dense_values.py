@@ -13,6 +13,7 @@ from paramo.torch.messages import invalid
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import Parts
+from paramo.torch.run.changes import Change
 from paramo.torch.tensor import samples, sharded
 
 
@@ -41,8 +42,12 @@ class DenseValues:
                     values.put(name, tensor, whole)
 
     @torch.no_grad()
-    def save(self, step: int) -> None:
-        """All ranks call it, and one of each stage writes.
+    def save(self, step: int, change: Change) -> int | None:
+        """Stores the values of the first worker with the highest `change`. All
+        ranks call it, and one of each stage writes.
+
+        Returns:
+            That worker if its values conflict with this rank's, or else None.
 
         Raises:
             FailedPrecondition: a parameter is not finite.
@@ -50,20 +55,27 @@ class DenseValues:
         """
         ranks = self._team.ranks
         layout = self._team.layout
+        changes = ranks.gather(int(change))
+        by_worker = [max(changes[x] for x in own) for own in layout.workers]
+        index = by_worker.index(max(by_worker))
+        chosen = layout.workers[index]
+        writers = [min(set(stage) & set(chosen)) for stage in layout.stages]
         copies = {}
         sums = {}
         for name, tensor in self._tensors().items():
             whole = sharded.whole(tensor)
-            if isinstance(tensor, nn.Parameter) and not layout.index:
+            if isinstance(tensor, nn.Parameter):
                 is_finite = bool(whole.isfinite().all())
                 sums[name] = samples.checksum([whole]) if is_finite else None
-            if ranks.rank == layout.stage[0]:
+            if ranks.rank in writers:
                 copies[name] = values.Copy(whole.detach().cpu().clone(), (0, 0))
-        _check(ranks.gather(sums))
+        stored = _merge(ranks.gather(sums if ranks.rank in chosen else {}))
         write = functools.partial(self._model.values.write, copies, True)
-        for stage in layout.stages:
-            done = step if stage is layout.stages[-1] else None
-            ranks.run_on(stage[0], functools.partial(write, run={"step": done}))
+        for writer in writers:
+            done = step if writer == writers[-1] else None
+            ranks.run_on(writer, functools.partial(write, run={"step": done}))
+        is_replaced = change is Change.NONE and by_worker[index] > change
+        return None if is_replaced or sums.items() <= stored.items() else index
 
     def _tensors(self) -> dict[str, Tensor]:
         found = Parts(self._model.module).dense()
@@ -74,8 +86,8 @@ class DenseValues:
         }
 
 
-def _check(ranks: list[dict[str, int | None]]) -> None:
-    """Takes the checksums of each rank's parameters, or None for a NaN."""
+def _merge(ranks: list[dict[str, int | None]]) -> dict[str, int]:
+    """Checks the checksums of each rank's parameters. None stands for NaN."""
     seen: dict[str, int] = {}
     for name, checksum in (pair for sums in ranks for pair in sums.items()):
         if checksum is None:
@@ -91,3 +103,4 @@ def _check(ranks: list[dict[str, int | None]]) -> None:
                 "give each stage's layers the names that they have in the "
                 "whole model, and all ranks of a stage the same initial values",
             )
+    return seen

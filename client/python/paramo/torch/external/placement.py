@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from torch import Tensor
 from torch.optim import SGD
 
 from paramo._core import resumed_step
@@ -31,12 +32,13 @@ from paramo.torch.external.snapshots import Snapshots
 from paramo.torch.external.stopped_state import StoppedState
 from paramo.torch.external.team import RankTeam
 from paramo.torch.external.update import Update
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import changes_conflict, invalid, say, warn
 from paramo.torch.model import runs
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import launch
+from paramo.torch.run.changes import ChangeWatch
 from paramo.torch.run.ending import Purpose
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement
@@ -92,6 +94,7 @@ class External(Placement):
         state.model.foreign = layout.foreign_names()
         table_types.follow_fsdp(state.model.module)
         self._dense = DenseValues(state.model, self._team)
+        self._changes = ChangeWatch(state.model.parts.names)
         self._stopped = StoppedState(state, state.model, self._team)
         self._is_stopping = False
         # The program may catch `RunStopped` to save a checkpoint of its own.
@@ -235,6 +238,7 @@ class External(Placement):
             cleanup.enter_context(timing_fsdp(self._model.module, self._waits))
 
     def before_step(self) -> None:
+        self._changes.before_step()
         self.snapshots.keep_promises()
         schedule = self._schedule
         self._schedule = None
@@ -264,9 +268,19 @@ class External(Placement):
     def apply(self, step: Step) -> None:
         self.update.apply()
 
+    def count(self) -> None:
+        super().count()
+        self._changes.note_state()
+
+    def note_load(self, tensors: Collection[Tensor]) -> None:
+        self._changes.note_load()
+
     def can_save(self, purpose: Purpose) -> bool:
         """Refuses a snapshot, because that is not a call of all ranks."""
-        if purpose is Purpose.SNAPSHOT or not self._team.ranks.are_connected:
+        if purpose is Purpose.SNAPSHOT:
+            return False
+        if not self._team.ranks.are_connected:
+            self._report_unsaved("the process group is gone")
             return False
         self.settle()
         if purpose is Purpose.CLOSE:
@@ -275,7 +289,10 @@ class External(Placement):
             if not has_changed:  # another stage may have loaded weights
                 has_loaded = self._has_loaded_weights()
                 has_changed = bool(self._team.ranks.reduce([has_loaded])[0])
-            return has_changed and self._dense.size() <= CLOSE_BYTES_MAX
+            if has_changed and self._dense.size() > CLOSE_BYTES_MAX:
+                self._report_unsaved("above 1 GiB, they need checkpoint()")
+                return False
+            return has_changed
         return True
 
     @contextlib.contextmanager
@@ -284,10 +301,13 @@ class External(Placement):
         self._is_stopping = False
         if not (is_stopping or self._state.stop.has_saved):
             self._stopped.discard()
-        self._dense.save(self._state.progress.steps)
+        change = self._changes.change()
+        winner = self._dense.save(self._state.progress.steps, change)
         if is_stopping:
             self._stopped.save()
         yield self._team.is_leader
+        if winner is not None:
+            warn(changes_conflict(winner, has_tables=False))
 
     def save(self) -> None:
         pass
@@ -331,6 +351,11 @@ class External(Placement):
         self._pace.cursor.clear()
         self._state.progress.steps = steps
         self._state.progress.epoch = epoch
+
+    def _report_unsaved(self, cause: str) -> None:
+        if self._team.is_leader:
+            name = self._state.name
+            say(f"the dense layers of {name!r} were not stored: {cause}")
 
     def _has_loaded_weights(self) -> bool:
         weights = self._state.decision.plan.weights

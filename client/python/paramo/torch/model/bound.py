@@ -38,9 +38,11 @@ class BoundModel:
         trained: the parameters that open optimizers keep on the servers.
         foreign: the names of the entries that other pipeline stages have.
         may_finish: an optimizer has closed at what may be the run's end.
+        has_stepped: one that keeps dense layers on the servers has stepped.
     """
 
     may_finish = False
+    has_stepped = False
 
     def __init__(
         self, cluster: Cluster, name: str, module: nn.Module, dense: str
@@ -201,18 +203,28 @@ class BoundModel:
 
         self.store.write(entries=merge, dense=self.dense, **others)
 
-    def save(self, run: Mapping[str, Any], *, has_stepped: bool = True) -> None:
+    def save(
+        self,
+        run: Mapping[str, Any],
+        *,
+        has_stepped: bool = True,
+        withheld: Iterable[Tensor] = (),
+        check: Check | None = None,
+    ) -> None:
         """Saves the changed values that no optimizer trains, and `run`.
 
         Args:
             has_stepped: before that, parameters that need a gradient may still
                 get an optimizer, and are left out.
+            withheld: further tensors to leave out.
+            check: as for `ModelStore.write`.
         """
         self.writer.wait()
-        skipped = set(self.trained)
+        skipped = self.trained.union(withheld)
         if not has_stepped:
             skipped |= {p for p in self.parts.names if p.requires_grad}
-        self._store_values(self.values.copy(self.parts, skipped, True), run)
+        copies = self.values.copy(self.parts, skipped, True)
+        self._store_values(copies, run, check=check)
         if has_stepped:
             self._drop_outdated_values()
 
@@ -375,6 +387,7 @@ class BoundModel:
         copies: Iterable[tuple[str, values.Copy]],
         run: Mapping[str, Any],
         if_changed: bool = False,
+        check: Check | None = None,
     ) -> None:
         changed = self.values.changed(copies)
         records = {}
@@ -389,7 +402,7 @@ class BoundModel:
                 replaced.append(name)
             records[VALUE + name] = data
         if changed or not if_changed:
-            self.store.write(records, run=run)
+            self.store.write(records, run=run, check=check)
         for table, data in tensors.items():
             value = torch.atleast_1d(values.decode(data)).float()
             Link(self.cluster).open_tensor(table).assign({"": value})

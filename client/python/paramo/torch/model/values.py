@@ -136,6 +136,11 @@ class Values:
     def forget_loads(self) -> None:
         self._displaced.clear()
 
+    def forget_saved(self, names: Iterable[str]) -> None:
+        """Makes the next save write them, because a peer may have done so."""
+        for name in names:
+            self._saved.pop(name, None)
+
     def mark_saved(self, name: str, tensor: Tensor) -> None:
         if encoded := encode_tensor(tensor):
             self.mark_stored(name, encoded, _version(tensor))

@@ -212,11 +212,13 @@ class RunOptimizer(torch.optim.Optimizer):
     def checkpoint(self) -> None:
         """Saves the state that the workers hold. Call it between two steps.
 
-        With dense layers on the servers, that is the buffers, the frozen
-        parameters, the step and `state`. It saves nothing if they would not
-        belong to the cluster's other values: while dense parameters have
-        changes that only the next step uploads, and after the model has been
-        replaced or renamed.
+        With one worker, it also stores the weights that the program has loaded
+        or written since the last step. With several, it warns if the save lacks
+        those of this worker.
+
+        With dense layers on the servers, the state is the buffers, the frozen
+        parameters, the step and `state`. Once the model has been replaced or
+        renamed, it only prints a notice.
 
         Changed tensors of such a run are also saved at steps 1, 2, 4 and so on
         up to the first `checkpoint_steps`, and before this connection takes a
@@ -224,6 +226,9 @@ class RunOptimizer(torch.optim.Optimizer):
         are never saved: the worker goes back to its last finite ones. A
         scheduler that cannot catch up to a job's step is saved in the step
         after each change.
+
+        Raises:
+            FailedPrecondition: the state is not finite, and is not saved.
         """
         self._paramo_run.saver.checkpoint()
 
@@ -240,7 +245,9 @@ class RunOptimizer(torch.optim.Optimizer):
         """Makes the model's next version, of the step that has just ended.
 
         Any or all workers call it between two steps, and one of them publishes.
-        With dense="external", all ranks must call it.
+        With dense="external", all ranks must call it. The version has loaded
+        or written weights if `checkpoint` would store them.
+
         It returns once the contents are fixed, and they are written in the
         background. If they are not fixed within `timeout` seconds, the version
         is cancelled. `store` becomes the model's default store, and later calls
@@ -255,7 +262,8 @@ class RunOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: a malformed URL, metric, note or timeout.
             FailedPrecondition: the model has no store yet, or training has
-                made its state non-finite.
+                made its state non-finite, or one of several workers has changed
+                dense layers on the servers since the last step.
         """
         run = self._paramo_run
         state = self._paramo_run.state
@@ -286,6 +294,12 @@ class RunOptimizer(torch.optim.Optimizer):
     def close(self) -> None:
         """Saves, releases the name and leaves the job that `sync` joined.
 
+        If the worker has trained, it stores the weights that the program has
+        loaded or written since the last step, as a whole. One worker's load
+        suffices. If a peer has stepped since or still trains, or if the
+        workers' changes conflict, it warns and says what the cluster holds. In
+        a job, a worker with such changes waits up to 10 s for its peers.
+
         With dense layers on the workers, it waits until all have finished, and
         ends the run. All then have the final state. Later workers are refused.
 
@@ -300,7 +314,8 @@ class RunOptimizer(torch.optim.Optimizer):
         return self
 
     def __exit__(self, *error: Any) -> None:
-        """Calls `close`. An exception saves, but leaves the run unfinished."""
+        """Calls `close`. An exception saves only the last step, and leaves the
+        run unfinished."""
         self._paramo_run.end(reason_of(error[1]), error[1])
 
     def _paramo_adopt(self, run: Run[Any]) -> None:

@@ -49,10 +49,11 @@ class DistributedOptimizer(RunOptimizer):
     `TABLE.steps`; include that in a snapshot of selected tables. Gradient hooks
     see only the worker's own gradient.
 
-    Weights that the program modifies are uploaded at the next step, and a
-    loaded model with tables at once. With several workers, an upload takes one
-    extra step, and warns under BSP unless all of them do it. After `close`, a
-    load changes only the local model.
+    Dense weights that the program loads or writes are uploaded by the next step
+    or by `close`, and with one worker also by `checkpoint` and `publish`. A
+    load that includes tables is uploaded at once. With several workers, an
+    upload takes one extra step, and warns under BSP if a peer trains meanwhile.
+    After `close`, a load changes only the local model.
 
     Args:
         optimizer: supplies the rule, the moments and the shared `param_groups`.

@@ -17,6 +17,7 @@ class Purpose(enum.Enum):
     CHECKPOINT = enum.auto()
     PUBLISH = enum.auto()
     CLOSE = enum.auto()
+    AUTOMATIC = enum.auto()  # for a stop, an exit or `attach`
     SNAPSHOT = enum.auto()  # the peers may not know of the snapshot
 
 
@@ -58,12 +59,12 @@ class Ending(NamedTuple):
 # the program then gets.
 ENDINGS = {
     Reason.FINISH: Ending(Save.TOGETHER, finishes=True),
-    Reason.STOP: Ending(Save.TOGETHER, Purpose.CHECKPOINT, Release.NOTHING),
+    Reason.STOP: Ending(Save.TOGETHER, Purpose.AUTOMATIC, Release.NOTHING),
     Reason.ERROR: Ending(Save.ALONE, goes_back=True),
     Reason.OUTAGE: Ending(Save.NOTHING, goes_back=True),
     Reason.LEAVE: Ending(Save.NOTHING),
     Reason.DISCONNECT: Ending(
-        Save.ALONE, Purpose.CHECKPOINT, Release.PROCESS, goes_back=True
+        Save.ALONE, Purpose.AUTOMATIC, Release.PROCESS, goes_back=True
     ),
 }
 

@@ -30,6 +30,7 @@ class ModuleHooks:
         self._state = state
         self._placement = placement
         self._names = state.model.parts.names
+        self._tensors = state.model.parts.tensors
         self._loaded = set[str]()
         self._tables = state.pipeline.tables
         model = state.model.module
@@ -41,6 +42,13 @@ class ModuleHooks:
             own = nn.Module.named_parameters(module, recurse=False)
             if keys := {k: self._names[x] for k, x in own if x in self._names}:
                 hook = WeakHook(self._count_parameters, keys)
+                cleanup.enter_context(private.add_load_hook(module, hook))
+            prefix = f"{plain_names[path]}.".lstrip(".")
+            saved = (key for _, key in private.saved_tensors(module))
+            if keys := {
+                x: prefix + x for x in saved if prefix + x in self._tensors
+            }:
+                hook = WeakHook(self._note_tensors, keys)
                 cleanup.enter_context(private.add_load_hook(module, hook))
         if state.records_origin:
             hook = WeakHook(self._after_save)
@@ -73,6 +81,13 @@ class ModuleHooks:
         if self._state.decision.is_open:
             self._loaded.update(keys[x] for x in keys if prefix + x in state)
             self._state.decision.learn(loaded_parameters=len(self._loaded))
+
+    def _note_tensors(
+        self, keys: dict[str, str], state: Any, prefix: str, *_: Any
+    ) -> None:
+        found = (self._tensors[keys[x]] for x in keys if prefix + x in state)
+        if tensors := [x for x in found if x is not None]:
+            self._placement.note_load(tensors)
 
 
 class WeakHook:

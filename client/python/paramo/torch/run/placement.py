@@ -6,7 +6,7 @@ The defaults suit one worker whose dense layers stay in its process.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -168,6 +168,18 @@ class SavePlacement(_Part):
         """Writes the state, and returns once it is stored."""
         raise NotImplementedError
 
+    def store_changes(self, purpose: Purpose) -> str | None:
+        """Precedes a save that the program has asked for. Stores the loads and
+        writes since the last step, unless the save itself does so.
+
+        Returns a warning if it leaves them out.
+        """
+        return None
+
+    def withholds_changes(self) -> bool:
+        """Returns whether an automatic save would lack a load or a write."""
+        return False
+
     def can_save(self, purpose: Purpose) -> bool:
         """Returns whether this worker's state fits the cluster's values."""
         self._state.pipeline.steps.drain()
@@ -216,6 +228,9 @@ class SavePlacement(_Part):
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         """Loads the result of `state_dict`, on every worker."""
+
+    def note_load(self, tensors: Collection[Tensor]) -> None:
+        """Precedes the load of one module's dense parameters and buffers."""
 
     def join_load(self, load: ModelLoad) -> None:
         """Takes part in the load of a model that has tables."""

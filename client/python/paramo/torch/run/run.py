@@ -22,7 +22,7 @@ from paramo.torch.data.position import (
     Position,
     without_position,
 )
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid, say, warn, warn_while_failing
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
 from paramo.torch.model.parts import Parts
@@ -351,20 +351,30 @@ class Run(Generic[P]):
         if self.state.policy.has_tables and not self.state.cluster.closed:
             Link(self.state.cluster).settle()
         self.placement.flush(is_stopping=ending.release is Release.NOTHING)
-        self.saver.save_trained(ending.purpose)
+        if ending.finishes:
+            self.saver.close()
+        else:
+            self.saver.save_trained(ending.purpose)
 
     def _save_alone(self, ending: Ending, error: BaseException | None) -> None:
         """Goes back to the last step after an error, even if nothing is saved
         here, because `save_last` follows."""
         self.pipeline.steps.abandon()
-        with contextlib.ExitStack() as stack:
-            if error:
-                stack.enter_context(self.placement.after_error(error))
-            if ending.release is Release.EVERYTHING:
-                # The program must get the first error.
-                stack.enter_context(contextlib.suppress(ParamoError))
-            if ending.save is Save.ALONE:
+        with self.placement.after_error(error) if error else _AS_IS:
+            if ending.save is not Save.ALONE:
+                return
+            try:
                 self.saver.save_alone(ending.purpose)
+            except ParamoError as failed:
+                if ending.release is not Release.EVERYTHING:
+                    raise
+                # The program must get the first error.
+                say(f"step {self.state.progress.steps} was not saved: {failed}")
+        if not self.state.cluster.closed and self.placement.withholds_changes():
+            warn_while_failing(
+                "the run ends without close(), so the cluster does not get the "
+                "weights that this worker loaded or wrote after its last step"
+            )
 
     def _finish(self) -> None:
         """Marks the run as finished, if this is the model's last optimizer."""

@@ -38,22 +38,32 @@ class Saver:
         self._feed = feed
         self._thread = threading.get_ident()
 
-    def checkpoint(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
-        with self._state.timing.saving():
-            if self._prepare(purpose) and self._state.model:
-                with self.placement.saving(purpose) as is_chosen:
-                    if is_chosen:
-                        with interrupts.protected():
-                            self.placement.save()
+    def checkpoint(self) -> None:
+        """Stores the changes to the parameters of all the model's optimizers,
+        because the buffers belong to all of them."""
+        is_open = self in registry(self._state.cluster).savers
+        savers = self._savers() if is_open else []
+        warnings = [x._store_changes(Purpose.CHECKPOINT) for x in savers]
+        self._save(Purpose.CHECKPOINT)
+        for warning in filter(None, warnings):
+            warn(warning)
 
-    def save_trained(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
+    def close(self) -> None:
+        """Makes the last save of a run that the program has closed."""
+        is_connected = not self._state.cluster.closed
+        warning = self._store_changes(Purpose.CLOSE) if is_connected else None
+        self.save_trained(Purpose.CLOSE)
+        if warning:
+            warn(warning)
+
+    def save_trained(self, purpose: Purpose) -> None:
         """Saves, unless this process has only predicted."""
         state = self._state
         has_trained = state.pipeline.steps.count and not state.cluster.closed
         if state.model and (has_trained or state.policy.saves_together):
-            self.checkpoint(purpose)
+            self._save(purpose)
 
-    def save_alone(self, purpose: Purpose = Purpose.CHECKPOINT) -> None:
+    def save_alone(self, purpose: Purpose = Purpose.AUTOMATIC) -> None:
         """Saves if that needs no peer, as with dense layers on the servers."""
         if not self._state.policy.saves_together and self._state.guard.allows():
             self.save_trained(purpose)
@@ -91,9 +101,9 @@ class Saver:
         Link(model.cluster).settle()
         if self._state.records_origin:
             self._state.pipeline.tables.role.list_start()
-        others = registry(model.cluster).savers
-        savers = [x for x in others if x._state.model is model] or [self]
-        if not all(x._prepare(Purpose.PUBLISH) for x in savers):
+        savers = self._savers()
+        is_refused = any(x._store_changes(Purpose.PUBLISH) for x in savers)
+        if is_refused or not all(x._prepare(Purpose.PUBLISH) for x in savers):
             raise FailedPrecondition(
                 "this worker's parameters are not the cluster's: they were "
                 "changed after the last step, or the model was replaced",
@@ -110,10 +120,32 @@ class Saver:
             with self.placement.paused():
                 return model.publisher.start(request, timeout)
 
-    def _prepare(self, purpose: Purpose) -> bool:
+    def _savers(self) -> list[Saver]:
+        """Returns those of all the model's optimizers."""
+        model = self._state.model
+        others = registry(self._state.cluster).savers if model else ()
+        return [x for x in others if x._state.model is model] or [self]
+
+    def _store_changes(self, purpose: Purpose) -> str | None:
+        with self._state.timing.saving():
+            self._await_writer()
+            return self.placement.store_changes(purpose)
+
+    def _save(self, purpose: Purpose) -> None:
+        with self._state.timing.saving():
+            if self._prepare(purpose) and self._state.model:
+                with self.placement.saving(purpose) as is_chosen:
+                    if is_chosen:
+                        with interrupts.protected():
+                            self.placement.save()
+
+    def _await_writer(self) -> None:
         if model := self._state.model:
             with interrupts.protected():
                 model.writer.finish()
+
+    def _prepare(self, purpose: Purpose) -> bool:
+        self._await_writer()
         if self._state.periodic.every or purpose is not Purpose.CLOSE:
             if error := self._state.guard.error():
                 raise error

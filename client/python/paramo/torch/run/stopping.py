@@ -155,8 +155,12 @@ def _stop_at_next_forward(run: Run[Any]) -> None:
     assert model is not None
 
     def stop_now(*_: Any) -> None:
-        # A rank may evaluate alone, while its peers wait at a barrier.
-        if request.cause and (torch.is_grad_enabled() or not request.is_voted):
+        # A rank may evaluate alone, while its peers wait at a barrier. It may
+        # also evaluate an average of the weights, which must not be saved.
+        if request.cause and (
+            torch.is_grad_enabled()
+            or not (request.is_voted or run.placement.withholds_changes())
+        ):
             open_runs.note_training(run)
             stop(request.cause)
 

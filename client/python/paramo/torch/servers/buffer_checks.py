@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import zlib
 
 import torch
 from torch import Tensor, nn
@@ -14,6 +13,7 @@ from paramo.torch.messages import warn
 from paramo.torch.private import NormBase
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.tensor.samples import exact_checksum
 
 _COMPARED_STEP = 3
 _ADVICE = "call optimizer.broadcast(model) before evaluating or saving"
@@ -66,7 +66,7 @@ class BufferChecks:
         norms = (x for x in self._modules() if isinstance(x, NormBase))
         statistics = {buffer for x in norms for buffer in x.buffers()}
         return {
-            name: _checksum(x)
+            name: exact_checksum(x)
             for name in parts.buffers
             if type(x := parts.tensors.get(name)) is Tensor
             and not (x in statistics or x.is_meta or x.is_quantized)
@@ -94,8 +94,3 @@ class BufferChecks:
                     'or pass dense="allreduce" to share it in each step'
                 )
                 return
-
-
-def _checksum(tensor: Tensor) -> int:
-    flat = tensor.detach().cpu().contiguous().as_strided([tensor.numel()], [1])
-    return zlib.crc32(flat.view(torch.uint8).numpy().data)

@@ -40,6 +40,10 @@ class SteppedBuffers:
         for pairs in lists.values():
             private.foreach_copy(*map(list, zip(*pairs, strict=True)))
 
+    def others(self) -> list[Tensor]:
+        """Returns the model's dense tensors of which it has no copy."""
+        return [x for k, x in self._parts.dense() if k not in self._copies]
+
     @contextlib.contextmanager
     def at_last_step(self) -> Iterator[None]:
         """Gives the model those values within the block."""

@@ -308,6 +308,18 @@ class DenseSet:
         self._upload_load(loaded, LOAD_SEED if has_weights else MOMENTS_SEED)
         self._report_upload()
 
+    def overwrite(
+        self, remotes: Iterable[RemoteParameter], is_load: bool
+    ) -> None:
+        """Uploads these weights without waiting for the peers."""
+        changed: Changed = [(remote, None) for remote in remotes]
+        self.was_loaded = False
+        if is_load:
+            self._upload_load(changed, LOAD_SEED)
+        else:
+            _assign_changed(changed)
+        self._report_upload()
+
     def _upload_load(self, changed: Changed, seed: int) -> None:
         """The mark of one tensor stands for all dense layers."""
         first = min(remote.name for remote in self.remotes.values())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -14,9 +14,10 @@ from paramo.cluster import Cluster
 from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.rules import Rule, Sync
-from paramo.torch.messages import invalid, warn
+from paramo.torch.messages import invalid, say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
+from paramo.torch.model.writer import Superseded
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
@@ -28,6 +29,7 @@ from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.servers.dense_set import DenseSet
+from paramo.torch.servers.late_changes import LateChanges
 from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.pace import JobPace
 from paramo.torch.servers.publishing import StepClaim
@@ -41,6 +43,16 @@ from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.team import await_process_group, labelled_jobs
 from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual
+
+_NEEDS_ONE_WORKER = (
+    "with several workers, checkpoint() does not store the weights that were "
+    "loaded or written after the last step. The cluster holds that step, until "
+    "the next step or close() stores them"
+)
+_UNTRAINED = (
+    "this worker has taken no step, so close() does not store the weights that "
+    "it has loaded"
+)
 
 
 class OnServers(Placement):
@@ -61,6 +73,7 @@ class OnServers(Placement):
         self._startup = Startup(state, dense)
         self._saves = Saves(state, dense.naming.is_first)
         self._checks = StepChecks(state, dense)
+        self._changes = LateChanges(state, dense)
         self._residuals = state.model and Residuals(state.model, dense)
         self._claim = state.model and StepClaim(state.model)
         self._pace: JobPace | None = None
@@ -186,6 +199,7 @@ class OnServers(Placement):
     def begin(self, cleanup: contextlib.ExitStack) -> None:
         state = self._state
         state.pipeline.tables.before_prediction = self._checks.before_prediction
+        self._changes.begin()
         if state.model:
             state.model.store.pin()
             registry(state.cluster).models.add(state.model)
@@ -203,6 +217,7 @@ class OnServers(Placement):
         startup.before_step()
         tables.bind()
         is_valid = self.dense.upload_changes()
+        self._changes.forget()
         self.dense.write_check.check_step()
         self._checks.before_step(tables, is_first)
         if is_first and self._residuals:
@@ -218,24 +233,42 @@ class OnServers(Placement):
     def count(self) -> None:
         super().count()
         self._is_in_flight = False
+        if self._state.model:
+            self._state.model.has_stepped = True
         self._saves.after_step()
         if self._pace:
             self._pace.after_step()
 
-    def can_save(self, purpose: Purpose) -> bool:
-        pipeline = self._state.pipeline
-        dense = self.dense
-        pipeline.steps.drain()
-        if purpose is Purpose.PUBLISH and self.team.rank is None:
+    def store_changes(self, purpose: Purpose) -> str | None:
+        changes = self._changes
+        self._state.pipeline.steps.drain()
+        if purpose is Purpose.CLOSE:
+            return self._store_at_close()
+        if self.team.rank is not None:
+            return _NEEDS_ONE_WORKER if changes.are_withheld() else None
+        exist = changes.exist()
+        if exist and (error := changes.error() or self._state.guard.error()):
+            raise error
+        if (exist or purpose is Purpose.PUBLISH) and self._has_own_tables():
             self._startup.settle()
-            pipeline.tables.bind()
-            dense.upload_changes()
-        tables = filter(None, (x.table for x in pipeline.tables.groups()))
-        own = [x.info for x in dense.remotes.values()]
-        own += [table._core.info for table in tables]
-        ids = {x["name"]: x["id"] for x in self._state.cluster.tables()}
-        is_same = all(ids.get(info["name"]) == info["id"] for info in own)
-        return is_same and not dense.modified()
+            self._state.pipeline.tables.bind()
+            changes.upload()
+        return None
+
+    def withholds_changes(self) -> bool:
+        return self._has_trained() and self._changes.are_withheld()
+
+    def can_save(self, purpose: Purpose) -> bool:
+        self._state.pipeline.steps.drain()
+        if not self._has_own_tables():
+            if purpose not in (Purpose.PUBLISH, Purpose.SNAPSHOT):
+                say(
+                    f"step {self._state.progress.steps} was not saved, because "
+                    f"{self._state.name!r} was renamed, restored or deleted"
+                )
+            return False
+        has_last_step = purpose is not Purpose.PUBLISH and self._has_trained()
+        return has_last_step or not self._changes.are_withheld()
 
     @contextlib.contextmanager
     def saving(self, purpose: Purpose) -> Iterator[bool]:
@@ -248,9 +281,17 @@ class OnServers(Placement):
             self._residuals.store()
 
     def save(self) -> None:
-        if self._saves.buffers:
-            self._saves.buffers.remember()
-        self._saves.save()
+        """Saves what belongs to the dense parameters on the servers."""
+        buffers = self._saves.buffers
+        assert buffers is not None
+        with contextlib.suppress(Superseded):
+            check = self._changes.check_of_save()
+            if self._changes.are_withheld():
+                with buffers.at_last_step():
+                    self._saves.save(check, buffers.others())
+            else:
+                buffers.remember()
+                self._saves.save(check)
 
     def blocks(self, cluster: Cluster) -> bool:
         is_alone = self._job is not None and self.team.size == 1
@@ -263,6 +304,9 @@ class OnServers(Placement):
         with self._state.timing.waiting():
             parts = self._meeting.gather((values, weight))
         return weighted_mean(parts, values)
+
+    def note_load(self, tensors: Collection[Tensor]) -> None:
+        self._changes.before_load(tensors)
 
     def join_load(self, load: ModelLoad) -> None:
         self.dense.was_loaded = True
@@ -297,8 +341,10 @@ class OnServers(Placement):
         if any(rows.was_loaded for rows in tables):
             self._startup.settle()
         if sum(rows.take_load() for rows in tables):
-            if self.dense.upload_changes() and self._saves.is_chosen():
-                self.save()
+            if self.dense.upload_changes():
+                self._changes.after_upload()
+                if self._saves.is_chosen():
+                    self.save()
 
     def average_gradients(self, examples: int) -> None:
         dense = self.dense.parameters()
@@ -362,6 +408,45 @@ class OnServers(Placement):
                 "without model=, a worker that rejoins a job keeps its own "
                 "frozen parameters; pass model= or use a fixed seed"
             )
+
+    def _store_at_close(self) -> str | None:
+        changes = self._changes
+        if not self._has_trained():
+            if changes.has_load and changes.are_withheld():
+                say(_UNTRAINED)
+            return None
+        if not changes.exist():
+            return changes.describe_later_steps()
+        if not (self.dense.remotes and self._has_own_tables()):
+            return None
+        if error := changes.error():
+            return error.message
+        if self._state.guard.error():  # the save reports it
+            return None
+        return changes.store_at_close(self._save_whole)
+
+    def _save_whole(self) -> None:
+        if model := self._state.model:
+            parts = model.parts
+            has_peers = self.team.size > 1
+            model.values.forget_saved(
+                parts.tensors if has_peers else parts.buffers
+            )
+            self.save()
+
+    def _has_trained(self) -> bool:
+        model = self._state.model
+        has_stepped = model is not None and model.has_stepped
+        return has_stepped or self._state.pipeline.steps.count > 0
+
+    def _has_own_tables(self) -> bool:
+        """Returns False once the model was renamed, restored or deleted."""
+        groups = self._state.pipeline.tables.groups()
+        tables = filter(None, (x.table for x in groups))
+        own = [x.info for x in self.dense.remotes.values()]
+        own += [table._core.info for table in tables]
+        ids = {x["name"]: x["id"] for x in self._state.cluster.tables()}
+        return all(ids.get(info["name"]) == info["id"] for info in own)
 
 
 def untrained(module: nn.Module) -> list[Tensor]:

@@ -4,8 +4,10 @@ layers are on the servers."""
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
+
+from torch import Tensor
 
 from paramo._core import fault_point, resumed_step
 from paramo.internal import Link
@@ -165,7 +167,8 @@ class Saves:
         return bool(leader and leader.is_chosen(steps, is_periodic))
 
     @interrupts.protected()
-    def save(self) -> None:
+    def save(self, check: Check, withheld: Iterable[Tensor] = ()) -> None:
+        """Takes the arguments of `BoundModel.save`."""
         assert self._model is not None
         self._model.writer.wait()
         self.statistics.check()
@@ -173,7 +176,7 @@ class Saves:
         if not self._guard.allows():
             return
         fault_point("run.save.writing")
-        self._model.save(self._run())
+        self._model.save(self._run(), withheld=withheld, check=check)
         fault_point("run.save.written")
         self.save_extras()
         self._periodic.note_saved()

@@ -18,6 +18,17 @@ def checksum(tensors: Iterable[Tensor]) -> int:
     return zlib.crc32(b"".join(_read([_sample(x) for x in tensors])))
 
 
+def exact_checksum(tensor: Tensor) -> int:
+    """Returns a CRC of all bits of a dense tensor."""
+    flat = tensor.detach().cpu().contiguous().as_strided([tensor.numel()], [1])
+    return zlib.crc32(flat.view(torch.uint8).numpy().data)
+
+
+def take(tensor: Tensor) -> Tensor:
+    """Returns a copy of about 256 of the values, on the tensor's device."""
+    return _sample(tensor).clone()
+
+
 class GradientWatch:
     """Reveals a change to a gradient after the backward pass.
 
