@@ -23,11 +23,14 @@ def put_back(nodes, name):
 
 
 def create_conflict(nodes):
-    """Server 1 serves 1 + 1 pushes, and server 2 has 1 + 3."""
+    """Server 1 serves 1 + 1 pushes, and server 2 has 1 + 3.
+
+    With a weaker table, the copy of a running server would not serve at all.
+    """
     nodes.failure_timeout = PATIENT
     nodes.create()
     with paramo.connect(nodes.address, deadline=60) as client:
-        table = open_table(client, "rows")
+        table = open_table(client, "rows", durability="synced")
         table.push(KEYS, ONES)
         nodes.kill_coordinator()  # so it never learns of the next pushes
         first = nodes.processes["server-1"]
@@ -44,7 +47,7 @@ def create_conflict(nodes):
         nodes.failure_timeout = FAILOVER
         nodes.start_coordinator()
     nodes.start_servers("server-1")
-    nodes.push("rows")
+    nodes.push("rows", durability="synced")
     nodes.kill_coordinator()
     nodes.failure_timeout = PATIENT
     nodes.start()
