@@ -1,5 +1,6 @@
 """A cluster on simulated hosts, and the ways in which such a host fails."""
 
+import collections
 import contextlib
 import enum
 import shutil
@@ -32,6 +33,7 @@ class HostCluster(RecoveryCluster):
     def __init__(self, root, calendar_library, *, servers, file_system):
         super().__init__(root, servers=servers)
         self.flags = SERVER_FLAGS
+        self._offsets = collections.Counter()  # of the hosts' dates, in seconds
         with contextlib.ExitStack() as stack:
             self.hosts = {
                 name: stack.enter_context(
@@ -49,6 +51,9 @@ class HostCluster(RecoveryCluster):
                                   *flags]
         super().create()
         self.wait_until_in_sync()
+
+    def start_coordinator(self, *flags):
+        super().start_coordinator(*self.coordinator_flags, *flags)
 
     def copy_directory(self, name):
         """Takes the copy to which Harm.OLDER and Harm.RESTORED go back."""
@@ -73,9 +78,21 @@ class HostCluster(RecoveryCluster):
             elif harm >= Harm.OLDER:
                 self._put_back(name, is_marked=harm == Harm.RESTORED)
 
-    def stop_coordinator(self):
-        self.processes["coordinator"].terminate()
-        assert self.processes.pop("coordinator").wait(TIMEOUT) == 0
+    def terminate(self, name):
+        self.processes[name].terminate()
+        assert self.processes[name].wait(TIMEOUT) == 0
+        del self.processes[name]
+
+    def set_date(self, name, offset):
+        """Restarts the process for a step back, which stops gRPC's timers."""
+        restarts = offset < self._offsets[name] and name in self.processes
+        if restarts:
+            self.terminate(name)
+        self._offsets[name] = offset
+        self.hosts[name].calendar.set(offset)
+        if restarts:
+            self.start()
+            self.wait_until_in_sync()
 
     def await_server(self, name):
         """Returns whether the server was refused until its copy was marked.
@@ -131,8 +148,7 @@ class HostCluster(RecoveryCluster):
     def _start(self, name, command):
         if name not in self.processes:
             self._keep_output(name)
-        flags = self.coordinator_flags if name == "coordinator" else []
-        super()._start(name, [*self.hosts[name].wrapper, *command, *flags])
+        super()._start(name, [*self.hosts[name].wrapper, *command])
 
     def _keep_output(self, name):
         """The cause of a failure is often in the log of an earlier run."""

@@ -87,6 +87,8 @@ class Trial(contextlib.ExitStack):
 
     def _prepare(self, fault):
         """Leaves some pushes flushed, some written back and some in memory."""
+        if fault.wrong_date and fault.wrong_date[0] not in fault.harms:
+            self.cluster.set_date(*fault.wrong_date)
         self._push_some()
         is_flushed = self.random.random() < 0.5
         if is_flushed:
@@ -129,13 +131,12 @@ class Trial(contextlib.ExitStack):
         if fault.harms:
             self.cluster.strike(fault.harms)
         at_risk = {ledger.name: ledger.at_risk() for ledger in self.ledgers}
-        if fault.wrong_date:
-            name, offset = fault.wrong_date
-            self.cluster.hosts[name].calendar.set(offset)
+        if fault.wrong_date and fault.wrong_date[0] in fault.harms:
+            self.cluster.set_date(*fault.wrong_date)
         self._start_pushes(1)
         # Only an orderly stop stores the latest positions.
         if Harm.OLDER in fault.harms.values() and self.random.random() < 0.3:
-            self.cluster.stop_coordinator()
+            self.cluster.terminate("coordinator")
         self.cluster.start_coordinator()
         return at_risk
 
@@ -193,7 +194,7 @@ class Trial(contextlib.ExitStack):
                 self.cluster.lead(shard, name)
         self._push_some()
         self.background.finish("trimming")
-        self.cluster.hosts[name].calendar.set(0)
+        self.cluster.set_date(name, 0)
         wait_until(lambda: not names_outlier(), CLI_PERIOD)
         self.background.finish("trimming")
 
