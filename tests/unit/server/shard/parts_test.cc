@@ -9,6 +9,8 @@ namespace {
 
 class ShardPartsTest : public ::testing::Test {
  protected:
+  FakeClock clock_;
+  Calendar calendar_{clock_};
   MetricsRegistry metrics_;
   ShardCounters counters_{metrics_};
 };

@@ -111,7 +111,6 @@ class TransferFixture : public StateFixture, private ReplicaListener {
   CheckpointTransfer transfer_{
       {.shard = 2,
        .clock = clock_,
-       .calendar = calendar_,
        .port = port_,
        .state = state_,
        .flush = flush_,
