@@ -8,12 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
+from life_changes import ChangeActions
 from life_model import (
     FREEZABLE,
     USERS,
     Net,
     Oracle,
     assert_same,
+    attached_values,
     batch_of,
     build,
     optimizer_of,
@@ -47,7 +49,9 @@ class Worker:
 class Machine:
     """At most one model is open for training at a time."""
 
-    def __init__(self, address, store, seed, placement, prefetch, workers):
+    def __init__(
+        self, address, store, reader, seed, placement, prefetch, workers
+    ):
         self.address, self.store = address, store
         self.random, self.root = random.Random(seed), f"m{seed}"
         self.placement, self.prefetch, self.size = placement, prefetch, workers
@@ -57,6 +61,7 @@ class Machine:
         self.name, self.workers, self.log, self.names = None, [], [], 0
         self.versions, self.runs = VersionActions(self), RunActions(self)
         self.sharing, self.rows_store = SharingActions(self), None
+        self.changes = ChangeActions(self, reader)
 
     def run(self, actions, first=(), labels=(None, "first")):
         """Takes the actions named in `first`, and then random ones. The first
@@ -66,7 +71,7 @@ class Machine:
             for wanted in [*first, *[None] * actions]:
                 own = self.open_actions if self.name else self.idle_actions
                 choices = own() + self.versions.choices() + self.runs.choices()
-                choices += self.sharing.choices()
+                choices += self.sharing.choices() + self.changes.choices()
                 action = self.random.choice(
                     [x for x in choices if wanted in (None, x.__name__)]
                 )
@@ -124,13 +129,8 @@ class Machine:
         return model, paramo.torch.attach(model, name, self.admin)
 
     def check_served(self, name, served):
-        """`attach` has no hashed keys, so those rows come from the table."""
         oracle, shown = self.oracles[name], self.admin.models.show(name)
-        found = served[0].values()
-        if oracle.placement != "replicate":
-            table = self.admin.table(shown["entries"]["users.weight"]["table"])
-            rows = table.pull(USERS.numpy().view("uint64"))
-            found["users.weight"] = torch.from_numpy(rows)
+        found = attached_values(self.admin, name, served[0])
         assert_same(found, oracle.model.values(), f"attached to {name}")
         assert shown["step"] == oracle.steps
 

@@ -2,6 +2,7 @@
 
 import copy
 import dataclasses
+import warnings
 
 import torch
 from torch import nn
@@ -156,6 +157,24 @@ class Oracle:
         own.data.copy_(shared.data)
         if moments := other.optimizer.state.get(shared):
             self.optimizer.state[own] = copy.deepcopy(moments)
+
+
+def attached_values(cluster, name, model):
+    """`attach` has no hashed keys, so those rows come from their table."""
+    found = model.values()
+    entry = cluster.models.show(name)["entries"]["users.weight"]
+    if entry["placement"] == "table":
+        rows = cluster.table(entry["table"]).pull(USERS.numpy().view("uint64"))
+        found["users.weight"] = torch.from_numpy(rows)
+    return found
+
+
+def stored_values(address, name):
+    model = Net(0)
+    with paramo.connect(address) as cluster, warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".*so it keeps the program's values")
+        with paramo.torch.attach(model, name, cluster):
+            return attached_values(cluster, name, model)
 
 
 def build(cluster, oracle, seed, snapshots=None):

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from support import young_cluster
 from support.local_cluster import PatientCluster
+from support.rank_pool import RankPool
 from support.waiting import wait_until
 
 import paramo
@@ -64,16 +65,31 @@ def client(address):
         yield client
 
 
+@pytest.fixture(scope="module")
+def reader(tmp_path_factory):
+    pool = RankPool(tmp_path_factory.mktemp("reader"), "life_model")
+    yield pool
+    pool.close()
+
+
+@pytest.fixture
+def make_machine(address, tmp_path, reader):
+    def make(seed, *setting):
+        return Machine(address, tmp_path / str(seed), reader, seed, *setting)
+
+    return make
+
+
 @EXPECTED_WARNINGS
 @pytest.mark.soak
 @pytest.mark.parametrize("setting", SETTINGS, ids=str)
-def test_sequences_of_actions_match_pytorch(address, tmp_path, setting):
-    Machine(address, tmp_path, SETTINGS.index(setting), *setting).run(11)
+def test_sequences_of_actions_match_pytorch(make_machine, setting):
+    make_machine(SETTINGS.index(setting), *setting).run(11)
 
 
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("placement", PLACEMENTS)
-def test_runs_and_served_versions_match_pytorch(address, tmp_path, placement):
+def test_runs_and_served_versions_match_pytorch(make_machine, placement):
     """Two workers; all runs but the first have labels."""
     after_nan = "resume" * (placement == "replicate")
     actions = f"""
@@ -82,24 +98,25 @@ def test_runs_and_served_versions_match_pytorch(address, tmp_path, placement):
         fail resume train close retry switch_saves
         reset switch_prefetch nan_batch {after_nan} interrupt
         resume serve abandon
-        resume publish promote kill rollback resume_version resume train close
+        resume publish promote kill rollback resume_version resume
+        change_and_train change_and_close
     """
     seed = 100 + PLACEMENTS.index(placement)
-    machine = Machine(address, tmp_path, seed, placement, False, 2)
+    machine = make_machine(seed, placement, False, 2)
     machine.run(0, actions.split(), labels=[None])
 
 
 @EXPECTED_WARNINGS
 @pytest.mark.parametrize("placement", PLACEMENTS)
-def test_changes_and_copies_match_pytorch(address, tmp_path, placement):
+def test_changes_and_copies_match_pytorch(make_machine, placement):
     """One worker, whose runs have no labels."""
     actions = """
         train attach switch_prefetch train refresh snapshot abandon switch_saves
         adapt train kill resume_other_model roll_back rename
-        resume train copy close restore
+        resume change_and_save copy change_and_close restore
     """
     seed = 200 + PLACEMENTS.index(placement)
-    machine = Machine(address, tmp_path, seed, placement, False, 1)
+    machine = make_machine(seed, placement, False, 1)
     machine.run(0, actions.split(), labels=[None])
 
 
@@ -108,7 +125,7 @@ def test_changes_and_copies_match_pytorch(address, tmp_path, placement):
     ("placement", "workers"), [("servers", 1), ("hybrid", 2)]
 )
 def test_shared_tables_and_checkpoints_match_pytorch(
-    address, tmp_path, placement, workers
+    make_machine, placement, workers
 ):
     actions = """
         train snapshot close share save train evaluate_checkpoint close
@@ -116,19 +133,17 @@ def test_shared_tables_and_checkpoints_match_pytorch(
         evaluate_checkpoint undo train close share train save load train close
         share train close reset train close share train close adapt train
     """
-    machine = Machine(
-        address, tmp_path, 300 + workers, placement, False, workers
-    )
+    machine = make_machine(300 + workers, placement, False, workers)
     machine.run(0, actions.split(), labels=["first"])
 
 
 @EXPECTED_WARNINGS
-def soak_sequences_of_actions_match_pytorch(address, tmp_path):
+def soak_sequences_of_actions_match_pytorch(make_machine):
     end = time.monotonic() + float(os.environ.get("PARAMO_SOAK_SECONDS", 1800))
     first = first_seed()
     for seed in itertools.count(first):
         setting = SETTINGS[seed % len(SETTINGS)]
-        Machine(address, tmp_path / str(seed), seed, *setting).run(actions=50)
+        make_machine(seed, *setting).run(actions=50)
         if time.monotonic() > end:
             break
     print(f"{seed - first + 1} sequences of 50 actions")
