@@ -1,15 +1,21 @@
 // Destroys futures, arrays and handles in random orders that docs/train/cpp.md
 // allows. Arrays are overwritten before they are freed, so a late read shows in
 // the rows. deploy/dev/sanitize also finds late writes and leaks.
+#include <signal.h>
+
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <array>
 #include <atomic>
 #include <cstdio>
+#include <memory_resource>
 #include <random>
+#include <span>
 #include <stdexcept>
 #include <thread>
 
+#include "absl/types/span.h"
 #include "tests/integration/client/counting_client.h"
 
 namespace paramo {
@@ -138,6 +144,64 @@ TEST(ClientLifetimeTest, EveryAllowedOrderAppliesEachPushOnce) {
         << " of " << pushes << " in round " << round << "\n"
         << client.log();
   }
+}
+
+TEST(ClientLifetimeTest, AnInputTakesOverAVectorWithoutACopy) {
+  std::vector<float> values = {1, 2};
+  const float* const address = values.data();
+  const InputSpan<float> input(std::move(values));
+  EXPECT_EQ(input.data(), address);
+  EXPECT_NE(input.owner(), nullptr);
+}
+
+TEST(ClientLifetimeTest, AnInputBorrowsNamedArraysAndStandardViews) {
+  const std::vector<float> values = {1, 2};
+  const absl::Span<const float> named = values;
+  for (const InputSpan<float>& input :
+       {InputSpan<float>(values), InputSpan<float>(named),
+        InputSpan<float>(std::span(values))}) {
+    EXPECT_EQ(input.data(), values.data());
+    EXPECT_EQ(input.owner(), nullptr);
+  }
+}
+
+TEST(ClientLifetimeTest, AnInputCopiesOtherTemporaries) {
+  // Like the absl::Span of Debian 12, it does not declare that it is a view.
+  struct View {
+    const float* begin() const { return first; }
+    const float* end() const { return first + 2; }
+    const float* first;
+  };
+  std::array<float, 2> values = {1, 2};
+  std::array<float, 16> memory = {};
+  std::pmr::monotonic_buffer_resource arena(memory.data(), sizeof(memory));
+  const InputSpan<float> inputs[] = {View{values.data()},
+                                     std::pmr::vector<float>({1, 2}, &arena),
+                                     std::array<float, 2>{1, 2}};
+  values.fill(0);
+  memory.fill(0);
+  for (const InputSpan<float>& input : inputs) {
+    EXPECT_EQ(std::vector(input.begin(), input.end()),
+              std::vector<float>({1, 2}));
+  }
+}
+
+TEST(ClientLifetimeTest, ADroppedPushOfATemporaryAbslSpanKeepsItsGradient) {
+  test::TestCluster servers({.servers = 1, .shards = 4});
+  const CountingClient client(servers);
+  // The client sends only some of the pushes before the first response.
+  constexpr int kPushes = 2000;
+  servers.Signal(0, SIGSTOP);
+  {
+    const BorrowedArrays arrays;
+    for (int push = 0; push < kPushes; ++push) {
+      const auto dropped = client.table.PushAsync(
+          absl::MakeConstSpan(arrays.keys), absl::MakeConstSpan(arrays.grads));
+    }
+  }
+  servers.Signal(0, SIGCONT);
+  ASSERT_TRUE(client.cluster->Flush().ok());
+  EXPECT_EQ(client.Pull(), CountingClient::Rows(kPushes));
 }
 
 TEST(ClientLifetimeTest, TheClusterMayBeDestroyedWhileThreadsUseItsTable) {

@@ -113,6 +113,25 @@ TEST(ReplyTest, FailedPullsLeaveTheirSpaceOut) {
   EXPECT_TRUE(CheckCrc(view->rope, view->pull[1]).ok());
 }
 
+TEST(ReplyTest, AFullQuotaIsAFieldWhateverTheMessageSays) {
+  for (const std::string message : {"", "other words"}) {
+    ReplyWriter writer;
+    writer.Begin(9, 0, 2, std::vector<size_t>{});
+    std::vector<SectionReply> push = {Failed(8, message), Failed(8, message)};
+    push[0].header.is_quota_full = true;
+    const std::string bytes = Bytes(writer.Take(absl::MakeSpan(push), {}));
+    v1::Reply proto;
+    ASSERT_TRUE(proto.ParseFromString(bytes));
+    EXPECT_EQ(proto.SerializeAsString(), bytes);
+    EXPECT_TRUE(proto.push(0).is_quota_full());
+
+    auto view = ParseReply(Rope::FromString(bytes));
+    ASSERT_TRUE(view.ok());
+    EXPECT_TRUE(view->push[0].header.is_quota_full);
+    EXPECT_FALSE(view->push[1].header.is_quota_full);
+  }
+}
+
 TEST(ReplyTest, DamagedRowsAreFound) {
   ReplyWriter writer;
   writer.Begin(1, 0, 0, std::vector<size_t>{64});
