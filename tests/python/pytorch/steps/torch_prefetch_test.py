@@ -188,6 +188,22 @@ def test_mispredicted_rows_are_no_longer_pulled(client, name, capsys):
     assert routed[-1] - routed[-4] == sum(len(x) for (x,) in data[-4:-1])
 
 
+def test_mispredicted_tables_share_one_warning(client, name):
+    model = tables(3)
+    with (
+        distributed(model, client, name) as optimizer,
+        pytest.warns(remote.DifferenceWarning, match="predict") as caught,
+    ):
+        train(
+            client,
+            optimizer,
+            optimizer.prefetch(ragged(12, 1)),
+            lambda ids: [table(ids[0] * 7 % ROWS) for table in model],
+        )
+    [warning] = caught
+    assert all(x._rows[""].name in str(warning.message) for x in model)
+
+
 def test_rows_that_every_step_changes_are_not_pulled_early(client, name):
     """A batch has 10 new rows of table 0. It repeats 5 rows of table 1 until
     step 20, and then has 5 new ones."""
