@@ -79,7 +79,7 @@ class Target:
         """Returns an empty table with this one's initial rows."""
         keys = (x for x in ("init", "seed", "storage") if x in self.options)
         dim = self._spec.dim
-        options = {x: self.options[x] for x in keys}
+        options: dict[str, Any] = {x: self.options[x] for x in keys}
         if self.is_synced:
             options["durability"] = "synced"
         name = self.helper_name("initial", digest(repr((dim, options))))
