@@ -121,6 +121,8 @@ void ReplicaSets::ReviewOutage(ShardId shard) {
   ReplicaSet set = current;
   set.outdated = std::move(outdated);
   if (returns) {
+    // Any other replica of an earlier history would be wiped.
+    if (set.in_sync == std::vector{set.base}) set.base = plan->replica;
     set.in_sync = {plan->replica};
     set.learners.clear();
     set.outdated.clear();

@@ -79,7 +79,13 @@ std::optional<CopyEnd> ShardEvidence::FindEnd(ShardId shard,
   if (known == servers_.end()) return std::nullopt;
   const auto copy = known->second.copies.find(shard);
   if (copy == known->second.copies.end()) return std::nullopt;
-  if (copy->second.committed.history != set.history) return CopyEnd();
+  // A base that fails before it logs its no-op still has the earlier history.
+  const bool is_unstarted_base = set.in_sync == std::vector{set.base} &&
+                                 set.base.server == server &&
+                                 committed_[shard].lsn == 0;
+  if (copy->second.committed.history != set.history && !is_unstarted_base) {
+    return CopyEnd();
+  }
   return CopyEnd{copy->second.last_epoch, copy->second.last_lsn};
 }
 

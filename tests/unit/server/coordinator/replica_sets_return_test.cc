@@ -42,6 +42,23 @@ class ReplicaReturnTest : public ReplicaSetsTest {
                                  sets_->sets());
     sets_->Tick(now_);
   }
+  // Server 1 is promoted, and restarts with only the earlier history's records.
+  void RestartBase(LossCause claimed, Lsn committed) {
+    CrashBoth();
+    const HistoryId earlier = set().history;
+    for (const uint32_t server : {1, 2}) Return(server, kUnsyncedWrites, 35);
+    ASSERT_TRUE(sets_->PromoteUnsafely(0, 1, 7).ok());
+    TakeCauses();
+    ShardEvidence& evidence = sets_->evidence();
+    if (committed > 0) {
+      evidence.NoteCommitted(
+          0, set(), {set().history, set().epoch, committed, committed});
+    }
+    evidence.NoteStart(1, {{99, claimed}});
+    sets_->ServerUp({1, 100}, now_);
+    evidence.NoteCopies(1, {{0, {{earlier}, 1, 35}}}, sets_->sets());
+    sets_->Tick(now_);
+  }
   void ReportConflict(uint32_t server) {
     ReplicaNews news = Answer(*sets_, server, 1, 50);
     news.kind = ReplicaNews::Kind::kConflict;
@@ -141,6 +158,21 @@ TEST_F(ReplicaReturnTest, Rule3_20_AShardReturnsOnceAllReplicasAreBack) {
   EXPECT_THAT(set().in_sync, ElementsAre(ServerLife{2, 99}));
   EXPECT_EQ(set().history, history);
   EXPECT_THAT(TakeCauses(), ElementsAre(kCrash));
+}
+
+TEST_F(ReplicaReturnTest, Rule3_20_ABaseMayRestartBeforeItsFirstRecord) {
+  RestartBase(kCrash, /*committed=*/0);
+  EXPECT_THAT(set().in_sync, ElementsAre(ServerLife{1, 100}));
+  EXPECT_EQ(set().base, (ServerLife{1, 100}));
+  EXPECT_THAT(TakeCauses(), ElementsAre(kCrash));
+
+  RestartBase(kUnsyncedWrites, /*committed=*/0);
+  EXPECT_THAT(set().outdated, IsEmpty());
+  EXPECT_EQ(sets_->ListRecoverable().size(), 1u);
+
+  RestartBase(kCrash, /*committed=*/36);
+  EXPECT_THAT(set().outdated, ElementsAre(1));
+  EXPECT_TRUE(sets_->Offline(0));
 }
 
 TEST_F(ReplicaReturnTest, Rule3_20_OnlyAPowerLossIsOfferedForRecovery) {
