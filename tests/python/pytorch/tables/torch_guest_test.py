@@ -18,7 +18,7 @@ from paramo.torch import assumptions, callers, private  # noqa: E402
 
 # Any optimizer imports torch._dynamo, which changes PyTorch itself.
 IMPORT = r"""
-import copyreg, importlib, re, signal, sys, threading
+import copyreg, importlib, inspect, re, signal, sys, threading
 import torch, torch._dynamo, torch.distributed.checkpoint, torch.nn.parallel
 from torch.utils.dlpack import to_dlpack
 
@@ -49,6 +49,8 @@ assert plain is not to_dlpack is torch.utils.dlpack.to_dlpack
 source = open(paramo.torch.private.__file__).read()
 names = re.findall(r'_find\(\s*"(.*?)",\s*"(\w+)"', source)
 assert len(names) > 15
+if "skip(" in inspect.getsource(torch._dynamo.decorators.disable):
+    names.remove(("torch._dynamo.decorators", "skip"))  # PyTorch 2.4 needs it
 for module, name in names:
     vars(importlib.import_module(module)).pop(name, None)
 for name in [x for x in sys.modules if x.startswith("paramo.torch")]:
