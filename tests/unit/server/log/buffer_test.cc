@@ -159,6 +159,7 @@ TEST_F(LogBufferTest, WhatASegmentHasOfALargerBatchIsNotTakenTwice) {
   for (int i = 0; i < 12; ++i) ASSERT_TRUE(shard.Append(*log, size).ok());
   ASSERT_LT(shard.kept, shard.lsn - 2);
   const std::string name = disk_.Names().back();
+  disk_.HoldNext();  // the larger batch
   MemoryDisk killed;
   disk_.CopySharedTo(killed);
   disk_.Go();

@@ -1,6 +1,7 @@
 #include "tests/unit/server/log/memory_disk.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "absl/base/dynamic_annotations.h"
 #include "absl/strings/match.h"
@@ -39,7 +40,7 @@ class MemoryFile final : public LogFile {
 
   absl::Status Append(absl::Span<const iovec> pieces) override {
     MutexLock lock(disk_.mu_);
-    while (disk_.held_) {
+    while (disk_.held_ && !std::exchange(disk_.passes_one_, false)) {
       disk_.waits_ = true;
       disk_.go_.NotifyAll();
       disk_.go_.Wait(disk_.mu_);
@@ -303,6 +304,14 @@ void MemoryDisk::Hold() {
 
 void MemoryDisk::WaitForHeld() {
   MutexLock lock(mu_);
+  while (!waits_) go_.Wait(mu_);
+}
+
+void MemoryDisk::HoldNext() {
+  MutexLock lock(mu_);
+  passes_one_ = true;
+  waits_ = false;
+  go_.NotifyAll();
   while (!waits_) go_.Wait(mu_);
 }
 

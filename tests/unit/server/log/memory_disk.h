@@ -63,6 +63,7 @@ class MemoryDisk final : public LogDisk {
   void FailRemoves(bool fail);      // and that a segment becomes a spare one
   void Hold();                      // appends wait
   void WaitForHeld();               // until one does
+  void HoldNext();                  // that one ends, and the next one waits
   void HoldSyncs();                 // what is appended meanwhile is not in them
   void HoldReads();                 // reads wait
   void WaitForRead();               // until one does
@@ -100,6 +101,7 @@ class MemoryDisk final : public LogDisk {
   bool fail_removes_ ABSL_GUARDED_BY(mu_) = false;
   bool held_ ABSL_GUARDED_BY(mu_) = false;
   bool waits_ ABSL_GUARDED_BY(mu_) = false;  // an append, for Go
+  bool passes_one_ ABSL_GUARDED_BY(mu_) = false;
   bool syncs_held_ ABSL_GUARDED_BY(mu_) = false;
   bool reads_held_ ABSL_GUARDED_BY(mu_) = false;
   bool reads_ ABSL_GUARDED_BY(mu_) = false;  // somebody, and waits for Go

@@ -2,13 +2,13 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include <thread>
+#include <functional>
 
-#include "absl/time/clock.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/service/shard_host.h"
 #include "server/service/storage/commit_hints.h"
+#include "tests/kit/wait.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {
@@ -96,16 +96,12 @@ class LogReplayTest : public ::testing::Test, private LogListener {
     host_->SetWorld(*log_, {&log_->log(), &links_, io_.get(), &reports_},
                     round_memory_);
     host_->ReportTo(progress_);
-    const absl::Status applied = host_->Apply(ViewWith(primary), kMe);
-    EXPECT_TRUE(applied.ok()) << applied;
-    const absl::Time deadline = absl::Now() + absl::Seconds(60);
-    while (!progress_.Text().empty() || (primary == kMe && !Look().serving)) {
-      if (absl::Now() > deadline) {
-        ADD_FAILURE() << "stuck at: " << progress_.Text();
-        break;
-      }
-      std::this_thread::yield();
+    if (primary == kMe) {
+      ApplyAndWait(ViewWith(primary, /*fencing=*/true),
+                   [this] { return IsFenced(); });
     }
+    ApplyAndWait(ViewWith(primary, /*fencing=*/false),
+                 [&] { return primary != kMe || Look().serving; });
     return Look();
   }
 
@@ -132,12 +128,33 @@ class LogReplayTest : public ::testing::Test, private LogListener {
     return *Log::Open(options);
   }
 
-  std::shared_ptr<const ClusterView> ViewWith(const ReplicaId& primary) {
+  // Waits for the replay and for `is_done`.
+  void ApplyAndWait(std::shared_ptr<const ClusterView> view,
+                    const std::function<bool()>& is_done) {
+    const absl::Status applied = host_->Apply(std::move(view), kMe);
+    EXPECT_TRUE(applied.ok()) << applied;
+    EXPECT_TRUE(WaitUntil([&] {
+      return progress_.Text().empty() && is_done();
+    })) << progress_.Text();
+  }
+
+  bool IsFenced() const {
+    bool is_fenced = false;
+    host_->ForEachShard([&](Shard& shard) {
+      is_fenced = shard.replica().role() == Role::kFenced;
+    });
+    return is_fenced;
+  }
+
+  std::shared_ptr<const ClusterView> ViewWith(const ReplicaId& primary,
+                                              bool fencing) {
     auto view = std::make_shared<ClusterView>();
     ShardConfig& config = view->shards.emplace_back().config;
-    config.epoch = config.term = ++epoch_;
+    config.term = fencing ? epoch_ : epoch_ + 1;
+    config.epoch = ++epoch_;
     config.history = 7;
-    config.primary = primary.server;
+    config.fencing = fencing;
+    config.primary = fencing ? 0 : primary.server;
     config.in_sync = {primary};
     view->state = std::make_shared<v1::ClusterState>();
     return view;

@@ -112,8 +112,7 @@ TEST_P(CodecTest, ReplayedRecordsGiveTheSameRows) {
   stored.log = h_.port().log();
   stored.promise = {3, 3, 1};
   ASSERT_TRUE(replica.shard().Restore(std::move(stored)).ok());
-  replica.NextTerm();
-  replica.Apply();
+  replica.FenceAndTakeOver();
   EXPECT_EQ(replica.shard().table(kTable)->Checksum(),
             h_.shard().table(kTable)->Checksum());
   // And so it knows a retry.

@@ -117,6 +117,18 @@ class ShardHarness {
     ShardConfig& config = view_.shards[2].config;
     config.term = ++config.epoch;
   }
+  // Rule 3.18: a restarted replica takes over only after a fence.
+  void FenceAndTakeOver() {
+    ShardConfig& config = view_.shards[2].config;
+    const uint32_t primary = std::exchange(config.primary, 0);
+    config.fencing = true;
+    ++config.epoch;
+    Apply();
+    config.primary = primary;
+    config.fencing = false;
+    NextTerm();
+    Apply();
+  }
   ClusterView& view() { return view_; }
   ShardCounters& counters() { return counters_; }
   void Apply() {
@@ -386,8 +398,7 @@ class ShardHarness {
     stored.promise = {config.epoch, config.term, config.primary};
     stored.log = std::move(log);
     EXPECT_TRUE(shard_->Restore(std::move(stored)).ok());
-    NextTerm();
-    Apply();
+    FenceAndTakeOver();
   }
 
   // Where its rows go, and what else makes it a pull.
