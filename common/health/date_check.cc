@@ -49,7 +49,13 @@ std::string DescribeDates(const v1::ClusterState& state) {
 }
 
 Result CheckDates(const Observation& seen) {
-  if (!seen.state.has_dates()) return std::nullopt;
+  if (!seen.state.has_dates()) {
+    // A coordinator of an earlier release compares no dates.
+    if (!ReportsMetric(seen, "paramo_coordinator_clocks_wrong")) {
+      return std::nullopt;
+    }
+    return Good("no clock disagrees");
+  }
   return Finding{
       .what = "",
       .verdict = Verdict::kCare,

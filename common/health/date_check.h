@@ -10,7 +10,6 @@ namespace paramo::health {
 // Describes `state.dates()`, which must be present.
 std::string DescribeDates(const v1::ClusterState& state);
 
-// Returns nothing unless the coordinator reports a disagreement.
 Result CheckDates(const Observation& seen);
 
 }  // namespace paramo::health

@@ -63,7 +63,8 @@ void DeclareResources(Config& config, ServerOptions& server) {
       .Default("unlimited")
       .value = "unlimited";  // for --show-config
   size("held-bytes", server.held_bytes_max, {1 << 20},
-       "memory for requests; further ones are refused");
+       "memory for requests; further ones are refused")
+      .Rare();
   size("reply-bytes", server.reply_bytes_max, {1 << 20},
        "memory for replies, mainly those of waiting pulls")
       .Rare();

@@ -53,6 +53,7 @@ struct Cluster {
                      {"paramo_coordinator_loss_lacking_bytes", 0},
                      {"paramo_coordinator_links_broken", 0},
                      {"paramo_coordinator_losses", 0},
+                     {"paramo_coordinator_clocks_wrong", 0},
                      {ProbeMetric(1), 0},
                      {ProbeMetric(2), 0.02},
                      {ProbeMetric(3), 0},
