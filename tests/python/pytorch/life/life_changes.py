@@ -25,7 +25,9 @@ class ChangeActions:
         saves = [self.change_and_save] * (self.machine.size == 1)
         return [self.change_and_train, self.change_and_close, *saves]
 
-    def change(self, ranks):
+    def change(self, ranks, then=lambda optimizer: None):
+        """A worker calls `then` at once, because the load of a table waits
+        until the peers load, step or close."""
         machine = self.machine
         kind = self.random.choice([load_all, load_layer, clamp, write_data])
         # One worker cannot load the tables of a model that shares one.
@@ -35,7 +37,13 @@ class ChangeActions:
         machine.log.append(f"({kind.__name__} on {list(ranks)})")
         source = Net(machine.seed())
         kind(machine.oracle.model, source)
-        machine.on_workers(lambda x: x.rank in ranks and kind(x.model, source))
+
+        def work(worker):
+            if worker.rank in ranks:
+                kind(worker.model, source)
+            then(worker.optimizer)
+
+        machine.on_workers(work)
 
     def check_stored(self, name):
         machine = self.machine
@@ -53,8 +61,7 @@ class ChangeActions:
     def change_and_save(self):
         machine = self.machine
         machine.train()
-        self.change([0])
-        machine.on_workers(lambda worker: worker.optimizer.checkpoint())
+        self.change([0], lambda optimizer: optimizer.checkpoint())
         self.check_stored(machine.name)
 
     def change_and_close(self):
@@ -62,8 +69,10 @@ class ChangeActions:
         name = machine.name
         machine.train()
         one = [self.random.randrange(machine.size)]
-        self.change(self.random.choice([one, range(machine.size)]))
-        machine.close()
+        ranks = self.random.choice([one, range(machine.size)])
+        self.change(ranks, lambda optimizer: optimizer.close())
+        machine.oracle.close_run()
+        machine.end_workers()
         self.check_stored(name)
 
 

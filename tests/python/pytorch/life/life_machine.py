@@ -367,6 +367,9 @@ class Machine:
         options = {"existing": "resume"}
         if oracle.is_restartable:
             options = {"existing": oracle.existing, "run": oracle.label}
+            is_new = oracle.steps == oracle.runs[-1]["first_step"]
+            if is_new and oracle.existing == "reset":  # it would reset again
+                options["existing"] = "resume"
         elif oracle.runs or self.admin.models.show(name)["phase"] == "finished":
             options |= self.prepare_next_run(name)
         self.start(name, oracle, self.seed(), **options)
