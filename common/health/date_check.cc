@@ -63,7 +63,8 @@ Result CheckDates(const Observation& seen) {
       .advice = seen.state.dates().outliers().empty()
                     ? "start, upgrade or drain the servers on the other hosts"
                     : "correct the wrong clock, and run chrony on every host; "
-                      "no restart is needed"};
+                      "after you set a clock back, restart the servers and "
+                      "coordinators of that host"};
 }
 
 }  // namespace paramo::health
