@@ -111,6 +111,8 @@ absl::Status DecodePush(const Rope& payload, const ShardTables& tables,
   task.data->rows.resize(n);
   task.keys = absl::MakeSpan(task.data->keys);
   task.rows = absl::MakeSpan(task.data->rows);
+  // An unlogged payload takes a bundle's directory with it.
+  if (task.header().is_bundle() && n == 0) return absl::OkStatus();
   DecodeError error = ListParts(task);
   tables.Resolve(task);
   for (TablePart& part : task.parts) {

@@ -25,7 +25,8 @@ size_t RowBytesOf(const Rope& payload);
 
 // Makes `task` ready to be applied, as it was on the server that appended it:
 // data, section and parts. A part that was rejected, or whose table is not
-// there (any more), is listed but not decoded. task.reply names the former.
+// there (any more), is listed but not decoded. task.reply names the former. A
+// bundle whose payload was not logged has no parts.
 // Errors: DATA_LOSS  the payload is not one that EncodePush made
 absl::Status DecodePush(const Rope& payload, const ShardTables& tables,
                         SectionTask& task);

@@ -1,5 +1,6 @@
 #include "server/shard/shard.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -131,9 +132,13 @@ void Shard::RunBehind() {
 void Shard::Append(RecordKind kind, Rope payload, Durability durability,
                    SectionTask* task) {
   if (task != nullptr) waiting_.push_back({appended() + 1, task});
+  // Only the payload says which parts were rejected, and so whether the push
+  // ends a step.
+  const bool has_rejections =
+      task != nullptr && std::ranges::any_of(task->parts, &TablePart::rejected);
   const bool is_spared = kind == RecordKind::kPush &&
                          durability == Durability::kMemory &&
-                         !options_.log_everything;
+                         !options_.log_everything && !has_rejections;
   const size_t unlogged = is_spared ? RowBytesOf(payload) : 0;
   replica_->Append(kind, std::move(payload), durability, options_.clock->Now(),
                    unlogged);
