@@ -64,7 +64,7 @@ absl::Status CheckNoTableMissing(const ModelInfo& model) {
       "model ", Printable(model.name), " lacks its table(s) ",
       Printable(absl::StrJoin(model.missing_tables, ", "), 800),
       "; after a drop, restore the model from a snapshot or with `paramo model "
-      "resume`, or train it again"));
+      "resume`, or delete the model"));
 }
 
 absl::Status CheckPaused(const v1::Manifest& snapshot,

@@ -138,8 +138,9 @@ Result Servers(const Observation& seen) {
       HighestMetric(seen, "paramo_coordinator_duplicate_servers");
   AddProblem(finding, Verdict::kCare, "duplicates refused",
              duplicates > 0 ? Names{absl::StrCat(duplicates)} : Names(),
-             "a server was started on a copied data directory; find its "
-             "address in the coordinator's log and correct its --coordinator");
+             "a server was started on a copied or older data directory; that "
+             "server's log says how to continue, and the coordinator's log has "
+             "its address");
   AddProblem(finding, Verdict::kCare, "several have the --name",
              SharedNames(seen.state),
              "rename all but one; whichever stops is drained as replaced");

@@ -58,8 +58,8 @@ std::string CopyText(const v1::ShardStats& copy) {
   if (copy.replaying()) return text + ", and is still replaying its log";
   // Which nobody has told it to apply yet: all of them will be.
   if (copy.last_lsn() <= copy.lsn()) return text;
-  return absl::StrCat(text, " so far and those of ",
-                      copy.last_lsn() - copy.lsn(), " records");
+  return absl::StrCat(text, " before its last ", copy.last_lsn() - copy.lsn(),
+                      " records are applied");
 }
 
 // What is taken: "from server 2: records up to 7 of epoch 3, 12 rows".

@@ -118,7 +118,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   }
   return absl::StrCat(
       "cluster ", id, "  shards ", state->shard_count(),
-      unplaced == 0 ? "" : absl::StrCat(" (", unplaced, " without a server)"),
+      unplaced == 0 ? "" : absl::StrCat(" (", unplaced, " without a primary)"),
       "  replicas ", state->replicas(), "  state version ", state->version(),
       "  health ", verdict, "\n",
       NoLeaderText(checked.processes),
