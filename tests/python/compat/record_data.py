@@ -20,6 +20,7 @@ import released_members
 import released_positions
 import released_runs
 import released_scores
+import released_tags
 import released_versions
 from data import shares_test
 from pytorch.life import released_models
@@ -40,6 +41,7 @@ def main(commit):
         "limits": released_limits.write,
         "marks": released_marks.write,
         "members": released_members.write,
+        "tags": released_tags.write,
         "job": shares_test.write_unfinished_job,
     }
     for name, write in writers.items():

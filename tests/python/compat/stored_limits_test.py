@@ -12,7 +12,7 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
-RELEASES = ["236a64cd", "eea50de8"]
+RELEASES = ["236a64cd", "eea50de8", "5ddf7912"]
 
 
 @pytest.fixture(params=RELEASES)

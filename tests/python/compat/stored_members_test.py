@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["eea50de8"]
+RELEASES = ["eea50de8", "5ddf7912"]
 
 
 @pytest.mark.parametrize("release", RELEASES)

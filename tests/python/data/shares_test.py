@@ -244,6 +244,7 @@ def write_unfinished_job(directory):
         ("c5e0233e", TRAINING_ROWS),
         ("236a64cd", TRAINING_ROWS),
         ("eea50de8", TRAINING_ROWS),
+        ("5ddf7912", TRAINING_ROWS),
     ],
 )
 def test_a_released_job_resumes_with_its_survey(job, empty, release, rows):

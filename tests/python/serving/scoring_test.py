@@ -133,9 +133,12 @@ def test_a_model_may_allow_absent_columns(model: Model) -> None:
         assert group.infer(text_request({"other": ["1"]}))[0] == 400
 
 
-def test_a_version_in_the_0_7_format_keeps_its_scores(tmp_path: Path) -> None:
-    # This commit still wrote models and versions as release 0.7.0 did.
-    store = unpack("f0704472", "scores", tmp_path) / "store"
+# The first commit still wrote models and versions as release 0.7.0 did.
+@pytest.mark.parametrize("commit", ["f0704472", "5ddf7912"])
+def test_a_released_version_keeps_its_scores(
+    commit: str, tmp_path: Path
+) -> None:
+    store = unpack(commit, "scores", tmp_path) / "store"
     wanted = (tmp_path / "scores.txt").read_text().split()
     source = f"--store={store}", "--model-version=latest"
     assert predict(tmp_path / "examples.csv", "old", *source) == wanted

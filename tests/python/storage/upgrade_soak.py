@@ -391,13 +391,12 @@ def test_a_worker_resumes_the_job_of_a_released_worker(tmp_path, data):
         job.check(start_worker(job, "current"))
 
 
-def train_day(version, nodes, day, *flags, status=0):
-    """Trains the model `daily` with l2, and returns the worker's log."""
+def train_day(version, nodes, day, *flags):
+    """Trains the model `daily` with l2."""
     history.write_day("daily", day)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
-        return worker_runs.run(worker_runs.JOB, f"--address={nodes.address}",
-                               *flags, status=status)[1]
+        worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
 
 
 @pytest.mark.parametrize("coordinator", BIN)
@@ -407,44 +406,38 @@ def test_l2_passes_through_an_upgrade(tmp_path, monkeypatch, coordinator):
         nodes.create_as(coordinator, ["released", "current"], replicas=2)
         train_day("released", nodes, 0)
         worker_runs.train()
-        refusal = train_day("current", nodes, 1, status=1)
-        assert "upgrade every server first" in refusal
-        train_day("released", nodes, 1)
+        train_day("current", nodes, 1)
         worker_runs.train(history.LOAD)
         for name in "server-1", "coordinator":
             nodes.upgrade(name)
             nodes.wait_for_replicas(2)
-        train_day("current", nodes, 2, history.SAVE)
+        train_day("released", nodes, 2, history.SAVE)
         worker_runs.train(history.LOAD)
         history.assert_like_reference()
 
 
-def test_tags_pass_through_a_released_server(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    with MixedCluster(tmp_path / "nodes") as nodes:
-        nodes.create_as("current", ["current"], replicas=1)
-        train_day("current", nodes, 0, "--save-weights=m.npz")
-        nodes.start_as("released", "server-2")
-        nodes.cli("server", "drain", "1")
-        refusal = train_day("current", nodes, 1, status=1)
-        assert "upgrade every server first" in refusal
-        nodes.upgrade("server-2")
-        train_day("current", nodes, 1, history.SAVE)
-        worker_runs.train(history.LOAD)
-        history.assert_like_reference()
-
-
-def test_a_restore_by_a_released_client_is_reported(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    restore = ("import paramo, sys; paramo.connect(sys.argv[1])"
-               ".restore('day', sys.argv[2], overwrite=True)")
-    with MixedCluster(tmp_path / "nodes") as nodes:
-        nodes.create_as("current", ["current"], replicas=1)
-        train_day("current", nodes, 0)
+@pytest.mark.parametrize("coordinator", BIN)
+@pytest.mark.parametrize("server", BIN)
+def test_rows_expire_in_a_mixed_cluster(tmp_path, coordinator, server):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as(coordinator, [server, "current"], replicas=2)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
-            client.snapshot("day", tmp_path / "store")
-        subprocess.run(
-            [sys.executable, "-c", restore, nodes.address, tmp_path / "store"],
-            env={**os.environ, "PYTHONPATH": str(RELEASED / "python")},
-            check=True, timeout=TIMEOUT)
-        assert "have lost their history" in train_day("current", nodes, 1)
+            table = client.table("brief", dim=1, expire_after=1)
+            table.assign(KEYS, np.ones((len(KEYS), 1), np.float32))
+            wait_until(lambda: not table.read(KEYS).values.any(), 0.1)
+
+
+@pytest.mark.parametrize("coordinator", BIN)
+def test_a_crash_of_released_servers_loses_no_logged_push(tmp_path,
+                                                          coordinator):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as(coordinator, ["released", "released"], replicas=2)
+        for _ in range(3):
+            nodes.push("logged")
+        nodes.kill(*nodes.servers)
+        for name in nodes.servers:
+            nodes.start_as("current", name)
+        nodes.wait_for_replicas(2)
+        assert nodes.counts() == {"logged": {3}}
+        assert "losses" not in [x["check"]
+                                for x in nodes.cli("status")["problems"]]
