@@ -19,6 +19,7 @@ ADAPT = (
     'pass existing="adapt" to keep what still fits, or existing="reset" '
     "to start anew"
 )
+RESTORE = "restore the model from a snapshot or with `paramo model resume`"
 NEW_RUN = (
     "Pass a new run= to begin a run whose epoch, data position, "
     "schedule and options come from the script"
@@ -130,6 +131,16 @@ def changes_overtaken(has_tables: bool) -> str:
         "cluster holds the peer's dense layers"
         + _ROWS * has_tables
         + ". Change the weights only once all workers have finished training"
+    )
+
+
+def load_overtaken() -> str:
+    return (
+        "a peer has loaded other weights than this worker, or has trained or "
+        "written since. A load that includes tables reaches the cluster at "
+        "once, so the tables and the dense layers may have parts of each "
+        "worker's state. Load the same state on all workers, once they have "
+        "all finished training"
     )
 
 

@@ -187,6 +187,24 @@ def test_an_exception_saves_the_last_step_and_not_a_later_load(play, setting):
     assert_holds(values, TRAIN)
 
 
+@pytest.mark.parametrize("placement", ["no job", "hybrid"])
+@pytest.mark.parametrize("before", ["", "checkpoint"])
+def test_an_exception_keeps_the_whole_of_a_load_with_tables(
+    play, placement, before
+):
+    values, told = play((placement, True), f"{TRAIN} {before} load fail")
+    assert_told(told, "holds the weights that were loaded")
+    assert_holds(values, "load")
+
+
+def test_conflicting_loads_with_tables_warn_of_a_mixture(play):
+    scripts = f"{TRAIN} meet load meet", f"{TRAIN} meet load_other meet"
+    _, told = play(("bsp", True), *scripts)
+    found = [*told[0], *told[1]]
+    assert any("parts of each worker's state" in x for x in found), told
+    assert not any("holds the peer's" in x for x in found), told
+
+
 @pytest.mark.parametrize("setting", SYNCHRONOUS[2:-1], ids=str)
 def test_an_exception_keeps_the_last_save_if_a_write_has_replaced_the_step(
     play, setting
@@ -270,6 +288,42 @@ def test_a_worker_without_a_step_stores_no_load(cluster, address, name, capsys):
         model.load_state_dict(Net(1).state_dict())
     assert "does not store the weights" in capsys.readouterr().err
     assert_holds(stored(address, name), TRAIN)
+
+
+@pytest.mark.parametrize("is_scheduled", [False, True])
+@pytest.mark.parametrize("ending", ["killed", "killed after a save", "failed"])
+def test_a_restart_says_if_its_count_of_steps_may_lag(
+    cluster, name, capsys, recwarn, is_scheduled, ending
+):
+    def train(steps):
+        model = Net()
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        scheduler = torch.optim.lr_scheduler.ExponentialLR(plain, 0.9)
+        options = {"scheduler": scheduler} if is_scheduled else {}
+        optimizer = remote.distribute(
+            model, plain, cluster, name=name, run="a", **options
+        )
+        script = Script(model, optimizer)
+        for _ in range(steps):
+            script.step()
+            if is_scheduled:
+                scheduler.step()
+        return script
+
+    script = train(5)
+    run = script.optimizer._paramo_run
+    if ending == "failed":
+        run.end(remote.open_runs.Reason.ERROR, ZeroDivisionError())
+    else:
+        script.play("checkpoint" * (ending != "killed"))
+        run.end(remote.open_runs.Reason.OUTAGE, paramo.Unavailable("killed"))
+    train(2).close()
+    text = "may have later steps"
+    said = capsys.readouterr().err.count(text)
+    warned = sum(text in str(x.message) for x in recwarn)
+    lags = ending == "killed"
+    assert said == (lags and not is_scheduled)
+    assert warned == (lags and is_scheduled)
 
 
 def test_a_load_after_close_stays_local(cluster, address, name):

@@ -325,8 +325,9 @@ def test_resuming_with_a_part_missing_lists_what_exists(start, client, name):
     client.drop(f"{name}.rows.items")
     with pytest.raises(
         paramo.InvalidArgument, match="has no items; it has top.weight, top"
-    ):
+    ) as caught:
         start(Shop(), existing="resume")
+    assert caught.value.hint.startswith("after a drop, restore the model")
 
 
 @pytest.mark.parametrize("sync", [None, paramo.BSP()])

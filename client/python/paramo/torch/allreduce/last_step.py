@@ -69,8 +69,16 @@ class LastStep:
     def is_withheld(self) -> bool:
         """Returns whether automatic saves lack a change. They have the dense
         layers that belong to loaded rows, because the tables have those."""
-        has_rows = any(rows.was_loaded for rows in self._tables.groups())
-        return not has_rows and self.differs()
+        return not self._has_loaded_rows() and self.differs()
+
+    def keeps_load(self) -> bool:
+        """Returns whether automatic saves have a load that no save has yet."""
+        return bool(self._replaced) and self._has_loaded_rows()
+
+    def has_loaded_buffers(self) -> bool:
+        """Returns whether automatic saves must take the module's buffers,
+        because they have the parameters of a load."""
+        return self.keeps_load() or self._saved is Change.LOAD
 
     def values(self) -> Mapping[Tensor, Tensor] | None:
         """Returns the values that an automatic save has in place of the
@@ -93,6 +101,9 @@ class LastStep:
             for tensor, values in own.items():
                 assign(tensor, values)
             self._saved = change
+
+    def _has_loaded_rows(self) -> bool:
+        return any(rows.was_loaded for rows in self._tables.groups())
 
     def _forget(self) -> None:
         self._replaced = {}

@@ -138,6 +138,9 @@ class OnWorkers(Placement):
     def withholds_changes(self) -> bool:
         return self.replica.last_step.is_withheld()
 
+    def keeps_load(self) -> bool:
+        return self.replica.last_step.keeps_load()
+
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
             return True

@@ -185,7 +185,9 @@ class Saves:
         replica.buffers.update(replica.earlier_buffers)
         try:
             stored = self._store.run().get("clock", 0)
-            if stored < self._step_clock or stored == self._epoch_clock:
+            is_old = stored < self._step_clock or stored == self._epoch_clock
+            has_load = replica.last_step.keeps_load()
+            if is_old or (has_load and stored == self._step_clock):
                 is_spare = not (preemption.is_exiting() or self._is_expected())
                 if not (parts := self._parts_of_last_step(shares_buffers)):
                     return
@@ -227,7 +229,9 @@ class Saves:
 
     def _parts_of_last_step(self, in_step: bool) -> list[Any] | None:
         """Warns if the program has overwritten them."""
-        if (values := self._replica.last_step.values()) is not None:
+        last_step = self._replica.last_step
+        if (values := last_step.values()) is not None:
+            in_step = in_step and not last_step.has_loaded_buffers()
             return self._replica.parts(in_step, values)
         warn_while_failing(
             f"step {self._progress.steps} was not saved, because the program "

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from torch import Tensor, nn
 
 from paramo.errors import SchemaMismatch
-from paramo.torch.messages import ADAPT, invalid
+from paramo.torch.messages import ADAPT, RESTORE, invalid
 from paramo.torch.model.manifest import Manifest
 from paramo.torch.model.parts import Parts, fits, module_of, shape_of
 
@@ -97,10 +97,14 @@ def check_complete(
         if parameter in held and parameter.requires_grad and lacks(name)
     ]
     if missing:
+        is_dropped = any(map(lacks, stored.used()))
+        remedy = "resume the same model,"
+        if is_dropped:
+            remedy = f"after a drop, {RESTORE};"
         raise invalid(
             f"the cluster's {stored.name!r} has no {', '.join(missing)}; it "
             f"has {', '.join(labels.values()) or 'nothing'}",
-            f"resume the same model, or {ADAPT}",
+            f"{remedy} or {ADAPT}",
         )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from paramo.internal import Link
 from paramo.torch.data import receipts
-from paramo.torch.messages import ADAPT, invalid, say, warn
+from paramo.torch.messages import ADAPT, RESTORE, invalid, say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import step_count_name
 from paramo.torch.run.state import RunState
@@ -48,12 +48,11 @@ def report_dropped(
     """Warns of the result of `find_dropped`, or raises InvalidArgument."""
     tables = ", ".join(f"{name} ({x})" for name, x in dropped.items())
     problem = f"the cluster's {model.name!r} has no table for {tables}"
-    remedy = "restore the model from a snapshot or with `paramo model resume`"
     if refuses:
-        raise invalid(problem, f"after a drop, {remedy}; or {ADAPT}")
+        raise invalid(problem, f"after a drop, {RESTORE}; or {ADAPT}")
     warn(
         f"{problem}, as after a drop. Each such table is new and untrained, "
-        f"while the rest of the model resumes. To get it back, {remedy}"
+        f"while the rest of the model resumes. To get it back, {RESTORE}"
     )
 
 

@@ -61,6 +61,11 @@ class Extras:
         is_count = isinstance(epoch, int) and epoch >= 0
         return Course(steps, epoch, rate) if is_count else None
 
+    def follows_steps(self) -> bool:
+        """Returns whether the scheduler changes the rate with every step."""
+        is_counted = bool(self._line and self._line[1])
+        return is_counted or self._drift.applies_to(self._scheduler)
+
     def state(self, steps: int) -> dict[str, Any]:
         """Returns what a save encodes, without a copy."""
         return {

@@ -88,6 +88,11 @@ class RunHeartbeat:
         if self._read()[0].get("process") != _process():
             self._await_end(hint)
 
+    def has_lone_worker(self) -> bool:
+        """Returns whether the last run has one worker and no job, and has not
+        ended, as after a kill."""
+        return self._read()[0].get("workers") == 1
+
     def record(self) -> dict[str, bytes]:
         """Returns the change that names this run and its job."""
         member = self._link.member

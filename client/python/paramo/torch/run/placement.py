@@ -180,6 +180,11 @@ class SavePlacement(_Part):
         """Returns whether an automatic save would lack a load or a write."""
         return False
 
+    def keeps_load(self) -> bool:
+        """Returns whether an automatic save has a load in place of the last
+        step, because the tables have taken that load."""
+        return False
+
     def can_save(self, purpose: Purpose) -> bool:
         """Returns whether this worker's state fits the cluster's values."""
         self._state.pipeline.steps.drain()

@@ -370,7 +370,16 @@ class Run(Generic[P]):
                     raise
                 # The program must get the first error.
                 say(f"step {self.state.progress.steps} was not saved: {failed}")
-        if not self.state.cluster.closed and self.placement.withholds_changes():
+        if self.state.cluster.closed:
+            return
+        if self.placement.keeps_load():
+            warn_while_failing(
+                "the run ends without close(), but the cluster holds the "
+                "weights that were loaded after the last step, and not that "
+                "step's, because a load that includes tables takes effect at "
+                "once"
+            )
+        elif self.placement.withholds_changes():
             warn_while_failing(
                 "the run ends without close(), so the cluster does not get the "
                 "weights that this worker loaded or wrote after its last step"

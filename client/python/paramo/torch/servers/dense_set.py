@@ -104,6 +104,12 @@ class DenseSet:
         tensors = [remote.tensor for remote in self.remotes.values()]
         return any_trained(self._cluster, tensors)
 
+    def updates(self) -> int | None:
+        """Returns the most updates that an open tensor has had since its
+        creation, or None without such a tensor."""
+        states = self._link.read_states(x.tensor for x in self.remotes.values())
+        return max((int(x["count"].max()) - 1 for x in states), default=None)
+
     def moments(self) -> dict[Tensor, dict[str, Tensor]]:
         """Returns the cluster's optimizer state of the open parameters."""
         return read_moments(self._cluster, list(self.remotes.values()))

@@ -16,7 +16,11 @@ from torch import Tensor
 
 from paramo.errors import FailedPrecondition
 from paramo.internal import Link
-from paramo.torch.messages import changes_conflict, changes_overtaken
+from paramo.torch.messages import (
+    changes_conflict,
+    changes_overtaken,
+    load_overtaken,
+)
 from paramo.torch.model.store import Check
 from paramo.torch.model.writer import Superseded
 from paramo.torch.run.changes import Change
@@ -47,6 +51,7 @@ class LateChanges:
         name = "first" if dense.naming.is_first else state.name
         self._claims = ChangeClaims(store, name)
         self.has_load = False
+        self.has_sent_load = False  # with its tables
         self._is_declined = False  # `store_at_close` has left them out
         self._seen: Checksums = {}
         self._for_load: Checksums = {}  # of the tensors that it has yet to load
@@ -57,6 +62,7 @@ class LateChanges:
     def forget(self) -> None:
         """Follows the upload with which a step begins."""
         self.has_load = False
+        self.has_sent_load = False
         self._seen = {}
         self._for_load = {}
 
@@ -156,6 +162,8 @@ class LateChanges:
                 elif not is_alone and any(
                     held[x] not in (seen[x], own[x]) for x in held
                 ):
+                    if self.has_sent_load:
+                        return load_overtaken()
                     return changes_overtaken(self._has_tables())
                 if not is_turn:
                     peers.wait()

@@ -207,6 +207,7 @@ class OnServers(Placement):
 
     def before_step(self) -> None:
         self._startup.settle()
+        self._saves.report_lag(bool(self._state.decision.plan.facts.states))
 
     def reduce(self, step: Step) -> tuple[Push, Verdict]:
         """Only prepares the push, because the servers average the gradients."""
@@ -257,6 +258,9 @@ class OnServers(Placement):
 
     def withholds_changes(self) -> bool:
         return self._has_trained() and self._changes.are_withheld()
+
+    def keeps_load(self) -> bool:
+        return self._has_trained() and self._changes.has_sent_load
 
     def can_save(self, purpose: Purpose) -> bool:
         self._state.pipeline.steps.drain()
@@ -342,6 +346,7 @@ class OnServers(Placement):
             self._startup.settle()
         if sum(rows.take_load() for rows in tables):
             if self.dense.upload_changes():
+                self._changes.has_sent_load = True
                 self._changes.after_upload()
                 if self._saves.is_chosen():
                     self.save()

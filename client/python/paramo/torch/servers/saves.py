@@ -12,6 +12,7 @@ from torch import Tensor
 from paramo._core import fault_point, resumed_step
 from paramo.internal import Link
 from paramo.torch.data.receipts import recorded_steps
+from paramo.torch.messages import say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.spill import is_small
 from paramo.torch.model.statistics import FiniteStatistics
@@ -20,6 +21,7 @@ from paramo.torch.model.values import copy_state, decode, encode
 from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts
 from paramo.torch.run.extras import Extras
+from paramo.torch.run.heartbeat import RunHeartbeat
 from paramo.torch.run.periodic import Premature, StateAfterStep
 from paramo.torch.run.plan import StartPlan
 from paramo.torch.run.state import RunState
@@ -59,6 +61,7 @@ class Saves:
         self._missed = 0
         self._are_extras_due = False
         self._is_clock_due = False  # the last save has another job's clock
+        self._may_lag = False  # the resumed count of steps, behind the weights
         # The writer's tasks also use these two.
         self._extras_lock = threading.Lock()
         self._extras_saves = 0
@@ -117,6 +120,28 @@ class Saves:
         data = encode(state) if self._extras.objects else None
         self._model.store.write({self._extras_record: data}, run=self._run())
         self._record_leader()
+
+    def report_lag(self, has_loaded_state: bool) -> None:
+        """Says once if the weights may have steps that the count lacks.
+
+        Args:
+            has_loaded_state: the script restores the schedule itself.
+        """
+        if not self._may_lag:
+            return
+        self._may_lag = False
+        problem = (
+            "the last run has not saved its end, so the weights may have later "
+            f"steps than the saved count of {self._progress.steps}"
+        )
+        remedy = (
+            "To count every step, pass sync=paramo.BSP(), or loop over "
+            "optimizer.batches"
+        )
+        if self._extras.follows_steps() and not has_loaded_state:
+            warn(f"{problem}, and the scheduler then lags too. {remedy}")
+        else:
+            say(f"{problem}. {remedy}")
 
     def before_step(self) -> None:
         """Saves the extras, which the loop has updated for the last step."""
@@ -217,6 +242,11 @@ class Saves:
         if self.is_first and not (is_shared or plan.renews):
             steps -= torn  # `batches` repeats them, and they count only once
         self._progress.steps = steps
+        is_counted = member or last >= max(run.get("step", 0), 1)
+        if self.is_first and not (is_counted or plan.renews):
+            heartbeat = RunHeartbeat(model.store, plan.facts.label)
+            if heartbeat.has_lone_worker():
+                self._may_lag = self._pipeline.dense.updates() != steps
         data = self._read_extras()
         if data and plan.renews:
             self._extras.load_all_but_schedule(data)
