@@ -113,6 +113,7 @@ def put_back(nodes):
     nodes.start()
     done = run(nodes, "cluster", "recover", "--yes-lose-data")
     assert done.returncode == 0, done.stderr
+    assert nodes.cli("cluster", "losses", "--acknowledge")
     wait_until_healthy(nodes)
 
 
