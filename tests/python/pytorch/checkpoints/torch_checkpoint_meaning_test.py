@@ -165,6 +165,8 @@ def test_a_load_before_distribute_changes_nothing_until_the_start(
         run.train(2).assert_equals(Trainer(plain_after(0).model).train(2))
 
 
+# PyTorch 2.16 warns when a plain optimizer loads a state that Paramo refuses.
+@pytest.mark.filterwarnings("ignore:Optimizer.load_state_dict currently casts")
 @placements
 def test_the_usual_order_works_or_shows_the_right_one(
     cluster, name, kind, placement
