@@ -108,6 +108,7 @@ def test_show_and_list_describe_the_model(cluster):
         "run": None,
         "runs": [],
         "tables": sorted(shop_tables("shop", "users")),
+        "missing_tables": [],
     }
     assert items.items() >= entry("shop.rows.items", note="kept").items()
     assert (items["rule"], items["rule_params"]["lr"]) == ("adam", 0.1)

@@ -26,7 +26,6 @@ from external_model import (
 from support.rank_pool import die
 from torch import distributed
 from torch.utils.data import DataLoader
-from torchrec.optim import clipping, keyed, warmup
 
 Trainer = transformers.Trainer  # that package imports on first use
 KILL_STEP = len(EPOCH_STEPS) + 2
@@ -147,6 +146,7 @@ def with_lightning(address, name, folder, kills):
 
 def torchrec_optimizer(model):
     """Warms up all rates, and clips the dense gradients."""
+    from torchrec.optim import clipping, keyed, warmup  # it may be absent
 
     def keyed_by(kind, parameters):
         return keyed.KeyedOptimizerWrapper(parameters, lambda x: kind(x, 0.05))

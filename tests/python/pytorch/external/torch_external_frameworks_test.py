@@ -24,6 +24,8 @@ def fresh_ranks(tmp_path_factory):
     """The frameworks keep their ranks in global variables."""
     # Accelerate would import the first one in each rank.
     modules = "torchdata.stateful_dataloader", "external_frameworks"
+    if find_spec("torchrec"):
+        modules += ("torchrec.optim",)
     pool = RankPool(tmp_path_factory.mktemp("ranks"), *modules)
     yield pool
     pool.close()
@@ -56,6 +58,8 @@ def test_a_killed_run_restarts_at_another_size_and_equals_one_process(
     fresh_ranks, kill_and_restart, address, name, tmp_path,
     framework, before, after,
 ):  # fmt: skip
+    if framework == "torchrec" and not find_spec("torchrec"):
+        pytest.skip("TorchRec is not installed")
     call = train, framework, address, name, tmp_path
     kill_and_restart(fresh_ranks, before, after, *call)
     expected = dict(one_process(EPOCH_STEPS * 2))
