@@ -62,11 +62,11 @@ std::vector<std::string> DescribeLosses(
     if (tables.empty()) continue;
     const bool undid_erasure = std::ranges::any_of(
         ListTableNames(state, loss.tables_to_erase_again()), is_wanted);
-    warnings.push_back(absl::StrCat(
-        SummarizeLoss(loss, tables),
-        undid_erasure ? ", and erased rows may have returned" : "",
-        "; check the model, and then run `paramo cluster losses "
-        "--acknowledge`"));
+    warnings.push_back(
+        absl::StrCat(SummarizeLoss(loss, tables),
+                     undid_erasure ? ", and erased rows may have returned" : "",
+                     "; check the model, and then run `paramo cluster losses "
+                     "--acknowledge`"));
   }
   return warnings;
 }

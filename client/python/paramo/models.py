@@ -40,8 +40,9 @@ class Models:
         """Returns a summary of each model, sorted by name.
 
         The keys are "name", "dense", "step", "phase", "released", the counts
-        "tables" and "parameters", and "error", which says why the manifest is
-        unreadable or is "".
+        "tables" and "parameters", the names of dropped tables in
+        "missing_tables", and "error", which says why the manifest is unreadable
+        or is "".
         """
         return [
             _summarize(json.loads(text), error)
@@ -51,9 +52,9 @@ class Models:
     def show(self, name: str) -> dict[str, Any]:
         """Returns the manifest with the present names of its tables.
 
-        It adds the keys "name", "version", "released", "step", "phase" and
-        "tables". Each of the "entries" that has a table gets its "rule",
-        "rule_params" and "options", or "missing": True.
+        It adds the keys "name", "version", "released", "step", "phase",
+        "tables" and "missing_tables". Each of the "entries" that has a table
+        gets its "rule", "rule_params" and "options", or "missing": True.
 
         "run" is the label of the run that trained the present state, or None.
         "runs" lists the labelled runs, oldest first. Each has a "name", a
@@ -244,4 +245,5 @@ def _summarize(model: dict[str, Any], error: str) -> dict[str, Any]:
         "tables": len(model["tables"]),
         "parameters": kinds.count("parameter"),
         "error": error,
+        "missing_tables": model["missing_tables"],
     }

@@ -299,7 +299,7 @@ def test_extras_resume_with_dense_layers_on_the_servers(own, name):
     start = seeded(nn.Linear(2, 1)).bias.item()
     assert resumed.model.bias.item() == pytest.approx(start - 31 / 32)
     with pytest.raises(paramo.InvalidArgument, match="scheduler is a StepLR"):
-        Scheduled(own, name, StepLR)
+        Scheduled(own, name, lambda sgd, gamma: StepLR(sgd, 1, gamma))
     with (fresh := Scheduled(own, name, existing="reset")).optimizer:
         assert fresh.state() == (0.5, 2, 0)
 

@@ -5,6 +5,7 @@ It moves them through Gloo. With real GPUs, the tests use NCCL instead.
 
 import contextlib
 import functools
+import os
 
 import torch
 from counting_device import DEVICE
@@ -132,6 +133,8 @@ def taking_cpu_tensors(is_needed):
 
 BACKEND = "nccl" if DEVICE.type == "cuda" else "device"
 if BACKEND == "device":
+    # The flight recorder of PyTorch 2.16 needs a group with a native backend.
+    os.environ["TORCH_FR_BUFFER_SIZE"] = "0"
     distributed.Backend.register_backend(
         BACKEND, DeviceGroup, devices=[DEVICE.type]
     )
