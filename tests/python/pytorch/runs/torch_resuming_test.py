@@ -28,7 +28,9 @@ from torch import nn  # noqa: E402
 import paramo.torch as remote  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings(
-    "ignore::paramo.torch.DifferenceWarning"
+    "ignore::paramo.torch.DifferenceWarning",
+    # PyTorch 2.16 warns when a plain optimizer loads a state with integers.
+    "ignore:Optimizer.load_state_dict currently casts",
 )
 WRAPPERS = {
     "servers": remote.distribute,
