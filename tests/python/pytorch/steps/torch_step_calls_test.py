@@ -23,7 +23,7 @@ FEW, MANY, STEPS = 2, 22, 12
 SETTINGS = {
     "servers": ({}, 1260, 56),
     "job": ({"sync": paramo.BSP()}, 1280, 56),
-    "hybrid": ({"dense": "allreduce"}, 2300, 62),
+    "hybrid": ({"dense": "allreduce"}, 2420, 62),
     "external": ({"dense": "external"}, 1390, 60),
 }
 
