@@ -1,5 +1,6 @@
 """Synced runs, and starts of a model that has lost a table or some pushes."""
 
+import copy
 import functools
 import warnings
 
@@ -119,10 +120,14 @@ def test_the_workers_of_a_synced_job_create_only_synced_tables(
 ):
     options = SYNCED if has_table else {"tables": [], "durability": "synced"}
 
+    # Threads share PyTorch's random generator, so they must not seed it.
+    initial = new_model()
+
     def work(own, _):
-        model, optimizer = start("job", own, name, workers=2, **options)
+        model = copy.deepcopy(initial)
+        _, optimizer = start("job", own, name, model, workers=2, **options)
         with optimizer:
-            model.load_state_dict(new_model().state_dict())
+            model.load_state_dict(initial.state_dict())
             model(IDS).square().mean().backward()
             optimizer.average_gradients()
             optimizer.step()
