@@ -6,11 +6,11 @@ target_link_libraries(paramo_test_main PUBLIC GTest::gtest GTest::gmock)
 # Each compiler run costs seconds however short its source is, so small sets of
 # tests share a program. Tests that replace operator new must keep their own.
 paramo_shared_tests(common "common_.*")
+paramo_shared_tests(rules "common_update|server_(federated|sync)")
 paramo_shared_tests(sdk "client_(cli|collective|compression|core|gossip)")
 paramo_shared_tests(coordinator
   "server_(admin|coordinator|defaults|groups|monitor|quotas|session_leases)|coordinator_snapshots")
 paramo_shared_tests(service "server_(compression|health|pacing|service|snapshot|step)")
-paramo_shared_tests(rules "server_(federated|rule|sync)")
 paramo_shared_tests(worker "worker_(compute|data|job|parallel|step)")
 paramo_shared_tests(tools "bench_.*|(integration|tests)_chaos")
 paramo_shared_tests(cluster "cluster|client|client_records")

@@ -12,6 +12,6 @@ paramo_binary(paramo-worker
           cluster_result.cc
   DEPS paramo::common_tls ${worker_libraries} paramo::client_core paramo::common_config
        paramo::common_tensor_file paramo::common_clock paramo::common_base absl::cleanup
-       paramo::client_model paramo::server_serving paramo_openblas_start)
+       paramo::client_model paramo::client_loading paramo_openblas_start)
 _paramo_unity(paramo-worker)
 paramo_start_quickly(paramo-worker SHARED_ABSEIL)

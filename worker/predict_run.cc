@@ -11,15 +11,15 @@
 #include "absl/strings/str_join.h"
 #include "absl/strings/str_replace.h"
 #include "absl/strings/strip.h"
+#include "client/loading/local_version.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/model/scorer.h"
 #include "common/text/unicode.h"
-#include "server/serving/scoring/local_version.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/labelled_data.h"
 #include "worker/job/job_columns.h"
 #include "worker/model/device/device_models.h"
-#include "worker/model/scorer.h"
 #include "worker/replicated/checkpoint.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
@@ -318,7 +318,7 @@ absl::Status PredictFromCluster(const WorkerOptions& options) {
   if (!schema.ok()) {
     return Annotate(schema.status(), "tables " + job.table_prefix + ".*");
   }
-  job.model_kind = schema->model.dim > 0 ? "deepfm" : "logistic";
+  job.model_kind = schema->model.kind->name;
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckPublished(*cluster, job));
   ClusterTables tables;
   const absl::Status opened =

@@ -9,7 +9,7 @@
 #include "common/base/status.h"
 #include "common/clock/clock.h"
 #include "common/config/json.h"
-#include "worker/model/unseen_values.h"
+#include "common/model/unseen_values.h"
 #include "worker/reference/reference.h"
 #include "worker/step/stored/continuation.h"
 #include "worker/step/stored/schema_table.h"

@@ -1,5 +1,5 @@
 // The one table of update rules: their names, parameters and slots, and the
-// releases that have them. The arithmetic is in server/rule.
+// releases that have them. The arithmetic is in common/update.
 #pragma once
 
 #include <cstddef>

@@ -44,5 +44,5 @@ paramo_library(server/coordinator COLD
 # The main also links the update rules, to check tables against them.
 paramo_binary(paramo-coordinator
   SOURCES coordinator_main.cc
-  DEPS paramo::server_coordinator paramo::server_rule paramo::common_config)
+  DEPS paramo::server_coordinator paramo::common_update paramo::common_config)
 paramo_start_quickly(paramo-coordinator)

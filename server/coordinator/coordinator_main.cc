@@ -18,10 +18,10 @@
 #include "common/tls/flags.h"
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
+#include "common/update/rule.h"
 #include "server/coordinator/coordinator.h"
 #include "server/coordinator/preflight.h"
 #include "server/coordinator/time_flags.h"
-#include "server/rule/rule.h"
 
 namespace paramo {
 namespace {

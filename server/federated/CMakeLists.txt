@@ -6,4 +6,4 @@ paramo_library(server/federated
           reducers/multi_krum.cc reducers/trimmed_mean.cc
   DEPS paramo::client_include paramo::common_federated paramo::common_metrics
   PRIVATE_DEPS paramo::client_core paramo::common_transport paramo::proto_grpc
-               paramo::common_health paramo::server_rule)
+               paramo::common_health paramo::common_update)

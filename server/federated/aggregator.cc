@@ -4,10 +4,10 @@
 #include "common/base/status.h"
 #include "common/federated/limits.h"
 #include "common/hash/hash128.h"
+#include "common/update/finite.h"
 #include "server/federated/aggregator_internal.h"
 #include "server/federated/server_step.h"
 #include "server/federated/warnings.h"
-#include "server/rule/finite.h"
 
 namespace paramo::federated {
 namespace {

@@ -3,11 +3,11 @@
 #include "common/base/status.h"
 #include "common/federated/excess.h"
 #include "common/federated/limits.h"
+#include "common/update/finite.h"
 #include "server/federated/aggregate.h"
 #include "server/federated/round_driver_internal.h"
 #include "server/federated/server_step.h"
 #include "server/federated/warnings.h"
-#include "server/rule/finite.h"
 
 namespace paramo::federated {
 namespace {

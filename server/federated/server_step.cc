@@ -6,9 +6,9 @@
 #include <utility>
 
 #include "common/base/status.h"
-#include "server/rule/finite.h"
-#include "server/rule/row_header.h"
-#include "server/rule/rule.h"
+#include "common/update/finite.h"
+#include "common/update/row_header.h"
+#include "common/update/rule.h"
 
 namespace paramo::federated {
 namespace {

@@ -6,8 +6,8 @@
 #include <string>
 #include <vector>
 
+#include "client/loading/sharding.h"
 #include "common/serving/replica_set.h"
-#include "server/serving/sharding.h"
 
 namespace paramo::serving {
 

@@ -10,6 +10,7 @@
 #include "common/clock/clock.h"
 #include "common/hash/crc32c.h"
 #include "common/metrics/metrics_http.h"
+#include "common/scoring/limits.h"
 #include "common/serving/limits.h"
 #include "common/transport/address.h"
 #include "server/rpc/server.h"
@@ -17,7 +18,6 @@
 #include "server/serving/scoring/rest_server.h"
 #include "server/serving/scoring/score_service.h"
 #include "server/serving/service.h"
-#include "worker/scoring/limits.h"
 
 namespace paramo::serving {
 namespace {

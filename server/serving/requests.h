@@ -6,11 +6,11 @@
 #include <cstdint>
 #include <string>
 
+#include "client/loading/loaded_version.h"
 #include "common/serving/replica_call.h"
 #include "common/tls/identity.h"
 #include "server/serving/admission/request_memory.h"
 #include "server/serving/admission/work_queue.h"
-#include "server/serving/loaded_version.h"
 #include "server/serving/peers.h"
 
 namespace paramo::v1 {

@@ -11,6 +11,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
 #include "absl/time/clock.h"
+#include "client/loading/layer_reader.h"
 #include "common/base/cpu.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
@@ -23,7 +24,6 @@
 #include "common/transport/server/insecure.h"
 #include "common/transport/tune.h"
 #include "common/versions/registry.h"
-#include "server/serving/layer_reader.h"
 #include "server/serving/replica.h"
 
 namespace paramo::serving {

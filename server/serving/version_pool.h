@@ -7,9 +7,9 @@
 #include <thread>
 #include <vector>
 
+#include "client/loading/version_loader.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
-#include "server/serving/version_loader.h"
 
 namespace paramo::serving {
 

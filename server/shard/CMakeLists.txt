@@ -16,5 +16,5 @@ paramo_library(server/shard
   DEPS paramo::common_wire paramo::common_strand paramo::common_metrics
     paramo::common_clock paramo::common_mem paramo::common_routing
     paramo::server_replication paramo::server_sync paramo::server_table
-    paramo::server_rule paramo::server_store
+    paramo::common_update paramo::server_store
   PRIVATE_DEPS paramo::proto paramo::common_snapshot)

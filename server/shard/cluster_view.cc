@@ -11,10 +11,10 @@
 #include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
 #include "common/snapshot/manifest.h"
+#include "common/update/last_block.h"
 #include "google/protobuf/io/coded_stream.h"
 #include "google/protobuf/io/zero_copy_stream_impl_lite.h"
 #include "paramo/v1/cluster.pb.h"
-#include "server/rule/last_block.h"
 #include "server/shard/quota_view.h"
 
 namespace paramo {

@@ -9,7 +9,7 @@
 #include "common/base/limits.h"
 #include "common/codec/compressed.h"
 #include "common/routing/routing.h"
-#include "server/rule/finite.h"
+#include "common/update/finite.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {

@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "common/base/status.h"
-#include "server/store/runs/record.h"
+#include "common/store/runs/record.h"
 #include "server/table/admission.h"
 
 namespace paramo {

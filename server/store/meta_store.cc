@@ -8,8 +8,8 @@
 #include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "common/rocks/synced_db.h"
+#include "common/store/rocks_internal.h"
 #include "server/store/disk/marks.h"
-#include "server/store/rocks_internal.h"
 
 namespace paramo {
 namespace {

@@ -5,9 +5,9 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run_lookup.h"
 #include "server/store/row_store.h"
-#include "server/store/runs/record.h"
-#include "server/store/runs/run_lookup.h"
 
 namespace paramo {
 

@@ -7,9 +7,10 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/store/big_endian.h"
-#include "server/store/runs/record.h"
-#include "server/store/runs/run_reader.h"
+#include "common/store/big_endian.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run_reader.h"
+#include "server/store/disk/marks.h"
 
 namespace paramo {
 namespace {
@@ -41,8 +42,9 @@ std::string RunsEntryKey(TableShardId id) {
 
 absl::StatusOr<std::unique_ptr<RowStore>> RowStore::Open(
     const std::string& data_dir, const RowStoreOptions& options) {
+  PARAMO_ASSIGN_OR_RETURN(const auto mark, PrepareMark(data_dir, "rows"));
   PARAMO_ASSIGN_OR_RETURN(
-      auto pages, PageStore::Open(data_dir, options.create, options.reads));
+      auto pages, PageStore::Open(data_dir, mark, options.create, options.reads));
   std::unique_ptr<RowStore> store(new RowStore(std::move(pages), options));
   if (store->needs_migration()) return store;
   store->damage_ = Annotate(store->ReadDirectory(),

@@ -22,9 +22,9 @@
 #include "absl/strings/string_view.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
+#include "common/store/pages/page_store.h"
+#include "common/store/runs/run.h"
 #include "server/store/disk/space_claims.h"
-#include "server/store/pages/page_store.h"
-#include "server/store/runs/run.h"
 #include "server/store/runs/run_directory.h"
 #include "server/store/shard_flush.h"
 

@@ -6,9 +6,9 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
+#include "common/store/runs/run_writer.h"
 #include "server/store/row_store.h"
 #include "server/store/runs/merge_cursor.h"
-#include "server/store/runs/run_writer.h"
 
 namespace paramo {
 namespace {

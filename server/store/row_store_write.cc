@@ -9,9 +9,9 @@
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/mem/prefetch.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run_writer.h"
 #include "server/store/row_store.h"
-#include "server/store/runs/record.h"
-#include "server/store/runs/run_writer.h"
 #include "server/store/runs/sort_by_key.h"
 
 namespace paramo {

@@ -1,7 +1,7 @@
 #include "server/store/shard_flush.h"
 
 #include "common/base/check.h"
-#include "server/store/runs/record.h"
+#include "common/store/runs/record.h"
 
 namespace paramo {
 

@@ -6,6 +6,6 @@ paramo_library(server/table
           memory/page_holes.cc
           memory/pool_budget.cc memory/row_arena.cc memory/row_memory.cc
           memory/zeroed_array.cc rewrite/generations.cc rewrite/rewrite_pace.cc
-  DEPS paramo::server_rule paramo::server_store paramo::common_codec paramo::common_mem paramo::common_base absl::flat_hash_map absl::flat_hash_set absl::span
+  DEPS paramo::common_update paramo::server_store paramo::common_codec paramo::common_mem paramo::common_base absl::flat_hash_map absl::flat_hash_set absl::span
     absl::status
   PRIVATE_DEPS paramo::common_hash absl::strings)

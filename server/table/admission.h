@@ -11,7 +11,7 @@
 #include <string>
 
 #include "absl/strings/string_view.h"
-#include "server/rule/row_header.h"
+#include "common/update/row_header.h"
 #include "server/table/row_format.h"
 
 namespace paramo {

@@ -3,7 +3,7 @@
 #include <cmath>
 #include <cstring>
 
-#include "server/rule/finite.h"
+#include "common/update/finite.h"
 
 namespace paramo {
 namespace {

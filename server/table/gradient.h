@@ -27,7 +27,7 @@ bool PreparesGradients(const TableConfig& config, bool with_pulled);
 // rule leaves its row unchanged. Returns whether 1 took any away.
 //
 // Source: 2: Zheng et al. 2017 (DC-ASGD), with a constant lambda; 4: Pascanu,
-//         Mikolov, Bengio 2013, Alg. 1, norm by server/rule/reduce.h.
+//         Mikolov, Bengio 2013, Alg. 1, norm by common/update/reduce.h.
 bool PrepareGradient(const TableConfig& config, const PushedGradient& pushed,
                      uint32_t dim, float* out);
 

@@ -10,7 +10,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "server/rule/row_header.h"
+#include "common/update/row_header.h"
 
 namespace paramo {
 

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "server/rule/row_header.h"
+#include "common/update/row_header.h"
 
 namespace paramo {
 

@@ -3,8 +3,8 @@
 #include <cstring>
 
 #include "common/base/random.h"
-#include "server/rule/finite.h"
-#include "server/store/runs/record.h"
+#include "common/store/runs/record.h"
+#include "common/update/finite.h"
 
 namespace paramo {
 namespace {

@@ -8,7 +8,7 @@
 
 #include "absl/strings/string_view.h"
 #include "common/codec/codec.h"
-#include "server/rule/initializer.h"
+#include "common/update/initializer.h"
 #include "server/table/row.h"
 #include "server/table/table_config.h"
 #include "server/table/value_format.h"

@@ -7,9 +7,9 @@
 
 #include "common/base/durability.h"
 #include "common/base/ids.h"
-#include "server/rule/initializer.h"
-#include "server/rule/rule.h"
-#include "server/rule/schedule.h"
+#include "common/update/initializer.h"
+#include "common/update/rule.h"
+#include "common/update/schedule.h"
 #include "server/table/value_format.h"
 
 namespace paramo {

@@ -6,7 +6,7 @@
 
 #include "common/base/random.h"
 #include "common/base/row_tag.h"
-#include "server/store/runs/record.h"
+#include "common/store/runs/record.h"
 #include "server/table/admission.h"
 #include "server/table/table_shard.h"
 

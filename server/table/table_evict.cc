@@ -5,8 +5,8 @@
 #include "absl/algorithm/container.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "server/store/runs/record.h"
-#include "server/store/runs/run.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run.h"
 #include "server/table/admission.h"
 #include "server/table/table_shard.h"
 

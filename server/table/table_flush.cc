@@ -2,8 +2,8 @@
 #include <algorithm>
 
 #include "common/base/check.h"
+#include "common/store/runs/record.h"
 #include "server/store/row_store.h"
-#include "server/store/runs/record.h"
 #include "server/table/table_shard.h"
 
 namespace paramo {

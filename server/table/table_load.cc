@@ -4,7 +4,7 @@
 #include <string>
 
 #include "common/base/status.h"
-#include "server/store/runs/record.h"
+#include "common/store/runs/record.h"
 
 namespace paramo {
 namespace {

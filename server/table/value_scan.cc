@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "server/store/runs/record.h"
+#include "common/store/runs/record.h"
 #include "server/table/admission.h"
 
 namespace paramo {

@@ -8,7 +8,7 @@ paramo_library(tests/bench
           snapshot.cc store_behind.cc store_cases.cc store_fetch.cc table_load.cc wire.cc
   ALONE local_floors.cc store_behind.cc store_cases.cc store_fetch.cc
   DEPS paramo::client_cli paramo::client_core paramo::common_base paramo::common_config
-  PRIVATE_DEPS paramo::common_transport paramo::server_log paramo::server_rule paramo::server_store
+  PRIVATE_DEPS paramo::common_transport paramo::server_log paramo::common_update paramo::server_store
                paramo::client_snapshot paramo::server_table paramo::proto
                paramo::client_collective gRPC::grpc++)
 paramo_binary(paramo-bench SOURCES bench_main.cc DEPS paramo::tests_bench paramo::common_transport)

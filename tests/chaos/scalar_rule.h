@@ -1,5 +1,5 @@
 // The rules of a run's tables as plain arithmetic on one number, from
-// docs/reference/rules.md: what logs are replayed by. Nothing of server/rule is
+// docs/reference/rules.md: what logs are replayed by. Nothing of common/update is
 // in it, so that the two can disagree.
 #pragma once
 

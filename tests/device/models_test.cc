@@ -116,7 +116,8 @@ std::unique_ptr<FeatureModel> MakeOn(DeviceGroup* devices,
 template <size_t kDim, size_t kFields, bool kWeighted = false,
           bool kRegression = false>
 Outcome RunFeatures(const Step& s) {
-  const auto model = MakeOn(s.devices, {kDim, kFields, {6, 4}});
+  const ModelKind* kind = kDim > 0 ? &kDeepFm : &kLogistic;
+  const auto model = MakeOn(s.devices, {kind, kDim, kFields, {6, 4}});
   BitGen random(s.examples);
   std::vector<uint64_t> offsets = {0}, keys;
   std::vector<float> values;
@@ -205,7 +206,7 @@ TEST_P(ModelTest, DeepFmMatchesAWorkedExample) {
   //   linear  0.5 + 3 * 1 - 1 * 2                      =  1.5
   //   pair    <(1, 2), (3, -4)> * 1 * 2                = -10
   //   deep    input (6, -8, 1, 2); relu(6 + 2 * 2 + 1) = 11; 11 * 2 - 3 = 19
-  const auto model = MakeOn(devices_.get(), {2, 2, {1}});
+  const auto model = MakeOn(devices_.get(), {&kDeepFm, 2, 2, {1}});
   const std::vector<uint64_t> offsets = {0, 2}, keys = {1, 2};
   const std::vector<float> values = {1, 2};
   const std::vector<uint32_t> fields = {1, 0};

@@ -5,9 +5,9 @@
 #include <cmath>
 #include <string>
 
+#include "common/scoring/limits.h"
+#include "common/scoring/request_examples.h"
 #include "tests/fuzz/fuzz_input.h"
-#include "worker/scoring/limits.h"
-#include "worker/scoring/request_examples.h"
 
 namespace paramo::scoring {
 namespace {

@@ -1,7 +1,7 @@
 // The input is a model's schema. One that is accepted survives a round trip.
+#include "common/model/model_schema.h"
+#include "common/model/unseen_values.h"
 #include "tests/fuzz/fuzz_input.h"
-#include "worker/model/model_schema.h"
-#include "worker/model/unseen_values.h"
 
 PARAMO_FUZZ_TARGET(model_schema, const uint8_t* data, size_t size) {
   const auto schema =

@@ -2,10 +2,10 @@
 // SST file. Oracles: an accepted page or list encodes to the same bytes again,
 // a page finds exactly the keys that it has, and results lie within the input.
 #include "common/base/check.h"
-#include "server/store/pages/page.h"
-#include "server/store/pages/sst_format.h"
-#include "server/store/runs/record.h"
-#include "server/store/runs/run.h"
+#include "common/store/pages/page.h"
+#include "common/store/pages/sst_format.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run.h"
 #include "tests/fuzz/fuzz_target.h"
 
 namespace paramo {

@@ -30,7 +30,7 @@ area(replication chaos model sim server_operations
   bad_input.Divergence bad_input.Replication python.rows_fault
   "[a-z0-9_.]*(capabilit|mixed|upgrade)")
 area(requests rows/ bad_input cluster common_codec common_ranking
-  "server_(allocations|compression|pacing|rule|service|shard|step|table)"
+  "server_(allocations|compression|pacing|service|shard|step|table)" common_update
   "fuzz.(compressed|data_service|decode|hints)")
 area(security coordinators python.copied_directory common_etcd
   "common_blob.*(Auth|Sign|Credential)" fuzz.tls)

@@ -1,6 +1,6 @@
 paramo_library(worker/compute
   SOURCES cpu_compute.cc device_group.cc
-  DEPS paramo::common_base paramo::common_cuda paramo::worker_threads
+  DEPS paramo::common_base paramo::common_cuda paramo::common_threads
   PRIVATE_DEPS paramo::common_codec PkgConfig::OPENBLAS)
 
 # For the worker's program. It runs as early as paramo_cpu_guard.

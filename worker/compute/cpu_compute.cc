@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "common/base/resources.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 
 namespace paramo {
 namespace {

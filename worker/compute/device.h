@@ -9,7 +9,7 @@
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
 #include "common/cuda/module.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 #include "worker/compute/device_ptr.h"
 #include "worker/compute/kernels.h"
 

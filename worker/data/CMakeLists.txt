@@ -1,6 +1,6 @@
 paramo_library(worker/data
   SOURCES
-    dataset.cc example_piece.cc example_store.cc feature_scaler.cc
+    dataset.cc example_piece.cc example_store.cc
     indexed_dataset.cc label_set.cc labelled_data.cc spill_buffer.cc
     cache/cache_forecast.cc cache/example_loader.cc cache/feature_packer.cc
     cache/file_mapping.cc cache/record_file.cc
@@ -8,8 +8,8 @@ paramo_library(worker/data
     files/file_listing.cc files/folder_columns.cc files/gzip_file.cc
     files/input_file.cc files/lake_tables.cc files/line_reader.cc
     files/path_pattern.cc files/run_files.cc files/s3_location.cc
-    formats/cell_values.cc formats/csv.cc formats/csv_layout.cc
-    formats/csv_row.cc formats/date_cells.cc formats/debgraph.cc
+    formats/csv.cc formats/csv_layout.cc
+    formats/csv_row.cc formats/debgraph.cc
     formats/idx_dataset.cc formats/text_pieces.cc
     formats/libsvm.cc formats/parquet.cc formats/row_report.cc
     formats/grouped_numbers.cc formats/text_examples.cc formats/total_rows.cc
@@ -19,7 +19,8 @@ paramo_library(worker/data
     split/row_census.cc split/row_hashes.cc split/row_overlap.cc split/row_split.cc
     split/training_history.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
-       absl::statusor absl::span absl::flat_hash_map absl::cleanup paramo::worker_threads
+       absl::statusor absl::span absl::flat_hash_map absl::cleanup paramo::common_threads
+       paramo::common_features
   PRIVATE_DEPS paramo::common_blob paramo::common_cuda PkgConfig::HWY
                paramo::common_hash ZLIB::ZLIB PkgConfig::LIBARCHIVE PkgConfig::LIBZSTD)
 

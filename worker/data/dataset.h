@@ -8,10 +8,9 @@
 #include <functional>
 #include "absl/status/status.h"
 #include "absl/types/span.h"
+#include "common/features/batch.h"
 
 namespace paramo {
-
-struct Batch;
 
 // Labelled examples with random access. Immutable once made.
 // Threads: any.
@@ -39,40 +38,6 @@ class Dataset {
   // Reads the features and labels of batch.indices. Errors: as for Read.
   // A data set with more than 2^32 examples must override this method.
   virtual absl::Status Fill(Batch& batch) const;
-};
-
-// Example e has the features [offsets[e], offsets[e + 1]).
-struct SparseFeatures {
-  std::vector<uint64_t> offsets = {0};
-  std::vector<uint64_t> keys;
-  std::vector<float> values;
-  std::vector<uint32_t> fields;
-
-  void Clear() {
-    offsets.resize(1);
-    keys.clear();
-    values.clear();
-    fields.clear();
-  }
-  // Leaves the offsets to the caller.
-  void Resize(size_t features) {
-    keys.resize(features);
-    values.resize(features);
-    fields.resize(features);
-  }
-};
-
-// The examples of one step.
-struct Batch {
-  size_t size = 0;
-  uint64_t number = 0;  // no other batch of the job has it; seeds draws
-  uint64_t epoch = 0;   // of the job
-  std::vector<uint64_t> indices;  // [size], in the data set
-  std::vector<float> features;    // [size, features]
-  std::vector<int32_t> labels;    // [size]
-  SparseFeatures sparse;          // for logistic and deepfm
-  std::vector<float> targets;     // [size] for regression, otherwise empty
-  std::vector<float> weights;     // [size], or empty if all are 1
 };
 
 inline constexpr size_t kScanExamples = 1024;

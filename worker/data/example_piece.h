@@ -6,8 +6,8 @@
 #include <memory>
 
 #include "absl/status/status.h"
-#include "worker/data/example.h"
-#include "worker/threads/threads.h"
+#include "common/features/example.h"
+#include "common/threads/threads.h"
 
 namespace paramo {
 

@@ -7,13 +7,13 @@
 #include <string>
 #include <vector>
 
+#include "common/features/example.h"
+#include "common/features/feature_scaler.h"
+#include "common/threads/threads.h"
 #include "worker/data/cache/feature_packer.h"
 #include "worker/data/cache/record_file.h"
 #include "worker/data/dataset.h"
-#include "worker/data/example.h"
-#include "worker/data/feature_scaler.h"
 #include "worker/data/label_set.h"
-#include "worker/threads/threads.h"
 
 namespace paramo {
 

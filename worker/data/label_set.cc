@@ -46,15 +46,16 @@ absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
   for (size_t id = 0; id < texts_.size(); ++id) {
     if (texts_[id] == text) return id;
   }
-  const Value value = ValueOf(text);
+  const LabelValue value = ParseLabel(text);
   const size_t id = std::ranges::find(values_, value) - values_.begin();
   if (id < values_.size()) return id;
   values_.push_back(value);
   texts_.emplace_back(text);
   if (id >= 2) {
     // LIBSVM files that mix -1 and 0 are valid input to version 0.1.0.
-    const auto is_sign = [](const Value& v) {
-      return v == Value(-1.0) || v == Value(0.0) || v == Value(1.0);
+    const auto is_sign = [](const LabelValue& v) {
+      return v == LabelValue(-1.0) || v == LabelValue(0.0) ||
+             v == LabelValue(1.0);
     };
     if (format_.csv() || !std::ranges::all_of(values_, is_sign)) {
       return reader.Error(absl::StrCat("found the labels ", List(),
@@ -76,13 +77,13 @@ absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
 absl::StatusOr<uint8_t> LabelSet::Positive() const {
   if (numeric()) return 1;
   if (format_.earlier != nullptr && texts_.size() == 1 &&
-      Same(texts_[0], format_.earlier->labels.negative)) {
+      IsSameLabel(texts_[0], format_.earlier->labels.negative)) {
     return 1;
   }
   const auto found =
       format_.positive.empty()
           ? std::ranges::max_element(values_)
-          : std::ranges::find(values_, ValueOf(format_.positive));
+          : std::ranges::find(values_, ParseLabel(format_.positive));
   if (found == values_.end()) {
     return absl::InvalidArgumentError(
         absl::StrCat("data.positive is ", Quoted(format_.positive),
@@ -96,11 +97,13 @@ absl::StatusOr<uint8_t> LabelSet::Positive() const {
 absl::StatusOr<uint8_t> LabelSet::PositiveOfPart() const {
   if (numeric()) return 1;
   const bool named = !format_.positive.empty();
-  const Value positive = named ? ValueOf(format_.positive) : Value(1.0);
+  const LabelValue positive =
+      named ? ParseLabel(format_.positive) : LabelValue(1.0);
   const size_t id = std::ranges::find(values_, positive) - values_.begin();
   if (named) return values_.size() == 1 ? id : Positive();
-  for (const Value& value : values_) {
-    if (value == positive || value == Value(0.0) || value == Value(-1.0))
+  for (const LabelValue& value : values_) {
+    if (value == positive || value == LabelValue(0.0) ||
+        value == LabelValue(-1.0))
       continue;
     return absl::InvalidArgumentError(
         absl::StrCat("the labels are ", List(),
@@ -115,13 +118,6 @@ LabelNames LabelSet::Names(uint8_t positive) const {
     (id == positive ? names.positive : names.negative) = texts_[id];
   }
   return names;
-}
-
-LabelSet::Value LabelSet::ValueOf(absl::string_view text) {
-  double number = 0;
-  if (absl::SimpleAtod(text, &number) && std::isfinite(number)) return number;
-  if (bool yes = false; absl::SimpleAtob(text, &yes)) return yes ? 1.0 : 0.0;
-  return absl::AsciiStrToLower(text);
 }
 
 std::string LabelSet::List() const {

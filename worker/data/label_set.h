@@ -3,11 +3,11 @@
 
 #include <cstdint>
 #include <string>
-#include <variant>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/data/example.h"
+#include "common/features/example.h"
+#include "common/features/label_value.h"
 
 namespace paramo {
 
@@ -52,21 +52,14 @@ class LabelSet {
 
   LabelNames Names(uint8_t positive) const;
 
-  // Whether two texts are spellings of one label.
-  static bool Same(absl::string_view a, absl::string_view b) {
-    return ValueOf(a) == ValueOf(b);
-  }
-
  private:
-  using Value = std::variant<double, std::string>;
-  static Value ValueOf(absl::string_view text);
   absl::StatusOr<uint8_t> FindId(absl::string_view text,
                                  const Position& reader);
   std::string List() const;
 
   const ExampleFormat& format_;
   std::vector<std::string> texts_;  // by id, as first written
-  std::vector<Value> values_;       // by id
+  std::vector<LabelValue> values_;  // by id
 };
 
 }  // namespace paramo

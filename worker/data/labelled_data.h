@@ -6,7 +6,7 @@
 #include <string>
 
 #include "absl/status/statusor.h"
-#include "worker/data/example.h"
+#include "common/features/example.h"
 #include "worker/data/example_store.h"
 #include "worker/data/label_set.h"
 #include "worker/data/split/row_split.h"

@@ -6,9 +6,9 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "common/model/scorer.h"
 #include "worker/data/shares/partition.h"
 #include "worker/model/metrics.h"
-#include "worker/model/scorer.h"
 
 namespace paramo {
 namespace {

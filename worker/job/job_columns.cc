@@ -127,7 +127,7 @@ absl::Status ExpandColumnPatterns(JobFile& job,
     std::set<std::string> known;
     for (const std::string& name : trained) known.insert(FoldName(name));
     std::erase_if(columns, [&](const std::string& name) {
-      return job.feature_model.dim > 0 || known.contains(FoldName(name));
+      return job.kind().has_layers || known.contains(FoldName(name));
     });
     columns.insert(columns.end(), trained.begin(), trained.end());
   }

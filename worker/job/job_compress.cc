@@ -37,7 +37,7 @@ const char* FindCompressConflict(const Compression& method,
                ? nullptr
                : "differs from tables.push_codec; set only one of them";
   }
-  if (!job.dense() && job.model_kind != "deepfm") {
+  if (!job.dense() && !job.kind().has_layers) {
     return "top-k and sign compress dense layers, and this model has none; use "
            "f16 or bf16";
   }

@@ -204,11 +204,12 @@ void ReadFeatureModel(YamlMap& model, JobFile& job) {
   }
   model.Number("l2", job.l2, {0, 1e9});
   format.count_keys = job.l2 > 0;
-  if (job.model_kind == "deepfm") ReadDeepFm(model, job);
+  if (job.kind().tables != nullptr) job.feature_model.kind = &job.kind();
+  if (job.kind().HasOption("hidden")) ReadDeepFm(model, job);
 }
 
 absl::Status SetFieldCount(JobFile& job) {
-  if (job.model_kind != "deepfm") return absl::OkStatus();
+  if (!job.kind().has_layers) return absl::OkStatus();
   job.feature_model.fields = job.example_format.fields();
   const std::vector<size_t> layers = job.feature_model.Layers();
   for (size_t i = 1; i < layers.size(); ++i) {

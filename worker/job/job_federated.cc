@@ -88,7 +88,7 @@ absl::Status CheckFederated(const YamlNode& root, const JobFile& job) {
         "each site would use its own mean and variance, so a value would mean "
         "something else at each; use log, or scale all files alike");
   }
-  if (job.model_kind == "link") {
+  if (job.kind().input == ModelInput::kGraph) {
     return root.Find("strategy")
         ->Error("supports the models softmax, mlp, logistic and deepfm");
   }

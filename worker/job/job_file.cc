@@ -98,9 +98,9 @@ void ReadLayers(YamlMap& model, JobFile& job) {
 
 // The kinds that learn from data of the job's format.
 std::vector<std::string> KindsFor(const JobFile& job) {
-  if (job.classifier()) return {"logistic", "deepfm"};
-  if (job.data_format == "debgraph") return {"link"};
-  return {"mlp", "softmax"};
+  return ListModelKinds(job.dense()        ? ModelInput::kImages
+                        : job.classifier() ? ModelInput::kFeatures
+                                           : ModelInput::kGraph);
 }
 
 void ReadModel(YamlMap& model, JobFile& job) {
@@ -112,7 +112,7 @@ void ReadModel(YamlMap& model, JobFile& job) {
     ReadLayers(model, job);
   } else if (job.classifier()) {
     ReadFeatureModel(model, job);
-  } else if (job.model_kind == "link") {
+  } else if (job.kind().HasOption("negatives")) {
     model.Int("dim", job.dim, {1, int64_t{kDimMax}});
     model.Int("negatives", job.negatives, {1, kNegativesMax});
   }
@@ -170,8 +170,7 @@ void ReadTables(YamlMap& tables, JobFile& job) {
   CheckName(tables, "prefix", job.table_prefix, kPrefixBytesMax);
   tables.Choice("push_codec", job.push_codec, {"f32", "f16", "bf16"});
   tables.Choice("storage", job.table_storage, {"f32", "f16", "bf16"});
-  if (job.table_storage != "f32" &&
-      (job.dense() || job.model_kind == "logistic")) {
+  if (job.table_storage != "f32" && !job.kind().has_embeddings) {
     tables.Refuse(
         "storage",
         absl::StrCat("applies to embeddings, and model ", job.model_kind,
@@ -183,6 +182,12 @@ void ReadTables(YamlMap& tables, JobFile& job) {
 }
 
 }  // namespace
+
+const ModelKind& JobFile::kind() const {
+  static constexpr ModelKind kUnknown;
+  const ModelKind* found = FindModelKind(model_kind);
+  return found != nullptr ? *found : kUnknown;
+}
 
 BatchPlan JobFile::Plan(size_t examples) const {
   BatchPlan plan;

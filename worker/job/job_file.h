@@ -11,15 +11,15 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "common/features/example.h"
+#include "common/model/feature_model.h"
+#include "common/threads/threads.h"
 #include "paramo/job.h"
-#include "worker/data/example.h"
 #include "worker/data/shares/batch_plan.h"
 #include "worker/job/job_compress.h"
 #include "worker/job/job_federated.h"
 #include "worker/job/job_gossip.h"
 #include "worker/job/job_parallel.h"
-#include "worker/model/feature_model.h"
-#include "worker/threads/threads.h"
 
 namespace paramo {
 
@@ -97,6 +97,8 @@ struct JobFile {
 
   std::string text;  // the file itself
 
+  // The entry of `model_kind`; an empty entry while that name is not valid.
+  const ModelKind& kind() const;
   // Whether the model's parameters are whole tensors.
   bool dense() const { return data_format.empty() || data_format == "idx"; }
   bool classifier() const { return !dense() && data_format != "debgraph"; }

@@ -56,7 +56,7 @@ absl::Status CheckStrategy(const YamlNode& root, const JobFile& job) {
 
 absl::Status CheckGroupStrategy(const YamlNode& root, const JobFile& job) {
   const YamlNode& node = *root.Find("strategy");
-  const bool mixed = job.model_kind == "deepfm";
+  const bool mixed = job.kind().has_embeddings && job.kind().has_layers;
   if (job.strategy == Strategy::kHybrid ? !mixed : !job.dense()) {
     return node.Error(absl::StrCat(
         "model ", job.model_kind,

@@ -8,9 +8,9 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/model/scorer.h"
 #include "worker/model/metrics.h"
 #include "worker/model/penalty.h"
-#include "worker/model/scorer.h"
 
 namespace paramo {
 namespace {

@@ -4,11 +4,11 @@
 #include <memory>
 #include <vector>
 
+#include "common/features/example.h"
+#include "common/features/feature_scaler.h"
+#include "common/model/feature_model.h"
 #include "worker/data/dataset.h"
-#include "worker/data/example.h"
-#include "worker/data/feature_scaler.h"
 #include "worker/data/files/run_files.h"
-#include "worker/model/feature_model.h"
 #include "worker/model/sparse_model.h"
 
 namespace paramo {

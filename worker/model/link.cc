@@ -6,7 +6,7 @@
 #include "common/base/check.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "worker/model/sparse_math.h"
+#include "common/model/sparse_math.h"
 #include "worker/model/sparse_model.h"
 
 namespace paramo {

@@ -4,7 +4,7 @@
 #include <cmath>
 
 #include "absl/strings/str_format.h"
-#include "worker/model/sparse_math.h"
+#include "common/model/sparse_math.h"
 
 namespace paramo {
 namespace {

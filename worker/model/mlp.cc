@@ -1,7 +1,7 @@
 // Dense layers followed by softmax cross-entropy.
 #include <utility>
 
-#include "worker/model/dense_layers.h"
+#include "common/model/dense_layers.h"
 #include "worker/model/model.h"
 
 namespace paramo {

@@ -8,28 +8,12 @@
 #include <vector>
 
 #include "absl/types/span.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
+#include "common/model/gradient_listener.h"
+#include "common/model/tensors.h"
 #include "worker/data/dataset.h"
-#include "worker/model/gradient_listener.h"
 
 namespace paramo {
-
-// One parameter tensor, kept in the cluster as a dense tensor.
-struct TensorInfo {
-  enum class Init { kZeros, kXavier };
-
-  std::string name;  // "w0", "b0", "w1", ...
-  std::vector<uint64_t> shape;
-  Init init = Init::kZeros;
-  uint32_t fan_in = 0;  // of Xavier
-  uint32_t fan_out = 0;
-
-  size_t elements() const;
-};
-
-// One buffer per tensor, in the order of Model::tensors().
-using ConstTensors = absl::Span<const absl::Span<const float>>;
-using Tensors = absl::Span<const absl::Span<float>>;
 
 // Parameters are the caller's: a model owns only scratch memory.
 // Threads: one at a time.

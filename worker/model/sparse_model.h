@@ -11,54 +11,13 @@
 #include <functional>
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
+#include "common/model/gradient_listener.h"
+#include "common/model/sparse_tables.h"
 #include "worker/data/dataset.h"
 #include "worker/data/formats/debgraph.h"
 #include "worker/model/evaluation.h"
-#include "worker/model/gradient_listener.h"
 
 namespace paramo {
-
-// One table of a model. Within the model a row goes by its number, the place
-// of its key in `keys`.
-struct SparseTable {
-  std::string name;  // "source"; kept in table PREFIX.source
-  size_t dim = 0;
-  float uniform = 0;           // rows start uniform in [-uniform, uniform)
-  std::vector<uint64_t> keys;  // of all rows; empty if the data decides
-  bool dense = false;          // every step uses all rows, keys 0, 1, ...
-};
-
-// What a batch needs of each table, as SparseModel::tables().
-struct SparseStep {
-  struct Part {
-    std::vector<uint32_t> rows;  // row numbers, if the model uses them
-    std::vector<uint64_t> keys;  // none twice
-  };
-  std::vector<Part> parts;
-  // The model's own: which of the rows above each term of the loss uses.
-  std::vector<uint32_t> terms;
-};
-
-// One buffer per table: the rows of a step [rows, dim] in its order, or all
-// rows of the table [keys, dim].
-using ConstRows = absl::Span<const absl::Span<const float>>;
-using MutableRows = absl::Span<const absl::Span<float>>;
-
-// Returns the current rows [keys, dim] of a table.
-using RowSource = std::function<absl::StatusOr<std::vector<float>>(
-    size_t table, const std::vector<uint64_t>& keys)>;
-
-// The parameters of a model that is being evaluated.
-struct TrainedRows {
-  RowSource fetch;
-  // Returns those of `keys` that have a row in the first table. If it is not
-  // set, a row of zeros counts as missing.
-  std::function<absl::StatusOr<std::vector<uint64_t>>(
-      const std::vector<uint64_t>& keys)>
-      existing = {};
-  // By table, the values of dense tables that ExampleScorer need not fetch.
-  std::vector<absl::Span<const float>> constant = {};
-};
 
 // What model.l2 needs to know about a key.
 struct KeyUses {

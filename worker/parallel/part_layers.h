@@ -12,7 +12,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 #include "worker/parallel/layout.h"
 #include "worker/parallel/part_state.h"
 

@@ -5,8 +5,8 @@
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/update/row_header.h"
 #include "paramo/tensor.h"
-#include "server/rule/row_header.h"
 #include "worker/job/schedule_factor.h"
 #include "worker/reference/reference_table.h"
 

@@ -7,8 +7,8 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "common/update/rule.h"
 #include "paramo/table.h"
-#include "server/rule/rule.h"
 #include "worker/parallel/layout.h"
 
 namespace paramo {

@@ -8,7 +8,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/check.h"
 #include "common/base/status.h"
-#include "server/rule/row_header.h"
+#include "common/update/row_header.h"
 #include "worker/job/schedule_factor.h"
 #include "worker/reference/reference_table.h"
 #include "worker/step/client_status.h"

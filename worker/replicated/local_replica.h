@@ -8,8 +8,8 @@
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
+#include "common/update/rule.h"
 #include "paramo/tensor.h"
-#include "server/rule/rule.h"
 
 namespace paramo {
 

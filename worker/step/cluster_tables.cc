@@ -46,7 +46,7 @@ TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
                       size_t index) {
   TableSpec spec = job.SpecOf(table.name, index);
   spec.dim = static_cast<uint32_t>(table.dim);
-  if (table.dense && job.model_kind == "deepfm") {
+  if (table.dense && job.kind().has_layers) {
     spec.shape = {table.keys.size(), table.dim};
   }
   // Values are padded to 4 bytes, so a row of one value would not shrink.

@@ -2,7 +2,7 @@
 
 #include <span>
 
-#include "worker/model/feature_model.h"
+#include "common/model/feature_model.h"
 #include "worker/step/stored/key_history.h"
 
 namespace paramo {

@@ -11,9 +11,9 @@
 
 #include "absl/status/status.h"
 #include "common/base/worker_pool.h"
+#include "common/threads/threads.h"
 #include "worker/data/shares/batch_plan.h"
 #include "worker/step/step_input.h"
-#include "worker/threads/threads.h"
 
 namespace paramo {
 

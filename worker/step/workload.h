@@ -5,10 +5,10 @@
 #include <string>
 
 #include "absl/status/statusor.h"
-#include "worker/compute/compute.h"
+#include "common/features/feature_scaler.h"
+#include "common/model/compute.h"
 #include "worker/compute/device_group.h"
 #include "worker/data/dataset.h"
-#include "worker/data/feature_scaler.h"
 #include "worker/data/formats/debgraph.h"
 #include "worker/data/label_set.h"
 #include "worker/data/shares/shared_data.h"

@@ -8,7 +8,7 @@
 #include "absl/strings/strip.h"
 #include "common/base/build.h"
 #include "common/config/json.h"
-#include "worker/scoring/published_model.h"
+#include "common/scoring/published_model.h"
 
 namespace paramo::serving {
 namespace {
@@ -69,12 +69,12 @@ HttpResponse ModelMetadataResponse(const std::string& model,
     inputs[field] =
         TensorJson(inputs[field], is_numeric ? "FP32" : "BYTES", -1);
   }
-  return JsonResponse(absl::StrFormat(
-      R"({"name":%s,"versions":["%d"],"platform":"paramo_%s",)"
-      R"("inputs":[%s],"outputs":[%s]})",
-      JsonString(model), version.number,
-      schema.model.dim > 0 ? "deepfm" : "logistic", absl::StrJoin(inputs, ","),
-      TensorJson(scoring::kOutputName, "FP64", -1)));
+  return JsonResponse(
+      absl::StrFormat(R"({"name":%s,"versions":["%d"],"platform":"paramo_%s",)"
+                      R"("inputs":[%s],"outputs":[%s]})",
+                      JsonString(model), version.number,
+                      schema.model.kind->name, absl::StrJoin(inputs, ","),
+                      TensorJson(scoring::kOutputName, "FP64", -1)));
 }
 
 HttpResponse ScoresResponse(const std::string& model, uint64_t version,

@@ -5,9 +5,9 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "client/loading/loaded_version.h"
 #include "common/http/http_server.h"
-#include "server/serving/loaded_version.h"
-#include "worker/scoring/infer_request.h"
+#include "common/scoring/infer_request.h"
 
 namespace paramo::serving {
 

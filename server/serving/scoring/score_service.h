@@ -10,12 +10,12 @@
 #include <vector>
 
 #include "common/clock/deadline.h"
+#include "common/scoring/published_model.h"
 #include "common/transport/server/access_control.h"
 #include "server/serving/request_metrics.h"
 #include "server/serving/requests.h"
 #include "server/serving/scoring/rest_connection.h"
 #include "server/serving/version_pool.h"
-#include "worker/scoring/published_model.h"
 
 namespace paramo::serving {
 

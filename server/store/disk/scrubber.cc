@@ -18,8 +18,8 @@
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
-#include "server/store/pages/page_store_internal.h"
-#include "server/store/rocks_internal.h"
+#include "common/store/pages/page_store_internal.h"
+#include "common/store/rocks_internal.h"
 
 namespace paramo {
 namespace {

@@ -1,8 +1,8 @@
 #include "server/store/runs/merge_cursor.h"
 
 #include "common/base/status.h"
-#include "server/store/runs/record.h"
-#include "server/store/runs/run_lookup.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run_lookup.h"
 
 namespace paramo {
 

@@ -6,9 +6,9 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
-#include "server/store/pages/page_store.h"
+#include "common/store/pages/page_store.h"
+#include "common/store/runs/run_reader.h"
 #include "server/store/runs/run_directory.h"
-#include "server/store/runs/run_reader.h"
 
 namespace paramo {
 

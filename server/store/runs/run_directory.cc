@@ -4,7 +4,7 @@
 #include <tuple>
 
 #include "absl/algorithm/container.h"
-#include "server/store/pages/page_store.h"
+#include "common/store/pages/page_store.h"
 #include "server/store/runs/merge_policy.h"
 
 namespace paramo {

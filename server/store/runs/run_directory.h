@@ -14,8 +14,8 @@
 #include "absl/functional/function_ref.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
-#include "server/store/runs/run.h"
-#include "server/store/runs/run_writer.h"
+#include "common/store/runs/run.h"
+#include "common/store/runs/run_writer.h"
 #include "server/store/shard_flush.h"
 
 namespace paramo {

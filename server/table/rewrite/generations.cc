@@ -4,7 +4,7 @@
 #include <cstring>
 #include <utility>
 
-#include "server/store/runs/run.h"
+#include "common/store/runs/run.h"
 
 namespace paramo {
 namespace {

@@ -56,4 +56,4 @@ def test_the_specific_files_compile():
 
 
 def test_the_reductions_compile_for_a_processor_with_sve():
-    compile_for_arm(["server/rule/finite.cc"], "-march=armv9-a+crypto")
+    compile_for_arm(["common/update/finite.cc"], "-march=armv9-a+crypto")

@@ -9,8 +9,8 @@
 #include <limits>
 
 #include "common/base/random.h"
-#include "server/rule/row_header.h"
-#include "server/rule/rule.h"
+#include "common/update/row_header.h"
+#include "common/update/rule.h"
 
 namespace paramo::chaos {
 namespace {

@@ -4,10 +4,10 @@
 #include <utility>
 
 #include "common/base/random.h"
+#include "common/features/cell_values.h"
 #include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
 #include "worker/data/cache/packed_numbers.h"
-#include "worker/data/formats/cell_values.h"
 
 namespace paramo {
 namespace {

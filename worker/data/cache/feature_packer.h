@@ -8,8 +8,8 @@
 
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
+#include "common/features/example.h"
 #include "worker/data/dataset.h"
-#include "worker/data/example.h"
 
 namespace paramo {
 

@@ -10,8 +10,8 @@
 #include "absl/strings/string_view.h"
 #include "common/base/limits.h"
 #include "common/clock/clock.h"
+#include "common/features/example.h"
 #include "common/text/unicode.h"
-#include "worker/data/example.h"
 #include "worker/data/files/byte_source.h"
 #include "worker/data/files/input_file.h"
 

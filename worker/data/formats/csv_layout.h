@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/data/example.h"
+#include "common/features/example.h"
 #include "worker/data/files/line_reader.h"
 
 namespace paramo {

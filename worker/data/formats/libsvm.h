@@ -20,9 +20,4 @@ namespace paramo {
 absl::Status ReadLibsvm(LineReader& reader, const ExampleFormat& format,
                         const PieceSink& sink, RowCounts& counts);
 
-// Sets `features` to those of one such line, whose label is optional.
-// Errors: INVALID_ARGUMENT
-absl::Status ParseLibsvmFeatures(absl::string_view line,
-                                 std::vector<Feature>& features);
-
 }  // namespace paramo

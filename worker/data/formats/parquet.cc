@@ -11,11 +11,11 @@
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "common/cuda/module.h"
+#include "common/features/cell_values.h"
+#include "common/features/date_cells.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/files/folder_columns.h"
-#include "worker/data/formats/cell_values.h"
-#include "worker/data/formats/date_cells.h"
 #include "worker/data/formats/parquet_module.h"
 
 namespace paramo {

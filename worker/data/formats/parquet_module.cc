@@ -26,7 +26,7 @@
 #include "absl/strings/escaping.h"
 #include "absl/strings/str_cat.h"
 #include "absl/time/time.h"
-#include "worker/data/formats/float_text.h"
+#include "common/features/float_text.h"
 
 namespace paramo {
 namespace {

@@ -5,7 +5,7 @@
 #include <cstdint>
 
 #include "absl/types/span.h"
-#include "worker/data/example.h"
+#include "common/features/example.h"
 #include "worker/data/split/row_hashes.h"
 
 namespace paramo {

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "worker/data/example.h"
+#include "common/features/example.h"
 
 namespace paramo {
 

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "absl/types/span.h"
-#include "worker/data/example.h"
+#include "common/features/example.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/files/run_files.h"
 

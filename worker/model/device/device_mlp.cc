@@ -1,7 +1,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "worker/model/dense_layers.h"
+#include "common/model/dense_layers.h"
 #include "worker/model/device/device_layers.h"
 #include "worker/model/device/device_models.h"
 

@@ -10,8 +10,8 @@
 #include <memory>
 #include <vector>
 
+#include "common/model/feature_model.h"
 #include "worker/compute/device_group.h"
-#include "worker/model/feature_model.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
 

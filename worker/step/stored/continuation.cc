@@ -7,13 +7,13 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/model/unseen_values.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/split/training_history.h"
 #include "worker/job/job_columns.h"
 #include "worker/job/step_scale.h"
 #include "worker/model/reference_rule.h"
-#include "worker/model/unseen_values.h"
 #include "worker/step/stored/saved_tables.h"
 #include "worker/step/stored/schema_table.h"
 
@@ -25,7 +25,7 @@ absl::Status CheckExtends(const ModelSchema& trained, ModelSchema job) {
   const std::vector<std::string> known = FieldNames(trained.format);
   ExampleFormat& format = job.format;
   absl::Status same = CheckSameModel(trained, job);
-  if (same.ok() || job.model.dim > 0 || known.empty()) return same;
+  if (same.ok() || job.model.kind->has_layers || known.empty()) return same;
   for (auto* names :
        {&format.numeric, &format.categorical, &format.multi_valued}) {
     std::erase_if(*names, [&](const std::string& name) {

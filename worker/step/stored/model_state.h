@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "worker/model/model_schema.h"
+#include "common/model/model_schema.h"
 
 namespace paramo {
 

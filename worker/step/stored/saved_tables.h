@@ -5,10 +5,10 @@
 #include <string>
 
 #include "absl/status/statusor.h"
-#include "worker/model/model_schema.h"
+#include "common/model/model_schema.h"
+#include "common/threads/threads.h"
 #include "worker/model/sparse_model.h"
 #include "worker/step/stored/model_state.h"
-#include "worker/threads/threads.h"
 
 namespace paramo {
 

@@ -8,7 +8,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/codec/byte_floats.h"
-#include "worker/model/schema_rows.h"
+#include "common/model/schema_rows.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/job_tables.h"

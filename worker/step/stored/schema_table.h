@@ -7,9 +7,9 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "common/model/model_schema.h"
 #include "paramo/cluster.h"
 #include "worker/job/job_file.h"
-#include "worker/model/model_schema.h"
 #include "worker/step/workload.h"
 
 namespace paramo {

@@ -5,8 +5,8 @@
 #include <vector>
 
 #include "absl/status/status.h"
+#include "common/model/model_schema.h"
 #include "worker/model/model.h"
-#include "worker/model/model_schema.h"
 #include "worker/model/sparse_model.h"
 #include "worker/step/stored/model_state.h"
 

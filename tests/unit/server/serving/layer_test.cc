@@ -8,9 +8,9 @@
 #include <random>
 #include <string>
 
-#include "server/serving/disk_layer.h"
-#include "server/serving/layer_cache.h"
-#include "server/serving/memory_layer.h"
+#include "client/loading/disk_layer.h"
+#include "client/loading/layer_cache.h"
+#include "client/loading/memory_layer.h"
 
 namespace paramo::serving {
 namespace {

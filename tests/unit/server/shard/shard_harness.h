@@ -15,13 +15,13 @@
 
 #include "common/metrics/metrics.h"
 #include "common/routing/routing.h"
+#include "common/store/runs/record.h"
 #include "common/wire/request.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/shard_state.pb.h"
 #include "server/shard/decode.h"
 #include "server/shard/shard.h"
 #include "server/store/row_store.h"
-#include "server/store/runs/record.h"
 #include "server/table/table_load.h"
 #include "tests/unit/server/shard/instant_port.h"
 

@@ -6,8 +6,8 @@
 #include <set>
 
 #include "common/rocks/opened_db.h"
+#include "common/store/rocks_internal.h"
 #include "server/store/meta_store.h"
-#include "server/store/rocks_internal.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {

@@ -1,4 +1,4 @@
-#include "server/store/runs/key_filter.h"
+#include "common/store/runs/key_filter.h"
 
 #include <gtest/gtest.h>
 

@@ -1,7 +1,7 @@
 // The encodings of pages and of run lists.
-#include "server/store/pages/page.h"
+#include "common/store/pages/page.h"
 
-#include "server/store/runs/run.h"
+#include "common/store/runs/run.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {

@@ -10,7 +10,7 @@
 #include "absl/strings/match.h"
 #include "common/base/descriptor.h"
 #include "common/rocks/opened_db.h"
-#include "server/store/rocks_internal.h"
+#include "common/store/rocks_internal.h"
 #include "tests/unit/server/store/run_test_util.h"
 
 namespace paramo {

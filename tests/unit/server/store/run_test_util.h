@@ -7,9 +7,9 @@
 #include <utility>
 #include <vector>
 
-#include "server/store/runs/record.h"
-#include "server/store/runs/run_lookup.h"
-#include "server/store/runs/run_reader.h"
+#include "common/store/runs/record.h"
+#include "common/store/runs/run_lookup.h"
+#include "common/store/runs/run_reader.h"
 #include "tests/unit/server/store/store_test_util.h"
 
 namespace paramo {

@@ -10,8 +10,8 @@
 #include <utility>
 #include <vector>
 
+#include "common/store/runs/record.h"
 #include "server/store/row_fetch.h"
-#include "server/store/runs/record.h"
 #include "server/table/table_load.h"
 #include "tests/unit/server/store/store_test_util.h"
 #include "tests/unit/server/table/table_test_util.h"

@@ -6,7 +6,7 @@
 #include <memory>
 
 #include "absl/status/statusor.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 
 namespace paramo {
 

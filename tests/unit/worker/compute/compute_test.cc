@@ -1,5 +1,5 @@
 // What every backend of Compute must do. tests/device runs it on devices.
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>

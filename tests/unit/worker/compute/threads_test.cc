@@ -1,4 +1,4 @@
-#include "worker/threads/threads.h"
+#include "common/threads/threads.h"
 
 #include <gtest/gtest.h>
 
@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "common/base/random.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 
 namespace paramo {
 namespace {

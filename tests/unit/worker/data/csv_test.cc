@@ -12,12 +12,12 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/random.h"
+#include "common/features/cell_values.h"
 #include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/files/example_files.h"
-#include "worker/data/formats/cell_values.h"
 
 namespace paramo {
 namespace {

@@ -3,9 +3,9 @@
 
 #include <cmath>
 
-#include "worker/data/feature_scaler.h"
+#include "common/features/feature_scaler.h"
+#include "common/model/unseen_values.h"
 #include "worker/model/metrics.h"
-#include "worker/model/unseen_values.h"
 
 namespace paramo {
 namespace {

@@ -5,7 +5,7 @@
 #include <cmath>
 #include <vector>
 
-#include "server/rule/initializer.h"
+#include "common/update/initializer.h"
 
 namespace paramo {
 namespace {

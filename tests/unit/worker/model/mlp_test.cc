@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "common/base/random.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 #include "worker/model/model.h"
 
 namespace paramo {

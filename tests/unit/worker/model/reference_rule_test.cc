@@ -13,8 +13,8 @@
 
 #include "common/base/random.h"
 #include "common/rules/rule_table.h"
-#include "server/rule/row_header.h"
-#include "server/rule/rule.h"
+#include "common/update/row_header.h"
+#include "common/update/rule.h"
 
 namespace paramo {
 namespace {

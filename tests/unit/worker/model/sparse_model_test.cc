@@ -9,11 +9,11 @@
 #include <set>
 
 #include "common/base/random.h"
-#include "server/rule/initializer.h"
+#include "common/model/sparse_math.h"
+#include "common/update/initializer.h"
 #include "worker/data/indexed_dataset.h"
 #include "worker/model/classifier.h"
 #include "worker/model/initial_weights.h"
-#include "worker/model/sparse_math.h"
 
 namespace paramo {
 namespace {

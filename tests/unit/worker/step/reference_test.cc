@@ -6,7 +6,7 @@
 #include <cmath>
 
 #include "common/base/random.h"
-#include "worker/compute/compute.h"
+#include "common/model/compute.h"
 #include "worker/model/initial_weights.h"
 #include "worker/step/evaluate.h"
 

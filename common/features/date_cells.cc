@@ -1,0 +1,113 @@
+#include "common/features/date_cells.h"
+
+#include <algorithm>
+#include <array>
+#include <string>
+#include <utility>
+
+#include "absl/strings/ascii.h"
+#include "absl/strings/match.h"
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_format.h"
+#include "common/text/timestamp.h"
+
+namespace paramo {
+namespace {
+
+struct DateField {
+  int value = 0;
+  size_t digits = 0;  // 0 for the name of a month
+};
+
+struct WrittenDate {
+  std::array<DateField, 3> fields;  // in the order of the text
+  absl::string_view time;           // empty, or starts with a space or `T`
+};
+
+template <typename Predicate>
+absl::string_view ConsumeWhile(absl::string_view& text, Predicate matches) {
+  const auto end = std::ranges::find_if_not(text, matches);
+  const auto run = text.substr(0, static_cast<size_t>(end - text.begin()));
+  text.remove_prefix(run.size());
+  return run;
+}
+
+bool IsDateSeparator(char c) { return absl::StrContains("/.-, ", c); }
+
+// Consumes one, two or four digits, or at least three letters of a month.
+std::optional<DateField> ConsumeDateField(absl::string_view& text) {
+  static constexpr absl::string_view kMonths[] = {
+      "january", "february", "march",     "april",   "may",      "june",
+      "july",    "august",   "september", "october", "november", "december"};
+  DateField field;
+  const absl::string_view digits = ConsumeWhile(text, absl::ascii_isdigit);
+  if (!digits.empty()) {
+    field.digits = digits.size();
+    const bool fits = field.digits <= 2 || field.digits == 4;
+    if (!fits || !absl::SimpleAtoi(digits, &field.value)) return {};
+    return field;
+  }
+  const absl::string_view name = ConsumeWhile(text, absl::ascii_isalpha);
+  if (name.size() < 3) return {};
+  for (const absl::string_view month : kMonths) {
+    ++field.value;
+    if (absl::StartsWithIgnoreCase(month, name)) return field;
+  }
+  return {};
+}
+
+std::optional<WrittenDate> SplitDate(absl::string_view text) {
+  WrittenDate date;
+  int names = 0;
+  bool needs_name = false;  // numbers alone have one of / . - between them
+  for (size_t i = 0; i < date.fields.size(); ++i) {
+    if (i > 0) {
+      const absl::string_view gap = ConsumeWhile(text, IsDateSeparator);
+      if (gap.empty() || gap.size() > 2) return {};
+      needs_name |= gap != "/" && gap != "." && gap != "-";
+    }
+    const std::optional<DateField> field = ConsumeDateField(text);
+    if (!field.has_value()) return {};
+    date.fields[i] = *field;
+    names += field->digits == 0 ? 1 : 0;
+  }
+  const bool has_year = date.fields[0].digits == 4 || date.fields[2].digits > 1;
+  if (!has_year || names > 1 || (needs_name && names == 0)) return {};
+  if (!text.empty() && text[0] != ' ' && text[0] != 'T') return {};
+  date.time = text;
+  return date;
+}
+
+// Returns an empty string if the spelling has several readings.
+std::string IsoSpelling(const WrittenDate& date) {
+  auto [year, month, day] = date.fields;
+  if (year.digits != 4) {
+    std::swap(year, day);
+    if (day.digits == 0) std::swap(month, day);
+    if (year.digits != 4 || month.digits != 0) return "";
+  }
+  if (day.digits == 0 || day.digits == 4 || month.digits == 4) return "";
+  std::string time(date.time);
+  if (time.find(':') == 2) time.insert(1, "0");  // as in " 9:30"
+  return absl::StrFormat("%04d-%02d-%02d%s", year.value, month.value, day.value,
+                         time);
+}
+
+}  // namespace
+
+std::optional<double> ParseDateCell(absl::string_view cell) {
+  std::string iso;  // `time` borrows it
+  std::optional<Timestamp> time = Timestamp::Parse(cell);
+  if (!time.has_value()) {
+    if (const auto date = SplitDate(cell)) iso = IsoSpelling(*date);
+    time = Timestamp::Parse(iso);
+  }
+  if (!time.has_value()) return {};
+  return time->UnixSeconds();
+}
+
+bool LooksLikeDate(absl::string_view cell) {
+  return SplitDate(cell).has_value();
+}
+
+}  // namespace paramo

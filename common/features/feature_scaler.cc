@@ -1,0 +1,184 @@
+#include "common/features/feature_scaler.h"
+
+#include <algorithm>
+#include <cmath>
+#include <cstring>
+#include <vector>
+
+namespace paramo {
+namespace {
+
+// The label's moments are stored like those of a feature with this key.
+constexpr uint64_t kLabelMomentsKey = 0xff'6c6162656c'ffff;  // "label"
+
+struct EncodedMoments {
+  uint64_t key;
+  double count, mean, squares;
+};
+static_assert(sizeof(EncodedMoments) == 32);
+
+constexpr uint32_t kTabulatedCounts = 1 << 14;
+
+float SignedLog(float x) { return std::copysign(std::log1p(std::abs(x)), x); }
+
+}  // namespace
+
+FeatureScaler::FeatureScaler(const ExampleFormat& format)
+    : scaling_(format.scaling),
+      numeric_fields_(format.numeric_fields()),
+      center_(format.csv()),
+      count_keys_(format.count_keys),
+      logarithms_(scaling_ == Scaling::kLog ? kTabulatedCounts : 0) {
+  for (size_t i = 0; i < logarithms_.size(); ++i) logarithms_[i] = SignedLog(i);
+}
+
+// Welford's update stays accurate for large values such as timestamps.
+void FeatureScaler::Moments::Add(double x, bool center) {
+  const double difference = x - mean;
+  ++count;
+  if (center) mean += difference / count;
+  squares += difference * (x - mean);
+}
+
+void FeatureScaler::Observe(absl::Span<const Feature> features) {
+  const bool standard = scaling_ == Scaling::kStandard;
+  if (!observes_features()) return;
+  for (const Feature& feature : features) {
+    if (standard && feature.field < numeric_fields_) {
+      moments_[feature.key].Add(feature.value, center_);
+    }
+    if (count_keys_) ++uses_[feature.key];
+  }
+}
+
+void FeatureScaler::ObserveLabel(double label) {
+  moments_[kLabelMomentsKey].Add(label, /*center=*/true);
+}
+
+std::string FeatureScaler::Encode() const {
+  std::vector<EncodedMoments> records;
+  records.reserve(moments_.size());
+  for (const auto& [key, moments] : moments_) {
+    records.push_back({key, moments.count, moments.mean, moments.squares});
+  }
+  if (records.empty()) return "";
+  std::ranges::sort(records, {}, &EncodedMoments::key);
+  return {reinterpret_cast<const char*>(records.data()),
+          records.size() * sizeof(EncodedMoments)};
+}
+
+// Source: Chan, Golub, LeVeque 1979. Merging into nothing copies exactly.
+absl::Status FeatureScaler::Merge(absl::string_view encoded) {
+  EncodedMoments other = {};
+  while (encoded.size() >= sizeof(other)) {
+    std::memcpy(&other, encoded.data(), sizeof(other));
+    if (other.count < 1 || other.squares < 0 ||
+        !std::isfinite(other.count + other.mean + other.squares)) {
+      break;
+    }
+    Moments& moments = moments_[other.key];
+    const double difference = other.mean - moments.mean;
+    const double share = other.count / (moments.count + other.count);
+    moments.mean += difference * share;
+    moments.squares +=
+        other.squares + moments.count * share * difference * difference;
+    moments.count += other.count;
+    encoded.remove_prefix(sizeof(other));
+  }
+  return encoded.empty()
+             ? absl::OkStatus()
+             : absl::DataLossError("the scaling statistics are malformed");
+}
+
+ScalingStatistics FeatureScaler::ComputeStatistics() const {
+  ScalingStatistics statistics = kept_.value_or(ScalingStatistics());
+  statistics.label = label();
+  for (const auto& [key, moments] : moments_) {
+    if (key == kLabelMomentsKey) continue;
+    if (const auto found = Find(key)) statistics.features[key] = *found;
+  }
+  return statistics;
+}
+
+Standardizer FeatureScaler::label() const {
+  if (kept_.has_value()) return kept_->label;
+  const auto found = moments_.find(kLabelMomentsKey);
+  if (found == moments_.end()) return {};
+  return Find(kLabelMomentsKey).value_or(Standardizer{found->second.mean, 1});
+}
+
+double FeatureScaler::count(uint64_t key) const {
+  const auto found = moments_.find(key);
+  return found == moments_.end() ? 0 : found->second.count;
+}
+
+double FeatureScaler::uses(uint64_t key) const {
+  const auto found = uses_.find(key);
+  return found == uses_.end() ? 0 : found->second;
+}
+
+std::vector<KeyCount> FeatureScaler::ListUses() const {
+  std::vector<KeyCount> counts;
+  counts.reserve(uses_.size());
+  for (const auto& [key, uses] : uses_) counts.push_back({key, uses});
+  std::ranges::sort(counts, {}, &KeyCount::key);
+  return counts;
+}
+
+void FeatureScaler::AddUses(absl::Span<const KeyCount> counts) {
+  for (const auto& [key, uses] : counts) uses_[key] += uses;
+}
+
+std::optional<Standardizer> FeatureScaler::Observed(uint64_t key) const {
+  constexpr double kValuesMin = 10;
+  if (count(key) < kValuesMin) return {};
+  const Moments& moments = moments_.at(key);
+  return Standardizer{moments.mean, std::sqrt(moments.squares / moments.count)};
+}
+
+std::optional<Standardizer> FeatureScaler::ObservedLabel() const {
+  return Observed(kLabelMomentsKey);
+}
+
+void FeatureScaler::AppendScaled(absl::Span<const Feature> features,
+                                 SparseFeatures& out) const {
+  size_t at = out.keys.size();
+  out.Resize(at + features.size());
+  for (const Feature& feature : features) {
+    out.keys[at] = feature.key;
+    out.values[at] = feature.value;
+    out.fields[at++] = feature.field;
+  }
+  out.offsets.push_back(at);
+  ScaleExample(out.offsets.size() - 2, out);
+}
+
+std::optional<Standardizer> FeatureScaler::Find(uint64_t key) const {
+  if (kept_.has_value()) {
+    const auto found = kept_->features.find(key);
+    if (found != kept_->features.end()) return found->second;
+  }
+  const auto found = moments_.find(key);
+  if (found == moments_.end() || found->second.squares == 0) return {};
+  const auto& [count, mean, squares] = found->second;
+  return Standardizer{mean, std::sqrt(squares / count)};
+}
+
+void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
+  if (scaling_ == Scaling::kNone) return;
+  const size_t end = sparse.offsets[example + 1];
+  for (size_t i = sparse.offsets[example];
+       i < end && sparse.fields[i] < numeric_fields_; ++i) {
+    float& x = sparse.values[i];
+    if (scaling_ == Scaling::kLog) {
+      const float size = std::abs(x);
+      const int count = size < kTabulatedCounts ? static_cast<int>(size) : 0;
+      x = count == size ? std::copysign(logarithms_[count], x) : SignedLog(x);
+    } else {
+      const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
+      x = standardizer.has_value() ? standardizer->Apply(x) : 0;
+    }
+  }
+}
+
+}  // namespace paramo

@@ -1,0 +1,115 @@
+// Statistics of the training data, and the scaling of numeric features that
+// `data.scaling` specifies (docs/train/data.md).
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "absl/container/flat_hash_map.h"
+#include "absl/status/status.h"
+#include "absl/strings/string_view.h"
+#include "absl/types/span.h"
+#include "common/features/batch.h"
+#include "common/features/example.h"
+
+namespace paramo {
+
+// The model sees (x - mean) / deviation instead of x.
+struct Standardizer {
+  double mean = 0;
+  double deviation = 1;  // above 0
+
+  float Apply(float x) const {
+    return static_cast<float>((x - mean) / deviation);
+  }
+  double Invert(float x) const { return x * deviation + mean; }
+};
+
+struct ScalingStatistics {
+  // By key, for Scaling::kStandard. Other numeric features become 0.
+  absl::flat_hash_map<uint64_t, Standardizer> features;
+  Standardizer label;  // of a regression
+};
+
+// How many training examples use a key.
+struct KeyCount {
+  uint64_t key = 0;
+  double uses = 0;
+};
+
+// Threads: const methods from any, once the statistics are complete.
+class FeatureScaler {
+ public:
+  explicit FeatureScaler(const ExampleFormat& format);
+
+  // Whether Observe has any effect.
+  bool observes_features() const {
+    return scaling_ == Scaling::kStandard || count_keys_;
+  }
+
+  // Add a training example, and the label of a regression, to the statistics.
+  void Observe(absl::Span<const Feature> features);
+  void ObserveLabel(double label);
+
+  // Returns the statistics without the uses, for Merge: 32 bytes per feature.
+  std::string Encode() const;
+
+  // Adds the examples that another scaler observed. The last bits of the result
+  // depend on the order of the calls.
+  // Errors: DATA_LOSS if `encoded` is malformed.
+  absl::Status Merge(absl::string_view encoded);
+
+  void Clear() { moments_.clear(); }
+
+  // Prefers the statistics of a trained model to the observed ones.
+  void Keep(ScalingStatistics statistics) { kept_ = std::move(statistics); }
+
+  ScalingStatistics ComputeStatistics() const;
+  Standardizer label() const;
+
+  // How many values of a standardized feature were observed.
+  double count(uint64_t key) const;
+
+  // Observe counts the uses of all keys if ExampleFormat::count_keys is set.
+  double uses(uint64_t key) const;
+  std::vector<KeyCount> ListUses() const;  // ascending
+  void AddUses(absl::Span<const KeyCount> counts);
+
+  // What was observed, whatever is kept, unless there are too few values to
+  // judge. The deviation may be 0.
+  std::optional<Standardizer> Observed(uint64_t key) const;
+  std::optional<Standardizer> ObservedLabel() const;
+
+  // Scales one example in place. Its numeric features must come first.
+  void ScaleExample(size_t example, SparseFeatures& sparse) const;
+
+  // Appends one such example to `out`.
+  void AppendScaled(absl::Span<const Feature> features,
+                    SparseFeatures& out) const;
+
+ private:
+  struct Moments {
+    void Add(double x, bool center);
+
+    double count = 0;
+    double mean = 0;
+    double squares = 0;  // sum of squared differences from the mean
+  };
+  std::optional<Standardizer> Find(uint64_t key) const;
+
+  const Scaling scaling_;
+  const size_t numeric_fields_;
+  // LIBSVM omits zeros, so shifting the other values would change their
+  // meaning.
+  const bool center_;
+  const bool count_keys_;
+  std::vector<float> logarithms_;  // of small counts, for Scaling::kLog
+  absl::flat_hash_map<uint64_t, Moments> moments_;
+  absl::flat_hash_map<uint64_t, double> uses_;
+  std::optional<ScalingStatistics> kept_;
+};
+
+}  // namespace paramo

@@ -1,0 +1,161 @@
+#include "common/model/feature_model.h"
+
+#include <algorithm>
+#include <bit>
+#include <cmath>
+#include <numeric>
+#include <utility>
+
+#include "common/base/check.h"
+#include "common/base/random.h"
+#include "common/model/dense_layers.h"
+#include "common/model/interactions.h"
+#include "common/model/sparse_math.h"
+
+namespace paramo {
+namespace {
+
+// With Criteo's 39 features, a thread needs about 50 us for these examples.
+constexpr size_t kLinearPieceExamples = 1024;
+
+// Sets `distinct` to the keys in the order of their first occurrence, and
+// `places` [keys] to each key's index in `distinct`.
+void NumberKeys(absl::Span<const uint64_t> keys,
+                std::vector<uint64_t>& distinct,
+                std::vector<uint32_t>& places) {
+  // A hash table of indices with linear probing, at most two thirds full.
+  const int bits = std::bit_width(keys.size() + keys.size() / 2 + 1);
+  std::vector<uint32_t> slots(size_t{1} << bits, UINT32_MAX);
+  distinct.resize(keys.size());
+  places.resize(keys.size());
+  const size_t mask = slots.size() - 1;
+  uint32_t count = 0;
+  for (size_t i = 0; i < keys.size(); ++i) {
+    // An empty slot leads to this copy of the key. New keys are unpredictable,
+    // and so they need no branch of their own.
+    const uint64_t key = distinct[count] = keys[i];
+    size_t slot = Mix64(key) & mask;
+    uint32_t place = std::min(slots[slot], count);
+    while (distinct[place] != key) {
+      slot = (slot + 1) & mask;
+      place = std::min(slots[slot], count);
+    }
+    places[i] = slots[slot] = place;
+    count += place == count;
+  }
+  distinct.resize(count);
+}
+
+class CpuFeatureModel final : public FeatureModel {
+ public:
+  CpuFeatureModel(const FeatureModelOptions& options, const Threads& threads,
+                  std::unique_ptr<Compute> compute)
+      : tables_(options.Tables()), threads_(threads) {
+    if (options.kind->has_embeddings) {
+      interactions_ =
+          std::make_unique<Interactions>(options, threads, std::move(compute));
+    }
+  }
+
+  const std::vector<SparseTable>& tables() const override { return tables_; }
+
+  double Gradients(const FeatureBatch& batch, const SparseStep& step,
+                   ConstRows rows, MutableRows gradients) override {
+    slopes_.resize(batch.size());
+    ShallowScores(batch, step, rows, absl::MakeSpan(slopes_));
+    if (interactions_ != nullptr) {
+      interactions_->AddDeepPart(rows, absl::MakeSpan(slopes_));
+    }
+    const absl::Span<float> weights = gradients[kWeightTable];
+    std::fill(weights.begin(), weights.end(), 0.0f);
+    gradients[kBiasTable][0] = 0;
+    const float share = 1.0f / static_cast<float>(batch.size());
+    double loss = 0;
+    for (size_t e = 0; e < batch.size(); ++e) {
+      const LossTerm term = batch.targets.empty()
+                                ? Logistic(slopes_[e], batch.labels[e] != 0)
+                                : Squared(slopes_[e], batch.targets[e]);
+      const float weight = batch.weights.empty() ? 1 : batch.weights[e];
+      loss += term.loss * weight;
+      const float slope = slopes_[e] = term.slope * weight * share;
+      for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
+        weights[step.terms[i]] += slope * batch.values[i];
+      }
+      gradients[kBiasTable][0] += slope;
+    }
+    if (interactions_ != nullptr) {
+      interactions_->LayerGradients(rows, slopes_, gradients, listener_);
+    }
+    if (listener_) listener_(kBiasTable);
+    if (interactions_ != nullptr) {
+      interactions_->EmbeddingGradients(batch, step, rows, slopes_,
+                                        gradients[kEmbeddingTable]);
+    }
+    return loss / static_cast<double>(batch.size());
+  }
+
+  void Scores(const FeatureBatch& batch, const SparseStep& step, ConstRows rows,
+              absl::Span<float> scores) override {
+    ShallowScores(batch, step, rows, scores);
+    if (interactions_ != nullptr) {
+      interactions_->AddDeepPartByExample(rows, scores);
+    }
+  }
+
+  void SetGradientListener(GradientListener listener) override {
+    listener_ = std::move(listener);
+  }
+
+ private:
+  // Everything but the MLP.
+  void ShallowScores(const FeatureBatch& batch, const SparseStep& step,
+                     ConstRows rows, absl::Span<float> scores) {
+    PARAMO_CHECK(step.terms.size() == batch.keys.size());
+    const auto score_range = [&](size_t begin, size_t end) {
+      for (size_t e = begin; e < end; ++e) {
+        float score = rows[kBiasTable][0];
+        for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
+          score += rows[kWeightTable][step.terms[i]] * batch.values[i];
+        }
+        scores[e] = score;
+      }
+    };
+    threads_.ForRanges(batch.size(), kLinearPieceExamples, score_range);
+    if (interactions_ != nullptr) {
+      interactions_->AddPairs(batch, step, rows, scores);
+    }
+  }
+
+  const std::vector<SparseTable> tables_;
+  const Threads threads_;
+  std::unique_ptr<Interactions> interactions_;
+  GradientListener listener_;
+  std::vector<float> slopes_;
+};
+
+}  // namespace
+
+std::vector<size_t> FeatureModelOptions::Layers() const {
+  std::vector<size_t> layers(hidden.size() + 2, 1);
+  layers.front() = fields * dim;
+  std::copy(hidden.begin(), hidden.end(), layers.begin() + 1);
+  return layers;
+}
+
+std::unique_ptr<FeatureModel> MakeFeatureModel(
+    const FeatureModelOptions& options, const Threads& threads,
+    std::unique_ptr<Compute> compute) {
+  return std::make_unique<CpuFeatureModel>(options, threads,
+                                           std::move(compute));
+}
+
+void FeatureModel::Prepare(const FeatureBatch& batch, SparseStep& step) const {
+  step.parts.resize(tables().size());
+  std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
+  NumberKeys(batch.keys, keys, step.terms);
+  for (size_t t = kWeightTable + 1; t < tables().size(); ++t) {
+    step.parts[t].keys = tables()[t].dense ? tables()[t].keys : keys;
+  }
+}
+
+}  // namespace paramo

@@ -1,0 +1,154 @@
+#include "common/scoring/published_model.h"
+
+#include <algorithm>
+#include <memory>
+#include <numeric>
+#include <utility>
+
+#include "common/base/status.h"
+#include "common/model/compute.h"
+#include "common/model/schema_rows.h"
+#include "common/model/scorer.h"
+
+namespace paramo::scoring {
+namespace {
+
+// A request is scored in batches of about 1 MiB of rows, one lookup for each.
+constexpr size_t kBatchFloats = size_t{1} << 18;
+
+absl::StatusOr<std::vector<float>> ReadEntry(
+    const RowLookup& lookup, const std::string& entry,
+    const std::vector<uint64_t>& keys) {
+  PARAMO_ASSIGN_OR_RETURN(auto rows, lookup({entry}, keys));
+  return std::move(rows[0].values);
+}
+
+// A tensor is stored in rows of a size that does not depend on its shape.
+absl::StatusOr<std::vector<float>> ReadDense(const RowLookup& lookup,
+                                             const SparseTable& table) {
+  PARAMO_ASSIGN_OR_RETURN(const auto row, ReadEntry(lookup, table.name, {0}));
+  const size_t floats = table.keys.size() * table.dim;
+  std::vector<uint64_t> keys((floats + row.size() - 1) / row.size());
+  std::iota(keys.begin(), keys.end(), 0);
+  PARAMO_ASSIGN_OR_RETURN(auto values, ReadEntry(lookup, table.name, keys));
+  values.resize(floats);
+  return values;
+}
+
+absl::Status CheckRowSize(const RowLookup& lookup, const SparseTable& table) {
+  PARAMO_ASSIGN_OR_RETURN(const auto row, ReadEntry(lookup, table.name, {0}));
+  if (row.size() == table.dim) return absl::OkStatus();
+  return absl::FailedPreconditionError("the rows of table " + table.name +
+                                       " do not match the model's schema");
+}
+
+// The first float of a Checkpoint's record is set while only the spare copy of
+// the dense layers is complete.
+absl::Status CheckLayersComplete(const RowLookup& lookup) {
+  const auto record = ReadEntry(lookup, "checkpoint", {0});
+  if (absl::IsNotFound(record.status())) return absl::OkStatus();
+  if (!record.ok() || record->front() == 0) return record.status();
+  return absl::FailedPreconditionError(
+      "the dense layers may be partly written, because the job had been "
+      "killed; "
+      "let the job finish, and publish again");
+}
+
+// Fetches a batch's weights and embeddings with one lookup. Relies on the order
+// of ExampleScorer, which asks for the weights first.
+class BatchRows {
+ public:
+  BatchRows(RowLookup lookup, const FeatureModelOptions& model)
+      : lookup_(std::move(lookup)) {
+    for (const SparseTable& table : model.Tables()) {
+      if (!table.dense) entries_.push_back(table.name);
+    }
+  }
+
+  absl::StatusOr<std::vector<float>> Fetch(size_t table,
+                                           const std::vector<uint64_t>& keys) {
+    if (table != kWeightTable) return std::move(rows_[1].values);
+    PARAMO_ASSIGN_OR_RETURN(rows_, lookup_(entries_, keys));
+    trained_zeros_.clear();
+    for (size_t k = 0; k < keys.size(); ++k) {
+      if (rows_[0].values[k] == 0 && rows_[0].found[k] != 0) {
+        trained_zeros_.push_back(keys[k]);
+      }
+    }
+    return std::move(rows_[0].values);
+  }
+
+  // The keys of the batch that have a row with the weight zero.
+  const std::vector<uint64_t>& trained_zeros() const { return trained_zeros_; }
+
+ private:
+  const RowLookup lookup_;
+  std::vector<std::string> entries_;
+  std::vector<FoundRows> rows_;
+  std::vector<uint64_t> trained_zeros_;
+};
+
+}  // namespace
+
+PublishedModel::PublishedModel(ModelSchema schema)
+    : schema_(std::move(schema)), scaler_(schema_.format) {
+  scaler_.Keep(schema_.statistics);
+}
+
+absl::StatusOr<PublishedModel> PublishedModel::Load(const RowLookup& lookup) {
+  auto stored =
+      schema_rows::ReadSchema(std::bind_front(ReadEntry, lookup, "schema"));
+  if (absl::IsNotFound(stored.status())) stored.emplace();
+  PARAMO_ASSIGN_OR_RETURN(std::optional<ModelSchema> schema, std::move(stored));
+  if (!schema.has_value()) {
+    return absl::FailedPreconditionError(
+        "only the models logistic and deepfm of paramo-worker can be scored, "
+        "and the version has no schema of such a model");
+  }
+  PARAMO_RETURN_IF_ERROR(CheckLayersComplete(lookup));
+  PublishedModel model(*std::move(schema));
+  for (const SparseTable& table : model.schema_.model.Tables()) {
+    std::vector<float>& values = model.dense_.emplace_back();
+    if (table.dense) {
+      PARAMO_ASSIGN_OR_RETURN(values, ReadDense(lookup, table));
+    } else {
+      PARAMO_RETURN_IF_ERROR(CheckRowSize(lookup, table));
+    }
+  }
+  return model;
+}
+
+TrainedRows PublishedModel::MakeRows(RowLookup lookup) const {
+  // Shared by the two functions of the result.
+  const auto batch =
+      std::make_shared<BatchRows>(std::move(lookup), schema_.model);
+  return {.fetch = std::bind_front(&BatchRows::Fetch, batch),
+          .existing = [batch](const auto&) { return batch->trained_zeros(); },
+          .constant = {dense_.begin(), dense_.end()}};
+}
+
+absl::StatusOr<std::vector<double>> PublishedModel::Score(
+    absl::Span<const ExampleFeatures> examples, RowLookup lookup) const {
+  const FeatureModelOptions& options = schema_.model;
+  const auto model = MakeFeatureModel(options, Threads(), /*compute=*/nullptr);
+  ExampleScorer scorer(*model, MakeRows(std::move(lookup)), schema_.format,
+                       schema_.statistics.label);
+  std::vector<double> scores;
+  while (!examples.empty()) {
+    Batch batch;
+    for (size_t floats = 0; floats < kBatchFloats && !examples.empty();
+         examples.remove_prefix(1)) {
+      scaler_.AppendScaled(examples[0], batch.sparse);
+      floats +=
+          std::max(examples[0].size(), options.fields) * (options.dim + 1);
+      ++batch.size;
+    }
+    PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
+    for (const float output : outputs) {
+      scores.push_back(ScoreOfOutput(output, schema_.format));
+    }
+  }
+  return scores;
+}
+
+}  // namespace paramo::scoring

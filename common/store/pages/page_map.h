@@ -1,0 +1,36 @@
+// An open file of pages, and the place of each page in it.
+#pragma once
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "common/base/descriptor.h"
+#include "common/store/pages/sst_format.h"
+
+namespace paramo {
+
+// Immutable. It takes 8 bytes per page.
+class PageMap {
+ public:
+  // Returns null if the file cannot be opened now, and an empty map if its
+  // index cannot be read. `direct` sets O_DIRECT on the descriptor.
+  static std::unique_ptr<PageMap> TryOpen(const std::string& path,
+                                          uint64_t file, bool direct);
+
+  int fd() const { return fd_.get(); }
+  std::optional<sst::BlockRange> Find(uint32_t page) const {
+    return page < blocks_.size() ? std::optional(blocks_[page]) : std::nullopt;
+  }
+  [[gnu::always_inline]] void Prefetch(uint32_t page) const {
+    if (page < blocks_.size()) __builtin_prefetch(&blocks_[page]);
+  }
+
+ private:
+  Descriptor fd_;
+  std::vector<sst::BlockRange> blocks_;
+};
+
+}  // namespace paramo

@@ -1,0 +1,3 @@
+paramo_library(common/threads
+  SOURCES threads.cc
+  DEPS paramo::common_base)

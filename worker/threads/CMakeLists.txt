@@ -1,3 +1,0 @@
-paramo_library(worker/threads
-  SOURCES threads.cc
-  DEPS paramo::common_base)
