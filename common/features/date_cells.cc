@@ -88,7 +88,7 @@ std::string IsoSpelling(const WrittenDate& date) {
   }
   if (day.digits == 0 || day.digits == 4 || month.digits == 4) return "";
   std::string time(date.time);
-  if (time.find(':') == 2) time.insert(1, "0");  // as in " 9:30"
+  if (time.find(':') == 2) time.insert(time.begin() + 1, '0');  // as in " 9:30"
   return absl::StrFormat("%04d-%02d-%02d%s", year.value, month.value, day.value,
                          time);
 }

@@ -98,10 +98,10 @@ def complain_of_line(path, included, quoted, allowed):
                "protobuf")
     if owner is None:
         return
-    if included.endswith("_internal.h") and (
+    may = allowed_for(path, allowed)
+    if included.endswith("_internal.h") and included not in (may or ()) and (
             layer_of(owner, allowed) != layer_of(directory, allowed)):
         yield f"{included} is for {owner} alone"
-    may = allowed_for(path, allowed)
     if may is None:
         yield f"{directory} has no line in docs/layers.txt"
     elif not any(covers(one, owner) for one in may):
