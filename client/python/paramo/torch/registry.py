@@ -39,6 +39,8 @@ class Registry:
         pushes: adds the data position to every step, once a run takes batches.
         team: that of a hybrid run, whose workers meet through their group.
         converted: the model that `distribute` is building an optimizer for.
+        lone_assigners: the number of workers that took an empty step without
+            their training peers, until this one next meets them or steps.
     """
 
     def __init__(self) -> None:
@@ -50,6 +52,7 @@ class Registry:
         self.pushes: Any = None
         self.team: Any = None
         self.converted: Any = None
+        self.lone_assigners = 0
 
     @property
     def runs(self) -> list[Any]:

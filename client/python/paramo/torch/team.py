@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import math
 import os
+import time
 import weakref
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -14,9 +16,10 @@ import torch
 from torch import Tensor, distributed
 
 from paramo.cluster import Cluster
-from paramo.errors import DeadlineExceeded
+from paramo.errors import DeadlineExceeded, NotFound, Unavailable
 from paramo.internal import Link, Membership
 from paramo.job import Job
+from paramo.table import Table
 from paramo.torch.cpu_group import CpuGroup, count_calls
 from paramo.torch.messages import warn
 from paramo.torch.private import collectives_of, tree_map_only
@@ -28,6 +31,16 @@ Task = Callable[[], object]
 # Release 0.3.0 chose these, for a table that also held messages.
 _MARK_DIM = 1024
 _MARK_KEY = (1 << 62) + 1
+# A worker's mark has three numbers, each as two 16-bit halves: the step after
+# its last empty one, that of its first late load, and its session. Each rank
+# has a row for its empty steps, and the rows for `post_step` follow those.
+_MARK_FIELDS = 3
+_SESSIONS = 1 << 32
+# How long a worker waits for its peers before it reads their marks. A load
+# takes an empty step for each table, so one is often followed by another.
+PATIENCE_SECONDS = 1.0
+PATIENCE_SECONDS_MIN = 0.05
+_PATIENCE_SECONDS_MAX = 16.0
 # An announcement takes as many round trips as the barriers of fewer tables.
 _ANNOUNCED_TABLES_MIN = 6
 _ANNOUNCEMENT_SLOT = 1 << 31  # between those of `gather` and of `Meeting`
@@ -259,11 +272,16 @@ class JobTeam(Team):
 
     def gather(self, value: Any) -> list[Any]:
         job = self._job
-        stream = io.BytesIO()
         mailbox = Link(self._cluster).mailbox(job.name)
-        torch.save((job.step, value), stream)
-        mailbox.write(job.rank, stream.getvalue())
-        job.barrier("mail-written")
+        patience = PATIENCE_SECONDS
+        while True:
+            stream = io.BytesIO()
+            torch.save((job.step, value), stream)
+            mailbox.write(job.rank, stream.getvalue())
+            if (step := self._await_mail(patience)) is None:
+                break
+            self.catch_up(step)
+            patience = PATIENCE_SECONDS_MIN
         messages = mailbox.read(range(self._member.workers))
         job.barrier("mail-read")
         mailbox.delete(job.rank)
@@ -291,8 +309,9 @@ class JobTeam(Team):
         count = _assigners[job] = self._end_empty_step()
         if count >= workers:
             return True
-        pipelines = registry(self._cluster).pipelines
-        if is_new and any(x.dense.moved() for x in pipelines):
+        shared = registry(self._cluster)
+        if is_new and any(x.dense.moved() for x in shared.pipelines):
+            shared.lone_assigners = count
             _refused_at[job] = job.step
             warn(
                 f"this worker rejoined job {job.name!r} while its peers train, "
@@ -301,6 +320,7 @@ class JobTeam(Team):
             )
             return False
         if self._member.policy == "bsp" and self._has_training_peer(count):
+            shared.lone_assigners = count
             warn(
                 f"only {count} of {workers} workers load or change weights in "
                 "this step. The change reaches all of them, and overwrites the "
@@ -330,6 +350,55 @@ class JobTeam(Team):
         has_all = _assigners.get(self._job, 0) >= self.size
         return has_all and self._member.policy == "bsp"
 
+    def post_step(self) -> None:
+        """Tells the peers that this worker meets nobody in the present step,
+        because it did so before an empty step that they have not taken."""
+        self._write_mark(self.size + self.rank, self._job.step + 1)
+
+    def step_of_waiting_peer(self) -> int | None:
+        """Returns the step that a peer has reached through a change of weights,
+        if it lies ahead. Under BSP that peer waits for this worker's step."""
+        if self._member.policy != "bsp":
+            return None
+        sessions = self._member.sessions(fetch=False)[1]
+        live = {x.id % _SESSIONS for x in sessions if x.is_live}
+        # The table exists once a worker has taken an empty step. The caller's
+        # own timeout covers an outage.
+        with (
+            contextlib.suppress(NotFound, DeadlineExceeded, Unavailable),
+            Link(self._cluster).outside_job(),
+        ):
+            table = self._cluster.table(f"{self._job.name}.exchange")
+            for step, _, session in _read_marks(table, 2 * self.size):
+                if step > self._job.step and session in live:
+                    return step
+        return None
+
+    def catch_up(self, step: int) -> None:
+        """Takes the empty steps that a peer has taken without this worker."""
+        job = self._job
+        for pipeline in registry(self._cluster).pipelines:
+            pipeline.steps.drain()
+        _empty_steps[job] = _empty_steps.get(job, 0) + step - job.step
+        self._member.skip_to(step)
+
+    def _await_mail(self, patience: float) -> int | None:
+        """Returns None once all workers have written their messages, or else
+        the result of `step_of_waiting_peer`."""
+        if self._member.policy != "bsp":
+            self._job.barrier("mail-written")
+            return None
+        deadline = time.monotonic() + self._job._timeout
+        while (left := deadline - time.monotonic()) > patience:
+            with contextlib.suppress(DeadlineExceeded, Unavailable):
+                self._job.barrier("mail-written", patience)
+                return None
+            if step := self.step_of_waiting_peer():
+                return step
+            patience = min(2 * patience, _PATIENCE_SECONDS_MAX)
+        self._job.barrier("mail-written", max(left, PATIENCE_SECONDS_MIN))
+        return None
+
     def _has_training_peer(self, assigners: int) -> bool:
         """Returns False if the others have left without a further step."""
         live = sum(x.is_live for x in self._member.sessions(fetch=True)[1])
@@ -339,19 +408,32 @@ class JobTeam(Team):
     def _end_empty_step(self) -> int:
         """Returns the number of workers that have announced one too."""
         job = self._job
-        step = self._job.step + 1
+        step = job.step + 1
+        table = self._write_mark(job.rank, step)
+        self._member.skip_to(step)
+        marks = _read_marks(table, self.size)
+        _any_late_load[job] = min(late or math.inf for _, late, _ in marks)
+        return sum(last >= step for last, _, _ in marks)
+
+    def _write_mark(self, row: int, step: int) -> Table:
+        job = self._job
         name = f"{job.name}.exchange"
         table = Link(self._cluster).create_table(name, _MARK_DIM, seed=1)
+        sessions = self._member.sessions(fetch=False)[1]
+        own = (x.id for x in sessions if x.is_live and x.rank == job.rank)
+        fields = step, _own_late_load.get(job, 0), next(own, 0) % _SESSIONS
+        halves = [half for x in fields for half in divmod(x, 1 << 16)]
         mark = np.zeros((1, table.dim), np.float32)
-        mark[0, :2] = divmod(step, 1 << 16)
-        mark[0, 2:4] = divmod(_own_late_load.get(job, 0), 1 << 16)
-        table.assign([_MARK_KEY + job.rank], mark)
-        self._member.skip_to(step)
-        keys = np.arange(self._member.workers) + _MARK_KEY
-        marks = table.pull(keys, codec="f32").astype(np.int64)
-        late = ((marks[:, 2] << 16) + marks[:, 3]).tolist()
-        _any_late_load[job] = min(x or math.inf for x in late)
-        return int(((marks[:, 0] << 16) + marks[:, 1] >= step).sum())
+        mark[0, : len(halves)] = halves
+        table.assign([_MARK_KEY + row], mark)
+        return table
+
+
+def _read_marks(table: Table, rows: int) -> list[list[int]]:
+    marks = table.pull(np.arange(rows) + _MARK_KEY, codec="f32")
+    halves = marks[:, : 2 * _MARK_FIELDS].astype(np.int64)
+    fields: list[list[int]] = (halves[:, ::2] << 16 | halves[:, 1::2]).tolist()
+    return fields
 
 
 def team_of(cluster: Cluster) -> Team:

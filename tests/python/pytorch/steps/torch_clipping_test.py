@@ -203,3 +203,51 @@ def test_one_worker_clips_hashed_keys_and_sparse_gradients(cluster, name):
         wrapped.step()
         assert local.weight[1].item() == pytest.approx(-0.06)
         assert hashed(keys[:1]).item() == pytest.approx(-0.08)
+
+
+@pytest.mark.parametrize(
+    ("call", "loaded", "row", "top"),
+    [
+        # Two steps follow the load.
+        ("average", ("rows.weight", "top"), 8, 8),
+        ("clip", ("rows.weight", "top"), 8, 8),
+        # The load overwrites the second step, which the table takes once.
+        ("average", ("top",), -3, 9),
+        # Each worker's second gradient has a round of its own.
+        ("clip", ("top",), -4, 8),
+    ],
+)
+def test_a_waiting_worker_lets_its_peer_load_alone(
+    address, name, call, loaded, row, top
+):
+    """All weights start at 0, and each of three steps subtracts 1."""
+
+    def work(cluster, rank):
+        model = Model()
+        for parameter in model.parameters():
+            nn.init.zeros_(parameter)
+        tens = {key: model.state_dict()[key] + 10 for key in loaded}
+        plain = torch.optim.SGD(model.parameters(), lr=1)
+        with remote.distribute(
+            model,
+            plain,
+            cluster,
+            name=name,
+            sync=paramo.BSP(),
+            workers=2,
+        ) as optimizer:
+            for step in range(3):
+                if step == 1 and rank == 0:
+                    model.load_state_dict(tens, strict=False)
+                optimizer.zero_grad()
+                (model.rows(torch.tensor(1)) + model.top).sum().backward()
+                if call == "average":
+                    optimizer.average_gradients()
+                else:
+                    optimizer.clip_grad_norm_(1000)
+                optimizer.step()
+            rows, dense = weights(model)
+            return rows[1].unique().tolist(), dense.unique().tolist()
+
+    with pytest.warns(remote.DifferenceWarning, match="only 1 of 2 workers"):
+        assert run_workers(address, 2, work) == [([row], [top])] * 2

@@ -12,6 +12,7 @@ from paramo.internal import Link
 from paramo.job import Job
 from paramo.records import Mailbox
 from paramo.torch.model.values import decode, encode
+from paramo.torch.team import PATIENCE_SECONDS, PATIENCE_SECONDS_MIN, JobTeam
 
 _FIRST_SLOT = 1 << 32  # those below belong to `JobTeam.gather`
 _STEPS = 32  # more than the staleness of `prefetch`
@@ -48,6 +49,14 @@ class Meeting:
             self._mailbox().write(_slot(member.job.rank), message)
 
     def gather(self, value: Any) -> list[Any]:
+        patience = PATIENCE_SECONDS
+        while (values := self._try_gather(value, patience)) is None:
+            patience = PATIENCE_SECONDS_MIN
+        return values
+
+    def _try_gather(self, value: Any, patience: float) -> list[Any] | None:
+        """Returns None if it has instead caught up with a peer that changes
+        weights alone. It looks for one every `patience` seconds."""
         member = self._link.shared
         assert member is not None
         step = member.job.step
@@ -62,8 +71,14 @@ class Meeting:
         absent = {rank}
         mailbox.write(_slot(rank, call), encode((tag, value)))
         deadline = time.monotonic() + self._timeout
+        look_at = time.monotonic() + patience
         pause = _PAUSE_SECONDS_MIN
         while True:
+            # A peer posts its value before its mark, so the mark is read first.
+            ahead = None
+            if time.monotonic() > look_at:
+                ahead = JobTeam(self._cluster, member).step_of_waiting_peer()
+                look_at = time.monotonic() + patience
             live = {
                 x.rank for x in member.sessions(fetch=False)[1] if x.is_live
             }
@@ -82,6 +97,9 @@ class Meeting:
                     )
             if not (missing := missing - found.keys() - absent):
                 return [found[x] for x in sorted(found)]
+            if ahead:
+                JobTeam(self._cluster, member).catch_up(ahead)
+                return None
             if time.monotonic() > deadline:
                 raise DeadlineExceeded(
                     f"ranks {sorted(missing)} have not called mean() or "

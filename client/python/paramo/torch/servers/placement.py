@@ -40,7 +40,7 @@ from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step import clipping
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table.model_load import ModelLoad
-from paramo.torch.team import await_process_group, labelled_jobs
+from paramo.torch.team import JobTeam, await_process_group, labelled_jobs
 from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual
 
@@ -79,6 +79,8 @@ class OnServers(Placement):
         self._pace: JobPace | None = None
         self._is_in_flight = False  # the last step was sent, but not counted
         self._meeting = Meeting(state.cluster, timeout)
+        self._shared = registry(state.cluster)
+        self._averaged_workers = 0  # in the last `average_gradients`
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
         """Joins the job of `sync`, which the connection's optimizers share."""
@@ -218,6 +220,8 @@ class OnServers(Placement):
         startup.before_step()
         tables.bind()
         is_valid = self.dense.upload_changes()
+        if self._shared.lone_assigners:
+            is_valid &= self._step_after_peers()
         self._changes.forget()
         self.dense.write_check.check_step()
         self._checks.before_step(tables, is_first)
@@ -361,6 +365,8 @@ class OnServers(Placement):
         own = examples, [held.get(p) for p in dense], rows
         # A worker without a batch sends None.
         ranks = list(filter(None, self.team.gather(own)))
+        self._shared.lone_assigners = 0
+        self._averaged_workers = len(ranks)
         if self._pace:
             self._pace.averages = True
         counts = [rank[0] for rank in ranks]
@@ -388,6 +394,7 @@ class OnServers(Placement):
         member = Link(self._state.cluster).shared
         if member and member.is_bsp and not self._checks.averaged:
             workers = self._meeting.gather((norm, examples))
+            self._shared.lone_assigners = 0
             norm = clipping.norm_of_mean(workers, order)
         clipping.scale(tables, dense, max_norm, norm)
         self._checks.clipped = True
@@ -413,6 +420,19 @@ class OnServers(Placement):
                 "without model=, a worker that rejoins a job keeps its own "
                 "frozen parameters; pass model= or use a fixed seed"
             )
+
+    def _step_after_peers(self) -> bool:
+        """Prepares a step that follows a change which the peers have not made.
+
+        Returns False if a peer has already pushed the same mean gradient.
+        """
+        assigners = self._shared.lone_assigners
+        self._shared.lone_assigners = 0
+        checks = self._checks
+        team = self.team
+        if isinstance(team, JobTeam) and (checks.averaged or checks.clipped):
+            team.post_step()
+        return not (checks.averaged and self._averaged_workers > assigners)
 
     def _store_at_close(self) -> str | None:
         changes = self._changes
