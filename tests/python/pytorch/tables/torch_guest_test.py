@@ -5,6 +5,7 @@ import subprocess
 import sys
 import types
 import warnings
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from support.waiting import TIMEOUT
@@ -15,6 +16,7 @@ torch = pytest.importorskip("torch")
 from torch.distributed.checkpoint import state_dict as states  # noqa: E402
 
 from paramo.torch import assumptions, callers, private  # noqa: E402
+from paramo.torch.tensor import patching  # noqa: E402
 
 # Any optimizer imports torch._dynamo, which changes PyTorch itself.
 IMPORT = r"""
@@ -129,3 +131,17 @@ def test_state_functions_that_have_moved_are_refused():
     moved = types.SimpleNamespace(**vars(states) | {"__name__": "torch.moved"})
     with pytest.raises(paramo.FailedPrecondition, match="get_state_dict"):
         assumptions.check_state_functions.__wrapped__(moved)
+
+
+def test_a_thread_waits_for_the_patch_that_another_is_applying():
+    others = []
+
+    @patching.once
+    def patch():
+        assert not others
+        others.append(pool.submit(patch))
+        assert not wait(others, timeout=0.1).done
+        return object()
+
+    with ThreadPoolExecutor() as pool:
+        assert patch() is others[0].result()

@@ -19,13 +19,14 @@ from torch import Tensor, nn
 from paramo.torch import private
 from paramo.torch.step import averaging
 from paramo.torch.table.rows import Rows, by_handle
+from paramo.torch.tensor.patching import once
 
 _Lister = Callable[[nn.Module], list[Rows]]
 # Of the last forward pass of each wrapper.
 _reductions: MutableMapping[Any, _Reduction] = weakref.WeakKeyDictionary()
 
 
-@functools.cache
+@once
 def watch(tables_in: _Lister) -> None:
     """Affects each wrapper in which `tables_in` finds a table."""
     private.watch_ddp_outputs(functools.partial(_reach_collectives, tables_in))

@@ -27,6 +27,7 @@ from paramo.torch.step.output import calls_of
 from paramo.torch.table.rows import Rows, all_rows, by_handle
 from paramo.torch.tensor import retained
 from paramo.torch.tensor.deferred import Deferred
+from paramo.torch.tensor.patching import once
 
 _Edge = tuple[Any, int]  # a node, and the index of one of its outputs
 _LEAF: _Edge = None, 0  # stands for the edge of any leaf tensor
@@ -49,7 +50,7 @@ def add(outputs: Sequence[Any]) -> None:
         output._shares_node = True
 
 
-@functools.cache
+@once
 def _watch_passes() -> None:
     private.wrap_backward(private.run_uncompiled(_run_pass))
 

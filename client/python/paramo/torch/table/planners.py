@@ -11,6 +11,7 @@ from typing import Any
 from paramo.torch import assumptions
 from paramo.torch.table import templates
 from paramo.torch.table.saved_rows import SavedRows
+from paramo.torch.tensor.patching import once
 
 
 def wrap() -> None:
@@ -23,7 +24,7 @@ def wrap() -> None:
         assumptions.check_state_functions(functions)
 
 
-@functools.cache
+@once
 def _wrap_once(saver: Any, loader: Any) -> None:
     set_up_save = saver.set_up_planner
     set_up_load = loader.set_up_planner

@@ -6,7 +6,6 @@ that check. The kernel's dispatch key belongs to tensor subclasses, so
 assignments between ordinary tensors do not run it.
 """
 
-import functools
 from typing import Any
 
 import torch
@@ -15,6 +14,7 @@ from torch import Tensor
 from paramo.torch.messages import invalid
 from paramo.torch.private import DATA_CHECK
 from paramo.torch.tensor.deferred import wait_for
+from paramo.torch.tensor.patching import once
 from paramo.torch.tensor.virtual import Virtual
 
 
@@ -32,7 +32,7 @@ def _check(target: Tensor, value: Tensor) -> Any:
     return DATA_CHECK.decompose(target, value)
 
 
-@functools.cache
+@once
 def register() -> Any:
     """Returns the library of the kernel, which the cache keeps alive."""
     library = torch.library.Library("aten", "IMPL")

@@ -19,6 +19,7 @@ from torch.utils import dlpack
 
 from paramo.torch import private
 from paramo.torch.tensor.deferred import wait_for
+from paramo.torch.tensor.patching import once
 
 _MESSAGE = (
     "the output of a Paramo table was read without a PyTorch operator before "
@@ -66,7 +67,7 @@ def _empty(dtype: torch.dtype) -> Tensor:
     return torch.empty(0, dtype=dtype, device="cpu")
 
 
-@functools.cache
+@once
 def wrap_to_dlpack() -> None:
     """Also replaces the function in the modules that have imported it."""
     plain = vars(dlpack)["to_dlpack"]
