@@ -2,7 +2,7 @@ paramo_library(client/model COLD
   SOURCES catalog.cc copy.cc manifest.cc model.cc names.cc publication.cc remove.cc
     snapshots.cc table_batch.cc load_version.cc publish_version.cc saved_model.cc
     sharing.cc surroundings.cc version_store.cc versions.cc
-    copy_version.cc finite_check.cc saved_records.cc version_shapes.cc
+    copy_version.cc manifest_writer.cc finite_check.cc saved_records.cc version_shapes.cc
   DEPS paramo::client_snapshot
   PRIVATE_DEPS paramo::client_records paramo::common_hash paramo::common_versions
     paramo::common_tensor_file paramo::proto nlohmann_json::nlohmann_json absl::cleanup OpenSSL::Crypto)

@@ -18,7 +18,6 @@ namespace {
 // Keeps the entries in the order of the program.
 using Json = nlohmann::ordered_json;
 
-constexpr uint64_t kFormat = 1;
 constexpr int kNestingMax = 64;         // copying and printing recurse
 constexpr size_t kLabelBytesMax = 800;  // 200 characters of 4 bytes
 
@@ -174,7 +173,7 @@ absl::StatusOr<Manifest> ParseManifest(std::string text) {
   if (!format.is_number_unsigned() || format.get<uint64_t>() == 0) {
     return Malformed("it has no format");
   }
-  if (format.get<uint64_t>() > kFormat) {
+  if (format.get<uint64_t>() > kManifestFormat) {
     return absl::FailedPreconditionError(absl::StrCat(
         "the manifest has format ", Dump(format), "; upgrade this client"));
   }
@@ -234,7 +233,7 @@ absl::StatusOr<Manifest> ParseLayout(const std::string& text,
     if (const TableSpec* spec = find(item.value()))
       entry["shape"] = spec->shape;
   }
-  return ParseManifest(Dump({{"format", kFormat},
+  return ParseManifest(Dump({{"format", kManifestFormat},
                              {"origin", relocation.origin},
                              {"dense", replicated ? "allreduce" : "servers"},
                              {"entries", entries}}));

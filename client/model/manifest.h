@@ -15,6 +15,8 @@ namespace paramo::model {
 
 using TableSpecs = std::map<std::string, TableInfo>;  // by name
 
+inline constexpr uint64_t kManifestFormat = 1;
+
 struct Manifest {
   std::string text;
   std::string origin;

@@ -3,6 +3,7 @@
 #include <string>
 
 #include "client/model/manifest.h"
+#include "client/model/manifest_writer.h"
 #include "client/model/names.h"
 #include "tests/fuzz/fuzz_input.h"
 
@@ -16,6 +17,9 @@ void CheckParsed(const absl::StatusOr<Manifest>& manifest, ModelInfo info) {
                  absl::IsFailedPrecondition(manifest.status()));
     return;
   }
+  const std::string written = FormatManifest(*manifest);
+  const auto reread = ParseManifest(written);
+  PARAMO_CHECK(reread.ok() && FormatManifest(*reread) == written);
   info.entries = manifest->entries;
   const Relocation relocation = {manifest->origin, "old.shop"};
   for (ModelEntry& entry : info.entries) {
@@ -52,6 +56,9 @@ void CheckInput(const std::string& text) {
       ParseCheckpointStores(WithUndoneCheckpoints(undone, undone, 7), "shop")
           .urls == ParseCheckpointStores(undone, "shop").urls);
   PARAMO_CHECK(HasUnsavedLoad(WithoutMoments(text)) == HasUnsavedLoad(text));
+  const auto metrics = ParseRunMetrics(text);
+  PARAMO_CHECK(ParseRunMetrics(FormatRun(RunPhase::kFinished, metrics)) ==
+               metrics);
   TableSpecs tables;
   tables["old.shop.rows.items"].spec.dim = 4;
   tables["old.shop.0.0"].spec.shape = {2, 3};

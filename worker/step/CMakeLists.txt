@@ -3,14 +3,15 @@ paramo_library(worker/step
     client_status.cc cluster_tables.cc dense_tensors.cc dense_work.cc early_stopping.cc
     evaluate.cc job_identity.cc job_tables.cc membership.cc push_compression.cc
     peer_wait_log.cc sparse_work.cc step_meter.cc trace.cc trainer.cc trainer_finish.cc
-    read_ahead.cc step_pull.cc whole_step.cc workload.cc
+    read_ahead.cc recent_keys.cc step_pull.cc two_rates.cc whole_step.cc workload.cc
     stored/cluster_model.cc stored/continuation.cc stored/released_survey.cc
     stored/residual_store.cc stored/saved_tables.cc stored/schema_table.cc
-    stored/staged_weights.cc stored/survey_table.cc stored/table_rows.cc
+    stored/staged_weights.cc stored/start_loss.cc stored/survey_table.cc stored/table_rows.cc
     stored/weights_file.cc stored/key_history.cc pulled_uses.cc
   ALONE stored/staged_weights.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_job
        paramo::worker_model
   PRIVATE_DEPS paramo::common_tensor_file paramo::client_collective
-               paramo::client_records paramo::common_hash paramo::common_blob)
+               paramo::client_model paramo::client_records paramo::common_config
+               paramo::common_hash paramo::common_blob)

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <set>
+#include <utility>
 #include <vector>
 
 #include "absl/strings/match.h"
@@ -234,28 +235,27 @@ absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job) {
   return absl::OkStatus();
 }
 
-std::string FetchWorkerManifest(Cluster& cluster, const std::string& prefix) {
+std::optional<model::Manifest> FetchWorkerManifest(Cluster& cluster,
+                                                   const std::string& prefix) {
   const auto found = Records(cluster, prefix + ".model").Get({"manifest"});
-  if (!found.ok() || !found->contains("manifest")) return "";
-  const std::string& manifest = found->at("manifest").value;
-  return absl::StrContains(manifest, "\"worker_job\"") ? manifest : "";
+  if (!found.ok() || !found->contains("manifest")) return std::nullopt;
+  auto manifest = model::ParseManifest(found->at("manifest").value);
+  if (!manifest.ok() || manifest->worker_job.empty()) return std::nullopt;
+  return *std::move(manifest);
 }
 
 std::string StartOverCommands(Cluster& cluster, const JobFile& job) {
-  const std::string manifest = FetchWorkerManifest(cluster, job.table_prefix);
-  const auto has = [&manifest](const char* key, const std::string& value) {
-    return absl::StrContains(manifest,
-                             absl::StrCat("\"", key, "\": \"", value, "\""));
-  };
+  const auto manifest = FetchWorkerManifest(cluster, job.table_prefix);
   // `paramo model delete` includes the job that last trained the model.
-  const bool includes_job =
-      has("origin", job.table_prefix) && has("worker_job", job.job);
+  const bool includes_job = manifest.has_value() &&
+                            manifest->origin == job.table_prefix &&
+                            manifest->worker_job == job.job;
   std::vector<std::string> commands;
   if (!includes_job && Job::Find(cluster, job.job).ok()) {
     commands.push_back("paramo job delete " + job.job);
   }
   const std::string removal =
-      manifest.empty()
+      !manifest.has_value()
           ? DropTablesCommand(cluster, job)
           : absl::StrCat("paramo model delete ", job.table_prefix, " --yes");
   if (!removal.empty()) commands.push_back(removal);

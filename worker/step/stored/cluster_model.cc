@@ -1,15 +1,13 @@
 #include "worker/step/stored/cluster_model.h"
 
 #include <algorithm>
-#include <cmath>
+#include <map>
 #include <memory>
 #include <utility>
 #include <vector>
 
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "absl/strings/str_format.h"
-#include "absl/strings/str_join.h"
+#include "client/model/manifest_writer.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -22,11 +20,14 @@
 #include "worker/step/stored/continuation.h"
 #include "worker/step/stored/key_history.h"
 #include "worker/step/stored/schema_table.h"
+#include "worker/step/stored/start_loss.h"
 #include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/table_rows.h"
 
 namespace paramo {
 namespace {
+
+using model::RunPhase;
 
 constexpr char kHistoryRecord[] = "worker/history";
 constexpr char kFinalHistoryRecord[] = "worker/final-history";
@@ -45,7 +46,23 @@ absl::StatusOr<Record> FetchRecord(const Records& records, const char* name) {
   return std::move((*found)[name]);
 }
 
-// Valid names of jobs and tables need no escapes in JSON.
+ModelEntry EntryOf(const std::string& name, const TableSpec& spec,
+                   bool is_parameter) {
+  ModelEntry entry;
+  entry.name = name;
+  entry.kind = is_parameter ? "parameter" : "buffer";
+  entry.dtype = "float32";
+  entry.table = spec.name;
+  if (spec.shape.empty()) {
+    entry.placement = "table";
+    entry.shape.emplace() = {std::nullopt, spec.dim};
+  } else {
+    entry.placement = "servers";
+    entry.shape.emplace(spec.shape.begin(), spec.shape.end());
+  }
+  return entry;
+}
+
 absl::StatusOr<std::string> MakeManifest(Cluster& cluster, const JobFile& job) {
   std::vector<std::string> names;
   for (const SparseTable& table : job.feature_model.Tables()) {
@@ -53,25 +70,29 @@ absl::StatusOr<std::string> MakeManifest(Cluster& cluster, const JobFile& job) {
   }
   const size_t parameters = names.size();
   names.insert(names.end(), {"schema", "checkpoint"});
-  std::vector<std::string> entries;
+  model::Manifest manifest;
+  manifest.origin = job.table_prefix;
+  manifest.dense = "servers";
+  manifest.worker_job = job.job;
   for (size_t i = 0; i < names.size(); ++i) {
     const auto table = cluster.OpenTable(job.SpecOf(names[i], i).name);
     if (i >= parameters && table.status().code() == Code::kNotFound) continue;
     PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-    const TableSpec& spec = table->info().spec;
-    const bool sparse = spec.shape.empty();
-    entries.push_back(absl::StrFormat(
-        R"("%s": {"kind": "%s", "shape": [%s], "dtype": "float32", )"
-        R"("placement": "%s", "table": "%s"})",
-        names[i], i < parameters ? "parameter" : "buffer",
-        sparse ? absl::StrCat("null, ", spec.dim)
-               : absl::StrJoin(spec.shape, ", "),
-        sparse ? "table" : "servers", spec.name));
+    manifest.entries.push_back(
+        EntryOf(names[i], table->info().spec, /*is_parameter=*/i < parameters));
   }
-  return absl::StrFormat(R"({"format": 1, "origin": "%s", "dense": "servers", )"
-                         R"("worker_job": "%s", "entries": {%s}})",
-                         job.table_prefix, job.job,
-                         absl::StrJoin(entries, ", "));
+  return model::FormatManifest(manifest);
+}
+
+absl::Status CheckIsWorkerManifest(const JobFile& job, const Record& record) {
+  const auto manifest = model::ParseManifest(record.value);
+  if (!manifest.ok()) {
+    return Annotate(manifest.status(), "model " + job.table_prefix);
+  }
+  if (!manifest->worker_job.empty()) return absl::OkStatus();
+  return absl::FailedPreconditionError(
+      absl::StrCat("model ", job.table_prefix,
+                   " belongs to another program; set another tables.prefix"));
 }
 
 // Gives the tags the uses of a job whose final history is stored.
@@ -96,8 +117,9 @@ absl::Status FinishCommit(Cluster& cluster, const JobFile& job) {
           job.table_prefix);
     }
   }
+  const std::string run = model::FormatRun(RunPhase::kFinished);
   const RecordChanges changes = {{kCommittingRecord, std::nullopt},
-                                 {"run", R"({"phase": "finished"})"}};
+                                 {"run", run}};
   return FromClient(
       records.Commit(changes, {{kCommittingRecord, mark.version}}).status());
 }
@@ -184,11 +206,8 @@ absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
   auto found =
       records_.Get({"manifest", kFinalHistoryRecord, kReplaceableRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
-  if (found->contains("manifest") &&
-      !absl::StrContains(found->at("manifest").value, "\"worker_job\"")) {
-    return absl::FailedPreconditionError(
-        absl::StrCat("model ", job.table_prefix,
-                     " belongs to another program; set another tables.prefix"));
+  if (found->contains("manifest")) {
+    PARAMO_RETURN_IF_ERROR(CheckIsWorkerManifest(job, found->at("manifest")));
   }
   if (from_file_ && has_rows && !found->contains(kReplaceableRecord)) {
     return AddAdvice(
@@ -211,6 +230,7 @@ absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
         Annotate(ReviewKeyHistory(*cluster_, job, history.value), "model.l2"));
   }
   RecordChanges changes = {{kLoadedRecord, std::nullopt},
+                           {kStartLossRecord, std::nullopt},
                            {kFinalHistoryRecord, std::nullopt}};
   if (last.version != 0) changes[kHistoryRecord] = last.value;
   if (!has_rows) changes[kHistoryRecord] = std::nullopt;
@@ -270,8 +290,8 @@ absl::Status ClusterModel::Publish(const Workload& work) const {
   PARAMO_ASSIGN_OR_RETURN(const auto manifest, MakeManifest(*cluster_, job));
   PARAMO_ASSIGN_OR_RETURN(const Record stored,
                           FetchRecord(records_, "manifest"));
-  RecordChanges changes = {{"run", R"({"phase": "unfinished"})"},
-                           {kReplaceableRecord, std::nullopt}};
+  const std::string run = model::FormatRun(RunPhase::kUnfinished);
+  RecordChanges changes = {{"run", run}, {kReplaceableRecord, std::nullopt}};
   if (from_file_) changes[kReplaceableRecord] = "1";
   // A new version of the manifest would restart a copy.
   if (stored.value != manifest) changes["manifest"] = manifest;
@@ -375,8 +395,8 @@ absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
     PARAMO_RETURN_IF_ERROR(FromClient(begun.status()));
     return FinishCommit(cluster, job);
   }
-  const RecordChanges changes = {{kFinalHistoryRecord, history},
-                                 {"run", R"({"phase": "finished"})"}};
+  const std::string run = model::FormatRun(RunPhase::kFinished);
+  const RecordChanges changes = {{kFinalHistoryRecord, history}, {"run", run}};
   return FromClient(RecordsOf(cluster, job).Commit(changes).status());
 }
 
@@ -401,20 +421,16 @@ absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
 
 absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
                                const Evaluation& held_out) {
-  auto figures = held_out.figures;
-  figures.emplace_back(work.metric_name, held_out.metric);
-  std::vector<std::string> members;
-  for (const auto& [name, value] : figures) {
-    if (!std::isfinite(value)) continue;
-    members.push_back(absl::StrFormat(R"("%s": %.17g)", name, value));
-  }
+  std::map<std::string, double> metrics(held_out.figures.begin(),
+                                        held_out.figures.end());
+  metrics[work.metric_name] = held_out.metric;
   const Records records = RecordsOf(cluster, work.job);
   PARAMO_ASSIGN_OR_RETURN(const Record run, FetchRecord(records, "run"));
+  ModelInfo stored;
+  model::ParseRun(run.value, stored);
   // The next job may have started while this worker was paused.
-  if (!absl::StrContains(run.value, R"("finished")")) return absl::OkStatus();
-  const std::string text =
-      absl::StrFormat(R"({"phase": "finished", "metrics": {%s}})",
-                      absl::StrJoin(members, ", "));
+  if (stored.phase != "finished") return absl::OkStatus();
+  const std::string text = model::FormatRun(RunPhase::kFinished, metrics);
   const RecordChanges changes = {{"run", text}};
   return FromClient(records.Commit(changes, {{"run", run.version}}).status());
 }

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -73,6 +72,12 @@ absl::StatusOr<std::optional<ModelSchema>> FindSchema(
   return schema;
 }
 
+bool ManifestListsSchema(Cluster& cluster, const std::string& prefix) {
+  const auto manifest = FetchWorkerManifest(cluster, prefix);
+  return manifest.has_value() &&
+         std::ranges::count(manifest->entries, "schema", &ModelEntry::name) > 0;
+}
+
 }  // namespace
 
 absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
@@ -118,8 +123,7 @@ absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
     Cluster& cluster, const std::string& prefix) {
   PARAMO_ASSIGN_OR_RETURN(auto schema, FindSchema(cluster, prefix));
   // Otherwise the model would be read with the key function of release 0.2.0.
-  if (!schema.has_value() &&
-      absl::StrContains(FetchWorkerManifest(cluster, prefix), "\"schema\":")) {
+  if (!schema.has_value() && ManifestListsSchema(cluster, prefix)) {
     return absl::FailedPreconditionError(absl::StrCat(
         "model ", prefix, " has lost its schema, the table ", prefix,
         kSchemaSuffix,
