@@ -77,6 +77,7 @@ absl::Status PreflightExamples(JobFile job) {
   if (job.test_file.empty()) return absl::OkStatus();
   job.example_format.detect_parquet = true;
   job.example_format.weight_is_optional = true;
+  job.example_format.skips_group = false;
   return ReadFirstExample(job.test_file, job.example_format);
 }
 

@@ -23,6 +23,7 @@
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/staged_weights.h"
+#include "worker/step/stored/start_loss.h"
 #include "worker/step/stored/survey_table.h"
 #include "worker/step/trace.h"
 #include "worker/step/trainer.h"
@@ -118,6 +119,17 @@ absl::Status StartModel(ClusterModel& model, const Workload& work, Job& job,
   // The servers refuse a worker that was given up, which can join again.
   if (!uses.ok()) PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
   return Annotate(uses.status(), "model.l2");
+}
+
+absl::Status SetStartLoss(Cluster& cluster, Job& job, Workload& work,
+                          const std::atomic<bool>& stop) {
+  // An abandoned job may have left the dense layers in their spare copy.
+  const absl::Status published = Checkpoint::CheckPublished(cluster, work.job);
+  if (!absl::IsFailedPrecondition(published)) PARAMO_RETURN_IF_ERROR(published);
+  const bool has_model = published.ok() && work.job.example_format.earlier;
+  PARAMO_ASSIGN_OR_RETURN(
+      work.start_loss, AgreeOnStartLoss(cluster, job, work, has_model, stop));
+  return absl::OkStatus();
 }
 
 absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
@@ -242,8 +254,9 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       if (!opened.ok()) return LeaveJob(job, EndingOf(opened));
       common.step = step.get();
     }
-    const auto loaded =
+    absl::Status loaded =
         model ? StartModel(*model, work, job, stop, *step) : absl::OkStatus();
+    if (loaded.ok() && model) loaded = SetStartLoss(*cluster, job, work, stop);
     if (!loaded.ok()) return LeaveJob(job, EndingOf(loaded));
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());

@@ -39,6 +39,7 @@ struct Batch {
   SparseFeatures sparse;          // for logistic and deepfm
   std::vector<float> targets;     // [size] for regression, otherwise empty
   std::vector<float> weights;     // [size], or empty if all are 1
+  std::vector<uint64_t> groups;   // [size] as Example::group, or empty
 };
 
 }  // namespace paramo

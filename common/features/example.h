@@ -59,6 +59,8 @@ struct ExampleFormat {
   bool absent_is_missing = false;   // a file may lack feature columns
   bool detect_parquet = false;      // instead of following `parquet`
   bool weight_is_optional = false;  // a file without the column has weights 1
+  std::string group;                // the column that groups the AUC, if any
+  bool skips_group = false;         // the file has no held-out rows
 
   // The rest comes from the model, not from the job file. The defaults are
   // those of a model that does not record them.
@@ -72,6 +74,9 @@ struct ExampleFormat {
   // Whether the files have named columns.
   bool csv() const {
     return !numeric.empty() || !categorical.empty() || !multi_valued.empty();
+  }
+  bool reads_group() const {
+    return needs_label && !group.empty() && !skips_group;
   }
   size_t numeric_fields() const { return csv() ? numeric.size() : 1; }
   size_t fields() const {
@@ -98,6 +103,7 @@ struct Example {
   // Each field's cell as written. Empty for LIBSVM, and for Parquet in
   // training.
   std::vector<absl::string_view> cells = {};
+  uint64_t group = 0;  // a hash of the `group` column; 0 if that is missing
 };
 
 // The place of an example in its file.

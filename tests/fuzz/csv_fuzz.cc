@@ -68,6 +68,7 @@ PARAMO_FUZZ_TARGET(csv, const uint8_t* data, size_t size) {
   if (size % 7 < 2) format.escape = '\\';
   if (size % 7 == 1 || size % 7 == 2) format.quote = 0;
   if (size % 11 < 2) format.weight = "x";
+  if (size % 17 < 4) format.group = "c";
   format.needs_label = size % 13 > 2;
   const auto whole = paramo::ReadKeys(file.path(), format, UINT64_MAX, 1 << 20);
   PARAMO_CHECK(whole == paramo::ReadKeys(file.path(), format, UINT64_MAX,

@@ -17,7 +17,8 @@ constexpr size_t kPrefetchBytes = 320;  // covers a row of 40 fields
 
 // A record starts with one byte for the label's id (two bits) and the forms of
 // the target and the weight (three bits each). Those two numbers follow unless
-// they have their default values, and then the packed features.
+// they have their default values, then the group if the job has groups, and
+// then the packed features.
 struct RecordHead {
   static constexpr size_t kBytesMax = 1 + 2 * sizeof(float);
 
@@ -60,16 +61,18 @@ ExampleStore::ExampleStore(const std::string& cache_dir,
                            Threads threads)
     : regression_(format.regression),
       weighted_(!format.weight.empty()),
+      grouped_(!format.group.empty()),
       scaler_(std::move(scaler)),
       threads_(std::move(threads)),
       packer_(format),
       records_(cache_dir) {}
 
-absl::Status ExampleStore::Append(Label label, float weight,
+absl::Status ExampleStore::Append(Label label, float weight, uint64_t group,
                                   absl::string_view features) {
-  char head[RecordHead::kBytesMax];
+  char head[RecordHead::kBytesMax + packed::kVarintBytesMax];
   char* end = head;
   RecordHead{label, weight}.Write(end);
+  if (grouped_) packed::WriteVarint(group, end);
   record_.assign(head, end).append(features.data(), features.size());
   return records_.Append(record_);
 }
@@ -91,6 +94,7 @@ absl::Status ExampleStore::Scan(
       const RecordHead head = RecordHead::Read(record);
       example.label = head.label;
       example.weight = head.weight;
+      if (grouped_) example.group = packed::ReadVarint(record);
       const size_t features =
           needs_features(place) ? FeaturePacker::CountFeatures(record) : 0;
       example.features.resize(features);
@@ -118,6 +122,7 @@ absl::Status ExampleStore::Fill(absl::Span<const uint64_t> rows,
   batch.labels.clear();
   batch.targets.clear();
   batch.weights.clear();
+  batch.groups.clear();
   sparse.offsets.assign(1, 0);
   for (size_t e = 0; e < rows.size(); ++e) {
     __builtin_prefetch(ahead(e));
@@ -125,6 +130,7 @@ absl::Status ExampleStore::Fill(absl::Span<const uint64_t> rows,
     batch.labels.push_back(head.label.id == positive_);
     if (regression_) batch.targets.push_back(head.label.target);
     if (weighted_) batch.weights.push_back(head.weight);
+    if (grouped_) batch.groups.push_back(packed::ReadVarint(starts[e]));
     sparse.offsets.push_back(sparse.offsets.back() +
                              FeaturePacker::CountFeatures(starts[e]));
   }

@@ -21,6 +21,7 @@ struct StoredExample {
   Label label;
   float weight = 1;
   std::vector<Feature> features;  // unscaled
+  uint64_t group = 0;             // as Example::group
 };
 
 // Errors: RESOURCE_EXHAUSTED if one share cannot have so many examples.
@@ -39,7 +40,8 @@ class ExampleStore {
   uint64_t bytes() const { return records_.bytes(); }
 
   // `features` come from packer(). Errors: those of RecordFile.
-  absl::Status Append(Label label, float weight, absl::string_view features);
+  absl::Status Append(Label label, float weight, uint64_t group,
+                      absl::string_view features);
   void set_positive(uint8_t label_id) { positive_ = label_id; }
 
   // Visits `count` examples from `first` on; `place` counts them from 0. An
@@ -56,6 +58,7 @@ class ExampleStore {
  private:
   const bool regression_;
   const bool weighted_;
+  const bool grouped_;
   const std::shared_ptr<const FeatureScaler> scaler_;
   const Threads threads_;
   const FeaturePacker packer_;

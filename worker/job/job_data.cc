@@ -62,6 +62,7 @@ void ReadColumns(YamlMap& data, ExampleFormat& format) {
   }
   ReadRole(data, "weight", format.label, format.weight);
   ReadRole(data, "id", format.label, format.id);
+  ReadRole(data, "auc_group", format.label, format.group);
   std::string absent = "error";
   data.Choice("absent_columns", absent, {"error", "missing"});
   format.absent_is_missing = absent == "missing";
@@ -176,6 +177,7 @@ void ReadExampleFormat(YamlMap& data, JobFile& job) {
     ReadTextSyntax(data, format);
   }
   ReadPaths(data, "test_file", job.test_file);
+  format.skips_group = !job.test_file.empty();
   data.Text("positive", format.positive);
   if (data.Find("threshold") != nullptr) {
     data.Number("threshold", format.threshold.emplace(), {-1e30, 1e30});
@@ -201,6 +203,9 @@ void ReadFeatureModel(YamlMap& model, JobFile& job) {
         "task",
         absl::StrCat("regression predicts the label itself; remove ",
                      format.threshold ? "data.threshold" : "data.positive"));
+  }
+  if (format.regression && !format.group.empty()) {
+    model.Refuse("task", "regression has no AUC; remove data.auc_group");
   }
   model.Number("l2", job.l2, {0, 1e9});
   format.count_keys = job.l2 > 0;

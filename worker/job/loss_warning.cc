@@ -4,33 +4,81 @@
 #include <string>
 
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_format.h"
 #include "common/base/log.h"
 
 namespace paramo {
+namespace {
+
+std::string AdviseLowerRate(const JobFile& job, const Sync& sync) {
+  std::string advice = "lower optimizer.lr";
+  if (!sync.has_rounds() && job.workers > 1) {
+    absl::StrAppend(&advice, ", or set ",
+                    job.version < 2 ? "`version: 3` or " : "", "`sync: bsp`");
+  }
+  return advice;
+}
+
+// Further epochs are the usual cause (docs/train/data.md#daily-runs), unless
+// the job has kept the best of them.
+std::string AdviseOnWorseRun(const JobFile& job, const Sync& sync) {
+  if (job.epochs > 1 && !job.keep_best) {
+    return absl::StrCat(
+        "further epochs probably fit the noise of this run's data, so set "
+        "`epochs: 1`, or ",
+        job.patience > 0 ? "`early_stopping.keep: best`"
+                         : "`early_stopping: {patience: 1}`");
+  }
+  return absl::StrCat(
+      AdviseLowerRate(job, sync),
+      job.l2 == 0 ? ", or set model.l2, which preserves earlier runs" : "");
+}
+
+const char* NameOfLoss(const JobFile& job) {
+  return job.example_format.regression ? "RMSE" : "log loss";
+}
+
+double ShownLoss(const JobFile& job, double loss) {
+  return job.example_format.regression ? std::sqrt(loss) : loss;
+}
+
+}  // namespace
 
 void WarnIfWorseThanConstant(const JobFile& job, const Sync& sync,
                              const Evaluation& held_out) {
   if (!held_out.is_worse_than_constant) return;
   const ExampleFormat& format = job.example_format;
-  std::string advice = "lower optimizer.lr";
-  if (!sync.has_rounds() && job.workers > 1) {
-    absl::StrAppend(&advice, ", or set ",
-                    job.version < 2 ? "`version: 2` or " : "", "`sync: bsp`");
-  }
+  std::string advice = AdviseLowerRate(job, sync);
   if (format.numeric_fields() > 0 && format.scaling == Scaling::kNone) {
     advice += ". If features have large values, set `data.scaling: standard`";
   }
   if (job.epochs > 1 && !job.keep_best) {
     advice += ". If earlier epochs were better, raise model.l2 or lower epochs";
   }
-  const auto shown = [&](double loss) {
-    return format.regression ? std::sqrt(loss) : loss;
-  };
   LogWarning(
       "the model is worse than a constant prediction (held-out %s %.4g against "
       "%.4g); %s",
-      format.regression ? "RMSE" : "log loss", shown(held_out.loss),
-      shown(held_out.constant_loss), advice);
+      NameOfLoss(job), ShownLoss(job, held_out.loss),
+      ShownLoss(job, held_out.constant_loss), advice);
+}
+
+void CompareWithStart(const JobFile& job, const Sync& sync,
+                      const HeldOutLoss& start, Evaluation& held_out) {
+  if (!std::isfinite(start.mean)) return;
+  const double before = ShownLoss(job, start.mean);
+  held_out.figures.emplace_back(
+      job.example_format.regression ? "start_rmse" : "start_log_loss", before);
+  const std::string change = absl::StrFormat(
+      "the held-out %s went from %.4g at the start to %.4g", NameOfLoss(job),
+      before, ShownLoss(job, held_out.loss));
+  if (!IsClearlyWorse(start, held_out.loss_in_parts)) {
+    LogInfo("%s", change);
+    return;
+  }
+  LogWarning(
+      "this run made the model worse: %s; %s. Also check that this run's data "
+      "resembles the held-out data",
+      change, AdviseOnWorseRun(job, sync));
 }
 
 }  // namespace paramo

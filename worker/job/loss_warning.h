@@ -1,4 +1,4 @@
-// Tells the user when training has produced a useless model.
+// Tells the user when training has produced a useless model, or a worse one.
 #pragma once
 
 #include "worker/job/job_file.h"
@@ -10,5 +10,12 @@ namespace paramo {
 // model is clearly worse than a constant. `sync` is the policy in effect.
 void WarnIfWorseThanConstant(const JobFile& job, const Sync& sync,
                              const Evaluation& held_out);
+
+// Adds the loss of the model that the run started from to the figures of the
+// final model, and logs both. The message is a warning, with the settings that
+// are likely at fault, if the final model is clearly worse. Does nothing if
+// `start` is unknown.
+void CompareWithStart(const JobFile& job, const Sync& sync,
+                      const HeldOutLoss& start, Evaluation& held_out);
 
 }  // namespace paramo

@@ -1,5 +1,5 @@
 paramo_library(worker/model
-  SOURCES classifier.cc feature_model_blas.cc
+  SOURCES classifier.cc feature_model_blas.cc held_out_loss.cc
           initial_weights.cc link.cc local_steps.cc metrics.cc mlp.cc
           penalty.cc reference_rule.cc
           device/device_feature_model.cc device/device_link.cc device/device_mlp.cc

@@ -9,6 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/model/scorer.h"
+#include "common/text/unicode.h"
 #include "worker/model/metrics.h"
 #include "worker/model/penalty.h"
 
@@ -65,14 +66,7 @@ class Classifier final : public SparseModel {
     };
     ExampleScorer scorer(*model_, {fetch, rows.existing}, data_.format,
                          label());
-    Metrics metrics(data_.format.regression);
-    const auto score = [&](const Batch& batch) -> absl::Status {
-      PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
-      metrics.Add(batch, outputs);
-      return absl::OkStatus();
-    };
-    PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.held_out, score));
-    Evaluation result = metrics.Finish();
+    PARAMO_ASSIGN_OR_RETURN(Evaluation result, ScoreHeldOut(scorer));
     result.unseen = scorer.unseen().Shares();
     if (all_zero && std::ranges::min(result.unseen) < 1 &&
         !std::exchange(warned_of_zeros_, true)) {
@@ -80,8 +74,19 @@ class Classifier final : public SparseModel {
           "all weights that the held-out data uses are zero; check "
           "optimizer.l1 and data.weight");
     }
-    if (!std::exchange(evaluated_, true)) ReportUnseen(scorer.unseen());
+    if (!std::exchange(evaluated_, true)) {
+      ReportUnseen(scorer.unseen());
+      ReportGroups(result);
+    }
     return result;
+  }
+
+  absl::StatusOr<HeldOutLoss> MeasureLoss(const TrainedRows& rows) override {
+    ExampleScorer scorer(*model_, rows, data_.format, label());
+    const absl::StatusOr<Evaluation> result = ScoreHeldOut(scorer);
+    if (absl::IsOutOfRange(result.status())) return HeldOutLoss();
+    PARAMO_RETURN_IF_ERROR(result.status());
+    return result->loss_in_parts;
   }
 
   // With a penalty, no gradient is final before Gradients returns.
@@ -103,6 +108,33 @@ class Classifier final : public SparseModel {
     for (float& target : targets_) target = standardizer.Apply(target);
     view.targets = targets_;
     return view;
+  }
+
+  absl::StatusOr<Evaluation> ScoreHeldOut(ExampleScorer& scorer) const {
+    Metrics metrics(data_.format.regression);
+    const auto score = [&](const Batch& batch) -> absl::Status {
+      PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
+      metrics.Add(batch, outputs);
+      return absl::OkStatus();
+    };
+    PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.held_out, score));
+    return metrics.Finish();
+  }
+
+  void ReportGroups(const Evaluation& result) const {
+    if (data_.format.group.empty()) return;
+    const std::string counts =
+        absl::StrCat("data.auc_group: ", result.ranked_groups, " of the ",
+                     result.groups, " held-out groups in column ",
+                     Quoted(data_.format.group), " have both classes");
+    if (result.ranked_groups > 0) {
+      LogInfo("%s", counts);
+    } else {
+      LogWarning(
+          "%s, so this run has no grouped AUC; name a column whose groups have "
+          "several rows, or give a data.test_file with whole groups",
+          counts);
+    }
   }
 
   void ReportUnseen(const UnseenValues& unseen) const {

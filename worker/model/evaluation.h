@@ -1,9 +1,12 @@
 // How well a sparse model predicts held-out data.
 #pragma once
 
+#include <cstddef>
 #include <string>
 #include <utility>
 #include <vector>
+
+#include "worker/model/held_out_loss.h"
 
 namespace paramo {
 
@@ -19,6 +22,10 @@ struct Evaluation {
   double constant_loss = 0;  // of always predicting the mean label
   // Whether `loss` exceeds `constant_loss` by more than chance explains.
   bool is_worse_than_constant = false;
+  HeldOutLoss loss_in_parts = {};
+  // With data.auc_group: all groups, and those that have both classes.
+  size_t groups = 0;
+  size_t ranked_groups = 0;
 
   // Returns "NAME 0.1234" for each of `figures`, each preceded by `separator`.
   std::string FormatFigures(const char* separator) const;

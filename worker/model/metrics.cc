@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "absl/strings/str_format.h"
+#include "common/base/random.h"
 #include "common/model/sparse_math.h"
 
 namespace paramo {
@@ -47,6 +48,7 @@ std::string Evaluation::FormatFigures(const char* separator) const {
 }
 
 void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
+  is_grouped_ |= !batch.groups.empty();
   for (size_t e = 0; e < batch.size; ++e) {
     const double weight = batch.weights.empty() ? 1 : batch.weights[e];
     const double output = outputs[e];
@@ -54,19 +56,26 @@ void Metrics::Add(const Batch& batch, absl::Span<const float> outputs) {
     ++examples_;
     curvature_ +=
         weight * (regression_ ? 1 : Sigmoid(output) * Sigmoid(-output));
+    double loss = 0;
     if (regression_) {
       const double error = output - batch.targets[e];
-      loss_ += weight * error * error;
+      loss = weight * error * error;
       score_ += weight * output;
       label_ += weight * batch.targets[e];
       label_squares_ += weight * batch.targets[e] * batch.targets[e];
     } else {
       const bool positive = batch.labels[e] != 0;
-      loss_ += weight * Logistic(outputs[e], positive).loss;
+      loss = weight * Logistic(outputs[e], positive).loss;
       score_ += weight * Sigmoid(output);
       label_ += positive ? weight : 0;
       scored_.emplace_back(outputs[e], positive ? weight : -weight);
+      if (!batch.groups.empty() && batch.groups[e] != 0) {
+        members_.push_back({batch.groups[e], scored_.back()});
+      }
     }
+    loss_ += loss;
+    const uint64_t hash = Mix64(static_cast<uint64_t>(examples_));
+    loss_parts_[hash % loss_parts_.size()] += loss;
   }
 }
 
@@ -75,14 +84,41 @@ Evaluation Metrics::Finish() {
   if (weight_ == 0) weight_ = NAN;  // 0 / 0 would be printed as -nan
   result.curvature = curvature_ / examples_;
   result.loss = loss_ / weight_;
+  result.loss_in_parts = {result.loss, loss_parts_};
+  for (double& part : result.loss_in_parts.parts) part /= weight_;
   result.metric = regression_ ? std::sqrt(result.loss) : WeightedAuc(scored_);
   if (!regression_) {
     result.figures.emplace_back("held_out_log_loss", result.loss);
   }
+  if (is_grouped_) AddGroupAuc(result);
   result.figures.emplace_back("mean_score", score_ / weight_);
   result.figures.emplace_back("mean_label", label_ / weight_);
   CompareWithConstant(result);
   return result;
+}
+
+void Metrics::AddGroupAuc(Evaluation& result) {
+  std::ranges::sort(members_, {}, &GroupMember::group);
+  double weighted_aucs = 0;
+  double weights = 0;
+  std::vector<std::pair<float, float>> scored;
+  for (auto next = members_.begin(); next != members_.end();) {
+    const uint64_t group = next->group;
+    double weight = 0;
+    scored.clear();
+    for (; next != members_.end() && next->group == group; ++next) {
+      scored.push_back(next->scored);
+      weight += std::abs(next->scored.second);
+    }
+    ++result.groups;
+    const double auc = WeightedAuc(scored);
+    if (std::isnan(auc)) continue;
+    ++result.ranked_groups;
+    weighted_aucs += weight * auc;
+    weights += weight;
+  }
+  result.figures.emplace_back("held_out_group_auc",
+                              weights > 0 ? weighted_aucs / weights : NAN);
 }
 
 // The margin is 5% plus about three standard errors. A log loss is only as

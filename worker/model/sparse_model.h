@@ -50,6 +50,12 @@ class SparseModel {
   // Scores the held-out data. Errors: those of `rows` and of the data.
   virtual absl::StatusOr<Evaluation> Evaluate(const TrainedRows& rows) = 0;
 
+  // Evaluate's loss, without its messages. It is unknown for a model without a
+  // held-out loss, or whose output is not a number. Errors: as Evaluate.
+  virtual absl::StatusOr<HeldOutLoss> MeasureLoss(const TrainedRows& /*rows*/) {
+    return HeldOutLoss();
+  }
+
   // A model may ignore the listener; all gradients are final on return.
   virtual void SetGradientListener(GradientListener) {}
 };

@@ -49,14 +49,18 @@ class SparseReference final : public ReferenceModel {
   }
 
   absl::StatusOr<Evaluation> Evaluate() override {
-    const auto fetch = [&](size_t t, const std::vector<uint64_t>& keys) {
+    return model_.Evaluate(trained_rows());
+  }
+
+  TrainedRows trained_rows() const {
+    const auto fetch = [this](size_t t, const std::vector<uint64_t>& keys) {
       return tables_[t].Read(keys);
     };
-    const auto existing = [&](std::vector<uint64_t> keys) {
+    const auto existing = [this](std::vector<uint64_t> keys) {
       std::erase_if(keys, [&](uint64_t key) { return !tables_[0].Has(key); });
       return keys;
     };
-    return model_.Evaluate({fetch, existing});
+    return {fetch, existing};
   }
 
   std::vector<std::vector<float>> TakeWeights() override {
@@ -109,11 +113,18 @@ absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
     const std::function<void(const ReferenceEpoch&)>& on_epoch,
     std::vector<TableState> start) {
+  const bool continues = !start.empty();
   SparseReference reference(job, model, train.examples(), std::move(start));
+  HeldOutLoss start_loss;
+  if (continues) {
+    PARAMO_ASSIGN_OR_RETURN(start_loss,
+                            model.MeasureLoss(reference.trained_rows()));
+  }
   auto result = TrainRounds(job, train, reference, on_epoch);
   if (!result.ok()) return result;
   result->tables = reference.TakeStates();
   WarnIfWorseThanConstant(job, Sync::kBsp, result->held_out);
+  CompareWithStart(job, Sync::kBsp, start_loss, result->held_out);
   return result;
 }
 

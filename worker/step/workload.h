@@ -38,6 +38,7 @@ struct Workload {
   // Sparse models, which borrow `graph`, or `train` and `test`.
   uint64_t examples_fingerprint = 0;  // for classifiers
   uint64_t start_fingerprint = 0;     // of --load-weights
+  HeldOutLoss start_loss;             // in a cluster, of AgreeOnStartLoss
   LabelNames labels;
   SplitRule split = SplitRule::kOrder;
   RunFiles files;

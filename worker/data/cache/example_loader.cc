@@ -37,7 +37,7 @@ class PackedExamples final : public ExamplePiece {
     digests_.push_back(
         {example.label, example.weight, features.size(),
          HashBytes64(features.data(), features.size() * sizeof(Feature)),
-         target_.hasher.Hash(example)});
+         target_.hasher.Hash(example), example.group});
     bytes_.append(bytes.data(), bytes.size());
     offsets_.push_back(bytes_.size());
   }
@@ -48,7 +48,7 @@ class PackedExamples final : public ExamplePiece {
                             target_.labels.Add(digest.label, position));
     PARAMO_RETURN_IF_ERROR(target_.visit(digest, label));
     return target_.store.Append(
-        label, digest.weight,
+        label, digest.weight, digest.group,
         {&bytes_[offsets_[index]], offsets_[index + 1] - offsets_[index]});
   }
 

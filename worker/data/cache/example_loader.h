@@ -21,6 +21,7 @@ struct ExampleDigest {
   size_t features = 0;
   uint64_t features_hash = 0;  // of the bytes of Example::features
   RowHash row;
+  uint64_t group = 0;
 };
 
 // Borrows the format, the labels and the store. Threads: one at a time.

@@ -96,7 +96,7 @@ absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
   if (format.needs_label || !format.absent_is_missing) {
     format.numeric = format.categorical = format.multi_valued = {};
   }
-  format.weight = format.id = "";
+  format.weight = format.id = format.group = "";
   std::vector<std::string> folders;
   AddFolderColumns(file.path, folders);
   if (std::ranges::count(folders, format.label) > 0) format.needs_label = false;
@@ -214,6 +214,7 @@ absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
   if (pattern.empty()) return std::vector<DataBlock>();
   format.detect_parquet = true;
   format.weight_is_optional = true;
+  format.skips_group = false;
   PARAMO_ASSIGN_OR_RETURN(auto blocks,
                           ListDataBlocks(pattern, format, target_bytes));
   for (DataBlock& block : blocks) block.is_test = true;
@@ -225,6 +226,7 @@ absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
                                     const PieceSink& sink) {
   ExampleFormat own = format;
   own.weight_is_optional |= block.is_test;
+  own.skips_group &= !block.is_test;
   if (block.text == nullptr) return ReadParquetBlock(block, own, sink);
   return block.text->Read(block.begin, block.end, own, sink);
 }

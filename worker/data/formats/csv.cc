@@ -13,6 +13,7 @@
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/formats/csv_row.h"
+#include "worker/data/formats/group_key.h"
 #include "worker/data/formats/grouped_numbers.h"
 #include "worker/data/formats/text_pieces.h"
 #include "worker/data/formats/total_rows.h"
@@ -168,6 +169,9 @@ class RowParser final : public LinesParser {
 
   absl::Status ParseOtherColumns() {
     if (layout_.id) example_.id = Cell(*layout_.id);
+    if (layout_.group) {
+      example_.group = GroupKey(Cell(*layout_.group), /*literal=*/false);
+    }
     if (layout_.label) {
       example_.label = Cell(*layout_.label);
       if (IsMissingValue(example_.label)) {

@@ -59,6 +59,7 @@ void LocateColumns(const ExampleFormat& format, const std::string& path,
         format.weight.empty() ||
         (format.weight_is_optional && columns[Folded(format.weight)].empty());
     if (!unweighted) layout.weight = locate(format.weight);
+    if (format.reads_group()) layout.group = locate(format.group);
     if (!format.split_id.empty()) {
       const std::vector<size_t>& ids = columns[Folded(format.split_id)];
       if (!ids.empty()) layout.id = ids[0];

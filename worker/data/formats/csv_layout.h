@@ -18,6 +18,7 @@ struct CsvLayout {
   std::optional<size_t> label;     // absent if no label is needed
   std::optional<size_t> weight;    // only with a label
   std::optional<size_t> id;        // ExampleFormat::id, or split_id
+  std::optional<size_t> group;     // if ExampleFormat::reads_group
   // The columns after `names`, which folders in the file's path give. An
   // empty one stands for the columns that the file lacks.
   std::vector<std::string> folder_values;

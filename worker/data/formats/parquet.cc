@@ -16,6 +16,7 @@
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/files/folder_columns.h"
+#include "worker/data/formats/group_key.h"
 #include "worker/data/formats/parquet_module.h"
 
 namespace paramo {
@@ -83,6 +84,9 @@ class ParquetFile::RowBuilder final : public Position {
     if (!format_.split_id.empty() && Find(format_.split_id).size() == 1) {
       PARAMO_RETURN_IF_ERROR(Add(format_.split_id, kId));
     }
+    if (format_.reads_group()) {
+      PARAMO_RETURN_IF_ERROR(Add(format_.group, kGroup));
+    }
     if (format_.weight.empty() ||
         (format_.weight_is_optional && Find(format_.weight).empty())) {
       return absl::OkStatus();
@@ -126,7 +130,7 @@ class ParquetFile::RowBuilder final : public Position {
   }
 
  private:
-  enum Role { kNumeric, kCategory, kCategories, kLabel, kWeight, kId };
+  enum Role { kNumeric, kCategory, kCategories, kLabel, kWeight, kId, kGroup };
 
   struct Column {
     absl::string_view name;
@@ -263,6 +267,8 @@ class ParquetFile::RowBuilder final : public Position {
     for (const absl::string_view text : column.values->texts) {
       if (column.role == kCategory) {
         column.keys.push_back(CellKey(column.key, text, version, literal));
+      } else if (column.role == kGroup) {
+        column.keys.push_back(GroupKey(text, literal));
       } else if (column.role == kCategories) {
         const absl::string_view cell = StripPadding(text);
         if (column.values->offsets.empty()) {
@@ -331,6 +337,9 @@ class ParquetFile::RowBuilder final : public Position {
         example.weight = static_cast<float>(number);
         return true;
       }
+      case kGroup:
+        example.group = column.keys[values.codes[row]];
+        return true;
       case kId:
         example.id = values.texts[values.codes[row]];
         return true;

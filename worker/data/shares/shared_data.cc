@@ -380,7 +380,7 @@ absl::Status SharedData::FillHeldOut(Batch& batch) {
         return absl::DataLossError("the data survey does not fit the files");
       }
       return held_out_.Append(
-          example.label, example.weight,
+          example.label, example.weight, example.group,
           held_out_.packer().Pack(example.features, /*cells=*/{}, buffer));
     }));
   }

@@ -13,6 +13,10 @@ using record_bytes::PutList;
 using record_bytes::Take;
 using record_bytes::TakeList;
 
+// Added to the label's id if a group follows the features. The examples of a
+// job without groups thus have the bytes that earlier releases expect.
+constexpr uint32_t kHasGroup = 2;
+
 absl::Status Malformed() {
   return absl::DataLossError("a record of the data survey is malformed");
 }
@@ -70,9 +74,12 @@ std::string EncodeRecord(const std::vector<KeyCount>& uses) {
 }
 
 void AppendToRecord(const StoredExample& example, std::string& record) {
-  Put(example.label, record);
+  Label label = example.label;
+  if (example.group != 0) label.id += kHasGroup;
+  Put(label, record);
   Put(example.weight, record);
   PutList(example.features, record);
+  if (example.group != 0) Put(example.group, record);
 }
 
 absl::StatusOr<ShareCounts> DecodeCounts(absl::string_view record) {
@@ -122,9 +129,17 @@ absl::Status DecodeExamples(
     const std::function<absl::Status(const StoredExample&)>& visit) {
   for (StoredExample example; !record.empty();) {
     if (!Take(record, example.label) || !Take(record, example.weight) ||
-        !TakeList(record, example.features) || example.label.id > 1) {
+        !TakeList(record, example.features)) {
       return Malformed();
     }
+    example.group = 0;
+    if (example.label.id >= kHasGroup) {
+      example.label.id -= kHasGroup;
+      if (!Take(record, example.group) || example.group == 0) {
+        return Malformed();
+      }
+    }
+    if (example.label.id > 1) return Malformed();
     PARAMO_RETURN_IF_ERROR(visit(example));
   }
   return absl::OkStatus();

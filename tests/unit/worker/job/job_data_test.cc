@@ -113,6 +113,9 @@ TEST(JobData, RefusesWhatCannotWork) {
       {{{"data.threshold", "3"}, {"data.positive", "5"}}, "keep one of them"},
       {{{"data.threshold", "3"}, {"model.task", "regression"}},
        "remove data.threshold"},
+      {{{"data.auc_group", "y"}}, "other than the label"},
+      {{{"data.auc_group", "user"}, {"model.task", "regression"}},
+       "remove data.auc_group"},
       {{{"sync", "round:1"}}, "early_stopping: does not work with sync"},
   };
   for (const auto& [changes, message] : cases) {

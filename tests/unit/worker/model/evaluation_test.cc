@@ -2,6 +2,8 @@
 #include <gtest/gtest.h>
 
 #include <cmath>
+#include <random>
+#include <vector>
 
 #include "common/features/feature_scaler.h"
 #include "common/model/unseen_values.h"
@@ -31,6 +33,73 @@ TEST(MetricsTest, ARegressionHasAWeightedRmse) {
   const Evaluation result = metrics.Finish();
   EXPECT_DOUBLE_EQ(result.metric, std::sqrt((3 * 1 + 1 * 9) / 4.0));
   EXPECT_EQ(result.FormatFigures(" "), " mean_score 2.0000 mean_label 2.0000");
+}
+
+TEST(MetricsTest, GroupsWithBothClassesCountByTheirWeight) {
+  Batch batch;
+  batch.size = 9;
+  batch.groups = {7, 8, 7, 8, 9, 9, 0, 0, 7};
+  batch.labels = {1, 1, 0, 0, 1, 0, 1, 0, 0};
+  batch.weights = {1, 1, 1, 1, 5, 0, 1, 1, 4};
+  Metrics metrics(/*regression=*/false);
+  metrics.Add(batch, {2, 3, 1, 3, 0, 1, 0, 1, 0});
+  const Evaluation result = metrics.Finish();
+  // Group 7 has the AUC 1 and the weight 6, and group 8 has 0.5 and 2. The
+  // negative of group 9 has no weight, and 0 is no group: (6 + 1) / 8.
+  EXPECT_THAT(result.FormatFigures(" "),
+              ::testing::HasSubstr("held_out_group_auc 0.8750"));
+  EXPECT_EQ(result.groups, 3);
+  EXPECT_EQ(result.ranked_groups, 2);
+}
+
+// The squared error of predicting `outputs` for labels of 0.
+HeldOutLoss LossOf(const std::vector<float>& outputs) {
+  Batch batch;
+  batch.size = outputs.size();
+  batch.targets.resize(batch.size);
+  Metrics metrics(/*regression=*/true);
+  metrics.Add(batch, outputs);
+  return metrics.Finish().loss_in_parts;
+}
+
+// Of 200 pairs of models, counts those whose second is clearly worse. The two
+// share most of their error, and the second's is `factor` times as large.
+int CountWorse(size_t examples, float factor) {
+  std::mt19937 random(1);
+  std::normal_distribution<float> normal;
+  int worse = 0;
+  for (int pair = 0; pair < 200; ++pair) {
+    std::vector<float> before(examples);
+    std::vector<float> after(examples);
+    for (size_t e = 0; e < examples; ++e) {
+      const float shared = normal(random);
+      before[e] = shared + 0.1f * normal(random);
+      after[e] = factor * (shared + 0.1f * normal(random));
+    }
+    worse += IsClearlyWorse(LossOf(before), LossOf(after)) ? 1 : 0;
+  }
+  return worse;
+}
+
+TEST(HeldOutLossTest, NoiseIsNotWorse) {
+  for (const size_t examples : {1, 5, 50, 1000}) {
+    EXPECT_LE(CountWorse(examples, 1), 3) << examples;
+  }
+}
+
+// The loss rises by 6%. That is 6 standard errors of the difference, but only
+// 1.3 of either loss.
+TEST(HeldOutLossTest, TheNoiseThatBothModelsShareCancels) {
+  EXPECT_GE(CountWorse(1000, 1.03f), 190);
+  EXPECT_EQ(CountWorse(1000, 0.97f), 0);
+}
+
+TEST(HeldOutLossTest, ATinyOrUnknownRiseIsNotWorse) {
+  const auto constant = [](float x) { return LossOf(std::vector(1000, x)); };
+  EXPECT_FALSE(IsClearlyWorse(constant(1), constant(1.0005f)));
+  EXPECT_TRUE(IsClearlyWorse(constant(1), constant(1.002f)));
+  EXPECT_FALSE(IsClearlyWorse(HeldOutLoss(), constant(1)));
+  EXPECT_FALSE(IsClearlyWorse(constant(1), LossOf({})));
 }
 
 TEST(UnseenValuesTest, WarnsOnlyFarAboveTheHeldOutShare) {
