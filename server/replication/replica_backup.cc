@@ -37,8 +37,11 @@ PeerVerdict Replica::OnAppend(const ReplicaId& from, const PeerMessage& message,
     return PeerVerdict::kGap;
   }
   if (!WellFormed(message)) return PeerVerdict::kMalformed;
-  // A newer checksum must not replace one that is yet to be compared.
-  if (message.has(PeerMessage::kWithSum)) ApplyDeferred();
+  if (message.has(PeerMessage::kWithSum)) {
+    // A newer checksum must not replace one that is yet to be compared.
+    ApplyDeferred();
+    applying = Applying::kNow;  // so that the verdict reports a difference
+  }
   if (role_ == Role::kStopped) return PeerVerdict::kDiverged;
   const PeerVerdict start = MatchStart(message);
   if (start != PeerVerdict::kTaken) return start;

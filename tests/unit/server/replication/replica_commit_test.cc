@@ -62,6 +62,24 @@ TEST_F(DeferredApplyTest, Rule2_10_ABackupAcknowledgesBeforeItApplies) {
   EXPECT_EQ(b().replica.applied(), 5U);
 }
 
+TEST_F(DeferredApplyTest, Rule2_10_AWrongChecksumOfTheLastCommitIsReported) {
+  Lead();
+  Push(a(), "x", Durability::kMemory);
+  PeerMessage heartbeat = a().outbox.back().second;
+  wiring_.Deliver(kA);
+  ASSERT_LT(b().replica.committed(), b().replica.last());
+  heartbeat.position = b().replica.last();
+  heartbeat.position_crc = heartbeat.records.back().record.header.crc32c;
+  heartbeat.records.clear();
+  heartbeat.flags = PeerMessage::kWithSum;
+  heartbeat.committed = heartbeat.position;
+  heartbeat.sum_lsn = heartbeat.position;
+  heartbeat.sum = 12345;
+  EXPECT_EQ(b().replica.OnMessage(kA, heartbeat, wiring_.now(),
+                                  Replica::Applying::kLater),
+            PeerVerdict::kDiverged);
+}
+
 TEST_F(DeferredApplyTest, Rule2_10_TheBacklogIsBounded) {
   Lead();
   for (int i = 0; i < 20; ++i) {
