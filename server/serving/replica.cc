@@ -163,6 +163,7 @@ struct Replica::Parts {
         .access = server->access(),
         .needs_loopback_host = !options.tls && !options.insecure_listen,
         .readiness = [this] { return CheckReady(); },
+        .default_timeout = options.score_timeout,
         .queue = score_queue,
         .pool = pool,
         .peers = peers,

@@ -23,6 +23,7 @@ struct ReplicaOptions {
   std::string listen = "127.0.0.1:7730";
   std::string metrics_listen = "127.0.0.1:0";
   std::string http_listen;  // empty: no scores
+  absl::Duration score_timeout = absl::Seconds(10);
   bool insecure_listen = false;
   std::string data_dir;
   uint64_t row_bytes_max = 0;  // of rows and indexes in memory

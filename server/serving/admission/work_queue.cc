@@ -13,6 +13,13 @@ constexpr absl::Duration kQueuePollMin = absl::Milliseconds(100);
 constexpr absl::Duration kQueuePollMax = absl::Milliseconds(900);
 constexpr size_t kKindsMax = 4096;
 
+// A queue is short if it is below either bound. With 16 places, random arrivals
+// at 90% of the capacity lose under 1% of their requests.
+constexpr size_t kShortQueueLength = 16;
+constexpr absl::Duration kShortQueueWait = absl::Milliseconds(50);
+// A shorter pause of the callers does not end an overload.
+constexpr absl::Duration kOverloadPauseMax = absl::Milliseconds(250);
+
 }  // namespace
 
 absl::Status TooManyRequests(const std::string& work) {
@@ -38,8 +45,14 @@ absl::Status WorkQueue::CheckLoad() const {
   return clock_.Now() < last + kRefusalMemory ? refusal_ : absl::OkStatus();
 }
 
+bool WorkQueue::IsOverloaded() const {
+  const MutexLock lock(mu_);
+  return overloaded_at_.has_value();
+}
+
 absl::Status WorkQueue::Refuse() {
   refused_at_ = clock_.Now();
+  overloaded_at_ = refused_at_;
   return refusal_;
 }
 
@@ -52,7 +65,11 @@ bool WorkQueue::MayWait(const Demand& demand) const {
   const size_t waiting_max =
       options_.waiting_max * (demand.origin == Origin::kPeer ? 2 : 1);
   if (waiting_.size() >= waiting_max) return false;
-  const absl::Duration wait = LongestWait(demand, kAdmitShare);
+  absl::Duration wait = LongestWait(demand, kAdmitShare);
+  if (demand.is_time_assumed && overloaded_at_.has_value() &&
+      waiting_.size() >= kShortQueueLength) {
+    wait = std::min(wait, kShortQueueWait);
+  }
   const absl::Duration now = clock_.Now();
   absl::Duration free;
   for (const Turn* turn : running_) {
@@ -112,6 +129,9 @@ absl::Status WorkQueue::Turn::Join(const Demand& demand) {
   run_time_ = queue_.Estimate(demand.size);
   joined_at_ = started_at_ = queue_.clock_.Now();
   if (queue_.HasFreeTurn()) {
+    if (queue_.overloaded_at_ < joined_at_ - kOverloadPauseMax) {
+      queue_.overloaded_at_.reset();
+    }
     place_ = queue_.running_.insert(queue_.running_.end(), this);
     state_ = State::kRunning;
     return absl::OkStatus();
@@ -143,6 +163,8 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
     called_.WaitFor(queue_.mu_, std::min(slack, period));
     period = std::min(3 * period, kQueuePollMax);
   }
+  const MutexLock lock(queue_.mu_);
+  if (state_ != State::kRunning) queue_.overloaded_at_ = queue_.clock_.Now();
   return absl::CancelledError("the caller has gone");
 }
 

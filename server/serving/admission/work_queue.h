@@ -6,6 +6,7 @@
 #include <cstddef>
 #include <functional>
 #include <list>
+#include <optional>
 #include <string>
 
 #include "absl/container/flat_hash_map.h"
@@ -56,6 +57,9 @@ class WorkQueue {
     absl::Duration time_left;
     Origin origin = Origin::kClient;
     Size size = {};
+    // Whether `time_left` is a default, because the caller stated no deadline.
+    // During an overload, such a request joins only a short queue.
+    bool is_time_assumed = false;
   };
 
   // One request's place in the queue. A request must not wait for another shard
@@ -102,6 +106,12 @@ class WorkQueue {
   // Fails for a few seconds after a refusal.
   absl::Status CheckLoad() const;
 
+  // An overload starts when a request is refused, or when its caller leaves
+  // while it waits. It ends when a later request finds a free turn. A queue
+  // that is merely long is no overload, because many patient callers also cause
+  // one.
+  bool IsOverloaded() const;
+
   size_t running_max() const { return options_.running_max; }
 
  private:
@@ -130,6 +140,8 @@ class WorkQueue {
   std::list<Turn*> waiting_ ABSL_GUARDED_BY(mu_);
   absl::flat_hash_map<size_t, Pace> paces_ ABSL_GUARDED_BY(mu_);  // by kind
   absl::Duration refused_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
+  // The last sign of the current overload, if there is one.
+  std::optional<absl::Duration> overloaded_at_ ABSL_GUARDED_BY(mu_);
   absl::Duration shortage_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };
 

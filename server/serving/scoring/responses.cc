@@ -24,6 +24,7 @@ int HttpStatusOf(absl::StatusCode code) {
       return 404;
     case absl::StatusCode::kOutOfRange:
       return 413;
+    case absl::StatusCode::kCancelled:
     case absl::StatusCode::kUnavailable:
     case absl::StatusCode::kResourceExhausted:
     case absl::StatusCode::kDeadlineExceeded:

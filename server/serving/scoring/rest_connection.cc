@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cstdint>
 #include <memory>
 #include <span>
 #include <utility>
@@ -26,6 +27,8 @@ namespace {
 // limit bounds the line that gives a chunk's size.
 constexpr size_t kFramingBytesMax = size_t{64} << 10;
 constexpr absl::Duration kLingerTime = absl::Seconds(2);
+// How long a probe waits for a reset: a few round trips within a data centre.
+constexpr int kProbeMillis = 5;
 
 // Buffers a link in both directions, and limits the time and size of reads.
 class RestStream final : public BlockingHttpStream {
@@ -64,7 +67,9 @@ class RestStream final : public BlockingHttpStream {
     if (output_.empty()) return true;
     deadline_ = Deadline(clock_, kRestTimeout);
     const std::string text = std::exchange(output_, {});
-    for (auto rest = std::as_bytes(std::span(text)); !rest.empty();) {
+    const size_t sent_early = std::exchange(is_probed_, false) ? 1 : 0;
+    auto rest = std::as_bytes(std::span(text)).subspan(sent_early);
+    while (!rest.empty()) {
       const absl::StatusOr<size_t> sent = link_->Write(rest);
       if (!sent.ok()) return false;
       if (*sent == 0 && !Wait(link_->WriteEvent(), /*stop=*/-1)) return false;
@@ -73,10 +78,19 @@ class RestStream final : public BlockingHttpStream {
     return true;
   }
 
-  // A client that only stops sending still waits for its response.
-  bool IsReset() const {
-    pollfd event = {link_->ReadEvent().fd, 0, 0};
-    return ::poll(&event, 1, 0) > 0;
+  bool IsReset() const { return Poll(0); }
+  bool HasStoppedSending() const { return Poll(POLLRDHUP); }
+
+  // A client that only stops sending still waits for its response, but TCP
+  // reports that like a close. The stream therefore sends the first byte of
+  // "HTTP/1.1" early, which a closed socket answers with a reset.
+  bool HasClosed() {
+    if (!HasStoppedSending()) return false;
+    if (is_probed_ || !Poll(POLLOUT)) return IsReset();
+    output_.assign(1, 'H');
+    if (!Flush()) return true;
+    is_probed_ = true;
+    return Poll(0, kProbeMillis);
   }
 
   // Closing a socket with unread input would discard the response.
@@ -87,6 +101,12 @@ class RestStream final : public BlockingHttpStream {
   }
 
  private:
+  // Returns whether the socket has one of `events`, or was reset.
+  bool Poll(int16_t events, int wait_millis = 0) const {
+    pollfd event = {link_->ReadEvent().fd, events, 0};
+    return ::poll(&event, 1, wait_millis) > 0;
+  }
+
   bool Fill(int stop) {
     while (unread_.empty()) {
       const auto got = link_->Read(std::as_writable_bytes(std::span(input_)));
@@ -112,6 +132,7 @@ class RestStream final : public BlockingHttpStream {
   std::array<char, 16 << 10> input_;
   std::span<char> unread_;  // of input_
   std::string output_;
+  bool is_probed_ = false;  // the next response's first byte has been sent
 };
 
 // The body of one request, and its share of the server's memory.
@@ -254,7 +275,9 @@ class RestConnection final : private httplib::Server {
          .chain = chain_,
          .header = [&](const char* name) { return in.get_header_value(name); },
          .read_body = read_body,
-         .is_cancelled = [this] { return stream_.IsReset(); }});
+         .is_cancelled = [this] { return stream_.IsReset(); },
+         .has_stopped_sending = [this] { return stream_.HasStoppedSending(); },
+         .has_closed = [this] { return stream_.HasClosed(); }});
     out.status = response.status;
     out.headers.insert(response.headers.begin(), response.headers.end());
     out.set_content(response.body, response.type);

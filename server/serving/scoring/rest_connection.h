@@ -17,10 +17,12 @@
 
 namespace paramo::serving {
 
-// For receiving a request, for answering it, and for sending the response.
+// For receiving a request, for waiting for a version or another shard, and for
+// sending the response.
 inline constexpr absl::Duration kRestTimeout = absl::Seconds(10);
-// Longer than the idle time of common proxies, so that the proxy closes first.
-inline constexpr absl::Duration kRestIdleTimeout = absl::Minutes(2);
+// The proxy should close first. The longest fixed idle time of a common proxy
+// is 600 s, in Google's load balancer.
+inline constexpr absl::Duration kRestIdleTimeout = absl::Seconds(620);
 
 // A request whose head has arrived. Valid during the call of the handler.
 struct RestRequest {
@@ -37,6 +39,11 @@ struct RestRequest {
   std::function<absl::StatusOr<absl::string_view>()> read_body;
   // Whether the client has reset the connection.
   std::function<bool()> is_cancelled;
+  // Whether the client has closed at least its sending direction.
+  std::function<bool()> has_stopped_sending;
+  // Whether the client has also stopped receiving. Finding that out can take a
+  // few milliseconds. Call it only after read_body.
+  std::function<bool()> has_closed;
 };
 
 struct RestOptions {

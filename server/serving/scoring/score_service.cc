@@ -7,9 +7,12 @@
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/config/json.h"
+#include "common/scoring/request_timeout.h"
+#include "common/serving/overload.h"
 #include "common/transport/address.h"
 #include "paramo/v1/serving.pb.h"
 #include "server/serving/lookup.h"
@@ -17,6 +20,10 @@
 
 namespace paramo::serving {
 namespace {
+
+// A request that has its turn gets its scores with any number of shards, even
+// if its timeout is shorter than a round trip.
+constexpr absl::Duration kShardWaitMin = absl::Seconds(1);
 
 bool NamesLoopback(const std::string& host) {
   absl::StatusOr<Address> address = ParseAddress(host);
@@ -61,13 +68,14 @@ ScoreService::ScoreService(Options options)
 
 HttpResponse ScoreService::Answer(const RestRequest& request) {
   const absl::Duration start = options_.clock.Now();
-  absl::StatusOr<HttpResponse> response = Dispatch(request);
+  bool is_late = false;
+  absl::StatusOr<HttpResponse> response = Dispatch(request, is_late);
   const absl::Status& status = response.status();
   if (request.method == "POST" && request.path.ends_with("/infer")) {
     metrics_.RecordRequest(options_.clock.Now() - start, status);
-    metrics_.RecordResponse(absl::IsUnauthenticated(status)
-                                ? Outcome::kInvalid
-                                : OutcomeOf(status));
+    metrics_.RecordResponse(absl::IsUnauthenticated(status) ? Outcome::kInvalid
+                            : is_late                       ? Outcome::kLate
+                                      : OutcomeOf(status));
   }
   if (!status.ok()) return ErrorResponse(status);
   return *std::move(response);
@@ -112,13 +120,13 @@ absl::StatusOr<ScoreService::Route> ScoreService::FindRoute(
       "/infer and ", model, "/versions/NUMBER/infer"));
 }
 
-absl::StatusOr<HttpResponse> ScoreService::Dispatch(
-    const RestRequest& request) {
+absl::StatusOr<HttpResponse> ScoreService::Dispatch(const RestRequest& request,
+                                                    bool& is_late) {
   PARAMO_RETURN_IF_ERROR(Authorize(request));
   PARAMO_ASSIGN_OR_RETURN(const Route route, FindRoute(request.path));
   if (route.kind == Route::kInfer) {
     if (request.method != "POST") return WrongMethod("POST");
-    return Infer(request, route.version);
+    return Infer(request, route.version, is_late);
   }
   if (request.method != "GET" && request.method != "HEAD")
     return WrongMethod("GET");
@@ -140,18 +148,23 @@ absl::StatusOr<HttpResponse> ScoreService::Dispatch(
 }
 
 absl::StatusOr<HttpResponse> ScoreService::Infer(const RestRequest& request,
-                                                 uint64_t number) {
+                                                 uint64_t number,
+                                                 bool& is_late) {
   PARAMO_ASSIGN_OR_RETURN(const absl::string_view body, request.read_body());
-  const Deadline deadline(options_.clock, kRestTimeout);
+  const auto timeout = scoring::FindRequestTimeout(body);
+  const Deadline deadline(options_.clock,
+                          timeout.value_or(options_.default_timeout));
   RequestScope scope = MakeScope(request);
   // A request must not hold a turn while its version loads.
   if (number != 0) PARAMO_RETURN_IF_ERROR(OpenVersion(number, scope));
   WorkQueue::Turn turn(options_.queue);
-  PARAMO_RETURN_IF_ERROR(
-      turn.Join({.time_left = deadline.left(),
-                 .size = {static_cast<size_t>(std::bit_width(body.size())),
-                          body.size() + 1.0}}));
-  PARAMO_RETURN_IF_ERROR(turn.Await(request.is_cancelled));
+  const WorkQueue::Demand demand = {
+      .time_left = deadline.left(),
+      .size = {static_cast<size_t>(std::bit_width(body.size())),
+               body.size() + 1.0},
+      .is_time_assumed = !timeout.has_value()};
+  PARAMO_RETURN_IF_ERROR(AwaitTurn(request, demand, turn));
+  FaultPoint("serve.score.running");
   if (number == 0) PARAMO_RETURN_IF_ERROR(OpenVersion(number, scope));
 
   const LoadedVersion& version = *scope.version;
@@ -167,7 +180,8 @@ absl::StatusOr<HttpResponse> ScoreService::Infer(const RestRequest& request,
   }
   const auto scores =
       version.model->Score(*examples, [&](auto& entries, auto& keys) {
-        scope.forwarding.timeout = deadline.left();
+        scope.forwarding.timeout =
+            std::clamp(deadline.left(), kShardWaitMin, kRestTimeout);
         return LookUpRows(scope, entries, keys);
       });
   // An example overflows the model's arithmetic, or needs too many rows.
@@ -177,7 +191,26 @@ absl::StatusOr<HttpResponse> ScoreService::Infer(const RestRequest& request,
   }
   PARAMO_RETURN_IF_ERROR(scores.status());
   examples_.Add(scores->size());
+  is_late = timeout.has_value() && deadline.passed();
   return ScoresResponse(options_.model, version.number, parsed, *scores);
+}
+
+// During an overload, the end of a client's input counts as a close, because
+// telling the two apart takes time.
+absl::Status ScoreService::AwaitTurn(const RestRequest& request,
+                                     const WorkQueue::Demand& demand,
+                                     WorkQueue::Turn& turn) const {
+  PARAMO_RETURN_IF_ERROR(turn.Join(demand));
+  if (turn.IsCalled()) return turn.Await(request.is_cancelled);
+  const absl::Status status = turn.Await([&] {
+    return request.has_stopped_sending() &&
+           (options_.queue.IsOverloaded() || request.has_closed());
+  });
+  if (!absl::IsCancelled(status)) return status;
+  const absl::Status dropped = OverloadedError(
+      "the request was dropped, because its client had closed the connection; "
+      "keep both directions open until the response arrives");
+  return absl::CancelledError(dropped.message());
 }
 
 RequestScope ScoreService::MakeScope(const RestRequest& request) {

@@ -28,8 +28,10 @@ class ScoreService {
     const AccessControl* access;  // null without TLS
     bool needs_loopback_host;     // in the header Host
     std::function<absl::Status()> readiness;
-    // A request keeps its turn while it waits for other shards. That cannot
-    // deadlock, because their lookups use other queues.
+    absl::Duration default_timeout;  // of a request that states none
+    // A request keeps its turn while it waits for other shards, because the
+    // turns bound the memory. That cannot deadlock, because the lookups of
+    // other shards use other queues.
     WorkQueue& queue;
     VersionPool& pool;  // whose loader has LoaderOptions::scores
     Peers& peers;
@@ -46,9 +48,14 @@ class ScoreService {
 
   absl::Status Authorize(const RestRequest& request) const;
   absl::StatusOr<Route> FindRoute(const std::string& path) const;
-  absl::StatusOr<HttpResponse> Dispatch(const RestRequest& request);
+  // Both set `is_late` if the scores missed the request's own deadline.
+  absl::StatusOr<HttpResponse> Dispatch(const RestRequest& request,
+                                        bool& is_late);
   absl::StatusOr<HttpResponse> Infer(const RestRequest& request,
-                                     uint64_t number);
+                                     uint64_t number, bool& is_late);
+  absl::Status AwaitTurn(const RestRequest& request,
+                         const WorkQueue::Demand& demand,
+                         WorkQueue::Turn& turn) const;
   RequestScope MakeScope(const RestRequest& request);
   // Sets scope.version. The number 0 stands for the current version.
   absl::Status OpenVersion(uint64_t number, RequestScope& scope) const;

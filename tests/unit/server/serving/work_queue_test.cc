@@ -70,6 +70,63 @@ TEST_F(WorkQueueTest, KeepsItsRateAtFourTimesItsCapacity) {
   }
 }
 
+class AssumedTimeTest : public WorkQueueTest {
+ protected:
+  absl::Status JoinWithoutDeadline() {
+    absl::Status status = turns_.emplace_back(roomy_).Join(
+        {.time_left = absl::Seconds(10), .is_time_assumed = true});
+    if (!status.ok()) turns_.pop_back();
+    return status;
+  }
+
+  void FinishOne() {
+    ASSERT_TRUE(turns_.front().Await(Stays).ok());
+    clock_.Advance(absl::Milliseconds(10));
+    turns_.pop_front();
+  }
+
+  void SetUp() override { Teach(roomy_, {}, absl::Milliseconds(10)); }
+  void TearDown() override { turns_.clear(); }
+
+  WorkQueue roomy_{{.work = "scores", .waiting_max = 256}, clock_};
+};
+
+TEST_F(AssumedTimeTest, ManyPatientCallersAreNoOverload) {
+  for (int i = 0; i < 200; ++i) ASSERT_TRUE(JoinWithoutDeadline().ok());
+  for (int i = 0; i < 2000; ++i) {
+    FinishOne();
+    ASSERT_TRUE(JoinWithoutDeadline().ok());
+  }
+  EXPECT_FALSE(roomy_.IsOverloaded());
+}
+
+TEST_F(AssumedTimeTest, TheQueueIsShortDuringAnOverloadAndOnlyThen) {
+  for (int period = 0; period < 1000; ++period) {
+    for (int i = 0; i < 2; ++i) JoinWithoutDeadline().IgnoreError();
+    if (period > 600) {
+      ASSERT_EQ(turns_.size(), 17U);
+    }
+    FinishOne();
+  }
+  WorkQueue::Turn patient(roomy_);
+  ASSERT_TRUE(JoinWithoutDeadline().ok());
+  EXPECT_TRUE(patient.Join({.time_left = absl::Seconds(10)}).ok());
+  patient.End();
+
+  while (!turns_.empty()) FinishOne();
+  clock_.Advance(absl::Seconds(1));
+  for (int i = 0; i < 200; ++i) ASSERT_TRUE(JoinWithoutDeadline().ok());
+}
+
+TEST_F(AssumedTimeTest, ACallerThatLeavesTheQueueStartsAnOverload) {
+  const auto leaves = [] { return true; };
+  for (int i = 0; i < 30; ++i) ASSERT_TRUE(JoinWithoutDeadline().ok());
+  EXPECT_TRUE(absl::IsCancelled(turns_.front().Await(leaves)));  // it ran
+  EXPECT_FALSE(roomy_.IsOverloaded());
+  EXPECT_TRUE(absl::IsCancelled(turns_.back().Await(leaves)));
+  EXPECT_TRUE(IsOverloaded(JoinWithoutDeadline()));
+}
+
 TEST_F(WorkQueueTest, ARefusalDoesNotAffectARequestWithMoreTime) {
   while (Join(absl::Milliseconds(100)).ok()) continue;
   while (Join(absl::Milliseconds(210)).ok()) continue;
