@@ -5,7 +5,9 @@ from pathlib import Path
 import pytest
 from pytorch.runs.torch_run_test import *  # noqa: F403
 from support.local_cluster import PatientCluster
-from support.tls import sign
+
+pytest.importorskip("cryptography")
+from support.tls import sign  # noqa: E402
 
 
 @pytest.fixture(scope="module")

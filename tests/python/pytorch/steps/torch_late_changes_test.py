@@ -30,9 +30,22 @@ def add_last_layer(model, optimizer):
     optimizer.add_param_group({"params": list(model[2].parameters())})
 
 
+def adagrad_takes_new_groups():
+    model = make_model()
+    optimizer = torch.optim.Adagrad(model[:2].parameters())
+    add_last_layer(model, optimizer)
+    try:
+        train(model, optimizer, steps=1)
+    except KeyError:
+        return False
+    return True
+
+
 @PLACEMENTS
 def test_a_group_that_new_runs_add_keeps_its_moments(cluster, name, dense):
     """The third run does not add the group, and the fourth adds it late."""
+    if dense == "allreduce" and not adagrad_takes_new_groups():
+        pytest.skip("this PyTorch's Adagrad cannot step an added group")
     plain = make_model()
     oracle = torch.optim.Adagrad(plain.parameters(), 0.1)
     for run, added_at in enumerate([1, 0, None, 1]):

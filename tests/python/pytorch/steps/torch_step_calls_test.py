@@ -11,7 +11,8 @@ import pytest
 import paramo
 from paramo.step_meter import StepMeter
 
-torch = pytest.importorskip("torch")
+# PyTorch 2.4 makes other calls of its own, and cannot use dense="external".
+torch = pytest.importorskip("torch", minversion="2.5")
 
 from support.step_calls import WIDTH, Recommender, count_calls  # noqa: E402
 from torch import distributed, nn  # noqa: E402
