@@ -309,6 +309,23 @@ def test_rows_that_are_equal_by_chance_are_no_overlap(columns):
         assert not re.search("inflates|count again", log)
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+def test_the_next_day_of_a_timetable_is_no_overlap(workers):
+    """A day has no equal rows, but shares most of them with any other day."""
+    random = np.random.default_rng(SEED)
+    for file, days in ("test", 3), ("history", 27), ("1", 1), ("2", 1):
+        flights = np.tile(range(900), days)
+        late = random.random(len(flights)) < 0.25
+        note = "x" * (1300 // days)  # large enough for shares
+        write(f"{file}.csv",
+              pd.DataFrame({"y": late, "user": flights, "note": note}))
+    for file in "history", "1", "2":
+        data = CSV | {"file": f"{file}.csv", "test_file": "test.csv"}
+        write_job(data, workers=workers, model={"kind": "logistic", "l2": 30})
+        log = train(*["--load-weights=m.npz"] * (file != "history"))
+        assert not re.search("inflates|count again", log)
+
+
 def test_a_window_in_one_file_warns_that_rows_count_again():
     write_job(
         COLUMNS | {"file": "window.parquet"},

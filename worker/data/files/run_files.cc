@@ -16,13 +16,6 @@ bool HasRowsOf(const TrainingHistory& history, const DistinctHashes& data) {
   return CompareSamples({history.sample}, data).share() > 0.99;
 }
 
-// Returns the chance that a row like those of `run` equals an earlier one.
-double EstimateEarlierChance(const ExampleFormat& format, const RunFiles& run) {
-  const DistinctHashes earlier = {format.earlier->history.sample};
-  return EstimateChance(run.sample, format) *
-         std::max(1.0, earlier.Estimate() / (run.sample.Estimate() + 1));
-}
-
 void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
                    const DistinctHashes& test) {
   const RowOverlap now = CompareSamples(test, run.sample);
@@ -31,7 +24,7 @@ void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
   } else if (format.earlier != nullptr) {
     const RowOverlap before =
         CompareSamples(test, {format.earlier->history.sample});
-    if (before.Exceeds(EstimateEarlierChance(format, run))) {
+    if (before.Exceeds(EstimateEarlierChance(run.sample, format))) {
       WarnOfOverlap(before, "the data of earlier runs");
     }
   }
@@ -49,7 +42,7 @@ void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
   const RowOverlap old =
       CompareSamples(run.sample, {format.earlier->history.sample});
   if (all > 0 &&
-      old.Exceeds(known / all + EstimateEarlierChance(format, run))) {
+      old.Exceeds(known / all + EstimateEarlierChance(run.sample, format))) {
     LogWarning(
         "new or rewritten files repeat rows of earlier runs; these rows count "
         "again, which weakens model.l2. Keep each day in files of its own, or "
@@ -64,6 +57,11 @@ void AddHistory(const ExampleFormat& format, absl::Span<const BlockRows> rows,
   const bool unknown = history.files.empty() && format.reading_version == 1;
   if (!unknown && (std::ranges::includes(run.files, history.files) ||
                    (distinct && HasRowsOf(history, run.sample)))) {
+    if (!history.files.empty()) {
+      LogInfo(
+          "the data includes all data of the model's earlier runs, so this run "
+          "trains on all of it again");
+    }
     return;
   }
   if (format.count_keys && history.totals.examples == 0) {

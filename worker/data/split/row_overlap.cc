@@ -8,6 +8,7 @@
 #include "absl/container/flat_hash_map.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/data/split/training_history.h"
 
 namespace paramo {
 namespace {
@@ -28,6 +29,28 @@ absl::Status ScanHashes(const SpillBuffer& hashes, uint64_t row, uint64_t end,
   return absl::OkStatus();
 }
 
+// The chance is the share of rows that occur more than once. Like the counts of
+// a RowOverlap, it takes no row more than twice.
+// Source: Good 1953.
+double EstimateFromSample(const std::vector<uint64_t>& sample,
+                          const ExampleFormat& format) {
+  if (sample.empty()) return 1;
+  double pairs = 0;
+  for (size_t i = 1; i < sample.size(); ++i) {
+    pairs += sample[i] == sample[i - 1];
+  }
+  if (pairs == 0 && !format.split_id.empty()) return 0;
+  return 2 * (pairs + kDeviations * std::sqrt(pairs + 1)) / sample.size();
+}
+
+// A day of a timetable has no equal rows, although it shares most of its rows
+// with any other day. Only the data of earlier runs shows that.
+double EstimateFromHistory(const ExampleFormat& format) {
+  if (format.earlier == nullptr) return 0;
+  const std::vector<uint64_t>& sample = format.earlier->history.sample;
+  return sample.empty() ? 0 : EstimateFromSample(sample, format);
+}
+
 }  // namespace
 
 bool RowOverlap::Exceeds(double expected) const {
@@ -46,18 +69,20 @@ RowOverlap CompareSamples(const DistinctHashes& rows,
   return overlap;
 }
 
-// The chance is the share of rows that occur more than once. Like the counts of
-// a RowOverlap, it takes no row more than twice.
-// Source: Good 1953.
 double EstimateChance(const DistinctHashes& rows, const ExampleFormat& format) {
-  const std::vector<uint64_t>& sample = rows.smallest;
-  if (sample.empty()) return 1;
-  double pairs = 0;
-  for (size_t i = 1; i < sample.size(); ++i) {
-    pairs += sample[i] == sample[i - 1];
-  }
-  if (pairs == 0 && !format.split_id.empty()) return 0;
-  return 2 * (pairs + kDeviations * std::sqrt(pairs + 1)) / sample.size();
+  return std::max(EstimateFromSample(rows.smallest, format),
+                  EstimateFromHistory(format));
+}
+
+// The history keeps one copy of a row that several runs had, so it can
+// understate the chance.
+double EstimateEarlierChance(const DistinctHashes& rows,
+                             const ExampleFormat& format) {
+  const DistinctHashes earlier = {format.earlier->history.sample};
+  const double times_larger =
+      std::max(1.0, earlier.Estimate() / (rows.Estimate() + 1));
+  return std::max(EstimateFromSample(rows.smallest, format) * times_larger,
+                  EstimateFromHistory(format));
 }
 
 absl::StatusOr<RowOverlap> CompareTestRows(const SpillBuffer& hashes,

@@ -24,7 +24,12 @@ RowOverlap CompareSamples(const DistinctHashes& rows,
                           const DistinctHashes& other);
 
 // Returns a high estimate of the chance that a new row equals one of `rows`.
+// It is at least the chance in the data of the model's earlier runs.
 double EstimateChance(const DistinctHashes& rows, const ExampleFormat& format);
+// The same for the chance that a row like those of `rows` equals a row of an
+// earlier run. Requires format.earlier.
+double EstimateEarlierChance(const DistinctHashes& rows,
+                             const ExampleFormat& format);
 
 // `hashes` has a uint64 for each training row, and then for each test row.
 // Samples the test rows if there are more than about a million.
