@@ -36,7 +36,10 @@ absl::Status RunParallel(const WorkerOptions& options,
   }
   PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(options.job));
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
-  PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
+  PARAMO_ASSIGN_OR_RETURN(const JobClaim claim,
+                          JobClaim::Open(*cluster, work.job, stop));
+  PARAMO_ASSIGN_OR_RETURN(const bool created,
+                          CreateWorkerJob(*cluster, work, claim));
   PARAMO_ASSIGN_OR_RETURN(const Checkpoint checkpoint,
                           Checkpoint::Open(*cluster, work.job, created));
   PARAMO_ASSIGN_OR_RETURN(const auto tables, CreateBlockTables(*cluster, work));

@@ -61,9 +61,23 @@ JobSpec SpecOf(const Workload& work) {
   return spec;
 }
 
+absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
+  if (absl::IsCancelled(error)) return Trainer::Ending::kStopped;
+  if (!absl::IsAborted(error) && !absl::IsUnavailable(error) &&
+      !absl::IsDeadlineExceeded(error)) {
+    return error;
+  }
+  LogWarning("preparing to train: %s", ToString(error));
+  return Trainer::Ending::kLost;
+}
+
 absl::StatusOr<Trainer::Ending> JoinAndTrain(
     Cluster& cluster, const JobFile& file,
     const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train) {
+  // A live worker of a replaced job would hold up the start of its successor.
+  if (const absl::Status held = CheckClaim(cluster, file); !held.ok()) {
+    return EndingOf(held);
+  }
   Result<std::unique_ptr<Job>> joined = Job::Join(cluster, file.job);
   if (absl::Status status = FromClient(joined.status()); !status.ok()) {
     if (!absl::IsUnavailable(status)) return status;
@@ -73,6 +87,9 @@ absl::StatusOr<Trainer::Ending> JoinAndTrain(
     return Trainer::Ending::kLost;
   }
   std::unique_ptr<Job> job = *std::move(joined);
+  if (const absl::Status held = ConfirmClaim(cluster, file); !held.ok()) {
+    return LeaveJob(*job, EndingOf(held));
+  }
   LogInfo("joined job %s as rank %d of %d, first step %d", file.job,
           job->rank(), file.workers, job->first_clock());
   return train(*job);
@@ -132,16 +149,6 @@ absl::Status SetStartLoss(Cluster& cluster, Job& job, Workload& work,
   return absl::OkStatus();
 }
 
-absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
-  if (absl::IsCancelled(error)) return Trainer::Ending::kStopped;
-  if (!absl::IsAborted(error) && !absl::IsUnavailable(error) &&
-      !absl::IsDeadlineExceeded(error)) {
-    return error;
-  }
-  LogWarning("preparing to train: %s", ToString(error));
-  return Trainer::Ending::kLost;
-}
-
 // The last worker to leave drops the survey of a job that is over. It also
 // deletes a job whose survey failed, so that the files can be corrected.
 void RemoveSurvey(Cluster& cluster, const std::string& name) {
@@ -187,6 +194,8 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   std::optional<EarlyStopping> early_stopping;
 
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
+  PARAMO_ASSIGN_OR_RETURN(const JobClaim claim,
+                          JobClaim::Open(*cluster, options.job, stop));
   std::optional<ClusterModel> model;
   PARAMO_ASSIGN_OR_RETURN(
       work, ListForCluster(*cluster, options, StoppedJob::kContinue, model));
@@ -196,7 +205,9 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     PARAMO_ASSIGN_OR_RETURN(
         work, ListForCluster(*cluster, options, StoppedJob::kReplace, model));
   }
-  PARAMO_ASSIGN_OR_RETURN(const bool created, CreateWorkerJob(*cluster, work));
+  PARAMO_ASSIGN_OR_RETURN(
+      const bool created,
+      CreateWorkerJob(*cluster, work, claim, model ? &*model : nullptr));
   if (created && work.shares != nullptr) {
     PARAMO_RETURN_IF_ERROR(DropSurveyTable(*cluster, work.job.job));
   }
@@ -320,12 +331,18 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectTrainer(
   return cluster;
 }
 
-absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work) {
+absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
+                                     const JobClaim& claim,
+                                     const ClusterModel* model) {
   JobSpec spec = SpecOf(work);
   PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
   PARAMO_ASSIGN_OR_RETURN(const auto missing, FindMissingTables(cluster, work));
+  PARAMO_RETURN_IF_ERROR(claim.Take(spec.definition));
+  if (model != nullptr) {
+    PARAMO_RETURN_IF_ERROR(model->PrepareIfNewJob(work.job));
+  }
   auto created = cluster.CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
   LogIfModelContinues(cluster, work);

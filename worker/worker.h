@@ -12,6 +12,8 @@
 #include "paramo/group.h"
 #include "worker/compute/device_group.h"
 #include "worker/job/job_file.h"
+#include "worker/step/stored/cluster_model.h"
+#include "worker/step/stored/job_claim.h"
 #include "worker/step/trainer.h"
 
 namespace paramo {
@@ -49,7 +51,8 @@ struct WorkerOptions {
 // leaves the job.
 // Errors: INVALID_ARGUMENT     data that does not fit the job
 //         CANCELLED            `stop` became true before the job was done
-//         FAILED_PRECONDITION  the job is over, or has all its workers
+//         FAILED_PRECONDITION  the job is over, or has all its workers, or
+//                              another job has its model
 //         and what the data set and the cluster report.
 absl::Status RunWorker(const WorkerOptions& options,
                        const std::atomic<bool>& stop);
@@ -71,9 +74,11 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(
 absl::StatusOr<std::unique_ptr<Cluster>> ConnectTrainer(
     const WorkerOptions& options, const std::atomic<bool>& stop);
 
-// Creates the job unless it exists or continues a stopped one, and returns
-// whether it did.
-absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work);
+// Takes the claim. Creates the job unless it exists or continues a stopped one,
+// and returns whether it did. `model` is null unless the job adopted one.
+absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
+                                     const JobClaim& claim,
+                                     const ClusterModel* model = nullptr);
 
 // Joins the job and calls `train`, again whenever the membership is lost.
 // `train` must end with LeaveJob. Errors: as RunWorker.

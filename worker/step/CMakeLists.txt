@@ -7,11 +7,11 @@ paramo_library(worker/step
     stored/cluster_model.cc stored/continuation.cc stored/released_survey.cc
     stored/residual_store.cc stored/saved_tables.cc stored/schema_table.cc
     stored/staged_weights.cc stored/start_loss.cc stored/survey_table.cc stored/table_rows.cc
-    stored/weights_file.cc stored/key_history.cc pulled_uses.cc
+    stored/weights_file.cc stored/job_claim.cc stored/key_history.cc pulled_uses.cc
   ALONE stored/staged_weights.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_job
        paramo::worker_model
   PRIVATE_DEPS paramo::common_tensor_file paramo::client_collective
-               paramo::client_model paramo::client_records paramo::common_config
+               paramo::client_model paramo::client_records
                paramo::common_hash paramo::common_blob)

@@ -18,6 +18,7 @@
 #include "worker/step/cluster_tables.h"
 #include "worker/step/dense_tensors.h"
 #include "worker/step/job_identity.h"
+#include "worker/step/stored/job_claim.h"
 
 namespace paramo {
 namespace {
@@ -84,6 +85,14 @@ absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
       StartOverCommands(cluster, job)));
 }
 
+// Otherwise PREFIX.model may be that of a PyTorch model of the same name.
+bool OwnsRecordStore(Cluster& cluster, const JobFile& job) {
+  if (job.classifier()) return true;
+  const auto found = Records(cluster, job.table_prefix + ".model").List();
+  return found.ok() && found->contains(kClaimRecord) &&
+         !found->contains("manifest");
+}
+
 // The loop that removes a model without a manifest; empty if it has no tables.
 std::string DropTablesCommand(Cluster& cluster, const JobFile& job) {
   std::set<std::string> names;
@@ -92,7 +101,7 @@ std::string DropTablesCommand(Cluster& cluster, const JobFile& job) {
       absl::string_view name = table.spec.name;
       absl::ConsumeSuffix(&name, kWriteMarkSuffix);
       if (absl::ConsumePrefix(&name, job.table_prefix + ".") &&
-          IsBuiltIn(name) && (name != "model" || job.classifier())) {
+          IsBuiltIn(name) && (name != "model" || OwnsRecordStore(cluster, job))) {
         names.insert(table.spec.name);
       }
     }

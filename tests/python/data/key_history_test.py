@@ -161,6 +161,25 @@ def test_files_keep_the_ages_of_rows(name):
     assert "weight_last_use" in train(LOAD, status=1)
 
 
+def test_a_short_run_does_not_save_an_expired_row_again(name):
+    model = {"kind": "deepfm", "dim": 2, "hidden": [2], "l2": 1}
+    write_day(name, 0, model=model)
+    run(JOB, "--save-weights=m.npz")
+    age_fan("m.npz")
+    write_day(name, 0, model=model, tables={"expire_after": "24h"})
+    leave_out_fan()
+    train(LOAD)
+    expected = dict(np.load("m.npz"))
+    write_day(name, 0, model=model, tables={"expire_after": "24h"})
+    assert "learns nothing" in (log := run(JOB, LOAD, SAVE)[1])
+    assert f"1 of the {len(expected['weight_keys'])} saved rows" in log
+    saved = np.load("cluster.npz")
+    kept = expected["weight_keys"] != np.uint64(FAN)
+    for part in "keys", "values", "slots", "last_use":
+        np.testing.assert_equal(saved[f"weight_{part}"],
+                                expected[f"weight_{part}"][kept])
+
+
 def test_a_key_that_is_not_admitted_gets_no_history(name):
     model = {"kind": "deepfm", "hidden": [4], "l2": 1}
     write_day(name, 0, columns=1, model=model, tables={"admit_after": 3})
@@ -361,6 +380,22 @@ def test_a_version_with_expiry_warns_of_its_figures(local, name, tmp_path):
     store = f"--store={tmp_path}/store"
     done = snapshots.run(local, "model", "publish", name, store)
     assert done.returncode == 0 and "have expired since" in done.stderr
+
+
+@pytest.mark.parametrize("expiry", ["1s", "1h"])
+def test_loading_a_version_warns_if_its_rows_expire(expiry, local, name):
+    write_day(name, 0)
+    run(JOB)
+    table = f"{name}.weight"
+    cli(local, "table", "alter", table, f"--expire-after={expiry}")
+    cli(local, "model", "publish", name, f"--store={os.getcwd()}/store")
+    published = time.time()
+    wait_until(lambda: time.time() > published + 1.1)
+    for command, last in ("resume", "--yes"), ("branch", f"{name}-b"):
+        done = snapshots.run(local, "model", command, name, "latest", last)
+        assert done.returncode == 0, done.stderr
+        assert ("older than the expire_after" in done.stderr) == (
+            expiry == "1s")
 
 
 def test_a_copy_of_an_unfinished_commit_warns(cluster, name, faults):

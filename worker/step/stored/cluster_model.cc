@@ -180,17 +180,25 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
                                                  JobFile& job) {
   ClusterModel model(cluster, job);
   model.from_file_ = !file.empty();
+  model.stopped_ = stopped;
   // Asked first, because a peer creates the job and the schema before rows.
-  PARAMO_ASSIGN_OR_RETURN(const bool has_rows, IsTrained(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(model.has_rows_, IsTrained(cluster, job));
   PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
                           FindUnfinishedJob(cluster, stopped, job));
+  // In one read, because a peer may be moving the second record to the first.
+  auto histories = model.records_.Get({kHistoryRecord, kFinalHistoryRecord});
+  PARAMO_RETURN_IF_ERROR(FromClient(histories.status()));
   if (unfinished == UnfinishedJob::kNone) {
-    PARAMO_RETURN_IF_ERROR(model.PrepareNewJob(job, has_rows));
+    PARAMO_RETURN_IF_ERROR(model.CheckMayReplaceOrContinue(job));
+    model.final_version_ = (*histories)[kFinalHistoryRecord].version;
   }
   if (model.from_file_) {
     PARAMO_ASSIGN_OR_RETURN(model.trained_, AdoptSavedModel(file, job));
   } else {
-    PARAMO_RETURN_IF_ERROR(model.AdoptStored(job, has_rows));
+    const char* newest =
+        model.final_version_ != 0 ? kFinalHistoryRecord : kHistoryRecord;
+    PARAMO_RETURN_IF_ERROR(
+        model.AdoptStored(job, std::move((*histories)[newest].value)));
   }
   ForgetListedKeys(job.example_format);
   if (unfinished == UnfinishedJob::kSplitByOrder) {
@@ -201,26 +209,42 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
   return model;
 }
 
-absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
-                                         bool has_rows) const {
-  auto found =
-      records_.Get({"manifest", kFinalHistoryRecord, kReplaceableRecord});
+absl::Status ClusterModel::CheckMayReplaceOrContinue(const JobFile& job) const {
+  const auto found = records_.Get({"manifest", kReplaceableRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   if (found->contains("manifest")) {
     PARAMO_RETURN_IF_ERROR(CheckIsWorkerManifest(job, found->at("manifest")));
   }
-  if (from_file_ && has_rows && !found->contains(kReplaceableRecord)) {
+  if (from_file_ && has_rows_ && !found->contains(kReplaceableRecord)) {
     return AddAdvice(
         absl::FailedPreconditionError(absl::StrCat(
             "--load-weights would replace model ", job.table_prefix,
             ", whose last run saved no file; to continue it, omit the flag")),
         job);
   }
+  return absl::OkStatus();
+}
+
+absl::Status ClusterModel::PrepareIfNewJob(const JobFile& job) const {
+  // Asked again, because a peer may have created the job since Adopt.
+  PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
+                          FindUnfinishedJob(*cluster_, stopped_, job));
+  if (unfinished != UnfinishedJob::kNone) return absl::OkStatus();
+  auto found =
+      records_.Get({"manifest", kFinalHistoryRecord, kReplaceableRecord});
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  const bool has_records = !found->empty();
+  const Record& last = (*found)[kFinalHistoryRecord];
+  if (last.version != 0 && last.version != final_version_) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "a job of model ", job.table_prefix,
+        " finished while this worker was reading its data; to continue that "
+        "model in a new job, start the worker again"));
+  }
   PARAMO_RETURN_IF_ERROR(FinishCommit(*cluster_, job));
   PARAMO_RETURN_IF_ERROR(DropUsesTable(*cluster_, job));
-  if (found->empty()) return absl::OkStatus();
-  const Record& last = (*found)[kFinalHistoryRecord];
-  if (job.l2 > 0 && has_rows && !from_file_) {
+  if (!has_records) return absl::OkStatus();
+  if (job.l2 > 0 && has_rows_ && !from_file_) {
     Record earlier;
     if (last.version == 0) {
       PARAMO_ASSIGN_OR_RETURN(earlier, FetchRecord(records_, kHistoryRecord));
@@ -233,14 +257,14 @@ absl::Status ClusterModel::PrepareNewJob(const JobFile& job,
                            {kStartLossRecord, std::nullopt},
                            {kFinalHistoryRecord, std::nullopt}};
   if (last.version != 0) changes[kHistoryRecord] = last.value;
-  if (!has_rows) changes[kHistoryRecord] = std::nullopt;
+  if (!has_rows_) changes[kHistoryRecord] = std::nullopt;
   // If the expectation fails, a peer has done the same.
   return FromClient(
       records_.Commit(changes, {{kFinalHistoryRecord, last.version}}).status());
 }
 
-absl::Status ClusterModel::AdoptStored(JobFile& job, bool has_rows) {
-  if (!has_rows) return AdoptModel(nullptr, job);
+absl::Status ClusterModel::AdoptStored(JobFile& job, std::string history) {
+  if (!has_rows_) return AdoptModel(nullptr, job);
   ModelState& state = trained_.emplace();
   auto schema = FetchSchema(*cluster_, job.table_prefix);
   PARAMO_RETURN_IF_ERROR(AddAdvice(schema.status(), job));
@@ -249,9 +273,7 @@ absl::Status ClusterModel::AdoptStored(JobFile& job, bool has_rows) {
     PARAMO_RETURN_IF_ERROR(
         AddAdvice(CheckVersionChange(state.schema->job_version, job), job));
   }
-  PARAMO_ASSIGN_OR_RETURN(Record history,
-                          FetchRecord(records_, kHistoryRecord));
-  const ModelState with_history = {state.schema, {}, std::move(history.value)};
+  const ModelState with_history = {state.schema, {}, std::move(history)};
   return AddAdvice(AdoptModel(&with_history, job), job);
 }
 
@@ -314,8 +336,9 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
     // One mark stands for all tables.
     PARAMO_RETURN_IF_ERROR(MarkLoad(*cluster_, job, tables.front()));
     for (size_t t = 0; t < tables.size(); ++t) {
-      PARAMO_RETURN_IF_ERROR(
-          ReplaceTableRows(*cluster_, tables[t], trained_->tables[t]));
+      TableState& rows = trained_->tables[t];
+      PARAMO_RETURN_IF_ERROR(RemoveExpiredRows(*cluster_, tables[t], rows));
+      PARAMO_RETURN_IF_ERROR(ReplaceTableRows(*cluster_, tables[t], rows));
     }
     // Row 0 may name a spare copy of the replaced dense layers.
     const std::string checkpoint = job.table_prefix + ".checkpoint";

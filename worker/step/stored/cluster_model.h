@@ -21,7 +21,7 @@ namespace paramo {
 class ClusterModel {
  public:
   // Adopts the model in `file`, or else the cluster's. Call it before reading
-  // the data and creating the job.
+  // the data. It changes nothing in the cluster.
   // Errors: FAILED_PRECONDITION if `file` would replace a model that no file
   //         holds, or the name is that of a PyTorch model.
   static absl::StatusOr<ClusterModel> Adopt(Cluster& cluster,
@@ -30,6 +30,11 @@ class ClusterModel {
 
   // Identifies the weights of the file; 0 without one.
   uint64_t ComputeFingerprint() const;
+
+  // Unless the job exists and is unfinished, clears away what the model's last
+  // job has left. Call it after JobClaim::Take, and before creating the job.
+  // Errors: FAILED_PRECONDITION if a job has finished since Adopt.
+  absl::Status PrepareIfNewJob(const JobFile& job) const;
 
   // Stores the schema and the manifest, once the tables exist.
   absl::Status Publish(const Workload& work) const;
@@ -49,13 +54,16 @@ class ClusterModel {
 
  private:
   ClusterModel(Cluster& cluster, const JobFile& job);
-  absl::Status PrepareNewJob(const JobFile& job, bool has_rows) const;
-  absl::Status AdoptStored(JobFile& job, bool has_rows);
+  absl::Status CheckMayReplaceOrContinue(const JobFile& job) const;
+  absl::Status AdoptStored(JobFile& job, std::string history);
   absl::Status AddAdvice(absl::Status status, const JobFile& job) const;
 
   Cluster* cluster_;
   Records records_;
   bool from_file_ = false;
+  bool has_rows_ = false;
+  StoppedJob stopped_ = StoppedJob::kContinue;
+  uint64_t final_version_ = 0;  // of the last job's final history, if adopted
   std::optional<ModelState> trained_;  // has tables only until LoadFile
 };
 

@@ -10,6 +10,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/write_mark.h"
+#include "paramo/checkpoint.h"
 #include "worker/step/client_status.h"
 
 namespace paramo {
@@ -18,18 +19,16 @@ namespace {
 // About 1 MiB of values.
 size_t RowsPerCall(const Table& table) { return (1 << 18) / table.dim() + 1; }
 
-void WarnOfExpiredRows(const Table& table, const TableState& rows) {
-  const uint64_t expiry = table.info().spec.expire_after_seconds;
-  if (expiry == 0) return;
-  const auto now = static_cast<uint64_t>(absl::ToUnixSeconds(absl::Now()));
-  const auto expired = std::ranges::count_if(
-      rows.last_uses,
-      [&](uint64_t time) { return time > 0 && time + expiry < now; });
-  if (expired == 0) return;
-  LogWarning(
-      "%d of the %d loaded rows of %s have expired; to keep them, raise "
-      "tables.expire_after and load the file again",
-      expired, rows.keys.size(), table.name());
+// Keeps the rows `kept`, which are ascending, of an array of `count` rows.
+template <typename T>
+void KeepRows(std::span<const size_t> kept, size_t count,
+              std::vector<T>& array) {
+  const size_t width = array.size() / count;
+  size_t size = 0;
+  for (const size_t row : kept) {
+    for (size_t i = 0; i < width; ++i) array[size++] = array[row * width + i];
+  }
+  array.resize(size);
 }
 
 // Deletes the rows of `target` that `source` lacks.
@@ -133,6 +132,36 @@ absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
   return rows;
 }
 
+absl::Status RemoveExpiredRows(Cluster& cluster, const std::string& name,
+                               TableState& rows) {
+  const Result<Table> table = cluster.OpenTable(name);
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  const uint64_t expiry = table->info().spec.expire_after_seconds;
+  if (expiry == 0 || rows.last_uses.empty()) return absl::OkStatus();
+  const Result<uint32_t> cluster_date = FetchRowDate(cluster);
+  PARAMO_RETURN_IF_ERROR(FromClient(cluster_date.status()));
+  // One wrong date must not cost any rows.
+  const uint64_t now =
+      std::min<uint64_t>(*cluster_date, absl::ToUnixSeconds(absl::Now()));
+  const size_t count = rows.keys.size();
+  std::vector<size_t> kept;
+  for (size_t row = 0; row < count; ++row) {
+    const uint64_t time = rows.last_uses[row];
+    if (time == 0 || time + expiry >= now) kept.push_back(row);
+  }
+  if (kept.size() == count) return absl::OkStatus();
+  LogWarning(
+      "%d of the %d saved rows of %s have expired, and are not loaded; to keep "
+      "them, raise tables.expire_after and load the file again",
+      count - kept.size(), count, name);
+  KeepRows(kept, count, rows.keys);
+  KeepRows(kept, count, rows.values);
+  KeepRows(kept, count, rows.slots);
+  KeepRows(kept, count, rows.steps);
+  KeepRows(kept, count, rows.last_uses);
+  return absl::OkStatus();
+}
+
 absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
                               const TableState& rows) {
   const Result<Table> table = cluster.OpenTable(name);
@@ -145,7 +174,6 @@ absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
     return table->Delete(batch.keys).status();
   };
   PARAMO_RETURN_IF_ERROR(ScanRows(*table, {}, delete_others));
-  WarnOfExpiredRows(*table, rows);
   for (size_t at = 0, count = 0; at < rows.keys.size(); at += count) {
     count = std::min(RowsPerCall(*table), rows.keys.size() - at);
     const auto part = [&](const auto& all) {

@@ -24,6 +24,11 @@ absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
                                           const std::vector<uint64_t>& keys,
                                           bool is_dense);
 
+// Removes those `rows` that are too old for the expiry of table `name`, with a
+// warning. A short job would otherwise save them again before the servers look.
+absl::Status RemoveExpiredRows(Cluster& cluster, const std::string& name,
+                               TableState& rows);
+
 // Also deletes all other rows. Several workers may write the same rows at once.
 absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
                               const TableState& rows);
