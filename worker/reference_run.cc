@@ -88,9 +88,12 @@ absl::StatusOr<Workload> OpenFromStart(const WorkerOptions& options,
 absl::StatusOr<ReferenceResult> Train(
     const Workload& work, std::vector<TableState> start,
     const std::function<void(const ReferenceEpoch&)>& on_epoch) {
+  const Updates updates = work.files.mode == RunFiles::Mode::kRepeat
+                              ? Updates::kDiscard
+                              : Updates::kApply;
   auto result = work.sparse != nullptr
                     ? TrainSparseReference(work.job, *work.sparse, *work.train,
-                                           on_epoch, std::move(start))
+                                           on_epoch, std::move(start), updates)
                     : TrainReference(work.job, *work.model, *work.train,
                                      *work.test, on_epoch);
   PARAMO_RETURN_IF_ERROR(work.device_status());

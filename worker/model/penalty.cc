@@ -80,10 +80,8 @@ void AddPenalty(const ClassifierData& data,
                 const std::vector<SparseTable>& tables, const Batch& batch,
                 const SparseStep& step, absl::Span<const KeyUses> stored,
                 ConstRows rows, MutableRows gradients) {
-  if (data.files.mode == RunFiles::Mode::kRepeat) {
-    for (const auto gradient : gradients) std::ranges::fill(gradient, 0.0f);
-    return;
-  }
+  // Such a run has no uses of keys, and discards its gradients.
+  if (data.files.mode == RunFiles::Mode::kRepeat) return;
   struct Use {
     double count = 0;
     double squares = 0;  // of the feature's values

@@ -48,12 +48,15 @@ absl::StatusOr<ReferenceResult> TrainReference(
     const JobFile& job, Model& model, const Dataset& train, const Dataset& test,
     const std::function<void(const ReferenceEpoch&)>& on_epoch);
 
+// With kDiscard, a run computes its losses, and changes no row.
+enum class Updates { kApply, kDiscard };
+
 // The same for a sparse model; a round changes the rows that it touches. An
 // async run, which has no rounds, is held against this too. It continues
 // from the rows in `start`, if there are any.
 absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
     const std::function<void(const ReferenceEpoch&)>& on_epoch,
-    std::vector<TableState> start = {});
+    std::vector<TableState> start = {}, Updates updates = Updates::kApply);
 
 }  // namespace paramo

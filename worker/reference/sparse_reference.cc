@@ -15,8 +15,9 @@ namespace {
 class SparseReference final : public ReferenceModel {
  public:
   SparseReference(const JobFile& job, SparseModel& model, size_t examples,
-                  std::vector<TableState> start)
+                  std::vector<TableState> start, Updates updates)
       : threads_(job.threads),
+        learns_(updates == Updates::kApply),
         model_(model),
         scale_(job, Sync::kBsp, examples) {
     const std::vector<SparseTable>& tables = model.tables();
@@ -40,10 +41,12 @@ class SparseReference final : public ReferenceModel {
       const float weight =
           static_cast<float>(input.batch.size) / static_cast<float>(examples);
       loss += weight * Gradients(input);
+      if (!learns_) continue;
       for (size_t t = 0; t < tables_.size(); ++t) {
         tables_[t].Contribute(weight, gradients_[t]);
       }
     }
+    if (!learns_) return loss;
     for (KeyedTable& table : tables_) table.Close(clock);
     return loss;
   }
@@ -87,8 +90,15 @@ class SparseReference final : public ReferenceModel {
   double Gradients(const StepInput& input) {
     std::vector<absl::Span<const float>> rows;
     std::vector<absl::Span<float>> gradients;
+    std::vector<std::vector<float>> copies(tables_.size());
     for (size_t t = 0; t < tables_.size(); ++t) {
-      rows.push_back(tables_[t].Select(input.keys.parts[t].keys));
+      const std::vector<uint64_t>& keys = input.keys.parts[t].keys;
+      if (learns_) {
+        rows.push_back(tables_[t].Select(keys));
+      } else {  // Select would create rows and renew their ages
+        copies[t] = tables_[t].Read(keys);
+        rows.emplace_back(copies[t]);
+      }
       gradients_[t].resize(rows[t].size());
       gradients.push_back(absl::MakeSpan(gradients_[t]));
     }
@@ -99,6 +109,7 @@ class SparseReference final : public ReferenceModel {
   }
 
   const Threads threads_;
+  const bool learns_;
   SparseModel& model_;
   StepScale scale_;
   std::vector<KeyedTable> tables_;
@@ -112,9 +123,10 @@ class SparseReference final : public ReferenceModel {
 absl::StatusOr<ReferenceResult> TrainSparseReference(
     const JobFile& job, SparseModel& model, const Dataset& train,
     const std::function<void(const ReferenceEpoch&)>& on_epoch,
-    std::vector<TableState> start) {
+    std::vector<TableState> start, Updates updates) {
   const bool continues = !start.empty();
-  SparseReference reference(job, model, train.examples(), std::move(start));
+  SparseReference reference(job, model, train.examples(), std::move(start),
+                            updates);
   HeldOutLoss start_loss;
   if (continues) {
     PARAMO_ASSIGN_OR_RETURN(start_loss,

@@ -105,6 +105,7 @@ absl::StatusOr<uint64_t> Checkpoint::Load(LocalReplica& replica) const {
 
 absl::Status Checkpoint::Save(Membership& job, LocalReplica& replica,
                               uint64_t step) const {
+  if (replica.is_frozen()) return Publish(job, replica, step);
   PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
   return Write(job, replica, {step, !record.in_spare});
 }
@@ -114,6 +115,8 @@ absl::Status Checkpoint::Publish(Membership& job, LocalReplica& replica,
   PARAMO_ASSIGN_OR_RETURN(const Record record, ReadRecord());
   if (!record.in_spare) {
     if (record.step >= step) return absl::OkStatus();
+    // The tensors have this state, and a write would change their counters.
+    if (replica.is_frozen()) return Commit(job, {step, /*in_spare=*/false});
     PARAMO_RETURN_IF_ERROR(Write(job, replica, {step, /*in_spare=*/true}));
   }
   return Write(job, replica, {step, /*in_spare=*/false});

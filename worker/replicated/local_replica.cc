@@ -89,6 +89,7 @@ void LocalReplica::SetValues(size_t tensor, std::span<const float> values) {
 
 absl::Status LocalReplica::Apply(std::span<const float> gradients,
                                  uint64_t step) {
+  if (is_frozen_) return absl::OkStatus();
   std::vector<float> padded;
   for (const Part& part : parts_) {
     const TableSpec& spec = part.spec;

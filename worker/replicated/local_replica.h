@@ -32,6 +32,10 @@ class LocalReplica {
   // Errors: OUT_OF_RANGE  an update is not finite; that block is unchanged
   absl::Status Apply(std::span<const float> gradients, uint64_t step);
 
+  // Makes Apply do nothing, for a run that must not change the model.
+  void Freeze() { is_frozen_ = true; }
+  bool is_frozen() const { return is_frozen_; }
+
   // Copy the state from and to the cluster's tensors, one tensor at a time.
   absl::Status Load();
   absl::Status Store(
@@ -48,6 +52,7 @@ class LocalReplica {
   std::vector<float> state_;
   std::vector<Part> parts_;
   std::vector<Tensor> tensors_;
+  bool is_frozen_ = false;
 };
 
 }  // namespace paramo

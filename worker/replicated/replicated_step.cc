@@ -39,6 +39,7 @@ ReplicatedStep::ReplicatedStep(const TrainerOptions& options,
   if (options.work->job.strategy == Strategy::kHybrid) {
     embeddings_.emplace(*options.job, std::move(check));
   }
+  if (options.work->files.mode == RunFiles::Mode::kRepeat) replica_.Freeze();
   work_.set_gradient_listener([this](size_t first) { AddGradients(first); });
 }
 

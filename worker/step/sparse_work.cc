@@ -10,9 +10,11 @@
 #include "worker/step/pulled_uses.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
+#include "worker/step/stored/job_claim.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/table_rows.h"
 #include "worker/step/stored/weights_file.h"
+#include "worker/step/two_rates.h"
 
 namespace paramo {
 namespace {
@@ -50,7 +52,9 @@ class SparseWork final : public StepWork {
         model_(*work.sparse),
         job_(work.job),
         count_(model_.tables().size()),
-        buffers_(count_) {}
+        buffers_(count_) {
+    if (scale_.SparesRareRows()) two_rates_.emplace(job_, model_.tables());
+  }
 
   absl::Status Open(Cluster& cluster) override {
     cluster_ = &cluster;
@@ -109,17 +113,27 @@ class SparseWork final : public StepWork {
     const double loss =
         model_.Gradients(input.batch, input.keys, rows, gradients);
     ScaleGradients(gradient_factor_, gradients);
-    for (size_t t = 0; t < count_; ++t) PutInPlanOrder(input, t, side);
+    if (two_rates_) two_rates_->Split(input.keys, gradients, side);
+    for (size_t t = 0; t < count_; ++t) {
+      if (HasOneRate(t)) PutInPlanOrder(input, t, side);
+    }
     return loss;
   }
 
   std::vector<PushPart> PushParts(const StepInput& input, int side) override {
+    // Even a gradient of zero would change moments, ages and counts.
+    if (work_.files.mode == RunFiles::Mode::kRepeat) return {};
     std::vector<PushPart> parts;
     for (size_t t = 0; t < count_; ++t) {
+      if (!HasOneRate(t)) continue;
       tables_.AddPart(t, input.plans[t],
                       Fit(input, t, buffers_[t].pushed[side]), parts);
     }
+    if (two_rates_) two_rates_->AddFrequentParts(tables_, side, parts);
     for (PushPart& part : parts) part.WithLrScale(rate_factor_);
+    // A table's second part begins a new section, so these parts come last and
+    // share one.
+    if (two_rates_) two_rates_->AddRareParts(tables_, side, parts);
     return parts;
   }
 
@@ -135,6 +149,7 @@ class SparseWork final : public StepWork {
 
   absl::Status Conclude() override {
     WarnIfWorseThanConstant(job_, job_.sync, evaluation_);
+    CompareWithStart(job_, job_.sync, work_.start_loss, evaluation_);
     if (!job_.classifier()) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(const std::string history,
                             ComputeHistory(work_, tables_.rows().fetch,
@@ -158,11 +173,18 @@ class SparseWork final : public StepWork {
   absl::StatusOr<double> EvaluateTables(const ClusterTables& tables) {
     PARAMO_ASSIGN_OR_RETURN(evaluation_, model_.Evaluate(tables.rows()));
     if (job_.classifier()) {
+      // The servers would accept the writes that follow even from a worker
+      // whose job was replaced while it was paused.
+      PARAMO_RETURN_IF_ERROR(CheckClaim(*cluster_, job_));
       LogInfo("evaluated%s", evaluation_.FormatFigures(" "));
       PARAMO_RETURN_IF_ERROR(
           PublishUnseen(*cluster_, job_.table_prefix, evaluation_.unseen));
     }
     return evaluation_.metric;
+  }
+
+  bool HasOneRate(size_t t) const {
+    return !two_rates_ || model_.tables()[t].dense;
   }
 
   // Gives `buffer` the size of the input's rows of table `t`.
@@ -223,6 +245,7 @@ class SparseWork final : public StepWork {
   StepScale scale_{job_, job_.sync, work_.train->examples()};
   double rate_factor_ = 1;     // of the latest call of Gradients
   float gradient_factor_ = 1;  // likewise
+  std::optional<TwoRates> two_rates_;
   Cluster* cluster_ = nullptr;
   ClusterTables tables_;
   std::optional<PulledUses> uses_;   // unless the scaler has all that l2 needs
