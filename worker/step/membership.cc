@@ -24,6 +24,11 @@ class JobMembership final : public Membership {
                                const StepOptions& options) override {
     return job_.PushAsync(parts, options);
   }
+  PushPullFutures PushPull(std::span<const PushPart> pushes,
+                           std::span<const PullPart> pulls,
+                           const StepOptions& options) override {
+    return job_.PushPullAsync(pushes, pulls, options);
+  }
 
   BatchFeed& feed() override { return job_.feed(); }
   Status Barrier(const std::string& name,

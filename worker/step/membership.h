@@ -30,6 +30,9 @@ class Membership {
   virtual Future<Status> Admit(std::span<const PushPart> parts) = 0;
   virtual Future<Result<PushAck>> Push(std::span<const PushPart> parts,
                                        const StepOptions& options) = 0;
+  virtual PushPullFutures PushPull(std::span<const PushPart> pushes,
+                                   std::span<const PullPart> pulls,
+                                   const StepOptions& options) = 0;
 
   virtual BatchFeed& feed() = 0;
   virtual Status Barrier(const std::string& name,

@@ -19,12 +19,20 @@ bool GainsFromEarlyPull(const PullPart& part) {
 }  // namespace
 
 void StepPull::Start(std::vector<PullPart> parts, uint64_t clock) {
-  if (const auto versions = std::exchange(early_versions_, std::nullopt)) {
-    for (PullPart& part : parts) {
-      if (GainsFromEarlyPull(part)) part.Refreshing(*versions);
-    }
-  }
+  RefreshEarlyRows(parts);
   Send(std::move(parts), clock);
+}
+
+Future<Result<PushAck>> StepPull::StartWithPush(
+    std::vector<PullPart> parts, std::span<const PushPart> pushes,
+    const StepOptions& step) {
+  PARAMO_CHECK(!is_pending());
+  RefreshEarlyRows(parts);
+  parts_ = std::move(parts);
+  clock_ = step.clock + 1;
+  PushPullFutures futures = job_.PushPull(pushes, parts_, step);
+  response_ = std::move(futures.pull);
+  return std::move(futures.push);
 }
 
 // The pull of step `clock` has returned, so this request waits for no round.
@@ -44,6 +52,14 @@ void StepPull::Retry() {
 }
 
 absl::Status StepPull::TakeStatus() { return FromClient(response_.get()); }
+
+void StepPull::RefreshEarlyRows(std::vector<PullPart>& parts) {
+  const auto versions = std::exchange(early_versions_, std::nullopt);
+  if (!versions.has_value()) return;
+  for (PullPart& part : parts) {
+    if (GainsFromEarlyPull(part)) part.Refreshing(*versions);
+  }
+}
 
 void StepPull::Send(std::vector<PullPart> parts, uint64_t clock) {
   PARAMO_CHECK(!is_pending());

@@ -4,6 +4,7 @@
 #include <chrono>
 #include <cstdint>
 #include <optional>
+#include <span>
 #include <vector>
 
 #include "absl/status/status.h"
@@ -13,13 +14,22 @@
 
 namespace paramo {
 
+// Whether the servers answer a pull that overtakes the worker's previous push.
+// With replicas, a later request overtakes a push until that is acknowledged.
+inline bool LetsPullsOvertake(const Sync& sync) {
+  return sync.kind == Sync::kAsync ||
+         (sync.kind == Sync::kSsp && sync.staleness > 0);
+}
+
 // Whether a step may use parameters that lack the worker's own previous step.
 // Version 2 forbids that, because it doubles the staleness of every gradient.
 inline bool AllowsPullAhead(const JobFile& job) {
-  if (job.version >= 2) return false;
-  const Sync& sync = job.sync;
-  return sync.kind == Sync::kAsync ||
-         (sync.kind == Sync::kSsp && sync.staleness > 0);
+  return job.version < 2 && LetsPullsOvertake(job.sync);
+}
+
+// Whether the worker itself must keep each pull behind its previous push.
+inline bool MustOrderPulls(const JobFile& job) {
+  return job.version >= 2 && LetsPullsOvertake(job.sync);
 }
 
 // Has at most one request in flight. Borrows the job. Threads: one.
@@ -30,6 +40,12 @@ class StepPull {
   // Starts the pull of step `clock`. After an early pull, which must have had
   // the same parts, only the rows that have changed are transferred again.
   void Start(std::vector<PullPart> parts, uint64_t clock);
+
+  // The same for the step after `step`, in the requests that push `step`. The
+  // pull sees that push, and ends no sooner. Returns the result of the push.
+  Future<Result<PushAck>> StartWithPush(std::vector<PullPart> parts,
+                                        std::span<const PushPart> pushes,
+                                        const StepOptions& step);
 
   // Starts to fetch the rows of the step after `clock` as they are now. Does
   // nothing if no part gains from that.
@@ -51,6 +67,7 @@ class StepPull {
   absl::Status TakeStatus();
 
  private:
+  void RefreshEarlyRows(std::vector<PullPart>& parts);
   void Send(std::vector<PullPart> parts, uint64_t clock);
 
   Membership& job_;

@@ -25,7 +25,12 @@ constexpr std::chrono::milliseconds kSlice{50};
 // What is in flight when we stop gets this long to be answered.
 constexpr std::chrono::milliseconds kStopGrace{1000};
 
-// The same after an error, when no launcher is counting the seconds.
+// Under ssp, servers may hold the response to a push for 2 s, along with the
+// pull that waits for other workers (docs/internals/data_path.md).
+constexpr std::chrono::milliseconds kHeldStopGrace =
+    kStopGrace + std::chrono::seconds(2);
+
+// The grace after an error, when no launcher is counting the seconds.
 constexpr std::chrono::milliseconds kErrorGrace{5000};
 
 BatchId IdOf(BatchFeed::BatchRef ref) { return {ref.data_shard, ref.batch}; }
@@ -149,7 +154,9 @@ absl::Status Trainer::Step(BatchId id) {
   meter_.Add(now, loss, now - last_step_at_, std::exchange(times_, {}));
   last_step_at_ = now;
   side_ = 1 - side_;
-  if (work_.is_dense() && !pull_.is_pending()) StartPull(input_, side_, clock_);
+  if (work_.is_dense() && !orders_pulls_ && !pull_.is_pending()) {
+    StartPull(input_, side_, clock_);
+  }
   return absl::OkStatus();
 }
 
@@ -166,7 +173,10 @@ absl::Status Trainer::Read(BatchId id) {
 
 absl::Status Trainer::Pull() {
   if (pull_.is_early()) PARAMO_RETURN_IF_ERROR(AwaitPull());
-  if (!pull_.is_pending()) StartPull(input_, side_, clock_);
+  if (!pull_.is_pending()) {
+    if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePush());
+    StartPull(input_, side_, clock_);
+  }
   PARAMO_RETURN_IF_ERROR(AwaitPull());
   FaultPoint("worker.pull.after");
   pulled_ahead_ = ahead_clock_ == clock_;
@@ -181,20 +191,16 @@ absl::Status Trainer::EvaluateAtNewEpoch() {
   return is_new ? EvaluateIfLowest(epoch) : absl::OkStatus();
 }
 
-// The feed hands out leased batches in order, so `next` is certain to be the
-// input of this trainer's next step.
 void Trainer::PullAhead() {
   const bool may_be_stale = AllowsPullAhead(file_);
   if (work_.is_dense() && !may_be_stale) return;
-  const absl::Duration reading = time_.Now();
-  const StepInput* next = reader_.Peek();
-  const absl::Duration sending = time_.Now();
-  times_.Add(StepPhase::kInput, reading, sending);
+  const StepInput* next = PeekNext();
   if (next == nullptr) return;
   if (may_be_stale) {
     ahead_clock_ = clock_ + 1;
     StartPull(*next, 1 - side_, clock_ + 1);
   } else {
+    const absl::Duration sending = time_.Now();
     pull_.StartEarly(work_.PullParts(*next, 1 - side_), clock_);
     times_.Add(StepPhase::kPull, sending, time_.Now());
   }
@@ -218,10 +224,15 @@ absl::StatusOr<double> Trainer::Compute() {
 
 absl::Status Trainer::Push(BatchId id) {
   PARAMO_RETURN_IF_ERROR(SettlePush());
-  const std::vector<PushPart> parts = work_.PushParts(input_, side_);
+  // A call has one codec, and a lossy one would also round the pulled rows.
+  const bool adds_pull =
+      orders_pulls_ && file_.push_codec == "f32" && !stopping();
+  const StepInput* next = adds_pull ? PeekNext() : nullptr;
+  if (next != nullptr) PARAMO_RETURN_IF_ERROR(AwaitPull());  // the early one
+  std::vector<PushPart> parts = work_.PushParts(input_, side_);
   PARAMO_RETURN_IF_ERROR(AdmitStep(parts));
-  StartPush(parts, static_cast<uint32_t>(input_.batch.size),
-            MakeDataPosition(id.data_shard, id.batch + 1));
+  StartPush(std::move(parts), static_cast<uint32_t>(input_.batch.size),
+            MakeDataPosition(id.data_shard, id.batch + 1), next);
   push_has_batch_ = true;
   return absl::OkStatus();
 }
@@ -235,14 +246,27 @@ absl::Status Trainer::SkipTo(uint64_t clock) {
   return SettlePush();
 }
 
-void Trainer::StartPull(const StepInput& input, int side, uint64_t clock) {
+// The feed hands out leased batches in order, so the result is certain to be
+// the input of this trainer's next step, unless it is null.
+const StepInput* Trainer::PeekNext() {
+  const absl::Duration reading = time_.Now();
+  const StepInput* next = reader_.Peek();
+  times_.Add(StepPhase::kInput, reading, time_.Now());
+  return next;
+}
+
+std::vector<PullPart> Trainer::PreparePull(const StepInput& input, int side) {
   FaultPoint("worker.pull.before");
-  const absl::Duration sending = time_.Now();
   std::vector<PullPart> parts = work_.PullParts(input, side);
   if (options_.early_stopping != nullptr) {
     parts.push_back(options_.early_stopping->part());
   }
-  pull_.Start(std::move(parts), clock);
+  return parts;
+}
+
+void Trainer::StartPull(const StepInput& input, int side, uint64_t clock) {
+  const absl::Duration sending = time_.Now();
+  pull_.Start(PreparePull(input, side), clock);
   times_.Add(StepPhase::kPull, sending, time_.Now());
 }
 
@@ -260,6 +284,8 @@ absl::Status Trainer::AwaitPull() {
       PARAMO_RETURN_IF_ERROR(JoinSnapshot());  // a peer may be pausing for it
     }
     CountPull(time_.Now() - waiting);
+    // The rows are valid only if the push that they follow has succeeded.
+    if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePush());
     const absl::Status status = pull_.TakeStatus();
     if (status.ok()) return absl::OkStatus();
     const bool may_pass =
@@ -295,9 +321,10 @@ absl::Status Trainer::AdmitStep(const std::vector<PushPart>& parts) {
   return ExplainRefusal(admission.get(), clock_);
 }
 
-// Sends step clock_ and goes on to the next.
-void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
-                        uint64_t data_position) {
+// Sends step clock_ and goes on to the next. The same requests pull for `next`,
+// if it is given.
+void Trainer::StartPush(std::vector<PushPart> parts, uint32_t examples,
+                        uint64_t data_position, const StepInput* next) {
   PARAMO_CHECK(!push_.valid());
   FaultPoint("worker.push.before");
   pushed_ = WholeStep(clock_, examples);
@@ -305,9 +332,12 @@ void Trainer::StartPush(const std::vector<PushPart>& parts, uint32_t examples,
   pushed_.data_position = data_position;
   pushed_.pulled_ahead = std::exchange(pulled_ahead_, false);
   const absl::Duration sending = time_.Now();
-  push_ = options_.compression == nullptr || parts.empty()
-              ? job_.Push(parts, pushed_)
-              : job_.Push(options_.compression->Compress(parts, clock_), pushed_);
+  if (options_.compression != nullptr && !parts.empty()) {
+    parts = options_.compression->Compress(std::move(parts), clock_);
+  }
+  push_ = next == nullptr ? job_.Push(parts, pushed_)
+                          : pull_.StartWithPush(PreparePull(*next, 1 - side_),
+                                                parts, pushed_);
   times_.Add(StepPhase::kPush, sending, time_.Now());
   FaultPoint("worker.push.sent");
   push_has_batch_ = false;
@@ -331,7 +361,8 @@ absl::Status Trainer::SettlePush() {
 // ended, or the next worker would train it again.
 void Trainer::SettleLastPush() {
   if (!push_.valid()) return;
-  if (push_.wait_for(stopping() ? kStopGrace : kErrorGrace)) {
+  const auto stop_grace = orders_pulls_ ? kHeldStopGrace : kStopGrace;
+  if (push_.wait_for(stopping() ? stop_grace : kErrorGrace)) {
     if (const absl::Status status = TakeAck(); !status.ok()) {
       LogWarning("the last push: %s", ToString(status));
     }

@@ -4,9 +4,10 @@
 //   this thread   | await pull t | compute t              | push t  |
 //   network       |              | push t-1, and pull t+1 |         |
 //
-// Under async and ssp, that pull is the pull of step t+1. Under the other
-// policies, step t+1 must see round t. The pull is then an early one, and step
-// t+1 fetches the rows again that have changed (StepPull).
+// Under async and ssp in a job file of version 1, that pull is the pull of step
+// t+1. Otherwise step t+1 must see step t. The pull is then an early one, and
+// step t+1 fetches the rows again that have changed (StepPull). Where the
+// servers would not hold that request for step t, it travels with push t.
 //
 // Under bsp a worker without data contributes empty steps, so that nobody
 // waits for it and it is there to take over the data of one that dies.
@@ -79,11 +80,13 @@ class Trainer {
   absl::StatusOr<double> Compute();
   absl::Status Push(BatchId id);
 
+  const StepInput* PeekNext();
+  std::vector<PullPart> PreparePull(const StepInput& input, int side);
   void StartPull(const StepInput& input, int side, uint64_t clock);
   absl::Status AwaitPull();
   void CountPull(absl::Duration stood);
-  void StartPush(const std::vector<PushPart>& parts, uint32_t examples,
-                 uint64_t data_position);
+  void StartPush(std::vector<PushPart> parts, uint32_t examples,
+                 uint64_t data_position, const StepInput* next = nullptr);
   absl::Status AdmitStep(const std::vector<PushPart>& parts);
   absl::Status SettlePush();
   absl::Status TakeAck();
@@ -105,6 +108,7 @@ class Trainer {
   const JobFile& file_;
   StepWork& work_;
   Membership& job_;
+  const bool orders_pulls_ = MustOrderPulls(file_);
   const SteadyClock time_;
   Slowdown slowdown_{options_.slow_factor};
   const ClusterStats stats_at_start_;

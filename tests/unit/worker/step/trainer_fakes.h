@@ -144,6 +144,23 @@ class FakeJob final : public Membership {
     return promise.future();
   }
 
+  // One request. Its pull is answered no sooner than its push.
+  PushPullFutures PushPull(std::span<const PushPart> pushes,
+                           std::span<const PullPart> pulls,
+                           const StepOptions& step) override {
+    Future<Result<PushAck>> push = Push(pushes, step);
+    Future<Status> pull = Pull(pulls, step.clock + 1);
+    events_.pop_back();
+    absl::StrAppend(&events_.back(), " with pull ", step.clock + 1);
+    Promise<Result<PushAck>> pushed;
+    Promise<Status> pulled;
+    push.then([pushed, pulled, pull](const Result<PushAck>& ack) mutable {
+      pushed.Set(ack);
+      pull.then([pulled](const Status& status) mutable { pulled.Set(status); });
+    });
+    return {pushed.future(), pulled.future()};
+  }
+
   BatchFeed& feed() override {
     if (feed_ != nullptr) return *feed_;
     BatchFeed::Options options;

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <future>
+#include <tuple>
 
 #include "tests/unit/worker/step/trainer_fakes.h"
 
@@ -162,6 +163,66 @@ TEST_F(TrainerTest, TheThirdBatchIsPreparedWhileTheFirstIsComputed) {
   };
   ExpectEnding(Ending::kDone);
 }
+
+// ---- A pull behind its push -------------------------------------------------
+
+// The parameters are whether the model is dense, and the policy.
+class OrderedPullTest
+    : public TrainerTest,
+      public ::testing::WithParamInterface<std::tuple<bool, const char*>> {
+ protected:
+  OrderedPullTest() {
+    step_.dense = std::get<0>(GetParam());
+    work_.job.sync = *Sync::Parse(std::get<1>(GetParam()));
+    work_.job.version = 2;
+  }
+};
+
+TEST_P(OrderedPullTest, TravelsWithThePush) {
+  ExpectEnding(Ending::kDone);
+  ASSERT_GT(events_.size(), 10u);
+  EXPECT_THAT(Events(events_.begin(), events_.begin() + 10),
+              ElementsAre("barrier start", "pull 0",                    //
+                          "compute 0 on 0", "push 0 of 2 with pull 1",  //
+                          "compute 1 on 1", "push 1 of 2 with pull 2",  //
+                          "compute 2 on 0", "push 2 of 2 with pull 3",  //
+                          "compute 3 on 1", "push 3 of 2"));
+}
+
+TEST_P(OrderedPullTest, AwaitsTheResponseToAPushWithALossyCodec) {
+  work_.job.push_codec = "f16";
+  job_.push_answer = [](const StepOptions& step) -> Result<PushAck> {
+    if (step.clock == 0) return PushAck{};
+    return Status(Code::kInvalidArgument, "gradient is NaN");
+  };
+  ExpectError(absl::StatusCode::kInvalidArgument, "gradient is NaN");
+  EXPECT_THAT(events_, ElementsAre("barrier start",                            //
+                                   "pull 0", "compute 0 on 0", "push 0 of 2",  //
+                                   "pull 1", "compute 1 on 1", "push 1 of 2"));
+}
+
+TEST_P(OrderedPullTest, IsNotUsedAfterAFailedPush) {
+  job_.push_answer = [](const StepOptions&) -> Result<PushAck> {
+    return Status(Code::kInvalidArgument, "gradient is NaN");
+  };
+  ExpectError(absl::StatusCode::kInvalidArgument, "gradient is NaN");
+  EXPECT_EQ(Count("compute"), 1u);
+}
+
+TEST_P(OrderedPullTest, IsRepeatedWithoutThePush) {
+  int failures = 0;
+  job_.pull_answer = [&](uint64_t clock) {
+    if (clock != 1 || failures++ > 0) return Status();
+    return Status(Code::kUnavailable, "server restarts");
+  };
+  ExpectEnding(Ending::kDone);
+  EXPECT_EQ(Count("push 0"), 1u);
+  EXPECT_EQ(Count("pull 1"), 1u);
+}
+
+INSTANTIATE_TEST_SUITE_P(
+    Models, OrderedPullTest,
+    ::testing::Combine(::testing::Bool(), ::testing::Values("async", "ssp:1")));
 
 // ---- Without data -----------------------------------------------------------
 
