@@ -24,14 +24,14 @@ void WarnAboutVersion(const WorkerOptions& options) {
     LogWarning(
         "version: under sync %s, each of the %d workers takes a full step "
         "with a stale gradient, which can ruin the model; train a new model "
-        "with `version: 2` and the optimizer.lr that suits one worker",
+        "with `version: 3` and the optimizer.lr that suits one worker",
         job.sync.ToString(), job.workers);
   }
   if (job.rule == "ftrl" && job.global_batch > 1) {
     LogWarning(
         "version: ftrl gets the mean gradient of a batch, so optimizer.beta, "
         "l1 and l2 are up to %d times stronger than in the FTRL paper; train a "
-        "new model with `version: 2` to give them their usual meaning",
+        "new model with `version: 3` to give them their usual meaning",
         job.global_batch);
   }
 }

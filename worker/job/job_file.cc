@@ -249,7 +249,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   job.text = std::string(text.data(), text.size());
   std::string sync = "bsp";
   YamlMap map(root);
-  map.Int("version", job.version, {1, 2}).Required();
+  map.Int("version", job.version, {1, 3}).Required();
   map.Text("job", job.job).Required();
   CheckName(map, "job", job.job, kTableNameBytesMax);
   map.Text("sync", sync);

@@ -72,8 +72,16 @@ double StepScale::ComputeRateFactor(uint64_t clock) const {
                    std::min(1.0, static_cast<double>(clock) / warmup));
 }
 
+// A row that few workers update at once takes as many steps as with one worker.
+bool StepScale::SparesRareRows() const {
+  return job_.version >= 3 && !has_rounds_ && job_.workers > 1 &&
+         FindRule(job_.rule)->step_size == StepSize::kFixed;
+}
+
 absl::Status CheckVersionChange(uint64_t trained, const JobFile& job) {
-  if (std::cmp_equal(trained, job.version)) return absl::OkStatus();
+  // Versions 2 and 3 differ only in rates, which leave no trace in the state.
+  const uint64_t scale = trained == 3 ? 2 : trained;
+  if (std::cmp_equal(scale, std::min(job.version, 2))) return absl::OkStatus();
   const bool divides_gradients = !job.sync.has_rounds() && job.workers > 1 &&
                                  !IsLinearRule(job) && !HasCoupledDecay(job);
   if (job.rule == "ftrl" || (divides_gradients && job.version < 2)) {

@@ -1,5 +1,5 @@
-// Scales the steps of a job file of version 2, so that the optimizer's settings
-// mean the same for any number of workers. In version 1, every factor is 1.
+// Scales the steps of a job file, so that the optimizer's settings mean the
+// same for any number of workers. In version 1, every factor is 1.
 // docs/reference/job_file.md#versions lists the factors.
 #pragma once
 
@@ -26,6 +26,9 @@ class StepScale {
 
   // Returns the factor of the learning rate for a push at `clock`.
   double ComputeRateFactor(uint64_t clock) const;
+
+  // Whether the rare rows of sparse tables are exempt from that factor.
+  bool SparesRareRows() const;
 
  private:
   const JobFile& job_;

@@ -37,6 +37,11 @@ class ClusterTables {
   // The tensors among the first `count` tables.
   std::vector<Tensor> Tensors(size_t count) const;
 
+  // Requires that the table is not a tensor.
+  const Table& table(size_t index) const {
+    return std::get<Table>(tables_[index]);
+  }
+
   // Routes the step's keys for each table that is not a tensor.
   std::vector<std::optional<KeyPlan>> Plan(const SparseStep& step) const;
 

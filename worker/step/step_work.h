@@ -52,7 +52,8 @@ class StepWork {
   // are averaged these are several steps on a copy of it.
   virtual double Gradients(const StepInput& input, uint64_t clock,
                            int side) = 0;
-  // May also be called before Gradients, which fills the parts.
+  // In a job with rounds, it may also be called before Gradients, which fills
+  // the parts.
   virtual std::vector<PushPart> PushParts(const StepInput& input, int side) = 0;
 
   // The tensors of the whole parts, in their order. Valid after Open.

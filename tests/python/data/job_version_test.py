@@ -114,7 +114,7 @@ def test_an_asynchronous_adam_model_only_moves_to_version_2():
 def test_version_1_warns_and_its_model_continues_in_version_2(address, name):
     sgd = {"rule": "sgd", "lr": 1e-4}
     write(sgd, 4, job=name, version=1, workers=2, sync="async")
-    assert "`version: 2`" in train_together(address)
+    assert "`version: 3`" in train_together(address)
     assert_weights_have_size(1e-4 * 0.5 / 2)
     write(sgd, 4, job=name, workers=4, sync="async")
     train_together(address)

@@ -240,7 +240,7 @@ TEST(JobFile, ErrorsNameLineAndSuggestion) {
 TEST(JobFile, RefusesValuesOutsideTheirRange) {
   for (const auto& [from, to] :
        std::vector<std::pair<std::string, std::string>>{
-           {"version: 1", "version: 3"},
+           {"version: 1", "version: 4"},
            {"epochs: 5", "epochs: 0"},
            {"seed: 1", "seed: -1"},
            {"workers: 2", "workers: 0"},
