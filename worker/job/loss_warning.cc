@@ -27,7 +27,7 @@ std::string AdviseOnWorseRun(const JobFile& job, const Sync& sync) {
         "further epochs probably fit the noise of this run's data, so set "
         "`epochs: 1`, or ",
         job.patience > 0 ? "`early_stopping.keep: best`"
-                         : "`early_stopping: {patience: 1}`");
+                         : "`early_stopping: {patience: 1, keep: best}`");
   }
   return absl::StrCat(
       AdviseLowerRate(job, sync),

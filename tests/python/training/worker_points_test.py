@@ -10,9 +10,10 @@ from support.waiting import wait_until
 
 data = strategy_test.data
 
-# data/key_history_test.py covers worker.history.* and worker.best.*.
+# data/key_history_test.py covers worker.history.* and worker.best.*, and
+# data/start_loss_test.py covers worker.start.*.
 POINTS = [name for name in point_names() if name.startswith("worker.")
-          and name.split(".")[1] not in ("history", "best")]
+          and name.split(".")[1] not in ("history", "best", "start")]
 
 
 def kill_at(job, point):

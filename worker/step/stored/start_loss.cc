@@ -22,7 +22,7 @@ namespace {
 constexpr absl::Duration kStartLossPoll = absl::Milliseconds(50);
 constexpr uint64_t kSettled = UINT64_MAX;
 
-// The bytes of the record.
+// The bytes of the record, as docs/formats/model.md lists them.
 struct StartEntry {
   // A hash of the job's definition. An earlier release does not delete the
   // record, and neither does a job that replaces one that never started.
