@@ -33,9 +33,9 @@ def test_the_flights_go_from_a_file_to_a_score_and_back(
         assert NUMBER.sub("N", got).endswith(NUMBER.sub("N", wanted))
     none, chosen, strong = map(float, re.findall(r'log_loss": (\S+)', output))
     assert chosen < min(none, strong)
-    [published] = re.findall(r"AUC (\S+) ->", output)
-    _, auc, _ = map(float, re.findall(r'auc": (\S+)', output))
-    assert float(published) == pytest.approx(auc, abs=2e-4)
+    [start] = re.findall(r"log loss (\S+) ->", output)
+    assert float(start) == pytest.approx(chosen, abs=2e-4)
+    assert "made the model worse" in (tmp_path / "flights.log").read_text()
     first, second, again = map(float, re.findall(r'"data":\[(.*?)]', output))
     assert printed[2].strip() == f"{first:.9g}"
     assert again == first < second
