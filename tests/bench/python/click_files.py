@@ -1,4 +1,4 @@
-"""Synthetic clicks with the columns of Criteo's log, for worker_bench.py."""
+"""Synthetic clicks with the columns of Criteo's log, for the benchmarks."""
 
 import dataclasses
 from pathlib import Path
