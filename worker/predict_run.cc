@@ -39,20 +39,28 @@ std::string CsvField(absl::string_view text) {
   return absl::StrCat("\"", absl::StrReplaceAll(text, {{"\"", "\"\""}}), "\"");
 }
 
-// Finds numeric columns that are unlike the training data. Borrows `format`.
+// Finds numeric columns that are unlike the training data. Borrows `schema`.
 class NumericColumns {
  public:
-  explicit NumericColumns(const ExampleFormat& format)
-      : format_(format), counts_(format.numeric.size()) {}
+  explicit NumericColumns(const ModelSchema& schema)
+      : format_(schema.format),
+        profiles_(ProfilesByField(schema.statistics.columns, format_)),
+        counts_(format_.numeric.size()) {
+    for (const ColumnProfile& profile : profiles_) {
+      ranges_.push_back(profile.PlausibleRange());
+    }
+  }
 
-  // Replaces the counts with those of `scaled`.
-  void Count(const SparseFeatures& scaled) {
-    std::ranges::fill(counts_, Counts());
-    for (size_t i = 0; i < scaled.fields.size(); ++i) {
-      if (scaled.fields[i] >= counts_.size()) continue;
-      Counts& counts = counts_[scaled.fields[i]];
+  void Clear() { std::ranges::fill(counts_, Counts()); }
+
+  // `scaled` has the scaled value of each feature.
+  void Count(absl::Span<const Feature> features, const float* scaled) {
+    for (const auto& [key, value, field] : features) {
+      if (field >= counts_.size()) break;
+      Counts& counts = counts_[field];
       ++counts.values;
-      counts.far += std::abs(scaled.values[i]) > kFarDeviations;
+      counts.far += std::abs(*scaled++) > Standardizer::kFarDeviations;
+      counts.outside += ranges_[field].Excludes(value);
     }
   }
 
@@ -60,43 +68,52 @@ class NumericColumns {
     for (size_t f = 0; f < counts_.size(); ++f) {
       counts_[f].values += other.counts_[f].values;
       counts_[f].far += other.counts_[f].far;
+      counts_[f].outside += other.counts_[f].outside;
     }
   }
 
   void LogWarnings() const {
     for (size_t f = 0; f < counts_.size(); ++f) {
-      const auto [values, far] = counts_[f];
+      const auto [values, far, outside] = counts_[f];
       const std::string name = Quoted(format_.numeric[f]);
       if (values == 0) LogWarning("all values in column %s are missing", name);
       if (format_.scaling == Scaling::kStandard && 2 * far > values) {
         LogWarning(
             "%d of the %d values in column %s are more than %d standard "
             "deviations from the mean of the training data; check their unit",
-            far, values, name, kFarDeviations);
+            far, values, name, Standardizer::kFarDeviations);
+      } else if (2 * outside > values) {
+        LogWarning(
+            "%d of the %d values in column %s are far outside the range of the "
+            "training data, %g to %g; check their unit",
+            outside, values, name, profiles_[f].min, profiles_[f].max);
       }
     }
   }
 
  private:
-  // By Chebyshev's inequality, at most 1/16 of the training data is that far.
-  static constexpr int kFarDeviations = 4;
   struct Counts {
     uint64_t values = 0;
-    uint64_t far = 0;
+    uint64_t far = 0;      // from the mean
+    uint64_t outside = 0;  // the plausible range
   };
 
   const ExampleFormat& format_;
-  std::vector<Counts> counts_;  // by field
+  // By field.
+  const std::vector<ColumnProfile> profiles_;
+  std::vector<ValueRange> ranges_;
+  std::vector<Counts> counts_;
 };
 
 // What the pieces of one prediction share.
 struct Prediction {
-  const ExampleFormat& format;
+  const ModelSchema& schema;
   FeatureModel& model;
   ExampleScorer& scorer;
   DeviceGroup* devices;
+  const ExampleFormat& format = schema.format;
   FeatureScaler scaler{format};
-  NumericColumns numeric{format};
+  NumericColumns numeric{schema};
   uint64_t printed = 0;
 };
 
@@ -106,16 +123,19 @@ class ScoredPiece final : public ExamplePiece {
   // About 2,000 of Criteo's rows. A larger batch fetches fewer keys per row.
   static constexpr size_t kTextBytes = size_t{512} << 10;
 
-  explicit ScoredPiece(Prediction& all) : all_(all), numeric_(all.format) {}
+  explicit ScoredPiece(Prediction& all) : all_(all), numeric_(all.schema) {}
 
   void Clear() override {
     batch_.sparse.Clear();
+    numeric_.Clear();
     ids_.clear();
     cells_.clear();
   }
 
   void Add(const Example& example) override {
+    const size_t first = batch_.sparse.values.size();
     all_.scaler.AppendScaled(example.features, batch_.sparse);
+    numeric_.Count(example.features, batch_.sparse.values.data() + first);
     ids_.push_back(example.id);
     cells_.insert(cells_.end(), example.cells.begin(), example.cells.end());
   }
@@ -123,7 +143,6 @@ class ScoredPiece final : public ExamplePiece {
   void Seal() override {
     batch_.size = ids_.size();
     if (batch_.size == 0) return;
-    numeric_.Count(batch_.sparse);
     all_.model.Prepare(FeatureBatchOf(batch_), step_);
   }
 
@@ -187,7 +206,7 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
                          : MakeFeatureModel(schema.model, options.job.threads);
   ExampleScorer scorer(*model, std::move(rows), format,
                        schema.statistics.label);
-  Prediction prediction = {format, *model, scorer, devices.get()};
+  Prediction prediction = {schema, *model, scorer, devices.get()};
   prediction.scaler.Keep(schema.statistics);
   const PieceSink sink = {
       [&] { return std::make_unique<ScoredPiece>(prediction); },

@@ -93,6 +93,7 @@ absl::Status FeatureScaler::Merge(absl::string_view encoded) {
 ScalingStatistics FeatureScaler::ComputeStatistics() const {
   ScalingStatistics statistics = kept_.value_or(ScalingStatistics());
   statistics.label = label();
+  MergeProfiles(columns_, statistics.columns);
   for (const auto& [key, moments] : moments_) {
     if (key == kLabelMomentsKey) continue;
     if (const auto found = Find(key)) statistics.features[key] = *found;

@@ -13,12 +13,16 @@
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 #include "common/features/batch.h"
+#include "common/features/column_profile.h"
 #include "common/features/example.h"
 
 namespace paramo {
 
 // The model sees (x - mean) / deviation instead of x.
 struct Standardizer {
+  // By Chebyshev's inequality, at most 1/16 of the training data is that far.
+  static constexpr int kFarDeviations = 4;
+
   double mean = 0;
   double deviation = 1;  // above 0
 
@@ -31,7 +35,8 @@ struct Standardizer {
 struct ScalingStatistics {
   // By key, for Scaling::kStandard. Other numeric features become 0.
   absl::flat_hash_map<uint64_t, Standardizer> features;
-  Standardizer label;  // of a regression
+  Standardizer label;           // of a regression
+  ColumnProfiles columns = {};  // of all runs that recorded them
 };
 
 // How many training examples use a key.
@@ -54,7 +59,12 @@ class FeatureScaler {
   void Observe(absl::Span<const Feature> features);
   void ObserveLabel(double label);
 
-  // Returns the statistics without the uses, for Merge: 32 bytes per feature.
+  // Adds to ScalingStatistics::columns, whatever is kept.
+  void AddProfiles(const ColumnProfiles& part) {
+    MergeProfiles(part, columns_);
+  }
+
+  // Returns the means and deviations, for Merge: 32 bytes per feature.
   std::string Encode() const;
 
   // Adds the examples that another scaler observed. The last bits of the result
@@ -109,6 +119,7 @@ class FeatureScaler {
   std::vector<float> logarithms_;  // of small counts, for Scaling::kLog
   absl::flat_hash_map<uint64_t, Moments> moments_;
   absl::flat_hash_map<uint64_t, double> uses_;
+  ColumnProfiles columns_;
   std::optional<ScalingStatistics> kept_;
 };
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cmath>
+#include <limits>
 #include <map>
 #include <optional>
 #include <set>
@@ -70,6 +71,7 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("split.added_columns", format.added_columns, kOptional);
   visit("optimizer.rule", schema.rule, kOptional);
   visit("job_version", schema.job_version, kOptional);
+  visit("profiles", schema.statistics.columns, kOptional);
 }
 
 template <typename T>
@@ -89,6 +91,17 @@ Json ToJson(const Standardizers& features) {
   for (const auto& [key, scale] :
        std::map<uint64_t, Standardizer>(features.begin(), features.end())) {
     rows.push_back({key, scale.mean, scale.deviation});
+  }
+  return rows;
+}
+Json ToJson(const ColumnProfiles& profiles) {
+  Json rows = Json::array();
+  for (const auto& [key, profile] : profiles) {
+    Json row = {key, profile.traits};
+    if (profile.min <= profile.max) {
+      row.insert(row.end(), {profile.min, profile.max});
+    }
+    rows.push_back(row);
   }
   return rows;
 }
@@ -148,6 +161,28 @@ bool FromJson(const Json& json, Standardizers& out) {
                   FromJson(row[1], out[key].mean) &&
                   FromJson(row[2], out[key].deviation) &&
                   out[key].deviation > 0;
+         });
+}
+bool FromJson(const Json& row, ColumnProfile& out) {
+  if (!FromJson(row[1], out.traits)) return false;
+  if (row.size() == 2) return true;
+  constexpr double kMax = std::numeric_limits<float>::max();
+  ValueRange range;
+  if (row.size() != 4 || !FromJson(row[2], range.min) ||
+      !FromJson(row[3], range.max) || range.empty() || range.min < -kMax ||
+      range.max > kMax) {
+    return false;
+  }
+  out.min = static_cast<float>(range.min);
+  out.max = static_cast<float>(range.max);
+  return true;
+}
+bool FromJson(const Json& json, ColumnProfiles& out) {
+  return json.is_array() &&
+         std::all_of(json.begin(), json.end(), [&](const Json& row) {
+           uint64_t key = 0;
+           return row.is_array() && row.size() >= 2 && FromJson(row[0], key) &&
+                  FromJson(row, out[key]);
          });
 }
 
@@ -226,6 +261,7 @@ std::string EncodeSchema(const ModelSchema& schema) {
   });
   // Workers of mixed releases write a job's schema at once, so they must agree.
   if (schema.job_version == 1) json.erase("job_version");
+  if (schema.statistics.columns.empty()) json.erase("profiles");
   return Dump(json, /*ascii=*/true);
 }
 

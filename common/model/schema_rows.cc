@@ -8,6 +8,29 @@
 #include "common/codec/byte_floats.h"
 
 namespace paramo::schema_rows {
+namespace {
+
+size_t ProfileFloats(const ModelSchema& schema) {
+  return FloatsForBytes(schema.format.fields() * kEncodedProfileBytes);
+}
+
+absl::Status ReadProfiles(const Reader& read, ModelSchema& schema) {
+  PARAMO_ASSIGN_OR_RETURN(const auto floats,
+                          ReadArea(read, kProfileArea, ProfileFloats(schema)));
+  std::string bytes(floats.size() * kBytesPerFloat, '\0');
+  UnpackBytes(floats, bytes);
+  return MergeEncodedProfiles(bytes, schema.statistics.columns);
+}
+
+}  // namespace
+
+std::vector<float> PackProfiles(const ModelSchema& schema) {
+  std::vector<float> floats(ProfileFloats(schema));
+  std::string bytes = EncodeProfiles(schema.statistics.columns);
+  bytes.resize(floats.size() * kBytesPerFloat);
+  PackBytes(bytes, floats);
+  return floats;
+}
 
 std::vector<uint64_t> AreaKeys(uint64_t area, size_t floats) {
   std::vector<uint64_t> keys((floats + kDim - 1) / kDim);
@@ -51,6 +74,7 @@ absl::StatusOr<std::optional<ModelSchema>> ReadSchema(const Reader& read) {
                           ReadArea(read, kUnseenArea, schema.format.fields()));
   for (float& share : schema.unseen) share -= 1;
   if (std::ranges::min(schema.unseen) < 0) schema.unseen.clear();
+  PARAMO_RETURN_IF_ERROR(ReadProfiles(read, schema));
   return schema;
 }
 

@@ -18,7 +18,17 @@ inline constexpr uint32_t kDim = 1024;
 // The table's keys are an area in the upper half and a row in the lower half.
 // Row 0 of the header is {the text area in use, its floats / kDim}. The header
 // is written last, so a writer may die at any point.
-enum Area : uint64_t { kHeaderArea, kFirstText, kSecondText, kUnseenArea };
+enum Area : uint64_t {
+  kHeaderArea,
+  kFirstText,
+  kSecondText,
+  kUnseenArea,
+  kProfileArea
+};
+
+// Returns the contents of kProfileArea. They are not part of the text, because
+// workers of earlier releases must write the same text.
+std::vector<float> PackProfiles(const ModelSchema& schema);
 
 // Returns the keys of the rows that hold the first `floats` of an area.
 std::vector<uint64_t> AreaKeys(uint64_t area, size_t floats);

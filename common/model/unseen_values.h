@@ -28,6 +28,7 @@ class UnseenValues {
   // A value that was unseen, to be shown in a warning.
   std::string& sample(uint32_t field) { return fields_[field].sample; }
 
+  uint64_t unseen(uint32_t field) const { return fields_[field].unseen; }
   std::vector<float> Shares() const;  // by field
 
   // Returns "21 (2.1 %) in column `user`, ...", or "none".

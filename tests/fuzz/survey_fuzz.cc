@@ -1,5 +1,6 @@
 // A record of a data survey, or a training history.
 // Oracle: what is accepted encodes to the input.
+#include "common/features/column_profile.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/data/shares/survey_records.h"
 #include "worker/data/split/training_history.h"
@@ -15,6 +16,12 @@ PARAMO_FUZZ_TARGET(survey, const uint8_t* data, size_t size) {
   PARAMO_CHECK(!rows.ok() || EncodeRecord(*rows) == record);
   const auto uses = DecodeUses(record);
   PARAMO_CHECK(!uses.ok() || EncodeRecord(*uses) == record);
+  if (ColumnProfiles profiles; MergeEncodedProfiles(record, profiles).ok()) {
+    ColumnProfiles twice = profiles;
+    const std::string encoded = EncodeProfiles(profiles);
+    PARAMO_CHECK(MergeEncodedProfiles(encoded, twice).ok() &&
+                 EncodeProfiles(twice) == encoded);
+  }
   if (const auto history = DecodeHistory(record); history.ok() && size > 0) {
     const std::string encoded = EncodeHistory(*history);
     PARAMO_CHECK(record.substr(0, encoded.size()) == encoded);

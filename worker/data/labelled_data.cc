@@ -92,6 +92,7 @@ class WholeData {
     for (const DataBlock& block : blocks_) {
       rows.emplace_back();
       PARAMO_RETURN_IF_ERROR(loader.Load(block, add));
+      scaler_->AddProfiles(loader.profiles());
       if (rows.size() <= train_blocks) rows.back().MoveSamplesTo(rows.front());
       if (rows.size() == train_blocks && store_->examples() < needed) {
         return absl::InvalidArgumentError(

@@ -70,6 +70,11 @@ absl::Status AddClassifier(LabelledData data, Workload& work) {
   work.split = data.split;
   work.files = std::move(data.files);
   work.scaler = data.scaler;
+  // For a trained model, AdoptStatistics warns, and includes the earlier runs.
+  if (job.example_format.earlier == nullptr) {
+    WarnOfNullWords(work.scaler->ComputeStatistics().columns,
+                    job.example_format);
+  }
   work.sparse = MakeClassifier(
       work.devices != nullptr
           ? MakeDeviceFeatureModel(job.feature_model, *work.devices)

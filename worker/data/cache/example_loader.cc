@@ -16,16 +16,20 @@ struct LoadTarget {
   ExampleStore& store;
   const ExampleLoader::Visit& visit;
   std::function<void(double progress)> on_progress;
+  const ExampleFormat& format;
+  ColumnProfiles& profiles;
 };
 
 // Add does all work that takes time for each feature, so that the serial Accept
 // only numbers the label and copies bytes.
 class PackedExamples final : public ExamplePiece {
  public:
-  explicit PackedExamples(const LoadTarget& target) : target_(target) {}
+  explicit PackedExamples(const LoadTarget& target)
+      : target_(target), profiler_(target.format) {}
 
   void Clear() override {
     digests_.clear();
+    profiler_.Clear();
     bytes_.clear();
     offsets_.assign(1, 0);
   }
@@ -40,6 +44,7 @@ class PackedExamples final : public ExamplePiece {
          target_.hasher.Hash(example), example.group});
     bytes_.append(bytes.data(), bytes.size());
     offsets_.push_back(bytes_.size());
+    profiler_.Observe(example);
   }
 
   absl::Status Accept(size_t index, const Position& position) override {
@@ -54,11 +59,13 @@ class PackedExamples final : public ExamplePiece {
 
   absl::Status Finish(double progress) override {
     target_.on_progress(progress);
+    profiler_.MergeInto(target_.profiles);
     return absl::OkStatus();
   }
 
  private:
   const LoadTarget& target_;
+  ColumnProfiler profiler_;
   std::vector<ExampleDigest> digests_;
   std::string bytes_;            // the packed features of all examples
   std::vector<size_t> offsets_;  // in bytes_
@@ -71,11 +78,16 @@ absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit) {
   const auto on_progress = [&](double progress) {
     forecast_.Observe(input_bytes_ + progress * block.bytes, store_.bytes());
   };
-  const LoadTarget target = {hasher_, labels_, store_, visit, on_progress};
+  profiles_.clear();
+  const LoadTarget target = {hasher_,     labels_, store_,   visit,
+                             on_progress, format_, profiles_};
   const PieceSink sink = {
       [&] { return std::make_unique<PackedExamples>(target); },
       store_.threads()};
-  PARAMO_RETURN_IF_ERROR(ReadBlock(block, format_, sink).status());
+  PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
+                          ReadBlock(block, format_, sink));
+  MergeProfiles(read.types, profiles_);
+  if (block.is_test) profiles_.clear();
   input_bytes_ += block.bytes;
   return absl::OkStatus();
 }

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "absl/status/status.h"
+#include "common/features/column_profile.h"
 #include "worker/data/cache/cache_forecast.h"
 #include "worker/data/example_store.h"
 #include "worker/data/files/example_files.h"
@@ -41,12 +42,16 @@ class ExampleLoader {
   // Errors: those of ReadBlock, LabelSet, ExampleStore and `visit`.
   absl::Status Load(const DataBlock& block, const Visit& visit);
 
+  // Of the block that was loaded last; empty for test data.
+  const ColumnProfiles& profiles() const { return profiles_; }
+
  private:
   const ExampleFormat& format_;
   const RowHasher hasher_{format_};
   LabelSet& labels_;
   ExampleStore& store_;
   CacheForecast forecast_;
+  ColumnProfiles profiles_;
   uint64_t input_bytes_ = 0;  // of the blocks that were loaded
 };
 

@@ -82,7 +82,7 @@ absl::StatusOr<BlockRead> ReadParquetBlock(const DataBlock& block,
   }
   PARAMO_ASSIGN_OR_RETURN(const uint64_t bytes,
                           file->Read(format, block.begin, block.end, sink));
-  return BlockRead{block.begin, block.end, bytes};
+  return BlockRead{block.begin, block.end, bytes, file->DescribeTypes(format)};
 }
 
 // Returns nothing for a blank file.

@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
 
 namespace paramo {
@@ -65,6 +66,7 @@ struct BlockRead {
   uint64_t first = 0;
   uint64_t last = 0;
   uint64_t bytes_read = 0;
+  ColumnProfiles types = {};  // the traits that a Parquet file declares
 };
 
 // Passes the examples of `block` to `sink`; there may be none. `format` is the

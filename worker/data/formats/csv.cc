@@ -9,6 +9,7 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/features/cell_values.h"
+#include "common/features/column_profile.h"
 #include "common/features/date_cells.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
@@ -227,9 +228,7 @@ class RowParser final : public LinesParser {
   }
 
   void AddItems(uint32_t field, absl::string_view cell) {
-    if (absl::StartsWith(cell, "[") && absl::EndsWith(cell, "]")) {
-      Count(Oddity::kListSyntax);
-    }
+    if (IsBracketed(cell)) Count(Oddity::kListSyntax);
     AppendItems(cell, keys_[field], field, format_, example_.features);
   }
 

@@ -58,6 +58,19 @@ absl::Status ExplainFooter(ByteSource& source, const absl::Status& status) {
                         "and set data.format to csv if it is text"));
 }
 
+uint32_t TraitsOfType(const ParquetField& field) {
+  absl::string_view type = field.type;
+  uint32_t traits = 0;
+  if (field.shape == ParquetField::Shape::kList) {  // list<element: TYPE>
+    type = type.substr(std::min(type.rfind(": ") + 2, type.size()));
+    traits = ColumnProfile::kList;
+  }
+  if (absl::StartsWith(type, "decimal")) traits |= ColumnProfile::kDecimal;
+  if (absl::StartsWith(type, "duration")) traits |= ColumnProfile::kDuration;
+  if (absl::StartsWith(type, "float")) traits |= ColumnProfile::kFloat32;
+  return traits;
+}
+
 }  // namespace
 
 // Turns batches of columns into examples. It parses or hashes each distinct
@@ -95,6 +108,7 @@ class ParquetFile::RowBuilder final : public Position {
   }
 
   const std::vector<ParquetRequest>& requests() const { return requests_; }
+  const ColumnProfiles& types() const { return types_; }
   // Sets the rows of the file that Emit will get.
   void SetRows(uint64_t first, uint64_t count) {
     row_ = first_row_ = first;
@@ -244,6 +258,9 @@ class ParquetFile::RowBuilder final : public Position {
     }
     requests_.push_back({index, role == kNumeric || role == kWeight, typed()});
     const ParquetField& field = fields[index];
+    if (role <= kCategories && typed()) {
+      types_[column.key].traits = TraitsOfType(field);
+    }
     const bool list = field.shape == ParquetField::Shape::kList;
     if (field.shape == ParquetField::Shape::kValue ||
         (list && role == kCategories)) {
@@ -391,6 +408,7 @@ class ParquetFile::RowBuilder final : public Position {
   uint64_t first_row_ = 0;
   uint64_t rows_ = 0;
   std::vector<Piece> pieces_;
+  ColumnProfiles types_;
 };
 
 absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
@@ -431,6 +449,12 @@ absl::StatusOr<std::vector<uint64_t>> ParquetFile::GroupBytes(
     }
   }
   return bytes;
+}
+
+ColumnProfiles ParquetFile::DescribeTypes(const ExampleFormat& format) const {
+  RowBuilder builder(*this, format);
+  // Read reports an error, unless the file has no rows.
+  return builder.Locate().ok() ? builder.types() : ColumnProfiles();
 }
 
 absl::StatusOr<uint64_t> ParquetFile::Read(const ExampleFormat& format,

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
+#include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
 #include "worker/data/files/byte_source.h"
 
@@ -29,6 +30,9 @@ class ParquetFile {
   // Errors: INVALID_ARGUMENT if a column is missing or has an unsuitable type.
   absl::StatusOr<std::vector<uint64_t>> GroupBytes(
       const ExampleFormat& format) const;
+
+  // Returns the traits that follow from the types of the feature columns.
+  ColumnProfiles DescribeTypes(const ExampleFormat& format) const;
 
   // Passes the examples of the row groups [begin, end) to `sink`, and returns
   // the number of bytes read. `end` may exceed the number of groups.

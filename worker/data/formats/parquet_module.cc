@@ -219,7 +219,7 @@ class Converter {
         if (array.IsNull(i)) continue;
         out.codes[i] = out.texts.size();
         const absl::string_view text = TextAt(array, i);
-        out.texts.push_back(typed_ && decimal ? ShortestDecimal(text) : text);
+        out.texts.push_back(typed_ && decimal ? Keep(DecimalText(text)) : text);
       }
       out.strings = !decimal;
     }
@@ -299,25 +299,6 @@ class Converter {
                    : "%E4Y-%m-%d %H:%M:%E*S+00:00";
     }
     return Keep(absl::FormatTime(format, time, absl::UTCTimeZone()));
-  }
-
-  // Writes a decimal as the integer or double of the same value is written.
-  absl::string_view ShortestDecimal(absl::string_view text) {
-    const size_t exponent = std::min(text.find('E'), text.size());
-    absl::string_view digits = text.substr(0, exponent);
-    if (digits.find('.') != absl::string_view::npos) {
-      while (digits.back() == '0') digits.remove_suffix(1);
-      if (digits.back() == '.') digits.remove_suffix(1);
-    }
-    // A double keeps 15 significant digits.
-    const size_t first =
-        std::min(digits.find_first_not_of("-0."), digits.size());
-    if (digits.size() - first > 15) {
-      return Keep(absl::StrCat(digits, text.substr(exponent)));
-    }
-    double value = 0;
-    std::from_chars(text.begin(), text.end(), value);
-    return Format(value, *arrow::float64());
   }
 
   absl::string_view TextAt(const arrow::Array& array, int64_t i) {

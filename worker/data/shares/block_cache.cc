@@ -56,6 +56,7 @@ absl::Status BlockCache::Parse(size_t block) {
     return absl::OkStatus();
   };
   PARAMO_RETURN_IF_ERROR(loader_.Load(blocks_[block], add));
+  loaded.profiles = loader_.profiles();
   loaded_[block] = std::move(loaded);
   return absl::OkStatus();
 }

@@ -24,6 +24,7 @@ class BlockCache {
     BlockCounts counts;
     BlockRows rows;
     std::vector<std::string> labels;  // one spelling of each
+    ColumnProfiles profiles;
   };
 
   BlockCache(const ShareLayout& layout, const ExampleFormat& format,

@@ -110,10 +110,12 @@ absl::StatusOr<LabelledData> SharedData::Survey(
     }
     PARAMO_RETURN_IF_ERROR(
         exchange.put(SurveyTopic::kHeldOut, share, held_out));
+    PARAMO_RETURN_IF_ERROR(PublishProfiles(share, exchange));
     return EncodeRecord(summary);
   };
   PARAMO_ASSIGN_OR_RETURN(records,
                           exchange.gather(SurveyTopic::kSummary, summarize));
+  PARAMO_RETURN_IF_ERROR(FetchProfiles(exchange));
   get_ = exchange.get;
   put_ = exchange.put;
   divides_uses_ = !exchange.is_local;
@@ -283,6 +285,29 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(
   summary.moments = scaler.Encode();
   if (uses != nullptr) *uses = scaler.ListUses();
   return summary;
+}
+
+absl::Status SharedData::PublishProfiles(size_t share,
+                                         const SurveyExchange& exchange) {
+  ColumnProfiles profiles;
+  for (const size_t block : layout_.shares[share]) {
+    PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
+    MergeProfiles(loaded->profiles, profiles);
+  }
+  scaler_->AddProfiles(profiles);
+  return exchange.put(SurveyTopic::kProfiles, share, EncodeProfiles(profiles));
+}
+
+// A worker before release 0.9.0 publishes none, so its share is left out.
+absl::Status SharedData::FetchProfiles(const SurveyExchange& exchange) {
+  ColumnProfiles profiles;
+  for (size_t share = 0; share < layout_.shares.size(); ++share) {
+    PARAMO_ASSIGN_OR_RETURN(const auto record,
+                            exchange.get(SurveyTopic::kProfiles, share));
+    PARAMO_RETURN_IF_ERROR(MergeEncodedProfiles(record.value_or(""), profiles));
+  }
+  scaler_->AddProfiles(profiles);
+  return absl::OkStatus();
 }
 
 absl::StatusOr<LabelledData> SharedData::MergeSummaries(

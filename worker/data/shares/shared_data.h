@@ -59,6 +59,8 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   // Counts the uses of keys unless `uses` is null.
   absl::StatusOr<ShareSummary> Summarize(size_t share, std::string& held_out,
                                          std::vector<KeyCount>* uses = nullptr);
+  absl::Status PublishProfiles(size_t share, const SurveyExchange& exchange);
+  absl::Status FetchProfiles(const SurveyExchange& exchange);
   absl::StatusOr<LabelledData> MergeSummaries(
       const std::vector<std::string>& records);
   absl::StatusOr<LabelledData> ReadWhole(const SurveyExchange& exchange) const;

@@ -22,7 +22,8 @@ enum class SurveyTopic {
   kHeldOut = 2,
   kWhole = 3,
   kRows = 4,
-  kUses = 5
+  kUses = 5,
+  kProfiles = 6
 };
 
 // Carries records between workers. A record is a pure function of the files,

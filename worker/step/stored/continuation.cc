@@ -189,6 +189,7 @@ absl::Status AdoptStatistics(const ModelSchema& trained, const Workload& work) {
   }
   WarnIfMoved(format.label, stored.label, scaler.ObservedLabel());
   scaler.Keep(stored);
+  WarnOfNullWords(scaler.ComputeStatistics().columns, format);
   return absl::OkStatus();
 }
 

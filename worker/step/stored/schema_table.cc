@@ -54,6 +54,14 @@ absl::Status WriteText(const Table& table, absl::string_view text) {
                    {static_cast<float>(area), static_cast<float>(rows)});
 }
 
+// The profiles have an area of their own, and stay out of the text.
+absl::Status WriteSchema(const Table& table, ModelSchema schema) {
+  PARAMO_RETURN_IF_ERROR(
+      WriteArea(table, kProfileArea, schema_rows::PackProfiles(schema)));
+  schema.statistics.columns.clear();
+  return WriteText(table, EncodeSchema(schema));
+}
+
 absl::StatusOr<std::optional<Table>> FindTable(Cluster& cluster,
                                                const std::string& name) {
   Result<Table> table = cluster.OpenTable(name);
@@ -96,7 +104,7 @@ absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
   spec.dim = kSchemaDim;
   const Result<Table> table = CreateMetadataTable(cluster, work.job, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  return Annotate(WriteText(*table, EncodeSchema(SchemaOf(work))),
+  return Annotate(WriteSchema(*table, SchemaOf(work)),
                   "storing the model's schema in table " + spec.name);
 }
 
