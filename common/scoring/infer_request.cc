@@ -10,6 +10,7 @@
 
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/status.h"
 #include "common/codec/codec.h"
 #include "common/scoring/limits.h"
@@ -50,14 +51,26 @@ absl::Status TooManyValues() {
                     " values; send fewer examples at once");
 }
 
-// Bounds the memory and the depth of the document before it is built.
-absl::Status CheckJsonLimits(absl::string_view text) {
+// Returns the position of the quote that ends the string at `begin`, or a
+// position beyond the text.
+size_t FindStringEnd(absl::string_view text, size_t begin) {
+  size_t i = begin;
+  while (++i < text.size() && text[i] != '"') i += text[i] == '\\';
+  return i;
+}
+
+// Bounds the memory and the depth of the document before it is built. Returns
+// whether the document needs ReplaceNonFinite.
+absl::StatusOr<bool> ScanJson(absl::string_view text) {
+  bool has_non_finite = false;
   size_t depth = 0;
   size_t values = 0;
   for (size_t i = 0; i < text.size(); ++i) {
     const char c = text[i];
     if (c == '"') {
-      while (++i < text.size() && text[i] != '"') i += text[i] == '\\';
+      i = FindStringEnd(text, i);
+    } else if (c == 'N' || c == 'I') {
+      has_non_finite = true;
     } else if (c == ']' || c == '}') {
       depth -= depth > 0;
     } else if (c == ',' || c == '[' || c == '{') {
@@ -68,11 +81,34 @@ absl::Status CheckJsonLimits(absl::string_view text) {
       }
     }
   }
-  return absl::OkStatus();
+  return has_non_finite;
+}
+
+// Python writes NaN, Infinity and -Infinity, which JSON lacks. They become
+// null, and objects with the sign that ElementOf reads.
+std::string ReplaceNonFinite(absl::string_view text) {
+  std::string json;
+  while (!text.empty()) {
+    if (absl::ConsumePrefix(&text, "NaN")) {
+      json += "null";
+    } else if (absl::ConsumePrefix(&text, "Infinity")) {
+      json += R"({"Infinity":1})";
+    } else if (absl::ConsumePrefix(&text, "-Infinity")) {
+      json += R"({"Infinity":-1})";
+    } else {
+      const absl::string_view part =
+          text.substr(0, text[0] == '"' ? FindStringEnd(text, 0) + 1 : 1);
+      json.append(part.data(), part.size());
+      text.remove_prefix(part.size());
+    }
+  }
+  return json;
 }
 
 absl::StatusOr<Json> ParseJson(absl::string_view text) {
-  PARAMO_RETURN_IF_ERROR(CheckJsonLimits(text));
+  PARAMO_ASSIGN_OR_RETURN(const bool has_non_finite, ScanJson(text));
+  std::string replaced;
+  if (has_non_finite) text = replaced = ReplaceNonFinite(text);
   try {
     return Json::parse(text.begin(), text.end());
   } catch (const Json::exception& error) {
@@ -123,6 +159,9 @@ std::optional<Element> ElementOf(const Json& json, const Datatype& type) {
     if (std::abs(value) <= std::numeric_limits<float>::max()) {
       return static_cast<float>(value);
     }
+  } else if (const Json& sign = MemberOf(json, "Infinity");
+             sign.is_number() && is_real) {
+    return std::copysign(INFINITY, sign.get<double>());
   }
   return std::nullopt;
 }
@@ -210,6 +249,9 @@ absl::Status ReadInput(const Json& json, absl::string_view& binary,
                       "; expected an array of sizes, such as [1]");
   }
   shape.get_to(input.shape);
+  input.is_half = datatype == "FP16";
+  input.holds_json = type->kind == Datatype::kBytes &&
+                     ParameterOf(json, "content_type") == "pd_json";
   const size_t count = CountElements(input.shape);
   if (count > elements_left) return TooManyValues();
   elements_left -= count;

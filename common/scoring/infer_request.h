@@ -25,6 +25,8 @@ struct InferInput {
   std::string name;
   std::vector<size_t> shape;
   std::vector<Element> elements;  // row-major, as many as `shape` says
+  bool is_half = false;           // the datatype is FP16
+  bool holds_json = false;        // each string is JSON: content type pd_json
 };
 
 struct InferRequest {

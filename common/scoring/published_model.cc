@@ -1,6 +1,7 @@
 #include "common/scoring/published_model.h"
 
 #include <algorithm>
+#include <functional>
 #include <memory>
 #include <numeric>
 #include <utility>
@@ -9,6 +10,7 @@
 #include "common/model/compute.h"
 #include "common/model/schema_rows.h"
 #include "common/model/scorer.h"
+#include "common/scoring/pooled_inputs.h"
 
 namespace paramo::scoring {
 namespace {
@@ -54,16 +56,33 @@ absl::Status CheckLayersComplete(const RowLookup& lookup) {
       "let the job finish, and publish again");
 }
 
+std::vector<std::string> SparseEntries(const FeatureModelOptions& model) {
+  std::vector<std::string> entries;
+  for (const SparseTable& table : model.Tables()) {
+    if (!table.dense) entries.push_back(table.name);
+  }
+  return entries;
+}
+
+// Returns `lookup`, which also counts its keys in `result`. Borrows both.
+RowLookup CountKeys(const RowLookup& lookup, ScoredRequest& result) {
+  return [&lookup, &result](const auto& entries, const auto& keys) {
+    auto tables = lookup(entries, keys);
+    if (!tables.ok()) return tables;
+    for (const FoundRows& rows : *tables) {
+      result.keys += rows.found.size();
+      result.unknown_keys += std::ranges::count(rows.found, '\0');
+    }
+    return tables;
+  };
+}
+
 // Fetches a batch's weights and embeddings with one lookup. Relies on the order
 // of ExampleScorer, which asks for the weights first.
 class BatchRows {
  public:
   BatchRows(RowLookup lookup, const FeatureModelOptions& model)
-      : lookup_(std::move(lookup)) {
-    for (const SparseTable& table : model.Tables()) {
-      if (!table.dense) entries_.push_back(table.name);
-    }
-  }
+      : lookup_(std::move(lookup)), entries_(SparseEntries(model)) {}
 
   absl::StatusOr<std::vector<float>> Fetch(size_t table,
                                            const std::vector<uint64_t>& keys) {
@@ -83,7 +102,7 @@ class BatchRows {
 
  private:
   const RowLookup lookup_;
-  std::vector<std::string> entries_;
+  const std::vector<std::string> entries_;
   std::vector<FoundRows> rows_;
   std::vector<uint64_t> trained_zeros_;
 };
@@ -91,7 +110,7 @@ class BatchRows {
 }  // namespace
 
 PublishedModel::PublishedModel(ModelSchema schema)
-    : schema_(std::move(schema)), scaler_(schema_.format) {
+    : schema_(std::move(schema)), scaler_(schema_.format), counter_(schema_) {
   scaler_.Keep(schema_.statistics);
 }
 
@@ -127,28 +146,41 @@ TrainedRows PublishedModel::MakeRows(RowLookup lookup) const {
           .constant = {dense_.begin(), dense_.end()}};
 }
 
-absl::StatusOr<std::vector<double>> PublishedModel::Score(
-    absl::Span<const ExampleFeatures> examples, RowLookup lookup) const {
+absl::StatusOr<ScoredRequest> PublishedModel::Score(
+    const RequestExamples& examples, const RowLookup& lookup) const {
   const FeatureModelOptions& options = schema_.model;
+  ScoredRequest result;
+  const RowLookup counted = CountKeys(lookup, result);
+  SparseFeatures shared;
+  scaler_.AppendScaled(examples.shared, shared);
+  PARAMO_ASSIGN_OR_RETURN(
+      const PooledInputs pooled,
+      PooledInputs::Pool(shared, schema_, SparseEntries(options), counted));
   const auto model = MakeFeatureModel(options, Threads(), /*compute=*/nullptr);
-  ExampleScorer scorer(*model, MakeRows(std::move(lookup)), schema_.format,
-                       schema_.statistics.label);
-  std::vector<double> scores;
-  while (!examples.empty()) {
+  ExampleScorer scorer(
+      *model,
+      MakeRows(std::bind_front(&PooledInputs::LookUp, &pooled, counted)),
+      schema_.format, schema_.statistics.label);
+  for (absl::Span<const ExampleFeatures> rest = examples.own; !rest.empty();) {
     Batch batch;
-    for (size_t floats = 0; floats < kBatchFloats && !examples.empty();
-         examples.remove_prefix(1)) {
-      scaler_.AppendScaled(examples[0], batch.sparse);
-      floats +=
-          std::max(examples[0].size(), options.fields) * (options.dim + 1);
+    for (size_t floats = 0; floats < kBatchFloats && !rest.empty();
+         rest.remove_prefix(1)) {
+      scaler_.AppendScaled(rest[0], batch.sparse);
+      pooled.AppendTo(batch.sparse);
+      floats += std::max(rest[0].size(), options.fields) * (options.dim + 1);
       ++batch.size;
     }
     PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
     for (const float output : outputs) {
-      scores.push_back(ScoreOfOutput(output, schema_.format));
+      result.scores.push_back(ScoreOfOutput(output, schema_.format));
     }
   }
-  return scores;
+  result.columns = counter_.Count(examples);
+  for (uint32_t field = 0; field < result.columns.size(); ++field) {
+    result.columns[field].unseen =
+        pooled.unseen(field) + scorer.unseen().unseen(field);
+  }
+  return result;
 }
 
 }  // namespace paramo::scoring

@@ -2,28 +2,24 @@
 #pragma once
 
 #include <cstdint>
-#include <functional>
-#include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "absl/types/span.h"
 #include "common/features/feature_scaler.h"
 #include "common/model/model_schema.h"
 #include "common/scoring/request_examples.h"
+#include "common/scoring/row_lookup.h"
+#include "common/scoring/value_counts.h"
 
 namespace paramo::scoring {
 
-struct FoundRows {
-  std::vector<float> values;  // [keys, dim]; initial values where not found
-  std::string found;          // [keys]: 1 if the key has a row
+struct ScoredRequest {
+  // The probability, or a regression's prediction, of each example.
+  std::vector<double> scores;
+  std::vector<ValueCounts> columns;  // by field
+  uint64_t keys = 0;                 // that were looked up, in all tables
+  uint64_t unknown_keys = 0;         // those without a row
 };
-
-// Returns the rows of `keys` in each of `entries`, which are names in the
-// manifest of one version. Errors: NOT_FOUND for an unknown entry.
-using RowLookup = std::function<absl::StatusOr<std::vector<FoundRows>>(
-    const std::vector<std::string>& entries,
-    const std::vector<uint64_t>& keys)>;
 
 // Holds the schema and the dense layers. The sparse rows stay with the caller,
 // who may keep them on disk or in other processes. Threads: any.
@@ -43,16 +39,16 @@ class PublishedModel {
   // Returns the parameters for one ExampleScorer. They borrow this model.
   TrainedRows MakeRows(RowLookup lookup) const;
 
-  // Returns the probability, or a regression's prediction, of each example.
   // Errors: those of `lookup` and ExampleScorer.
-  absl::StatusOr<std::vector<double>> Score(
-      absl::Span<const ExampleFeatures> examples, RowLookup lookup) const;
+  absl::StatusOr<ScoredRequest> Score(const RequestExamples& examples,
+                                      const RowLookup& lookup) const;
 
  private:
   explicit PublishedModel(ModelSchema schema);
 
   ModelSchema schema_;
   FeatureScaler scaler_;
+  ValueCounter counter_;
   std::vector<std::vector<float>> dense_;  // by table; empty for a sparse table
 };
 

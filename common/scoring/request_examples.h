@@ -6,7 +6,9 @@
 
 #include "absl/status/statusor.h"
 #include "common/features/example.h"
+#include "common/model/model_schema.h"
 #include "common/scoring/infer_request.h"
+#include "common/scoring/row_lookup.h"
 
 namespace paramo::scoring {
 
@@ -15,10 +17,22 @@ std::vector<std::string> InputNames(const ExampleFormat& format);
 
 using ExampleFeatures = std::vector<Feature>;
 
-// Returns the unscaled features of each example. Ignores unknown inputs, so
-// that one request can suit versions with different columns. Errors:
-// INVALID_ARGUMENT, which names the column or the limit.
-absl::StatusOr<std::vector<ExampleFeatures>> ReadRequestExamples(
-    const InferRequest& request, const ExampleFormat& format);
+// Unscaled features, in the order of their fields.
+struct RequestExamples {
+  std::vector<ExampleFeatures> own;  // by example
+  // The features of the inputs whose first dimension is 1, if another input has
+  // another size. They belong to every example.
+  ExampleFeatures shared;
+  std::vector<bool> is_shared;  // by field
+};
+
+// Ignores unknown inputs, so that one request can suit versions with different
+// columns. Calls `lookup` only if the reading of a cell depends on which keys
+// have rows.
+// Errors: INVALID_ARGUMENT, which names the column or the limit; those of
+//         `lookup`.
+absl::StatusOr<RequestExamples> ReadRequestExamples(const InferRequest& request,
+                                                    const ModelSchema& schema,
+                                                    const RowLookup& lookup);
 
 }  // namespace paramo::scoring

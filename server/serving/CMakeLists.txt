@@ -3,7 +3,7 @@ paramo_library(server/serving
     requests.cc service.cc version_pool.cc
     admission/backlog.cc admission/step_queue.cc admission/work_queue.cc
     dispatch/exchange.cc dispatch/lookup_dispatcher.cc dispatch/responder.cc
-    scoring/responses.cc scoring/rest_connection.cc scoring/rest_server.cc
+    scoring/column_metrics.cc scoring/responses.cc scoring/rest_connection.cc scoring/rest_server.cc
     scoring/score_service.cc
   DEPS paramo::client_loading paramo::common_serving paramo::server_rpc
   PRIVATE_DEPS paramo::common_hash paramo::proto_grpc paramo::proto_serving

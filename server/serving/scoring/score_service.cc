@@ -172,27 +172,30 @@ absl::StatusOr<HttpResponse> ScoreService::Infer(const RestRequest& request,
       const scoring::InferRequest parsed,
       scoring::ParseInferRequest(body,
                                  request.header(scoring::kJsonLengthHeader)));
-  const auto examples =
-      scoring::ReadRequestExamples(parsed, version.model->schema().format);
+  const ModelSchema& schema = version.model->schema();
+  const scoring::RowLookup lookup = [&](auto& entries, auto& keys) {
+    scope.forwarding.timeout =
+        std::clamp(deadline.left(), kShardWaitMin, kRestTimeout);
+    return LookUpRows(scope, entries, keys);
+  };
+  const auto examples = scoring::ReadRequestExamples(parsed, schema, lookup);
   if (!examples.ok()) {
     return Annotate(examples.status(),
                     absl::StrCat("version ", version.number));
   }
-  const auto scores =
-      version.model->Score(*examples, [&](auto& entries, auto& keys) {
-        scope.forwarding.timeout =
-            std::clamp(deadline.left(), kShardWaitMin, kRestTimeout);
-        return LookUpRows(scope, entries, keys);
-      });
+  const auto scored = version.model->Score(*examples, lookup);
   // An example overflows the model's arithmetic, or needs too many rows.
-  if (absl::IsOutOfRange(scores.status())) {
+  if (absl::IsOutOfRange(scored.status())) {
     return absl::InvalidArgumentError(absl::StrCat(
-        "an example is too large for the model: ", scores.status().message()));
+        "an example is too large for the model: ", scored.status().message()));
   }
-  PARAMO_RETURN_IF_ERROR(scores.status());
-  examples_.Add(scores->size());
+  PARAMO_RETURN_IF_ERROR(scored.status());
+  examples_.Add(scored->scores.size());
+  keys_.Add(scored->keys);
+  unknown_keys_.Add(scored->unknown_keys);
+  columns_.Record(scoring::InputNames(schema.format), scored->columns);
   is_late = timeout.has_value() && deadline.passed();
-  return ScoresResponse(options_.model, version.number, parsed, *scores);
+  return ScoresResponse(options_.model, version.number, parsed, scored->scores);
 }
 
 // During an overload, the end of a client's input counts as a close, because
@@ -265,8 +268,6 @@ absl::StatusOr<std::vector<scoring::FoundRows>> ScoreService::LookUpRows(
     values.resize(table.values().size() / sizeof(float));
     std::ranges::copy(table.values(), reinterpret_cast<char*>(values.data()));
     found = table.found();
-    keys_.Add(found.size());
-    unknown_keys_.Add(std::ranges::count(found, '\0'));
   }
   return result;
 }

@@ -14,6 +14,7 @@
 #include "common/transport/server/access_control.h"
 #include "server/serving/request_metrics.h"
 #include "server/serving/requests.h"
+#include "server/serving/scoring/column_metrics.h"
 #include "server/serving/scoring/rest_connection.h"
 #include "server/serving/version_pool.h"
 
@@ -66,6 +67,7 @@ class ScoreService {
   const Options options_;
   Budget lookups_{SIZE_MAX};  // the number of turns bounds their memory
   RequestMetrics metrics_{options_.metrics, "Infer"};
+  ColumnMetrics columns_{options_.metrics};
   Counter& examples_;
   Counter& keys_;
   Counter& unknown_keys_;

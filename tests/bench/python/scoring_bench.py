@@ -1,4 +1,7 @@
-"""Measures the CPU time of scoring requests with Criteo's columns."""
+"""Measures the CPU time of scoring requests with Criteo's columns.
+
+With --history, a request instead has one user's history and many candidates.
+"""
 
 import argparse
 import json
@@ -18,17 +21,37 @@ import paramo
 from paramo.local import binary
 
 sys.path.append(str(Path(__file__).parents[2] / "python"))
-from support.scoring import ScoringGroup
+from support.scoring import ScoringGroup, text_request
+
+ITEMS = 20_000  # of --history
+
+
+def draw_items(random: Any, count: int) -> list[str]:
+    return [str(item) for item in random.choice(ITEMS, count, replace=False)]
+
+
+def write_data(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    """Returns the job's keys for the file."""
+    if not options.history:
+        Clicks.draw(options.rows, seed=1).write_criteo(folder / "day.tsv")
+        return {"format": "criteo", "file": "day.tsv"}
+    table = np.random.default_rng(1).integers(ITEMS, size=(options.rows, 12))
+    lines = [
+        f"{user % 2},{user},{item},{'|'.join(map(str, history))}\n"
+        for user, item, *history in table.tolist()
+    ]
+    (folder / "day.csv").write_text("y,user,item,history\n" + "".join(lines))
+    columns = {"categorical": ["user", "item"], "multi_valued": "history"}
+    return {"format": "csv", "file": "day.csv", "label": "y"} | columns
 
 
 def publish(folder: Path, options: argparse.Namespace) -> None:
-    Clicks.draw(options.rows, seed=1).write_criteo(folder / "day.tsv")
     job = {
-        "version": 2,
+        "version": 3,
         "job": "clicks",
         "workers": 1,
         "epochs": 1,
-        "data": {"format": "criteo", "file": "day.tsv", "global_batch": 2048},
+        "data": write_data(folder, options) | {"global_batch": 2048},
         "model": {
             "kind": "deepfm",
             "dim": options.dim,
@@ -72,6 +95,23 @@ def encode(clicks: Clicks, is_binary: bool) -> tuple[bytes, dict[str, Any]]:
     return body, {"Inference-Header-Content-Length": length} if length else {}
 
 
+def draw_requests(options: argparse.Namespace) -> dict[str, list[Any]]:
+    """Returns 100 bodies with their headers for each form of tensors."""
+    if not options.history:
+        batches = [Clicks.draw(options.examples, 2 + i) for i in range(100)]
+        return {
+            form: [encode(x, form == "binary") for x in batches]
+            for form in ("JSON", "binary")
+        }
+    random, requests = np.random.default_rng(2), []
+    for user in draw_items(random, 100):
+        history = "|".join(draw_items(random, options.history))
+        items = draw_items(random, options.examples)
+        columns = {"user": [user], "history": [history], "item": items}
+        requests.append((json.dumps(text_request(columns)), {}))
+    return {"JSON": requests}
+
+
 def cpu_seconds(pids: list[int]) -> float:
     stats = [Path(f"/proc/{pid}/stat").read_text().split() for pid in pids]
     return sum(int(x[13]) + int(x[14]) for x in stats) / os.sysconf(
@@ -100,16 +140,16 @@ def main() -> None:
     parser.add_argument("--examples", type=int, default=100, help="per request")
     parser.add_argument("--dim", type=int, default=8)
     parser.add_argument("--hidden", type=int, nargs="+", default=[64, 32])
+    parser.add_argument("--history", type=int, default=0, help="its items")
     options = parser.parse_args()
-    batches = [Clicks.draw(options.examples, 2 + i) for i in range(100)]
+    forms = draw_requests(options)
     with tempfile.TemporaryDirectory() as folder:
         publish(Path(folder), options)
         for shards in 1, 2:
             with ScoringGroup(
                 "clicks", f"{folder}/store", version=1, shards=shards
             ) as group:
-                for form in "JSON", "binary":
-                    requests = [encode(x, form == "binary") for x in batches]
+                for form, requests in forms.items():
                     print(
                         f"{shards} shard(s), {form}:",
                         measure(group, requests * 5),

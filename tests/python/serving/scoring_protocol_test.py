@@ -182,7 +182,7 @@ INVALID = {
     "`user`.*BYTES": replaced(tensor("user", "BYTES", [1] * 5)),
     "`user`.*128.*INT8": replaced(tensor("user", "INT8", [128] * 5)),
     "`user`: `datatype`": replaced(tensor("user", "STRING", ["a"] * 5)),
-    "`user` has 1 examples": replaced(tensor("user", "INT8", [1])),
+    "`user` has 2 examples": replaced(tensor("user", "INT8", [1, 2])),
     "`user`.*needs 5": replaced(tensor("user", "INT8", [1], shape=[5])),
     "`user`: `shape`": replaced(tensor("user", "INT8", [1], shape=[-1])),
     "`user` has the shape": replaced(

@@ -3,8 +3,10 @@
 import contextlib
 import http.client
 import json
+import re
 from typing import Any
 
+from support.serving import page
 from support.waiting import TIMEOUT
 
 import paramo
@@ -15,6 +17,7 @@ class ScoringGroup(paramo.LocalReplicas):
 
     def __init__(self, model: str, store: Any, **options: Any) -> None:
         super().__init__(model, store, **options)
+        self.model = model
         self.path = f"/v2/models/{model}"
         self.http: dict[int, str] = {}
 
@@ -33,6 +36,15 @@ class ScoringGroup(paramo.LocalReplicas):
 
     def infer(self, body: Any, **headers: str) -> Any:
         return self.call(f"{self.path}/infer", body, **headers)
+
+    def columns(self) -> dict[str, dict[str, int]]:
+        """Returns the first process's counts above zero for each column."""
+        text = page(self.metrics_addresses[0], "/metrics")[1]
+        pattern = r'paramo_serve_column_(\w+)_total\{column=(".*")\} ([1-9]\d*)'
+        counts: dict[str, dict[str, int]] = {}
+        for kind, label, count in re.findall(pattern, text):
+            counts.setdefault(json.loads(label), {})[kind] = int(count)
+        return counts
 
 
 def call(

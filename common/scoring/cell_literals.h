@@ -1,0 +1,32 @@
+// Parses the text that clients make of a cell that is not a string:
+//
+//   ["a","b"]   JSON, from MLServer's codec
+//   ['a', 'b']  Python's str() of a list, from tritonclient and KServe
+//   ['a' 'b']   the same of a NumPy array, as pandas reads it from Parquet
+#pragma once
+
+#include <cstddef>
+#include <vector>
+
+#include "absl/status/statusor.h"
+#include "absl/strings/string_view.h"
+#include "common/scoring/infer_request.h"
+
+namespace paramo::scoring {
+
+enum class ListSource {
+  kJson,
+  kUnknown,  // may be NumPy, which rounds the numbers that it prints
+};
+
+// Returns the items of a flat list, but stops after more than `items_max`.
+// Integers stay text, so that they may have any size.
+// Errors: INVALID_ARGUMENT, with a phrase that describes the problem.
+absl::StatusOr<std::vector<Element>> ParseListLiteral(absl::string_view text,
+                                                      ListSource source,
+                                                      size_t items_max);
+
+// The same for a single string, number, boolean or null.
+absl::StatusOr<Element> ParseScalarLiteral(absl::string_view text);
+
+}  // namespace paramo::scoring
