@@ -166,12 +166,12 @@ def test_a_short_run_does_not_save_an_expired_row_again(name):
     write_day(name, 0, model=model)
     run(JOB, "--save-weights=m.npz")
     age_fan("m.npz")
-    write_day(name, 0, model=model, tables={"expire_after": "24h"})
+    write_day(name, 1, model=model, tables={"expire_after": "24h"})
     leave_out_fan()
     train(LOAD)
     expected = dict(np.load("m.npz"))
-    write_day(name, 0, model=model, tables={"expire_after": "24h"})
-    assert "learns nothing" in (log := run(JOB, LOAD, SAVE)[1])
+    log = run(JOB, LOAD, SAVE)[1]
+    assert "learns nothing" in log
     assert f"1 of the {len(expected['weight_keys'])} saved rows" in log
     saved = np.load("cluster.npz")
     kept = expected["weight_keys"] != np.uint64(FAN)
