@@ -6,6 +6,7 @@
 #include <iterator>
 #include <limits>
 
+#include "absl/strings/match.h"
 #include "common/features/float_text.h"
 
 namespace paramo::scoring {
@@ -72,7 +73,9 @@ std::vector<std::string> OtherSpellings(const Element& element,
   }
   if (const auto* string = std::get_if<std::string>(&element)) {
     if (options.is_typed) return TypedSpellings(*string);
-    return {};
+    // pandas omits the time if all durations of a column are whole days.
+    if (!absl::EndsWith(text, " days 00:00:00")) return {};
+    return {std::string(text.substr(0, text.rfind(' ')))};
   }
   const auto* narrow = std::get_if<float>(&element);
   const auto* wide = std::get_if<double>(&element);
