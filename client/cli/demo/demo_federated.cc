@@ -173,7 +173,7 @@ absl::Status FederatedDemo::WriteJobFile(const std::string& data) {
   job_path_ = cluster_->dir() + "/job.yaml";
   std::ofstream file(job_path_);
   file << absl::StrFormat(
-      "version: 2\n"
+      "version: 3\n"
       "job: fashion\n"
       "strategy: federated\n"
       "data: {format: idx, dir: %s}\n"

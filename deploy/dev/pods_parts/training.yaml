@@ -4,7 +4,7 @@ server: {replicas: 2}
 snapshots: {claim: store}
 worker:
   job:
-    version: 2
+    version: 3
     job: clicks
     workers: 2
     epochs: 1000000
