@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <set>
-#include <utility>
 #include <vector>
 
 #include "absl/strings/match.h"
@@ -19,6 +18,7 @@
 #include "worker/step/dense_tensors.h"
 #include "worker/step/job_identity.h"
 #include "worker/step/stored/job_claim.h"
+#include "worker/step/stored/worker_manifest.h"
 
 namespace paramo {
 namespace {
@@ -101,7 +101,8 @@ std::string DropTablesCommand(Cluster& cluster, const JobFile& job) {
       absl::string_view name = table.spec.name;
       absl::ConsumeSuffix(&name, kWriteMarkSuffix);
       if (absl::ConsumePrefix(&name, job.table_prefix + ".") &&
-          IsBuiltIn(name) && (name != "model" || OwnsRecordStore(cluster, job))) {
+          IsBuiltIn(name) &&
+          (name != "model" || OwnsRecordStore(cluster, job))) {
         names.insert(table.spec.name);
       }
     }
@@ -242,15 +243,6 @@ absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job) {
     LogWarning("%s", warning);
   }
   return absl::OkStatus();
-}
-
-std::optional<model::Manifest> FetchWorkerManifest(Cluster& cluster,
-                                                   const std::string& prefix) {
-  const auto found = Records(cluster, prefix + ".model").Get({"manifest"});
-  if (!found.ok() || !found->contains("manifest")) return std::nullopt;
-  auto manifest = model::ParseManifest(found->at("manifest").value);
-  if (!manifest.ok() || manifest->worker_job.empty()) return std::nullopt;
-  return *std::move(manifest);
 }
 
 std::string StartOverCommands(Cluster& cluster, const JobFile& job) {

@@ -1,13 +1,11 @@
 // Checks that a job and the tables of its model belong together.
 #pragma once
 
-#include <optional>
 #include <string>
 #include <vector>
 
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
-#include "client/model/manifest.h"
 #include "paramo/cluster.h"
 #include "worker/step/workload.h"
 
@@ -33,11 +31,6 @@ void WarnOfNewTables(Cluster& cluster, const JobFile& job,
 // Logs the unacknowledged losses of the model's tables.
 // Errors: those of the cluster
 absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job);
-
-// Returns the manifest if paramo-worker has stored one and it can be read. Only
-// logistic and deepfm models have one, which ClusterModel::Publish writes.
-std::optional<model::Manifest> FetchWorkerManifest(Cluster& cluster,
-                                                   const std::string& prefix);
 
 // Returns the shell commands, in backquotes, that remove what exists of the job
 // and its model.

@@ -181,7 +181,7 @@ def test_a_restart_keeps_the_start(source, faults, start_worker, cluster, name):
         worker.terminate()
     finish(worker, status=1)
     if source == "no record":  # as if an earlier release had begun the job
-        Records(cluster, f"{name}.model").commit({"worker/start": None})
+        Records(cluster, f"{name}.model").commit({"worker/start_loss": None})
         before = None
 
     log = run(*flags, "--json=result.json")[1]

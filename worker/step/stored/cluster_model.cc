@@ -23,6 +23,7 @@
 #include "worker/step/stored/start_loss.h"
 #include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/table_rows.h"
+#include "worker/step/stored/worker_manifest.h"
 
 namespace paramo {
 namespace {
@@ -44,55 +45,6 @@ absl::StatusOr<Record> FetchRecord(const Records& records, const char* name) {
   auto found = records.Get({name});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   return std::move((*found)[name]);
-}
-
-ModelEntry EntryOf(const std::string& name, const TableSpec& spec,
-                   bool is_parameter) {
-  ModelEntry entry;
-  entry.name = name;
-  entry.kind = is_parameter ? "parameter" : "buffer";
-  entry.dtype = "float32";
-  entry.table = spec.name;
-  if (spec.shape.empty()) {
-    entry.placement = "table";
-    entry.shape.emplace() = {std::nullopt, spec.dim};
-  } else {
-    entry.placement = "servers";
-    entry.shape.emplace(spec.shape.begin(), spec.shape.end());
-  }
-  return entry;
-}
-
-absl::StatusOr<std::string> MakeManifest(Cluster& cluster, const JobFile& job) {
-  std::vector<std::string> names;
-  for (const SparseTable& table : job.feature_model.Tables()) {
-    names.push_back(table.name);
-  }
-  const size_t parameters = names.size();
-  names.insert(names.end(), {"schema", "checkpoint"});
-  model::Manifest manifest;
-  manifest.origin = job.table_prefix;
-  manifest.dense = "servers";
-  manifest.worker_job = job.job;
-  for (size_t i = 0; i < names.size(); ++i) {
-    const auto table = cluster.OpenTable(job.SpecOf(names[i], i).name);
-    if (i >= parameters && table.status().code() == Code::kNotFound) continue;
-    PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-    manifest.entries.push_back(
-        EntryOf(names[i], table->info().spec, /*is_parameter=*/i < parameters));
-  }
-  return model::FormatManifest(manifest);
-}
-
-absl::Status CheckIsWorkerManifest(const JobFile& job, const Record& record) {
-  const auto manifest = model::ParseManifest(record.value);
-  if (!manifest.ok()) {
-    return Annotate(manifest.status(), "model " + job.table_prefix);
-  }
-  if (!manifest->worker_job.empty()) return absl::OkStatus();
-  return absl::FailedPreconditionError(
-      absl::StrCat("model ", job.table_prefix,
-                   " belongs to another program; set another tables.prefix"));
 }
 
 // Gives the tags the uses of a job whose final history is stored.
@@ -213,7 +165,8 @@ absl::Status ClusterModel::CheckMayReplaceOrContinue(const JobFile& job) const {
   const auto found = records_.Get({"manifest", kReplaceableRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   if (found->contains("manifest")) {
-    PARAMO_RETURN_IF_ERROR(CheckIsWorkerManifest(job, found->at("manifest")));
+    PARAMO_RETURN_IF_ERROR(
+        CheckIsWorkerManifest(job, found->at("manifest").value));
   }
   if (from_file_ && has_rows_ && !found->contains(kReplaceableRecord)) {
     return AddAdvice(
@@ -309,7 +262,8 @@ absl::Status ClusterModel::Publish(const Workload& work) const {
     PARAMO_RETURN_IF_ERROR(
         DropIfPresent(*cluster_, job.table_prefix + ".schema"));
   }
-  PARAMO_ASSIGN_OR_RETURN(const auto manifest, MakeManifest(*cluster_, job));
+  PARAMO_ASSIGN_OR_RETURN(const auto manifest,
+                          MakeWorkerManifest(*cluster_, job));
   PARAMO_ASSIGN_OR_RETURN(const Record stored,
                           FetchRecord(records_, "manifest"));
   const std::string run = model::FormatRun(RunPhase::kUnfinished);

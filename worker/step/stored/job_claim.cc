@@ -15,8 +15,8 @@
 #include "paramo/job.h"
 #include "paramo/records.h"
 #include "worker/step/client_status.h"
-#include "worker/step/job_tables.h"
 #include "worker/step/stored/survey_table.h"
+#include "worker/step/stored/worker_manifest.h"
 
 namespace paramo {
 namespace {

@@ -10,8 +10,8 @@
 #include "common/model/schema_rows.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
-#include "worker/step/job_tables.h"
 #include "worker/step/stored/table_rows.h"
+#include "worker/step/stored/worker_manifest.h"
 
 namespace paramo {
 namespace {

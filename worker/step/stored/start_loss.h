@@ -1,5 +1,5 @@
 // The held-out loss of the model that a job starts from. One worker measures
-// it, and the record "worker/start" keeps it for the worker that ends the job.
+// it, and the record "worker/start_loss" keeps it for the worker that ends the job.
 //
 //   first worker | claim the record | evaluate | store the loss | train
 //   others       |    wait while that worker is a live member   | train
@@ -19,7 +19,7 @@
 namespace paramo {
 
 // In PREFIX.model. It is deleted before a new job is created.
-inline constexpr char kStartLossRecord[] = "worker/start";
+inline constexpr char kStartLossRecord[] = "worker/start_loss";
 
 // Returns the job's starting loss. Every member calls this before its first
 // barrier, once the tables hold the starting model. If no worker has stored a
