@@ -7,6 +7,7 @@
 
 #include "common/scoring/limits.h"
 #include "common/scoring/request_examples.h"
+#include "common/scoring/request_timeout.h"
 #include "common/scoring/value_counts.h"
 #include "tests/fuzz/fuzz_input.h"
 
@@ -49,6 +50,8 @@ void CheckInferRequest(std::string body) {
     json_length = std::to_string(end);
     body.erase(end, 1);
   }
+  const auto timeout = FindRequestTimeout(body);
+  PARAMO_CHECK(!timeout.has_value() || *timeout > absl::ZeroDuration());
   const auto request = ParseInferRequest(body, json_length);
   if (absl::IsInvalidArgument(request.status())) return;
   PARAMO_CHECK(request.ok());
