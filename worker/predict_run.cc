@@ -14,6 +14,7 @@
 #include "client/loading/local_version.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/model/joined_rows.h"
 #include "common/model/scorer.h"
 #include "common/text/unicode.h"
 #include "worker/data/files/example_files.h"
@@ -341,9 +342,13 @@ absl::Status PredictFromCluster(const WorkerOptions& options) {
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckPublished(*cluster, job));
   ClusterTables tables;
   const absl::Status opened =
-      tables.Open(*cluster, job, schema->model.Tables());
+      tables.Open(*cluster, job, schema->model.StoredTables());
   if (!opened.ok()) return Annotate(opened, "--predict needs a trained model");
-  return PrintScores(options, *schema, tables.rows());
+  const FeatureModelOptions& model = schema->model;
+  return PrintScores(options, *schema,
+                     model.is_joined
+                         ? SplitTrainedRows(tables.rows(), model.Tables())
+                         : tables.rows());
 }
 
 }  // namespace

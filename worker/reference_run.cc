@@ -12,6 +12,7 @@
 #include "common/model/unseen_values.h"
 #include "worker/reference/reference.h"
 #include "worker/step/stored/continuation.h"
+#include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/weights_file.h"
 #include "worker/step/workload.h"
@@ -78,6 +79,8 @@ absl::StatusOr<Workload> OpenFromStart(const WorkerOptions& options,
   } else if (job.continues()) {
     PARAMO_RETURN_IF_ERROR(AdoptModel(nullptr, job));
   }
+  ModelState* saved = options.load_file.empty() ? nullptr : &start;
+  PARAMO_RETURN_IF_ERROR(ChooseLayout(std::nullopt, saved, job));
   PARAMO_ASSIGN_OR_RETURN(Workload work,
                           OpenWorkload(std::move(job), options.device));
   if (start.schema)
@@ -110,6 +113,7 @@ absl::Status SaveClassifier(const std::string& file, const Workload& work,
     state.tables[t].values = std::move(result.weights[t]);
     std::ranges::replace(state.tables[t].last_uses, uint64_t{0}, now);
   }
+  SplitModelState(work.job.feature_model, state);
   // The history needs only rows of one value, which start at zero.
   const auto fetch = [&](size_t t, const std::vector<uint64_t>& keys) {
     const TableState& rows = state.tables[t];
@@ -128,7 +132,7 @@ absl::Status SaveClassifier(const std::string& file, const Workload& work,
   if (!work.job.example_format.earlier || work.split != SplitRule::kOrder) {
     state.schema = SchemaOf(work, result.held_out.unseen);
   }
-  return SaveModelState(file, work.sparse->tables(), work.job.rule,
+  return SaveModelState(file, work.job.feature_model.Tables(), work.job.rule,
                         std::move(state));
 }
 

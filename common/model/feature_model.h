@@ -47,6 +47,7 @@ struct FeatureModelOptions {
   size_t dim = 0;     // of an embedding; 0 for a kind without embeddings
   size_t fields = 1;  // FeatureBatch::fields are below this
   std::vector<size_t> hidden;  // widths of the MLP's ReLU layers
+  bool is_joined = false;      // see common/model/joined_rows.h
 
   // The MLP's widths from input to output.
   std::vector<size_t> Layers() const;
@@ -55,6 +56,8 @@ struct FeatureModelOptions {
   // `weight` and `embedding` have a row per feature key, and their `keys` are
   // left empty. All others are dense.
   std::vector<SparseTable> Tables() const { return kind->tables(*this); }
+  // The tables that hold those values in a cluster and in a published version.
+  std::vector<SparseTable> StoredTables() const;
 };
 
 // Indices into FeatureModelOptions::Tables().

@@ -6,6 +6,7 @@
 
 #include "common/model/dense_layers.h"
 #include "common/model/feature_model.h"
+#include "common/model/joined_rows.h"
 
 namespace paramo {
 namespace {
@@ -67,6 +68,10 @@ constinit const ModelKind kDeepFm = {.name = "deepfm",
                                      .has_embeddings = true,
                                      .has_layers = true,
                                      .tables = DeepFmTables};
+
+std::vector<SparseTable> FeatureModelOptions::StoredTables() const {
+  return is_joined ? JoinTables(Tables()) : Tables();
+}
 
 const ModelKind* FindModelKind(absl::string_view name) {
   for (const ModelKind* kind : kModelKinds) {

@@ -70,6 +70,7 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("split.id", format.split_id, kOptional);
   visit("split.added_columns", format.added_columns, kOptional);
   visit("optimizer.rule", schema.rule, kOptional);
+  visit("model.joined", schema.model.is_joined, kOptional);
   visit("job_version", schema.job_version, kOptional);
   visit("profiles", schema.statistics.columns, kOptional);
 }
@@ -212,6 +213,9 @@ const char* FindInvalidEntry(const ModelSchema& schema) {
                                         : schema.model.dim != 0) {
     return "model.dim";
   }
+  if (schema.model.is_joined && !schema.model.kind->has_embeddings) {
+    return "model.joined";
+  }
   if (schema.model.hidden.size() > FeatureModelOptions::kHiddenLayersMax ||
       !std::ranges::all_of(schema.model.hidden, in_range)) {
     return "model.hidden";
@@ -261,6 +265,7 @@ std::string EncodeSchema(const ModelSchema& schema) {
   });
   // Workers of mixed releases write a job's schema at once, so they must agree.
   if (schema.job_version == 1) json.erase("job_version");
+  if (!schema.model.is_joined) json.erase("model.joined");
   if (schema.statistics.columns.empty()) json.erase("profiles");
   return Dump(json, /*ascii=*/true);
 }

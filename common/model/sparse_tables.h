@@ -4,6 +4,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -20,6 +21,8 @@ struct SparseTable {
   float uniform = 0;           // rows start uniform in [-uniform, uniform)
   std::vector<uint64_t> keys;  // of all rows; empty if the data decides
   bool dense = false;          // every step uses all rows, keys 0, 1, ...
+  // Selects the seed of the initial values in place of the table's own index.
+  std::optional<size_t> seed_index = std::nullopt;
 };
 
 // What a batch needs of each table, in the order of the model's tables.
@@ -31,6 +34,8 @@ struct SparseStep {
   std::vector<Part> parts;
   // The model's own: which of the rows above each term of the loss uses.
   std::vector<uint32_t> terms;
+  // A model that wraps another model keeps that model's step here.
+  std::vector<SparseStep> wrapped = {};
 };
 
 // One buffer per table: the rows of a step [rows, dim] in its order, or all

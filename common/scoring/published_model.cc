@@ -8,6 +8,7 @@
 
 #include "common/base/status.h"
 #include "common/model/compute.h"
+#include "common/model/joined_rows.h"
 #include "common/model/schema_rows.h"
 #include "common/model/scorer.h"
 #include "common/scoring/pooled_inputs.h"
@@ -77,6 +78,23 @@ RowLookup CountKeys(const RowLookup& lookup, ScoredRequest& result) {
   };
 }
 
+// Returns a lookup of SparseEntries(`model`) in either layout.
+RowLookup SplitLookup(RowLookup lookup, const FeatureModelOptions& model) {
+  if (!model.is_joined) return lookup;
+  return [stored = std::move(lookup), dim = model.dim](
+             const auto& /*entries*/,
+             const auto& keys) -> absl::StatusOr<std::vector<FoundRows>> {
+    PARAMO_ASSIGN_OR_RETURN(const auto joined, stored({kJoinedTable}, keys));
+    const std::string& found = joined[0].found;
+    std::vector<FoundRows> rows = {{{}, found}, {{}, found}};
+    SplitRows(joined[0].values, dim, rows[0].values, rows[1].values);
+    for (size_t k = 0; k < keys.size(); ++k) {
+      if (found[k] == 0) rows[0].values[k] = 0;
+    }
+    return rows;
+  };
+}
+
 // Fetches a batch's weights and embeddings with one lookup. Relies on the order
 // of ExampleScorer, which asks for the weights first.
 class BatchRows {
@@ -128,16 +146,20 @@ absl::StatusOr<PublishedModel> PublishedModel::Load(const RowLookup& lookup) {
   PublishedModel model(*std::move(schema));
   for (const SparseTable& table : model.schema_.model.Tables()) {
     std::vector<float>& values = model.dense_.emplace_back();
-    if (table.dense) {
-      PARAMO_ASSIGN_OR_RETURN(values, ReadDense(lookup, table));
-    } else {
-      PARAMO_RETURN_IF_ERROR(CheckRowSize(lookup, table));
-    }
+    if (!table.dense) continue;
+    PARAMO_ASSIGN_OR_RETURN(values, ReadDense(lookup, table));
+  }
+  for (const SparseTable& table : model.schema_.model.StoredTables()) {
+    if (!table.dense) PARAMO_RETURN_IF_ERROR(CheckRowSize(lookup, table));
   }
   return model;
 }
 
 TrainedRows PublishedModel::MakeRows(RowLookup lookup) const {
+  return MakeSplitRows(SplitLookup(std::move(lookup), schema_.model));
+}
+
+TrainedRows PublishedModel::MakeSplitRows(RowLookup lookup) const {
   // Shared by the two functions of the result.
   const auto batch =
       std::make_shared<BatchRows>(std::move(lookup), schema_.model);
@@ -150,7 +172,7 @@ absl::StatusOr<ScoredRequest> PublishedModel::Score(
     const RequestExamples& examples, const RowLookup& lookup) const {
   const FeatureModelOptions& options = schema_.model;
   ScoredRequest result;
-  const RowLookup counted = CountKeys(lookup, result);
+  const RowLookup counted = SplitLookup(CountKeys(lookup, result), options);
   SparseFeatures shared;
   scaler_.AppendScaled(examples.shared, shared);
   PARAMO_ASSIGN_OR_RETURN(
@@ -159,7 +181,7 @@ absl::StatusOr<ScoredRequest> PublishedModel::Score(
   const auto model = MakeFeatureModel(options, Threads(), /*compute=*/nullptr);
   ExampleScorer scorer(
       *model,
-      MakeRows(std::bind_front(&PooledInputs::LookUp, &pooled, counted)),
+      MakeSplitRows(std::bind_front(&PooledInputs::LookUp, &pooled, counted)),
       schema_.format, schema_.statistics.label);
   for (absl::Span<const ExampleFeatures> rest = examples.own; !rest.empty();) {
     Batch batch;

@@ -46,6 +46,9 @@ class PublishedModel {
  private:
   explicit PublishedModel(ModelSchema schema);
 
+  // `lookup` returns the weights and the embeddings as separate entries.
+  TrainedRows MakeSplitRows(RowLookup lookup) const;
+
   ModelSchema schema_;
   FeatureScaler scaler_;
   ValueCounter counter_;

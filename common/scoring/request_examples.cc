@@ -135,7 +135,7 @@ absl::StatusOr<RequestExamples> ReadRequestExamples(const InferRequest& request,
   auto examples = ReadCells(inputs, count, schema, rows);
   if (!examples.ok() || !rows.has_questions()) return examples;
   PARAMO_RETURN_IF_ERROR(
-      rows.Fetch(lookup, schema.model.Tables()[kWeightTable].name));
+      rows.Fetch(lookup, schema.model.StoredTables()[kWeightTable].name));
   return ReadCells(inputs, count, schema, rows);
 }
 

@@ -68,6 +68,15 @@ def test_training_matches_the_cpu_reference(cuda, local, model, extra):
     np.testing.assert_allclose(actual, expected, atol=training.DIFFERENCE_MAX)
 
 
+def test_one_row_for_each_key_matches_the_cpu_reference(cuda, local):
+    write_job("deepfm", workers=2, extra="strategy: hybrid")
+    job = Path("job.yaml")
+    job.write_text(job.read_text().replace("version: 1", "version: 3"))
+    actual = train(["auto", all_gpus(cuda)], "--address", local.address)
+    expected = train(["cpu"], "--reference")
+    np.testing.assert_allclose(actual, expected, atol=training.DIFFERENCE_MAX)
+
+
 def test_a_missing_gpu_is_named(cuda):
     write_job("mlp")
     done = run("cuda:99", "--reference")

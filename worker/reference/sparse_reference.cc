@@ -23,8 +23,8 @@ class SparseReference final : public ReferenceModel {
     const std::vector<SparseTable>& tables = model.tables();
     start.resize(tables.size());
     for (size_t t = 0; t < tables.size(); ++t) {
-      tables_.emplace_back(job, tables[t], job.TensorSeed(t),
-                           std::exchange(start[t], {}));
+      const uint64_t seed = job.TensorSeed(tables[t].seed_index.value_or(t));
+      tables_.emplace_back(job, tables[t], seed, std::exchange(start[t], {}));
     }
     gradients_.resize(tables.size());
   }

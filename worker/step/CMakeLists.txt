@@ -8,7 +8,7 @@ paramo_library(worker/step
     stored/residual_store.cc stored/saved_tables.cc stored/schema_table.cc
     stored/staged_weights.cc stored/start_loss.cc stored/survey_table.cc stored/table_rows.cc
     stored/weights_file.cc stored/job_claim.cc stored/key_history.cc pulled_uses.cc
-    stored/worker_manifest.cc
+    stored/row_layout.cc stored/worker_manifest.cc
   ALONE stored/staged_weights.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_job

@@ -44,7 +44,7 @@ void KeepRowLimits(const Table& table, TableSpec& spec) {
 
 TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
                       size_t index) {
-  TableSpec spec = job.SpecOf(table.name, index);
+  TableSpec spec = job.SpecOf(table.name, table.seed_index.value_or(index));
   spec.dim = static_cast<uint32_t>(table.dim);
   if (table.dense && job.kind().has_layers) {
     spec.shape = {table.keys.size(), table.dim};

@@ -132,7 +132,7 @@ absl::Status EarlyStopping::RestoreBest(StepWork& model) {
     if (model.held_out_loss() < row_[kBestLoss]) return absl::OkStatus();
   }
   LogInfo("keeping the model of epoch %.0f", best);
-  for (const SparseTable& table : job_->feature_model.Tables()) {
+  for (const SparseTable& table : job_->feature_model.StoredTables()) {
     const auto restore = table.dense ? CopyTableRows : RevertTableRows;
     PARAMO_RETURN_IF_ERROR(restore(*cluster_, CopyName(copy, table),
                                    job_->SpecOf(table.name, 0).name));
@@ -142,7 +142,7 @@ absl::Status EarlyStopping::RestoreBest(StepWork& model) {
 
 absl::Status EarlyStopping::DropCopies() const {
   PARAMO_RETURN_IF_ERROR(FromClient(table_.Delete(kCopiesKey).status()));
-  for (const SparseTable& table : job_->feature_model.Tables()) {
+  for (const SparseTable& table : job_->feature_model.StoredTables()) {
     for (const size_t copy : {0, 1}) {
       PARAMO_RETURN_IF_ERROR(DropIfPresent(*cluster_, CopyName(copy, table)));
     }
@@ -154,7 +154,7 @@ absl::StatusOr<size_t> EarlyStopping::WriteSpareCopy() const {
   std::vector<float> copies(kColumns);
   PARAMO_RETURN_IF_ERROR(FromClient(table_.Pull(kCopiesKey, copies)));
   const size_t copy = copies[0] == row_[kBestEpoch] ? 1 : 0;
-  for (const SparseTable& table : job_->feature_model.Tables()) {
+  for (const SparseTable& table : job_->feature_model.StoredTables()) {
     PARAMO_RETURN_IF_ERROR(CopyTableRows(
         *cluster_, job_->SpecOf(table.name, 0).name, CopyName(copy, table)));
   }

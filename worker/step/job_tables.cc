@@ -10,6 +10,7 @@
 #include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/model/joined_rows.h"
 #include "common/routing/write_mark.h"
 #include "paramo/job.h"
 #include "paramo/records.h"
@@ -33,7 +34,7 @@ std::vector<TableSpec> ModelSpecs(const Workload& work) {
     return specs;
   }
   for (const SparseTable& table : work.job.classifier()
-                                      ? work.job.feature_model.Tables()
+                                      ? work.job.feature_model.StoredTables()
                                       : work.sparse->tables()) {
     specs.push_back(TableSpecOf(work.job, table, specs.size()));
   }
@@ -44,7 +45,7 @@ std::vector<TableSpec> ModelSpecs(const Workload& work) {
 bool IsBuiltIn(absl::string_view name) {
   constexpr absl::string_view kNames[] = {
       "weight",   "bias",       "embedding", "source", "target", "schema",
-      "stopping", "checkpoint", "residuals", "model",  "uses"};
+      "stopping", "checkpoint", "residuals", "model",  "uses",   kJoinedTable};
   if (!absl::ConsumePrefix(&name, "best0."))
     absl::ConsumePrefix(&name, "best1.");
   return std::ranges::count(kNames, name) > 0 ||

@@ -11,6 +11,7 @@
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/job_claim.h"
+#include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/table_rows.h"
 #include "worker/step/stored/weights_file.h"
@@ -230,11 +231,12 @@ class SparseWork final : public StepWork {
           FetchTableRows(*cluster_, job_.SpecOf(table.name, t).name, table.keys,
                          table.dense));
     }
+    SplitModelState(job_.feature_model, state);
     PARAMO_ASSIGN_OR_RETURN(
         state.history,
         FetchFinalHistory(*cluster_, job_, state.tables[kWeightTable]));
-    PARAMO_RETURN_IF_ERROR(
-        SaveModelState(file, model_.tables(), job_.rule, std::move(state)));
+    PARAMO_RETURN_IF_ERROR(SaveModelState(file, job_.feature_model.Tables(),
+                                          job_.rule, std::move(state)));
     return MarkModelSaved(*cluster_, job_);
   }
 

@@ -11,6 +11,7 @@
 #include "worker/data/shares/partition.h"
 #include "worker/model/classifier.h"
 #include "worker/model/device/device_models.h"
+#include "worker/model/joined_model.h"
 #include "worker/model/penalty.h"
 
 namespace paramo {
@@ -80,6 +81,9 @@ absl::Status AddClassifier(LabelledData data, Workload& work) {
           ? MakeDeviceFeatureModel(job.feature_model, *work.devices)
           : MakeFeatureModel(job.feature_model, job.threads),
       ClassifierDataOf(work));
+  if (job.feature_model.is_joined) {
+    work.sparse = MakeJoinedModel(std::move(work.sparse));
+  }
   if (job.example_format.regression) work.metric_name = "held_out_rmse";
   // Sites would standardize a regression's label differently.
   if (job.strategy == Strategy::kFederated) work.scaler->Keep({});

@@ -39,15 +39,17 @@ absl::Status NoSuchRow(uint64_t key) {
 }
 
 // Merges `rows` into `nearest`, the `k` best neighbours so far of the row that
-// has `key` and the values `centre`.
-void MergeNearest(const TableRows& rows, uint64_t key, const float* centre,
-                  size_t k, std::vector<Neighbour>& nearest) {
-  const double length = std::sqrt(Dot(centre, centre, rows.dim));
+// has `key` and begins with the values `centre`.
+void MergeNearest(const TableRows& rows, uint64_t key,
+                  absl::Span<const float> centre, size_t k,
+                  std::vector<Neighbour>& nearest) {
+  const size_t dim = centre.size();
+  const double length = std::sqrt(Dot(centre.data(), centre.data(), dim));
   for (size_t i = 0; i < rows.keys.size(); ++i) {
     const float* row = &rows.values[i * rows.dim];
-    const double lengths = length * std::sqrt(Dot(row, row, rows.dim));
+    const double lengths = length * std::sqrt(Dot(row, row, dim));
     if (rows.keys[i] == key || !(lengths > 0)) continue;
-    nearest.push_back({rows.keys[i], Dot(centre, row, rows.dim) / lengths});
+    nearest.push_back({rows.keys[i], Dot(centre.data(), row, dim) / lengths});
   }
   k = std::min(k, nearest.size());
   std::partial_sort(nearest.begin(), nearest.begin() + static_cast<long>(k),
@@ -68,7 +70,9 @@ absl::StatusOr<std::vector<Neighbour>> PullAndRank(
         keys.subspan(0, std::max<size_t>(1, kPullFloats / table.dim()));
     PARAMO_ASSIGN_OR_RETURN(const TableRows rows,
                             PullRows(table, {batch.begin(), batch.end()}));
-    MergeNearest(rows, query.key, centre.data(), query.k, nearest);
+    MergeNearest(rows, query.key,
+                 {centre.data(), centre.size() - query.ignored_values}, query.k,
+                 nearest);
     keys.remove_prefix(batch.size());
   }
   return nearest;
@@ -121,14 +125,17 @@ absl::StatusOr<std::vector<Neighbour>> Nearest(const TableRows& rows,
   if (found == rows.keys.end() || *found != key) return NoSuchRow(key);
   const auto self = static_cast<size_t>(found - rows.keys.begin());
   std::vector<Neighbour> nearest;
-  MergeNearest(rows, key, &rows.values[self * rows.dim], k, nearest);
+  MergeNearest(rows, key, {&rows.values[self * rows.dim], rows.dim}, k,
+               nearest);
   return nearest;
 }
 
 absl::StatusOr<std::vector<Neighbour>> FindNeighbours(
     Cluster& cluster, const Table& table, const NeighbourQuery& query) {
-  auto found = SearchOnServers(table, query);
-  if (!absl::IsFailedPrecondition(found.status())) return found;
+  if (query.ignored_values == 0) {
+    auto found = SearchOnServers(table, query);
+    if (!absl::IsFailedPrecondition(found.status())) return found;
+  }
   PARAMO_ASSIGN_OR_RETURN(auto keys, ListKeys(cluster, table, query.timeout));
   if (!std::ranges::binary_search(keys, query.key)) return NoSuchRow(query.key);
   if (query.allow) {

@@ -32,6 +32,9 @@ struct NeighbourQuery {
   // If set, only these keys are candidates. They ascend.
   std::optional<std::vector<uint64_t>> allow = std::nullopt;
   absl::Duration timeout;  // see ListKeys
+  // The values at the end of each row that do not count. Only a query without
+  // such values lets the servers search.
+  size_t ignored_values = 0;
 };
 
 // Returns what Nearest would return for all rows of `table`.

@@ -1,5 +1,6 @@
 // `paramo table erase TABLE --key KEY`: deletes rows, and removes them from the
 // servers' files. See docs/serve/erasing.md.
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <cstdio>
@@ -71,14 +72,17 @@ absl::Status CheckStillErased(const Table& table,
       "data and repeat this command"));
 }
 
+// The tables of paramo-worker's models that have a row for each feature key.
+constexpr const char* kKeyTableSuffixes[] = {".weight", ".embedding",
+                                             ".key_rows"};
+
 // Returns the tables in which an unfinished job of paramo-worker keeps values
 // of the rows of `table` (docs/formats/model.md).
 std::vector<std::string> FindWorkerJobTables(Cluster& cluster,
                                              const std::string& table) {
   std::vector<std::string> names;
-  if (!table.ends_with(".weight") && !table.ends_with(".embedding")) {
-    return names;
-  }
+  const auto matches = [&](const char* end) { return table.ends_with(end); };
+  if (std::ranges::none_of(kKeyTableSuffixes, matches)) return names;
   const std::string prefix = table.substr(0, table.rfind('.'));
   const std::string suffix = table.substr(prefix.size());
   names = {prefix + ".uses", absl::StrCat(prefix, ".best0", suffix),
@@ -95,7 +99,7 @@ std::string AdviseOnBuiltInModel(Cluster& cluster, const Erasure& erasure,
                                  size_t found) {
   const std::string prefix = erasure.table.substr(0, erasure.table.rfind('.'));
   if (!cluster.OpenTable(prefix + ".schema").ok()) return "";
-  for (const char* suffix : {".weight", ".embedding"}) {
+  for (const char* suffix : kKeyTableSuffixes) {
     const auto other = cluster.OpenTable(prefix + suffix);
     if (!other.ok()) continue;
     const auto stored = FindStoredKeys(*other, erasure.keys);

@@ -45,6 +45,10 @@ absl::StatusOr<Records> Answer(const Question& question,
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTo(flags));
   PARAMO_ASSIGN_OR_RETURN(const Table table,
                           OpenSparseTable(*cluster, question.table));
+  // A row of deepfm's joined table is an embedding, followed by a weight.
+  if (question.table.ends_with(".key_rows") && table.dim() > 1) {
+    query.ignored_values = 1;
+  }
   PARAMO_ASSIGN_OR_RETURN(const std::vector<Neighbour> nearest,
                           FindNeighbours(*cluster, table, query));
   Records records({"key", "name", "cosine"});

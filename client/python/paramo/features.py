@@ -14,8 +14,9 @@ def feature_key(column: str, value: Any = _NUMERIC, *, version: int = 2,
                 typed: bool = False) -> int:
     """Returns the key of a feature in the models `logistic` and `deepfm`.
 
-    It names a row of the tables PREFIX.weight and PREFIX.embedding. Every value
-    has a key, whether or not the model has seen it.
+    It names a row of the table PREFIX.key_rows, or of PREFIX.weight and
+    PREFIX.embedding. Every value has a key, whether or not the model has seen
+    it.
 
     >>> feature_key("movie", 1210) == feature_key("movie", "1210.0")
     True

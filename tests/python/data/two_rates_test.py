@@ -78,6 +78,8 @@ def count_reduced(model):
 )
 def test_only_the_rates_of_rare_rows_change(address, name, optimizer, keys):
     keys = keys | {"model": {"kind": "deepfm", "l2": 0.01}}
+    # A bound on the norm keeps two tables, whose weights start at zero.
+    optimizer = {"clipping": {"norm": 1000}} | optimizer
     write(f"{name}-old", optimizer, version=2, **keys)
     old, _ = train_together(address)
     write(name, optimizer, **keys)
@@ -96,6 +98,17 @@ def test_only_the_rates_of_rare_rows_change(address, name, optimizer, keys):
         assert same[users].mean() > 0.8
     further = abs(new["embedding_values"] - old["embedding_values"])[users]
     assert np.median(further) == pytest.approx(RATE * (1 - REDUCED), rel=0.02)
+
+
+def test_a_row_with_embedding_and_weight_has_two_rates(address, name):
+    deepfm = {"kind": "deepfm"}
+    write(f"{name}-start", {"lr": 1e-30}, model=deepfm)
+    train()
+    start = np.load("m.npz")["weight_values"]
+    write(name, model=deepfm)
+    model, _ = train_together(address)
+    model["weight_values"] = model["weight_values"] - start
+    assert FIRST_USERS <= count_reduced(model) <= WORKERS * FIRST_USERS
 
 
 def test_admission_counts_each_push_once(address, name):

@@ -69,6 +69,7 @@ def model(cluster: Any, address: str, name: str, tmp_path: Path) -> Model:
             "model": DEEPFM | {"l2": 1},
             "tables": {"admit_after": 11},
         },
+        {"version": 3, "tables": {"admit_after": 11}},  # one row for each key
         {"model": {"kind": "logistic", "task": "regression"}},
         {"strategy": "hybrid", "tables": {"storage": "bf16"}},
         # Many trained keys then have the weight zero.
@@ -88,8 +89,9 @@ def test_every_way_to_score_gives_the_same_digits(
         assert printed(group.infer(text_request(many))) == wanted * 1600
 
 
-def test_int8_rows_leave_the_schema_intact(model: Model) -> None:
-    wanted = [float(x) for x in model.release()]
+@pytest.mark.parametrize("version", [1, 3])
+def test_int8_rows_leave_the_schema_intact(model: Model, version: int) -> None:
+    wanted = [float(x) for x in model.release(version=version)]
     with model.serve(flags=["--row-format=int8"]) as group:
         got = [float(x) for x in printed(group.infer(REQUEST))]
     assert got != wanted and got == pytest.approx(wanted, abs=0.01)

@@ -19,6 +19,7 @@
 #include "worker/step/job_tables.h"
 #include "worker/step/stored/continuation.h"
 #include "worker/step/stored/key_history.h"
+#include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/start_loss.h"
 #include "worker/step/stored/survey_table.h"
@@ -152,6 +153,10 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
     PARAMO_RETURN_IF_ERROR(
         model.AdoptStored(job, std::move((*histories)[newest].value)));
   }
+  PARAMO_ASSIGN_OR_RETURN(const auto layout, FindStoredLayout(cluster, job));
+  ModelState* saved = model.from_file_ ? &*model.trained_ : nullptr;
+  PARAMO_RETURN_IF_ERROR(
+      model.AddAdvice(ChooseLayout(layout, saved, job), job));
   ForgetListedKeys(job.example_format);
   if (unfinished == UnfinishedJob::kSplitByOrder) {
     job.example_format.split = SplitRule::kOrder;
@@ -281,7 +286,7 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
   PARAMO_ASSIGN_OR_RETURN(const Record loaded,
                           FetchRecord(records_, kLoadedRecord));
   std::vector<std::string> tables, marks;
-  for (const SparseTable& table : job.feature_model.Tables()) {
+  for (const SparseTable& table : job.feature_model.StoredTables()) {
     tables.push_back(job.SpecOf(table.name, tables.size()).name);
     marks.push_back(WriteMarkName(tables.back()));
   }

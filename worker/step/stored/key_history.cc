@@ -6,6 +6,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/table_rows.h"
 
 namespace paramo {
@@ -79,9 +80,9 @@ absl::Status DropUsesTable(Cluster& cluster, const JobFile& job) {
 
 absl::StatusOr<KeyHistory> KeyHistory::Open(Cluster& cluster,
                                             const JobFile& job) {
-  Result<Table> weights = cluster.OpenTable(job.table_prefix + ".weight");
-  PARAMO_RETURN_IF_ERROR(FromClient(weights.status()));
-  return KeyHistory(cluster, *std::move(weights), UsesTableName(job));
+  PARAMO_ASSIGN_OR_RETURN(Table weights,
+                          OpenWeightTable(cluster, job.table_prefix));
+  return KeyHistory(cluster, std::move(weights), UsesTableName(job));
 }
 
 absl::Status KeyHistory::Store(
@@ -190,7 +191,7 @@ absl::Status KeyHistory::FreezeKeys(const Start& start, const Table& uses,
   std::vector<float> weights(keys.size());
   if (start.work.files.mode == RunFiles::Mode::kIncrement) {
     PARAMO_RETURN_IF_ERROR(FromClient(PullTags(keys, earlier)));
-    PARAMO_RETURN_IF_ERROR(FromClient(weights_.Pull(keys, weights)));
+    PARAMO_RETURN_IF_ERROR(FromClient(PullWeights(keys, weights)));
   }
   std::vector<float> rows;
   for (size_t k = 0; k < keys.size(); ++k) {
@@ -242,6 +243,23 @@ Status KeyHistory::CommitKeys(const Table& uses, const RowBatch& batch) const {
   if (status.ok()) status = Push(PushPart(weights_, batch.keys, tags).AsTags());
   FaultPoint("worker.history.committed");
   return status;
+}
+
+Status KeyHistory::PullWeights(std::span<const uint64_t> keys,
+                               std::span<float> weights) const {
+  constexpr size_t kCallFloats = size_t{1} << 20;
+  const size_t dim = weights_.dim();
+  std::vector<float> rows;
+  for (size_t at = 0, count = 0; at < keys.size(); at += count) {
+    count = std::min(kCallFloats / dim, keys.size() - at);
+    rows.resize(count * dim);
+    Status pulled = weights_.Pull(keys.subspan(at, count), rows);
+    if (!pulled.ok()) return pulled;
+    for (size_t k = 0; k < count; ++k) {
+      weights[at + k] = rows[(k + 1) * dim - 1];
+    }
+  }
+  return {};
 }
 
 Status KeyHistory::PullTags(std::span<const uint64_t> keys,

@@ -1,7 +1,7 @@
 // The history of each key for model.l2, on the servers
-// (docs/adr/0030-daily-runs.md). The tag of a key's row in PREFIX.weight holds
-// its uses by finished runs. While a job runs, PREFIX.uses holds the KeyUses of
-// the keys in the job's data.
+// (docs/adr/0030-daily-runs.md). The tag of the row with a key's weight holds
+// the key's uses by finished runs. While a job runs, PREFIX.uses holds the
+// KeyUses of the keys in the job's data.
 #pragma once
 
 #include <cstdint>
@@ -71,6 +71,8 @@ class KeyHistory {
                           std::span<const KeyCount> counts) const;
   Status CommitKeys(const Table& uses, const RowBatch& batch) const;
 
+  Status PullWeights(std::span<const uint64_t> keys,
+                     std::span<float> weights) const;
   Status PullTags(std::span<const uint64_t> keys, std::span<float> tags) const;
   Status Push(const PushPart& part) const;
 

@@ -10,6 +10,7 @@
 #include "common/model/schema_rows.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/table_rows.h"
 #include "worker/step/stored/worker_manifest.h"
 
@@ -89,9 +90,9 @@ bool ManifestListsSchema(Cluster& cluster, const std::string& prefix) {
 }  // namespace
 
 absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job) {
-  PARAMO_ASSIGN_OR_RETURN(const auto weights,
-                          FindTable(cluster, job.table_prefix + ".weight"));
-  if (!weights.has_value()) return false;
+  const auto weights = OpenWeightTable(cluster, job.table_prefix);
+  if (absl::IsNotFound(weights.status())) return false;
+  PARAMO_RETURN_IF_ERROR(weights.status());
   RowBatch batch;
   const Result<bool> found = weights->Scan({.batch_rows = 1}).Next(batch);
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));

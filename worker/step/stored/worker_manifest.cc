@@ -34,7 +34,7 @@ ModelEntry EntryOf(const std::string& name, const TableSpec& spec,
 absl::StatusOr<std::string> MakeWorkerManifest(Cluster& cluster,
                                                const JobFile& job) {
   std::vector<std::string> names;
-  for (const SparseTable& table : job.feature_model.Tables()) {
+  for (const SparseTable& table : job.feature_model.StoredTables()) {
     names.push_back(table.name);
   }
   const size_t parameters = names.size();
