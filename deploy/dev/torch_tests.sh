@@ -31,6 +31,7 @@ prepare_torch_programs() {
 run_torch_tests() {
   local python=("$1" -S support/preloaded.py) file failed=()
   cd "$root/tests/python"
+  add_tools_to_path
   export PARAMO_BIN=$programs PARAMO_SOURCE=$root PYTHONPATH=$2:$PWD
   export OMP_NUM_THREADS=1 PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PRELOADED_FOR=$$
   # The tests would be skipped after a failed import.
