@@ -6,6 +6,7 @@ find_package(Threads REQUIRED)
 find_package(absl REQUIRED)
 # gRPC finds protobuf in the way that suits their versions.
 find_package(gRPC CONFIG REQUIRED)
+include(paramo_grpc_version)
 if(NOT TARGET protobuf::libprotobuf)
   find_package(Protobuf REQUIRED)
 endif()
