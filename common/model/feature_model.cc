@@ -64,7 +64,7 @@ class CpuFeatureModel final : public FeatureModel {
     slopes_.resize(batch.size());
     ShallowScores(batch, step, rows, absl::MakeSpan(slopes_));
     if (interactions_ != nullptr) {
-      interactions_->AddDeepPart(rows, absl::MakeSpan(slopes_));
+      interactions_->AddDeepPart(batch, step, rows, absl::MakeSpan(slopes_));
     }
     const absl::Span<float> weights = gradients[kWeightTable];
     std::fill(weights.begin(), weights.end(), 0.0f);
@@ -84,12 +84,12 @@ class CpuFeatureModel final : public FeatureModel {
       gradients[kBiasTable][0] += slope;
     }
     if (interactions_ != nullptr) {
-      interactions_->LayerGradients(rows, slopes_, gradients, listener_);
+      interactions_->LayerGradients(batch, step, rows, slopes_, gradients,
+                                    listener_);
     }
     if (listener_) listener_(kBiasTable);
     if (interactions_ != nullptr) {
-      interactions_->EmbeddingGradients(batch, step, rows, slopes_,
-                                        gradients[kEmbeddingTable]);
+      interactions_->EmbeddingGradients(rows, slopes_, gradients);
     }
     return loss / static_cast<double>(batch.size());
   }
@@ -98,7 +98,7 @@ class CpuFeatureModel final : public FeatureModel {
               absl::Span<float> scores) override {
     ShallowScores(batch, step, rows, scores);
     if (interactions_ != nullptr) {
-      interactions_->AddDeepPartByExample(rows, scores);
+      interactions_->AddDeepPartByExample(batch, step, rows, scores);
     }
   }
 

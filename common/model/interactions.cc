@@ -1,54 +1,21 @@
 #include "common/model/interactions.h"
 
 #include <algorithm>
-#include <numeric>
 #include <utility>
 
 #include "common/base/check.h"
-#include "common/base/simd.h"
+#include "common/model/small_product.h"
+#include "common/model/vector_loops.h"
 
 namespace paramo {
 namespace {
 
 // With Criteo's 39 features, a thread needs about 50 us for either piece.
-constexpr size_t kPieceExamples = 128;
-constexpr size_t kPieceUses = 4096;
+constexpr size_t kPieceExamples = 132;
+constexpr size_t kPieceUses = 8192;
 
-// The examples that share each load of a layer's weights in a prediction. Eight
-// independent sums also hide the latency of a multiply-add.
-constexpr size_t kBlockExamples = 8;
-
-// Calls `body(tag, first)` for vectors that cover the floats [0, count).
-template <typename Body>
-void ForVectors(size_t count, Body body) {
-  const hn::CappedTag<float, 8> wide;
-  size_t first = 0;
-  for (; first + hn::Lanes(wide) <= count; first += hn::Lanes(wide)) {
-    body(wide, first);
-  }
-  for (; first < count; ++first) body(hn::CappedTag<float, 1>(), first);
-}
-
-// out = in * weights + bias, with the same operations for every example.
-// Shapes: in [kBlockExamples, n]; weights [n, m]; out [kBlockExamples, m].
-void ApplyLayerToBlock(const float* in, absl::Span<const float> weights,
-                       absl::Span<const float> bias, float* out) {
-  const size_t m = bias.size();
-  const size_t n = weights.size() / m;
-  ForVectors(m, [&](auto tag, size_t j) {
-    decltype(hn::Zero(tag)) sums[kBlockExamples];
-    for (auto& sum : sums) sum = hn::LoadU(tag, &bias[j]);
-    for (size_t i = 0; i < n; ++i) {
-      const auto row = hn::LoadU(tag, weights.data() + i * m + j);
-      for (size_t e = 0; e < kBlockExamples; ++e) {
-        sums[e] = hn::MulAdd(hn::Set(tag, in[e * n + i]), row, sums[e]);
-      }
-    }
-    for (size_t e = 0; e < kBlockExamples; ++e) {
-      hn::StoreU(sums[e], tag, out + e * m + j);
-    }
-  });
-}
+// The examples that go through all layers together in a prediction.
+constexpr size_t kBlockExamples = 12;
 
 }  // namespace
 
@@ -60,59 +27,91 @@ Interactions::Interactions(const FeatureModelOptions& options,
       threads_(threads),
       compute_(std::move(compute)) {
   if (compute_ == nullptr) return;
-  layers_ = std::make_unique<DenseLayers>(options.Layers(), *compute_);
+  const std::vector<size_t> widths = options.Layers();
+  all_layers_.emplace(widths, *compute_);
+  if (options.hidden.empty()) return;
+  first_layer_.emplace(options, threads);
+  later_layers_.emplace(std::vector(widths.begin() + 1, widths.end()),
+                        *compute_);
 }
 
 void Interactions::AddPairs(const FeatureBatch& batch, const SparseStep& step,
                             ConstRows rows, absl::Span<float> scores) {
-  pooled_.resize(batch.size() * fields_ * dim_);
-  sums_.resize(batch.size() * dim_);
+  sums_.Resize(batch.size() * dim_);
   const float* embeddings = rows[kEmbeddingTable].data();
   threads_.ForRanges(batch.size(), kPieceExamples, [&](size_t e, size_t end) {
-    for (; e < end; ++e) scores[e] += PoolExample(batch, step, embeddings, e);
+    for (; e < end; ++e) scores[e] += SumPairs(batch, step, embeddings, e);
   });
 }
 
-// Returns the sum over pairs. That sum takes linear time, because each feature
-// is multiplied by the sum of the features before it.
-float Interactions::PoolExample(const FeatureBatch& batch,
-                                const SparseStep& step, const float* embeddings,
-                                size_t example) {
+// This takes linear time, because each feature is multiplied by the sum of the
+// features before it.
+float Interactions::SumPairs(const FeatureBatch& batch, const SparseStep& step,
+                             const float* embeddings, size_t example) {
+  const size_t end = batch.offsets[example + 1];
+  float result = 0;
+  ForVectorGroups<2>(0, dim_, [&]<class Group>(size_t d) {
+    Group sum = Group::Zero();
+    Group pairs = Group::Zero();
+    for (size_t i = batch.offsets[example]; i < end; ++i) {
+      const Group term =
+          Group::Load(embeddings + step.terms[i] * dim_ + d) * batch.values[i];
+      pairs.AddProduct(term, sum);
+      sum = sum + term;
+    }
+    sum.Store(sums_.data() + example * dim_ + d);
+    pairs.AddTo(result);
+  });
+  return result;
+}
+
+// Shapes: out [fields, dim].
+void Interactions::Pool(const FeatureBatch& batch, const SparseStep& step,
+                        const float* embeddings, size_t example,
+                        float* out) const {
   const size_t dim = dim_;
+  std::fill_n(out, fields_ * dim, 0.0f);
   const size_t begin = batch.offsets[example];
   const size_t end = batch.offsets[example + 1];
   const uint32_t* terms = step.terms.data();
   const uint32_t* fields = batch.fields.empty() ? nullptr : batch.fields.data();
   const float* values = batch.values.data();
-  float* pooled = &pooled_[example * fields_ * dim];
-  std::fill_n(pooled, fields_ * dim, 0.0f);
-  float result = 0;
-  ForVectors(dim, [&](auto tag, size_t d) {
-    auto sum = hn::Zero(tag);
-    auto pairs = hn::Zero(tag);
+  ForVectorGroups<2>(0, dim, [&]<class Group>(size_t d) {
     for (size_t i = begin; i < end; ++i) {
-      const auto term = hn::Mul(hn::LoadU(tag, embeddings + terms[i] * dim + d),
-                                hn::Set(tag, values[i]));
-      pairs = hn::MulAdd(term, sum, pairs);
-      sum = hn::Add(sum, term);
       const size_t field = fields != nullptr ? fields[i] : 0;
       PARAMO_CHECK(field < fields_);
-      float* to = pooled + field * dim + d;
-      hn::StoreU(hn::Add(hn::LoadU(tag, to), term), tag, to);
+      float* to = out + field * dim + d;
+      const Group row = Group::Load(embeddings + terms[i] * dim + d);
+      (Group::Load(to) + row * values[i]).Store(to);
     }
-    hn::StoreU(sum, tag, &sums_[example * dim + d]);
-    result += hn::GetLane(hn::SumOfLanes(tag, pairs));
   });
-  return result;
 }
 
-void Interactions::AddDeepPart(ConstRows rows, absl::Span<float> scores) {
-  output_ = layers_->Forward(rows.subspan(kFirstLayerTable), scores.size(),
-                             pooled_.data());
+void Interactions::AddDeepPart(const FeatureBatch& batch,
+                               const SparseStep& step, ConstRows rows,
+                               absl::Span<float> scores) {
+  is_keyed_ = first_layer_ && first_layer_->TryPlan(batch, step);
+  if (is_keyed_) {
+    hidden_ = first_layer_->Forward(batch, step, rows);
+    output_ = later_layers_->Forward(rows.subspan(kFirstLayerTable + 2),
+                                     batch.size(), hidden_);
+  } else {
+    const size_t width = fields_ * dim_;
+    pooled_.Resize(batch.size() * width);
+    threads_.ForRanges(batch.size(), kPieceExamples, [&](size_t e, size_t end) {
+      for (; e < end; ++e) {
+        Pool(batch, step, rows[kEmbeddingTable].data(), e,
+             pooled_.data() + e * width);
+      }
+    });
+    output_ = all_layers_->Forward(rows.subspan(kFirstLayerTable), batch.size(),
+                                   pooled_.data());
+  }
   for (size_t e = 0; e < scores.size(); ++e) scores[e] += output_[e];
 }
 
-void Interactions::AddDeepPartByExample(ConstRows rows,
+void Interactions::AddDeepPartByExample(const FeatureBatch& batch,
+                                        const SparseStep& step, ConstRows rows,
                                         absl::Span<float> scores) const {
   const size_t width = fields_ * dim_;
   threads_.ForRanges(scores.size(), kPieceExamples, [&](size_t e, size_t end) {
@@ -120,88 +119,84 @@ void Interactions::AddDeepPartByExample(ConstRows rows,
     std::vector<float> out;
     for (; e < end; e += kBlockExamples) {
       const size_t count = std::min(kBlockExamples, end - e);
-      out.assign(&pooled_[e * width], &pooled_[e * width] + count * width);
-      out.resize(kBlockExamples * width);
+      out.resize(count * width);
+      for (size_t i = 0; i < count; ++i) {
+        Pool(batch, step, rows[kEmbeddingTable].data(), e + i, &out[i * width]);
+      }
       for (size_t t = kFirstLayerTable; t < rows.size(); t += 2) {
         in.swap(out);
         if (t > kFirstLayerTable) {
           for (float& x : in) x = x < 0 ? 0 : x;  // ReLU
         }
-        out.resize(kBlockExamples * rows[t + 1].size());
-        ApplyLayerToBlock(in.data(), rows[t], rows[t + 1], out.data());
+        const size_t n = rows[t + 1].size();
+        const size_t k = rows[t].size() / n;
+        out.resize(count * n);
+        MultiplySmall({count, n, k}, {in.data(), k}, {rows[t].data(), n},
+                      /*start=*/{rows[t + 1].data(), 0}, out.data());
       }
       for (size_t i = 0; i < count; ++i) scores[e + i] += out[i];
     }
   });
 }
 
-void Interactions::LayerGradients(ConstRows rows,
+void Interactions::LayerGradients(const FeatureBatch& batch,
+                                  const SparseStep& step, ConstRows rows,
                                   absl::Span<const float> slopes,
                                   MutableRows gradients,
                                   const GradientListener& listener) {
+  uses_.Group(batch, step);
   std::ranges::copy(slopes, output_);
-  layers_->Backward(rows.subspan(kFirstLayerTable),
-                    gradients.subspan(kFirstLayerTable), pooled_.data(),
-                    [&](size_t tensor) {
-                      if (listener) listener(kFirstLayerTable + tensor);
-                    });
+  const size_t first = kFirstLayerTable + (is_keyed_ ? 2 : 0);
+  const auto notify = [&](size_t tensor) {
+    if (listener) listener(first + tensor);
+  };
+  if (!is_keyed_) {
+    return all_layers_->Backward(rows.subspan(first), gradients.subspan(first),
+                                 pooled_.data(), notify);
+  }
+  const absl::Span<float> bias = gradients[kFirstLayerTable + 1];
+  deltas_.Resize(batch.size() * bias.size());
+  later_layers_->Backward(rows.subspan(first), gradients.subspan(first),
+                          deltas_.data(), notify);
+  compute_->ReluGradient(batch.size() * bias.size(), hidden_, deltas_.data());
+  compute_->SumRows(batch.size(), bias.size(), deltas_.data(), bias.data());
+  first_layer_->Backward(uses_, rows, deltas_.data(), gradients);
+  if (!listener) return;
+  listener(kFirstLayerTable + 1);
+  listener(kFirstLayerTable);
 }
 
 // A few keys occur in every example, so the pieces are ranges of uses. A key
 // belongs to the piece that has the key's first use.
-void Interactions::EmbeddingGradients(const FeatureBatch& batch,
-                                      const SparseStep& step, ConstRows rows,
+void Interactions::EmbeddingGradients(ConstRows rows,
                                       absl::Span<const float> slopes,
-                                      absl::Span<float> out) {
-  GroupUsesByKey(batch, step);
+                                      MutableRows gradients) const {
   threads_.ForRanges(uses_.size(), kPieceUses, [&](size_t begin, size_t end) {
-    size_t key = std::ranges::lower_bound(starts_, begin) - starts_.begin();
-    for (; starts_[key] < end; ++key) {
+    const size_t end_key = uses_.FindKeyAfter(end);
+    for (size_t key = uses_.FindKeyAfter(begin); key < end_key; ++key) {
       SumUses(key, &rows[kEmbeddingTable][key * dim_], slopes.data(),
-              &out[key * dim_]);
+              &gradients[kEmbeddingTable][key * dim_]);
     }
   });
 }
 
-// A counting sort. While the uses are placed, starts_[k + 1] moves from the
-// first use of key k to the first use of the next key.
-void Interactions::GroupUsesByKey(const FeatureBatch& batch,
-                                  const SparseStep& step) {
-  starts_.assign(step.parts[kEmbeddingTable].keys.size() + 2, 0);
-  for (const uint32_t key : step.terms) ++starts_[key + 2];
-  std::partial_sum(starts_.begin(), starts_.end(), starts_.begin());
-  uses_.resize(step.terms.size());
-  for (size_t e = 0; e < batch.size(); ++e) {
-    for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
-      uses_[starts_[step.terms[i] + 1]++] = {
-          static_cast<uint32_t>(e), batch.fields.empty() ? 0 : batch.fields[i],
-          batch.values[i]};
-    }
-  }
-}
-
+// In a keyed batch, `out` already has the MLP's share of the gradient.
 void Interactions::SumUses(size_t key, const float* row, const float* slopes,
                            float* out) const {
-  constexpr size_t kPrefetchUses = 16;
-  const auto deep_of = [this](const Use& use) {
-    return &pooled_[(use.example * fields_ + use.field) * dim_];
-  };
-  ForVectors(dim_, [&](auto tag, size_t d) {
-    const auto own = hn::LoadU(tag, row + d);
-    auto sum = hn::Zero(tag);
-    for (size_t u = starts_[key]; u < starts_[key + 1]; ++u) {
-      const Use& later = uses_[std::min(u + kPrefetchUses, uses_.size() - 1)];
-      __builtin_prefetch(deep_of(later) + d);
-      const Use& use = uses_[u];
-      const auto x = hn::Set(tag, use.value);
+  ForVectorGroups<2>(0, dim_, [&]<class Group>(size_t d) {
+    const Group own = Group::Load(row + d);
+    Group sum = is_keyed_ ? Group::Load(out + d) : Group::Zero();
+    for (const auto& [example, field, value] : uses_.Of(key)) {
       // Not fused, so that the only feature of an example gets exactly zero.
-      const auto others = hn::Sub(
-          hn::LoadU(tag, &sums_[use.example * dim_ + d]), hn::Mul(own, x));
-      const auto slope = hn::MulAdd(hn::Set(tag, slopes[use.example]), others,
-                                    hn::LoadU(tag, deep_of(use) + d));
-      sum = hn::MulAdd(x, slope, sum);
+      const Group others =
+          Group::Load(sums_.data() + example * dim_ + d) - own * value;
+      const size_t pool = (example * fields_ + field) * dim_;
+      Group slope =
+          is_keyed_ ? Group::Zero() : Group::Load(pooled_.data() + pool + d);
+      slope.AddProduct(slopes[example], others);
+      sum.AddProduct(value, slope);
     }
-    hn::StoreU(sum, tag, out + d);
+    sum.Store(out + d);
   });
 }
 

@@ -2,13 +2,16 @@
 #pragma once
 
 #include <cstddef>
-#include <cstdint>
 #include <memory>
+#include <optional>
 #include <vector>
 
+#include "common/model/aligned_floats.h"
 #include "common/model/compute.h"
 #include "common/model/dense_layers.h"
 #include "common/model/feature_model.h"
+#include "common/model/keyed_layer.h"
+#include "common/model/uses_by_key.h"
 #include "common/threads/threads.h"
 
 namespace paramo {
@@ -26,30 +29,26 @@ class Interactions {
                 ConstRows rows, absl::Span<float> scores);
 
   // Adds the output of the MLP.
-  void AddDeepPart(ConstRows rows, absl::Span<float> scores);
+  void AddDeepPart(const FeatureBatch& batch, const SparseStep& step,
+                   ConstRows rows, absl::Span<float> scores);
   // Replaces AddDeepPart for prediction, where equal examples must get equal
   // scores. The rounding of a BLAS product depends on a row's place.
-  void AddDeepPartByExample(ConstRows rows, absl::Span<float> scores) const;
+  void AddDeepPartByExample(const FeatureBatch& batch, const SparseStep& step,
+                            ConstRows rows, absl::Span<float> scores) const;
 
+  // Together, these overwrite the gradients of the layers and the embeddings.
   // `slopes` is the gradient of the scores.
-  void LayerGradients(ConstRows rows, absl::Span<const float> slopes,
+  void LayerGradients(const FeatureBatch& batch, const SparseStep& step,
+                      ConstRows rows, absl::Span<const float> slopes,
                       MutableRows gradients, const GradientListener& listener);
-  // Shapes: out [keys of the step, dim], overwritten.
-  void EmbeddingGradients(const FeatureBatch& batch, const SparseStep& step,
-                          ConstRows rows, absl::Span<const float> slopes,
-                          absl::Span<float> out);
+  void EmbeddingGradients(ConstRows rows, absl::Span<const float> slopes,
+                          MutableRows gradients) const;
 
  private:
-  // One occurrence of a key in the batch.
-  struct Use {
-    uint32_t example;
-    uint32_t field;
-    float value;
-  };
-
-  float PoolExample(const FeatureBatch& batch, const SparseStep& step,
-                    const float* embeddings, size_t example);
-  void GroupUsesByKey(const FeatureBatch& batch, const SparseStep& step);
+  float SumPairs(const FeatureBatch& batch, const SparseStep& step,
+                 const float* embeddings, size_t example);
+  void Pool(const FeatureBatch& batch, const SparseStep& step,
+            const float* embeddings, size_t example, float* out) const;
   void SumUses(size_t key, const float* row, const float* slopes,
                float* out) const;
 
@@ -57,14 +56,22 @@ class Interactions {
   const size_t fields_;
   const Threads threads_;
   const std::unique_ptr<Compute> compute_;
-  std::unique_ptr<DenseLayers> layers_;  // null without compute_
-  std::vector<float> sums_;              // [examples, dim]
+  AlignedFloats sums_;  // [examples, dim]
+  UsesByKey uses_;
+  float* output_ = nullptr;  // [examples], owned by the layers
+
+  bool is_keyed_ = false;  // whether this batch uses first_layer_
+
+  // For a batch that is not keyed.
+  std::optional<DenseLayers> all_layers_;
   // [examples, fields, dim]: the input of the MLP, and later its gradient.
-  std::vector<float> pooled_;
-  float* output_ = nullptr;  // [examples], owned by layers_
-  // Key k has the uses [starts_[k], starts_[k + 1]), in the batch's order.
-  std::vector<uint32_t> starts_;
-  std::vector<Use> uses_;
+  AlignedFloats pooled_;
+
+  // For a keyed batch. Absent without a hidden layer.
+  std::optional<KeyedLayer> first_layer_;
+  std::optional<DenseLayers> later_layers_;
+  const float* hidden_ = nullptr;  // the output of first_layer_
+  AlignedFloats deltas_;           // its gradient
 };
 
 }  // namespace paramo
