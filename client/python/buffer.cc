@@ -39,6 +39,27 @@ std::span<float> MatrixOf(const Py_buffer& view, size_t& stride) {
   return {static_cast<float*>(view.buf), (rows - 1) * stride + columns};
 }
 
+bool HasBlocksOfRows(const Py_buffer& view, size_t dim) {
+  constexpr auto kItem = static_cast<Py_ssize_t>(sizeof(float));
+  const auto ascends = [&view](int axis) {
+    return view.strides[axis] >= 0 && view.strides[axis] % kItem == 0;
+  };
+  return view.ndim == 3 && view.len > 0 &&
+         static_cast<size_t>(view.shape[2]) == dim &&
+         view.strides[2] == kItem && ascends(0) && ascends(1);
+}
+
+StridedRows BlocksOf(const Py_buffer& view) {
+  StridedRows rows;
+  rows.stride = view.strides[1] / sizeof(float);
+  rows.block_rows = view.shape[1];
+  rows.block_stride = view.strides[0] / sizeof(float);
+  const size_t last = (view.shape[0] - 1) * rows.block_stride +
+                      (rows.block_rows - 1) * rows.stride;
+  rows.values = {static_cast<const float*>(view.buf), last + view.shape[2]};
+  return rows;
+}
+
 // Copies the part of `view` at `from` with the dimensions from `axis` on.
 template <typename T>
 T* CopyStrided(const Py_buffer& view, int axis, const char* from, T* to) {
@@ -136,21 +157,24 @@ std::span<float> Borrowed::WritableMatrix(py::handle array, size_t& stride) {
   return MatrixOf(view, stride);
 }
 
-std::span<const float> Borrowed::Rows(py::handle array, size_t count,
-                                      size_t dim, size_t& stride) {
+StridedRows Borrowed::Rows(py::handle array, size_t count, size_t dim) {
   const Py_buffer& view = Take(array, PyBUF_STRIDES, /*formats=*/nullptr, 0);
   if (static_cast<size_t>(view.len) != count * dim * sizeof(float)) {
     throw py::value_error("an array has the wrong size");
   }
-  stride = dim;
   if (view.format != nullptr && std::strcmp(view.format, "f") == 0) {
     if (HasContiguousRows(view) && static_cast<size_t>(view.shape[1]) == dim) {
-      return MatrixOf(view, stride);
+      StridedRows rows;
+      rows.values = MatrixOf(view, rows.stride);
+      return rows;
     }
-    if (PyBuffer_IsContiguous(&view, 'C') != 0) return SpanOf<float>(view);
+    if (PyBuffer_IsContiguous(&view, 'C') != 0) {
+      return {.values = SpanOf<float>(view), .stride = dim};
+    }
+    if (HasBlocksOfRows(view, dim)) return BlocksOf(view);
   }
   AppendFloats(array, copies_.emplace_back());
-  return copies_.back();
+  return {.values = copies_.back(), .stride = dim};
 }
 
 std::span<RowCounters> Borrowed::Counters(py::handle array) {

@@ -12,6 +12,22 @@
 
 namespace paramo::python {
 
+// Rows in blocks of equal size, as in a slice of a wider array. Strides are in
+// floats. A matrix is one block.
+struct StridedRows {
+  bool is_matrix() const { return block_rows == 0; }
+  const float* Row(size_t index) const {
+    if (is_matrix()) return values.data() + index * stride;
+    return values.data() + index / block_rows * block_stride +
+           index % block_rows * stride;
+  }
+
+  std::span<const float> values;  // from the first element to the last
+  size_t stride = 0;
+  size_t block_rows = 0;  // 0 for a matrix
+  size_t block_stride = 0;
+};
+
 // Views of contiguous arrays. Keeps them alive and in place, so it has to live
 // as long as anybody may touch their memory.
 //
@@ -31,10 +47,10 @@ class Borrowed {
   // A float32 matrix whose rows are contiguous, from its first element to its
   // last. `stride` gets the floats from one row to the next.
   std::span<float> WritableMatrix(pybind11::handle array, size_t& stride);
-  // The same for `count` rows of `dim` floats in an array of any shape. It is
-  // copied if its strides need that. Throws ValueError for another size.
-  std::span<const float> Rows(pybind11::handle array, size_t count, size_t dim,
-                              size_t& stride);
+  // `count` rows of `dim` floats in an array of any shape. Only an array with
+  // three dimensions gives blocks. The array is copied if its strides need
+  // that. Throws ValueError for another size.
+  StridedRows Rows(pybind11::handle array, size_t count, size_t dim);
   std::span<RowCounters> Counters(pybind11::handle array);  // [n, 3] uint32
 
  private:

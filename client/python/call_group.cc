@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <memory>
+#include <numeric>
 #include <span>
 #include <tuple>
 #include <vector>
@@ -21,6 +22,60 @@ namespace py = pybind11;
 
 namespace paramo::python {
 namespace {
+
+// The sums of a large batch do not fit into the cache.
+constexpr size_t kIdsAhead = 16;
+
+// `planned` has exactly the ids that the call uses.
+Status SumOneCall(const TableCall& call, const PlannedRows& planned,
+                  const OutputGradients& grads, std::span<float> sums) {
+  Bags bags = {
+      .mode = call.mode, .offsets = call.offsets, .padding = call.padding};
+  std::vector<int64_t> offsets;
+  if (call.is_weighted) bags.weights = {call.weights.data(), call.used};
+  if (call.offsets.empty() && call.is_weighted) {
+    offsets.resize(call.outputs + 1);
+    std::iota(offsets.begin(), offsets.end(), 0);
+    bags.offsets = offsets;
+  } else if (call.offsets.empty()) {
+    bags.mode = Bags::Mode::kRows;
+  }
+  // Other modes only check the size of the rows.
+  const std::span<const float> rows =
+      call.mode == Bags::Mode::kMax ? planned.rows : sums;
+  return planned.plan.SumGradients(bags, rows, grads, sums);
+}
+
+// Adds the call's terms as KeyPlan::SumGradients does, so several calls give
+// the bits of one call with all their ids. Id k belongs to row `inverse[k]` of
+// `sums`. The mode is not kMax.
+void AddCall(const TableCall& call, std::span<const uint32_t> inverse,
+             const StridedRows& grads, std::span<float> sums) {
+  const size_t dim = call.dim();
+  const auto is_counted = [&call](uint64_t id) { return id != call.padding; };
+  for (size_t bag = 0; bag < call.outputs; ++bag) {
+    const auto begin = static_cast<size_t>(call.Start(bag));
+    const auto ids =
+        std::span(call.ids).subspan(begin, call.Start(bag + 1) - begin);
+    float scale = 1;
+    if (call.mode == Bags::Mode::kMean) {
+      const size_t count = std::ranges::count_if(ids, is_counted);
+      scale /= static_cast<float>(std::max<size_t>(count, 1));
+    }
+    const float* grad = grads.Row(bag);
+    for (size_t k = begin; k < begin + ids.size(); ++k) {
+      if (k + kIdsAhead < inverse.size()) {
+        const float* ahead = sums.data() + inverse[k + kIdsAhead] * dim;
+        __builtin_prefetch(ahead);
+        __builtin_prefetch(ahead + dim - 1);
+      }
+      if (!is_counted(call.ids[k])) continue;
+      const float factor = call.is_weighted ? scale * call.weights[k] : scale;
+      float* row = sums.data() + inverse[k] * dim;
+      for (size_t i = 0; i < dim; ++i) row[i] += factor * grad[i];
+    }
+  }
+}
 
 // Threads: one at a time.
 class CallGroup {
@@ -52,10 +107,12 @@ class CallGroup {
     if (sums.size() != plans_.bounds().back() * dim_) {
       throw py::value_error("the result has the wrong size");
     }
-    std::vector<OutputGradients> grads(calls_.size());
+    std::vector<StridedRows> grads(calls_.size());
     for (size_t i = 0; i < calls_.size(); ++i) {
-      grads[i].values =
-          memory.Rows(given[i], calls_[i]->outputs, dim_, grads[i].stride);
+      grads[i] = memory.Rows(given[i], calls_[i]->outputs, dim_);
+      if (calls_[i]->mode != Bags::Mode::kRows && !grads[i].is_matrix()) {
+        throw py::value_error("the gradient of bags is not a matrix");
+      }
     }
     RaiseUnlessOk([&] {
       const py::gil_scoped_release released;
@@ -140,7 +197,7 @@ class CallGroup {
     for (size_t i = 0; i < calls_.size(); ++i) {
       const TableCall& call = *calls_[i];
       // The gradient of a maximum depends on the rows that its call has read.
-      const void* own = call.mode == Bags::Mode::kMax ? &call : nullptr;
+      const void* own = call.mode == Bags::Mode::kMax ? &calls_[i] : nullptr;
       const Key key = {call.key, call.mode, call.is_weighted, call.padding,
                        for_gradients ? own : call.pulled.get()};
       const auto [found, is_new] = numbers.try_emplace(key, members_.size());
@@ -184,44 +241,19 @@ class CallGroup {
         PlannedRows{call.table, plan, *rows, rows});
   }
 
-  Status Sum(const Member& member, std::span<const OutputGradients> grads,
+  Status Sum(const Member& member, std::span<const StridedRows> grads,
              std::span<float> sums) const {
-    const TableCall& first = *calls_[member.calls[0]];
-    Bags bags = {.mode = first.mode, .padding = first.padding};
-    const bool has_bags =
-        first.is_weighted || std::ranges::any_of(member.calls, [&](size_t i) {
-          return !calls_[i]->offsets.empty();
-        });
-    if (!has_bags) bags.mode = Bags::Mode::kRows;
-    std::vector<int64_t> offsets;
-    std::vector<float> weights;
+    const size_t first = member.calls[0];
+    if (member.calls.size() == 1 && grads[first].is_matrix()) {
+      return SumOneCall(*calls_[first], *member.planned,
+                        {grads[first].values, grads[first].stride}, sums);
+    }
+    const auto inverse = member.planned->plan.inverse();
+    std::ranges::fill(sums, 0.0F);
     for (const size_t i : member.calls) {
-      for (size_t bag = 0; has_bags && bag < calls_[i]->outputs; ++bag) {
-        offsets.push_back(static_cast<int64_t>(places_[i].first) +
-                          calls_[i]->Start(bag));
-      }
-      AppendUsedWeights(*calls_[i], weights);
+      AddCall(*calls_[i], inverse.subspan(places_[i].first), grads[i], sums);
     }
-    const KeyPlan& plan = member.planned->plan;
-    if (has_bags) {
-      offsets.push_back(static_cast<int64_t>(plan.inverse().size()));
-    }
-    bags.offsets = offsets;
-    bags.weights = weights;
-    // Other modes only check the size of the rows.
-    const std::span<const float> rows =
-        first.mode == Bags::Mode::kMax ? member.planned->rows : sums;
-    if (member.calls.size() == 1) {
-      return plan.SumGradients(bags, rows, grads[member.calls[0]], sums);
-    }
-    std::vector<float> joined;
-    for (const size_t i : member.calls) {
-      for (size_t bag = 0; bag < calls_[i]->outputs; ++bag) {
-        const float* row = grads[i].values.data() + bag * grads[i].stride;
-        joined.insert(joined.end(), row, row + dim_);
-      }
-    }
-    return plan.SumGradients(bags, rows, {joined}, sums);
+    return Status();
   }
 
   std::vector<std::shared_ptr<TableCall>> calls_;

@@ -19,6 +19,9 @@ constexpr uint32_t kNoKey = ~uint32_t{0};
 // matrix, so each is a cache miss.
 constexpr size_t kBagsAhead = 16;
 
+// The rows of a large batch do not fit into the cache.
+constexpr size_t kKeysAhead = 16;
+
 // Rows are short, so a call of memcpy would cost more than the copy.
 constexpr size_t kLanes = 8;
 typedef float Lanes
@@ -91,6 +94,7 @@ class Pooler {
 
   void Forward(size_t bag, float* out) const {
     if (bags_.mode == Mode::kRows) {
+      PrefetchAfter(bag, rows_.data());
       return SetScaled(Row(plan_.inverse[bag]), 1, dim_, out);
     }
     size_t count = 0;
@@ -112,6 +116,7 @@ class Pooler {
 
   void Backward(size_t bag, const float* grad, float* row_grads) const {
     if (bags_.mode == Mode::kRows) {
+      PrefetchAfter(bag, row_grads);
       const uint32_t key = plan_.inverse[bag];
       if (key != padding_) AddScaled(grad, 1, dim_, row_grads + key * dim_);
       return;
@@ -141,6 +146,14 @@ class Pooler {
   const float* Row(uint32_t key) const { return rows_.data() + key * dim_; }
   float WeightAt(size_t position) const {
     return bags_.weights.empty() ? 1 : bags_.weights[position];
+  }
+
+  // `matrix` has a row for each distinct key.
+  [[gnu::always_inline]] void PrefetchAfter(size_t position,
+                                            const float* matrix) const {
+    if (position + kKeysAhead >= plan_.inverse.size()) return;
+    const uint32_t key = plan_.inverse[position + kKeysAhead];
+    Prefetch(matrix + key * dim_, dim_ * sizeof(float));
   }
 
   // Calls visit(position, distinct key) for the bag's keys except the padding.
