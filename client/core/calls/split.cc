@@ -23,8 +23,6 @@ struct Entries {
   std::span<Entry> next;
 };
 
-bool IsLess(const Entry& a, const Entry& b) { return a.key < b.key; }
-
 // Each goes as many places up as others belong before it. More comparisons than
 // std::sort makes, but several at a time, and no branch among them that the
 // processor could guess wrong.
@@ -39,18 +37,21 @@ void SortFew(Entries& entries) {
   std::swap(entries.now, entries.next);
 }
 
-// By the highest 33 bits in which the keys differ, the lowest of them first.
-// That is all for row numbers, and nearly always enough for hashes.
-void SortMany(Entries& entries) {
-  constexpr int kDigitBits = 11;
-  constexpr uint64_t kDigits = uint64_t{1} << kDigitBits;
+constexpr int kDigitBits = 11;
+
+// Returns the bits in which any two keys differ.
+uint64_t FindDifferingBits(std::span<const Entry> entries) {
   uint64_t differs = 0;
-  for (const Entry& entry : entries.now) {
-    differs |= entry.key ^ entries.now[0].key;
-  }
-  const int end = std::bit_width(differs);
-  for (int low = std::max(0, end - 3 * kDigitBits); low < end;
-       low += kDigitBits) {
+  for (const Entry& entry : entries) differs |= entry.key ^ entries[0].key;
+  return differs;
+}
+
+// A radix sort by the digits that cover `bits`, the lowest of them first.
+void SortByBits(uint64_t bits, Entries& entries) {
+  constexpr uint64_t kDigits = uint64_t{1} << kDigitBits;
+  while (bits != 0) {
+    const int low = std::countr_zero(bits);
+    bits &= ~((kDigits - 1) << low);
     const auto digit = [low](const Entry& entry) {
       return entry.key >> low & (kDigits - 1);
     };
@@ -62,8 +63,6 @@ void SortMany(Entries& entries) {
     }
     std::swap(entries.now, entries.next);
   }
-  if (std::is_sorted(entries.now.begin(), entries.now.end(), IsLess)) return;
-  std::stable_sort(entries.now.begin(), entries.now.end(), IsLess);
 }
 
 // Leaves the entries of each shard in the order they are in.
@@ -80,6 +79,42 @@ void GroupByShard(TableId table, uint32_t shard_count, Entries& entries) {
   std::swap(entries.now, entries.next);
 }
 
+// An insertion sort within each shard. Gives up after as many moves as there
+// are entries. Equal keys keep their order in either case.
+bool TryFinishSorting(std::span<Entry> entries) {
+  size_t moves = 0;
+  for (size_t i = 1; i < entries.size(); ++i) {
+    const Entry entry = entries[i];
+    if (entries[i - 1].key <= entry.key) continue;
+    size_t to = i;
+    for (; to > 0 && entries[to - 1].shard == entry.shard &&
+           entries[to - 1].key > entry.key;
+         --to) {
+      entries[to] = entries[to - 1];
+    }
+    entries[to] = entry;
+    moves += i - to;
+    if (moves > entries.size()) return false;
+  }
+  return true;
+}
+
+// Sorts by shard, and within a shard by key.
+void SortMany(TableId table, uint32_t shard_count, Entries& entries) {
+  const uint64_t differs = FindDifferingBits(entries.now);
+  if (std::popcount(differs) > 3 * kDigitBits) {
+    // If the keys are hashes, few of a shard's keys share their highest bits.
+    const int needed = std::bit_width(2 * entries.now.size() / shard_count);
+    const int bits = needed <= kDigitBits ? kDigitBits : 2 * kDigitBits;
+    const int low = std::bit_width(differs) - bits;
+    SortByBits(differs >> low << low, entries);
+    GroupByShard(table, shard_count, entries);
+    if (TryFinishSorting(entries.now)) return;
+  }
+  SortByBits(differs, entries);
+  GroupByShard(table, shard_count, entries);
+}
+
 template <typename KeyAt>
 Split SplitBy(TableId table, uint32_t n, uint32_t shard_count,
               const KeyAt& key_at) {
@@ -90,13 +125,17 @@ Split SplitBy(TableId table, uint32_t n, uint32_t shard_count,
     entries.now[i] = {key_at(i), i, 0};
     ascending &= i == 0 || entries.now[i - 1].key <= entries.now[i].key;
   }
-  if (!ascending) n <= Split::kFewKeys ? SortFew(entries) : SortMany(entries);
+  if (ascending || n <= Split::kFewKeys) {
+    if (!ascending) SortFew(entries);
+    GroupByShard(table, shard_count, entries);
+  } else {
+    SortMany(table, shard_count, entries);
+  }
   const bool duplicates =
       std::adjacent_find(entries.now.begin(), entries.now.end(),
                          [](const Entry& a, const Entry& b) {
                            return a.key == b.key;
                          }) != entries.now.end();
-  GroupByShard(table, shard_count, entries);
 
   Split split;
   split.order.resize(n);

@@ -70,6 +70,22 @@ TEST(Split, EqualsTheNaiveMapOnRandomKeys) {
   }
 }
 
+// Hashes need only their highest bits sorted. Keys that share those bits, or
+// that differ in bits far apart, must come out in the same order.
+TEST(Split, EqualsTheNaiveMapOnWideKeys) {
+  BitGen gen(22);
+  for (const uint32_t shards : {1, 64}) {
+    for (const uint64_t mask : {~uint64_t{0}, uint64_t{0xc00000ffffffffff},
+                                uint64_t{0xf00000f00000ffff}}) {
+      std::vector<uint64_t> keys(6000);
+      for (uint64_t& key : keys) key = Mix64(gen.Below(4000)) & mask;
+      EXPECT_EQ(ToNaive(SplitKeys(5, keys, shards), keys),
+                NaiveSplit(5, keys, shards))
+          << shards << " shards, mask " << mask;
+    }
+  }
+}
+
 TEST(Split, SendsKeysOfAShardInAscendingOrder) {
   const std::vector<uint64_t> keys = {9, 4, 7, 1, ~uint64_t{0}, 0};
   const Split split = SplitKeys(1, keys, 1);
