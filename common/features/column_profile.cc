@@ -152,13 +152,12 @@ void ColumnProfiler::MergeInto(ColumnProfiles& sum) const {
   }
 }
 
-// Has no branches, because missing values are unpredictable.
 uint32_t ColumnProfiler::TraitsOfCategory(uint64_t hash) const {
-  uint32_t traits = (hash == missing_hash_) * ColumnProfile::kMissing;
   for (const uint64_t word : word_hashes_) {
-    traits |= (hash == word) * ColumnProfile::kNullWord;
+    if (hash == word) [[unlikely]] return ColumnProfile::kNullWord;
   }
-  return traits;
+  // Without a branch, because missing values are unpredictable.
+  return (hash == missing_hash_) * ColumnProfile::kMissing;
 }
 
 }  // namespace paramo

@@ -167,18 +167,26 @@ std::optional<Standardizer> FeatureScaler::Find(uint64_t key) const {
 
 void FeatureScaler::ScaleExample(size_t example, SparseFeatures& sparse) const {
   if (scaling_ == Scaling::kNone) return;
+  // The loops use local copies of members, which then stay in registers.
   const size_t end = sparse.offsets[example + 1];
-  for (size_t i = sparse.offsets[example];
-       i < end && sparse.fields[i] < numeric_fields_; ++i) {
-    float& x = sparse.values[i];
-    if (scaling_ == Scaling::kLog) {
-      const float size = std::abs(x);
-      const int count = size < kTabulatedCounts ? static_cast<int>(size) : 0;
-      x = count == size ? std::copysign(logarithms_[count], x) : SignedLog(x);
-    } else {
+  const uint32_t* const fields = sparse.fields.data();
+  const size_t numeric = numeric_fields_;
+  float* const values = sparse.values.data();
+  size_t i = sparse.offsets[example];
+  if (scaling_ == Scaling::kStandard) {
+    for (; i < end && fields[i] < numeric; ++i) {
       const std::optional<Standardizer> standardizer = Find(sparse.keys[i]);
-      x = standardizer.has_value() ? standardizer->Apply(x) : 0;
+      values[i] = standardizer.has_value() ? standardizer->Apply(values[i]) : 0;
     }
+    return;
+  }
+  const float* const logarithms = logarithms_.data();
+  for (; i < end && fields[i] < numeric; ++i) {
+    const float x = values[i];
+    const float size = std::abs(x);
+    const int count = size < kTabulatedCounts ? static_cast<int>(size) : 0;
+    values[i] =
+        count == size ? std::copysign(logarithms[count], x) : SignedLog(x);
   }
 }
 

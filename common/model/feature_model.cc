@@ -7,7 +7,6 @@
 #include <utility>
 
 #include "common/base/check.h"
-#include "common/base/random.h"
 #include "common/model/dense_layers.h"
 #include "common/model/interactions.h"
 #include "common/model/sparse_math.h"
@@ -18,32 +17,48 @@ namespace {
 // With Criteo's 39 features, a thread needs about 50 us for these examples.
 constexpr size_t kLinearPieceExamples = 1024;
 
-// Sets `distinct` to the keys in the order of their first occurrence, and
-// `places` [keys] to each key's index in `distinct`.
-void NumberKeys(absl::Span<const uint64_t> keys,
-                std::vector<uint64_t>& distinct,
-                std::vector<uint32_t>& places) {
+// 2^64 / phi, for multiplicative hashing (Knuth, TAOCP 6.4).
+constexpr uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
+
+// Sets `firsts` [keys] to the index of each key's first occurrence.
+void FindFirstOccurrences(absl::Span<const uint64_t> keys, uint32_t* firsts) {
   // A hash table of indices with linear probing, at most two thirds full.
   const int bits = std::bit_width(keys.size() + keys.size() / 2 + 1);
   std::vector<uint32_t> slots(size_t{1} << bits, UINT32_MAX);
-  distinct.resize(keys.size());
-  places.resize(keys.size());
   const size_t mask = slots.size() - 1;
-  uint32_t count = 0;
-  for (size_t i = 0; i < keys.size(); ++i) {
+  for (uint32_t i = 0; i < keys.size(); ++i) {
+    const uint64_t key = keys[i];
+    size_t slot = key * kGoldenRatio >> (64 - bits);
     // An empty slot leads to this copy of the key. New keys are unpredictable,
     // and so they need no branch of their own.
-    const uint64_t key = distinct[count] = keys[i];
-    size_t slot = Mix64(key) & mask;
-    uint32_t place = std::min(slots[slot], count);
-    while (distinct[place] != key) {
+    uint32_t first = std::min(slots[slot], i);
+    while (keys[first] != key) {
       slot = (slot + 1) & mask;
-      place = std::min(slots[slot], count);
+      first = std::min(slots[slot], i);
     }
-    places[i] = slots[slot] = place;
-    count += place == count;
+    firsts[i] = slots[slot] = first;
   }
-  distinct.resize(count);
+}
+
+// Sets `distinct` to the keys in the order of their first occurrence, and
+// `places` [keys] to each key's index in `distinct`. Counting in a second pass
+// lets the processor overlap the lookups of the first.
+void NumberKeys(absl::Span<const uint64_t> keys,
+                std::vector<uint64_t>& distinct,
+                std::vector<uint32_t>& places) {
+  places.resize(keys.size());
+  FindFirstOccurrences(keys, places.data());
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < keys.size(); ++i) count += places[i] == i;
+  distinct.resize(count + 1);  // a repeated key is written after the last one
+  count = 0;
+  for (uint32_t i = 0; i < keys.size(); ++i) {
+    const uint32_t first = std::exchange(places[i], count);
+    places[i] = places[first];
+    distinct[count] = keys[i];
+    count += first == i;
+  }
+  distinct.pop_back();
 }
 
 class CpuFeatureModel final : public FeatureModel {

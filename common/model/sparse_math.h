@@ -19,7 +19,8 @@ inline LossTerm Logistic(float score, bool label) {
   // log(1 + exp(-m)) for the margin m, without overflow on either side.
   const float margin = label ? score : -score;
   const float tail = std::exp(-std::fabs(margin));
-  const double loss = std::log1p(tail) + (margin < 0 ? -margin : 0.0f);
+  // With doubles, log is precise enough here, and much faster than log1p.
+  const double loss = std::log(1.0 + tail) + (margin < 0 ? -margin : 0.0f);
   const float p = (score >= 0 ? 1.0f : tail) / (1.0f + tail);
   return {loss, p - (label ? 1.0f : 0.0f)};
 }
