@@ -52,7 +52,7 @@ class LiteralParser {
       PARAMO_ASSIGN_OR_RETURN(items.emplace_back(), ParseItem());
     }
     if (!rest_.empty()) return Unexpected();
-    if (source == ListSource::kJson || has_commas || rounded_.empty()) {
+    if (source == ListSource::kExact || has_commas || rounded_.empty()) {
       return items;
     }
     return absl::InvalidArgumentError(
@@ -204,6 +204,23 @@ absl::StatusOr<std::vector<Element>> ParseListLiteral(absl::string_view text,
 
 absl::StatusOr<Element> ParseScalarLiteral(absl::string_view text) {
   return LiteralParser(text).ParseScalar();
+}
+
+std::optional<std::string> RewriteTupleOrSet(absl::string_view text) {
+  const auto unwrap = [&text](absl::string_view open, absl::string_view close) {
+    if (!absl::StartsWith(text, open) || !absl::EndsWith(text, close)) {
+      return false;
+    }
+    text = text.substr(open.size(), text.size() - open.size() - close.size());
+    return true;
+  };
+  if (text == "()" || text == "set()" || text == "frozenset()") return "[]";
+  // A tuple of one item has a comma too, unlike text such as "(none)".
+  const bool matches = unwrap("{", "}") || unwrap("frozenset({", "})") ||
+                       unwrap("(", ",)") ||
+                       (absl::StrContains(text, ',') && unwrap("(", ")"));
+  if (!matches) return std::nullopt;
+  return absl::StrCat("[", text, "]");
 }
 
 }  // namespace paramo::scoring

@@ -3,9 +3,12 @@
 //   ["a","b"]   JSON, from MLServer's codec
 //   ['a', 'b']  Python's str() of a list, from tritonclient and KServe
 //   ['a' 'b']   the same of a NumPy array, as pandas reads it from Parquet
+//   ('a', 'b')  the same of a tuple, and {'a', 'b'} of a set
 #pragma once
 
 #include <cstddef>
+#include <optional>
+#include <string>
 #include <vector>
 
 #include "absl/status/statusor.h"
@@ -15,7 +18,7 @@
 namespace paramo::scoring {
 
 enum class ListSource {
-  kJson,
+  kExact,    // JSON, or a tuple or set
   kUnknown,  // may be NumPy, which rounds the numbers that it prints
 };
 
@@ -28,5 +31,8 @@ absl::StatusOr<std::vector<Element>> ParseListLiteral(absl::string_view text,
 
 // The same for a single string, number, boolean or null.
 absl::StatusOr<Element> ParseScalarLiteral(absl::string_view text);
+
+// If `text` has the form of a tuple or a set, returns its items in brackets.
+std::optional<std::string> RewriteTupleOrSet(absl::string_view text);
 
 }  // namespace paramo::scoring

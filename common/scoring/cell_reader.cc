@@ -94,7 +94,7 @@ absl::Status CellReader::ReadJsonList(absl::string_view text,
                    "the text of the training file, or train on lists in "
                    "Parquet with data.multi_valued");
   }
-  const auto items = ParseListLiteral(text, ListSource::kJson, items_left_);
+  const auto items = ParseListLiteral(text, ListSource::kExact, items_left_);
   return items.ok() ? ReadItems(*items, out) : BadList(items.status());
 }
 
@@ -144,7 +144,7 @@ absl::Status CellReader::ReadNumber(const Element& cell,
                  "for a missing value");
 }
 
-// The text of a cell may also be a list as Python prints it.
+// The text of a cell may also be a list, tuple or set as Python prints it.
 absl::Status CellReader::ReadJoinedItems(const Element& cell,
                                          std::vector<Feature>& out) {
   const absl::string_view text = TextOf(cell);
@@ -156,6 +156,15 @@ absl::Status CellReader::ReadJoinedItems(const Element& cell,
       return ReadItems(*list, out);
     }
     if (had_lists && rows_.Lacks(KeyOf(first))) return BadList(list.status());
+  } else if (has(ColumnProfile::kList)) {
+    if (const std::optional<std::string> items = RewriteTupleOrSet(text)) {
+      const auto list =
+          ParseListLiteral(*items, ListSource::kExact, items_left_);
+      if (list.ok() && !rows_.Has(KeyOf(first))) return ReadItems(*list, out);
+      if (!list.ok() && rows_.Lacks(KeyOf(first))) {
+        return BadList(list.status());
+      }
+    }
   }
   if (first.size() == text.size()) return AppendItem(cell, out);
   PARAMO_RETURN_IF_ERROR(
