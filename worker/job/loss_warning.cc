@@ -77,7 +77,8 @@ void CompareWithStart(const JobFile& job, const Sync& sync,
   }
   LogWarning(
       "this run made the model worse: %s; %s. Also check that this run's data "
-      "resembles the held-out data",
+      "resembles the held-out data. Before the next run, return to the earlier "
+      "model with `paramo model resume` or --load-weights",
       change, AdviseOnWorseRun(job, sync));
 }
 

@@ -86,6 +86,7 @@ def test_a_worse_run_names_the_likely_setting(keys, advice):
     (warning,) = (line for line in log.splitlines() if WORSE in line)
     assert warning.startswith("W")
     assert advice in warning
+    assert "`paramo model resume`" in warning
     assert read_result()["start_log_loss"] == before
     assert read_result()["held_out_log_loss"] == compute_loss()
 

@@ -84,7 +84,8 @@ void RowSplit::LogWarnings(const ExampleFormat& format) const {
     LogWarning(
         "earlier runs trained on all of these files, and with model.l2 a file "
         "counts once, so this run learns nothing; for more epochs, train on "
-        "the files of all earlier runs together");
+        "the files of all earlier runs together. To repeat a run with other "
+        "settings, first undo it with `paramo model resume`");
   } else if (files_.mode == RunFiles::Mode::kIncrement && repeats) {
     LogInfo("with model.l2, files of earlier runs supply only held-out rows");
   }
