@@ -421,6 +421,14 @@ def test_lost_tags_are_reported(cluster, name):
     assert "have lost their history" in run(JOB)[1]
 
 
+def test_a_dropped_record_of_earlier_runs_is_reported(cluster, name):
+    write_day(name, 0)
+    assert "model.l2:" not in run(JOB)[1]
+    cluster.drop(f"{name}.model")
+    write_day(name, 1)
+    assert "has no record of its earlier runs" in run(JOB)[1]
+
+
 def test_a_run_without_l2_ends_the_history(name):
     for day, l2 in enumerate([1, 0, 1]):
         write_day(name, day, model={"kind": "logistic", "l2": l2})

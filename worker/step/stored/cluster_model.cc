@@ -99,6 +99,14 @@ absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
   return absl::OkStatus();
 }
 
+void WarnOfMissingRecords(const JobFile& job) {
+  LogWarning(
+      "model.l2: model %s has no record of its earlier runs, so this run may "
+      "shrink its weights; if table %s.model was dropped, restore the model, or "
+      "train once on all of the data",
+      job.table_prefix, job.table_prefix);
+}
+
 // Sets the tags of all loaded rows, and returns the rest of the file's history.
 absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
                                            const ModelState& file) {
@@ -201,8 +209,12 @@ absl::Status ClusterModel::PrepareIfNewJob(const JobFile& job) const {
   }
   PARAMO_RETURN_IF_ERROR(FinishCommit(*cluster_, job));
   PARAMO_RETURN_IF_ERROR(DropUsesTable(*cluster_, job));
-  if (!has_records) return absl::OkStatus();
-  if (job.l2 > 0 && has_rows_ && !from_file_) {
+  const bool continues_history = job.l2 > 0 && has_rows_ && !from_file_;
+  if (!has_records) {
+    if (continues_history) WarnOfMissingRecords(job);
+    return absl::OkStatus();
+  }
+  if (continues_history) {
     Record earlier;
     if (last.version == 0) {
       PARAMO_ASSIGN_OR_RETURN(earlier, FetchRecord(records_, kHistoryRecord));
