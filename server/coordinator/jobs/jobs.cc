@@ -47,11 +47,18 @@ absl::Status CheckMayOpen(const Job& job, const std::string& difference) {
         " has read all its data, but some of its workers are still running"));
   }
   if (difference.empty()) return absl::OkStatus();
-  return absl::AlreadyExistsError(absl::StrCat(
-      "job ", name, " differs: ", difference,
+  const std::string start = absl::StrCat("job ", name, " differs: ");
+  const std::string remedy = absl::StrCat(
       "; finish it with its earlier settings, choose another name, or discard "
       "its progress with `paramo job delete ",
-      name, "`"));
+      name, "`");
+  // A response has a limit, and the remedy must fit within it.
+  constexpr absl::string_view kCut = "...";
+  const size_t fixed = start.size() + kCut.size() + remedy.size();
+  const size_t room = kErrorBytesMax - std::min(fixed, kErrorBytesMax);
+  return absl::AlreadyExistsError(
+      absl::StrCat(start, difference.substr(0, room),
+                   difference.size() > room ? kCut : "", remedy));
 }
 
 // Whether a job with the spec `wanted` can continue the steps of `job`. Data

@@ -292,6 +292,9 @@ def test_a_job_does_not_resume_without_its_tables(cluster, address, name):
         assert f"its table {name}.embedding is gone" in message
     Path("job.yaml").write_text(Path("job.yaml").read_text()[:-5] + "second")
     assert "`# first` there, `# second` asked" in run(*flags, status=1)[1]
+    long_lines = f"\n# {'x' * 300}\n# {'y' * 300}"
+    Path("job.yaml").write_text(Path("job.yaml").read_text() + long_lines)
+    assert f"`paramo job delete {name}`" in run(*flags, status=1)[1]
     follow_advice(message, address)
     write(job=name, model={"dim": 3})
     assert "first step 0" in run(*flags)[1]
