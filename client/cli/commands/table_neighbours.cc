@@ -7,6 +7,7 @@
 #include "client/cli/output.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 
 namespace paramo::cli {
 namespace {
@@ -49,10 +50,15 @@ absl::StatusOr<Records> Answer(const Question& question,
   if (question.table.ends_with(".key_rows") && table.dim() > 1) {
     query.ignored_values = 1;
   }
-  PARAMO_ASSIGN_OR_RETURN(const std::vector<Neighbour> nearest,
-                          FindNeighbours(*cluster, table, query));
+  const auto nearest = FindNeighbours(*cluster, table, query);
+  if (absl::IsNotFound(nearest.status()) && !question.column.empty()) {
+    return Annotate(nearest.status(),
+                    absl::StrCat("value ", Quoted(question.key), " of column ",
+                                 Quoted(question.column)));
+  }
+  PARAMO_RETURN_IF_ERROR(nearest.status());
   Records records({"key", "name", "cosine"});
-  for (const Neighbour& neighbour : nearest) {
+  for (const Neighbour& neighbour : *nearest) {
     records.Add({neighbour.key,
                  names.Has(neighbour.key) ? names.NameOf(neighbour.key) : "",
                  neighbour.cosine});

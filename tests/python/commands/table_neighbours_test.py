@@ -98,6 +98,9 @@ def test_a_key_without_a_row_is_refused(servers, client, name, k):
     for key in (3, 4):
         assert f"no row of the table has key {key}" in cli_error(
             servers, "table", "neighbours", name, key, "--k", k)
+    error = cli_error(servers, "table", "neighbours", name, "Oslo",
+                      "--column", "city", "--k", k)
+    assert "value `Oslo` of column `city`" in error
 
 
 def test_a_dense_tensor_is_refused(servers, client, name):
