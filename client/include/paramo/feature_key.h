@@ -13,8 +13,8 @@ enum class KeyVersion {
   k2 = 2,
 };
 
-// Returns the row of a numeric column in the tables PREFIX.weight and
-// PREFIX.embedding. `column` is spelled as in the job file.
+// Returns the row of a numeric column in the table PREFIX.key_rows, or in
+// PREFIX.weight and PREFIX.embedding. `column` is spelled as in the job file.
 uint64_t FeatureKey(std::string_view column,
                     KeyVersion version = KeyVersion::k2);
 

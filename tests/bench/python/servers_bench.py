@@ -120,7 +120,7 @@ def parse_arguments() -> argparse.Namespace:
         "--save", action="store_true", help="also measure saving and loading"
     )
     parser.add_argument(
-        "--job-version", type=int, default=2, help="of the worker's job file"
+        "--job-version", type=int, default=3, help="of the worker's job file"
     )
     parser.add_argument(
         "--compare",
