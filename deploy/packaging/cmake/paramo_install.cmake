@@ -3,11 +3,12 @@ include(GNUInstallDirs)
 include(CMakePackageConfigHelpers)
 
 # libparamo.so: the whole C++ SDK, so that users need no third-party headers.
+# client/loading is not part of it, and would bring RocksDB into users' programs.
 set(sdk)
 get_property(folders DIRECTORY client PROPERTY SUBDIRECTORIES)
 foreach(folder ${folders})
   get_filename_component(name ${folder} NAME)
-  if(TARGET paramo_client_${name} AND NOT name MATCHES "^(cli|include)$")
+  if(TARGET paramo_client_${name} AND NOT name MATCHES "^(cli|include|loading)$")
     list(APPEND sdk paramo_client_${name})
   endif()
 endforeach()
