@@ -141,9 +141,11 @@ void DeclareProcess(Config& config, Options& options) {
                  "the address to listen on; port 0 picks a free port");
   config.Address("http-listen", replica.http_listen,
                  "score examples over HTTP here (docs/serve/scoring.md)");
-  config.Duration("score-timeout", replica.score_timeout,
-                  {absl::Milliseconds(1), absl::Hours(1)},
-                  "the deadline of a request for scores that states none");
+  config
+      .Duration("score-timeout", replica.score_timeout,
+                {absl::Milliseconds(1), absl::Hours(1)},
+                "the deadline of a request for scores that states none")
+      .Rare();
   config.Address("metrics-listen", replica.metrics_listen,
                  "serve metrics and health checks at this address");
   options.memory_limit = std::max<uint64_t>(AvailableMemory(), kMemoryLimitMin);
