@@ -18,8 +18,8 @@ from paramo.local import binary
 
 TIMEOUT_SECONDS = 60
 # Every example has the same keys. With the bias, each step pulls this many
-# rows, which is far more than the worker's other pulls together.
-STEP_ROWS = 500
+# rows, which is far more than the worker's reads of records together.
+STEP_ROWS = 3000
 
 
 @contextmanager
@@ -58,7 +58,7 @@ def test_emulated_kernels_overlap_with_the_next_pull(
 ) -> None:
     common = " ".join(f"{key}:0.01" for key in range(2, STEP_ROWS))
     (tmp_path / "clicks.svm").write_text(
-        "".join(f"{i % 2} 1:{i / 700} {common}\n" for i in range(1, 700))
+        "".join(f"{i % 2} 1:{i / 400} {common}\n" for i in range(1, 400))
     )
     job = jobs.write_job(tmp_path, "logistic", extra=f"sync: {sync}")
     with (

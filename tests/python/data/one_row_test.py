@@ -167,7 +167,7 @@ def test_a_file_that_cannot_be_joined_is_refused(cluster, name):
 
 
 def test_a_step_pulls_and_pushes_each_key_once(tmp_path, monkeypatch):
-    steps, batch, columns = 4, 250, 8
+    steps, batch, columns = 4, 1500, 8
     names = [f"c{i}" for i in range(columns)]
     rows = np.arange(steps * batch)
     frame = pd.DataFrame({"y": rows % 2} | dict.fromkeys(names, rows))

@@ -78,12 +78,13 @@ def count_reduced(model):
 )
 def test_only_the_rates_of_rare_rows_change(address, name, optimizer, keys):
     keys = keys | {"model": {"kind": "deepfm", "l2": 0.01}}
-    # A bound on the norm keeps two tables, whose weights start at zero.
-    optimizer = {"clipping": {"norm": 1000}} | optimizer
     write(f"{name}-old", optimizer, version=2, **keys)
     old, _ = train_together(address)
     write(name, optimizer, **keys)
     new, _ = train_together(address)
+    # With one row for each key, the weights do not start at zero.
+    write(f"{name}-start", optimizer | {"lr": 1e-30}, **keys)
+    new["weight_values"] -= train_together(address)[0]["weight_values"]
 
     assert count_reduced(old) == USERS
     assert FIRST_USERS <= count_reduced(new) <= WORKERS * FIRST_USERS

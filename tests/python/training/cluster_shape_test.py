@@ -144,7 +144,8 @@ def test_one_worker_trains_the_same_model(expected, tmp_path, seed):
             name = f"job{turn}"
             write(model, job=name, sync=sync, tables={"durability": durability})
             evicts = MODELS[model]["model"] is DEEPFM and draw.random() < 0.7
-            table = f"{name}.embedding" if evicts else None
+            rows = "key_rows" if MODELS[model]["version"] == 3 else "embedding"
+            table = f"{name}.{rows}" if evicts else None
 
             weights = train(nodes, shm=shm, evicted_table=table)
 

@@ -10,10 +10,10 @@ from support.waiting import wait_until
 
 data = strategy_test.data
 
-# data/key_history_test.py covers worker.history.* and worker.best.*, and
-# data/start_loss_test.py covers worker.start.*.
+# Under data/, key_history_test.py covers worker.history.* and worker.best.*,
+# start_loss_test.py worker.start.*, and second_job_test.py worker.claim.*.
 POINTS = [name for name in point_names() if name.startswith("worker.")
-          and name.split(".")[1] not in ("history", "best", "start")]
+          and name.split(".")[1] not in ("history", "best", "start", "claim")]
 
 
 def kill_at(job, point):

@@ -1,5 +1,6 @@
 // The held-out loss of the model that a job starts from. One worker measures
-// it, and the record "worker/start_loss" keeps it for the worker that ends the job.
+// it, and the record "worker/start_loss" keeps it for the worker that ends the
+// job.
 //
 //   first worker | claim the record | evaluate | store the loss | train
 //   others       |    wait while that worker is a live member   | train

@@ -48,7 +48,7 @@ def read_job_keys(source):
 def read_metrics(source):
     return {
         f"metric * {name}": ""
-        for path, text in _files(source, "common", "server")
+        for path, text in _files(source, "client/loading", "common", "server")
         if not path.startswith(_METRIC_READERS) and "etric" in text
         for name in re.findall(r'"(paramo_[a-z0-9_]+)"', text)
     }
