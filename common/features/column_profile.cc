@@ -163,7 +163,9 @@ void ColumnProfiler::MergeInto(ColumnProfiles& sum) const {
 
 uint32_t ColumnProfiler::TraitsOfCategory(uint64_t hash) const {
   for (const uint64_t word : word_hashes_) {
-    if (hash == word) [[unlikely]] return ColumnProfile::kNullWord;
+    if (hash == word) [[unlikely]] {
+      return ColumnProfile::kNullWord;
+    }
   }
   // Without a branch, because missing values are unpredictable.
   return (hash == missing_hash_) * ColumnProfile::kMissing;

@@ -68,9 +68,9 @@ void CompareWithStart(const JobFile& job, const Sync& sync,
   const double before = ShownLoss(job, start.mean);
   held_out.figures.emplace_back(
       job.example_format.regression ? "start_rmse" : "start_log_loss", before);
-  const std::string change = absl::StrFormat(
-      "the held-out %s went from %.4g at the start to %.4g", NameOfLoss(job),
-      before, ShownLoss(job, held_out.loss));
+  const std::string change =
+      absl::StrFormat("the held-out %s went from %.4g at the start to %.4g",
+                      NameOfLoss(job), before, ShownLoss(job, held_out.loss));
   if (!IsClearlyWorse(start, held_out.loss_in_parts)) {
     LogInfo("%s", change);
     return;

@@ -102,8 +102,8 @@ absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
 void WarnOfMissingRecords(const JobFile& job) {
   LogWarning(
       "model.l2: model %s has no record of its earlier runs, so this run may "
-      "shrink its weights; if table %s.model was dropped, restore the model, or "
-      "train once on all of the data",
+      "shrink its weights; if table %s.model was dropped, restore the model, "
+      "or train once on all of the data",
       job.table_prefix, job.table_prefix);
 }
 
