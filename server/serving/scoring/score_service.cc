@@ -205,7 +205,7 @@ absl::Status ScoreService::AwaitTurn(const RestRequest& request,
                                      WorkQueue::Turn& turn) const {
   PARAMO_RETURN_IF_ERROR(turn.Join(demand));
   if (turn.IsCalled()) return turn.Await(request.is_cancelled);
-  const absl::Status status = turn.Await([&] {
+  absl::Status status = turn.Await([&] {
     return request.has_stopped_sending() &&
            (options_.queue.IsOverloaded() || request.has_closed());
   });
