@@ -4,6 +4,7 @@
 
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/mem/prefetch.h"
 #include "worker/job/loss_warning.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/cluster_tables.h"
@@ -32,15 +33,20 @@ struct RowBuffers {
 
 // Calls `copy(in_model, in_plan, floats)` with the two offsets of each row.
 template <typename Copy>
-void ForEachPlannedRow(const KeyPlan& plan, size_t dim, const Threads& threads,
-                       Copy copy) {
+void ForEachPlannedRow(const KeyPlan& plan, size_t dim, const float* planned,
+                       const Threads& threads, Copy copy) {
+  constexpr size_t kRowsAhead = 16;
   constexpr size_t kPieceFloats = size_t{1} << 16;  // about 50 us
   const std::span<const uint32_t> places = plan.inverse();
   const auto copy_range = [&](size_t begin, size_t end) {
     if (dim == 1) {  // a constant size saves a call of memcpy
       for (size_t k = begin; k < end; ++k) copy(k, places[k], 1);
     } else {
-      for (size_t k = begin; k < end; ++k) copy(k * dim, places[k] * dim, dim);
+      for (size_t k = begin; k < end; ++k) {
+        const size_t ahead = places[std::min(k + kRowsAhead, end - 1)];
+        Prefetch(planned + ahead * dim, dim * sizeof(float));
+        copy(k * dim, places[k] * dim, dim);
+      }
     }
   };
   threads.ForRanges(places.size(), 1 + kPieceFloats / dim, copy_range);
@@ -200,7 +206,8 @@ class SparseWork final : public StepWork {
     if (!input.plans[t]) return buffers_[t].pulled[side];
     const float* from = buffers_[t].pulled[side].data();
     float* to = Fit(input, t, buffers_[t].rows).data();
-    ForEachPlannedRow(*input.plans[t], model_.tables()[t].dim, job_.threads,
+    ForEachPlannedRow(*input.plans[t], model_.tables()[t].dim, from,
+                      job_.threads,
                       [=](size_t in_model, size_t in_plan, size_t floats) {
                         std::copy_n(from + in_plan, floats, to + in_model);
                       });
@@ -211,7 +218,7 @@ class SparseWork final : public StepWork {
     if (!input.plans[t]) return;
     const float* from = buffers_[t].gradients.data();
     float* to = Fit(input, t, buffers_[t].pushed[side]).data();
-    ForEachPlannedRow(*input.plans[t], model_.tables()[t].dim, job_.threads,
+    ForEachPlannedRow(*input.plans[t], model_.tables()[t].dim, to, job_.threads,
                       [=](size_t in_model, size_t in_plan, size_t floats) {
                         std::copy_n(from + in_model, floats, to + in_plan);
                       });
