@@ -110,7 +110,7 @@ def main():
     parser.add_argument("--timeout", type=float, default=0.5, help="seconds")
     parser.add_argument("--seconds", type=float, default=10, help="per trial")
     options = parser.parse_args()
-    model = argparse.Namespace(rows=20_000, dim=8, hidden=[64, 32])
+    model = argparse.Namespace(rows=20_000, dim=8, hidden=[64, 32], history=0)
     with tempfile.TemporaryDirectory() as folder:
         publish(Path(folder), model)
         os.sched_setaffinity(0, {SERVER_CPU})
