@@ -159,16 +159,41 @@ absl::StatusOr<int64_t> ParseSize(absl::string_view text, IntRange range) {
   return whole;
 }
 
+namespace {
+
+// As absl::ParseDuration, but the text may begin with a number of days.
+bool ParseWithDays(absl::string_view text, absl::Duration* value) {
+  const size_t unit = text.find_first_not_of("0123456789.");
+  if (unit == absl::string_view::npos || text[unit] != 'd') {
+    return absl::ParseDuration(text, value);
+  }
+  absl::Duration days_as_hours;
+  if (!absl::ParseDuration(absl::StrCat(text.substr(0, unit), "h"),
+                           &days_as_hours)) {
+    return false;
+  }
+  *value = absl::ZeroDuration();
+  const absl::string_view rest = text.substr(unit + 1);
+  if (!rest.empty() && !(absl::ascii_isdigit(rest.front()) &&
+                         absl::ParseDuration(rest, value))) {
+    return false;
+  }
+  *value += 24 * days_as_hours;
+  return true;
+}
+
+}  // namespace
+
 absl::StatusOr<absl::Duration> ParseDuration(absl::string_view text,
                                              DurationRange range) {
   absl::Duration value;
   bool plain = !text.empty() && text.size() <= 64 &&
                (absl::ascii_isdigit(static_cast<unsigned char>(text[0])) ||
                 text[0] == '-');
-  if (!plain || !absl::ParseDuration(text, &value)) {
+  if (!plain || !ParseWithDays(text, &value)) {
     return Bad(
         text,
-        "a duration; write a number and a unit of ns, us, ms, s, m or h, "
+        "a duration; write a number and a unit of ns, us, ms, s, m, h or d, "
         "e.g. 250ms or 2s");
   }
   if (value < range.min || value > range.max) {
