@@ -23,6 +23,8 @@ constexpr double kSlowFactor = 2;
 // A worker that is already named stays so down to this, so noise ends no alert.
 constexpr double kStillSlowFactor = 1.3;
 constexpr double kSlowWaitShare = 1.0 / 3;
+// Of its step, which a slow worker must spend beyond the usual time.
+constexpr double kSlowStepShare = 0.2;
 constexpr int kSlowReportsMin = 3;
 constexpr int kAwaitedNamedMax = 4;
 
@@ -317,7 +319,10 @@ void HoldupWatch::UpdateStreaks(const std::vector<Member>& members,
         streak && !one.has_stepped &&
         observed_at_ - streak->last_at >
             kSilentAfter + 2 * absl::Milliseconds(own_ms);
-    if (!one.is_timed() || own_ms <= factor * usual_ms || is_out_of_date) {
+    const double step_ms = one.report.progress().step_ms_p50();
+    const bool is_slow = own_ms > factor * usual_ms &&
+                         own_ms - usual_ms >= kSlowStepShare * step_ms;
+    if (!one.is_timed() || !is_slow || is_out_of_date) {
       streak.reset();
     } else if (one.has_stepped) {
       if (!streak) streak = Streak{observed_at_, observed_at_, peers_waited_};

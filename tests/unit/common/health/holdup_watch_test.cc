@@ -197,6 +197,12 @@ TEST_F(HoldupWatchTest, ASlowWorkerForWhichNobodyWaitsIsNoHoldup) {
   EXPECT_EQ(Train(60, 100), "");
 }
 
+TEST_F(HoldupWatchTest, ASlowWorkerThatCostsLittleOfTheStepIsNoHoldup) {
+  progress(1).set_compute_ms(50);
+  progress(1).set_step_ms_p50(1000);
+  EXPECT_EQ(Train(60, 800), "");
+}
+
 TEST_F(HoldupWatchTest, WorkersThatAreSlowInTurnAreNoHoldup) {
   for (int turn = 0; turn < 10; ++turn) {
     progress(1).set_compute_ms(turn % 2 == 0 ? 50 : 10);
