@@ -18,10 +18,11 @@ paramo_library(client/cli COLD
     snapshot/cluster_commands.cc snapshot/store_commands.cc snapshot/support.cc
     local/janitor.cc local/local_cluster.cc local/process.cc
     commands/cluster_losses.cc commands/cluster_purge.cc commands/table_drop.cc commands/table_erase.cc
+    command_list.cc command_reference.cc terminal.cc commands/completion.cc commands/wait.cc
     limits/quota.cc limits/rebuild_limit.cc snapshot/stages.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash
        paramo::client_core paramo::client_federated paramo::client_model paramo::client_snapshot paramo::common_tls
-       paramo::client_include paramo::common_health
+       paramo::client_include paramo::client_serving paramo::common_health
   PRIVATE_DEPS paramo::proto paramo::proto_etcd nlohmann_json::nlohmann_json absl::cleanup
                paramo::common_tensor_file ZLIB::ZLIB)
 paramo_binary(paramo SOURCES paramo_main.cc DEPS paramo::client_cli)

@@ -30,7 +30,8 @@ std::string ClusterFlags::Addresses() const {
 }
 
 void AddOutput(Config& config, std::string& output) {
-  config.Choice("output", output, {"table", "json"}, "the output format");
+  config.Choice("output", output, {"table", "json"},
+                "the output format; also -o");
 }
 
 int Fail(const absl::Status& status) {

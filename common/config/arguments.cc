@@ -119,7 +119,8 @@ absl::StatusOr<Arguments> ParseArguments(
             app.add_flag(spec.name == "help" ? "-h,--help" : "--" + spec.name,
                          unused.back());
       } else {
-        option = app.add_option("--" + spec.name, unused.back())
+        const char* start = spec.name == "output" ? "-o,--" : "--";
+        option = app.add_option(start + spec.name, unused.back())
                      ->expected(1)
                      ->allow_extra_args(false);
       }

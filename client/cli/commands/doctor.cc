@@ -19,6 +19,7 @@
 #include "client/cli/demo/demo_job.h"
 #include "client/cli/local/process.h"
 #include "client/cli/output.h"
+#include "client/cli/terminal.h"
 #include "client/core/control/control.h"
 #include "common/base/cpu.h"
 #include "common/base/status.h"
@@ -201,7 +202,12 @@ int RunDoctor(const Args& args) {
     findings.push_back(std::move(finding));
   }
   const Records records = FindingRecords(findings);
-  Print(flags.json() ? records.Json() + "\n" : records.Table());
+  if (const size_t columns = FindTerminalColumns();
+      columns > 0 && !flags.json()) {
+    Print(WrapFindings(findings, columns));
+  } else {
+    ShowRecords(flags, records);
+  }
   const bool bad = health::WorstVerdict(findings) == Verdict::kBad;
   return bad ? kExitFailure : kExitOk;
 }

@@ -15,6 +15,7 @@
 #include "client/cli/memory_records.h"
 #include "client/cli/pending_moves.h"
 #include "client/cli/snapshot/stages.h"
+#include "client/cli/terminal.h"
 #include "client/core/control/control.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -247,10 +248,15 @@ int RunStatus(const Args& args) {
   Config config("paramo status",
                 "shows a cluster's health, servers, tables and jobs");
   flags.AddTo(config);
+  bool watches = false;
+  config.Switch("watch", watches, "repeat every two seconds until Ctrl-C")
+      .FlagOnly();
   config.Example("paramo status --address 127.0.0.1:7700");
   config.Example("PARAMO_ADDRESS=127.0.0.1:7700 paramo status --output json");
   if (auto status = config.ParseMain(args)) return *status;
-  return Show(StatusText(flags));
+  if (!watches) return Show(StatusText(flags));
+  Watch(/*redraws=*/!flags.json(), [&flags] { return StatusText(flags); });
+  return kExitOk;
 }
 
 int RunJobList(const Args& args) {

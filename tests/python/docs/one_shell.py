@@ -12,10 +12,13 @@ from support.processes import spawn
 NUMBER = re.compile(r"\d[\d.,]*")
 
 
-def with_free_port(text, port):
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return text.replace(f":{port}", f":{free.getsockname()[1]}")
+def with_free_port(text, *ports):
+    with contextlib.ExitStack() as stack:  # keeps the new ports distinct
+        for port in ports:
+            free = stack.enter_context(socket.socket())
+            free.bind(("127.0.0.1", 0))
+            text = text.replace(f":{port}", f":{free.getsockname()[1]}")
+    return text
 
 
 def patched(text, diff):

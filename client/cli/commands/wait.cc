@@ -1,0 +1,185 @@
+#include "client/cli/commands/wait.h"
+
+#include <algorithm>
+#include <chrono>
+#include <string>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_cat.h"
+#include "absl/strings/str_join.h"
+#include "absl/time/clock.h"
+#include "client/cli/cluster_health.h"
+#include "client/core/control/control.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "common/tls/credentials.h"
+#include "common/tls/flags.h"
+#include "paramo/serving.h"
+#include "paramo/v1/cluster.pb.h"
+#include "paramo/v1/control.pb.h"
+
+namespace paramo::cli {
+namespace {
+
+constexpr absl::Duration kFirstWaitPause = absl::Milliseconds(50);
+constexpr absl::Duration kLongestWaitPause = absl::Seconds(1);
+
+struct WaitFlags {
+  // `name` is the flag of the addresses.
+  void AddTo(Config& config, const char* name, const char* help) {
+    config.Addresses(name, addresses, help);
+    tls::DeclareDirectory(config, tls);
+    // PARAMO_TIMEOUT is the time for one response, which is much shorter.
+    config
+        .Duration("timeout", timeout,
+                  {absl::ZeroDuration(), absl::Hours(24 * 365)},
+                  "fail after this long")
+        .FlagOnly();
+    config.Check([this, name]() -> absl::Status {
+      if (!addresses.empty()) return absl::OkStatus();
+      return absl::InvalidArgumentError(
+          absl::StrCat("give --", name, " HOST:PORT"));
+    });
+  }
+
+  std::vector<std::string> addresses = {};
+  tls::CredentialsPtr tls = nullptr;
+  absl::Duration timeout = absl::Minutes(5);
+};
+
+absl::Status NotYet(const auto&... parts) {
+  return absl::UnavailableError(absl::StrCat(parts...));
+}
+
+// Repeats `check` while its error may pass, and prints `goal` if it succeeds.
+int AwaitGoal(const std::string& goal, absl::Duration timeout,
+              absl::FunctionRef<absl::Status()> check) {
+  const auto start = std::chrono::steady_clock::now();
+  for (absl::Duration pause = kFirstWaitPause;;
+       pause = std::min(1.25 * pause, kLongestWaitPause)) {
+    const absl::Status status = check();
+    if (status.ok()) return Print(goal + "\n"), kExitOk;
+    if (!absl::IsUnavailable(status) && !absl::IsDeadlineExceeded(status) &&
+        !absl::IsNotFound(status)) {
+      return Fail(status);
+    }
+    const absl::Duration left =
+        timeout - absl::FromChrono(std::chrono::steady_clock::now() - start);
+    if (left <= absl::ZeroDuration()) {
+      return Fail(Annotate(
+          status, absl::StrCat("gave up after ", absl::FormatDuration(timeout),
+                               " (--timeout)")));
+    }
+    absl::SleepFor(std::min(pause, left));
+  }
+}
+
+absl::Status CheckHealthy(client::Control& control, bool allows_care) {
+  PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(kStatsTime));
+  const std::vector<health::Finding> problems =
+      health::Problems(FetchHealth(control, *state, kStatsTime).findings);
+  if (problems.empty()) return absl::OkStatus();
+  const health::Finding& worst = problems.front();
+  if (allows_care && worst.verdict == health::Verdict::kCare) {
+    return absl::OkStatus();
+  }
+  return NotYet("health is ", health::VerdictName(worst.verdict), ": ",
+                worst.found, "; ", worst.advice);
+}
+
+absl::Status CheckFinished(client::Control& control, const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(const auto job,
+                          control.DescribeJob(name, kStatsTime));
+  const v1::JobPhase phase = job->state().phase();
+  if (phase == v1::JOB_PHASE_FAILED) {
+    return absl::AbortedError(absl::StrCat(
+        "job ", name, " has failed: ", Printable(job->error(), 512)));
+  }
+  if (phase == v1::JOB_PHASE_STOPPED) {
+    return absl::AbortedError(absl::StrCat("job ", name, " was stopped"));
+  }
+  // Workers evaluate and save after the last batch.
+  const auto live =
+      std::ranges::count_if(job->workers(), &v1::WorkerReport::live);
+  if (phase == v1::JOB_PHASE_DONE && live == 0) return absl::OkStatus();
+  return NotYet("job ", name, " has not finished, and has ", live,
+                live == 1 ? " live worker" : " live workers");
+}
+
+absl::Status CheckServed(const Replicas& replicas, uint64_t version) {
+  for (const ServingStatus& one : replicas.FetchStatus()) {
+    if (one.version == version) continue;
+    const std::string problem = Printable(one.problem, 512);
+    if (one.version == 0) {
+      return NotYet(one.address, " serves no version: ", problem);
+    }
+    return NotYet(one.address, " serves version ", one.version,
+                  problem.empty() ? "" : ": ", problem);
+  }
+  return absl::OkStatus();
+}
+
+}  // namespace
+
+int RunWaitCluster(const Args& args) {
+  WaitFlags flags;
+  bool allows_care = false;
+  Config config("paramo wait cluster", "waits until the cluster is healthy");
+  flags.AddTo(config, "address", "the address of the cluster's coordinator");
+  config.Switch("allow-care", allows_care, "also accept the health `care`")
+      .FlagOnly();
+  config.Example("paramo wait cluster --address 127.0.0.1:7700 --timeout 1m");
+  if (auto status = config.ParseMain(args)) return *status;
+  client::Control control(flags.addresses, flags.tls);
+  return AwaitGoal("the cluster is ready", flags.timeout,
+                   [&] { return CheckHealthy(control, allows_care); });
+}
+
+int RunWaitJob(const Args& args) {
+  WaitFlags flags = {.timeout = absl::Hours(24)};
+  std::string name;
+  Config config("paramo wait job",
+                "waits until a job has finished and its workers have left");
+  config.Positional("job", name,
+                    "the job's name; a finished run of that name counts until "
+                    "the next run starts");
+  flags.AddTo(config, "address", "the address of the cluster's coordinator");
+  config.Example("paramo wait job clicks --timeout 2h");
+  if (auto status = config.ParseMain(args)) return *status;
+  client::Control control(flags.addresses, flags.tls);
+  return AwaitGoal(absl::StrCat("job ", name, " has finished"), flags.timeout,
+                   [&] { return CheckFinished(control, name); });
+}
+
+int RunWaitVersion(const Args& args) {
+  WaitFlags flags;
+  std::string number;
+  uint64_t version = 0;
+  Config config("paramo wait version",
+                "waits until serving processes serve a version");
+  config.Positional("number", number, "the version's number");
+  flags.AddTo(config, "serving", "the --listen address of each process");
+  config.Check([&]() -> absl::Status {
+    if (absl::SimpleAtoi(number, &version) && version > 0) {
+      return absl::OkStatus();
+    }
+    return absl::InvalidArgumentError(absl::StrCat(
+        "`", Printable(number, 64), "` is not the number of a version"));
+  });
+  config.Example("paramo wait version 7 --serving 127.0.0.1:7730");
+  if (auto status = config.ParseMain(args)) return *status;
+  const Result<Replicas> replicas =
+      Replicas::Open({.addresses = absl::StrJoin(flags.addresses, ","),
+                      .tls_dir = flags.tls ? flags.tls->directory() : "",
+                      .deadline = absl::ToChronoMilliseconds(kStatsTime)});
+  if (!replicas.ok()) {
+    return Fail(absl::InvalidArgumentError(replicas.status().message()));
+  }
+  return AwaitGoal(absl::StrCat("version ", version, " is served"),
+                   flags.timeout,
+                   [&] { return CheckServed(*replicas, version); });
+}
+
+}  // namespace paramo::cli
