@@ -63,7 +63,7 @@ def test_a_stopped_job_fails_the_wait(address, name, job):
         next(line for line in worker.stderr if "joined job" in line)
         error = fail("wait", "job", name, flag, "--timeout=0s")
         assert "has not finished, and has 1 live worker" in error
-        subprocess.run([binary("paramo"), "job", "stop", name, flag], check=True)
+        subprocess.check_call([binary("paramo"), "job", "stop", name, flag])
         assert f"job {name} was stopped" in fail("wait", "job", name, flag)
 
 
