@@ -11,6 +11,7 @@ constexpr char kIntroduction[] = R"(# Commands
 This page is the output of `paramo help --markdown`. For the arguments and flags of a command, run `paramo help COMMAND`.
 
 - `describe` shows a thing and `delete` deletes it, also where the table below has `show`, `drop` or `remove`.
+- A script that starts a job again under the same name waits with `paramo wait job NAME --earlier-run skip`.
 - `-o json` is short for `--output json`.
 - For completion, add `source <(paramo completion bash)` to `~/.bashrc`. With zsh, add `source <(paramo completion zsh)` to `~/.zshrc`, after `compinit`.
 

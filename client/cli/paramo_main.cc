@@ -86,7 +86,9 @@ std::string Help(const std::string& group) {
 int Unknown(const std::string& group, const std::string& word) {
   const std::vector<std::string> words = ListWords(group);
   const std::string prefix = group.empty() ? "" : group + " ";
-  const std::string program = ProgramHint(group.empty() ? word : group);
+  const bool is_verb = word == "describe" || word == "delete";
+  const std::string program =
+      is_verb ? "" : ProgramHint(group.empty() ? word : group);
   std::string advice = Suggest(word, words);
   if (!program.empty() && (advice.empty() || group.empty())) {
     advice = "; " + program;

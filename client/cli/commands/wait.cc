@@ -2,12 +2,16 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdio>
+#include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
 #include "client/cli/cluster_health.h"
@@ -25,6 +29,7 @@ namespace {
 
 constexpr absl::Duration kFirstWaitPause = absl::Milliseconds(50);
 constexpr absl::Duration kLongestWaitPause = absl::Seconds(1);
+constexpr absl::Duration kFirstWaitNotice = absl::Seconds(3);
 
 struct WaitFlags {
   // `name` is the flag of the addresses.
@@ -57,6 +62,7 @@ absl::Status NotYet(const auto&... parts) {
 int AwaitGoal(const std::string& goal, absl::Duration timeout,
               absl::FunctionRef<absl::Status()> check) {
   const auto start = std::chrono::steady_clock::now();
+  absl::Duration next_notice = kFirstWaitNotice;
   for (absl::Duration pause = kFirstWaitPause;;
        pause = std::min(1.25 * pause, kLongestWaitPause)) {
     const absl::Status status = check();
@@ -65,14 +71,18 @@ int AwaitGoal(const std::string& goal, absl::Duration timeout,
         !absl::IsNotFound(status)) {
       return Fail(status);
     }
-    const absl::Duration left =
-        timeout - absl::FromChrono(std::chrono::steady_clock::now() - start);
-    if (left <= absl::ZeroDuration()) {
-      return Fail(Annotate(
-          status, absl::StrCat("gave up after ", absl::FormatDuration(timeout),
-                               " (--timeout)")));
+    const std::string limit = absl::FormatDuration(timeout) + " (--timeout)";
+    const std::string cause = ExplainFailure(status);
+    const absl::Duration waited =
+        absl::FromChrono(std::chrono::steady_clock::now() - start);
+    if (waited >= timeout) {
+      return Fail(NotYet("gave up after ", limit, ": ", cause));
     }
-    absl::SleepFor(std::min(pause, left));
+    if (waited >= next_notice) {
+      absl::FPrintF(stderr, "paramo: waiting up to %s: %s\n", limit, cause);
+      next_notice = 4 * waited;
+    }
+    absl::SleepFor(std::min(pause, timeout - waited));
   }
 }
 
@@ -89,29 +99,71 @@ absl::Status CheckHealthy(client::Control& control, bool allows_care) {
                 worst.found, "; ", worst.advice);
 }
 
-absl::Status CheckFinished(client::Control& control, const std::string& name) {
-  PARAMO_ASSIGN_OR_RETURN(const auto job,
-                          control.DescribeJob(name, kStatsTime));
-  const v1::JobPhase phase = job->state().phase();
-  if (phase == v1::JOB_PHASE_FAILED) {
-    return absl::AbortedError(absl::StrCat(
-        "job ", name, " has failed: ", Printable(job->error(), 512)));
+// Follows one run of a job. A run that was over before the wait may be
+// yesterday's, so the user must say whether that run counts.
+class RunWait {
+ public:
+  enum class Earlier { kRefuse, kSkip, kAccept };
+
+  RunWait(std::string name, Earlier earlier)
+      : name_(std::move(name)), earlier_(earlier) {}
+
+  absl::Status CheckFinished(client::Control& control) {
+    const auto found = control.DescribeJob(name_, kStatsTime);
+    if (absl::IsNotFound(found.status())) has_looked_ = true;
+    PARAMO_RETURN_IF_ERROR(found.status());
+    const v1::JobReport& job = **found;
+    const v1::JobPhase phase = job.state().phase();
+    // Workers evaluate and save after the last batch.
+    const auto live =
+        std::ranges::count_if(job.workers(), &v1::WorkerReport::live);
+    const bool is_over = phase > v1::JOB_PHASE_RUNNING && live == 0;
+    if (!std::exchange(has_looked_, true) && is_over) {
+      earlier_run_ = job.state().id();
+    }
+    if (earlier_run_ == job.state().id() && earlier_ != Earlier::kAccept) {
+      return ExplainEarlierRun();
+    }
+    if (phase == v1::JOB_PHASE_FAILED) {
+      return absl::AbortedError(absl::StrCat(
+          "job ", name_, " has failed: ", Printable(job.error(), 512)));
+    }
+    if (phase == v1::JOB_PHASE_STOPPED) {
+      return absl::AbortedError(absl::StrCat("job ", name_, " was stopped"));
+    }
+    if (is_over) return absl::OkStatus();
+    return NotYet("job ", name_, " has not finished, and has ", live,
+                  live == 1 ? " live worker" : " live workers");
   }
-  if (phase == v1::JOB_PHASE_STOPPED) {
-    return absl::AbortedError(absl::StrCat("job ", name, " was stopped"));
+
+ private:
+  absl::Status ExplainEarlierRun() const {
+    if (earlier_ == Earlier::kSkip) {
+      return NotYet("the next run of job ", name_, " has not started");
+    }
+    return absl::FailedPreconditionError(absl::StrCat(
+        "job ", name_,
+        " was over before this wait; to wait for its next run, add "
+        "`--earlier-run skip`, or to take that result, `--earlier-run "
+        "accept`"));
   }
-  // Workers evaluate and save after the last batch.
-  const auto live =
-      std::ranges::count_if(job->workers(), &v1::WorkerReport::live);
-  if (phase == v1::JOB_PHASE_DONE && live == 0) return absl::OkStatus();
-  return NotYet("job ", name, " has not finished, and has ", live,
-                live == 1 ? " live worker" : " live workers");
-}
+
+  const std::string name_;
+  const Earlier earlier_;
+  bool has_looked_ = false;
+  std::optional<uint64_t> earlier_run_;  // its id
+};
 
 absl::Status CheckServed(const Replicas& replicas, uint64_t version) {
   for (const ServingStatus& one : replicas.FetchStatus()) {
     if (one.version == version) continue;
     const std::string problem = Printable(one.problem, 512);
+    if (one.model.empty()) {
+      return NotYet(one.address,
+                    " does not answer; --serving takes the --listen address of "
+                    "`paramo serve`: ",
+                    problem);
+    }
     if (one.version == 0) {
       return NotYet(one.address, " serves no version: ", problem);
     }
@@ -142,15 +194,21 @@ int RunWaitJob(const Args& args) {
   std::string name;
   Config config("paramo wait job",
                 "waits until a job has finished and its workers have left");
-  config.Positional("job", name,
-                    "the job's name; a finished run of that name counts until "
-                    "the next run starts");
+  config.Positional("job", name, "the job's name");
+  std::string earlier = "refuse";
+  config
+      .Choice("earlier-run", earlier, {"refuse", "skip", "accept"},
+              "how to treat a run that was over before this wait")
+      .FlagOnly();
   flags.AddTo(config, "address", "the address of the cluster's coordinator");
-  config.Example("paramo wait job clicks --timeout 2h");
+  config.Example("paramo wait job clicks --earlier-run skip --timeout 2h");
   if (auto status = config.ParseMain(args)) return *status;
   client::Control control(flags.addresses, flags.tls);
+  RunWait run(name, earlier == "skip"     ? RunWait::Earlier::kSkip
+                    : earlier == "accept" ? RunWait::Earlier::kAccept
+                                          : RunWait::Earlier::kRefuse);
   return AwaitGoal(absl::StrCat("job ", name, " has finished"), flags.timeout,
-                   [&] { return CheckFinished(control, name); });
+                   [&] { return run.CheckFinished(control); });
 }
 
 int RunWaitVersion(const Args& args) {

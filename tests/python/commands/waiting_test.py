@@ -12,6 +12,8 @@ from support.worker_runs import JOB, run, write_job
 import paramo
 from paramo.local import binary
 
+SKIP, ACCEPT = "--earlier-run=skip", "--earlier-run=accept"
+
 
 def start(*words):
     return started([binary("paramo"), *map(str, words)], **PIPED)
@@ -47,13 +49,18 @@ def test_the_wait_for_a_cluster_ends_when_its_server_returns(tmp_path):
             assert finish(waiting)[0] == "the cluster is ready\n"
 
 
-def test_the_wait_for_a_job_may_begin_before_the_job(address, name, job):
+def test_a_wait_does_not_take_the_last_run_for_the_next(address, name, job):
     wait = "wait", "job", name, f"--address={address}"
     assert name in fail(*wait, "--timeout=0s")
     job()
-    with start(*wait) as waiting:
-        run(JOB, f"--address={address}")
-        assert finish(waiting)[0] == f"job {name} has finished\n"
+    for cause, flags in [(name, []), ("has not started", [SKIP])]:
+        with start(*wait, *flags) as waiting:
+            assert cause in waiting.stderr.readline()
+            run(JOB, f"--address={address}")
+            assert finish(waiting)[0] == f"job {name} has finished\n"
+    assert "was over before this wait" in fail(*wait)
+    with start(*wait, ACCEPT) as waiting:
+        finish(waiting)
 
 
 def test_a_stopped_job_fails_the_wait(address, name, job):
@@ -64,7 +71,7 @@ def test_a_stopped_job_fails_the_wait(address, name, job):
         error = fail("wait", "job", name, flag, "--timeout=0s")
         assert "has not finished, and has 1 live worker" in error
         subprocess.check_call([binary("paramo"), "job", "stop", name, flag])
-        assert f"job {name} was stopped" in fail("wait", "job", name, flag)
+        assert "was stopped" in fail("wait", "job", name, flag, ACCEPT)
 
 
 def test_the_wait_for_a_version_asks_every_process(cluster, name, job):
@@ -79,7 +86,7 @@ def test_the_wait_for_a_version_asks_every_process(cluster, name, job):
             assert finish(waiting)[0] == "version 2 is served\n"
         with paramo.Replicas(local) as client:
             assert [x["version"] for x in client.status()] == [2, 2]
-    assert "serves no version" in fail(*wait, "--timeout=0s")
+    assert "does not answer" in fail(*wait, "--timeout=0s")
 
 
 def test_a_watch_shows_changes_and_ends_with_its_reader(cluster, name):
