@@ -74,6 +74,9 @@ def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
     # No coordinator marks the server as down within the long failure timeout.
     with HealthCluster(tmp_path, servers=3, shards=8) as nodes:
         start(nodes)
+        # The state shows a shard as served before its replicas have met.
+        with paramo.connect(nodes.address, deadline=TIMEOUT) as client:
+            client.table("t", dim=1).push(range(200), [[1.0]] * 200)
         survivor = nodes.cli("server", "list")[1]["address"]
         nodes.kill("coordinator", "server-1")
         for command in "status", "job list", "model list", "doctor":
