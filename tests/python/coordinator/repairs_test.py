@@ -107,6 +107,9 @@ def test_replicas_that_fit_nowhere_wait_for_a_new_server(small_disks):
 
 
 def test_an_added_server_relieves_full_disks(small_disks):
+    # The rows of three full disks can exceed the capacity of four equal ones,
+    # so the new server gets the folder of the test, which is larger.
+    (small_disks / "server-4").unlink()
     with running(small_disks) as (nodes, table):
         pushed = []
         for block in range(200):
