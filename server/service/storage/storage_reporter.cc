@@ -106,13 +106,13 @@ bool StorageReporter::TryMeasure() {
   std::ranges::sort(sorted);
   report->set_capacity_bytes(sorted[sorted.size() / 2]);
   const DiskSpace disk = context_.disk.MeasureSpace();
-  report->set_free_bytes(
-      Less(std::min(disk.free, kUnlimitedDiskBytes), disk.marks.low));
+  report->set_free_bytes(std::min(disk.CopyRoom(), kUnlimitedDiskBytes));
   report->set_disk_full(context_.disk.full());
   report->set_memory_bytes(context_.memory_bytes);
 
   context_.rows.SetRoomRatio(ComputeRoomRatio(*report));
-  bool is_short = report->free_bytes() < report->capacity_bytes() / 4;
+  bool is_short =
+      Less(disk.free, disk.marks.low) < report->capacity_bytes() / 4;
   {
     MutexLock lock(mu_);
     is_short |= needs_room_;

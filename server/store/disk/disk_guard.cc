@@ -111,8 +111,8 @@ bool DiskGuard::MayMerge(uint64_t bytes) const {
 }
 
 bool DiskGuard::MayCopy(uint64_t bytes) const {
-  const DiskSpace space = MeasureSpace();
-  return space.Leaves(space.marks.high, bytes);
+  const uint64_t room = MeasureSpace().CopyRoom();
+  return room > 0 && bytes <= room;
 }
 
 bool DiskGuard::AdmitDelete(uint64_t key_bytes) {

@@ -2,6 +2,7 @@
 // file system, the operator's limit, and a quota, which statvfs does not show.
 #pragma once
 
+#include <algorithm>
 #include <atomic>
 #include <cstdint>
 #include <limits>
@@ -28,6 +29,10 @@ struct DiskSpace {
   bool Leaves(uint64_t kept, uint64_t written) const {
     return free >= kept && written <= free - kept;
   }
+
+  // What incoming copies may write. The coordinator admits and cancels copies
+  // by the same figure, so it keeps no copy that the server refuses.
+  uint64_t CopyRoom() const { return free - std::min(free, marks.high); }
 
   uint64_t free = kUnlimited;
   DiskMarks marks = {};

@@ -1,6 +1,7 @@
 """Repairs wait for the server that has the data, and for room on the disks."""
 
 import contextlib
+import shutil
 
 import numpy as np
 import pytest
@@ -106,9 +107,26 @@ def test_replicas_that_fit_nowhere_wait_for_a_new_server(small_disks):
         assert (table.pull(np.arange(33 * BLOCK)) == 1).all()
 
 
+def test_a_copy_ends_when_its_server_would_refuse_it(small_disks):
+    with running(small_disks) as (nodes, table):
+        add_one(table, range(8))
+        nodes.cli("cluster", "rebuild-limit", "1KiB")
+        add_server(nodes)
+        wait_until(lambda: nodes.cli("status")["moves"]["copying"], CLI_PERIOD)
+        # The disk is full below 6.4 MiB, and takes copies only above 9.6 MiB.
+        # The four copies under way would fit into the 2.6 MiB in between.
+        free = shutil.disk_usage(small_disks / "server-4").free
+        (small_disks / "server-4/ballast").write_bytes(bytes(free - 9 * 2**20))
+        wait_until(
+            lambda: not nodes.cli("status")["moves"]["copying"], CLI_PERIOD
+        )
+        assert not nodes.metric("server-4", "paramo_disk_full")
+
+
 def test_an_added_server_relieves_full_disks(small_disks):
-    # The rows of three full disks can exceed the capacity of four equal ones,
-    # so the new server gets the folder of the test, which is larger.
+    # Four equal disks may not suffice. A file of rows takes a quarter of such a
+    # small capacity, so a nearly full server cannot merge its outdated rows
+    # away. The new server therefore gets the folder of the test.
     (small_disks / "server-4").unlink()
     with running(small_disks) as (nodes, table):
         pushed = []
