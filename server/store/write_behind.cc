@@ -64,18 +64,18 @@ int CostFactor(const FlushBatch& batch) {
 
 }  // namespace
 
-// Lane i begins with source i, and takes further ones until its batch is full.
+// Thread i begins with source i, and takes further ones until its batch is full.
 struct WriteBehind::RoundPlan {
   std::vector<FlushSource*> sources;
   Due due = Due::kNothing;
   RowStore::Pace pace = RowStore::Pace::kPolite;
-  size_t parallel_sources = 1;  // only lane 0 takes later ones
+  size_t parallel_sources = 1;  // only thread 0 takes later ones
   size_t batch_bytes = 0;
   bool takes_last_room = false;
   std::atomic<size_t> next{0};  // hands out sources, and orders no data
 
-  FlushSource* TakeNext(size_t lane) {
-    const size_t end = lane == 0 ? sources.size() : parallel_sources;
+  FlushSource* TakeNext(size_t thread) {
+    const size_t end = thread == 0 ? sources.size() : parallel_sources;
     for (size_t i = next; i < end;) {
       if (next.compare_exchange_weak(i, i + 1)) return sources[i];
     }
@@ -83,7 +83,7 @@ struct WriteBehind::RoundPlan {
   }
 };
 
-struct WriteBehind::LaneResult {
+struct WriteBehind::ThreadResult {
   std::vector<FlushSource*> swept;  // have given all that they were asked for
   size_t rows = 0;
   size_t bytes = 0;
@@ -326,26 +326,26 @@ void WriteBehind::Round(RoundPlan& plan) {
     return NoteOutcome(0, 0, absl::ResourceExhaustedError("the disk is full"));
   }
   // Each sweep takes space before it frees any.
-  size_t lanes = std::min(options_.lanes_max, plan.parallel_sources);
-  while (lanes > 1 && options_.may_write &&
+  size_t threads = std::min(options_.threads_max, plan.parallel_sources);
+  while (threads > 1 && options_.may_write &&
          !options_.may_write(store_.space_claims().total() +
-                             8 * lanes * options_.bytes_per_ingest)) {
-    lanes /= 2;
+                             8 * threads * options_.bytes_per_ingest)) {
+    threads /= 2;
   }
-  plan.next = lanes;
+  plan.next = threads;
   const absl::Duration began = clock_.Now();
-  std::vector<LaneResult> results(lanes);
+  std::vector<ThreadResult> results(threads);
   const std::vector<absl::Status> outcomes = InParallel(
-      lanes, [&](size_t lane) { return RunLane(plan, lane, results[lane]); },
-      lanes);
+      threads, [&](size_t thread) { return RunThread(plan, thread, results[thread]); },
+      threads);
   const absl::Duration took = clock_.Now() - began;
 
   absl::Status status;
-  LaneResult all;
-  for (size_t lane = 0; lane < lanes; ++lane) {
-    status.Update(outcomes[lane]);
-    if (!outcomes[lane].ok()) continue;
-    const LaneResult& result = results[lane];
+  ThreadResult all;
+  for (size_t thread = 0; thread < threads; ++thread) {
+    status.Update(outcomes[thread]);
+    if (!outcomes[thread].ok()) continue;
+    const ThreadResult& result = results[thread];
     all.swept.insert(all.swept.end(), result.swept.begin(), result.swept.end());
     all.rows += result.rows;
     all.bytes += result.bytes;
@@ -357,14 +357,14 @@ void WriteBehind::Round(RoundPlan& plan) {
 }
 
 // One source after the other, so that each table shard gets few, large runs.
-absl::Status WriteBehind::RunLane(RoundPlan& plan, size_t lane,
-                                  LaneResult& result) {
+absl::Status WriteBehind::RunThread(RoundPlan& plan, size_t thread,
+                                  ThreadResult& result) {
   const bool sweeps = plan.due == Due::kAll;
   const Collecting collect =
       sweeps ? &FlushSource::Collect : &FlushSource::CollectLeaving;
   FlushBatch batch;
   std::vector<FlushSource*> given_by;  // each of the batch
-  for (FlushSource* source = plan.sources[lane]; source != nullptr;) {
+  for (FlushSource* source = plan.sources[thread]; source != nullptr;) {
     const ShardFlush& flush = batch.emplace_back(
         CollectFrom(*source, collect, options_.rows_per_collect));
     given_by.push_back(source);
@@ -375,7 +375,7 @@ absl::Status WriteBehind::RunLane(RoundPlan& plan, size_t lane,
                               : flush.rows.size() < options_.rows_per_collect;
     if (gave_all) result.swept.push_back(source);
     if (result.bytes >= plan.batch_bytes) break;
-    if (gave_all) source = plan.TakeNext(lane);
+    if (gave_all) source = plan.TakeNext(thread);
   }
   result.cost_factor = CostFactor(batch);
   absl::Status status;

@@ -88,7 +88,7 @@ struct WriteBehindOptions {
 
   // The most ingests that a round makes in parallel, each of other shards.
   // before_ingest and may_write are called from all their threads.
-  size_t lanes_max = 1;
+  size_t threads_max = 1;
 
   // Called before every ingest, may block: what the rows were made of must be
   // on disk before they are, or a crash leaves rows that no log explains.
@@ -132,7 +132,7 @@ struct WriteBehindStats {
 //   3. A failed round loses nothing and is tried again until it succeeds.
 //
 // Threads: any may call; one internal thread, "write-behind", which starts
-// another for each further lane of a round.
+// another for each further thread of a round.
 class WriteBehind {
  public:
   WriteBehind(RowStore& store, const Clock& clock,
@@ -177,10 +177,10 @@ class WriteBehind {
   size_t BatchBytes() const;
   bool AllFits(size_t batch_rows, size_t batch_bytes) const;
   struct RoundPlan;
-  struct LaneResult;
+  struct ThreadResult;
   size_t CountParallelSources(Due due) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Round(RoundPlan& plan);
-  absl::Status RunLane(RoundPlan& plan, size_t lane, LaneResult& result);
+  absl::Status RunThread(RoundPlan& plan, size_t thread, ThreadResult& result);
   void NoteSwept(absl::Span<FlushSource* const> swept, Due due,
                  size_t unfinished, absl::Duration took);
   void NoteOutcome(uint64_t rows, size_t bytes, const absl::Status& status);

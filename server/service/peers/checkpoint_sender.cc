@@ -196,8 +196,8 @@ void CheckpointSender::Send(Shard& shard, const ReplicaId& learner) {
   shard.checkpoints().Queue();
   std::unique_ptr<WorkerPool>& pool = pools_[learner.server];
   if (pool == nullptr) {
-    pool = std::make_unique<WorkerPool>("checkpoint-send",
-                                        std::max(lanes_, kCopiesPerServerMin));
+    pool = std::make_unique<WorkerPool>(
+        "checkpoint-send", std::max(copies_max_, kCopiesPerServerMin));
   }
   pool->Run([this, &shard, learner] { Run(shard, learner); });
 }

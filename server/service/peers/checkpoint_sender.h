@@ -26,17 +26,17 @@ class Shard;
 class CheckpointSender {
  public:
   // `troubles` is told of copies that keep failing, `limiter` sets their pace,
-  // and `meter` counts their bytes. All may be null. A server gets `lanes`
+  // and `meter` counts their bytes. All may be null. A server gets `copies_max`
   // copies at a time, and at least four.
   explicit CheckpointSender(PeerLinks& links,
                             health::Troubles* troubles = nullptr,
                             RebuildLimiter* limiter = nullptr,
-                            CopyMeter* meter = nullptr, int lanes = 1)
+                            CopyMeter* meter = nullptr, int copies_max = 1)
       : links_(links),
         troubles_(troubles),
         limiter_(limiter),
         meter_(meter),
-        lanes_(lanes) {}
+        copies_max_(copies_max) {}
   ~CheckpointSender() { Stop(); }
 
   // On the shard's strand. The replica's OnCheckpointSent or OnCheckpointFailed
@@ -55,7 +55,7 @@ class CheckpointSender {
   health::Troubles* const troubles_;
   RebuildLimiter* const limiter_;
   CopyMeter* const meter_;
-  const int lanes_;
+  const int copies_max_;
   std::atomic<bool> stopping_{false};  // written under mu_; copies poll it
 
   Mutex mu_;

@@ -259,7 +259,7 @@ absl::Status CheckpointTaker::Load(const Shard& shard, Incoming& incoming) {
   };
   absl::Status status;
   for (const absl::Status& loaded :
-       InParallel(tables.size(), load, options_.lanes / ++loading_)) {
+       InParallel(tables.size(), load, options_.threads / ++loading_)) {
     status.Update(loaded);
   }
   --loading_;

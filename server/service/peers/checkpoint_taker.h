@@ -43,7 +43,7 @@ class CheckpointTaker {
     // Precedes the write that replaces the shard.
     std::function<absl::Status()> before_install;
     // Checkpoints written at once (at least four), and tables loaded at once.
-    int lanes = 1;
+    int threads = 1;
     // A checkpoint waits for this, and fails rather than fill the disk.
     HasDiskRoom may_copy = nullptr;
   };
@@ -88,7 +88,7 @@ class CheckpointTaker {
   std::map<ShardId, std::shared_ptr<Incoming>> incoming_;
   std::atomic<bool> stopping_{false};  // relaxed: a load only polls it
   std::atomic<int> loading_{0};        // checkpoints; sequentially consistent
-  const size_t writers_max_ = std::max(4, options_.lanes);
+  const size_t writers_max_ = std::max(4, options_.threads);
   WorkerPool writers_{"checkpoint-take", writers_max_};
 };
 

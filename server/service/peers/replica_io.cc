@@ -98,7 +98,7 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
       counters_(options.counters),
       copies_(options.copies),
       sender_(links, options.troubles, options.rebuilds, options.copies,
-              options.checkpoint_lanes),
+              options.checkpoint_threads),
       taker_({.rows = &rows,
               .buffer_bytes = options.checkpoint_buffer_bytes,
               .post = std::bind_front(&ReplicaIo::Post, this),
@@ -106,7 +106,7 @@ ReplicaIo::ReplicaIo(MetaStore& meta, RowStore& rows, ServerLog& log,
               // The state that is replaced may have records with it, which the
               // log has again, but perhaps not on the disk.
               .before_install = [&log] { return log.Sync(); },
-              .lanes = options.checkpoint_lanes,
+              .threads = options.checkpoint_threads,
               .may_copy = std::move(options.may_copy)}),
       on_failed_(std::move(on_failed)),
       // Each thread waits for one shard's batch of reads, which may be small.

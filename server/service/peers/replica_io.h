@@ -37,7 +37,7 @@ class ReplicaIo {
     RebuildLimiter* rebuilds = nullptr;    // may be null
     CopyMeter* copies = nullptr;           // may be null
     size_t checkpoint_buffer_bytes = size_t{64} << 20;
-    int checkpoint_lanes = 1;
+    int checkpoint_threads = 1;
     std::function<absl::Status()> check_disk = absl::OkStatus;
     HasDiskRoom may_copy = nullptr;
   };

@@ -51,7 +51,7 @@ uint64_t StoreBatchBytes(const ServerOptions& options) {
 }
 
 // Together the batches take a 32nd of the memory at most.
-int StoreLanes(const ServerOptions& options) {
+int StoreThreads(const ServerOptions& options) {
   const uint64_t fitting = options.memory_limit / 32 / StoreBatchBytes(options);
   return static_cast<int>(
       std::clamp<uint64_t>(options.threads / 2, 1, fitting));

@@ -18,7 +18,7 @@ ServerOptions WithDerivedSizes(ServerOptions options);
 uint64_t StoreBatchBytes(const ServerOptions& options);
 
 // Returns how many such batches flushes write in parallel.
-int StoreLanes(const ServerOptions& options);
+int StoreThreads(const ServerOptions& options);
 
 // Returns the most bytes that rows and their indexes get.
 uint64_t RowMemoryBytes(uint64_t memory_limit);

@@ -138,7 +138,7 @@ void ServerStorage::OpenRoundFile() {
 void ServerStorage::StartWriteBehind() {
   WriteBehindOptions flush;
   flush.bytes_per_ingest = StoreBatchBytes(options_);
-  flush.lanes_max = StoreLanes(options_);
+  flush.threads_max = StoreThreads(options_);
   flush.interval = options_.flush_interval;
   flush.may_stretch_interval = [this] {
     return !options_.flush_interval_is_fixed && !shards_->has_unlogged_table();
@@ -204,7 +204,7 @@ absl::Status ServerStorage::StartWatching() {
                                       status.message(), health::kRetryPatience);
       },
       [this] { return write_behind_->Stats().dirty_rows > 0; },
-      /*threads=*/std::max(2, StoreLanes(options_)));
+      /*threads=*/std::max(2, StoreThreads(options_)));
   if (options_.scrub_interval > absl::ZeroDuration()) {
     scrubber_ = std::make_unique<RowScrubber>(
         *rows_, RowScrubber::Options{options_.scrub_interval,
@@ -286,7 +286,7 @@ absl::Status ServerStorage::OpenLog() {
           .rebuilds = &rebuilds_,
           .copies = &context_.copies,
           .checkpoint_buffer_bytes = StoreBatchBytes(options_),
-          .checkpoint_lanes = StoreLanes(options_),
+          .checkpoint_threads = StoreThreads(options_),
           .check_disk = [this] { return disk_->Check(); },
           .may_copy = std::bind_front(&DiskGuard::MayCopy, disk_.get())});
   shards_->SetWorld(*log_,

@@ -574,17 +574,17 @@ TEST_F(WriteBehindTest, SweepsRunInParallelAndBeginInTurn) {
   auto store = MustOpen(dir_.path());
   WriteBehindOptions options;
   options.rows_per_collect = 1;
-  options.bytes_per_ingest = 1;  // a lane ends after one row
-  options.lanes_max = 5;
-  std::atomic<int> lanes = 0;
+  options.bytes_per_ingest = 1;  // a thread ends after one row
+  options.threads_max = 5;
+  std::atomic<int> threads = 0;
   std::vector<int> rounds;
   options.before_ingest = [&] {
-    ++lanes;
-    EXPECT_TRUE(!rounds.empty() || WaitUntil([&] { return lanes == 2; }));
+    ++threads;
+    EXPECT_TRUE(!rounds.empty() || WaitUntil([&] { return threads == 2; }));
     return absl::OkStatus();
   };
   options.between_rounds = [&] {
-    if (lanes > 0) rounds.push_back(lanes.exchange(0));
+    if (threads > 0) rounds.push_back(threads.exchange(0));
   };
   auto behind = Start(*store, clock_, options);
   behind->SetLogBytes(1, UINT64_MAX);
@@ -599,7 +599,7 @@ TEST_F(WriteBehindTest, LanesThatFailBesideOthersLoseNothing) {
   auto store = MustOpen(dir_.path());
   WriteBehindOptions options;
   options.rows_per_collect = 8;
-  options.lanes_max = 4;
+  options.threads_max = 4;
   options.log_bytes_high = 1;
   options.backoff_min = options.backoff_max = absl::Milliseconds(1);
   std::atomic<int> ingests = 0;
