@@ -39,6 +39,12 @@ absl::StatusOr<std::string> NormalizeS3(absl::string_view rest) {
   }
   const std::vector<absl::string_view> parts =
       absl::StrSplit(rest, '/', absl::SkipEmpty());
+  if (absl::EndsWith(parts.front(), "--x-s3")) {
+    return absl::InvalidArgumentError(absl::StrCat(
+        "the bucket ", parts.front(),
+        " is a directory bucket of S3 Express One Zone, whose zonal endpoints "
+        "and sessions Paramo does not support; use a general purpose bucket"));
+  }
   for (absl::string_view part : parts) {
     if (part == "." || part == "..") {
       return absl::InvalidArgumentError(

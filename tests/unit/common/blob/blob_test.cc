@@ -32,6 +32,14 @@ TEST(StoreUrl, MistakesDoNotBecomeDirectories) {
   }
 }
 
+TEST(StoreUrl, S3ExpressIsRefusedByName) {
+  const absl::Status status =
+      NormalizeStoreUrl("s3://rows--usw2-az1--x-s3/a").status();
+  EXPECT_TRUE(absl::IsInvalidArgument(status));
+  EXPECT_NE(status.message().find("S3 Express"), absl::string_view::npos);
+  EXPECT_TRUE(NormalizeStoreUrl("s3://rows/a--x-s3").ok());
+}
+
 TEST(DirectoryStore, FirstCommitWins) {
   const ScratchDirectory scratch;
   const auto store = MakeDirectoryStore(scratch.path);
