@@ -15,8 +15,10 @@ set(deps paramo::server_log paramo::common_hash paramo::common_wire)
 
 paramo_binary(paramo-sim SOURCES sim_main.cc disk_fleet.cc repair_history.cc ${world} ${protocol}
   DEPS ${deps})
-paramo_binary(paramo-sim-bugs SOURCES bugs_main.cc controls.cc ${world} ${protocol}
-  DEPS ${deps})
+# It runs for much less time than it takes to compile.
+add_executable(paramo-sim-bugs bugs_main.cc controls.cc ${world} ${protocol})
+target_link_libraries(paramo-sim-bugs PRIVATE ${deps} paramo_cpu_guard)
+paramo_compile_quickly(paramo-sim-bugs)
 target_compile_definitions(paramo-sim-bugs PRIVATE PARAMO_SEEDED_BUGS)
 # Many small files that change together: as one they compile in a quarter.
 set_target_properties(paramo-sim paramo-sim-bugs PROPERTIES
