@@ -1,7 +1,7 @@
 # Messages (paramo::proto) and services (paramo::proto_grpc), generated at
 # build time. Only .cc files include them: the headers cost seconds to parse.
 set(protos data cluster control admin stored shard_state log_record manifest snapshot monitor rendezvous
-  federated hints search serving load_plan)
+  federated hints search serving load_plan history)
 set(out ${PROJECT_BINARY_DIR}/gen)
 foreach(name ${protos})
   set(stem ${out}/proto/paramo/v1/${name})
@@ -14,6 +14,7 @@ foreach(name ${protos})
     DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/${name}.proto
             ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/cluster.proto
             ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/control.proto
+            ${CMAKE_CURRENT_SOURCE_DIR}/paramo/v1/history.proto
     COMMENT "protoc ${name}.proto")
 endforeach()
 
@@ -49,7 +50,7 @@ _paramo_generated_library(proto_data .pb.cc data cluster shard_state log_record 
 paramo_compile_fully(paramo_proto_data)
 
 _paramo_generated_library(proto .pb.cc
-  control admin stored manifest snapshot monitor rendezvous load_plan federated)
+  history control admin stored manifest snapshot monitor rendezvous load_plan federated)
 paramo_compile_quickly(paramo_proto)
 set_target_properties(paramo_proto PROPERTIES UNITY_BUILD_BATCH_SIZE 5)  # for memory
 target_link_libraries(paramo_proto PUBLIC paramo_proto_data)

@@ -154,6 +154,13 @@ inline constexpr size_t kAddressBytesMax = 255;  // a DNS name
 inline constexpr size_t kWorkerHostBytesMax = 255;
 inline constexpr size_t kBuildBytesMax = 256;
 inline constexpr size_t kMetricNameBytesMax = 64;  // what a worker evaluates
+inline constexpr size_t kRunLabelBytesMax = 800;   // 200 characters of UTF-8
+inline constexpr size_t kRunMetricNamesMax = 16;   // of one run
+inline constexpr size_t kRunMetricsMax = 256;      // values, of one run
+inline constexpr size_t kRunPointsMax = 256;       // of one run's curves
+inline constexpr size_t kEndedRunsMax = 500;       // in the history
+inline constexpr size_t kClusterEventsMax = 200;   // likewise
+inline constexpr size_t kJobGaugesMax = 100;       // jobs on the metrics page
 
 // Bytes of one file of a data set that a worker holds in memory.
 inline constexpr size_t kDatasetBytesMax = size_t{2} << 30;

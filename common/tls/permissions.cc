@@ -68,6 +68,8 @@ constexpr Permission kPermissions[] = {
     {"paramo.v1.Coordinator/DescribeJob", kClients, kScoped},
     {"paramo.v1.Coordinator/ListJobs", kClients, kScoped},
     {"paramo.v1.Coordinator/ListQuotas", kClients, kScoped},
+    {"paramo.v1.Coordinator/ListRuns", kClients, kScoped},
+    {"paramo.v1.Coordinator/ListEvents", kClients, kScoped},
     {"paramo.v1.Coordinator/CreateJob", kWriters, kScoped},
     {"paramo.v1.Coordinator/JoinJob", kWriters, kScoped},
     {"paramo.v1.Coordinator/LeaveJob", kWriters, kScoped},

@@ -16,7 +16,9 @@ paramo_library(server/coordinator COLD
     kv/embedded_kv.cc kv/embedded_kv_lease.cc kv/etcd_client.cc kv/etcd_kv.cc
     kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc
     leader/election.cc leader/leader_loop.cc leader/leadership.cc
-    monitor/cluster_events.cc monitor/job_history.cc monitor/monitor.cc
+    history/cluster_events.cc history/history.cc history/history_writer.cc
+    history/run_log.cc history/run_recorder.cc history/thinning.cc
+    monitor/job_gauges.cc monitor/job_selection.cc monitor/monitor.cc
     monitor/placement_progress.cc monitor/quota_gauges.cc
     placement/balance.cc placement/liveness.cc placement/placement.cc
     placement/prober.cc placement/replica_sets.cc placement/replica_sets_move.cc

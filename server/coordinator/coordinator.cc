@@ -28,6 +28,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "server/coordinator/dashboard/dashboard.h"
 #include "server/coordinator/federation_host.h"
+#include "server/coordinator/history/history_writer.h"
 #include "server/coordinator/kv/embedded_kv.h"
 #include "server/coordinator/kv/etcd_kv.h"
 #include "server/coordinator/leader/leader_loop.h"
@@ -138,8 +139,8 @@ struct Coordinator::Parts {
   SnapshotDriver snapshots{leadership, clock,       dates.calendar(),
                            metrics,    options.tls, options.snapshot_locations};
   const std::unique_ptr<Monitor> monitor =
-      Monitor::Start({leadership, watch, dates.calendar(), metrics,
-                      !options.dashboard_listen.empty()});
+      Monitor::Start({leadership, watch, dates.calendar(), metrics});
+  std::unique_ptr<HistoryWriter> history_writer;  // once the store is open
   std::string address;  // that others reach
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
@@ -246,7 +247,6 @@ absl::Status Coordinator::Parts::BeginTerm(
     LogMissingServers(watch.state().get(), *state);
     if (!state->servers().empty()) cluster_id = state->cluster_id();
     watch.Publish(state);
-    monitor->OnState(*state);
   };
   auto term = std::make_shared<Term>(options.times);
   auto core =
@@ -373,6 +373,8 @@ absl::StatusOr<std::unique_ptr<Coordinator>> Coordinator::Start(
   auto store = OpenStore(parts.options, parts.clock);
   PARAMO_RETURN_IF_ERROR(WithRecoveryHint(store.status()));
   parts.kv = *std::move(store);
+  parts.history_writer = std::make_unique<HistoryWriter>(
+      parts.leadership, *parts.kv, parts.dates.calendar());
   PARAMO_ASSIGN_OR_RETURN(coordinator->address_, parts.Serve());
   if (parts.options.etcd.empty()) {
     PARAMO_RETURN_IF_ERROR(
@@ -397,6 +399,7 @@ std::string Coordinator::dashboard_address() const {
 Coordinator::~Coordinator() {
   if (parts_->server != nullptr) parts_->server->SetServing(false);
   parts_->watch.Stop();
+  if (parts_->history_writer != nullptr) parts_->history_writer->Finish();
   if (parts_->leader_loop != nullptr) parts_->leader_loop->Stop();
   parts_->leadership.End();
   if (parts_->server != nullptr) parts_->server->Shutdown();

@@ -91,6 +91,8 @@ absl::Status Core::Load(absl::Duration now) {
   records_.Load(membership_->replica_sets().sets(), membership_->evidence());
   membership_->Reconcile(now);
   jobs_.Resume(now);
+  history_.Resume(now);
+  history_.OnTablesDropped(has_model());  // a crash may have kept their runs
   // Two suspicion periods of grace: servers have to find this process first.
   membership_->ForEachUp([&](const v1::Server& server) {
     liveness_.Track(server.id(), server.incarnation(), now,
@@ -199,6 +201,11 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   }
   if (absl::ConsumePrefix(&rest, "tables/")) {
     return catalogue_->LoadTable(value);
+  }
+  if (absl::ConsumePrefix(&rest, History::kKeyPrefix)) {
+    // After a recovery, the history in memory is newer than the stored one.
+    if (published_ == nullptr) history_.Load(rest, value);
+    return absl::OkStatus();
   }
   if (absl::ConsumePrefix(&rest, "jobs/")) {
     return absl::EndsWith(rest, "/spec") ? absl::OkStatus()
@@ -355,6 +362,7 @@ void Core::PublishState() {
   versions_.FillState(state.get());
   version_ = state->version();
   published_ = state;
+  history_.OnState(*state, options_.read_date());
   publish_(std::move(state));
 }
 
@@ -476,6 +484,22 @@ void Core::Tick(absl::Duration now) {
   liveness_.ForgetJobs([this](uint32_t job) { return !jobs_.Find(job).ok(); });
   TickSessionLeases(now);
   TickRecovery(now);
+  if (history_.IsDue(now)) SampleJobs(now);
+}
+
+void Core::SampleJobs(absl::Duration now) {
+  v1::ListJobsReply active;
+  jobs_.FillActive(now, sampled_jobs_, active);
+  history_.Sample(active, has_model(), now, options_.read_date());
+}
+
+void Core::RecordRun(const Job& job, const std::vector<v1::RunMetric>& metrics,
+                     absl::Duration now) {
+  v1::JobReport report;
+  job.FillReport(now, &report);
+  report.set_is_listing(&job == jobs_.listings().Find(job.spec().name()));
+  history_.Record(report, metrics, has_model(), options_.read_date());
+  if (!job.HasLiveMembers()) sampled_jobs_.erase(job.id());
 }
 
 void Core::TickRecovery(absl::Duration now) {

@@ -19,6 +19,7 @@
 #include <functional>
 #include <list>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -29,6 +30,7 @@
 #include "server/coordinator/closed_session_log.h"
 #include "server/coordinator/dates/date_record.h"
 #include "server/coordinator/groups/groups.h"
+#include "server/coordinator/history/history.h"
 #include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
@@ -235,6 +237,7 @@ class Core {
   SnapshotHistory& snapshot_history() { return snapshot_history_; }
 
   // For the monitor.
+  History& history() { return history_; }
   const Duplicates& duplicates() const { return duplicates_; }
   const Membership& membership() const { return *membership_; }
 
@@ -320,6 +323,15 @@ class Core {
   void CheckReach(absl::Duration now);
   void TickSessionLeases(absl::Duration now);
   void TickRecovery(absl::Duration now);
+  void SampleJobs(absl::Duration now);
+  void RecordRun(const Job& job, const std::vector<v1::RunMetric>& metrics,
+                 absl::Duration now);
+  // Returns a function that tells whether the cluster has a model.
+  auto has_model() const {
+    return [this](const std::string& name) {
+      return catalogue_->Contains(name + ".model");
+    };
+  }
   void RecordLosses(const std::vector<ShardLoss>& losses, absl::Duration now);
   bool Decided(AppliedWait& wait);
   bool AppliedEverywhere(uint64_t version) const;
@@ -336,6 +348,8 @@ class Core {
   std::unique_ptr<Catalogue> catalogue_;
   Quotas quotas_{*cluster_, [this] { PublishCluster(); }};
   Jobs jobs_;
+  History history_;
+  std::set<uint32_t> sampled_jobs_;  // that had live workers at the last sample
   SessionLeases session_leases_{options_.session_lease};
   ClosedSessionLog closed_sessions_{MakeRandomId()};
   Schedules schedules_{changes_};

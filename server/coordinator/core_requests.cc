@@ -210,6 +210,7 @@ void Core::DropTable(const v1::DropTableRequest& request,
       catalogue_->Drop(table.name(), table.id()).IgnoreError();
     }
   }
+  history_.OnTablesDropped(has_model());
   reply->set_dropped_further(!request.further_tables().empty());
   answer.set_version = [reply](uint64_t version) {
     reply->set_state_version(version);
@@ -300,7 +301,9 @@ void Core::LeaveJob(const v1::LeaveJobRequest& request, v1::LeaveJobReply*,
   if (job.ok()) (*job)->NoteOpenRound(liveness_.OpenRound((*job)->id()));
   Answer answer;
   answer.done = std::move(done);
+  const bool was_live = job.ok() && (*job)->HasLiveMembers();
   answer.status = job.ok() ? (*job)->Leave(request, now) : job.status();
+  if (was_live && !(*job)->HasLiveMembers()) RecordRun(**job, {}, now);
   // A pull that follows the last member's leave must see the last round.
   answer.when_applied =
       job.ok() && request.has_clock() && !(*job)->HasLiveMembers();
@@ -310,13 +313,30 @@ void Core::LeaveJob(const v1::LeaveJobRequest& request, v1::LeaveJobReply*,
 void Core::WorkerHeartbeat(const v1::WorkerHeartbeatRequest& request,
                            v1::WorkerHeartbeatReply* reply, absl::Duration now,
                            Done done) {
+  absl::Status status = History::Check(request);
+  if (!status.ok()) return Reply(std::move(done), status);
+  const Job* recorded = nullptr;
   if (request.has_listing()) {
-    return Reply(std::move(done),
-                 jobs_.listings().Heartbeat(request, now, reply));
+    const std::string& name = request.listing().name();
+    const Job* before = jobs_.listings().Find(name);
+    const bool was_live = before != nullptr && before->HasLiveMembers();
+    status = jobs_.listings().Heartbeat(request, now, reply);
+    // Beside a live job, the listed workers are its spares.
+    if ((was_live || !request.listing().has_error()) &&
+        !jobs_.HasLiveJob(name)) {
+      recorded = jobs_.listings().Find(name);
+    }
+  } else {
+    const absl::StatusOr<Job*> job = jobs_.Find(request.job());
+    status = job.ok() ? (*job)->Heartbeat(request, now, reply) : job.status();
+    recorded = job.value_or(nullptr);
   }
-  absl::StatusOr<Job*> job = jobs_.Find(request.job());
-  Reply(std::move(done),
-        job.ok() ? (*job)->Heartbeat(request, now, reply) : job.status());
+  if (status.ok() && recorded != nullptr &&
+      (!request.metrics().empty() || !recorded->HasLiveMembers())) {
+    RecordRun(*recorded, {request.metrics().begin(), request.metrics().end()},
+              now);
+  }
+  Reply(std::move(done), status);
 }
 
 void Core::LeaseData(const v1::LeaseDataRequest& request,
@@ -356,7 +376,12 @@ void Core::StopJob(const v1::StopJobRequest& request, v1::StopJobReply*,
 
 void Core::DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply*,
                      absl::Duration, Done done) {
-  Reply(std::move(done), jobs_.Delete(request.name()));
+  absl::Status status = jobs_.Delete(request.name());
+  if (status.ok() || absl::IsNotFound(status)) {
+    // The runs of a listed job outlast its listing.
+    if (history_.OnJobDeleted(request.name())) status = absl::OkStatus();
+  }
+  Reply(std::move(done), status);
 }
 
 // ---- Snapshots --------------------------------------------------------------

@@ -14,6 +14,9 @@ namespace paramo {
 
 absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::WorkerHeartbeatRequest& request) {
+  if (const std::string& model = request.progress().model(); !model.empty()) {
+    PARAMO_RETURN_IF_ERROR(caller.CheckName(model + ".model"));
+  }
   return request.has_listing() ? caller.CheckName(request.listing().name())
                                : caller.CheckSession(request.session());
 }
@@ -100,6 +103,16 @@ void KeepQuotasInScope(const tls::Identity& caller,
   auto& quotas = *reply.mutable_quotas();
   quotas.erase(std::remove_if(quotas.begin(), quotas.end(), is_foreign),
                quotas.end());
+}
+
+void KeepEventsInScope(const tls::Identity& caller,
+                       v1::ListEventsReply& reply) {
+  const auto is_foreign = [&](const v1::ClusterEvent& event) {
+    return !event.job().empty() && !caller.CheckName(event.job()).ok();
+  };
+  auto& events = *reply.mutable_events();
+  events.erase(std::remove_if(events.begin(), events.end(), is_foreign),
+               events.end());
 }
 
 absl::Status CheckRequestScope(const tls::Identity& caller,

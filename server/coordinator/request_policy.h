@@ -25,6 +25,7 @@ class ClusterState;
 class CreateSnapshotRequest;
 class CreateTableRequest;
 class DropTableRequest;
+class ListEventsReply;
 class ListQuotasReply;
 class PublishRestoreRequest;
 class ReadDateRequest;
@@ -61,7 +62,8 @@ inline absl::Status CheckRequestScope(const tls::Identity&,
 absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::ReadDateRequest& request);
 
-// A worker that is only listed has a name instead of a session.
+// A worker that is only listed has a name instead of a session. The model that
+// it names must be the caller's too.
 absl::Status CheckRequestScope(const tls::Identity& caller,
                                const v1::WorkerHeartbeatRequest& request);
 
@@ -101,6 +103,9 @@ void KeepInScope(const tls::Identity& caller, List& list) {
 
 // Removes the quotas that apply to none of the caller's names.
 void KeepQuotasInScope(const tls::Identity& caller, v1::ListQuotasReply& reply);
+
+// Removes the events of jobs that are outside the caller's prefix.
+void KeepEventsInScope(const tls::Identity& caller, v1::ListEventsReply& reply);
 
 // Advances `sessions` so that its next id belongs to `caller`.
 void BindNextSession(const tls::Identity& caller, IdCounter& sessions);

@@ -22,6 +22,7 @@
 #include "paramo/v1/rendezvous.grpc.pb.h"
 #include "paramo/v1/snapshot.grpc.pb.h"
 #include "server/coordinator/request_policy.h"
+#include "server/coordinator/validate.h"
 
 namespace paramo {
 namespace {
@@ -282,6 +283,27 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
                [=](Core& core, absl::Duration, const Core::Done& done) {
                  core.quotas().FillList(*reply);
                  KeepQuotasInScope(CallerOf(*context), *reply);
+                 done(absl::OkStatus());
+               });
+  }
+
+  Reactor* ListRuns(Context* context, const v1::ListRunsRequest* request,
+                    v1::ListRunsReply* reply) override {
+    return Run("ListRuns", context, request,
+               [=](Core& core, absl::Duration, const Core::Done& done) {
+                 const absl::Status valid =
+                     ValidateName("the name", request->name());
+                 if (valid.ok()) core.history().FillRuns(request->name(), *reply);
+                 done(valid);
+               });
+  }
+
+  Reactor* ListEvents(Context* context, const v1::ListEventsRequest* request,
+                      v1::ListEventsReply* reply) override {
+    return Run("ListEvents", context, request,
+               [=](Core& core, absl::Duration, const Core::Done& done) {
+                 *reply = *core.history().events();
+                 KeepEventsInScope(CallerOf(*context), *reply);
                  done(absl::OkStatus());
                });
   }

@@ -8,6 +8,7 @@
 #include "absl/time/clock.h"
 #include "common/clock/clock.h"
 #include "common/health/server_traffic.h"
+#include "common/health/table_use.h"
 #include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/admin.grpc.pb.h"
@@ -43,6 +44,20 @@ void AddFigures(const StatsCall& call, const health::Process& process,
   }
   if (const std::optional<double> traffic = health::ComputeTraffic(process)) {
     (*entry.mutable_metrics())["traffic_bytes_per_second"] = *traffic;
+  }
+}
+
+void AddTables(const v1::ClusterState& state,
+               const std::vector<health::Process>& processes,
+               v1::ServerFigures& figures) {
+  for (const v1::Table& table : state.tables()) {
+    const health::TableUse use = health::SumTableUse(table.id(), processes);
+    v1::ServerFigures::Table& entry = *figures.add_tables();
+    entry.set_id(table.id());
+    entry.set_rows(use.resident_rows + use.evicted_rows);
+    entry.set_evicted_rows(use.evicted_rows);
+    entry.set_memory_bytes(use.memory_bytes);
+    if (use.hit_rate) entry.set_hit_rate(*use.hit_rate);
   }
 }
 
@@ -124,6 +139,7 @@ ServerPoller::Sample ServerPoller::Poll(const v1::ClusterState& state) {
     if (!call.status.ok()) continue;
     AddFigures(call, processes.back(), *figures.add_servers());
   }
+  AddTables(state, processes, figures);
   return {std::move(figures), std::move(processes)};
 }
 

@@ -427,4 +427,21 @@ void Jobs::FillList(absl::Duration now, v1::ListJobsReply* reply) const {
   });
 }
 
+void Jobs::FillActive(absl::Duration now, std::set<uint32_t>& ids,
+                      v1::ListJobsReply& reply) const {
+  federations_.Fill(now, reply);
+  const std::set<uint32_t> before = std::exchange(ids, {});
+  const auto add = [&](const Job& job, bool is_listing) {
+    if (!job.HasLiveMembers() && !before.contains(job.id())) return;
+    if (job.HasLiveMembers()) ids.insert(job.id());
+    v1::JobReport& report = *reply.add_jobs();
+    job.FillReport(now, &report);
+    report.set_is_listing(is_listing);
+  };
+  for (const auto& [id, job] : jobs_) add(*job, /*is_listing=*/false);
+  listings_.ForEach([&](const Job& listing) {
+    if (!HasLiveJob(listing.spec().name())) add(listing, /*is_listing=*/true);
+  });
+}
+
 }  // namespace paramo

@@ -5,6 +5,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -77,6 +78,7 @@ class Jobs {
 
   absl::StatusOr<Job*> Find(absl::string_view name) const;  // NOT_FOUND
   absl::StatusOr<Job*> Find(uint32_t id) const;             // NOT_FOUND
+  bool HasLiveJob(absl::string_view name) const;
 
   // Iterates over (id, job) in order of id.
   auto begin() const { return jobs_.begin(); }
@@ -104,13 +106,16 @@ class Jobs {
   void FillState(v1::ClusterState* state) const;  // jobs that have members
   // With the listings, and without the definitions.
   void FillList(absl::Duration now, v1::ListJobsReply* reply) const;
+  // As FillList, for the jobs that have live workers or are in `ids`. Replaces
+  // `ids` with those that have live workers.
+  void FillActive(absl::Duration now, std::set<uint32_t>& ids,
+                  v1::ListJobsReply& reply) const;
 
  private:
   void FillLease(v1::JobSpec& wanted) const;
   // Forgets the oldest job that is over and deserted; false when none is.
   bool ForgetOldest();
   void Forget(Job& job);
-  bool HasLiveJob(absl::string_view name) const;
 
   Changes& changes_;
   const absl::Duration default_lease_;

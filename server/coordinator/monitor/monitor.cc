@@ -15,8 +15,9 @@
 #include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
 #include "common/health/zone_check.h"
-#include "server/coordinator/monitor/cluster_events_internal.h"
-#include "server/coordinator/monitor/job_history_internal.h"
+#include "paramo/v1/monitor.pb.h"
+#include "server/coordinator/monitor/job_gauges.h"
+#include "server/coordinator/monitor/job_selection.h"
 #include "server/coordinator/monitor/quota_gauges.h"
 
 namespace paramo {
@@ -63,13 +64,12 @@ class SamplingMonitor final : public Monitor {
  public:
   explicit SamplingMonitor(const Options& options);
 
-  void OnState(const v1::ClusterState& state) override;
   v1::Overview ComputeOverview(const std::string& job) const override;
 
  private:
-  struct TrackedJob {
-    JobHistory history;
-    uint32_t deaths = 0;
+  struct Sample {
+    v1::Overview overview;  // jobs, events, snapshots and schedules
+    std::vector<RunPtr> runs;
   };
 
   void AddShardGauges();
@@ -77,11 +77,12 @@ class SamplingMonitor final : public Monitor {
   size_t CountUnheard(const v1::ClusterState& state) const;
   void AddSampledGauges();
   void AddSnapshotGauges();
-  v1::Overview FetchSample();
-  void TrackJobs() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  Sample FetchSample();
+  Sample ReadCore(Core& core, absl::Duration now);
 
   const Options options_;
   QuotaGauges quota_gauges_{options_.metrics};  // used by thread_
+  JobGauges job_gauges_{options_.metrics};      // likewise
   health::GaugeFamily lacking_room_{
       // likewise
       options_.metrics, "paramo_coordinator_lacking_bytes",
@@ -94,9 +95,7 @@ class SamplingMonitor final : public Monitor {
   std::atomic<size_t> committed_records_{0};
 
   mutable Mutex mu_;
-  v1::Overview sample_ ABSL_GUARDED_BY(mu_);  // jobs, snapshots and schedules
-  ClusterEvents events_ ABSL_GUARDED_BY(mu_);
-  std::map<uint32_t, TrackedJob> jobs_ ABSL_GUARDED_BY(mu_);
+  Sample sample_ ABSL_GUARDED_BY(mu_);
 
   std::vector<MetricsRegistry::Token> gauges_;
   PeriodicThread thread_;
@@ -108,12 +107,12 @@ SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
   AddSampledGauges();
   AddSnapshotGauges();
   thread_.Start("monitor", [this] {
-    v1::Overview sample = FetchSample();
-    quota_gauges_.Set(sample);
+    Sample sample = FetchSample();
+    quota_gauges_.Set(sample.overview);
+    job_gauges_.Set(sample.overview, sample.runs);
     lacking_room_.Set(ListLackingBytes(options_.watch.state().get()));
     MutexLock lock(mu_);
     sample_ = std::move(sample);
-    if (sample_.now() > 0) TrackJobs();
     return kSamplePeriod;
   });
 }
@@ -216,75 +215,62 @@ void SamplingMonitor::AddSnapshotGauges() {
       "Age of the newest committed snapshot; NaN if none, and on a standby.",
       {}, [this] {
         MutexLock lock(mu_);
-        const double newest = sample_.snapshots().newest_committed();
+        const double newest = sample_.overview.snapshots().newest_committed();
         return newest == 0 ? NAN : UnixSecondsOf(options_.calendar) - newest;
       }));
   gauges_.push_back(options_.metrics.AddGaugeFunction(
       "paramo_coordinator_snapshot_schedules_failing",
       "Snapshot schedules whose last run failed.", {}, [this]() -> double {
         MutexLock lock(mu_);
-        return std::ranges::count_if(sample_.schedules(), [](const auto& one) {
-          return !one.last_error().empty();
-        });
+        return std::ranges::count_if(
+            sample_.overview.schedules(),
+            [](const auto& one) { return !one.last_error().empty(); });
       }));
 }
 
-void SamplingMonitor::OnState(const v1::ClusterState& state) {
-  if (!options_.dashboard) return;
-  MutexLock lock(mu_);
-  events_.Observe(state, UnixSecondsOf(options_.calendar));
-}
-
 // Returns an empty sample while this coordinator does not lead.
-v1::Overview SamplingMonitor::FetchSample() {
+SamplingMonitor::Sample SamplingMonitor::FetchSample() {
   const auto term = options_.leadership.Current();
   if (!term.ok()) return {};
   // Shared with the loop, which may still be in set_value when this returns.
-  auto result = std::make_shared<std::promise<v1::Overview>>();
-  std::future<v1::Overview> done = result->get_future();
+  auto result = std::make_shared<std::promise<Sample>>();
+  std::future<Sample> done = result->get_future();
   const auto read = [this, result](Core& core, absl::Duration now) {
-    duplicates_.store(core.duplicates().CountRecent(now),
-                      std::memory_order_relaxed);
-    waiting_shards_.store(core.membership().CountWaiting(),
-                          std::memory_order_relaxed);
-    committed_records_.store(SumCommitted(core.membership().replica_sets()),
-                             std::memory_order_relaxed);
-    v1::ListJobsReply jobs;
-    core.jobs().FillList(now, &jobs);
-    jobs.mutable_jobs()->MergeFrom(jobs.federations());
-    held_up_jobs_.store(std::ranges::count_if(jobs.jobs(), IsHeldUp),
-                        std::memory_order_relaxed);
-    if (!options_.dashboard) jobs.Clear();
-    v1::ListSchedulesReply schedules;
-    core.schedules().FillList(&schedules);
-    v1::Overview sample;
-    sample.set_now(UnixSecondsOf(options_.calendar));
-    sample.mutable_jobs()->Swap(jobs.mutable_jobs());
-    sample.mutable_schedules()->Swap(schedules.mutable_schedules());
-    v1::ListQuotasReply quotas;
-    core.quotas().FillList(quotas);
-    sample.mutable_quotas()->Swap(quotas.mutable_quotas());
-    *sample.mutable_snapshots() = core.snapshot_history().Read();
-    sample.set_unavailable(std::string(core.suspension().message()));
-    result->set_value(std::move(sample));
+    result->set_value(ReadCore(core, now));
   };
-  return (*term)->loop->Post(read).ok() ? done.get() : v1::Overview();
+  return (*term)->loop->Post(read).ok() ? done.get() : Sample();
 }
 
-void SamplingMonitor::TrackJobs() {
-  std::map<uint32_t, TrackedJob> before = std::exchange(jobs_, {});
-  for (v1::JobReport& job : *sample_.mutable_jobs()) {
+// Runs on the coordinator's loop.
+SamplingMonitor::Sample SamplingMonitor::ReadCore(Core& core,
+                                                  absl::Duration now) {
+  duplicates_.store(core.duplicates().CountRecent(now),
+                    std::memory_order_relaxed);
+  waiting_shards_.store(core.membership().CountWaiting(),
+                        std::memory_order_relaxed);
+  committed_records_.store(SumCommitted(core.membership().replica_sets()),
+                           std::memory_order_relaxed);
+  v1::ListJobsReply jobs;
+  core.jobs().FillList(now, &jobs);
+  jobs.mutable_jobs()->MergeFrom(jobs.federations());
+  held_up_jobs_.store(std::ranges::count_if(jobs.jobs(), IsHeldUp),
+                      std::memory_order_relaxed);
+  for (v1::JobReport& job : *jobs.mutable_jobs()) {
     job.mutable_state()->clear_members();  // session ids are not for display
-    const uint32_t id = job.state().id();
-    const bool known = jobs_.insert(before.extract(id)).inserted;
-    TrackedJob& tracked = jobs_[id];
-    tracked.history.Observe(job, sample_.now());
-    if (std::exchange(tracked.deaths, job.deaths()) < job.deaths() && known) {
-      events_.Add(ClusterEvents::Kind::kFailure,
-                  absl::StrCat("Job ", job.spec().name(), " lost a worker"),
-                  sample_.now());
-    }
   }
+  v1::ListSchedulesReply schedules;
+  core.schedules().FillList(&schedules);
+  v1::ListQuotasReply quotas;
+  core.quotas().FillList(quotas);
+
+  v1::Overview overview;
+  overview.mutable_jobs()->Swap(jobs.mutable_jobs());
+  overview.mutable_schedules()->Swap(schedules.mutable_schedules());
+  overview.mutable_quotas()->Swap(quotas.mutable_quotas());
+  *overview.mutable_snapshots() = core.snapshot_history().Read();
+  *overview.mutable_events() = core.history().events()->events();
+  overview.set_unavailable(std::string(core.suspension().message()));
+  return {std::move(overview), core.history().ListRuns()};
 }
 
 v1::Overview SamplingMonitor::ComputeOverview(const std::string& job) const {
@@ -293,18 +279,8 @@ v1::Overview SamplingMonitor::ComputeOverview(const std::string& job) const {
   v1::Overview overview;
   {
     MutexLock lock(mu_);
-    overview = sample_;
-    overview.mutable_events()->Add(events_.events().begin(),
-                                   events_.events().end());
-    if (!sample_.jobs().empty()) {
-      *overview.mutable_job() =
-          *std::ranges::max_element(sample_.jobs(), {}, [&](const auto& one) {
-            return std::tuple(one.spec().name() == job,
-                              one.state().phase() == v1::JOB_PHASE_RUNNING,
-                              one.state().id());
-          });
-      jobs_.at(overview.job().state().id()).history.Fill(overview);
-    }
+    overview = sample_.overview;
+    SelectJob(job, sample_.runs, overview);
   }
   for (v1::JobReport& listed : *overview.mutable_jobs()) listed.clear_workers();
   overview.set_build(kBuild);

@@ -23,14 +23,10 @@ class Monitor {
     const StateWatch& watch;
     const Calendar& calendar;
     MetricsRegistry& metrics;
-    bool dashboard;  // also record jobs and events
   };
 
   static std::unique_ptr<Monitor> Start(const Options& options);
   virtual ~Monitor() = default;
-
-  // To be called with every published state.
-  virtual void OnState(const v1::ClusterState& state) = 0;
 
   virtual v1::Overview ComputeOverview(const std::string& job) const = 0;
 };

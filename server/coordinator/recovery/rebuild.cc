@@ -13,6 +13,7 @@
 #include "common/routing/lineage.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/stored.pb.h"
+#include "server/coordinator/history/history.h"
 #include "server/coordinator/tables/catalogue.h"
 
 namespace paramo {
@@ -128,6 +129,7 @@ absl::StatusOr<v1::ClusterState> RebuildState(const v1::ClusterState& stale,
 void ReplaceEntries(const std::map<std::string, std::string>& entries,
                     const v1::ClusterState& state, Changes& changes) {
   for (const auto& [key, value] : entries) {
+    if (absl::StartsWith(key, History::kKeyPrefix)) continue;
     for (const char* prefix : {"jobs/", "servers/", "shards/", "tables/"}) {
       if (absl::StartsWith(key, prefix)) changes.Delete(key);
     }

@@ -60,6 +60,9 @@ class Catalogue {
 
   // Errors: NOT_FOUND
   absl::Status Describe(absl::string_view name, v1::Table* table) const;
+  bool Contains(const std::string& name) const {
+    return tables_.contains(name);
+  }
 
   // Errors: NOT_FOUND; INVALID_ARGUMENT  nothing to change, or a bad value
   //         FAILED_PRECONDITION  the rule keeps other slots in a row

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +13,7 @@ import pytest
 
 import paramo
 from dashboard_support import request, start_browser
+from paramo.internal import Membership
 from support.snapshots import cli
 from support.storage_cluster import StartFailed, StorageCluster
 from support.versions import make_model
@@ -115,6 +117,43 @@ def test_training_is_plotted_and_the_straggler_is_named(page, local):
     assert local.dashboard_url + "chart.js" in loaded
     assert all(url.startswith(local.dashboard_url) for url in loaded)
     assert page.browser.get_log("browser") == []
+
+
+def test_the_runs_of_a_model_are_drawn_together(page, local, cluster):
+    rows = make_model(cluster, "daily", rows=1500)
+    for number, day in enumerate(["monday", MARKUP], 1):
+        with cluster.job("daily-job", sync=paramo.Async()) as job:
+            Membership(job).name_run("daily", day)
+            job.report(loss=1 / number, examples=7)
+            job.report_metrics({"auc": number / 4, "recall": number})
+        cluster.delete_job("daily-job")
+    rows.pull(np.arange(1500))
+    page.forget()
+    page.open(local.dashboard_url + "#daily")
+    page.expect("runs", f"{MARKUP}\tfinished")
+    page.expect("runs", "\t1\t7\t1\t0.25\t1")
+    page.expect("job", "daily-job (ended)")
+    curves = "Chart.getChart('{}').data.datasets.map(x => [x.label, x.data])"
+    assert page.value(curves.format("loss")) == [
+        [MARKUP, [{"x": 1, "y": 0.5}]], ["monday", [{"x": 1, "y": 1}]]]
+    page.browser.find_element("css selector", "option[value=recall]").click()
+    page.expect_point("held-out", "y === 2")
+    page.wait("/daily.rows.*\\t1.5K\\t[0-9.]+ [KM]iB\\t100%/"
+              ".test(document.getElementById('tables').innerText)")
+    assert page.count("main img") == 0
+    assert page.browser.get_log("browser") == []
+    cluster.models.delete("daily")
+    page.forget()
+
+
+def test_servers_are_shown_with_their_names(page, tmp_path):
+    flags = ["--dashboard-listen=127.0.0.1:0"]
+    with StorageCluster(tmp_path, flags=["--name=east-a"],
+                        coordinator_flags=flags) as nodes:
+        nodes.start()
+        page.open(re.search(r"http://\S+", nodes.output("coordinator"))[0])
+        page.expect("servers", "1 east-a")
+        page.expect("events", "Server 1 (east-a) is up")
 
 
 def test_users_text_stays_text(page, local, cluster, table, tmp_path):

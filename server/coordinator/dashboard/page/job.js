@@ -1,4 +1,4 @@
-// The selected job: its plots, its workers' steps and its bottleneck.
+// The selected job: its throughput, its workers' steps and its bottleneck.
 import {plot} from './plot.js';
 import {badge, box, byId, count, digits, duration, element, exact, show, span,
   sum, table, words} from './view.js';
@@ -118,23 +118,23 @@ function showWorkers(job) {
     ...timed.length ? [stepParts(timed)] : []);
 }
 
-export function showJob({jobs, job, history}) {
+// Without a count of examples, the rate is that of the steps.
+function showThroughput(history) {
+  const [field, unit] = history.some(point => 'examplesPerSecond' in point)
+    ? ['examplesPerSecond', 'examples/s'] : ['stepsPerSecond', 'steps/s'];
+  const last = history.findLast(point => field in point);
+  show('throughput-note', last ? `${count(last[field])} ${unit}` : '');
+  plot('throughput', history, {[field]: 'compute'});
+}
+
+export function showJob({jobs, pastJobs, selected, job, history}) {
   show('job', ...jobs.map(({state}) => new Option(
     `${state.name} (${words(state.sync.kind, 0)}, ${words(state.phase, 2)})`,
-    state.name)));
+    state.name)), ...pastJobs.map(name => new Option(`${name} (ended)`, name)));
   const select = byId('job');
-  select.parentNode.hidden = !job;
-  if (select.value !== job?.state.name) select.value = job?.state.name;
-
-  const note = (field, format, otherwise) => {
-    const point = history.findLast(point => field in point);
-    return point ? format(point[field]) : job ? otherwise : 'no job';
-  };
-  show('loss-note', note('loss', digits, 'not reported'));
-  show('throughput-note',
-    note('examplesPerSecond', rate => `${count(rate)} examples/s`, 'examples/s'));
-  plot('loss', history, {loss: 'input'}, {beginAtZero: false});
-  plot('throughput', history, {examplesPerSecond: 'compute'});
+  select.parentNode.hidden = !selected;
+  if (select.value !== selected) select.value = selected;
+  showThroughput(history);
   showWorkers(job);
 }
 
@@ -143,7 +143,7 @@ export function jobSummary({job}) {
   if (!job) return [];
   return [
     ['Live workers', `${sum(job.workers, w => w.live && !w.unconfirmed)} / ${job.spec.workers}`],
-    ['Examples trained', count(job.examples)],
+    ['Examples trained', +job.examples || !job.workers.some(step) ? count(job.examples) : '–'],
     job.dataShardsFinished > 0 &&
       ['Job progress', percent(job.dataShardsFinished / job.dataShards)],
     job.metricName &&

@@ -26,15 +26,35 @@ export function showModels({state}) {
   ]), ''));
 }
 
+let tableUse = new Map();  // by table id
+
+export function noteTableUse({tables = [], servers}) {
+  tableUse = new Map((servers.length ? tables : []).map(use => [use.id, use]));
+}
+
+// Returns the cells of the rows, the size in memory and the hit rate.
+function useCells(id, {memoryBudget}) {
+  const use = tableUse.get(id);
+  if (!use) return ['–', '–', '–'];
+  const evicted = +use.evictedRows ? ` ${count(use.evictedRows)} evicted` : '';
+  const budget = memoryBudget > 0 ? ` budget ${bytes(memoryBudget)}` : '';
+  return [
+    span('', count(use.rows), span('muted', evicted)),
+    span('', bytes(use.memoryBytes), span('muted', budget)),
+    'hitRate' in use ? `${digits(100 * use.hitRate, 3)}%` : '–',
+  ];
+}
+
 export function showTables({state}) {
-  show('tables', table(['Name', 'Shape', 'Rule', 'Durability', 'Memory budget'],
-    state.tables.map(({spec}) => [
+  show('tables', table(
+    ['Name', 'Shape', 'Rule', 'Durability', 'Rows', 'Size in memory, all replicas', 'Hit rate'],
+    state.tables.map(({id, spec}) => [
       span('text', spec.name),
       span('', spec.tensor ? spec.tensor.shape.join(' × ') : `keys × ${spec.dim}`,
         span('muted', spec.storage === 'STORAGE_F32' ? '' : ` ${words(spec.storage, 1)}`)),
       span('', spec.rule.name, span('muted', ` lr ${digits(spec.rule.params.lr ?? 0)}`)),
       words(spec.durability, 1),
-      spec.memoryBudget > 0 ? bytes(spec.memoryBudget) : '–',
+      ...useCells(id, spec),
     ]), 'No tables yet.'));
 }
 

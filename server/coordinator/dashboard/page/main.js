@@ -1,8 +1,9 @@
 // Polls the coordinator. The messages are defined in monitor.proto.
 import {showHealth} from './health.js';
 import {jobSummary, showJob} from './job.js';
-import {showEvents, showModels, showQuotas, showSnapshots, showTables, snapshotSummary}
-  from './lists.js';
+import {noteTableUse, showEvents, showModels, showQuotas, showSnapshots, showTables,
+  snapshotSummary} from './lists.js';
+import {showRuns} from './runs.js';
 import {serverSummary, showServers, showTraffic} from './servers.js';
 import {showVersions} from './versions.js';
 import {badge, byId, element, show, span} from './view.js';
@@ -39,13 +40,16 @@ async function refreshOverview() {
   show('summary', ...[serverSummary, snapshotSummary, jobSummary]
     .flatMap(summary => summary(overview))
     .map(([label, value]) => span('text', span('muted', label), element('b', '', value))));
-  [showJob, showServers, showEvents, showModels, showQuotas, showTables, showSnapshots]
-    .forEach(section => section(overview));
+  [showJob, showRuns, showServers, showEvents, showModels, showQuotas, showTables,
+    showSnapshots].forEach(section => section(overview));
 }
 
 // refreshOverview reports a lost connection, and a coordinator that does not serve.
 async function refreshServers() {
-  await fetchJson('api/servers').then(showTraffic, () => {});
+  await fetchJson('api/servers').then(figures => {
+    showTraffic(figures);
+    noteTableUse(figures);
+  }, () => {});
   await fetchJson('api/health').then(showHealth, () => {});
 }
 
@@ -58,6 +62,7 @@ async function poll(refresh) {
 }
 
 byId('job').addEventListener('change', event => location.hash = event.target.value);
+byId('metric').addEventListener('change', refreshOverview);
 addEventListener('hashchange', refreshOverview);
 poll(refreshOverview);
 poll(refreshServers);

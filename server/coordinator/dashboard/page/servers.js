@@ -110,7 +110,8 @@ export function showServers(overview) {
     const own = figures.get(server.id);
     const memory = own?.metrics.paramo_resident_memory_bytes;
     const rate = own?.metrics.traffic_bytes_per_second;
-    return [server.id, span('text', server.address, span('muted', ` ${server.zone}`)),
+    return [span('', server.id, span('name', server.name && ` ${server.name}`)),
+      span('text', server.address, span('muted', ` ${server.zone}`)),
       serverState(server), own ? count(own.rows) : '–',
       rate === undefined ? '–' : `${bytes(rate)}/s`, memory ? bytes(memory) : '–',
       storageCell(server), cells];

@@ -1,4 +1,4 @@
 paramo_test(server_monitor
-  SOURCES monitor_test.cc placement_progress_test.cc
+  SOURCES history_test.cc monitor_test.cc placement_progress_test.cc
   DEPS paramo::server_coordinator paramo::proto
   LABELS unit)

@@ -2,9 +2,10 @@
 #include <gtest/gtest.h>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 #include "common/health/shard_health.h"
-#include "server/coordinator/monitor/cluster_events_internal.h"
-#include "server/coordinator/monitor/job_history_internal.h"
+#include "paramo/v1/monitor.pb.h"
+#include "server/coordinator/history/cluster_events.h"
 
 namespace paramo {
 namespace {
@@ -57,50 +58,47 @@ TEST(ClusterEventsTest, TellsAFailoverFromAHandover) {
       shard.set_primary(2);
       log.Observe(state, 1);
     }
-    EXPECT_EQ(
-        log.events().back().text(),
-        absl::StrCat(planned ? "Handover" : "Failover", " from server 1"));
-    EXPECT_EQ(log.events().back().shards(), 2u);
-    EXPECT_EQ(log.events().back().failure(), !planned);
+    const v1::ClusterEvent last = *log.Share()->events().rbegin();
+    EXPECT_EQ(last.text(), absl::StrCat(planned ? "Handover" : "Failover",
+                                        " from server 1"));
+    EXPECT_EQ(last.shards(), 2u);
+    EXPECT_EQ(last.failure(), !planned);
   }
 }
 
-// Samples two workers, of which only one has a loss, once a second.
-v1::Overview Sample(int seconds, const std::function<int(int)>& examples_at) {
-  JobHistory history;
-  for (int now = 0; now < seconds; ++now) {
-    v1::JobReport job;
-    for (const uint32_t rank : {0, 1}) {
-      v1::WorkerReport& worker = *job.add_workers();
-      worker.set_worker(rank);
-      worker.set_live(true);
-      worker.mutable_progress()->set_examples(examples_at(now));
-      worker.mutable_progress()->set_loss(rank * 0.5);
-    }
-    history.Observe(job, now);
-  }
-  v1::Overview overview;
-  history.Fill(overview);
-  return overview;
+std::vector<std::string> TextsOf(ClusterEvents& log) {
+  std::vector<std::string> texts;
+  for (const auto& event : log.Share()->events()) texts.push_back(event.text());
+  return texts;
 }
 
-TEST(JobHistoryTest, CoversALongRunWithBoundedPoints) {
-  const auto points = Sample(5000, [](int t) { return 10 * t; }).history();
-  EXPECT_EQ(points.size(), 313);  // 4,999 samples, 16 per point
-  EXPECT_EQ(points[0].time(), 8.5);
-  for (const v1::JobPoint& point : points) {
-    EXPECT_EQ(point.loss(), 0.5);
-    EXPECT_EQ(point.examples_per_second(), 20);
-  }
+TEST(ClusterEventsTest, ANewCoordinatorLogsOnlyWhatChanges) {
+  v1::ClusterState state = ThreeReplicas();
+  state.mutable_servers(1)->set_name("east");
+  ClusterEvents first;
+  first.Observe(state, 0);
+  ClusterEvents second;
+  second.Load(*first.Share());
+  second.Observe(state, 1);
+  state.mutable_servers(1)->mutable_room()->set_disk_full(true);
+  second.Observe(state, 2);
+  EXPECT_THAT(TextsOf(second),
+              ElementsAre("Server 1 is up", "Server 2 (east) is up",
+                          "Server 3 is up", "Server 2 (east) has a full disk"));
 }
 
-TEST(JobHistoryTest, SlowStepsHaveASteadyRateUntilTheyStop) {
-  const auto points =
-      Sample(40, [](int t) { return std::min(t, 20) / 5 * 100; }).history();
-  ASSERT_EQ(points.size(), 31);  // at 5 s, and from 10 s on
-  for (int i = 1; i < points.size(); ++i) {
-    EXPECT_EQ(points[i].examples_per_second(), points[i].time() < 28 ? 40 : 0);
+TEST(ClusterEventsTest, AnOldFailureOutlastsOtherEvents) {
+  v1::ClusterState state = ThreeReplicas();
+  state.clear_shards();
+  state.mutable_servers(0)->set_incarnation(1);
+  state.mutable_servers(0)->set_status(v1::SERVER_STATUS_DOWN);
+  ClusterEvents log;
+  for (size_t i = 0; i < 2 * kClusterEventsMax; ++i) {
+    state.mutable_servers(1)->set_incarnation(i);
+    log.Observe(state, 0);
   }
+  EXPECT_EQ(TextsOf(log).size(), kClusterEventsMax);
+  EXPECT_EQ(TextsOf(log).front(), "Server 1 is down");
 }
 
 }  // namespace

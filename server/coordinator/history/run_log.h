@@ -1,0 +1,65 @@
+// The runs that the coordinator remembers. It decides which run a job's report
+// belongs to, and which runs are thinned or forgotten.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "absl/functional/function_ref.h"
+#include "server/coordinator/history/run_recorder.h"
+
+namespace paramo {
+
+// Shared between the coordinator's loop and the threads that show or store it.
+using RunPtr = std::shared_ptr<const v1::Run>;
+
+// Tells whether the cluster has a model of this name.
+using HasModel = absl::FunctionRef<bool(const std::string&)>;
+
+// A pure state machine. Times are Unix seconds. Threads: one.
+//
+// Invariants
+//   1. Of the runs of one job name, only the newest can be running.
+//   2. At most kEndedRunsMax runs have ended.
+//   3. A run begins only with a step, or with an evaluation.
+class RunLog {
+ public:
+  void Load(v1::Run run);
+
+  // Records a sample of the job, and the evaluations of one of its heartbeats.
+  void Observe(const v1::JobReport& job,
+               const std::vector<v1::RunMetric>& metrics, HasModel has_model,
+               double now);
+  // Ends the runs of all jobs that are not named.
+  void InterruptExcept(const std::set<std::string>& jobs);
+
+  // Forgets the job's runs, unless they belong to a model. Returns whether the
+  // job has no run left.
+  bool ForgetJob(const std::string& job);
+  // Forgets the runs of deleted models, and returns the names of their jobs.
+  std::set<std::string> ForgetModels(HasModel has_model);
+
+  std::vector<RunPtr> List() const;  // oldest first
+
+  // Returns the runs that are due to be stored, by id. A forgotten run is null.
+  // With `all`, no change waits for a later call.
+  std::map<uint64_t, RunPtr> TakeChanges(double now, bool all);
+
+ private:
+  RunRecorder* FindNewest(const std::string& job);
+  RunRecorder* Select(const v1::JobReport& job, bool has_metrics,
+                      HasModel has_model, double now);
+  void NoteChange(const v1::Run& run, double now);
+  void Forget(uint64_t id);
+  void Trim();
+
+  std::map<uint64_t, RunRecorder> runs_;  // by id
+  uint64_t last_id_ = 0;
+  std::map<uint64_t, double> due_;  // when each changed run must be stored
+};
+
+}  // namespace paramo

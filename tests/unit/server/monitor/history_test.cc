@@ -1,0 +1,325 @@
+#include "server/coordinator/history/history.h"
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include <functional>
+#include <map>
+#include <memory>
+#include <random>
+#include <set>
+#include <string>
+
+#include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
+#include "common/base/limits.h"
+#include "common/metrics/metrics.h"
+#include "paramo/v1/monitor.pb.h"
+#include "server/coordinator/monitor/job_gauges.h"
+
+namespace paramo {
+namespace {
+
+using ::testing::ElementsAre;
+using ::testing::HasSubstr;
+using ::testing::IsEmpty;
+
+// A job of two workers, which train 10 examples in a step. Only the second one
+// has a loss.
+struct TrainingJob {
+  v1::JobReport Report() const {
+    v1::JobReport job;
+    job.mutable_spec()->set_name(name);
+    job.mutable_state()->set_id(id);
+    job.mutable_state()->set_phase(phase);
+    job.set_is_listing(is_listing);
+    job.set_examples(20 * steps);
+    for (const uint32_t rank : {0, 1}) {
+      v1::WorkerReport& worker = *job.add_workers();
+      worker.set_worker(rank);
+      worker.set_pid(pid + rank);
+      worker.set_live(is_live);
+      v1::WorkerProgress& progress = *worker.mutable_progress();
+      progress.set_clock(steps);
+      progress.set_examples(10 * steps);
+      progress.set_loss(steps > 0 ? rank * 0.5 : 0);
+      progress.set_model(model);
+      progress.set_run_label(label);
+    }
+    return job;
+  }
+
+  std::string name = "ranker-job";
+  std::string model = {};
+  std::string label = {};
+  uint32_t id = 1;
+  int64_t pid = 100;
+  bool is_listing = false;
+  bool is_live = true;
+  v1::JobPhase phase = v1::JOB_PHASE_RUNNING;
+  uint64_t steps = 0;
+};
+
+class HistoryTest : public ::testing::Test {
+ protected:
+  absl::Time date() const { return absl::UnixEpoch() + now_; }
+
+  // Takes a sample a second later, and stores what is due.
+  void Sample(const std::vector<TrainingJob>& jobs) {
+    now_ += absl::Seconds(1);
+    v1::ListJobsReply reply;
+    for (const TrainingJob& job : jobs) *reply.add_jobs() = job.Report();
+    history_->Sample(reply, has_model_, now_, date());
+    Store(/*all=*/false);
+  }
+
+  void Train(TrainingJob& job, int steps) {
+    for (int i = 0; i < steps; ++i) {
+      ++job.steps;
+      Sample({job});
+    }
+  }
+
+  void End(TrainingJob job, v1::JobPhase phase = v1::JOB_PHASE_DONE) {
+    job.is_live = false;
+    job.phase = phase;
+    Sample({job});
+  }
+
+  void Evaluate(const TrainingJob& job, const std::string& name, double value) {
+    v1::RunMetric metric;
+    metric.set_name(name);
+    metric.set_value(value);
+    history_->Record(job.Report(), {metric}, has_model_, date());
+  }
+
+  void Store(bool all) {
+    for (const auto& [id, run] : history_->TakeChanges(date(), all).runs) {
+      store_.erase(History::KeyOfRun(id));
+      if (run == nullptr) continue;
+      store_[History::KeyOfRun(id)] = run->SerializeAsString();
+      ++writes_;
+    }
+  }
+
+  void Crash() {
+    history_ = std::make_unique<History>();
+    for (const auto& [key, value] : store_) {
+      history_->Load(absl::StripPrefix(key, History::kKeyPrefix), value);
+    }
+    history_->Resume(now_);
+  }
+
+  // For example "monday FINISHED 3 60".
+  std::vector<std::string> Summaries() const {
+    std::vector<std::string> lines;
+    for (const RunPtr& run : history_->ListRuns()) {
+      lines.push_back(absl::StrCat(run->label(), " ",
+                                   v1::Run::State_Name(run->state()), " ",
+                                   run->steps(), " ", run->examples()));
+    }
+    return lines;
+  }
+
+  RunPtr Newest() const { return history_->ListRuns().back(); }
+
+  std::set<std::string> models_ = {"ranker"};
+  const std::function<bool(const std::string&)> has_model_ =
+      [this](const std::string& name) { return models_.contains(name); };
+  absl::Duration now_ = absl::Hours(1);
+  std::unique_ptr<History> history_ = std::make_unique<History>();
+  std::map<std::string, std::string> store_;
+  int writes_ = 0;
+};
+
+TEST_F(HistoryTest, CoversALongRunWithBoundedPointsAndWrites) {
+  TrainingJob job;
+  Train(job, 5000);
+  const RunPtr run = Newest();
+  EXPECT_EQ(run->points_size(), 157);  // 32 samples in a point
+  EXPECT_LE(run->points_size(), kRunPointsMax);
+  EXPECT_EQ(run->points(0).step(), 32);
+  EXPECT_EQ(run->points().rbegin()->examples(), 100'000);
+  for (const v1::JobPoint& point : run->points()) {
+    EXPECT_EQ(point.loss(), 0.5);
+    EXPECT_EQ(point.examples_per_second(), 20);
+    EXPECT_EQ(point.steps_per_second(), 1);
+  }
+  EXPECT_LT(writes_, 5000 / 60 + 40);
+}
+
+TEST_F(HistoryTest, SlowStepsHaveASteadyRateUntilTheyStop) {
+  TrainingJob job;
+  for (int second = 0; second < 40; ++second) {
+    job.steps = std::min(second, 20) / 5;
+    Sample({job});
+  }
+  const RunPtr run = Newest();
+  ASSERT_EQ(run->points_size(), 31);  // at 5 s, and from 10 s on
+  for (int i = 1; i < run->points_size(); ++i) {
+    const v1::JobPoint& point = run->points(i);
+    EXPECT_EQ(point.examples_per_second(),
+              point.time() - run->started() < 23 ? 4 : 0);
+  }
+}
+
+TEST_F(HistoryTest, ALabelContinuesItsRunUntilTheRunHasFinished) {
+  TrainingJob job = {.model = "ranker", .label = "monday"};
+  Train(job, 3);
+  End(job, v1::JOB_PHASE_WAITING);
+  EXPECT_THAT(Summaries(), ElementsAre("monday INTERRUPTED 3 60"));
+  for (const int steps : {2, 4}) {
+    ++job.id;
+    job.steps = 0;
+    Train(job, steps);
+    End(job);
+  }
+  EXPECT_THAT(Summaries(),
+              ElementsAre("monday FINISHED 5 100", "monday FINISHED 4 80"));
+}
+
+TEST_F(HistoryTest, RunsThatShareAJobCountTheirOwnSteps) {
+  TrainingJob job = {.label = "first"};
+  Train(job, 3);
+  job.label = "second";
+  Train(job, 2);
+  EXPECT_THAT(Summaries(),
+              ElementsAre("first INTERRUPTED 3 60", "second RUNNING 2 40"));
+}
+
+TEST_F(HistoryTest, ListedWorkersKeepTheirRunThroughARestart) {
+  TrainingJob job = {.id = 7, .is_listing = true};
+  Train(job, 100);
+  Crash();
+  job.id = 1;
+  Train(job, 10);
+  EXPECT_THAT(Summaries(), ElementsAre(" RUNNING 110 2200"));
+  Store(/*all=*/true);
+  Crash();
+  job.steps = 0;  // restarted containers, which have their old pids
+  Train(job, 2);
+  EXPECT_THAT(Summaries(),
+              ElementsAre(" INTERRUPTED 110 2200", " RUNNING 2 40"));
+}
+
+TEST_F(HistoryTest, ARunWhoseWorkersDoNotReturnIsInterrupted) {
+  TrainingJob job;
+  Train(job, 2);
+  Crash();
+  Sample({});
+  EXPECT_EQ(Newest()->state(), v1::Run::RUNNING);
+  now_ += absl::Minutes(1);
+  Sample({});
+  EXPECT_EQ(Newest()->state(), v1::Run::INTERRUPTED);
+}
+
+TEST_F(HistoryTest, TotalsAreExactThroughCrashesOfTheCoordinator) {
+  for (unsigned seed = 0; seed < 30; ++seed) {
+    SCOPED_TRACE(absl::StrCat("seed ", seed));
+    std::mt19937 random(seed);
+    store_.clear();
+    Crash();
+    std::vector<std::string> expected;
+    TrainingJob job = {.model = "ranker", .is_listing = seed % 2 == 0};
+    for (int day = 0; day < 3; ++day) {
+      job.label = absl::StrCat("day", day);
+      job.steps = 0;
+      job.pid += 2;
+      ++job.id;
+      for (int part = 0; part < 4; ++part) {
+        Train(job, 1 + static_cast<int>(random() % 40));
+        if (random() % 2 == 0) continue;
+        Crash();
+        job.id += job.is_listing;
+      }
+      Train(job, 1);
+      End(job);
+      expected.push_back(absl::StrCat(job.label, " FINISHED ", job.steps, " ",
+                                      20 * job.steps));
+    }
+    Crash();
+    EXPECT_EQ(Summaries(), expected);
+  }
+}
+
+TEST_F(HistoryTest, MetricsAreBoundedAndKeepTheirEnds) {
+  TrainingJob job;
+  for (int i = 1; i <= 1000; ++i) {
+    Train(job, 1);
+    Evaluate(job, "auc", i);
+    Evaluate(job, "auc", i);  // from the second worker
+  }
+  EXPECT_LE(Newest()->metrics_size(), kRunMetricsMax);
+  EXPECT_EQ(Newest()->metrics(0).value(), 1);
+  EXPECT_EQ(Newest()->metrics().rbegin()->step(), 1000);
+  EXPECT_EQ((Newest()->metrics().rbegin() + 1)->step(), 999);
+  for (int i = 0; i < 100; ++i) Evaluate(job, absl::StrCat("other", i), 1);
+  std::set<std::string> names;
+  const RunPtr run = Newest();
+  for (const v1::RunMetric& metric : run->metrics())
+    names.insert(metric.name());
+  EXPECT_EQ(names.size(), kRunMetricNamesMax);
+}
+
+TEST_F(HistoryTest, ASweepThinsOtherRunsButDisplacesOnlyItsOwn) {
+  TrainingJob daily = {.model = "ranker", .label = "monday"};
+  Train(daily, 200);
+  End(daily);
+  for (uint32_t trial = 0; trial < kEndedRunsMax + 10; ++trial) {
+    TrainingJob job = {.name = "sweep", .id = 2 + trial};
+    Train(job, 1);
+    End(job);
+  }
+  Crash();
+  const std::vector<RunPtr> runs = history_->ListRuns();
+  ASSERT_EQ(runs.size(), kEndedRunsMax);
+  EXPECT_EQ(runs[0]->label(), "monday");
+  EXPECT_EQ(runs[0]->points_size(), 25);
+  EXPECT_EQ(runs[0]->points().rbegin()->step(), 200);
+}
+
+TEST_F(HistoryTest, RunsAreDeletedWithTheirModelOrElseWithTheirJob) {
+  TrainingJob with_model = {.model = "ranker", .label = "kept"};
+  TrainingJob plain = {.name = "plain", .model = "absent", .id = 2};
+  for (TrainingJob* job : {&with_model, &plain}) {
+    Train(*job, 1);
+    End(*job);
+  }
+  EXPECT_FALSE(history_->OnJobDeleted("ranker-job"));
+  EXPECT_TRUE(history_->OnJobDeleted("plain"));
+  EXPECT_THAT(Summaries(), ElementsAre("kept FINISHED 1 20"));
+  models_.clear();
+  history_->OnTablesDropped(has_model_);
+  Store(/*all=*/false);
+  EXPECT_THAT(store_, IsEmpty());
+}
+
+TEST_F(HistoryTest, SkipsUnreadableEntriesAndRefusesLongLabels) {
+  history_->Load("run/1", "\xff");
+  history_->Load("run/2", "");  // of the run 0
+  EXPECT_THAT(Summaries(), IsEmpty());
+  v1::WorkerHeartbeatRequest beat;
+  beat.mutable_progress()->set_run_label(std::string(kRunLabelBytesMax, 'x'));
+  EXPECT_TRUE(History::Check(beat).ok());
+  *beat.mutable_progress()->mutable_run_label() += 'x';
+  EXPECT_THAT(std::string(History::Check(beat).message()), HasSubstr("label"));
+}
+
+TEST_F(HistoryTest, OnlyTheNewestJobsHaveGauges) {
+  std::vector<TrainingJob> jobs;
+  v1::Overview overview;
+  for (uint32_t id = 1; id <= kJobGaugesMax + 1; ++id) {
+    jobs.push_back({.name = absl::StrCat("job", id), .id = id, .steps = 1});
+    *overview.add_jobs() = jobs.back().Report();
+  }
+  Sample(jobs);
+  MetricsRegistry metrics;
+  JobGauges gauges(metrics);
+  gauges.Set(overview, history_->ListRuns());
+  const std::string page = metrics.PrometheusText();
+  EXPECT_THAT(page, HasSubstr("paramo_job_loss{training_job=\"job2\"} 0.5"));
+  EXPECT_THAT(page, ::testing::Not(HasSubstr("\"job1\"")));
+}
+
+}  // namespace
+}  // namespace paramo
