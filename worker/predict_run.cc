@@ -1,4 +1,6 @@
 // paramo-worker --predict: scores a file with a trained model.
+#include <unistd.h>
+
 #include <algorithm>
 #include <cerrno>
 #include <charconv>
@@ -19,6 +21,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/labelled_data.h"
+#include "worker/data/read_progress.h"
 #include "worker/job/job_columns.h"
 #include "worker/model/device/device_models.h"
 #include "worker/replicated/checkpoint.h"
@@ -116,6 +119,9 @@ struct Prediction {
   FeatureScaler scaler{format};
   NumericColumns numeric{schema};
   uint64_t printed = 0;
+  ReadProgress progress{"scoring"};
+  // Scores in a terminal show the progress themselves.
+  const bool shows_progress = ::isatty(STDOUT_FILENO) == 0;
 };
 
 // Scores a piece of the file as one batch, and prints a line for each example.
@@ -154,6 +160,8 @@ class ScoredPiece final : public ExamplePiece {
                             all_.scorer.Score(batch_, step_, on_unseen));
     if (all_.devices != nullptr) PARAMO_RETURN_IF_ERROR(all_.devices->status());
     all_.printed += batch_.size;
+    if (all_.shows_progress)
+      all_.progress.Observe(all_.printed, /*fraction=*/0);
     all_.numeric.Add(numeric_);
     return Print(outputs);
   }

@@ -90,6 +90,10 @@ absl::StatusOr<Trainer::Ending> JoinAndTrain(
   if (const absl::Status held = ConfirmClaim(cluster, file); !held.ok()) {
     return LeaveJob(*job, EndingOf(held));
   }
+  // A day's file tells its run from the others. Not every path can be a label.
+  if (!job->NameRun(file.table_prefix, file.data_file).ok()) {
+    (void)job->NameRun(file.table_prefix, "");
+  }
   LogInfo("joined job %s as rank %d of %d, first step %d", file.job,
           job->rank(), file.workers, job->first_clock());
   return train(*job);

@@ -6,6 +6,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
 #include "client/cli/commands/completion.h"
+#include "client/cli/commands/history.h"
 #include "client/cli/commands/model_versions.h"
 #include "client/cli/commands/wait.h"
 #include "client/cli/limits/quota.h"
@@ -27,6 +28,8 @@ constexpr Command kCommands[] = {
     {"", "bench", "run benchmarks", RunBench},
     {"", "status", "show a cluster's health, servers, tables and jobs",
      RunStatus},
+    {"", "history", "list the runs of a model or job, or print their curves",
+     RunHistory},
     {"wait", "cluster", "wait until the cluster is healthy", RunWaitCluster},
     {"wait", "job", "wait until a job has finished", RunWaitJob},
     {"wait", "version", "wait until serving processes serve a version",
@@ -94,6 +97,8 @@ constexpr Command kCommands[] = {
      RunShardTransfer},
     {"shard", "unsafe-promote",
      "restart an offline shard, possibly losing data", RunShardUnsafePromote},
+    {"cluster", "events", "list recent failures and other events",
+     RunClusterEvents},
     {"cluster", "recover", "recover from a lost coordinator or a power loss",
      RunClusterRecover},
     {"cluster", "losses", "list or acknowledge what recoveries may have lost",

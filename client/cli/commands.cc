@@ -5,18 +5,20 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_join.h"
 #include "client/core/control/tried.h"
+#include "common/base/log.h"
 #include "common/tls/flags.h"
 
 namespace paramo::cli {
 
-void ClusterFlags::AddTo(Config& config) {
+void ClusterFlags::AddTo(Config& config,
+                         const std::vector<std::string>& outputs) {
   config.Addresses("address", address,
                    "the address of the cluster's coordinator");
   tls::DeclareDirectory(config, tls);
   config.Duration("timeout", timeout,
                   {absl::Milliseconds(1), absl::Minutes(10)},
                   "how long to wait for a response");
-  AddOutput(config, output);
+  AddOutput(config, output, outputs);
   config.Check([this]() -> absl::Status {
     if (!address.empty()) return absl::OkStatus();
     return absl::InvalidArgumentError(
@@ -29,13 +31,14 @@ std::string ClusterFlags::Addresses() const {
   return absl::StrJoin(address, ",");
 }
 
-void AddOutput(Config& config, std::string& output) {
-  config.Choice("output", output, {"table", "json"},
-                "the output format; also -o");
+void AddOutput(Config& config, std::string& output,
+               const std::vector<std::string>& choices) {
+  config.Choice("output", output, choices, "the output format; also -o");
 }
 
 int Fail(const absl::Status& status) {
   std::fflush(stdout);
+  SetStatusLine("");
   std::fprintf(stderr, "paramo: %s\n", ExplainFailure(status).c_str());
   return kExitFailure;
 }
@@ -53,7 +56,11 @@ std::string ExplainFailure(const absl::Status& status) {
 }
 
 int ShowRecords(const ClusterFlags& flags, const Records& records) {
-  Print(flags.json() ? records.Json() + "\n" : records.Table());
+  if (flags.output == "csv") {
+    Print(records.Csv());
+  } else {
+    Print(flags.json() ? records.Json() + "\n" : records.Table());
+  }
   return kExitOk;
 }
 
@@ -64,6 +71,7 @@ int ShowDone(const ClusterFlags& flags, const std::string& text,
 }
 
 void Print(const std::string& text) {
+  SetStatusLine("");
   std::fputs(text.c_str(), stdout);
   std::fflush(stdout);
 }

@@ -77,12 +77,14 @@ struct ClusterFlags {
   absl::Duration timeout = absl::Seconds(10);
   tls::CredentialsPtr tls;  // --tls-dir
 
-  void AddTo(Config& config);
+  void AddTo(Config& config,
+             const std::vector<std::string>& outputs = {"table", "json"});
   bool json() const { return output == "json"; }
   // The addresses, comma separated.
   std::string Addresses() const;
 };
-void AddOutput(Config& config, std::string& output);
+void AddOutput(Config& config, std::string& output,
+               const std::vector<std::string>& choices = {"table", "json"});
 // Prints them in the form that --output asks for; returns kExitOk.
 int ShowRecords(const ClusterFlags& flags, const Records& records);
 

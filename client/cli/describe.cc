@@ -276,6 +276,20 @@ static std::string WorkerStatus(const v1::WorkerReport& worker) {
   return worker.unconfirmed() ? "unconfirmed" : "live";
 }
 
+// Workers report 0 for a figure that they do not measure.
+static Cell MeasuredCell(double value) {
+  return value == 0 ? Cell::Unknown() : Cell(value);
+}
+
+// Steps without any example were not counted.
+static Cell ExamplesCell(uint64_t examples, bool has_stepped) {
+  return examples == 0 && has_stepped ? Cell::Unknown() : Cell(examples);
+}
+
+static bool HasStepped(const v1::WorkerReport& worker) {
+  return worker.progress().step_ms_p50() > 0;
+}
+
 Records JobRecords(const v1::ListJobsReply& jobs) {
   Records records({"job", "phase", "sync", "workers", "live", "deaths",
                    "data_shards", "finished", "examples", "metric_name",
@@ -285,10 +299,14 @@ Records JobRecords(const v1::ListJobsReply& jobs) {
     for (const v1::WorkerReport& worker : job.workers()) live += worker.live();
     const auto unconfirmed =
         std::ranges::count_if(job.workers(), &v1::WorkerReport::unconfirmed);
+    Cell metric(job.metric());  // programs tell its absence by its name
+    if (job.metric_name().empty()) metric.text = Cell::Unknown().text;
     records.Add({job.spec().name(), PhaseText(job.state().phase()),
                  SyncText(job.spec().sync()), job.spec().workers(), live,
                  job.deaths(), job.data_shards(), job.data_shards_finished(),
-                 job.examples(), job.metric_name(), job.metric(), unconfirmed});
+                 ExamplesCell(job.examples(),
+                              std::ranges::any_of(job.workers(), HasStepped)),
+                 job.metric_name(), metric, unconfirmed});
   }
   return records;
 }
@@ -302,12 +320,15 @@ Records WorkerRecords(const v1::JobReport& job) {
     const v1::WorkerProgress& progress = worker.progress();
     const v1::WorkerActivity& now = progress.activity();
     const auto state = worker.live() ? now.state() : now.UNKNOWN;
+    Cell input(progress.input_ms());  // programs add up the parts of a step
+    if (progress.input_ms() == 0) input.text = Cell::Unknown().text;
     records.Add({worker.worker(), worker.host(), worker.pid(),
-                 WorkerStatus(worker),
-                 progress.clock(), progress.examples(), progress.loss(),
-                 progress.step_ms_p50(), progress.step_ms_p99(),
-                 progress.input_ms(), progress.pull_ms(), progress.compute_ms(),
-                 progress.push_ms(), progress.wait_ms(), worker.silent_ms(),
+                 WorkerStatus(worker), progress.clock(),
+                 ExamplesCell(progress.examples(), HasStepped(worker)),
+                 MeasuredCell(progress.loss()), progress.step_ms_p50(),
+                 progress.step_ms_p99(), input,
+                 progress.pull_ms(), progress.compute_ms(), progress.push_ms(),
+                 progress.wait_ms(), worker.silent_ms(),
                  now.has_rank() ? now.rank() : worker.worker(),
                  Lower(v1::WorkerActivity::State_Name(state), "")});
   }

@@ -8,13 +8,13 @@
 #include "common/base/log.h"
 #include "common/health/server_traffic.h"
 #include "common/health/shard_health.h"
+#include "common/health/table_use.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::cli {
 namespace {
 
-constexpr char kTableMemory[] = "paramo_table_memory_bytes";
-constexpr char kTableTraffic[] = "paramo_table_traffic_bytes_per_second";
+using TableFigure = uint64_t health::TableUse::*;
 
 // 0 if the process does not report the metric.
 uint64_t CountOf(const health::Process& process, const std::string& metric) {
@@ -22,26 +22,16 @@ uint64_t CountOf(const health::Process& process, const std::string& metric) {
   return value > 0 && value < 0x1p64 ? static_cast<uint64_t>(value) : 0;
 }
 
-uint64_t SumOf(const v1::Table& table,
-               const std::vector<health::Process>& processes,
-               const char* name) {
-  const std::string metric =
-      absl::StrCat(name, "{table_id=\"", table.id(), "\"}");
-  uint64_t total = 0;
-  for (const health::Process& one : processes) total += CountOf(one, metric);
-  return total;
-}
-
 // For example "largest table: ads (3.00 GB, 75%)\n"; empty if all are 0.
 std::string LeaderText(const v1::ClusterState& state,
                        const std::vector<health::Process>& processes,
-                       const char* metric, const char* title,
+                       TableFigure figure, const char* title,
                        const char* unit) {
   uint64_t total = 0;
   uint64_t most = 0;
   std::string name;
   for (const v1::Table& table : state.tables()) {
-    const uint64_t bytes = SumOf(table, processes, metric);
+    const uint64_t bytes = health::SumTableUse(table.id(), processes).*figure;
     total += bytes;
     if (bytes <= most) continue;
     most = bytes;
@@ -59,23 +49,8 @@ Cell BytesCell(uint64_t bytes) {
   return cell;
 }
 
-Cell UnknownCell() {
-  Cell unknown(0);
-  unknown.text = "-";
-  unknown.json = "null";
-  return unknown;
-}
-
-Cell HitRateCell(uint64_t keys, uint64_t reads) {
-  if (keys > 0) {
-    return static_cast<double>(keys - std::min(keys, reads)) /
-           static_cast<double>(keys);
-  }
-  return UnknownCell();
-}
-
 Cell TrafficCell(bool is_known, uint64_t bytes_per_second) {
-  if (!is_known) return UnknownCell();
+  if (!is_known) return Cell::Unknown();
   Cell cell = BytesCell(bytes_per_second);
   cell.text += "/s";
   return cell;
@@ -86,7 +61,7 @@ Cell TrafficCell(bool is_known, uint64_t bytes_per_second) {
 Cell ServerTrafficCell(const health::Process* server) {
   const std::optional<double> traffic =
       server == nullptr ? std::nullopt : health::ComputeTraffic(*server);
-  if (!traffic || !(*traffic >= 0 && *traffic < 0x1p64)) return UnknownCell();
+  if (!traffic || !(*traffic >= 0 && *traffic < 0x1p64)) return Cell::Unknown();
   return TrafficCell(/*is_known=*/true, static_cast<uint64_t>(*traffic));
 }
 
@@ -131,25 +106,20 @@ Records TableMemoryRecords(const v1::ClusterState& state,
                !one.metrics.contains("paramo_disk_seconds");
       });
   for (const v1::Table& table : state.tables()) {
-    const auto sum = [&](const char* name) {
-      return SumOf(table, processes, name);
-    };
-    const uint64_t bytes = sum(kTableMemory);
-    if (bytes == 0) continue;
-    records.Add({table.spec().name(), BytesCell(bytes),
-                 sum("paramo_table_resident_rows"),
-                 sum("paramo_table_evicted_rows"),
-                 HitRateCell(sum("paramo_table_recent_keys"),
-                             sum("paramo_table_recent_reads")),
-                 TrafficCell(is_traffic_known, sum(kTableTraffic))});
+    const health::TableUse use = health::SumTableUse(table.id(), processes);
+    if (use.memory_bytes == 0) continue;
+    records.Add({table.spec().name(), BytesCell(use.memory_bytes),
+                 use.resident_rows, use.evicted_rows,
+                 use.hit_rate ? Cell(*use.hit_rate) : Cell::Unknown(),
+                 TrafficCell(is_traffic_known, use.bytes_per_second)});
   }
   return records;
 }
 
 std::string TableSummaryText(const v1::ClusterState& state,
                              const std::vector<health::Process>& processes) {
-  const std::string largest =
-      LeaderText(state, processes, kTableMemory, "largest", "");
+  const std::string largest = LeaderText(
+      state, processes, &health::TableUse::memory_bytes, "largest", "");
   if (largest.empty()) return "";
   const bool is_partial =
       std::ranges::any_of(state.servers(), [&](const v1::Server& server) {
@@ -159,7 +129,8 @@ std::string TableSummaryText(const v1::ClusterState& state,
       });
   return absl::StrCat(
       "\n", largest,
-      LeaderText(state, processes, kTableTraffic, "busiest", "/s"),
+      LeaderText(state, processes, &health::TableUse::bytes_per_second,
+                 "busiest", "/s"),
       is_partial ? "the tables' figures lack the servers that are down or sent "
                    "no metrics\n"
                  : "");

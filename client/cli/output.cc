@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_format.h"
+#include "absl/strings/str_replace.h"
 #include "common/base/check.h"
 #include "common/base/log.h"
 
@@ -18,7 +19,26 @@ std::string RoundedText(double value) {
                : absl::StrFormat("%.4g", value);
 }
 
+// Spreadsheets run text that begins like a formula, so it gets an apostrophe.
+std::string CsvText(std::string text) {
+  if (text.find_first_of("=+-@\t\r") == 0) text.insert(0, "'");
+  if (text.find_first_of(",\"\r\n") == std::string::npos) return text;
+  return absl::StrCat("\"", absl::StrReplaceAll(text, {{"\"", "\"\""}}), "\"");
+}
+
+std::string CsvField(const Cell& cell) {
+  if (!cell.right) return CsvText(cell.text);
+  return cell.json == "null" ? "" : cell.json;
+}
+
 }  // namespace
+
+Cell Cell::Unknown() {
+  Cell cell(0);
+  cell.text = "-";
+  cell.json = "null";
+  return cell;
+}
 
 Cell::Cell(double value)
     : text(RoundedText(value)), json(JsonNumber(value)), right(true) {}
@@ -34,7 +54,10 @@ void Records::Add(std::vector<Cell> row) {
 std::string Records::Table() const {
   std::vector<std::vector<std::string>> texts;
   std::vector<size_t> widths;
-  for (const std::string& column : columns_) widths.push_back(column.size());
+  std::vector<std::string> headings;
+  for (const std::string& column : columns_) {
+    widths.push_back(headings.emplace_back(Printable(column)).size());
+  }
   for (const std::vector<Cell>& row : rows_) {
     std::vector<std::string>& out = texts.emplace_back();
     for (size_t i = 0; i < row.size(); ++i) {
@@ -56,7 +79,7 @@ std::string Records::Table() const {
     out.erase(out.find_last_not_of(' ') + 1);
     return out + "\n";
   };
-  std::string out = line(columns_);
+  std::string out = line(headings);
   for (const auto& cells : texts) out += line(cells);
   return out;
 }
@@ -71,6 +94,19 @@ std::string Records::Json() const {
     absl::StrAppend(&out, out.size() > 1 ? ", " : "", JsonObject(fields));
   }
   return out + "]";
+}
+
+std::string Records::Csv() const {
+  std::string out;
+  const auto add_line = [&out](const auto& cells) {
+    for (size_t i = 0; i < cells.size(); ++i) {
+      absl::StrAppend(&out, i == 0 ? "" : ",", CsvField(cells[i]));
+    }
+    out += "\n";
+  };
+  add_line(columns_);
+  for (const std::vector<Cell>& row : rows_) add_line(row);
+  return out;
 }
 
 std::string JsonObject(

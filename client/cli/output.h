@@ -26,6 +26,9 @@ struct Cell {
       : text(value ? "yes" : "no"), json(value ? "true" : "false") {}
   // Rounded for people, exact for programs.
   Cell(double value);
+
+  // A figure that was not measured: "-" for people, and null for programs.
+  static Cell Unknown();
 };
 
 // Rows under named columns. Text comes escaped: names may be hostile.
@@ -36,6 +39,7 @@ class Records {
   bool empty() const { return rows_.empty(); }
   std::string Table() const;
   std::string Json() const;  // an array of objects, on one line
+  std::string Csv() const;   // with a header; an unknown figure is empty
 
  private:
   const std::vector<std::string> columns_;

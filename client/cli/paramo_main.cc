@@ -29,6 +29,7 @@ Try Paramo on this machine:
 Train and serve:
   table ...             create, inspect, import, export and drop tables
   job ...               list, describe, stop and delete training jobs
+  history               compare the runs of a model, or print their curves
   model ...             list, copy, delete and publish models
   federation ...        describe and delete federations
   serve                 serve the published versions of a model
@@ -40,7 +41,7 @@ Operate a cluster:
   snapshot ...          create, restore, verify and schedule snapshots
   server ...            list and drain servers
   shard ...             list, describe, transfer and promote shards
-  cluster ...           recover a cluster, list its losses, limit rebuilds
+  cluster ...           list events and losses, recover, limit rebuilds
   quota ...             limit each team's stored bytes and traffic
   certs ...             issue and revoke TLS certificates
   config ...            show a program's effective settings

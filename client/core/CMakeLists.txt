@@ -15,7 +15,7 @@ paramo_library(client/core
     control/reach_reporter.cc
     control/session_keeper.cc
     job/batch_feed.cc job/job.cc job/job_core.cc job/peer_wait.cc job/sync.cc
-    job/activity.cc job/ended_steps.cc job/takeover.cc
+    job/activity.cc job/ended_steps.cc job/run_notes.cc job/takeover.cc
     compression/compression.cc compression/error_feedback.cc
     compression/step_residuals.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec

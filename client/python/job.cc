@@ -200,6 +200,15 @@ void BindJob(py::module_& module) {
               std::optional<uint64_t> collectives) {
              handle.job()->ReportPlace({rank, collectives});
            })
+      .def("name_run",
+           [](JobHandle& handle, const std::string& model,
+              const std::string& label) {
+             RaiseUnlessOk(handle.job()->NameRun(model, label));
+           })
+      .def("report_metric",
+           [](JobHandle& handle, const std::string& name, double value) {
+             RaiseUnlessOk(handle.job()->ReportMetric(name, value));
+           })
       .def("set_state",
            [](JobHandle& handle, int state) {
              handle.job()->SetState(static_cast<WorkerState>(state));

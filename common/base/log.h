@@ -21,7 +21,12 @@ void SetLog(LogLevel level, absl::string_view process);
 // "debug", "info", "warning" or "error"; false when it is none of them.
 bool ParseLogLevel(absl::string_view text, LogLevel& level);
 
+bool IsLogged(LogLevel level);
 void LogLine(LogLevel level, absl::string_view text);
+
+// Draws `text` on the terminal of stderr, until the next call or log line. An
+// empty text only erases. See ProgressLine.
+void SetStatusLine(absl::string_view text);
 
 // `text` with control characters and backslashes escaped, cut at `bytes_max`.
 std::string Printable(absl::string_view text, size_t bytes_max = 256);

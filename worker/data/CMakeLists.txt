@@ -1,7 +1,7 @@
 paramo_library(worker/data
   SOURCES
     dataset.cc example_piece.cc example_store.cc
-    indexed_dataset.cc label_set.cc labelled_data.cc spill_buffer.cc
+    indexed_dataset.cc label_set.cc labelled_data.cc read_progress.cc spill_buffer.cc
     cache/cache_forecast.cc cache/example_loader.cc cache/feature_packer.cc
     cache/file_mapping.cc cache/record_file.cc
     files/byte_source.cc files/example_files.cc files/file_kind.cc

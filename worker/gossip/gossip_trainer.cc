@@ -85,6 +85,7 @@ absl::Status GossipTrainer::Step(StepMeter& meter) {
     PARAMO_ASSIGN_OR_RETURN(loss, options_.model.Step(batch, step_));
   }
   examples_ += batch.size;
+  shown_progress_.AddStep(epoch_, batch.size, loss);
   absl::SleepFor(slowdown_.DelayAfter(time_.Now() - read));
   const absl::Duration computed = time_.Now();
   if (++step_ % options_.work.job.gossip.interval == 0) {

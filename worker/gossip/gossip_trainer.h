@@ -11,6 +11,7 @@
 #include "worker/gossip/peer_model.h"
 #include "worker/step/slowdown.h"
 #include "worker/step/step_meter.h"
+#include "worker/step/training_progress.h"
 
 namespace paramo {
 
@@ -50,6 +51,7 @@ class GossipTrainer {
   double epoch_ = 0;
   uint64_t examples_ = 0;
   StepMeter::Summary recent_;
+  TrainingProgress shown_progress_{options_.work.job.epochs, time_};
   double metric_ = 0;
   uint64_t metric_epoch_ = 0;
 };

@@ -30,6 +30,7 @@ class ParallelStep {
 
   // The epoch that `step` belongs to, or nothing after the last step.
   std::optional<uint64_t> EpochOf(uint64_t step);
+  double EpochsBefore(uint64_t step) const { return lanes_.EpochsBefore(step); }
 
   // Runs the schedule, sums the gradients over the replicas and applies them.
   absl::StatusOr<Outcome> Train(uint64_t step);

@@ -96,6 +96,8 @@ absl::StatusOr<ParallelTrainer::Requests> ParallelTrainer::RunStep(
   if (step >= counted_steps_) progress_.examples += outcome.examples;
   counted_steps_ = std::max(counted_steps_, step + 1);
   progress_.clock = step;
+  progress_.steps = step + 1;
+  shown_progress_.AddStep(work.EpochsBefore(step), outcome.examples, loss);
   meter_.Add(now, loss, now - began, outcome.times);
   ReportIfDue();
   return Requests{snapshots > 0, stops > 0};

@@ -9,6 +9,7 @@
 #include "common/base/status.h"
 #include "worker/data/shares/batch_plan.h"
 #include "worker/step/early_stopping.h"
+#include "worker/step/training_progress.h"
 
 namespace paramo {
 namespace {
@@ -110,6 +111,9 @@ absl::StatusOr<ReferenceResult> TrainRounds(
   size_t epoch = 0;
   BestEpoch best;
   Evaluation kept;
+  const SteadyClock clock;
+  TrainingProgress progress(job.epochs, clock);
+  double examples = 0;
   for (RoundInput round; !round.is_last;) {
     PARAMO_RETURN_IF_ERROR(ranks.Advance(round));
     const double loss =
@@ -120,6 +124,9 @@ absl::StatusOr<ReferenceResult> TrainRounds(
           absl::StrCat("the loss is not finite in round ", result.rounds,
                        "; lower optimizer.lr in the job file"));
     }
+    progress.AddStep(examples / static_cast<double>(train.examples()),
+                     round.examples, loss);
+    examples += static_cast<double>(round.examples);
     loss_sum += loss;
     ++loss_rounds;
     if (!round.is_last &&
@@ -129,6 +136,7 @@ absl::StatusOr<ReferenceResult> TrainRounds(
     PARAMO_ASSIGN_OR_RETURN(result.held_out, model.Evaluate());
     result.loss = loss_sum / static_cast<double>(loss_rounds);
     epoch = round.is_last ? job.epochs : round.next_epoch;
+    progress.Clear();
     on_epoch({epoch, result.loss, result.held_out});
     if (best.Observe(job, epoch, result.held_out.loss)) break;
     if (job.keep_best && static_cast<size_t>(best.epoch) == epoch) {

@@ -47,6 +47,7 @@ class GroupTrainer {
   std::unique_ptr<Group> group_;
   StepMeter meter_{options_.trace};
   WorkerProgress progress_;
+  TrainingProgress shown_progress_{file_.epochs, time_};
 
  private:
   absl::Status Join(Cluster& cluster, GroupOptions options);

@@ -41,6 +41,7 @@ class ReplicatedStep {
 
   // The epoch that `step` belongs to, or nothing after the last step.
   std::optional<uint64_t> EpochOf(uint64_t step);
+  double EpochsBefore(uint64_t step) const { return lanes_.EpochsBefore(step); }
 
   // The first step to which this worker may contribute.
   uint64_t first_step() const;

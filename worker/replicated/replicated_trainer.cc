@@ -6,6 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/progress.h"
 #include "worker/step/state_scope.h"
 
 namespace paramo {
@@ -68,7 +69,10 @@ absl::Status ReplicatedTrainer::RunGeneration() {
     PARAMO_RETURN_IF_ERROR(work_.Apply(*step_));
     outcome.times.Add(StepPhase::kCompute, applying, time_.Now());
     progress_.clock = (*step_)++;
+    progress_.steps = *step_;
     progress_.examples += outcome.examples;
+    shown_progress_.AddStep(work_.EpochsBefore(progress_.clock),
+                            outcome.examples, outcome.loss);
     const absl::Duration now = time_.Now();
     if (outcome.examples > 0)
       meter_.Add(now, outcome.loss, now - began, outcome.times);
@@ -183,6 +187,7 @@ absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done) {
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = static_cast<double>(epochs_done);
+  ReportHeldOutLoss(*options_.step, progress_.metric_epoch, job_);
   LogInfo("after epoch %d of %d: %s %.4f", epochs_done, file_.epochs,
           progress_.metric_name, progress_.metric);
   return absl::OkStatus();

@@ -39,6 +39,9 @@ class JobMembership final : public Membership {
   void Report(const WorkerProgress& progress) override {
     job_.Report(progress);
   }
+  void ReportMetric(const char* name, double value, double epoch) override {
+    (void)job_.ReportMetric(name, value, epoch);  // the names are literals
+  }
   WorkerState SetState(WorkerState state) override {
     return job_.SetState(state);
   }

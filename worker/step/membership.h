@@ -39,6 +39,7 @@ class Membership {
                          std::chrono::milliseconds deadline) = 0;
   virtual Result<JobReport> Describe() = 0;
   virtual void Report(const WorkerProgress& progress) = 0;
+  virtual void ReportMetric(const char* name, double value, double epoch) = 0;
   virtual WorkerState SetState(WorkerState state) = 0;
   virtual ClusterStats stats() const = 0;
 };

@@ -2,7 +2,9 @@
 #pragma once
 
 #include "paramo/job.h"
+#include "worker/step/membership.h"
 #include "worker/step/step_meter.h"
+#include "worker/step/step_work.h"
 
 namespace paramo {
 
@@ -24,6 +26,14 @@ inline void UpdateProgress(const StepMeter::Summary& steps,
   progress.pulls = stats.pulls - start.pulls;
   progress.push_bytes = stats.bytes_sent - start.bytes_sent;
   progress.pull_bytes = stats.bytes_received - start.bytes_received;
+}
+
+// Adds the loss of the last evaluation to the run's curves, if the model has
+// one.
+inline void ReportHeldOutLoss(const StepWork& work, double epochs_done,
+                              Membership& job) {
+  if (work.held_out_loss() == 0) return;
+  job.ReportMetric("held_out_loss", work.held_out_loss(), epochs_done);
 }
 
 }  // namespace paramo

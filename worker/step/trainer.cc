@@ -44,8 +44,7 @@ Trainer::Trainer(const TrainerOptions& options)
       job_(*options.job),
       stats_at_start_(options.job->stats()),
       clock_(options.job->first_clock()),
-      reader_(*options.work->train,
-              file_.Plan(options.work->train->examples()), file_.threads,
+      reader_(*options.work->train, plan_, file_.threads,
               std::bind_front(&StepWork::Prepare, options.step)),
       last_step_at_(time_.Now()) {}
 
@@ -150,6 +149,8 @@ absl::Status Trainer::Step(BatchId id) {
   PARAMO_RETURN_IF_ERROR(Push(id));
 
   progress_.examples += input_.batch.size;
+  progress_.steps = clock_;
+  shown_progress_.AddStep(plan_.EpochsBefore(id), input_.batch.size, loss);
   const absl::Duration now = time_.Now();
   meter_.Add(now, loss, now - last_step_at_, std::exchange(times_, {}));
   last_step_at_ = now;

@@ -32,6 +32,7 @@
 #include "worker/step/step_meter.h"
 #include "worker/step/step_pull.h"
 #include "worker/step/step_work.h"
+#include "worker/step/training_progress.h"
 #include "worker/step/workload.h"
 
 namespace paramo {
@@ -109,6 +110,7 @@ class Trainer {
   StepWork& work_;
   Membership& job_;
   const bool orders_pulls_ = MustOrderPulls(file_);
+  const BatchPlan plan_ = file_.Plan(options_.work->train->examples());
   const SteadyClock time_;
   Slowdown slowdown_{options_.slow_factor};
   const ClusterStats stats_at_start_;
@@ -130,6 +132,7 @@ class Trainer {
   absl::Duration parked_before_;   // ClusterStats::parked, last time
   StepMeter meter_{options_.trace};
   WorkerProgress progress_;
+  TrainingProgress shown_progress_{file_.epochs, time_};
   absl::Duration last_step_at_;
   absl::Duration last_report_at_ = -absl::InfiniteDuration();
 };

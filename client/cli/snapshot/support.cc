@@ -13,6 +13,7 @@
 #include "absl/strings/str_split.h"
 #include "client/cli/commands/table_rows.h"
 #include "client/cli/interrupt.h"
+#include "client/cli/snapshot/progress.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/clock/clock.h"
@@ -21,26 +22,7 @@
 namespace paramo::cli {
 namespace {
 
-constexpr absl::Duration kProgressInterval = absl::Seconds(1);
 constexpr std::chrono::milliseconds kSignalPollInterval{30};
-
-std::string ProgressLine(const SnapshotProgress& progress) {
-  if (progress.phase == "waiting") return "waiting for " + progress.waiting_for;
-  std::string line = progress.phase;
-  if (progress.total > 0) {
-    absl::StrAppend(&line, " ", 100 * progress.done / progress.total, "%");
-  }
-  if (progress.bytes_written > 0) {
-    absl::StrAppend(&line, ", ", HumanBytes(progress.bytes_written));
-  }
-  if (progress.attempt > 1) {
-    absl::StrAppend(&line, " (attempt ", progress.attempt, ")");
-  }
-  if (!progress.waiting_for.empty()) {
-    absl::StrAppend(&line, ": waiting for ", progress.waiting_for);
-  }
-  return line;
-}
 
 }  // namespace
 
@@ -92,6 +74,7 @@ int Fail(const Status& status) {
 }
 
 void PrintWarnings(const std::vector<std::string>& warnings) {
+  SetStatusLine("");
   for (const std::string& warning : warnings) {
     std::fprintf(stderr, "warning: %s\n", Printable(warning, 1000).c_str());
   }
@@ -107,17 +90,9 @@ int WithProgress(const std::function<int(const ProgressCallback&)>& command) {
   Interrupt interrupt;
   std::atomic<bool> cancelled = false;  // a flag; it orders no other data
   const SteadyClock clock;
-  absl::Duration printed = clock.Now();
-  std::string line;
+  SnapshotProgressLine line(clock.Now());
   const ProgressCallback callback = [&](const SnapshotProgress& progress) {
-    if (clock.Now() - printed >= kProgressInterval) {
-      printed = clock.Now();
-      const std::string before = std::exchange(line, ProgressLine(progress));
-      // A restore logs a long wait itself.
-      if (progress.phase != "waiting" || line != before) {
-        std::fprintf(stderr, "%s\n", line.c_str());
-      }
-    }
+    line.Observe(progress, clock.Now());
     return !cancelled;
   };
   std::future<int> status = std::async(std::launch::async, command, callback);
@@ -125,6 +100,7 @@ int WithProgress(const std::function<int(const ProgressCallback&)>& command) {
     if (!interrupt.Wait(absl::ZeroDuration())) continue;
     if (cancelled.exchange(true)) std::_Exit(kExitFailure);
     interrupt.Forget();
+    SetStatusLine("");
     std::fputs("cancelling; press Ctrl-C again to skip the cleanup\n", stderr);
   }
   return status.get();

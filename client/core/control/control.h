@@ -40,10 +40,12 @@ class JoinJobReply;
 class LeaseDataReply;
 class LeaseDataRequest;
 class LeaveJobRequest;
+class ListEventsReply;
 class ListJobsReply;
 class ListKeysReply;
 class ListKeysRequest;
 class ListQuotasReply;
+class ListRunsReply;
 class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
@@ -235,6 +237,10 @@ class Control {
   Answer<v1::Quota> SetQuota(const v1::SetQuotaRequest& request,
                              absl::Duration timeout);
   Answer<v1::ListQuotasReply> ListQuotas(absl::Duration timeout);
+  // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.9.0
+  Answer<v1::ListRunsReply> ListRuns(const std::string& name,
+                                     absl::Duration timeout);
+  Answer<v1::ListEventsReply> ListEvents(absl::Duration timeout);
   // Rebuilds the coordinator's store from the servers if it is lost or stale.
   Answer<v1::RecoverClusterReply> RecoverCluster(bool allow_missing_servers,
                                                  absl::Duration timeout);
@@ -327,7 +333,7 @@ class Control {
   const Clock& clock_ = default_clock_;
   // Index of the coordinator found last. Relaxed: a hint.
   std::atomic<size_t> preferred_{0};
-  std::atomic<int64_t> slack_ms_{0};  // relaxed: a number on its own
+  std::atomic<int64_t> slack_ms_{0};         // relaxed: a number on its own
   std::shared_ptr<OutageWait> outage_wait_;  // shared so that it is opaque
   std::function<void(const absl::Status&)> retry_log_;  // may be empty
   UseCount requests_;

@@ -20,6 +20,9 @@ using Coordinator = v1::Coordinator::Stub;
 
 namespace {
 
+constexpr char kNoHistory[] =
+    "this coordinator keeps no history; upgrade it to 0.9.0";
+
 // An older coordinator would ignore the fields. Call it after a request that
 // has found the leader.
 absl::Status CheckRowLimits(Control& control, const std::string& leader,
@@ -342,6 +345,26 @@ Answer<v1::ListQuotasReply> Control::ListQuotas(absl::Duration timeout) {
   if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
     return absl::UnimplementedError(
         "this coordinator has no quotas; upgrade it to 0.6.0");
+  }
+  return reply;
+}
+
+Answer<v1::ListRunsReply> Control::ListRuns(const std::string& name,
+                                            absl::Duration timeout) {
+  v1::ListRunsRequest request;
+  request.set_name(name);
+  auto reply = Ask<v1::ListRunsReply>(&Coordinator::ListRuns, request, timeout);
+  if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
+    return absl::UnimplementedError(kNoHistory);
+  }
+  return reply;
+}
+
+Answer<v1::ListEventsReply> Control::ListEvents(absl::Duration timeout) {
+  auto reply = Ask<v1::ListEventsReply>(&Coordinator::ListEvents,
+                                        v1::ListEventsRequest(), timeout);
+  if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
+    return absl::UnimplementedError(kNoHistory);
   }
   return reply;
 }

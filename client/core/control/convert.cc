@@ -29,6 +29,7 @@ WorkerProgress FromProto(const v1::WorkerProgress& in) {
   out.metric_name = in.metric_name();
   out.metric = in.metric();
   out.metric_epoch = in.metric_epoch();
+  out.steps = in.steps();
   return out;
 }
 
@@ -177,6 +178,7 @@ void ToProto(const WorkerProgress& progress, v1::WorkerProgress& out) {
   out.set_metric_name(progress.metric_name);
   out.set_metric(progress.metric);
   out.set_metric_epoch(progress.metric_epoch);
+  out.set_steps(progress.steps);
 }
 
 absl::StatusOr<TableInfo> FromProto(const v1::Table& table) {

@@ -76,6 +76,13 @@ void Job::Report(const WorkerProgress& progress) { core_->Report(progress); }
 StopVerdict Job::CheckStop(uint64_t step) { return core_->CheckStop(step); }
 void Job::KeepProgress() { core_->KeepProgress(); }
 void Job::ReportPlace(const WorkerPlace& place) { core_->ReportPlace(place); }
+Status Job::NameRun(const std::string& model, const std::string& label) {
+  return core_->NameRun(model, label);
+}
+Status Job::ReportMetric(const std::string& name, double value,
+                         std::optional<double> epoch) {
+  return core_->ReportMetric(name, value, epoch);
+}
 WorkerState Job::SetState(WorkerState state) { return core_->SetState(state); }
 Status Job::Leave(const std::string& error) { return core_->Leave(error); }
 

@@ -90,7 +90,8 @@ Answer<v1::JoinJobReply> TakeRank(Core& core, const std::string& name) {
   }
 }
 
-// The timeout of a barrier's request names no cause, so this counts the members.
+// The timeout of a barrier's request names no cause, so this counts the
+// members.
 std::string ExplainBarrierWait(Core& core, const JobSpec& spec,
                                const std::string& barrier,
                                const absl::Status& status) {
@@ -339,9 +340,9 @@ Status JobCore::Barrier(const std::string& name,
       return FromAbsl(status,
                       absl::StrCat("barrier ", name, " of job ", spec_.name));
     }
-    LogWait(absl::StrCat("job ", spec_.name, " is waiting for all its ",
-                         spec_.workers, " workers: ",
-                         ExplainBarrierWait(core_, spec_, name, status)));
+    LogWait(absl::StrCat(
+        "job ", spec_.name, " is waiting for all its ", spec_.workers,
+        " workers: ", ExplainBarrierWait(core_, spec_, name, status)));
     MutexLock lock(mu_);
     if (left_) return Status(Code::kCancelled, "this worker has left its job");
   }
@@ -353,6 +354,18 @@ Status JobCore::Barrier(const std::string& name,
 void JobCore::Report(const WorkerProgress& progress) {
   MutexLock lock(mu_);
   progress_ = progress;
+  run_notes_.TakeMetricOf(progress);
+}
+
+Status JobCore::NameRun(const std::string& model, const std::string& label) {
+  MutexLock lock(mu_);
+  return run_notes_.Name(model, label);
+}
+
+Status JobCore::ReportMetric(const std::string& name, double value,
+                             std::optional<double> epoch) {
+  MutexLock lock(mu_);
+  return run_notes_.AddMetric(name, value, epoch);
 }
 
 StopVerdict JobCore::CheckStop(uint64_t step) {
@@ -476,9 +489,11 @@ void JobCore::Beat(const std::optional<std::string>& error) {
   const uint64_t pulling = pulls_->PendingClock();
   request.set_awaited_clock(pulling -
                             std::min<uint64_t>(pulling, spec_.sync.staleness));
+  uint64_t metrics_sent = 0;
   {
     MutexLock lock(mu_);
     ToProto(progress_, *request.mutable_progress());
+    metrics_sent = run_notes_.Fill(request);
     // A coordinator that has restarted must come to the same stop_step.
     request.set_next_step(stop_step_.value_or(next_step_));
     request.set_is_holding(phase() == JobPhase::kStopped);
@@ -498,6 +513,7 @@ void JobCore::Beat(const std::optional<std::string>& error) {
         holdup_log_.Note(spec_.name, (*reply)->holdup(), core_.clock().Now());
     if (!line.empty()) core_.Log(line);
     MutexLock lock(mu_);
+    run_notes_.Acknowledge(metrics_sent);
     if (phase() != JobPhase::kStopped) {  // a listing may be made anew
       phase_.store(static_cast<JobPhase>(static_cast<int>((*reply)->phase())),
                    std::memory_order_relaxed);

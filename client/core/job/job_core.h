@@ -11,6 +11,7 @@
 #include "client/core/delivery/session.h"
 #include "client/core/job/activity.h"
 #include "client/core/job/peer_wait.h"
+#include "client/core/job/run_notes.h"
 #include "client/core/job/step_ledger.h"
 #include "common/base/mutex.h"
 #include "common/base/periodic_thread.h"
@@ -56,6 +57,9 @@ class JobCore {
   StopVerdict CheckStop(uint64_t step);
   void KeepProgress();
   void ReportPlace(const WorkerPlace& place);
+  Status NameRun(const std::string& model, const std::string& label);
+  Status ReportMetric(const std::string& name, double value,
+                      std::optional<double> epoch);
   WorkerState SetState(WorkerState state);
   Status Leave(const std::string& error);
 
@@ -113,6 +117,7 @@ class JobCore {
   std::optional<uint64_t> stop_step_ ABSL_GUARDED_BY(mu_);
   WorkerProgress progress_ ABSL_GUARDED_BY(mu_);
   ActivityClock activity_ ABSL_GUARDED_BY(mu_);
+  RunNotes run_notes_ ABSL_GUARDED_BY(mu_);
   std::map<std::string, BarrierUse> barriers_ ABSL_GUARDED_BY(mu_);
   // Last, because its thread uses the members above.
   std::unique_ptr<BatchFeed> feed_ ABSL_GUARDED_BY(mu_);

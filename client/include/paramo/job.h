@@ -98,8 +98,8 @@ enum class JobPhase {
 // Counters of one worker since it joined.
 struct WorkerProgress {
   uint64_t clock = 0;
-  uint64_t examples = 0;
-  double loss = 0;  // mean of the last second
+  uint64_t examples = 0;  // 0 = unknown
+  double loss = 0;        // mean of the last second; 0 = unknown
   uint64_t pushes = 0;
   uint64_t pulls = 0;
   uint64_t push_bytes = 0;
@@ -117,6 +117,9 @@ struct WorkerProgress {
   double compute_ms = 0;
   double push_ms = 0;
   double wait_ms = 0;
+  // The number of the job's steps that it has ended. Set it if `clock` is the
+  // last of those steps, and not the next step.
+  uint64_t steps = 0;
 };
 
 // What a worker's training thread is doing; see Job::SetState.
@@ -318,6 +321,18 @@ class Job {
   // What the next heartbeat tells the coordinator.
   void Report(const WorkerProgress& progress);
   void ReportPlace(const WorkerPlace& place);
+
+  // Says under which model and label `paramo history` shows this job's curves.
+  // Either may be empty. A later job of the same name and label continues the
+  // curves, unless this job has finished. Sends no request.
+  // Errors: INVALID_ARGUMENT  not UTF-8, or over 128 and 800 bytes
+  Status NameRun(const std::string& model, const std::string& label);
+  // Adds a figure on held-out data to the curves, with the next heartbeat. A
+  // value that is not finite is left out. A run keeps 16 names. Report adds the
+  // metric of its argument in the same way.
+  // Errors: INVALID_ARGUMENT  the name is empty, not UTF-8 or over 64 bytes
+  Status ReportMetric(const std::string& name, double value,
+                      std::optional<double> epoch = std::nullopt);
 
   // Says what the training thread does from now on, and returns the previous
   // state. Heartbeats carry it, so the coordinator can name the worker that the

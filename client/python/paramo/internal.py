@@ -459,8 +459,12 @@ class Membership:
         self.job._examples = examples
 
     def report(self, loss: float | None, examples: int) -> None:
-        """Records a finished step for the dashboard."""
+        """Records a finished step. `examples` is 0 if it is unknown."""
         self.job._record_step(loss, examples)
+
+    def name_run(self, model: str, label: str) -> None:
+        """Says under which names the history shows the job's curves."""
+        self.job._name_run(model, label)
 
     def end_step(
         self, clock: int, examples: int = 0, parts: list[Any] | None = None

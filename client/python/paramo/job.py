@@ -7,10 +7,11 @@ import os
 import re
 import time
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Iterable, Iterator, NamedTuple, Sized, TypeVar
+from typing import (Any, Iterable, Iterator, NamedTuple, Sized, SupportsFloat,
+                    TypeVar)
 
 import numpy as np
 import numpy.typing as npt
@@ -77,6 +78,8 @@ class Job:
         self._position = 0
         self._examples = 1  # of the current step
         self._examples_done = 0
+        self._knows_examples = False  # `_examples` is more than a default
+        self._run_name = ("", "")  # the model and the label, for the history
         self._timeout = min(timeout, _FOREVER)
         self._pushed = False  # in the current step
         # The data shard being trained, and the step in which it began.
@@ -205,24 +208,43 @@ class Job:
 
         Args:
             examples: that its gradients are the mean of; those of the shard,
-                or 1. Rounds weigh workers by it.
+                or 1. Rounds weigh workers by it. If neither gives a number,
+                the job's count of examples is unknown.
             loss: a number or a tensor of one element, for the dashboard and
                 `paramo status`.
         """
         self._joined()
         if examples is not None:
             self._examples = examples
+            self._knows_examples = True
         return self._end_step([], loss, deadline)
 
     def report(self, loss: Any = None, examples: int = 1) -> None:
         """Takes the place of `clock` in a loop that does not push.
 
         It records a step for the dashboard and the trace, and sends no request.
+        The default of `examples` stands for an unknown number.
         """
         self._joined()
         # Other policies derive a new member's first step from reported clocks.
         self._local_steps += self._spec["sync"] == "async"
-        self._record_step(_loss_value(loss), examples)
+        self._record_step(_loss_value(loss), 0 if examples == 1 else examples)
+
+    def report_metrics(self, metrics: Mapping[str, SupportsFloat]) -> None:
+        """Adds figures on held-out data to the run's history, at this step.
+
+        They travel with the next heartbeat. A value that is not finite is left
+        out, and a run keeps 16 names.
+
+        Raises:
+            InvalidArgument: a name is not a text of 1 to 64 bytes, or a value
+                is not a single number.
+        """
+        if not isinstance(metrics, Mapping):
+            raise InvalidArgument(f"metrics is {metrics!r:.80}",
+                                  hint='pass a dict, such as {"auc": 0.8}')
+        for name, value in metrics.items():
+            self._joined().report_metric(*_metric(name, value))
 
     def measure(self, phase: str) -> Phase:
         """Counts a `with` block as "input", "pull", "compute", "push" or "wait".
@@ -250,6 +272,11 @@ class Job:
                     return
             yield batch
 
+    def _name_run(self, model: str, label: str) -> None:
+        self._run_name = model, label
+        if self._core is not None:
+            self._core.name_run(model, label)
+
     def _record_step(self, loss: float | None, examples: int) -> None:
         self._examples_done += examples
         if self._meter:
@@ -261,7 +288,7 @@ class Job:
         loss = _loss_value(loss)
         ack = self._cluster._push(parts, deadline, ends_step=True)
         self._begin_step(self._clock + 1)
-        self._record_step(loss, self._examples)
+        self._record_step(loss, self._examples * self._knows_examples)
         return ack
 
     def _begin_step(self, clock: int) -> None:
@@ -300,6 +327,7 @@ class Job:
                     hint="with cluster.job(...) as job: ...")
             self._core = self._join()
             self._core.set_timeout(max(1, round(self._timeout * 1000)))
+            self._core.name_run(*self._run_name)
             self._clock = self._core.first_clock
             self._meter = StepMeter(self._cluster._core, self._core, Trace(
                 self._trace_dir, self.name, self._core.rank)
@@ -395,6 +423,17 @@ def _loss_value(loss: Any) -> float | None:
                               hint="pass the mean loss of the step") from None
 
 
+def _metric(name: Any, value: Any) -> tuple[str, float]:
+    if not (isinstance(name, str) and name.isprintable()):
+        raise InvalidArgument(f"a metric's name is {name!r:.80}",
+                              hint="pass a printable string")
+    with contextlib.suppress(TypeError, ValueError, RuntimeError):
+        if not isinstance(value, str | bytes):
+            return name, float(value.item() if hasattr(value, "item") else value)
+    raise InvalidArgument(f"metric {name!r} is {value!r:.80}",
+                          hint="pass a single number")
+
+
 class Shards:
     """See `Job.shards`."""
 
@@ -447,4 +486,5 @@ class Shards:
         indices = self._order[positions]
         self._job._position = number << 32 | 1
         self._job._examples = len(indices)
+        self._job._knows_examples = True
         return Shard(epoch, number, indices)

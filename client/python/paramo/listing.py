@@ -20,6 +20,11 @@ class Listing(Job):
         self._core = cluster._core.list_worker(name)
         self._meter = StepMeter(cluster._core, self._core, None)
 
+    def count_step(self, loss: float | None, examples: int) -> None:
+        """Records a finished step. `examples` is 0 if it is unknown."""
+        self._local_steps += 1
+        self._record_step(loss, examples)
+
     def close(self, error: BaseException | None = None) -> None:
         """The list then shows `error` as the reason, or else "done"."""
         self._depart(None if error is None else type(error), error)

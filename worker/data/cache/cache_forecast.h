@@ -21,6 +21,9 @@ class CacheForecast {
   // a warning if the folder has too little room.
   void Observe(double input_bytes, uint64_t cache_bytes);
 
+  // The input that the worker expects to read; 0 if the size is unknown.
+  double input_bytes() const { return all_input_bytes_ / shares_; }
+
  private:
   std::string cache_dir_;
   size_t shares_;

@@ -76,7 +76,10 @@ class PackedExamples final : public ExamplePiece {
 
 absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit) {
   const auto on_progress = [&](double progress) {
-    forecast_.Observe(input_bytes_ + progress * block.bytes, store_.bytes());
+    const double bytes = input_bytes_ + progress * block.bytes;
+    const double expected = forecast_.input_bytes();
+    forecast_.Observe(bytes, store_.bytes());
+    progress_.Observe(store_.examples(), expected > 0 ? bytes / expected : 0);
   };
   profiles_.clear();
   const LoadTarget target = {hasher_,     labels_, store_,   visit,

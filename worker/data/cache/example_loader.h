@@ -11,6 +11,7 @@
 #include "worker/data/example_store.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/label_set.h"
+#include "worker/data/read_progress.h"
 #include "worker/data/split/row_hashes.h"
 
 namespace paramo {
@@ -51,6 +52,7 @@ class ExampleLoader {
   LabelSet& labels_;
   ExampleStore& store_;
   CacheForecast forecast_;
+  ReadProgress progress_{"reading the data"};
   ColumnProfiles profiles_;
   uint64_t input_bytes_ = 0;  // of the blocks that were loaded
 };

@@ -18,16 +18,11 @@ constexpr size_t kReadBytes = size_t{1} << 20;
 constexpr size_t kRemoteReadBytes = size_t{8} << 20;
 // An error counts the lines before its range only if that takes seconds.
 constexpr uint64_t kCountedBytesMax = uint64_t{256} << 20;
-constexpr absl::Duration kTellEvery = absl::Seconds(2);
 
 }  // namespace
 
 LineReader::LineReader(ByteSource& source, Range range)
-    : source_(&source),
-      range_(range),
-      filled_(range.begin),
-      start_(clock_.Now()),
-      told_(start_) {}
+    : source_(&source), range_(range), filled_(range.begin) {}
 
 absl::StatusOr<LineReader> LineReader::Open(const std::string& path,
                                             uint64_t bytes_max) {
@@ -90,10 +85,7 @@ absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
       absl::ConsumePrefix(&line, "\xef\xbb\xbf");
       return true;
     }
-    if (at_end_) {
-      TellProgress(/*at_end=*/true);
-      return false;
-    }
+    if (at_end_) return false;
     searched = size;
     PARAMO_RETURN_IF_ERROR(Fill());
   }
@@ -141,19 +133,7 @@ absl::Status LineReader::Fill() {
         path(), ": holds more than ", bytes_max_,
         " bytes, the most a worker reads into memory; use a smaller file"));
   }
-  TellProgress(/*at_end=*/false);
   return absl::OkStatus();
-}
-
-void LineReader::TellProgress(bool at_end) {
-  const absl::Duration now = clock_.Now();
-  const bool told_before = told_ > start_;
-  if (at_end ? !told_before : now - told_ < kTellEvery) return;
-  told_ = now;
-  const double megabytes = static_cast<double>(filled_ - range_.begin) / 1e6;
-  LogInfo("%s %s: %d lines, %.1f MB, %.1f MB/s", at_end ? "read" : "reading",
-          path(), line_, megabytes,
-          megabytes / absl::ToDoubleSeconds(now - start_));
 }
 
 double LineReader::progress() const {

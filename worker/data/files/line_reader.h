@@ -9,7 +9,6 @@
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
 #include "common/base/limits.h"
-#include "common/clock/clock.h"
 #include "common/features/example.h"
 #include "common/text/unicode.h"
 #include "worker/data/files/byte_source.h"
@@ -75,7 +74,6 @@ class LineReader final : public Position {
   LineReader(ByteSource& source, Range range);
   absl::Status DetectEncoding();
   absl::Status Fill();
-  void TellProgress(bool at_end);
   std::string Locate(size_t line) const;
 
   ByteSource* source_;
@@ -89,9 +87,6 @@ class LineReader final : public Position {
   uint64_t filled_;  // the offset that corresponds to end_
   size_t line_ = 0;
   bool at_end_ = false;  // of the file; the buffer may hold more
-  SteadyClock clock_;
-  absl::Duration start_;
-  absl::Duration told_;
 };
 
 }  // namespace paramo

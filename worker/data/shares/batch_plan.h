@@ -46,6 +46,13 @@ struct BatchPlan {
   uint64_t EpochOf(uint64_t data_shard) const {
     return data_shard / data_shards_per_epoch();
   }
+  // The epochs before the batch, with the fraction of its own.
+  double EpochsBefore(BatchId id) const {
+    const uint64_t shard = id.data_shard % data_shards_per_epoch();
+    return static_cast<double>(EpochOf(id.data_shard)) +
+           static_cast<double>(shard * batches_per_data_shard + id.batch) /
+               static_cast<double>(batches_per_epoch());
+  }
   uint32_t BatchesIn(uint64_t data_shard) const;
 
   // Where the batch lies in its epoch's order: [begin, begin + size).

@@ -1,6 +1,7 @@
 // Assigns batches to steps, independently of which workers are alive.
 #pragma once
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <vector>
@@ -39,6 +40,13 @@ class Lanes {
       batches.push_back({shard, static_cast<uint32_t>(step - first_step)});
     }
     return batches;
+  }
+
+  // About how many epochs the lanes have read before `step`.
+  double EpochsBefore(uint64_t step) const {
+    const auto batches = static_cast<double>(step * cursors_.size());
+    const auto per_epoch = static_cast<double>(plan_.batches_per_epoch());
+    return std::min(batches / per_epoch, static_cast<double>(plan_.epochs));
   }
 
   // The step that has batch `id`. Cost: as for At.

@@ -10,6 +10,7 @@ from unittest import mock
 
 import paramo
 import pytest
+from support.snapshots import cli
 from support.waiting import wait_until
 
 torch = pytest.importorskip("torch", minversion="2.5")
@@ -68,7 +69,7 @@ def train_days(kind, address, name, folder):
     "kind", [pytest.param("ddp", marks=pytest.mark.soak), "fsdp"]
 )
 def test_a_new_run_starts_from_the_checkpoint_of_the_last(
-    ranks, address, cluster, name, tmp_path, kind
+    ranks, local, address, cluster, name, tmp_path, kind
 ):
     for found in ranks.run(2, train_days, kind, address, name, tmp_path):
         torch.testing.assert_close(found, dict(one_process(STEPS, STEPS)))
@@ -77,6 +78,12 @@ def test_a_new_run_starts_from_the_checkpoint_of_the_last(
         ("monday", 0, 6),
         ("tuesday", 6, 12),
     ]
+    history = cli(local, "history", name)
+    assert [(x["label"], x["state"]) for x in history] == [
+        ("monday", "finished"),
+        ("tuesday", "finished"),
+    ]
+    assert (history[0]["steps"], history[0]["examples"]) == (6, 48)
 
 
 def resume_without_checkpoint(kind, address, name):

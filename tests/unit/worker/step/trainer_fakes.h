@@ -207,6 +207,7 @@ class FakeJob final : public Membership {
     return report;
   }
   void Report(const WorkerProgress& progress) override { reported_ = progress; }
+  void ReportMetric(const char*, double, double) override {}
   WorkerState SetState(WorkerState state) override { return state; }
   ClusterStats stats() const override { return {}; }
 

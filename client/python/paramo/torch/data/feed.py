@@ -57,6 +57,7 @@ class Feed:
             while (batch := self._next(loop, epoch)) is not _END:
                 for ticket in () if batch is IDLE else self._tickets.popleft():
                     self._cursor.hand_out(ticket)
+                    loop.note_examples(ticket.examples)
                 yield batch
                 if self._source is not source:
                     raise invalid(

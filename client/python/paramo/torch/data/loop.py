@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from paramo.torch.data.counting import ExampleCounter
 from paramo.torch.data.loader import LoaderSource
 from paramo.torch.data.masks import mask_of
 from paramo.torch.data.sampler import DatasetSource, sampler_of
@@ -31,6 +32,8 @@ class Loop:
         self.loader = unwrap(loader)
         self.accumulate = accumulate
         self.tap: Callable[[Iterator[Any]], Iterator[Any]] = iter
+        self._examples = 0
+        self._counter: ExampleCounter | None = None
         self.source: Source
         if isinstance(self.loader, Stream):
             self.source = StreamSource(self.loader)
@@ -38,6 +41,20 @@ class Loop:
             self.source = DatasetSource(self.loader, sampler)
         else:
             self.source = LoaderSource(self.loader, first)
+            self._counter = ExampleCounter(self.loader)
+
+    def note_examples(self, examples: int) -> None:
+        """Adds a batch whose size the source knows to the next item."""
+        self._examples += examples
+
+    def take_examples(self, item: Any) -> int:
+        """Returns the examples of the loop's next item, or 0 if unknown."""
+        if self._counter:
+            batches = item if self.accumulate else [item]
+            return sum(map(self._counter.count, batches))
+        examples = self._examples
+        self._examples = 0
+        return examples
 
     def group(
         self, batches: Iterable[tuple[Ticket, Any]]

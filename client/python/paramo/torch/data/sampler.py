@@ -284,7 +284,7 @@ class DatasetSource:
                     chunk = order.examples(chunk)
                 of = own
                 first = begin
-            tickets.append(own.take(end))
+            tickets.append(own.take(end, end - begin))
             yield chunk[begin - first : end - first].tolist()
 
     @staticmethod

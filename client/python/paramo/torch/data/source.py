@@ -41,8 +41,8 @@ class Held:
         source = max((x.source for x in covers), default="")
         return not covers, source, -sum(len(x.shards) for x in covers)
 
-    def take(self, end: int) -> Ticket:
-        ticket = Ticket(self, end, self.covers())
+    def take(self, end: int, examples: int = 0) -> Ticket:
+        ticket = Ticket(self, end, self.covers(), examples)
         self.read = end
         return ticket
 
@@ -53,6 +53,7 @@ class Ticket(NamedTuple):
     held: Held
     end: int
     covers: list[Cover]
+    examples: int = 0  # of the batch; 0 if the source does not know
 
 
 class Turn(NamedTuple):

@@ -266,7 +266,8 @@ class StreamSource:
             records, end = self._readers[claim].take(own)
             if records:
                 turns[claim] = max(turns.values()) + 1
-                return own.take(end), self._stream.collate(records)
+                ticket = own.take(end, len(records))
+                return ticket, self._stream.collate(records)
         return None
 
     def _may_be_removed(self, partition: Partition) -> bool:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, TypeVar
 
 import torch
 
+from paramo.errors import InvalidArgument
 from paramo.snapshot import Location
 from paramo.torch.data import planner
 from paramo.torch.messages import invalid
@@ -87,6 +89,19 @@ class RunOptimizer(torch.optim.Optimizer):
         it waits for all live workers, so call it between epochs.
         """
         return average(self._paramo_run.phases.mean, value, examples)
+
+    def report_metrics(self, metrics: Metrics) -> None:
+        """Adds figures on held-out data to the run's history, at this step.
+
+        One worker's call suffices, and it does not wait. A value that is not
+        finite is left out, and a run keeps 16 names. `publish` reports its
+        `metrics` too.
+
+        Raises:
+            InvalidArgument: a name is not a text of 1 to 64 bytes, a value is
+                not a single number, or the optimizer is closed.
+        """
+        self._paramo_run.report_metrics(metrics)
 
     def batches(
         self, loader: Iterable[Any], *, accumulate: int | None = None
@@ -286,6 +301,9 @@ class RunOptimizer(torch.optim.Optimizer):
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
         publishing = run.saver.publish(state.model, request, timeout)
+        for name, value in (metrics or {}).items():
+            with contextlib.suppress(InvalidArgument):  # a version takes more
+                run.report_metrics({name: value})
         if run.recorder:
             run.recorder.script.publishes = True
         publisher.remember(request.store)

@@ -265,9 +265,17 @@ class ReplicatedOptimizer(RunOptimizer):
 
     @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def step(self, closure: Callable[[], Any] | None = None) -> Any:
-        """Steps the wrapped optimizer, and returns the closure's mean loss."""
-        return self._paramo_step(closure)
+    def step(
+        self,
+        closure: Callable[[], Any] | None = None,
+        *,
+        loss: Tensor | float | None = None,
+    ) -> Any:
+        """Steps the wrapped optimizer, and returns the closure's mean loss.
+
+        The dashboard and the history show `loss`, or else the closure's loss.
+        """
+        return self._paramo_step(closure, loss=loss)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         """All workers add it in the same step, from the model's parameters."""

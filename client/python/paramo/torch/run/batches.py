@@ -90,6 +90,7 @@ class Batches:
             ):
                 for batch in batches:
                     steps = progress.steps if steps is None else steps
+                    self._state.timing.note_batch(loop.take_examples(batch))
                     yield batch
                     pace.after_batch()
         except GeneratorExit:

@@ -55,7 +55,7 @@ from paramo.torch.run.step import Step
 from paramo.torch.run.stepper import Stepper
 from paramo.torch.run.stop_request import RunStopped, StopRequest
 from paramo.torch.run.table_role import RunRole
-from paramo.torch.run.timing import Timing
+from paramo.torch.run.timing import RunName, Timing
 from paramo.torch.step import accelerated, optimizer_state
 from paramo.torch.step.pipeline import Pipeline
 from paramo.torch.table import planners
@@ -106,7 +106,11 @@ class Run(Generic[P]):
         self._defers_errors = bool(label) or policy.defers_errors
         self.pipeline.steps.timeout = timeout if self._defers_errors else None
         guard = SaveGuard(model, optimizer, extras)
-        timing = Timing(cluster, model.module if model else None)
+        timing = Timing(
+            cluster,
+            model.module if model else None,
+            RunName(model.store.name if model else "", label or ""),
+        )
         periodic = PeriodicSaves(
             name, checkpoint_steps, progress, model, guard, timing
         )
@@ -185,9 +189,11 @@ class Run(Generic[P]):
             state.decision.close()
         if self.recorder:
             self.recorder.before_step(lambda: self.placement.team)
+        step = step._replace(counted=state.timing.take_examples(step.examples))
         with self._naming_errors(), DeferredInterrupt():
             outcome = self._stepper.take(step)
-        state.timing.after_step(step.loss, step.examples)
+        loss = outcome.result if step.loss is None else step.loss
+        state.timing.after_step(loss, step.counted)
         if outcome.warning:
             warn(outcome.warning)
         if not self.pipeline.steps.is_late:
@@ -200,6 +206,15 @@ class Run(Generic[P]):
             return outcome.result
         returns_ack = policy.returns_ack and not step.closure
         return outcome.ack if returns_ack else result
+
+    def report_metrics(self, metrics: Any) -> None:
+        if not (self.is_open and (job := self.job)):
+            raise invalid(
+                "the optimizer is closed, so its run's history has ended",
+                "call report_metrics inside the `with` block",
+            )
+        self.state.timing.use(job)
+        job.report_metrics(metrics)
 
     def end(self, reason: Reason, error: BaseException | None = None) -> None:
         """Saves and releases what `ENDINGS` lists for the reason.

@@ -16,6 +16,8 @@ class Step(NamedTuple):
 
     Attributes:
         found_inf, grad_scale: what a `GradScaler` has left to the optimizer.
+        counted: the examples for the job's figures, or 0 if they are unknown.
+            Unlike `examples`, the number does not weight the gradients.
     """
 
     closure: Callable[[], Any] | None = None
@@ -23,6 +25,7 @@ class Step(NamedTuple):
     loss: Any = None
     found_inf: Any = None
     grad_scale: Any = None
+    counted: int = 0
 
     def unscale(self, optimizer: Optimizer) -> bool:
         """Does GradScaler's part of a step; returns False to skip the step."""

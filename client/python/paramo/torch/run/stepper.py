@@ -84,7 +84,7 @@ class Stepper:
                 self._push_first(step, pending, outcome)
             try:
                 if pending and not outcome.is_interrupted:
-                    self._receive(pending, outcome)
+                    self._receive(step, pending, outcome)
             finally:
                 self._count(outcome)
         finally:
@@ -202,9 +202,11 @@ class Stepper:
                 raise
             self.defer(error)
 
-    def _receive(self, pending: PendingStep, outcome: Outcome) -> None:
+    def _receive(
+        self, step: Step, pending: PendingStep, outcome: Outcome
+    ) -> None:
         try:
-            outcome.ack = self._steps.finish(pending)
+            outcome.ack = self._steps.finish(pending, step.counted)
         except ParamoError as error:
             # An error that is raised at once must not count a torn step.
             missed = ("no",) if self._defers_errors else ("no", "partly")

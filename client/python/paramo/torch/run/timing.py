@@ -8,7 +8,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from torch import Tensor, distributed, nn
 
@@ -27,6 +27,13 @@ from paramo.torch.team import (
 _WATCH_SECONDS = 1.0
 
 
+class RunName(NamedTuple):
+    """Names a run in the coordinator's history. Either field may be empty."""
+
+    model: str
+    label: str
+
+
 class Timing:
     """The connection times its pulls and pushes, and this adds the rest.
 
@@ -38,7 +45,11 @@ class Timing:
         collectives: returns the calls of `torch.distributed` so far, if any.
     """
 
-    def __init__(self, cluster: Cluster, module: nn.Module | None) -> None:
+    def __init__(
+        self, cluster: Cluster, module: nn.Module | None, name: RunName
+    ) -> None:
+        self._name = name
+        self._batch_examples = 0  # that the loop has received since a step
         self._link = Link(cluster)
         self._module = module
         self.rank: Callable[[], int | None] = partial(_own_rank, self._link)
@@ -68,15 +79,30 @@ class Timing:
         """Takes the run's job or listing, before each step."""
         is_new = job is not self._job
         self._job = job
+        if is_new and job and any(self._name):
+            Membership(job).name_run(*self._name)
         if is_new and isinstance(job, Listing):
             self.note_start()
             self._link.time_calls_with(self.meter())
 
-    def after_step(self, loss: Any, examples: int | None) -> None:
+    def note_batch(self, examples: int) -> None:
+        """Counts a batch of `batches` toward the next step."""
+        self._batch_examples += examples
+
+    def take_examples(self, given: int | None) -> int:
+        """Returns the examples of the step that begins, or 0 if unknown.
+
+        Args:
+            given: the argument of `step`. That is a weight, whose default is 1.
+        """
+        counted = self._batch_examples
+        self._batch_examples = 0
+        return counted or (0 if given in (None, 1) else int(given or 0))
+
+    def after_step(self, loss: Any, examples: int) -> None:
         """A job has recorded the step with its push, but a listing has not."""
         if isinstance(self._job, Listing):
-            count = 1 if examples is None else examples
-            self._job.report(_loss_on_host(loss), count)
+            self._job.count_step(_loss_on_host(loss), examples)
         self._was_training = self._module is not None and self._module.training
         if self._watcher is None:
             self._look()

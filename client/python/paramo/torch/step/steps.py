@@ -161,16 +161,17 @@ class Steps:
             )
         fault_point("run.step.pushed")
 
-    def finish(self, pending: PendingStep) -> Ack:
+    def finish(self, pending: PendingStep, counted: int) -> Ack:
         """Returns the `Ack` of this step, or with staleness k that of k
-        before."""
+        before. `counted` is as in `Step`."""
         staleness = 0 if pending.error else pending.staleness
         self.receive(pending.number - staleness, pending)
         if pending.error and not staleness:  # another thread received it
             raise pending.error
         fault_point("run.step.received")
         if pending.member:
-            pending.member.report(pending.loss, pending.examples)
+            trained = counted if pending.examples else 0
+            pending.member.report(pending.loss, trained)
         return self._ack
 
     def defer(self, error: Exception) -> Ack:
