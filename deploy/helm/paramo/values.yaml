@@ -144,6 +144,10 @@ networkPolicy:
 monitoring:
   enabled: false
   labels: {}
+  # A ConfigMap with the dashboard, for the sidecar of Grafana's chart.
+  grafana:
+    enabled: false
+    labels: {grafana_dashboard: "1"}
 
 # Lets the upgrade to this revision, and no later one, make a change that the
 # chart refuses as unsafe. The refusal gives the number.

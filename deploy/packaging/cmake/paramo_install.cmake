@@ -68,7 +68,7 @@ set(units deploy/packaging/systemd)
 install(FILES ${units}/paramo-coordinator.service ${units}/paramo-server.service
   DESTINATION lib/systemd/system COMPONENT systemd)
 install(FILES ${units}/paramo.conf DESTINATION lib/sysusers.d COMPONENT systemd)
-install(FILES deploy/helm/paramo/files/alerts.yaml
+install(FILES deploy/helm/paramo/files/alerts.yaml deploy/helm/paramo/files/grafana.json
   DESTINATION ${CMAKE_INSTALL_DATADIR}/paramo COMPONENT runtime)
 
 # A module is loaded from the directory of its user (common/cuda/module.h).

@@ -42,6 +42,16 @@ def test_operators_get_their_custom_resources():
         (CHART / "files/alerts.yaml").read_text())
 
 
+def test_grafana_gets_the_dashboard_unchanged():
+    result = render("monitoring.grafana.enabled=true")
+    [found] = [item for item in yaml.load_all(result.stdout, LOADER)
+               if item["metadata"]["name"] == "ads-paramo-grafana"]
+    assert found["kind"] == "ConfigMap"
+    assert found["metadata"]["labels"]["grafana_dashboard"] == "1"
+    assert found["data"] == {
+        "paramo.json": (CHART / "files/grafana.json").read_text()}
+
+
 def rendered(settings, kind, values=""):
     result = render(settings, values)
     assert result.returncode == 0, result.stderr
