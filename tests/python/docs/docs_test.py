@@ -22,6 +22,17 @@ from support.terminal import BUILD, Terminal, check_build_commands
 PAGES = [SOURCE / "README.md", *sorted((SOURCE / "docs").rglob("*.md"))]
 MANUAL = [x for x in PAGES if x.parent.name not in ("formats", "internals")]
 
+READ_CURVES = """
+import glob
+from tensorboard.backend.event_processing import event_accumulator
+for folder in sorted(glob.glob("curves/*"), key=lambda name: name[-10:]):
+    events = event_accumulator.EventAccumulator(folder).Reload()
+    last = events.Scalars("examples")[-1]
+    losses = events.Scalars("loss") + events.Scalars("held_out/loss_before")
+    print(folder[-10:], int(last.value), last.step,
+          all(0 < x.value < 2 for x in losses))
+"""
+
 fork_context("support.terminal", "support.manual_imports")
 
 
@@ -174,6 +185,13 @@ def test_the_daily_guide_trains_each_day_once(terminal, address):
         arguments = f"__import__('sys').argv = {words}\n"
         output += terminal.start_python(arguments + program.code)()
     assert output == shown.code
+
+    require("tensorboard")
+    commands, convert = blocks(read("docs/train/daily.md"))[4:6]
+    terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
+    terminal.follow(f"```sh\n{commands.code}```")
+    loaded = terminal.start_python(convert.code + READ_CURVES)()
+    assert loaded == "2026-12-28 640 20 True\n2026-12-29 320 10 True\n"
 
 
 def test_the_daily_guide_undoes_a_day_under_ddp(terminal, address):
