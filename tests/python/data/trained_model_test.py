@@ -105,9 +105,11 @@ def encode(train, test, numeric, categorical):
     reason="needs the Parquet module",
 )
 def test_the_manual_predicts_ratings_as_well_as_ridge(tmp_path):
+    guide = (SOURCE / "docs/train/data.md").read_text()
     page = (SOURCE / "docs/reference/data_details.md").read_text()
     with Terminal(tmp_path) as terminal:
         terminal.env["PATH"] += f":{BUILD}/bin"
+        terminal.follow(guide)
         terminal.follow(page.split("\n## A Parquet example")[1])
     frames = [pd.read_parquet(f"{x}.parquet") for x in ("train", "test")]
     genres = preprocessing.MultiLabelBinarizer().fit(frames[0].genres)
@@ -117,7 +119,7 @@ def test_the_manual_predicts_ratings_as_well_as_ridge(tmp_path):
             encode(*frames, ["year"], ["user", "movie"]), frames, strict=True
         )
     )
-    ridge = linear_model.Ridge(alpha=3).fit(x_train, frames[0].rating)
+    ridge = linear_model.Ridge(alpha=1).fit(x_train, frames[0].rating)
     scores = pd.read_csv("scores.csv", names=["row", "score"])
     assert list(scores.row) == list(frames[1].row)
     ours, theirs = (

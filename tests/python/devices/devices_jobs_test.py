@@ -4,7 +4,7 @@ import sys
 
 import pytest
 from support.combinations import covering_pairs
-from support.manual_blocks import blocks, read
+from support.manual_blocks import find_program, read
 from support.processes import write_torch_python
 from support.rank_pool import RankPool
 
@@ -90,8 +90,7 @@ def test_events_time_the_collectives(ranks, address, name, placement, waits):
     ],
 )
 def test_the_guides_choose_the_device(ranks, address, tmp_path, page, mark):
-    text = read(f"docs/{page}.md")
-    (code,) = (x.code for x in blocks(text) if mark in x.code)
+    code = find_program(read(f"docs/{page}.md"), mark)
     found = ranks.run(2, device_job.run_guide, code, address, tmp_path)
     assert found == [("[0, 1, 2, 3]\n", {DEVICE.type})] * 2
 

@@ -14,7 +14,7 @@ import sys
 import paramo
 import pytest
 from support.local_cluster import PatientCluster
-from support.manual_blocks import BLOCK, SOURCE, blocks, read
+from support.manual_blocks import BLOCK, SOURCE, blocks, find_program, read
 from support.processes import TORCH_PYTHON, fork_context
 from support.rank_pool import rank_environments
 from support.terminal import BUILD, Terminal, check_build_commands
@@ -136,9 +136,9 @@ assert (len(clicks), optimizer.defaults["lr"]) == (bench["BATCH"], bench["LR"])
 )
 def test_guides_train_with_two_workers(terminal, address, page, mark):
     require(mark.removeprefix("import ") if "import" in mark else "torch")
-    found = blocks(guide(page))
-    (code,) = (x.code for x in found if mark in x.code)
-    shown = "[0, 1, 2, 3]\n" if page == "frameworks" else found[-1].code
+    code = find_program(guide(page), mark)
+    outputs = [x.code for x in blocks(guide(page)) if x.language == "text"]
+    shown = "[0, 1, 2, 3]\n" if page == "frameworks" else outputs[-1]
     code = f"import torch; torch.manual_seed(0)\n{code}"
     with rank_environments(2) as envs:
         terminal.env["PARAMO_ADDRESS"] = address
@@ -171,7 +171,8 @@ def test_examples_run_against_a_cluster(terminal, page):
     with PatientCluster(shards=2) as cluster:
         terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
         terminal.env["PARAMO_ADDRESS"] = cluster.address
-        terminal.follow(guide(page))
+        # The recipe for Kafka needs a broker's client.
+        terminal.follow(guide(page).partition("\n### Kafka\n")[0])
 
 
 def test_the_daily_guide_trains_each_day_once(terminal, address):

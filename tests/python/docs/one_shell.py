@@ -7,6 +7,7 @@ import shlex
 import signal
 import socket
 
+from support.manual_blocks import patched
 from support.processes import spawn
 
 NUMBER = re.compile(r"\d[\d.,]*")
@@ -19,14 +20,6 @@ def with_free_port(text, *ports):
             free.bind(("127.0.0.1", 0))
             text = text.replace(f":{port}", f":{free.getsockname()[1]}")
     return text
-
-
-def patched(text, diff):
-    def without(sign):
-        return "".join(x[1:] for x in diff.splitlines(True) if x[0] != sign)
-
-    assert text.count(without("+")) == 1
-    return text.replace(without("+"), without("-"))
 
 
 def script_of(steps):
