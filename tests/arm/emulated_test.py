@@ -74,7 +74,7 @@ class MixedCluster(StorageCluster):
         for shard in range(self.shards):  # Only primaries report checksums.
             self.cli("shard", "transfer", str(shard), f"--to={server}")
         contents(self)  # waits until they serve
-        with plain_channel(self._ready(f"server-{server}")["address"]) as link:
+        with plain_channel(self.address_of(f"server-{server}")) as link:
             # ChecksumRequest has the layout of UInt32Value.
             ask = link.unary_unary("/paramo.v1.Admin/Checksum",
                                    UInt32Value.SerializeToString)

@@ -56,7 +56,7 @@ def add_one(nodes, session, seq, **options):
         "keys": bytes(8),
         "values": np.float32(-1).tobytes(),
     }
-    server = nodes._ready("server-1")["address"]
+    server = nodes.address_of("server-1")
     reply = ask(server, "Data/Push", push=[section], **options)
     return reply.reason or reply.push[0].reason
 

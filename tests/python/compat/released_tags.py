@@ -46,8 +46,7 @@ def write(directory):
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             client.snapshot("day", directory / "store")
         nodes.servers.remove(ABSENT)
-        nodes.processes[ABSENT].terminate()
-        assert nodes.processes.pop(ABSENT).wait(TIMEOUT) == 0
+        nodes.terminate(ABSENT)
         wait_until(lambda: is_awaited(nodes), CLI_PERIOD)
         nodes.stop()
     for name in "day.csv", "job.yaml":

@@ -33,38 +33,28 @@ def probe(address, path):
 class Pods(StorageCluster):
     """Servers that keep their names but not their addresses."""
 
-    def launch(self, zones, *flags, failure_timeout="20s"):
+    def create(self, zones, *flags, failure_timeout="20s"):
         self.zones = {f"pod-{i}": zone for i, zone in enumerate(zones)}
-        self.flags = [f"--servers={len(zones)}", f"--shards={SHARDS}",
-                      f"--failure-timeout={failure_timeout}", *flags,
-                      "--heartbeat-interval=100ms", "--restart-grace=10m",
-                      "--crash-grace=0s"]
+        self.coordinator_flags = [
+            f"--servers={len(zones)}", f"--shards={SHARDS}",
+            f"--failure-timeout={failure_timeout}", *flags,
+            "--heartbeat-interval=100ms", "--restart-grace=10m",
+            "--crash-grace=0s"]
         self.start_coordinator()
         for name in self.zones:
             self.start_pod(name)
         for name in ["coordinator", *self.zones]:
             self.await_ready(name)
 
-    def start_coordinator(self):
-        self._start("coordinator", [binary("paramo-coordinator"), *self.flags])
-        self._wait("coordinator")
-
     def start_pod(self, name):
         (self.root / f"{name}.addresses").unlink(missing_ok=True)
-        self._start(name, [
-            binary("paramo-server"), f"--coordinator={self.address}",
-            f"--name={name}", f"--zone={self.zones[name]}",
+        self.start_server(
+            name, f"--name={name}", f"--zone={self.zones[name]}",
             "--handover-timeout=10m", "--flush-log-bytes=8MiB",
-            "--log-segment-bytes=16MiB"])
-        self._wait(name)
-
-    def stop_pod(self, name):
-        self.processes[name].terminate()
-        assert self.processes[name].wait(TIMEOUT) == 0
-        del self.processes[name]
+            "--log-segment-bytes=16MiB")
 
     def probe(self, name, path):
-        return probe(self._ready(name)["metrics"], path)
+        return probe(self.address_of(name, "metrics"), path)
 
     def await_ready(self, name):
         wait_until(lambda: self.probe(name, "/readyz") == 200, 0.05)
@@ -118,11 +108,11 @@ def full_load(cluster):
     pytest.param(3, 3, marks=pytest.mark.soak)])
 def test_a_rolling_restart_under_full_load_fails_no_request(pods, replicas,
                                                             restarts):
-    pods.launch("abc", f"--replicas={replicas}", "--balance-after=0s")
+    pods.create("abc", f"--replicas={replicas}", "--balance-after=0s")
     held = pods.column("replicas")
     with full_load(pods):
         for name in ["pod-2", "pod-1", "pod-0"][:restarts]:
-            pods.stop_pod(name)
+            pods.terminate(name)
             assert "not handed over" not in pods.output(name)
             pods.start_pod(name)
             pods.await_ready(name)
@@ -131,7 +121,7 @@ def test_a_rolling_restart_under_full_load_fails_no_request(pods, replicas,
 
 
 def test_a_server_serves_until_its_primaries_are_handed_over(pods):
-    pods.launch("abc")
+    pods.create("abc")
     held = pods.column("replicas")
     with paramo.connect(pods.address, timeout=TIMEOUT) as client:
         table = client.table("t", dim=1, rule=paramo.SGD(lr=1))
@@ -159,9 +149,9 @@ def test_a_server_serves_until_its_primaries_are_handed_over(pods):
     assert pods.column("replicas") == held
 
 
-@pytest.mark.parametrize("zones, end", [("abc", "stop_pod"), ("ab", "kill")])
+@pytest.mark.parametrize("zones, end", [("abc", "terminate"), ("ab", "kill")])
 def test_a_server_serves_on_while_another_is_away(pods, zones, end):
-    pods.launch(zones, failure_timeout="20s" if end == "stop_pod" else "3s")
+    pods.create(zones, failure_timeout="20s" if end == "terminate" else "3s")
     with load(pods):
         # A server that was slow to start may still be catching up.
         wait_until(lambda: all(len(shard["in_sync"].split()) == 2
@@ -187,7 +177,7 @@ def test_a_server_serves_on_while_another_is_away(pods, zones, end):
 
 
 def test_only_an_unplanned_loss_of_most_servers_is_an_error(pods):
-    pods.launch("a")
+    pods.create("a")
     pods.processes["pod-0"].send_signal(signal.SIGINT)
     assert pods.processes.pop("pod-0").wait(TIMEOUT) == 0
     wait_until(lambda: "servers were stopped" in pods.output("coordinator"))
@@ -201,10 +191,8 @@ def test_only_an_unplanned_loss_of_most_servers_is_an_error(pods):
 
 
 def test_two_servers_with_one_name_are_reported(pods):
-    pods.launch("a")
-    pods._start("twin", [binary("paramo-server"), "--name=pod-0",
-                         f"--coordinator={pods.address}"])
-    pods._wait("twin")
+    pods.create("a")
+    pods.start_server("twin", "--name=pod-0")
     assert "are both up with --name pod-0" in pods.output("coordinator")
     assert pods.probe("twin", "/readyz") == 503
     assert "several have the --name: pod-0" in subprocess.check_output(
@@ -212,13 +200,13 @@ def test_two_servers_with_one_name_are_reported(pods):
 
 
 def test_scaling_out_and_in_keeps_replicas_in_separate_zones(pods):
-    pods.launch("aa", "--balance-after=10ms")
+    pods.create("aa", "--balance-after=10ms")
     with load(pods):
         pods.zones["pod-2"] = "b"
         pods.start_pod("pod-2")
         pods.await_replicas([4, 4, 8])
         pods.cli("server", "drain", "pod-2")
-        pods.stop_pod("pod-2")
+        pods.terminate("pod-2")
         assert pods.column("replicas") == [8, 8, 0]
         pods.start_pod("pod-2")
         pods.await_ready("pod-2")
@@ -235,21 +223,21 @@ def test_empty_servers_replace_lost_disks_under_full_load(pods):
         pods.await_ready(name)
         assert pods.column("replicas")[-1] == SHARDS
 
-    pods.launch("ab", failure_timeout="3s")
+    pods.create("ab", failure_timeout="3s")
     with load(pods, rows=1024):
         with full_load(pods):
             replace("pod-0", pods.kill)
         # After three losses, most servers that ever registered are gone.
-        replace("pod-1", pods.stop_pod)
-        replace("pod-0", pods.stop_pod)
+        replace("pod-1", pods.terminate)
+        replace("pod-0", pods.terminate)
     assert pods.column("drained") == [True, True, True, False, False]
     pods.await_replicas([0, 0, 0, 8, 8])
 
 
 def test_a_replaced_server_returns_when_its_disk_is_found(pods):
-    pods.launch("ab")
+    pods.create("ab")
     for aside, back in [("old", None), ("new", "old")]:
-        pods.stop_pod("pod-0")
+        pods.terminate("pod-0")
         (pods.root / "pod-0").rename(pods.root / aside)
         if back:
             (pods.root / back).rename(pods.root / "pod-0")
@@ -259,8 +247,8 @@ def test_a_replaced_server_returns_when_its_disk_is_found(pods):
 
 
 def test_shared_memory_survives_a_group_writable_volume(pods):
-    pods.launch("a")
-    pods.stop_pod("pod-0")
+    pods.create("a")
+    pods.terminate("pod-0")
     (pods.root / "pod-0/shm").mkdir(exist_ok=True)
     for path in [pods.root / "pod-0", *(pods.root / "pod-0").rglob("*")]:
         path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
@@ -274,7 +262,8 @@ def test_shared_memory_survives_a_group_writable_volume(pods):
 def test_probes_need_neither_a_certificate_nor_a_coordinator(pods):
     subprocess.run([binary("paramo"), "certs", "init", pods.root / "tls"],
                    check=True, stdout=subprocess.DEVNULL)
-    pods.flags = [f"--tls-dir={pods.root}/tls/node"]
+    tls = f"--tls-dir={pods.root}/tls/node"
+    pods.coordinator_flags = [tls]
     pods.start_coordinator()
     paths = ["/startupz", "/livez", "/readyz"]
     assert [pods.probe("coordinator", path) for path in paths] == [200] * 3
@@ -282,7 +271,7 @@ def test_probes_need_neither_a_certificate_nor_a_coordinator(pods):
     with socket.create_server((pods.address.split(":")[0], 0)) as free:
         page = "{}:{}".format(*free.getsockname())
     pods.processes["server"] = spawn([
-        binary("paramo-server"), f"--coordinator={pods.address}", *pods.flags,
+        binary("paramo-server"), f"--coordinator={pods.address}", tls,
         f"--data-dir={pods.root}/server", f"--metrics-listen={page}"])
     wait_until(lambda: probe(page, "/startupz") == 200)
     assert [probe(page, path) for path in paths] == [200, 200, 503]
@@ -310,7 +299,7 @@ def test_a_rebuild_limit_holds_back_a_move_but_no_push(pods):
     def pushed_rows():
         return pods.metric("pod-1", "paramo_push_rows_total")
 
-    pods.launch("aa")
+    pods.create("aa")
     assert limit() == 0
     assert limit("1KB") == 1000
     pods.kill("coordinator")

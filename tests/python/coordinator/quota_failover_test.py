@@ -10,7 +10,6 @@ from support.storage_cluster import CLI_PERIOD
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
-from paramo.local import binary
 
 STORED = len(KEYS) * (32 + 2 * 4)  # a row has a header of 32 bytes
 
@@ -46,16 +45,12 @@ def test_a_standby_coordinator_takes_over_the_quotas(tmp_path, monkeypatch):
         @property
         def address(self):
             names = "coordinator", "coordinator-2"
-            return ",".join(self._ready(name)["address"] for name in names)
+            return ",".join(self.address_of(name) for name in names)
 
     with Pair(tmp_path, servers=1, store="etcd") as nodes:
         nodes.start_coordinator("--shards=4")
         nodes.wait_for_log("coordinator", "made cluster")
-        nodes._start(
-            "coordinator-2",
-            [binary("paramo-coordinator"), f"--store=etcd://{nodes.etcd[0]}"],
-        )
-        nodes._wait("coordinator-2")
+        nodes.start_coordinator(name="coordinator-2")
         nodes.start_servers()
         with paramo.connect(nodes.address, deadline=TIMEOUT) as client:
             table = fill(nodes, client)

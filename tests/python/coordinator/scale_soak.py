@@ -15,7 +15,6 @@ from support.storage_cluster import StorageCluster
 from support.waiting import wait_until
 
 import paramo
-from paramo.local import binary
 
 SEED = int(os.environ.get("PARAMO_SCALE_SEED", "1"))
 SERVERS, ADDED, ZONES, SHARDS = 32, 8, 4, 256
@@ -108,10 +107,7 @@ class ZonedCluster(StorageCluster):
         return self.servers.index(name) % ZONES
 
     def launch(self, name):
-        command = [binary("paramo-server"), f"--coordinator={self.address}"]
-        identity = [f"--name={name}", f"--zone=z{self.zone_of(name)}"]
-        nice = ["nice", f"--adjustment={NICENESS}"]
-        self._start(name, [*nice, *command, *identity, *self.flags])
+        super().launch(name, f"--name={name}", f"--zone=z{self.zone_of(name)}")
 
     def add_servers(self, count):
         first = len(self.servers) + 1
@@ -187,6 +183,7 @@ def soak_a_large_cluster_counts_every_push(tmp_path, monkeypatch):
         shards=SHARDS,
         failure_timeout="20s",  # 96 processes may wait for two processors
         coordinator_flags=["--replicas=2"],
+        wrapper=["nice", f"--adjustment={NICENESS}"],
         flags=[
             "--memory-limit=512MiB",
             "--threads=1",

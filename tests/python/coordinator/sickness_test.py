@@ -54,7 +54,7 @@ class Patient:
                     if one["address"] == self.address(name))
 
     def address(self, name):
-        return self.nodes._ready(name)["address"]
+        return self.nodes.address_of(name)
 
     def cut(self, pid, name):
         """Loses what the process sends on its connections to the server."""

@@ -18,7 +18,6 @@ from support.tls import TlsCluster, call
 from support.waiting import wait_until
 
 import paramo
-from paramo.local import binary
 
 # dp-accounting gives epsilon 4.0113 for three rounds, and 4.7285 for four.
 PRIVACY = {"clip": 1, "noise": 2, "epsilon": 4.5}
@@ -193,13 +192,11 @@ def test_a_standby_finishes_the_round_of_a_paused_leader(tmp_path):
         nodes.start_coordinator("--shards=4")
         wait_until(lambda: nodes.metric("coordinator",
                                         "paramo_coordinator_leading"))
-        nodes._start("standby", [binary("paramo-coordinator"),
-                                 "--failure-timeout=300ms",
-                                 f"--store=etcd://{nodes.etcd[0]}"])
-        nodes._wait("standby")
-        both = f"{nodes.address},{nodes._ready('standby')['address']}"
-        nodes._start("server-1", [binary("paramo-server"),
-                                  f"--coordinator={both}"])
+        nodes.failure_timeout = None
+        nodes.start_coordinator("--failure-timeout=300ms", name="coordinator-2")
+        both = f"{nodes.address},{nodes.address_of('coordinator-2')}"
+        nodes.coordinator_route = both
+        nodes.start_servers(wait=False)
         with Sites(both, "f", [[1], [2], [6]], secure=True, rounds=2) as run:
             run.step(0, 1, 2, 0, 1, 2, 0)
             with frozen(nodes.processes["coordinator"].pid):
@@ -247,17 +244,14 @@ def soak_many_random_kills(nodes):
     test_rounds_apply_exactly_once_under_random_kills(nodes, kills=30)
 
 
-class CrowdedCluster(StorageCluster):
-    def _start(self, name, command):
-        super()._start(name, [*command, "--connections-per-peer=2000"])
-
-
 @pytest.mark.parametrize("settings", [{"reducer": "median"}, {"secure": True}])
 def soak_1000_sites_fit_in_the_memory_limit(tmp_path, settings):
     # Otherwise each thread that waits for the GIL wakes every 5 ms.
     sys.setswitchinterval(10)
     size = int(os.environ.get("PARAMO_PARAMETERS", 250_000))
-    with CrowdedCluster(tmp_path, flags=["--memory-limit=512MiB"]) as nodes:
+    crowd = "--connections-per-peer=2000"
+    with StorageCluster(tmp_path, flags=["--memory-limit=512MiB", crowd],
+                        coordinator_flags=[crowd]) as nodes:
         nodes.start()
         owner = paramo.Federation("f", nodes.address).create(
             np.zeros(size), sites=1000, quorum=1000, rounds=1, **settings)

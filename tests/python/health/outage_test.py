@@ -3,9 +3,8 @@
 import subprocess
 
 from dashboard_support import overview
-from health_cluster import HealthCluster
 from support.forked_python import FORKED_PYTHON
-from support.storage_cluster import CLI_PERIOD, FAILOVER
+from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -20,7 +19,8 @@ with paramo.connect(sys.argv[1]) as cluster:
 
 
 def start(nodes, zones="abc"):
-    nodes.start_coordinator()
+    nodes.coordinator_flags = ["--replicas=2", "--dashboard-listen=127.0.0.1:0"]
+    nodes.start_coordinator(*nodes.shape_flags)
     for name, zone in zip(nodes.servers, zones, strict=True):
         nodes.start_server(name, f"--zone={zone}")
     wait_until(lambda: states(nodes) == {"serving"}, CLI_PERIOD)
@@ -45,7 +45,7 @@ def states(nodes, primary=None):
 
 
 def test_a_critical_zone_is_named_and_its_loss_is_told_truly(tmp_path):
-    with HealthCluster(
+    with StorageCluster(
         tmp_path, servers=3, shards=8, failure_timeout=FAILOVER
     ) as nodes:
         start(nodes, zones="aab")
@@ -72,7 +72,7 @@ def test_a_critical_zone_is_named_and_its_loss_is_told_truly(tmp_path):
 
 def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
     # No coordinator marks the server as down within the long failure timeout.
-    with HealthCluster(tmp_path, servers=3, shards=8) as nodes:
+    with StorageCluster(tmp_path, servers=3, shards=8) as nodes:
         start(nodes)
         # The state shows a shard as served before its replicas have met.
         with paramo.connect(nodes.address, deadline=TIMEOUT) as client:
@@ -93,7 +93,7 @@ def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
             shown = text(both, *command)
             assert "no answer" in shown and "no coordinator leads" in shown
 
-        nodes.start_coordinator()
+        nodes.start_coordinator(*nodes.shape_flags)
         servers = nodes.cli("server", "list")
         assert [x["status"] for x in servers] == ["no answer", "up", "up"]
         expected = []
@@ -107,9 +107,8 @@ def test_a_dead_server_shows_without_a_leader_and_under_a_new_one(tmp_path):
             )
             assert shard["state"] == state
             expected.append(f"SHARD_HEALTH_{health}")
-        wait_until(
-            lambda: overview(nodes.dashboard_url)["shardHealth"] == expected
-        )
+        url = f"http://{nodes.address_of('coordinator', 'dashboard')}/"
+        wait_until(lambda: overview(url)["shardHealth"] == expected)
         assert "a primary that does not answer" in nodes.problems()["shards"]
 
 
@@ -118,7 +117,7 @@ def test_a_worker_is_unconfirmed_until_the_new_leader_hears_it(tmp_path):
         job = nodes.cli("job", "describe", "run")
         return [x["state"] for x in job["workers"]]
 
-    with HealthCluster(tmp_path) as nodes:
+    with StorageCluster(tmp_path) as nodes:
         nodes.start()
         subprocess.check_call([*FORKED_PYTHON, "-c", WORKER, nodes.address])
         with (

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 from dashboard_support import request
-from health_cluster import HealthCluster, found_by_check
+from support.storage_cluster import StorageCluster, found_by_check
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
@@ -76,9 +76,12 @@ def test_a_slow_server_link_and_disk_are_named(tmp_path, monkeypatch):
     with (
         everything.listener,
         replication.listener,
-        HealthCluster(tmp_path, servers=3, shards=8) as nodes,
+        StorageCluster(tmp_path, servers=3, shards=8) as nodes,
     ):
-        nodes.start_coordinator()
+        nodes.start_coordinator(
+            *nodes.shape_flags, "--replicas=2", "--dashboard-listen=127.0.0.1:0"
+        )
+        dashboard = nodes.address_of("coordinator", "dashboard")
         everything.start_server(nodes, "server-1")
         replication.start_server(nodes, "server-2")
         with monkeypatch.context() as patch:
@@ -94,7 +97,7 @@ def test_a_slow_server_link_and_disk_are_named(tmp_path, monkeypatch):
             )
 
         def page():
-            return json.loads(request(nodes.dashboard_url + "api/health")[1])
+            return json.loads(request(f"http://{dashboard}/api/health")[1])
 
         def is_named_by(report):
             table.push(KEYS, ONES)

@@ -4,8 +4,7 @@ import json
 import subprocess
 
 import numpy as np
-from health_cluster import found_by_check
-from support.storage_cluster import CLI_PERIOD
+from support.storage_cluster import CLI_PERIOD, found_by_check
 from support.tls import TlsCluster
 from support.waiting import wait_until
 

@@ -57,8 +57,7 @@ def test_a_copy_exits_and_never_takes_over(
         production.cli("status")["problems"]), period=0.2)
     assert not production.recover()["rebuilt"]
 
-    production.processes["server-1"].terminate()
-    assert production.processes.pop("server-1").wait(TIMEOUT) == 0
+    production.terminate("server-1")
     if diverged:
         production.kill_coordinator()
         production.start_coordinator()

@@ -170,9 +170,6 @@ def test_servers_that_are_down_or_drained(tmp_path):
     def holding_servers():
         return {x.split("/")[0] for x in user.holders(tmp_path)}
 
-    def address_of(server):
-        return nodes._ready(server)["address"]
-
     with StorageCluster(tmp_path, servers=3, shards=2, flags=FLAGS,
                         failure_timeout=FAILOVER) as nodes:
         nodes.start()
@@ -186,7 +183,7 @@ def test_servers_that_are_down_or_drained(tmp_path):
             nodes.kill(down)
             result = erase(nodes, "--timeout=5s")
             assert result.returncode == 1
-            assert f"({address_of(down)}) may still hold" in result.stderr
+            assert f"({nodes.address_of(down)}) may still hold" in result.stderr
             assert holding_servers() == {down}
             nodes.start()
             assert erase(nodes).returncode == 0
@@ -195,7 +192,7 @@ def test_servers_that_are_down_or_drained(tmp_path):
             user.train()
             drained = min(holding_servers())
             [number] = [x["server"] for x in nodes.cli("server", "list")
-                        if x["address"] == address_of(drained)]
+                        if x["address"] == nodes.address_of(drained)]
             cli(nodes, "server", "drain", number)
             assert drained in holding_servers()
             (tmp_path / drained / "rows.damaged-1").mkdir()

@@ -9,7 +9,7 @@ from support.hosts import Host
 from support.processes import freeze, frozen
 from support.recovery_cluster import RecoveryCluster
 from support.storage_cluster import CLI_PERIOD, StartFailed, copy_sparse
-from support.waiting import TIMEOUT, wait_until
+from support.waiting import wait_until
 
 # Small segments make the log start and delete files during a short run.
 SERVER_FLAGS = ["--threads=2", "--memory-limit=1GiB",
@@ -52,9 +52,6 @@ class HostCluster(RecoveryCluster):
         super().create()
         self.wait_until_in_sync()
 
-    def start_coordinator(self, *flags):
-        super().start_coordinator(*self.coordinator_flags, *flags)
-
     def copy_directory(self, name):
         """Takes the copy to which Harm.OLDER and Harm.RESTORED go back."""
         with frozen(self.processes[name].pid):
@@ -77,11 +74,6 @@ class HostCluster(RecoveryCluster):
                 self.hosts[name].reboot()
             elif harm >= Harm.OLDER:
                 self._put_back(name, is_marked=harm == Harm.RESTORED)
-
-    def terminate(self, name):
-        self.processes[name].terminate()
-        assert self.processes[name].wait(TIMEOUT) == 0
-        del self.processes[name]
 
     def set_date(self, name, offset):
         """Restarts the process for a step back, which stops gRPC's timers."""
@@ -107,8 +99,7 @@ class HostCluster(RecoveryCluster):
                 raise
         self.kill(name)
         (self._directory(name) / "RESTORED").touch()
-        self.launch(name)
-        self._wait(name)
+        self.start_server(name)
         return True
 
     def list_in_sync(self):

@@ -33,8 +33,7 @@ def root(tmp_path: Path) -> Iterator[Path]:
 
 def probe(cluster: StorageCluster, path: str) -> tuple[int, str]:
     """Returns the status and the body of a probe of the first server."""
-    addresses = (cluster.root / "server-1.addresses").read_text()
-    page = dict(line.split("=") for line in addresses.split())["metrics"]
+    page = cluster.address_of("server-1", "metrics")
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
         with direct.open(f"http://{page}{path}") as answer:

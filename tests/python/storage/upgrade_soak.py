@@ -108,9 +108,7 @@ class MixedCluster(RecoveryCluster):
         self.wait_for_replicas(replicas)
 
     def upgrade(self, name):
-        self.processes[name].terminate()
-        assert self.processes[name].wait(TIMEOUT) == 0
-        del self.processes[name]
+        self.terminate(name)
         self.start_as("current", name)
 
     def count_builds(self):

@@ -24,24 +24,15 @@ class RecoveryCluster(StorageCluster):
         self.store = self.root / ("etcd" if self.etcd else "coordinator")
 
     def create(self, *flags):
-        self.start_coordinator(
-            f"--servers={len(self.servers)}", f"--shards={self.shards}", *flags)
+        self.start_coordinator(*self.shape_flags, *flags)
         for name in self.servers:  # in turn, so that names match server ids
-            self.start_servers(name)
+            self.start_server(name)
 
-    def start_coordinator(self, *flags):
+    def start_coordinator(self, *flags, name="coordinator"):
         if self.etcd:
             self._start_etcd()
             flags = (*flags, f"--store=etcd://{self.etcd[0]}")
-        self._start("coordinator", [binary("paramo-coordinator"), *flags])
-        self._wait("coordinator")
-
-    def start_servers(self, *names, wait=True):
-        for name in names or self.servers:
-            self._start(name, [binary("paramo-server"),
-                               f"--coordinator={self.address}", *self.flags])
-        for name in (names or self.servers) if wait else ():
-            self._wait(name)
+        super().start_coordinator(*flags, name=name)
 
     def kill_coordinator(self):
         self.kill("coordinator", *(["etcd"] if self.etcd else []))
@@ -93,6 +84,8 @@ class RecoveryCluster(StorageCluster):
                     for name in names}
 
     def _start_etcd(self):
+        if "etcd" in self.processes:
+            return
         client, peer = (f"http://{address}" for address in self.etcd)
         self.processes["etcd"] = spawn(
             ["etcd", f"--data-dir={self.store}",

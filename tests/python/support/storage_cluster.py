@@ -28,6 +28,7 @@ class StartFailed(Exception):
 class StorageCluster:
     """Keeps its state in `root`. A process restarts on its earlier address.
 
+    Every server gets `flags`, and every coordinator gets `coordinator_flags`.
     `faults` controls the fault points of all its processes.
     """
 
@@ -41,6 +42,8 @@ class StorageCluster:
         self.coordinator_flags = list(coordinator_flags)
         self.wrapper = list(wrapper)
         self.failure_timeout = failure_timeout
+        # Replaces `address` for the servers, for example with that of a relay.
+        self.coordinator_route = None
         self.faults = FaultPoints()
         self.processes = {}
 
@@ -56,30 +59,59 @@ class StorageCluster:
 
     @property
     def address(self):
-        return self._ready("coordinator")["address"]
+        return self.address_of("coordinator")
+
+    @property
+    def shape_flags(self):
+        """The flags with which a coordinator creates this cluster."""
+        return [f"--servers={len(self.servers)}", f"--shards={self.shards}"]
+
+    def address_of(self, name, service="address"):
+        """`service` is a key of the ready file, such as "metrics"."""
+        return self._ready(name)[service]
 
     def start(self):
         """Starts every process that is not running."""
-        self._start("coordinator", [
-            binary("paramo-coordinator"), f"--servers={len(self.servers)}",
-            f"--shards={self.shards}", *self.coordinator_flags])
-        self._wait("coordinator")
-        for name in self.servers:
-            self.launch(name)
-        for name in self.servers:
-            self._wait(name)
+        self.start_coordinator(*self.shape_flags)
+        self.start_servers()
 
-    def launch(self, name):
+    def start_coordinator(self, *flags, name="coordinator"):
+        """Passes no `shape_flags`. The name must begin with "coordinator"."""
+        self._start(name, [binary("paramo-coordinator"),
+                           *self.coordinator_flags, *flags])
+        self._wait(name)
+
+    def start_servers(self, *names, wait=True):
+        """Starts the named servers, or all of them, at the same time."""
+        for name in names or self.servers:
+            self.launch(name)
+        if wait:
+            for name in names or self.servers:
+                self._wait(name)
+
+    def start_server(self, name, *flags, listen=None):
+        """Servers that start in the order of their names get matching ids."""
+        if listen:
+            (self.root / f"{name}.addresses").write_text(f"address={listen}")
+        self.launch(name, *flags)
+        self._wait(name)
+
+    def launch(self, name, *flags):
         """Starts a server unless it is running, and does not wait for it."""
+        route = self.coordinator_route or self.address
         self._start(name, [*self.wrapper, binary("paramo-server"),
-                           f"--coordinator={self.address}", *self.flags])
+                           f"--coordinator={route}", *self.flags, *flags])
 
     def stop(self):
         """Stops the coordinator first, so that no replica is dropped."""
         for name in ["coordinator", *self.servers]:
-            self.processes[name].terminate()
-            assert self.processes[name].wait(TIMEOUT) == 0
-            del self.processes[name]
+            self.terminate(name)
+
+    def terminate(self, name):
+        """Sends SIGTERM, and requires a clean exit."""
+        self.processes[name].terminate()
+        assert self.processes[name].wait(TIMEOUT) == 0
+        del self.processes[name]
 
     def kill(self, *names):
         """Kills the named processes, or all of them at the same moment."""
@@ -95,6 +127,9 @@ class StorageCluster:
             [binary("paramo"), *args, f"--address={self.address}",
              "--output=json"], stdout=subprocess.PIPE, check=True)
         return json.loads(done.stdout)
+
+    def problems(self):
+        return found_by_check(self.cli("status")["problems"])
 
     def output(self, name):
         return (self.root / f"{name}.out").read_text(errors="replace")
@@ -122,7 +157,7 @@ class StorageCluster:
 
     def _metrics(self, name):
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        url = f"http://{self._ready(name)['metrics']}/metrics"
+        url = f"http://{self.address_of(name, 'metrics')}/metrics"
         with direct.open(url) as page:
             return page.read().decode()
 
@@ -137,7 +172,7 @@ class StorageCluster:
         # process is down.
         listen = f"127.77.{os.getpid() % 256}.1:0"
         if (self.root / f"{name}.addresses").exists():
-            listen = self._ready(name)["address"]
+            listen = self.address_of(name)
         ready = self.root / f"{name}.ready"
         ready.unlink(missing_ok=True)
         # A flag in `command` takes precedence over these variables.
@@ -174,6 +209,11 @@ def failure_detection(timeout):
             "PARAMO_HEARTBEAT_INTERVAL": "150ms",
             "PARAMO_RESTART_GRACE": "0s",
             "PARAMO_WORKER_LEASE": "3s"}
+
+
+def found_by_check(rows):
+    """Returns the finding of each health check that has not passed."""
+    return {x["check"]: x["found"] for x in rows if x["verdict"] != "ok"}
 
 
 def _number_after(text, label):

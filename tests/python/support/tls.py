@@ -132,9 +132,6 @@ class TlsCluster(StorageCluster):
     def _start(self, name, command):
         super()._start(name, [*command, *self.common_flags])
 
-    def address_of(self, name):
-        return self._ready(name)["address"]
-
     def tls_dir(self, identity):
         out = self.certs / identity
         return out if out.exists() else sign(out, self.ca, identity)

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import paramo
 import pytest
-from paramo.local import binary
 from support.jobs import add_one, counters, summary
 from support.processes import frozen
 from support.relay import Relay
@@ -43,13 +42,10 @@ class Site(contextlib.ExitStack):
     def __init__(self, root):
         super().__init__()
         self.nodes = nodes = self.enter_context(StorageCluster(root))
-        self._coordinator = [binary("paramo-coordinator"), "--shards=4"]
-        self._start_coordinator()
+        nodes.start_coordinator("--shards=4")
         self._relay = self.enter_context(Relay(nodes.address))
-        self.address = self._relay.address
-        server = [binary("paramo-server"), f"--coordinator={self.address}"]
-        nodes._start("server-1", server)
-        nodes._wait("server-1")
+        self.address = nodes.coordinator_route = self._relay.address
+        nodes.start_servers()
 
     def connect(self):
         return paramo.connect(self.address, timeout=TIMEOUT, deadline=DEADLINE)
@@ -59,7 +55,7 @@ class Site(contextlib.ExitStack):
         with contextlib.ExitStack() as stack:
             if kind == "killed":
                 self.nodes.kill("coordinator")
-                stack.callback(self._start_coordinator)
+                stack.callback(self.nodes.start_coordinator, "--shards=4")
             elif kind == "frozen":
                 pid = self.nodes.processes["coordinator"].pid
                 stack.enter_context(frozen(pid))
@@ -67,10 +63,6 @@ class Site(contextlib.ExitStack):
                 self._relay.set_up(False)
                 stack.callback(self._relay.set_up, True)
             yield
-
-    def _start_coordinator(self):
-        self.nodes._start("coordinator", self._coordinator)
-        self.nodes._wait("coordinator")
 
 
 @pytest.fixture(scope="module")
