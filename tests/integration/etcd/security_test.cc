@@ -5,13 +5,12 @@
 #include <signal.h>
 
 #include <cstdlib>
-#include <filesystem>
 #include <fstream>
 #include <memory>
+#include <optional>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "client/cli/local/local_cluster.h"
 #include "etcd/etcd.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/kv/etcd_kv.h"
@@ -19,6 +18,7 @@
 #include "tests/integration/cluster/harness.h"
 #include "tests/integration/etcd/etcd_cluster.h"
 #include "tests/integration/etcd/etcd_proxy.h"
+#include "tests/kit/daemon.h"
 
 namespace paramo::test {
 namespace {
@@ -131,27 +131,20 @@ class SecurityTest : public ::testing::Test {
   // A coordinator over the etcd, until it is ready.
   void Start(std::vector<std::vector<std::string>> parts,
              const std::string& endpoint = etcd_->secure_endpoint(0)) {
-    coordinator_.reset();
-    std::filesystem::remove(ready_file());
+    coordinator_.emplace("paramo-coordinator", dir_.path() + "/coordinator");
     std::vector<std::string> args = {
         "--listen",       "127.0.0.1:0", "--store",   "etcd://" + endpoint,
-        "--cluster-name", name_,         "--servers", "1",
-        "--ready-file",   ready_file()};
+        "--cluster-name", name_,         "--servers", "1"};
     for (const auto& part : parts) {
       args.insert(args.end(), part.begin(), part.end());
     }
-    coordinator_ = StartBinary("paramo-coordinator", args, log_file());
-    ASSERT_TRUE(WaitUntil([&] { return !address().empty(); })) << log();
+    coordinator_->Start(std::move(args));
+    coordinator_->AwaitReady();
   }
-  std::string ready_file() const { return dir_.path() + "/ready"; }
-  std::string log_file() const { return dir_.path() + "/log"; }
-  std::string log() const { return ReadWholeFile(log_file()); }
-  std::string address() const {
-    return cli::ReadReadyFile(ready_file())["address"];
-  }
+  std::string log() const { return coordinator_->ReadLog(); }
   // 0: it does not lead.
   uint64_t Session() const {
-    auto session = Peer(address()).OpenSession();
+    auto session = Peer(coordinator_->address()).OpenSession();
     return session.ok() ? session->session() : 0;
   }
   bool Leads() const { return Session() != 0; }
@@ -167,7 +160,7 @@ class SecurityTest : public ::testing::Test {
   static std::unique_ptr<EtcdCluster> etcd_;
   const std::string name_ = UniqueName();
   TempDir dir_;
-  std::unique_ptr<cli::Process> coordinator_;
+  std::optional<Daemon> coordinator_;
 };
 std::unique_ptr<TempDir> SecurityTest::files_;
 std::unique_ptr<Certificates> SecurityTest::certificates_;
@@ -182,9 +175,7 @@ TEST_F(SecurityTest, ACertificateAndAPasswordOpenIt) {
   const uint64_t session = Session();
   ASSERT_NE(session, 0u) << log();
   // Another one finds what this one wrote.
-  coordinator_->Signal(SIGTERM);
-  EXPECT_TRUE(coordinator_->WaitFor(kHangLimit));
-  EXPECT_EQ(coordinator_->Outcome(), "exit status 0") << log();
+  EXPECT_EQ(coordinator_->Stop(SIGTERM), "exit status 0") << log();
   Start({Tls("ours", "client"), User("paramo", kPassword)});
   EXPECT_TRUE(WaitUntil([&] { return Leads(); })) << log();
   EXPECT_GT(Session(), session);
