@@ -126,12 +126,16 @@ def test_federated_tables_are_reserved(secure):
 
 
 def test_lists_leave_out_other_prefixes(secure):
-    with secure.channel("admin") as admin, secure.channel(ADS) as ads:
-        for name in ("ads.job", "feed.job"):
+    identity = "trainer:x:listed."  # No other test uses this prefix.
+    with secure.connect("admin") as admin:
+        admin.table("listed.rows", dim=1)
+    with secure.channel("admin") as admin, secure.channel(identity) as own:
+        for name in ("listed.job", "feed.job"):
             call(admin, "Coordinator/CreateJob", spec={**JOB, "name": name})
-        jobs = call(ads, "Coordinator/ListJobs").jobs
-        tables = call(ads, "Coordinator/ListTables").tables
-    assert [x.spec.name for x in (*jobs, *tables)] == ["ads.job", "ads.rows"]
+        jobs = call(own, "Coordinator/ListJobs").jobs
+        tables = call(own, "Coordinator/ListTables").tables
+    names = [x.spec.name for x in (*jobs, *tables)]
+    assert names == ["listed.job", "listed.rows"]
 
 
 @pytest.mark.parametrize("shm", ["on", "off"])
@@ -219,7 +223,7 @@ def test_a_session_belongs_to_the_identity_that_opened_it(secure):
 def test_snapshots_stay_inside_the_allowed_locations(secure):
     root = secure.root
     for name in ("backups", "outside"):
-        (root / name).mkdir()
+        (root / name).mkdir(exist_ok=True)
     (root / "backups/link").symlink_to(root / "outside")
     with secure.connect("admin:ops") as admin:
         admin.snapshot("kept", root / "backups/daily")
