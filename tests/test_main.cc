@@ -4,6 +4,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <csignal>
 #include <cstdio>
 #include <cstdlib>
 
@@ -17,10 +18,25 @@ class SuiteGuard : public testing::EmptyTestEventListener {
   }
 };
 
+// StopSignal and cli::Interrupt never unblock their signals, and later tests
+// would inherit that mask.
+class SignalMaskGuard : public testing::EmptyTestEventListener {
+  void OnTestStart(const testing::TestInfo&) override {
+    pthread_sigmask(SIG_SETMASK, nullptr, &mask_);
+  }
+  void OnTestEnd(const testing::TestInfo&) override {
+    pthread_sigmask(SIG_SETMASK, &mask_, nullptr);
+  }
+
+  sigset_t mask_ = {};
+};
+
 }  // namespace
 
 int main(int argc, char** argv) {
   testing::InitGoogleMock(&argc, argv);  // GoogleTest's too
-  testing::UnitTest::GetInstance()->listeners().Append(new SuiteGuard);
+  auto& listeners = testing::UnitTest::GetInstance()->listeners();
+  listeners.Append(new SuiteGuard);
+  listeners.Append(new SignalMaskGuard);
   return RUN_ALL_TESTS();
 }

@@ -24,9 +24,10 @@ TEST(StopSignalTest, ARequestFromAnotherThreadEndsTheWait) {
 
 TEST(StopSignalTest, SigtermEndsTheWait) {
   StopSignal stop;
-  kill(getpid(), SIGTERM);
+  // Only to this thread: those of earlier tests may not block the signal.
+  raise(SIGTERM);
   EXPECT_TRUE(stop.Wait().ok());
-  // Take the pending signal away before the mask goes.
+  // Take the pending signal away before the mask is restored.
   sigset_t set;
   sigemptyset(&set);
   sigaddset(&set, SIGTERM);
