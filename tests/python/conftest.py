@@ -15,6 +15,7 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")
 import pytest
 from support.fashion import copy_fashion
 from support.fault_points import FaultPoints
+from support.isolation import isolated
 from support.local_cluster import PatientCluster
 from support.processes import Processes
 
@@ -72,6 +73,12 @@ def _skip_preallocation():
     # LD_PRELOAD cannot express a path with one of its separators.
     if os.path.exists(library) and not set(library) & set(" :"):
         os.environ.setdefault("LD_PRELOAD", library)
+
+
+@pytest.fixture(autouse=True)
+def isolation(request):
+    with isolated(request.node.name):
+        yield
 
 
 @pytest.fixture

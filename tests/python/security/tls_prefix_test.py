@@ -177,7 +177,6 @@ def test_a_reset_leaves_the_table_of_another_model(team, name):
 
 
 def test_a_default_table_is_named_at_its_first_use(become, name):
-    lazy_cluster.cache_clear()
     address = os.environ.pop("PARAMO_ADDRESS")
     become("trainer")
     table = Embedding(None, 2, snapshots="backups")
@@ -190,7 +189,6 @@ def test_a_default_table_is_named_at_its_first_use(become, name):
         table.load_state_dict(saved)
         torch.testing.assert_close(table(IDS), expected)
         assert f"{name}.embedding.steps" in table_names(cluster)
-    lazy_cluster.cache_clear()
 
 
 def test_features_and_replicas_get_default_names(team, name):

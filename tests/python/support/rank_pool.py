@@ -15,6 +15,7 @@ from unittest import mock
 
 import pytest
 
+from support.isolation import seed_torch
 from support.processes import fork_context
 from support.waiting import TIMEOUT
 
@@ -130,6 +131,7 @@ def _serve(rank, pipe, backend):
         distributed.init_process_group(
             backend, f"file://{store}", timeout, size, rank
         )
+        seed_torch("rank")  # Forks also begin with equal generators.
         try:
             with warnings.catch_warnings():
                 warnings.filterwarnings("error", module="paramo")
