@@ -6,7 +6,7 @@ from functools import partial
 
 import paramo
 import pytest
-from support.combinations import covering
+from support.combinations import covering_pairs
 
 torch = pytest.importorskip("torch", minversion="2.5")
 import paramo.torch as remote  # noqa: E402
@@ -96,9 +96,9 @@ def start(address, name):
     return start
 
 
-@pytest.mark.parametrize("style", ["nested", "direct", "flat", "full"])
-@pytest.mark.parametrize("kind", ["hashed", "converted"])
-@covering(
+@covering_pairs(
+    style=["nested", "direct", "flat", "full"],
+    kind=["hashed", "converted"],
     dense=["external", "allreduce", "servers"],
     rule=[optim.Adagrad, optim.Adam],
     saver=["writer", "direct"],

@@ -16,6 +16,12 @@ def secure(local_faults):
         yield local
 
 
+@pytest.fixture(params=["servers", "job", "hybrid", "replicate"])
+def placement(request):
+    """The toy placement is not part of the product, so it runs only once."""
+    return request.param
+
+
 @pytest.fixture
 def name(name):
     return f"{name}.ads.model"
