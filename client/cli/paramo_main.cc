@@ -54,7 +54,6 @@ Separate programs run a cluster and train on it:
   paramo-worker         trains a built-in model from a job file
 
 Examples:
-  paramo demo
   paramo status --address 127.0.0.1:7700
 
 `paramo help COMMAND` explains a command, and every program has --help.

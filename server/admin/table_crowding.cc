@@ -25,7 +25,10 @@ Ranking Rank(const ServerLoad& load, double ServerLoad::Table::*amount) {
   }
   if (total > 0) ranking.share = ranking.first.*amount / total;
   for (const auto& [id, table] : load.tables) {
-    if (id == ranking.id || table.bytes_per_second == 0) continue;
+    const bool is_related =
+        id == ranking.id ||
+        (table.model != 0 && table.model == ranking.first.model);
+    if (is_related || table.bytes_per_second == 0) continue;
     ranking.others_in_use.size_bytes += table.size_bytes;
     ranking.others_in_use.bytes_per_second += table.bytes_per_second;
     ranking.others_in_use.keys += table.keys;
@@ -41,6 +44,17 @@ Crowding CrowdingOf(const Ranking& ranking, bool is_under_pressure) {
 }
 
 }  // namespace
+
+// The longest name counts, because the model "a.b" is no part of the model "a".
+void AssignModels(const std::map<std::string, TableId>& ids, ServerLoad& load) {
+  for (const auto& [name, id] : ids) {
+    for (size_t dot = name.find('.'); dot != std::string::npos;
+         dot = name.find('.', dot + 1)) {
+      const auto records = ids.find(name.substr(0, dot) + ".model");
+      if (records != ids.end()) load.tables[id].model = records->second;
+    }
+  }
+}
 
 // A table that is larger than memory is normal. It harms the others if its
 // evictions hold back their pushes, or if it evicts tables that would fit.

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <map>
+#include <string>
 
 #include "common/base/ids.h"
 
@@ -16,6 +17,7 @@ struct ServerLoad {
     double bytes_per_second = 0;  // of the rows pulled and pushed
     double keys = 0;              // these two are as in HitCounts
     double reads = 0;
+    TableId model = 0;  // the table of its model's records, if it has a model
   };
 
   std::map<TableId, Table> tables;
@@ -29,6 +31,10 @@ struct Crowding {
   // Its share of all tables, or 0 unless other tables suffer from it.
   double share = 0;
 };
+
+// Sets the `model` of each table from the tables' names. Tables of one model do
+// not crowd each other out, because one job waits for all of them.
+void AssignModels(const std::map<std::string, TableId>& ids, ServerLoad& load);
 
 Crowding FindMemoryCrowding(const ServerLoad& load);
 Crowding FindTrafficCrowding(const ServerLoad& load);

@@ -114,7 +114,12 @@ bool TableUsage::IsThrottled() const {
   return 2 * throttled >= kReadingsKept;
 }
 
-void TableUsage::Export(const ClusterView& view, const ServerLoad& load) {
+void TableUsage::Export(const ClusterView& view, ServerLoad load) {
+  std::map<std::string, TableId> ids;
+  for (const auto& [id, table] : load.tables) {
+    if (const TableConfig* config = view.FindTable(id)) ids[config->name] = id;
+  }
+  AssignModels(ids, load);
   std::map<MetricLabels, double> values;
   const auto add = [&](const char* resource, const Crowding& crowding) {
     const TableConfig* table = view.FindTable(crowding.table);

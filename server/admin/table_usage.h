@@ -45,7 +45,7 @@ class TableUsage {
   void StartCount(absl::Span<Shard* const> shards, double pressure);
   ServerLoad ComputeLoad(const RowMemory& memory);
   bool IsThrottled() const;
-  void Export(const ClusterView& view, const ServerLoad& load);
+  void Export(const ClusterView& view, ServerLoad load);
 
   const Clock& clock_;
   const ShardCounters& counters_;

@@ -5,6 +5,7 @@
 #include "common/base/fault_point.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "worker/data/read_progress.h"
 #include "worker/step/client_status.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/table_rows.h"
@@ -167,7 +168,10 @@ absl::Status KeyHistory::FreezePart(const Start& start, const Table& uses,
   PARAMO_ASSIGN_OR_RETURN(bool is_frozen, IsPartFrozen(uses, part));
   if (is_frozen) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const auto counts, CountPart(start, part));
+  ReadProgress progress("reading the history for model.l2");
   for (std::span<const KeyCount> rest = counts; !rest.empty();) {
+    const size_t done = counts.size() - rest.size();
+    progress.Observe(done, 1.0 * done / counts.size());
     PARAMO_RETURN_IF_ERROR(start.check());
     PARAMO_ASSIGN_OR_RETURN(is_frozen, IsPartFrozen(uses, part));
     if (is_frozen) return absl::OkStatus();
@@ -208,9 +212,14 @@ absl::StatusOr<bool> KeyHistory::Commit() const {
   const Result<Table> uses = cluster_->OpenTable(uses_name_);
   absl::Status status = FromClient(uses.status());
   if (status.ok()) {
-    status =
-        ScanRows(*uses, {.batch_rows = kHistoryBatchKeys},
-                 [&](RowBatch& batch) { return CommitKeys(*uses, batch); });
+    ReadProgress progress("storing the history for model.l2");
+    uint64_t rows = 0;
+    const auto commit = [&](RowBatch& batch) {
+      progress.Observe(rows, /*fraction=*/0);
+      rows += batch.keys.size();
+      return CommitKeys(*uses, batch);
+    };
+    status = ScanRows(*uses, {.batch_rows = kHistoryBatchKeys}, commit);
   }
   if (absl::IsNotFound(status)) return false;
   PARAMO_RETURN_IF_ERROR(status);

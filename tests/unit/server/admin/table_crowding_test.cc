@@ -38,6 +38,19 @@ TEST(TableCrowdingTest, ThrottlingBlamesTheMemoryOnlyIfItIsFull) {
   EXPECT_DOUBLE_EQ(FindMemoryCrowding(load).share, 0.9);
 }
 
+TEST(TableCrowdingTest, AModelDoesNotCrowdOutItsOwnTables) {
+  ServerLoad load = FullServer();
+  load.is_throttled = true;
+  std::map<std::string, TableId> ids = {
+      {"ads.v2.bias", 1}, {"ads.rows", 2}, {"ads.model", 3}};
+  AssignModels(ids, load);
+  EXPECT_EQ(FindMemoryCrowding(load).share, 0);
+  EXPECT_EQ(FindTrafficCrowding(load).share, 0);
+  ids["ads.v2.model"] = 4;
+  AssignModels(ids, load);
+  EXPECT_DOUBLE_EQ(FindMemoryCrowding(load).share, 0.9);
+}
+
 TEST(TableCrowdingTest, IdleTablesDoNotSufferAndDoNotThrottle) {
   ServerLoad load = FullServer();
   load.is_throttled = true;
