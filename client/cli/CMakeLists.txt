@@ -24,6 +24,6 @@ paramo_library(client/cli COLD
        paramo::client_core paramo::client_federated paramo::client_model paramo::client_snapshot paramo::common_tls
        paramo::client_include paramo::client_serving paramo::common_health
   PRIVATE_DEPS paramo::proto paramo::proto_etcd nlohmann_json::nlohmann_json absl::cleanup
-               paramo::common_tensor_file ZLIB::ZLIB)
+               paramo::common_tensor_file paramo::common_text ZLIB::ZLIB)
 paramo_binary(paramo SOURCES paramo_main.cc DEPS paramo::client_cli)
 paramo_start_quickly(paramo)

@@ -8,6 +8,7 @@
 #include "absl/strings/str_replace.h"
 #include "common/base/check.h"
 #include "common/base/log.h"
+#include "common/text/unicode.h"
 
 namespace paramo::cli {
 namespace {
@@ -17,6 +18,11 @@ std::string RoundedText(double value) {
   const bool large = std::abs(value) >= 1e3 && std::abs(value) < 1e15;
   return large ? absl::StrFormat("%.0f", value)
                : absl::StrFormat("%.4g", value);
+}
+
+// Counts the characters of UTF-8. A few scripts have wider ones.
+size_t WidthOf(const std::string& text) {
+  return std::ranges::count_if(text, [](char c) { return (c & 0xc0) != 0x80; });
 }
 
 // Spreadsheets run text that begins like a formula, so it gets an apostrophe.
@@ -56,17 +62,19 @@ std::string Records::Table() const {
   std::vector<size_t> widths;
   std::vector<std::string> headings;
   for (const std::string& column : columns_) {
-    widths.push_back(headings.emplace_back(Printable(column)).size());
+    widths.push_back(WidthOf(headings.emplace_back(Readable(column, 256))));
   }
   for (const std::vector<Cell>& row : rows_) {
     std::vector<std::string>& out = texts.emplace_back();
     for (size_t i = 0; i < row.size(); ++i) {
-      out.push_back(Printable(row[i].text, row[i].bytes_max));
-      widths[i] = std::max(widths[i], out.back().size());
+      const Cell& cell = row[i];
+      out.push_back(cell.is_prose ? Readable(cell.text, cell.bytes_max)
+                                  : Printable(cell.text, cell.bytes_max));
+      widths[i] = std::max(widths[i], WidthOf(out.back()));
     }
   }
   auto pad = [&](size_t i, const std::string& text, bool right) {
-    const std::string space(widths[i] - text.size(), ' ');
+    const std::string space(widths[i] - WidthOf(text), ' ');
     return right ? space + text : text + space;
   };
   // A column is set to the right when its values are.

@@ -17,6 +17,7 @@ struct Cell {
   std::string json;
   bool right = false;  // numbers line up on the right
   size_t bytes_max = 256;  // a table shows no more of the text
+  bool is_prose = false;   // a table keeps its quotes and its letters of UTF-8
 
   Cell(const std::string& value) : text(value), json(JsonString(value)) {}
   Cell(const char* value) : Cell(std::string(value)) {}

@@ -367,9 +367,15 @@ Result StorageFault(const Observation& seen, const std::string& metric,
                     const char* good, const char* bad, const char* advice) {
   if (std::isnan(HighestMetric(seen, metric))) return std::nullopt;
   const auto faulty = [&](bool drained) {
-    return AddressesWhere(seen, [&](const Process& one) {
+    Names names = AddressesWhere(seen, [&](const Process& one) {
       return MetricOf(one, metric) > 0 && IsDrained(seen, one) == drained;
     });
+    for (const v1::Server& server : seen.state.servers()) {
+      if (server.name().empty() || server.status() != v1::SERVER_STATUS_UP)
+        continue;
+      std::ranges::replace(names, server.address(), NameServer(server));
+    }
+    return names;
   };
   Finding finding = Good(good);
   AddProblem(finding, Verdict::kBad, bad, faulty(/*drained=*/false), advice);

@@ -187,7 +187,7 @@ absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done) {
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = static_cast<double>(epochs_done);
-  ReportHeldOutLoss(*options_.step, progress_.metric_epoch, job_);
+  ReportHeldOutLoss(file_, *options_.step, progress_.metric_epoch, job_);
   LogInfo("after epoch %d of %d: %s %.4f", epochs_done, file_.epochs,
           progress_.metric_name, progress_.metric);
   return absl::OkStatus();

@@ -28,12 +28,12 @@ inline void UpdateProgress(const StepMeter::Summary& steps,
   progress.pull_bytes = stats.bytes_received - start.bytes_received;
 }
 
-// Adds the loss of the last evaluation to the run's curves, if the model has
-// one.
-inline void ReportHeldOutLoss(const StepWork& work, double epochs_done,
-                              Membership& job) {
-  if (work.held_out_loss() == 0) return;
-  job.ReportMetric("held_out_loss", work.held_out_loss(), epochs_done);
+// Adds the log loss of the last evaluation to the run's curves, if the model
+// has one. The metric of a regression is its loss already.
+inline void ReportHeldOutLoss(const JobFile& file, const StepWork& work,
+                              double epochs_done, Membership& job) {
+  if (work.held_out_loss() == 0 || file.example_format.regression) return;
+  job.ReportMetric("held_out_log_loss", work.held_out_loss(), epochs_done);
 }
 
 }  // namespace paramo

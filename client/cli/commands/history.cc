@@ -11,7 +11,7 @@
 
 #include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
-#include "absl/strings/str_format.h"
+#include "absl/strings/strip.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/snapshot/support.h"
 #include "common/base/log.h"
@@ -24,6 +24,12 @@ using Runs = std::vector<v1::Run>;
 
 Cell DateCell(double unix_seconds) {
   return TimeCell(std::llround(unix_seconds * 1e3));
+}
+
+Cell ProseCell(const std::string& text) {
+  Cell cell(text);
+  cell.is_prose = true;
+  return cell;
 }
 
 Cell KnownCell(bool is_known, const Cell& cell) {
@@ -59,7 +65,7 @@ Records RunRecords(const Runs& runs) {
   for (const v1::Run& run : runs) {
     std::vector<Cell> row = {
         run.id(),
-        run.label(),
+        ProseCell(run.label()),
         run.job(),
         absl::AsciiStrToLower(v1::Run::State_Name(run.state())),
         DateCell(run.started()),
@@ -87,8 +93,8 @@ void AddCurves(const v1::Run& run, Records& records) {
                        const Cell& value) {
     Cell stamp(time);
     stamp.text = DateCell(time).text;
-    rows.emplace(time, std::vector<Cell>{run.id(), run.label(), stamp, step,
-                                         name, value});
+    rows.emplace(time, std::vector<Cell>{run.id(), ProseCell(run.label()),
+                                         stamp, step, ProseCell(name), value});
   };
   for (const v1::JobPoint& point : run.points()) {
     const auto add_figure = [&](const char* name, bool is_known,
@@ -103,7 +109,9 @@ void AddCurves(const v1::Run& run, Records& records) {
                point.steps_per_second());
   }
   for (const v1::RunMetric& metric : run.metrics()) {
-    add(metric.time(), metric.step(), "held_out/" + metric.name(),
+    add(metric.time(), metric.step(),
+        absl::StrCat("held_out/",
+                     absl::StripPrefix(metric.name(), "held_out_")),
         metric.value());
   }
   for (auto& [time, row] : rows) records.Add(std::move(row));

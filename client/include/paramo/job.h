@@ -117,8 +117,8 @@ struct WorkerProgress {
   double compute_ms = 0;
   double push_ms = 0;
   double wait_ms = 0;
-  // The number of the job's steps that it has ended. Set it if `clock` is the
-  // last of those steps, and not the next step.
+  // For the history: first_clock() plus the steps that it has trained. With 0,
+  // `clock` counts instead.
   uint64_t steps = 0;
 };
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import re
 import time
@@ -78,6 +79,8 @@ class Job:
         self._position = 0
         self._examples = 1  # of the current step
         self._examples_done = 0
+        # The job's steps, without those in which this worker only kept pace.
+        self._steps_trained = 0
         self._knows_examples = False  # `_examples` is more than a default
         self._run_name = ("", "")  # the model and the label, for the history
         self._timeout = min(timeout, _FOREVER)
@@ -142,8 +145,7 @@ class Job:
         if core is None or self._cluster.closed:
             return
         if meter and (summary := meter.summarize()):
-            core.report(self._clock + self._local_steps, self._examples_done,
-                        summary)
+            self._report(core, summary)
         if batch is not None and self._clock > batch[1]:
             core.finish_batch()
         if kind is None:
@@ -234,7 +236,7 @@ class Job:
         """Adds figures on held-out data to the run's history, at this step.
 
         They travel with the next heartbeat. A value that is not finite is left
-        out, and a run keeps 16 names.
+        out with a warning, and a run keeps 16 names.
 
         Raises:
             InvalidArgument: a name is not a text of 1 to 64 bytes, or a value
@@ -244,7 +246,11 @@ class Job:
             raise InvalidArgument(f"metrics is {metrics!r:.80}",
                                   hint='pass a dict, such as {"auc": 0.8}')
         for name, value in metrics.items():
-            self._joined().report_metric(*_metric(name, value))
+            name, number = _metric(name, value)
+            self._joined().report_metric(name, number)
+            if not math.isfinite(number):
+                warnings.warn(f"metric {name!r} is {number}, so the history "
+                              "omits it", RuntimeWarning, stacklevel=2)
 
     def measure(self, phase: str) -> Phase:
         """Counts a `with` block as "input", "pull", "compute", "push" or "wait".
@@ -279,9 +285,14 @@ class Job:
 
     def _record_step(self, loss: float | None, examples: int) -> None:
         self._examples_done += examples
+        self._steps_trained += 1
         if self._meter:
-            self._core.report(self._clock + self._local_steps,
-                              self._examples_done, self._meter.end_step(loss))
+            self._report(self._core, self._meter.end_step(loss))
+
+    def _report(self, core: Any, summary: dict[str, float]) -> None:
+        summary["steps"] = self._steps_trained
+        core.report(self._clock + self._local_steps, self._examples_done,
+                    summary)
 
     def _end_step(self, parts: list[Any], loss: Any,
                   deadline: float | None) -> Ack:
@@ -328,7 +339,7 @@ class Job:
             self._core = self._join()
             self._core.set_timeout(max(1, round(self._timeout * 1000)))
             self._core.name_run(*self._run_name)
-            self._clock = self._core.first_clock
+            self._clock = self._steps_trained = self._core.first_clock
             self._meter = StepMeter(self._cluster._core, self._core, Trace(
                 self._trace_dir, self.name, self._core.rank)
                 if self._trace_dir else None)
@@ -430,7 +441,7 @@ def _metric(name: Any, value: Any) -> tuple[str, float]:
     with contextlib.suppress(TypeError, ValueError, RuntimeError):
         if not isinstance(value, str | bytes):
             return name, float(value.item() if hasattr(value, "item") else value)
-    raise InvalidArgument(f"metric {name!r} is {value!r:.80}",
+    raise InvalidArgument(f"metric {name!r} is {value!r:.80}, not a number",
                           hint="pass a single number")
 
 

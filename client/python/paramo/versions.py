@@ -180,6 +180,10 @@ class PublishRequest:
             bool(make_default),
         )
 
+    @property
+    def metrics(self) -> Mapping[str, float]:
+        return self._metrics
+
     def drop_non_finite_metrics(self) -> None:
         """Warns of each, because the registry holds only finite numbers."""
         for name, value in list(self._metrics.items()):

@@ -35,6 +35,23 @@ std::string ServerCondition(const v1::Server& server) {
   return server.drained() ? "is being drained" : "is up";
 }
 
+std::string DescribeDeaths(const v1::JobReport& job, uint32_t count) {
+  constexpr int kNamedMax = 2;
+  std::string text =
+      absl::StrCat("Job ", job.spec().name(), " lost ",
+                   count == 1 ? "a worker" : absl::StrCat(count, " workers"));
+  int named = 0;
+  for (const v1::WorkerReport& worker : job.workers()) {
+    if (worker.live() || worker.left_because() != "dead") continue;
+    if (named++ == kNamedMax) return text + " and more";
+    const v1::WorkerActivity& activity = worker.progress().activity();
+    absl::StrAppend(&text, named == 1 ? "; now dead: " : ", ", "rank ",
+                    activity.has_rank() ? activity.rank() : worker.worker(),
+                    " (", worker.host(), ", pid ", worker.pid(), ")");
+  }
+  return text;
+}
+
 // For example "2 (east-a)".
 std::string NumberAndName(const v1::Server& server) {
   if (server.name().empty()) return absl::StrCat(server.id());
@@ -71,8 +88,9 @@ void ClusterEvents::Observe(const v1::JobReport& job, double now) {
   if (jobs_.size() > kJobsMax) jobs_.clear();
   SeenJob& seen = jobs_[name];
   if (seen.id != job.state().id()) seen = {job.state().id(), job.deaths()};
-  if (std::exchange(seen.deaths, job.deaths()) < job.deaths()) {
-    Add(Kind::kFailure, absl::StrCat("Job ", name, " lost a worker"), now)
+  const uint32_t deaths = std::exchange(seen.deaths, job.deaths());
+  if (deaths < job.deaths()) {
+    Add(Kind::kFailure, DescribeDeaths(job, job.deaths() - deaths), now)
         .set_job(name);
   }
   const v1::JobHoldup& holdup = job.holdup();

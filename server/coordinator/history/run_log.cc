@@ -38,6 +38,11 @@ bool HasStepped(const v1::JobReport& job) {
   });
 }
 
+// The totals lack the workers that this coordinator has not heard yet.
+bool IsComplete(const v1::JobReport& job) {
+  return std::ranges::none_of(job.workers(), &v1::WorkerReport::unconfirmed);
+}
+
 const std::string& OwnerOf(const v1::Run& run) {
   return run.model().empty() ? run.job() : run.model();
 }
@@ -55,7 +60,7 @@ void RunLog::Observe(const v1::JobReport& job,
                      HasModel has_model, double now) {
   RunRecorder* recorder = Select(job, !metrics.empty(), has_model, now);
   if (recorder == nullptr) return;
-  recorder->Observe(job, now);
+  if (IsComplete(job)) recorder->Observe(job, now);
   for (const v1::RunMetric& metric : metrics) recorder->AddMetric(metric, now);
   const RunPtr run = recorder->run();
   NoteChange(*run, now);
@@ -125,16 +130,16 @@ RunRecorder* RunLog::Select(const v1::JobReport& job, bool has_metrics,
   const v1::WorkerProgress& naming = FindNaming(job);
   const std::string& label = naming.run_label();
   RunRecorder* newest = FindNewest(job.spec().name());
-  if (newest != nullptr) {
-    const RunPtr run = newest->run();
-    if (newest->IsFedBy(job) && (label.empty() || label == run->label())) {
-      return newest;
-    }
-    if (!label.empty() && label == run->label() &&
-        run->state() != v1::Run::FINISHED) {
-      newest->Attach(job, /*previous=*/nullptr);
-      return newest;
-    }
+  const bool has_label = newest != nullptr && label == newest->run()->label();
+  if (newest != nullptr && newest->IsFedBy(job) &&
+      (label.empty() || has_label)) {
+    return newest;
+  }
+  if (!IsComplete(job)) return nullptr;
+  if (has_label && !label.empty() &&
+      newest->run()->state() != v1::Run::FINISHED) {
+    newest->Attach(job, /*previous=*/nullptr);
+    return newest;
   }
   v1::Run run;
   run.set_id(++last_id_);

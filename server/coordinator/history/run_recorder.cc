@@ -27,6 +27,10 @@ uint64_t HashWorker(const v1::WorkerReport& worker) {
   return HashBytes64(text.data(), text.size());
 }
 
+uint64_t CountSteps(const v1::WorkerProgress& progress) {
+  return progress.steps() > 0 ? progress.steps() : progress.clock();
+}
+
 uint64_t FindFirstClock(const v1::JobReport& job) {
   std::optional<uint64_t> first;
   for (const v1::Member& member : job.state().members()) {
@@ -43,8 +47,7 @@ void AddTotals(const v1::JobReport& job, v1::Run& run) {
   source.set_job(job.state().id());
   source.clear_workers();
   for (const v1::WorkerReport& worker : job.workers()) {
-    clock =
-        std::max({clock, worker.progress().clock(), worker.progress().steps()});
+    clock = std::max(clock, CountSteps(worker.progress()));
     if (worker.live() && source.workers_size() < kSourceWorkersMax) {
       source.add_workers(HashWorker(worker));
     }
@@ -73,7 +76,9 @@ v1::Run::State StateOf(const v1::JobReport& job) {
 }  // namespace
 
 RunRecorder::RunRecorder(v1::Run run)
-    : run_(std::make_shared<v1::Run>(std::move(run))) {}
+    : run_(std::make_shared<v1::Run>(std::move(run))),
+      is_loaded_(run_->state() == v1::Run::RUNNING && run_->points_size() > 0) {
+}
 
 bool RunRecorder::IsFedBy(const v1::JobReport& job) const {
   const v1::RunSource& source = run_->source();
@@ -100,6 +105,7 @@ void RunRecorder::Attach(const v1::JobReport& job,
                               : FindFirstClock(job));
   source.set_examples(shares_job ? previous->run_->source().examples() : 0);
   paces_.clear();
+  is_loaded_ = false;
   sampled_at_.reset();
   last_point_samples_ = 0;
 }
@@ -107,6 +113,10 @@ void RunRecorder::Attach(const v1::JobReport& job,
 void RunRecorder::Observe(const v1::JobReport& job, double now) {
   v1::Run& run = Edit();
   run.set_state(StateOf(job));
+  if (std::exchange(is_loaded_, false)) {  // it trained without a coordinator
+    const double outage = now - run.points().rbegin()->time();
+    run.set_seconds(run.seconds() + std::max(outage, 0.0));
+  }
   const double gap = now - sampled_at_.value_or(now);
   if (gap > 0 && gap < kSampleGapSecondsMax) {
     run.set_seconds(run.seconds() + gap);
@@ -151,6 +161,7 @@ void RunRecorder::AddMetric(v1::RunMetric metric, double now) {
 
 void RunRecorder::Interrupt() {
   Edit().set_state(v1::Run::INTERRUPTED);
+  is_loaded_ = false;
   sampled_at_.reset();
 }
 

@@ -70,6 +70,7 @@ class RunRecorder {
 
   // Shared with the readers of run(). Edit replaces it with a copy.
   std::shared_ptr<v1::Run> run_;
+  bool is_loaded_;  // an earlier coordinator took the last sample of its job
   std::map<uint32_t, Pace> paces_;
   std::optional<double> sampled_at_;  // while the run has live workers
   Means last_point_;

@@ -61,14 +61,13 @@ def model(trained, tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def upload(request, name):
+def upload(bucket, name):  # noqa: F811
     """Copies a folder to S3, and returns the URL of the working directory."""
-    minio = request.getfixturevalue("bucket")
 
     def copy(folder):
         for path in filter(Path.is_file, Path(folder).rglob("*")):
             key = quote(f"/data/{name}/{path}")
-            minio.request("PUT", key, body=path.read_bytes())
+            bucket.request("PUT", key, body=path.read_bytes())
         return f"s3://data/{name}/"
 
     return copy

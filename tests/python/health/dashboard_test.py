@@ -130,7 +130,7 @@ def test_the_runs_of_a_model_are_drawn_together(page, local, cluster):
     rows.pull(np.arange(1500))
     page.forget()
     page.open(local.dashboard_url + "#daily")
-    page.expect("runs", f"{MARKUP}\tfinished")
+    page.expect("runs", f"{MARKUP} run ")
     page.expect("runs", "\t1\t7\t1\t0.25\t1")
     page.expect("job", "daily-job (ended)")
     curves = "Chart.getChart('{}').data.datasets.map(x => [x.label, x.data])"

@@ -94,6 +94,7 @@ def test_curves_are_printed_as_csv_with_text_as_text(local, cluster):
                 for x in csv.DictReader(io.StringIO(text))]
 
     assert curves("all")[0][0] == "'=1+1, \"é\""
+    assert ' =1+1, "é" ' in run(local, "history", "shop").stdout
     assert curves("latest") == curves("second")
     assert {("second", "4", "examples", "40"), ("second", "4", "loss", "0.5"),
             ("second", "4", "held_out/auc", "0.4")} <= set(curves("second"))
@@ -107,7 +108,8 @@ def test_unknown_figures_are_shown_as_unknown(local, cluster, name):
         for metrics in {"": 1}, {"x" * 65: 1}, {"auc": "0.5"}, {1: 1}, [0.5]:
             with pytest.raises(paramo.InvalidArgument, match="metric"):
                 job.report_metrics(metrics)
-        job.report_metrics({"auc": float("nan")})
+        with pytest.warns(RuntimeWarning, match="history omits it"):
+            job.report_metrics({"auc": float("nan")})
     [worker] = cli(local, "job", "describe", name)["workers"]
     assert (worker["loss"], worker["examples"]) == (None, None)
     assert summaries(local, name, "steps", "loss", "examples") == [
@@ -133,9 +135,10 @@ def test_the_worker_records_each_epoch_of_each_day(local, tmp_path):
         "monday.csv", "tuesday.csv"]
     for one in runs:
         assert one["steps"] == 3 * -(-one["examples"] // 3 // 50)
-        assert one["held_out_auc"] == 1 and 0 < one["held_out_loss"] < 0.6
+        assert one["held_out_auc"] == 1
+        assert 0 < one["held_out_log_loss"] < 0.6
     names = [x["name"] for x in cli(local, "history", "clicks", "--run=latest")]
-    assert names.count("held_out/held_out_auc") == 3
+    assert names.count("held_out/auc") == 3
 
 
 def test_the_worker_shows_its_progress_on_one_line(local, tmp_path):

@@ -41,6 +41,12 @@ function create(canvas, format, interaction) {
   });
 }
 
+// The line breaks where no sample was taken for much longer than usual.
+function longestJoin(data) {
+  const gaps = data.slice(1).map(({x}, i) => x - data[i].x).sort((a, b) => a - b);
+  return Math.max(5, 4 * (gaps[gaps.length >> 1] ?? 0));
+}
+
 // `series` maps a field of the points to the name of its colour.
 export function plot(id, points, series) {
   const chart = Chart.getChart(id) ?? create(byId(id), clock, {mode: 'index'});
@@ -50,7 +56,7 @@ export function plot(id, points, series) {
       .map(point => ({x: point.time, y: point[field]}));
     times.push(...data.map(point => point.x));
     Object.assign(chart.data.datasets[i] ??= {}, {
-      data, fill: 'start', borderWidth: 2, pointRadius: data.length < 3 ? 3 : 0,
+      data, spanGaps: longestJoin(data), fill: 'start', borderWidth: 2, pointRadius: data.length < 3 ? 3 : 0,
       borderColor: colour(name), backgroundColor: `${colour(name)}18`,
     });
   });

@@ -38,7 +38,8 @@ function showHeldOut(runs, names) {
 function runRow(run, age, names) {
   const colour = age < COLOURS ? `var(--run${age})` : 'transparent';
   return [
-    span('', box('swatch', '', {background: colour}), span('text', title(run))),
+    span('', box('swatch', '', {background: colour}), span('text', title(run),
+      span('muted', run.label && ` run ${run.id}`))),
     badge(LEVELS[run.state], words(run.state, 0)),
     clock(run.started), duration(run.seconds), exact(run.steps),
     +run.examples ? count(run.examples) : '–', known(run.loss, digits),

@@ -1,13 +1,22 @@
 """The figures that a run reports to the coordinator, in every placement."""
 
+import functools
+
 import paramo
 import pytest
+from support.jobs import run_workers
 from support.snapshots import cli
 from support.waiting import wait_until
 
 torch = pytest.importorskip("torch")
 import paramo.torch as remote  # noqa: E402
-from pytorch.fixtures.placed_model import BATCHES, released  # noqa: E402
+from pytorch.fixtures.placed_model import (  # noqa: E402
+    BATCHES,
+    PLACEMENTS,
+    Trainer,
+    released,
+    shared,
+)
 from torch.utils.data import DataLoader  # noqa: E402
 
 pytest_plugins = ["pytorch.fixtures.placed_fixtures"]
@@ -76,3 +85,17 @@ def test_accumulated_batches_all_count(start, local, name):
         sampler = remote.Sampler(EXAMPLES, 4)
         train(run, optimizer.batches(sampler, accumulate=4))
     assert history(local, name, "steps", "examples") == [(2, EXAMPLES)]
+
+
+@shared
+def test_two_workers_report_the_steps_of_the_run(placement, local, name):
+    def work(client, rank):
+        wrap = functools.partial(PLACEMENTS[placement], cluster=client,
+                                 name=name, run="monday", workers=2)
+        run = Trainer(wrap)
+        with run.optimizer as optimizer:
+            train(run, optimizer.batches(remote.Sampler(EXAMPLES, 2)))
+            return optimizer.run_steps
+
+    steps = max(run_workers(local.address, 2, work))
+    assert history(local, name, "steps", "examples") == [(steps, EXAMPLES)]

@@ -202,6 +202,25 @@ TEST_F(HistoryTest, ListedWorkersKeepTheirRunThroughARestart) {
               ElementsAre(" INTERRUPTED 110 2200", " RUNNING 2 40"));
 }
 
+TEST_F(HistoryTest, AnOutageOfTheCoordinatorChangesNoRate) {
+  TrainingJob job;
+  Train(job, 100);
+  Crash();
+  now_ += absl::Seconds(20);
+  job.steps += 20;
+  v1::JobReport partial = job.Report();
+  partial.mutable_workers(0)->set_unconfirmed(true);
+  partial.mutable_workers(0)->mutable_progress()->set_examples(10);
+  history_->Record(partial, {}, has_model_, date());
+  Train(job, 5);
+  const RunPtr run = Newest();
+  EXPECT_EQ(run->seconds(), 124);  // since the first step
+  EXPECT_EQ(run->steps(), 125);
+  for (const v1::JobPoint& point : run->points()) {
+    EXPECT_LE(point.examples_per_second(), 20);
+  }
+}
+
 TEST_F(HistoryTest, ARunWhoseWorkersDoNotReturnIsInterrupted) {
   TrainingJob job;
   Train(job, 2);

@@ -94,8 +94,8 @@ class RunOptimizer(torch.optim.Optimizer):
         """Adds figures on held-out data to the run's history, at this step.
 
         One worker's call suffices, and it does not wait. A value that is not
-        finite is left out, and a run keeps 16 names. `publish` reports its
-        `metrics` too.
+        finite is left out with a warning, and a run keeps 16 names. `publish`
+        reports its `metrics` too.
 
         Raises:
             InvalidArgument: a name is not a text of 1 to 64 bytes, a value is
@@ -301,7 +301,7 @@ class RunOptimizer(torch.optim.Optimizer):
         request.drop_non_finite_metrics()
         request.allow_non_finite += state.guard.masks()
         publishing = run.saver.publish(state.model, request, timeout)
-        for name, value in (metrics or {}).items():
+        for name, value in request.metrics.items():
             with contextlib.suppress(InvalidArgument):  # a version takes more
                 run.report_metrics({name: value})
         if run.recorder:
