@@ -419,6 +419,11 @@ void Core::PublishRestore(const v1::PublishRestoreRequest& request,
   Answer answer;
   answer.done = std::move(done);
   answer.status = paramo::PublishRestore(request, *catalogue_, jobs_);
+  if (answer.status.ok() && !request.dry_run()) {
+    for (const std::string& job : request.remove_jobs()) {
+      history_.OnJobDeleted(job);
+    }
+  }
   answer.set_version = [reply](uint64_t version) {
     reply->set_state_version(version);
   };
