@@ -144,14 +144,16 @@ void Leave(JobHandle& handle, const std::string& error) {
   RaiseUnlessOk(Ask(handle, [error](Job& job) { return job.Leave(error); }));
 }
 
-// `summary` is a result of StepMeter.summarize in step_meter.py, with the
-// worker's "steps".
+// `summary` is a result of StepMeter.summarize in step_meter.py. It may also
+// have the worker's "steps".
 void ReportProgress(JobHandle& handle, uint64_t clock, uint64_t examples,
                     const py::dict& summary) {
   WorkerProgress progress;
   progress.clock = clock;
   progress.examples = examples;
-  progress.steps = summary["steps"].cast<uint64_t>();
+  if (summary.contains("steps")) {
+    progress.steps = summary["steps"].cast<uint64_t>();
+  }
   progress.loss = summary["loss"].cast<double>();
   progress.step_ms_p50 = summary["p50"].cast<double>();
   progress.step_ms_p99 = summary["p99"].cast<double>();
