@@ -134,7 +134,7 @@ std::string Verdict(const DemoOptions& options, const DemoResult& result) {
       "%s%s\n",
       result.metric_name, result.metric, Manner(options.job),
       options.cluster.servers, options.job.workers,
-      result.deaths == 0 ? std::string("no deaths")
+      result.deaths == 0 ? std::string("no worker died")
                          : absl::StrCat("deaths: ", result.deaths),
       "reference", result.reference_metric, "difference",
       result.metric - result.reference_metric, Allowed(options.job),
