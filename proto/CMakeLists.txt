@@ -60,7 +60,7 @@ _paramo_generated_library(proto_grpc .grpc.pb.cc
 paramo_compile_quickly(paramo_proto_grpc)
 target_link_libraries(paramo_proto_grpc PUBLIC paramo_proto gRPC::grpc++ absl::synchronization)
 
-# Serving has its own libraries, because the demo's programs do not need them.
+# Serving has its own libraries. The demo's programs need only its messages.
 _paramo_generated_library(proto_serving .pb.cc serving)
 paramo_compile_fully(paramo_proto_serving)
 
