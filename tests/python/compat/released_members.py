@@ -17,7 +17,7 @@ from support.waiting import TIMEOUT, wait_until
 import paramo
 
 KEYS = np.arange(1, 200)
-OTHER_SHARD, NOT_A_MEMBER = 14, 21  # in data.proto
+WRONG_SHARD, OTHER_SHARD, NOT_A_MEMBER = 5, 14, 21  # in data.proto
 
 
 def cluster_in(directory):
@@ -55,6 +55,25 @@ def leave(nodes, member):
     ask(nodes.address, "Coordinator/LeaveJob", error="replaced", **request)
 
 
+def push_to_primary(nodes, section):
+    """Returns the primary's reason for refusing the section, or 0.
+
+    The balancer moves primaries after a restart. Like a client, this function
+    reads the shard map again when a server says that it is not the primary.
+    """
+    reasons = []
+
+    def primary_responds():
+        primary = nodes.cli("shard", "list")[section["shard"]]["primary"]
+        address = nodes.cli("server", "list")[int(primary) - 1]["address"]
+        reply = ask(address, "Data/Push", push=[section])
+        reasons.append(reply.reason or reply.push[0].reason)
+        return reasons[-1] != WRONG_SHARD
+
+    wait_until(primary_responds)
+    return reasons[-1]
+
+
 def add_one(nodes, member, seq):
     """Pushes to row 0 of "visits". Returns the reason of a refusal, or 0."""
     table = ask(nodes.address, "Coordinator/DescribeTable", name="visits")
@@ -67,11 +86,9 @@ def add_one(nodes, member, seq):
         "keys": bytes(8),
         "values": np.float32(-1).tobytes(),
     }
-    servers = nodes.cli("server", "list")
-    for shard, listed in enumerate(nodes.cli("shard", "list")):
-        address = servers[int(listed["primary"]) - 1]["address"]
-        reply = ask(address, "Data/Push", push=[section | {"shard": shard}])
-        if (reason := reply.reason or reply.push[0].reason) != OTHER_SHARD:
+    for shard in range(nodes.shards):
+        reason = push_to_primary(nodes, section | {"shard": shard})
+        if reason != OTHER_SHARD:
             break
     return reason
 
