@@ -238,20 +238,22 @@ class Pod:
     def _in_container(self, command):
         root = self._image.root
         mounts = [(root, "/", "bind,ro"), ("/proc", "/proc", "rbind")]
-        mounts += [(source, path, "bind,ro")
-                   for path, source in self._image.borrowed.items()]
         mounts += [(path, path, "bind") for path in (
             "/dev/null", "/dev/urandom", "/etc/hosts", "/etc/resolv.conf")]
         mounts += [(self.volumes[mount["name"]], mount["mountPath"],
                     "bind,ro" if mount.get("readOnly") else "bind")
                    for mount in self._container["volumeMounts"]]
+        # These come last, because the checkout may be in a volume such as /tmp.
+        mounts += [(source, path, "bind,ro")
+                   for path, source in self._image.borrowed.items()]
         script = []
         for source, path, options in mounts:
             target = root / path[1:]
             folder = target if os.path.isdir(source) else target.parent
             folder.mkdir(parents=True, exist_ok=True)
             target.touch()
-            script.append(["mount", "-no", options, str(source), str(target)])
+            script.append(["mount", "-no", f"{options},X-mount.mkdir",
+                           str(source), str(target)])
         start = self._preloaded if self._image.preloaded else self._as_user
         script.append(["exec", *start(command)])
         return ["unshare", "--mount", "sh", "-ec",

@@ -423,13 +423,11 @@ def example(release, tmp_path):
     root = tmp_path / "image"
     package = Path(paramo.__file__).parent
     shutil.copytree(package, root / "app/paramo")
-    # A preloaded Python looks for the rest of the package at its first path.
-    link = root / package.relative_to("/")
-    link.parent.mkdir(parents=True)
-    link.symlink_to("/app/paramo")
     shutil.copy(EXAMPLE / "train.py", root / "app")
     system = ["/usr", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache"]
     borrowed = {path: path for path in system if os.path.exists(path)}
+    # A preloaded Python looks for the rest of the package at its first path.
+    borrowed[str(package)] = str(root / "app/paramo")
     release.nodes.images["shop"] = Files(
         root, borrowed | {sys.prefix: sys.prefix}, f"{sys.prefix}/bin",
         preloaded=True)
