@@ -418,8 +418,10 @@ void Core::PublishRestore(const v1::PublishRestoreRequest& request,
   if (!room.ok()) return Reply(std::move(done), room);
   Answer answer;
   answer.done = std::move(done);
-  answer.status = paramo::PublishRestore(request, *catalogue_, jobs_);
-  if (answer.status.ok() && !request.dry_run()) {
+  const auto renames = paramo::PublishRestore(request, *catalogue_, jobs_);
+  answer.status = renames.status();
+  if (renames.ok() && !request.dry_run()) {
+    for (const auto& [from, to] : *renames) history_.OnTableRenamed(from, to);
     for (const std::string& job : request.remove_jobs()) {
       history_.OnJobDeleted(job);
     }

@@ -5,6 +5,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -16,6 +17,7 @@ namespace {
 
 constexpr char kRunFolder[] = "run/";
 constexpr char kEventsEntry[] = "events";
+constexpr char kRecordsSuffix[] = ".model";
 constexpr absl::Duration kSamplePeriod = absl::Milliseconds(500);
 // Workers without a job and the sites of a federation reconnect within this.
 constexpr absl::Duration kListingWait = absl::Seconds(30);
@@ -101,6 +103,13 @@ bool History::OnJobDeleted(const std::string& job) {
   const size_t before = runs_.List().size();
   if (runs_.ForgetJob(job)) events_.ForgetJob(job);
   return runs_.List().size() < before;
+}
+
+void History::OnTableRenamed(absl::string_view from, absl::string_view to) {
+  if (absl::ConsumeSuffix(&from, kRecordsSuffix) &&
+      absl::ConsumeSuffix(&to, kRecordsSuffix)) {
+    runs_.RenameModel(std::string(from), std::string(to));
+  }
 }
 
 void History::OnTablesDropped(HasModel has_model) {

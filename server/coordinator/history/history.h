@@ -59,6 +59,8 @@ class History {
 
   // Returns whether it has forgotten a run.
   bool OnJobDeleted(const std::string& job);
+  // A model's runs follow the table of its records.
+  void OnTableRenamed(absl::string_view from, absl::string_view to);
   void OnTablesDropped(HasModel has_model);
 
   std::vector<RunPtr> ListRuns() const { return runs_.List(); }

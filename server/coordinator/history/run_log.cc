@@ -18,6 +18,7 @@ constexpr size_t kOldRunPoints = 32;
 constexpr double kUnsavedShare = 1.0 / 8;
 constexpr double kUnsavedSecondsMax = 60;
 constexpr double kAtOnce = 0;
+constexpr char kModelJobSuffix[] = "-job";
 
 // The progress of a worker that has named its run, preferably a live one.
 const v1::WorkerProgress& FindNaming(const v1::JobReport& job) {
@@ -41,6 +42,13 @@ bool HasStepped(const v1::JobReport& job) {
 // The totals lack the workers that this coordinator has not heard yet.
 bool IsComplete(const v1::JobReport& job) {
   return std::ranges::none_of(job.workers(), &v1::WorkerReport::unconfirmed);
+}
+
+// Jobs of one name may train different models on a file of the same name.
+bool IsResumedBy(const v1::Run& run, const v1::WorkerProgress& naming) {
+  return run.state() != v1::Run::FINISHED && !run.label().empty() &&
+         run.label() == naming.run_label() &&
+         (run.model().empty() || run.model() == naming.model());
 }
 
 const std::string& OwnerOf(const v1::Run& run) {
@@ -96,6 +104,16 @@ std::set<std::string> RunLog::ForgetModels(HasModel has_model) {
   return jobs;
 }
 
+void RunLog::RenameModel(const std::string& from, const std::string& to) {
+  for (auto& [id, recorder] : runs_) {
+    const RunPtr run = recorder.run();
+    if (run->model() != from) continue;
+    const bool is_own_job = run->job() == from + kModelJobSuffix;
+    recorder.Rename(to, is_own_job ? to + kModelJobSuffix : run->job());
+    due_[id] = kAtOnce;
+  }
+}
+
 std::vector<RunPtr> RunLog::List() const {
   std::vector<RunPtr> runs;
   runs.reserve(runs_.size());
@@ -130,14 +148,12 @@ RunRecorder* RunLog::Select(const v1::JobReport& job, bool has_metrics,
   const v1::WorkerProgress& naming = FindNaming(job);
   const std::string& label = naming.run_label();
   RunRecorder* newest = FindNewest(job.spec().name());
-  const bool has_label = newest != nullptr && label == newest->run()->label();
   if (newest != nullptr && newest->IsFedBy(job) &&
-      (label.empty() || has_label)) {
+      (label.empty() || label == newest->run()->label())) {
     return newest;
   }
   if (!IsComplete(job)) return nullptr;
-  if (has_label && !label.empty() &&
-      newest->run()->state() != v1::Run::FINISHED) {
+  if (newest != nullptr && IsResumedBy(*newest->run(), naming)) {
     newest->Attach(job, /*previous=*/nullptr);
     return newest;
   }

@@ -42,6 +42,8 @@ class RunLog {
   bool ForgetJob(const std::string& job);
   // Forgets the runs of deleted models, and returns the names of their jobs.
   std::set<std::string> ForgetModels(HasModel has_model);
+  // The runs of the model's own job also get the name of the new model's job.
+  void RenameModel(const std::string& from, const std::string& to);
 
   std::vector<RunPtr> List() const;  // oldest first
 

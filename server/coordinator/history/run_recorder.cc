@@ -165,6 +165,12 @@ void RunRecorder::Interrupt() {
   sampled_at_.reset();
 }
 
+void RunRecorder::Rename(const std::string& model, const std::string& job) {
+  v1::Run& run = Edit();
+  run.set_model(model);
+  run.set_job(job);
+}
+
 bool RunRecorder::ThinTo(size_t count) {
   const auto exceeds = [count](int size) {
     return std::cmp_greater(size, count);

@@ -6,6 +6,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <string>
 
 namespace paramo {
 namespace v1 {
@@ -37,6 +38,7 @@ class RunRecorder {
   void AddMetric(v1::RunMetric metric, double now);
   // Ends a run whose job has disappeared.
   void Interrupt();
+  void Rename(const std::string& model, const std::string& job);
   // Returns whether the run had more than `count` points, or values of metrics.
   bool ThinTo(size_t count);
 

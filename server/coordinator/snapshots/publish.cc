@@ -14,8 +14,6 @@
 namespace paramo {
 namespace {
 
-using Renames = std::map<std::string, std::string>;  // from, to
-
 absl::Status NameTaken(absl::string_view kind, const std::string& name) {
   return absl::AlreadyExistsError(
       absl::StrCat(kind, " ", name,
@@ -28,8 +26,8 @@ absl::Status NamedTwice(absl::string_view kind, const std::string& name) {
 }
 
 // Leaves out the tables that already have their final name.
-absl::StatusOr<Renames> PlanRenames(const v1::PublishRestoreRequest& request,
-                                    const Catalogue& catalogue) {
+absl::StatusOr<TableRenames> PlanRenames(
+    const v1::PublishRestoreRequest& request, const Catalogue& catalogue) {
   v1::ListTablesReply list;
   catalogue.FillList(&list);
   std::map<TableId, std::string> name_of;
@@ -37,7 +35,7 @@ absl::StatusOr<Renames> PlanRenames(const v1::PublishRestoreRequest& request,
   for (const v1::Table& table : list.tables()) {
     existing.insert(name_of[table.id()] = table.spec().name());
   }
-  Renames renames;
+  TableRenames renames;
   std::set<std::string> used;
   for (const auto& table : request.tables()) {
     const std::string& to = table.name();
@@ -108,16 +106,16 @@ absl::Status CheckNoListedWorkers(const v1::PublishRestoreRequest& request,
 
 }  // namespace
 
-absl::Status PublishRestore(const v1::PublishRestoreRequest& request,
-                            Catalogue& tables, Jobs& jobs) {
-  PARAMO_ASSIGN_OR_RETURN(const Renames renames, PlanRenames(request, tables));
+absl::StatusOr<TableRenames> PublishRestore(
+    const v1::PublishRestoreRequest& request, Catalogue& tables, Jobs& jobs) {
+  PARAMO_ASSIGN_OR_RETURN(TableRenames renames, PlanRenames(request, tables));
   const bool repeated =
       !request.dry_run() && renames.empty() && !request.tables().empty();
   PARAMO_RETURN_IF_ERROR(CheckJobs(request, jobs, repeated));
   if (!repeated) {
     PARAMO_RETURN_IF_ERROR(CheckNoListedWorkers(request, jobs.listings()));
   }
-  if (request.dry_run()) return absl::OkStatus();
+  if (request.dry_run()) return TableRenames();
   for (const std::string& name : request.remove_jobs()) {
     // It is gone already, or workers have started it anew since the first try.
     jobs.Delete(name).IgnoreError();
@@ -128,7 +126,7 @@ absl::Status PublishRestore(const v1::PublishRestoreRequest& request,
     if (absl::IsFailedPrecondition(jobs.Delete(saved.name()))) continue;
     PARAMO_RETURN_IF_ERROR(RestoreJob(saved, jobs));
   }
-  return absl::OkStatus();
+  return renames;
 }
 
 }  // namespace paramo

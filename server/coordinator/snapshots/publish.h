@@ -1,7 +1,10 @@
 // The last step of a restore: Snapshots.PublishRestore of snapshot.proto.
 #pragma once
 
-#include "absl/status/status.h"
+#include <map>
+#include <string>
+
+#include "absl/status/statusor.h"
 #include "server/coordinator/jobs/jobs.h"
 #include "server/coordinator/tables/catalogue.h"
 
@@ -10,9 +13,12 @@ namespace v1 {
 class PublishRestoreRequest;
 }
 
-// Changes nothing if it returns an error. A repeated request completes whatever
-// an earlier one left undone. Errors: as documented for the RPC.
-absl::Status PublishRestore(const v1::PublishRestoreRequest& request,
-                            Catalogue& tables, Jobs& jobs);
+using TableRenames = std::map<std::string, std::string>;  // from, to
+
+// Returns the tables that it has renamed, and changes nothing if it returns an
+// error. A repeated request completes whatever an earlier one left undone.
+// Errors: as documented for the RPC.
+absl::StatusOr<TableRenames> PublishRestore(
+    const v1::PublishRestoreRequest& request, Catalogue& tables, Jobs& jobs);
 
 }  // namespace paramo

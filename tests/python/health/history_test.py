@@ -83,6 +83,21 @@ def test_runs_and_events_outlast_the_coordinator(tmp_path):
         assert "no run of a model" in cli_error(nodes, "history", "shop")
 
 
+def test_runs_follow_a_rename_but_not_a_copy(local, cluster):
+    make_model(cluster, "shop")
+    train(cluster, "monday", 3)
+    cluster.models.rename("shop", "market")
+    cluster.models.copy("market", "shop")
+    assert "no run of a model" in cli_error(local, "history", "shop")
+    train(cluster, "tuesday", 2)
+    assert summaries(local, "shop", "label", "job") == [("tuesday", "shop-job")]
+    cluster.models.delete("shop")
+    assert summaries(local, "market", "label", "job", "steps") == [
+        ("monday", "market-job", 3)]
+    cluster.models.delete("market")
+    assert "no run of a model" in cli_error(local, "history", "market")
+
+
 def test_curves_are_printed_as_csv_with_text_as_text(local, cluster):
     make_model(cluster, "shop")
     train(cluster, '=1+1, "é"', 2)

@@ -178,6 +178,18 @@ TEST_F(HistoryTest, ALabelContinuesItsRunUntilTheRunHasFinished) {
               ElementsAre("monday FINISHED 5 100", "monday FINISHED 4 80"));
 }
 
+TEST_F(HistoryTest, ALabelDoesNotContinueTheRunOfAnotherModel) {
+  models_.insert("wide");
+  TrainingJob job = {.model = "ranker", .label = "monday"};
+  Train(job, 3);
+  End(job, v1::JOB_PHASE_WAITING);
+  job = {.model = "wide", .label = "monday", .id = 2};
+  Train(job, 2);
+  EXPECT_THAT(Summaries(),
+              ElementsAre("monday INTERRUPTED 3 60", "monday RUNNING 2 40"));
+  EXPECT_EQ(Newest()->model(), "wide");
+}
+
 TEST_F(HistoryTest, RunsThatShareAJobCountTheirOwnSteps) {
   TrainingJob job = {.label = "first"};
   Train(job, 3);
@@ -311,6 +323,22 @@ TEST_F(HistoryTest, RunsAreDeletedWithTheirModelOrElseWithTheirJob) {
   history_->OnTablesDropped(has_model_);
   Store(/*all=*/false);
   EXPECT_THAT(store_, IsEmpty());
+}
+
+TEST_F(HistoryTest, ARunContinuesUnderTheNewNameOfItsModel) {
+  TrainingJob job = {.model = "ranker", .label = "monday"};
+  Train(job, 3);
+  End(job, v1::JOB_PHASE_WAITING);
+  models_ = {"wide"};
+  history_->OnTableRenamed("ranker.model", "wide.model");
+  history_->OnJobDeleted("ranker-job");
+  Store(/*all=*/false);
+  Crash();
+  history_->OnTablesDropped(has_model_);
+  job = {.name = "wide-job", .model = "wide", .label = "monday", .id = 2};
+  Train(job, 2);
+  EXPECT_THAT(Summaries(), ElementsAre("monday RUNNING 5 100"));
+  EXPECT_EQ(Newest()->model(), "wide");
 }
 
 TEST_F(HistoryTest, SkipsUnreadableEntriesAndRefusesLongLabels) {
