@@ -59,7 +59,7 @@ class History {
 
   // Returns whether it has forgotten a run.
   bool OnJobDeleted(const std::string& job);
-  // A model's runs follow the table of its records.
+  // Moves a model's runs if the table is the model's NAME.model.
   void OnTableRenamed(absl::string_view from, absl::string_view to);
   void OnTablesDropped(HasModel has_model);
 

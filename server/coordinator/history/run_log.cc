@@ -44,7 +44,8 @@ bool IsComplete(const v1::JobReport& job) {
   return std::ranges::none_of(job.workers(), &v1::WorkerReport::unconfirmed);
 }
 
-// Jobs of one name may train different models on a file of the same name.
+// Whether a worker continues the unfinished `run`. The label is not enough,
+// because a later job can reuse the job's name and the label for another model.
 bool IsResumedBy(const v1::Run& run, const v1::WorkerProgress& naming) {
   return run.state() != v1::Run::FINISHED && !run.label().empty() &&
          run.label() == naming.run_label() &&

@@ -42,7 +42,8 @@ class RunLog {
   bool ForgetJob(const std::string& job);
   // Forgets the runs of deleted models, and returns the names of their jobs.
   std::set<std::string> ForgetModels(HasModel has_model);
-  // The runs of the model's own job also get the name of the new model's job.
+  // Gives the runs of model `from` to model `to`. A run of the job FROM-job
+  // becomes a run of TO-job, so that a restart can continue the run.
   void RenameModel(const std::string& from, const std::string& to);
 
   std::vector<RunPtr> List() const;  // oldest first
