@@ -3,6 +3,6 @@
 
 namespace paramo {
 
-inline constexpr char kBuild[] = "paramo 0.9.0";
+inline constexpr char kBuild[] = "paramo 0.10.0";
 
 }  // namespace paramo
