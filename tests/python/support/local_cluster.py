@@ -3,6 +3,8 @@
 import os
 from unittest import mock
 
+from support import settling
+
 import paramo
 
 
@@ -10,7 +12,7 @@ class PatientCluster(paramo.LocalCluster):
     """A busy machine does not make it suspect one of its servers.
 
     Its heartbeats are also rare, because they are most of an idle cluster's
-    processor time. `faults` then controls its fault points.
+    processor time, and its balancer is off. `faults` controls its fault points.
     """
 
     def __init__(self, *arguments, faults=None, **options):
@@ -18,9 +20,14 @@ class PatientCluster(paramo.LocalCluster):
         self._variables = {
             "PARAMO_FAILURE_TIMEOUT": "60s",
             "PARAMO_HEARTBEAT_INTERVAL": "300ms",
+            "PARAMO_BALANCE_AFTER": "0s",
             **(faults.environment if faults else {}),
         }
 
     def start(self):
         with mock.patch.dict(os.environ, self._variables):
             return super().start()
+
+    def settle(self):
+        """Waits as `settling.settle` does."""
+        settling.settle(self.address)

@@ -8,6 +8,7 @@ import urllib.request
 from pathlib import Path
 
 from paramo.local import binary
+from support import settling
 from support.fault_points import FaultPoints
 from support.processes import spawn
 from support.waiting import TIMEOUT, wait_until
@@ -29,7 +30,8 @@ class StorageCluster:
     """Keeps its state in `root`. A process restarts on its earlier address.
 
     Every server gets `flags`, and every coordinator gets `coordinator_flags`.
-    `faults` controls the fault points of all its processes.
+    `faults` controls the fault points of all its processes. A test that needs
+    the balancer passes `--balance-after` to the coordinator.
     """
 
     def __init__(self, root, *, servers=1, shards=4, flags=(), wrapper=(),
@@ -46,6 +48,8 @@ class StorageCluster:
         self.coordinator_route = None
         self.faults = FaultPoints()
         self.processes = {}
+        self._launched_servers = set()
+        self._balances = False
 
     def __enter__(self):
         return self
@@ -99,6 +103,7 @@ class StorageCluster:
     def launch(self, name, *flags):
         """Starts a server unless it is running, and does not wait for it."""
         route = self.coordinator_route or self.address
+        self._launched_servers.add(name)
         self._start(name, [*self.wrapper, binary("paramo-server"),
                            f"--coordinator={route}", *self.flags, *flags])
 
@@ -136,6 +141,16 @@ class StorageCluster:
 
     def metric(self, name, metric):
         return _number_after(self._metrics(name), metric)
+
+    def settle(self):
+        """Waits as `settling.settle` does, until the running servers are up.
+
+        The coordinator must also notice each killed server, so the test needs
+        FAILOVER for that. A frozen server keeps the cluster from settling.
+        """
+        running = [name for name, process in self.processes.items()
+                   if name in self._launched_servers and process.poll() is None]
+        settling.settle(self.address, len(running), balances=self._balances)
 
     def wait_until_in_sync(self):
         """Waits until every shard has a primary and all its replicas.
@@ -179,6 +194,7 @@ class StorageCluster:
         environment = os.environ | self.faults.environment
         if name.startswith("coordinator"):
             environment = failure_detection(self.failure_timeout) | environment
+            self._balances = _has_balancer(command, environment)
         self.processes[name] = spawn(
             [*command, f"--listen={listen}", f"--ready-file={ready}",
              "--metrics-listen=127.0.0.1:0", f"--data-dir={name}"],
@@ -201,12 +217,14 @@ def failure_detection(timeout):
     """Returns the variables that give a coordinator this failure timeout.
 
     Heartbeats also carry the servers' progress, so they stay frequent. Repairs
-    start at once, and leases are short. None leaves all at their defaults.
+    start at once, leases are short, and the balancer is off. None leaves all at
+    their defaults.
     """
     if timeout is None:
         return {}
     return {"PARAMO_FAILURE_TIMEOUT": timeout,
             "PARAMO_HEARTBEAT_INTERVAL": "150ms",
+            "PARAMO_BALANCE_AFTER": "0s",
             "PARAMO_RESTART_GRACE": "0s",
             "PARAMO_WORKER_LEASE": "3s"}
 
@@ -214,6 +232,12 @@ def failure_detection(timeout):
 def found_by_check(rows):
     """Returns the finding of each health check that has not passed."""
     return {x["check"]: x["found"] for x in rows if x["verdict"] != "ok"}
+
+
+def _has_balancer(command, environment):
+    flags = dict(str(word).partition("=")[::2] for word in command)
+    default = environment.get("PARAMO_BALANCE_AFTER")
+    return flags.get("--balance-after", default) != "0s"
 
 
 def _number_after(text, label):
