@@ -18,6 +18,7 @@
 #include "paramo/v1/cluster.pb.h"
 #include "tests/hang_limit.h"
 #include "tests/integration/cluster/harness.h"
+#include "tests/integration/cluster/settling.h"
 
 namespace paramo::test {
 namespace {
@@ -49,22 +50,14 @@ bool Listens(const std::string& address) {
   return connected;
 }
 
-bool AllInSync(const Peer& coordinator, int replicas) {
-  const auto state = coordinator.State();
-  return state.ok() &&
-         std::all_of(state->shards().begin(), state->shards().end(),
-                     [&](const v1::Shard& shard) {
-                       return shard.in_sync_size() == replicas;
-                     });
-}
-
 class DevTest : public ::testing::Test {
  protected:
   void Start(const std::vector<std::string>& args = {}) {
     std::vector<std::string> all = {"dev", "--output", "json"};
     all.insert(all.end(), args.begin(), args.end());
     const std::string log = logs_.path() + "/dev.log";
-    dev_ = StartBinary("paramo", all, log, {"TMPDIR=" + tmp_.path()});
+    dev_ = StartBinary("paramo", all, log,
+                       {"TMPDIR=" + tmp_.path(), "PARAMO_BALANCE_AFTER=0s"});
     ASSERT_TRUE(WaitUntil([&] {
       up_ = nlohmann::json::parse(ReadWholeFile(log), nullptr, false);
       return up_.is_object();
@@ -155,7 +148,7 @@ TEST_F(DevTest, WhatIsKilledStartsAgain) {
     ASSERT_EQ(PushOnce(*cluster), -++pushes)
         << ReadWholeFile(logs_.path() + "/dev.log");
     EXPECT_TRUE(WaitUntil([&] { return Listens(process["address"]); }));
-    EXPECT_TRUE(WaitUntil([&] { return AllInSync(coordinator, 2); }));
+    ASSERT_EQ(Settle(coordinator, {.servers = 2}), absl::OkStatus());
   }
   dev_->Signal(SIGINT);
   ASSERT_TRUE(dev_->WaitFor(kHangLimit));

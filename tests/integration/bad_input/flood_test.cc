@@ -113,14 +113,7 @@ TEST(HerdTest, O1_AHerdAfterAFailoverIsServed) {
                        .shards = 16,
                        .failure_timeout = kShortFailureTimeout});
   ASSERT_TRUE(cluster.coordinator().CreateTable(CountingTable("herd", 1)).ok());
-  ASSERT_TRUE(WaitUntil([&] {
-    auto state = cluster.coordinator().State();
-    return state.ok() &&
-           std::all_of(state->shards().begin(), state->shards().end(),
-                       [](const v1::Shard& shard) {
-                         return shard.in_sync_size() == 2;
-                       });
-  }));
+  cluster.Settle();
   constexpr int kClients = 40;
   std::atomic<bool> hurry{false};
   std::vector<std::unique_ptr<Pusher>> herd;

@@ -112,19 +112,11 @@ class OverloadTest : public ::testing::Test {
                                   "--receive-bytes=128MiB"}}) {
     table_ = *cluster_.coordinator().CreateTable(CountingTable("flood", kDim));
     good_ = *cluster_.coordinator().CreateTable(CountingTable("good", 1));
-    EXPECT_TRUE(WaitUntil([this] { return InSync(); }));
+    cluster_.Settle();
     for (int i = 0; i < 2; ++i) {
       resident_[i] = ResidentBytes(cluster_.pid(i));
       ForgetPeak(cluster_.pid(i));
     }
-  }
-  bool InSync() {
-    auto state = cluster_.coordinator().State();
-    return state.ok() &&
-           std::all_of(state->shards().begin(), state->shards().end(),
-                       [](const v1::Shard& shard) {
-                         return shard.in_sync_size() == 2;
-                       });
   }
   // 1 MiB for rows of `shard`.
   v1::Section Push(ShardId shard) const {
@@ -242,7 +234,7 @@ TEST_F(FrozenBackupTest, G13_AStoppedBackupCostsItsPrimaryNoMemory) {
   ExpectPeakBelow(cluster_.pid(leader), resident_[leader] + kResidentMore);
   floods_.clear();
   cluster_.Signal(backup, SIGCONT);
-  EXPECT_TRUE(WaitUntil([this] { return InSync(); }));
+  cluster_.Settle();
   ExpectBounded();
 }
 

@@ -62,12 +62,8 @@ class ReplicatedShard {
                   .failure_timeout = failure_timeout}) {
     table_ = *cluster_.coordinator().CreateTable(CountingTable("t", 1));
     id_ = ShardOf(table_.id(), kKey, 8);
-    EXPECT_TRUE(WaitUntil([this] {
-      state_ = *cluster_.coordinator().State();
-      return std::all_of(
-          state_.shards().begin(), state_.shards().end(),
-          [](const v1::Shard& shard) { return shard.in_sync_size() == 2; });
-    }));
+    cluster_.Settle();
+    state_ = *cluster_.coordinator().State();
     const v1::Shard& shard = state_.shards(id_);
     for (const v1::Server& server : state_.servers()) {
       const bool in_sync = server.id() == shard.in_sync(0).server() ||

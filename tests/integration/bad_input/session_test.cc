@@ -194,7 +194,7 @@ TEST(SessionRestartTest, R1_AReplayAfterACrashGetsTheFirstAnswer) {
 
   cluster.StopServer(0, SIGKILL);
   cluster.StartServer(0);
-  cluster.WaitUntilUp();
+  cluster.Settle();
   const v1::SectionReply again =
       Answer(cluster.server(0), Numbered(*table, session, 1, 1));
   EXPECT_EQ(again.code(), 0u) << again.message();

@@ -271,7 +271,7 @@ class StoreOriginalTest : public StoreTest {};
 TEST_F(StoreOriginalTest, S3_AStrayTableFileIsNotRead) {
   MakeForeignTable(cluster_->data_dir(0) + "/rows/999999.sst");
   cluster_->StartServer(0);
-  cluster_->WaitUntilUp();
+  cluster_->Settle();
   EXPECT_EQ(cluster_->Checksum(table_.id()), sum_);
   EXPECT_EQ(cluster_->StopServer(0, SIGTERM), "exit status 0");
 }

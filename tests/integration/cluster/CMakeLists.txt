@@ -1,6 +1,6 @@
 # Real processes for the tests that need a cluster.
 paramo_library(tests/integration/cluster COLD
-  SOURCES harness.cc peer.cc
+  SOURCES harness.cc peer.cc settling.cc
   DEPS paramo::tests_kit paramo::client_core paramo::common_base paramo::proto
   PRIVATE_DEPS paramo::proto_grpc gRPC::grpc++)
 

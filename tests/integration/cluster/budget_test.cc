@@ -102,7 +102,7 @@ class BudgetTest : public ::testing::Test {
   void Kill(int server) {
     cluster_.StopServer(server, SIGKILL);
     cluster_.StartServer(server);
-    cluster_.WaitUntilUp();
+    cluster_.Settle();
   }
 
   TestCluster cluster_;
@@ -136,7 +136,7 @@ TEST_F(BudgetTest, EverySumIsExactAfterKillsOfServersThatHoldATenth) {
   cluster_.StopServer(1, SIGKILL);
   cluster_.StartServer(0);
   cluster_.StartServer(1);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   PushRandomly(100);
   ExpectEverySum();
   ExpectWithinBudget();
@@ -171,7 +171,7 @@ TEST_F(LoneBudgetTest, ATableDroppedWhileItsServerWasDownTakesNobodyAlong) {
   cluster_.StopServer(0, SIGKILL);
   ASSERT_TRUE(client_->DropTable("cold").ok());
   cluster_.StartServer(0);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   std::vector<float> row(1);
   const Status pulled = other->Pull(std::vector<uint64_t>{7}, row);
   EXPECT_TRUE(pulled.ok()) << pulled.ToString();

@@ -73,7 +73,6 @@ class CodecClusterTest : public LoadedClusterTest {
 };
 
 TEST_F(CodecClusterTest, EveryServerDiesInTurnAndEveryPushCountsOnce) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   StartLoad();
   for (int victim = 0; victim < 3; ++victim) {
     WaitForPushes(10);
@@ -81,7 +80,7 @@ TEST_F(CodecClusterTest, EveryServerDiesInTurnAndEveryPushCountsOnce) {
               "killed by signal 9 (Killed)");
     WaitForPushes(10);
     cluster_.StartServer(victim);
-    EXPECT_TRUE(WaitUntil([&] { return InSync(2); })) << victim;
+    cluster_.Settle();
   }
   StopLoad();
   const auto n = static_cast<float>(pushed());
@@ -104,7 +103,7 @@ TEST_F(CodecClusterTest, EveryServerDiesInTurnAndEveryPushCountsOnce) {
   for (const auto& [name, table] : tables_) rows[name] = Rows(table, "f32");
   for (int i = 0; i < 3; ++i) cluster_.StopServer(i, SIGKILL);
   for (int i = 0; i < 3; ++i) cluster_.StartServer(i);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   for (const auto& [name, table] : tables_) {
     EXPECT_EQ(Rows(table, "f32"), rows[name]) << name;
   }

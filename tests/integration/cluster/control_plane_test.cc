@@ -130,7 +130,7 @@ TEST_F(ControlPlaneTest, PushesAndPullsGoOnWhileTheCoordinatorIsDead) {
   EXPECT_NE(refused.status().hint() + refused.status().message(), "");
 
   cluster_.StartCoordinator();
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   auto after = cluster_.coordinator().State();
   ASSERT_TRUE(after.ok()) << after.status();
   EXPECT_EQ(after->cluster_id(), before->cluster_id());

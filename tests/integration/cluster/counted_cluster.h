@@ -3,7 +3,6 @@
 
 #include <gtest/gtest.h>
 
-#include <algorithm>
 #include <atomic>
 #include <memory>
 #include <optional>
@@ -62,14 +61,6 @@ class LoadedClusterTest : public ::testing::Test {
     auto state = cluster_.coordinator().State();
     EXPECT_TRUE(state.ok()) << state.status();
     return state.ok() ? *state : v1::ClusterState();
-  }
-  bool InSync(int replicas) {
-    const v1::ClusterState state = State();
-    return std::all_of(state.shards().begin(), state.shards().end(),
-                       [&](const v1::Shard& shard) {
-                         return shard.in_sync_size() == replicas &&
-                                !shard.fencing();
-                       });
   }
   int pushed() const { return pushed_.load(); }
 

@@ -7,7 +7,6 @@
 #include <cstdlib>
 #include <filesystem>
 #include <fstream>
-#include <set>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
@@ -76,24 +75,6 @@ class DamagedStoreTest : public CountedClusterTest {
   fs::path aside(int number) const {
     return absl::StrCat(rows().string(), ".damaged-", number);
   }
-  // Every shard has two replicas in sync, of servers as they are now.
-  bool Whole() {
-    const v1::ClusterState state = State();
-    std::set<std::pair<uint32_t, uint64_t>> up;
-    for (const v1::Server& server : state.servers()) {
-      if (server.status() != v1::SERVER_STATUS_UP) continue;
-      up.emplace(server.id(), server.incarnation());
-    }
-    for (const v1::Shard& shard : state.shards()) {
-      if (shard.fencing() || shard.in_sync_size() != 2) return false;
-      for (const v1::Replica& replica : shard.in_sync()) {
-        if (!up.contains({replica.server(), replica.incarnation()})) {
-          return false;
-        }
-      }
-    }
-    return true;
-  }
   void Push(int times) {
     StartLoad();
     WaitForPushes(times);
@@ -126,7 +107,6 @@ INSTANTIATE_TEST_SUITE_P(Every, DamagedBackupTest,
                                            Damage::kManifest));
 
 TEST_P(DamagedBackupTest, TheOtherReplicaGivesWhatIsLost) {
-  ASSERT_TRUE(WaitUntil([&] { return Whole(); }));
   Push(50);
   const uint32_t table = State().tables(0).id();
   const auto before = Checksum(table);
@@ -135,13 +115,13 @@ TEST_P(DamagedBackupTest, TheOtherReplicaGivesWhatIsLost) {
   EXPECT_THAT(cluster_.log(0), HasSubstr("the store is damaged"));
   EXPECT_THAT(cluster_.log(0), HasSubstr(aside(1).string()));
   EXPECT_TRUE(fs::exists(aside(1)));
-  ASSERT_TRUE(WaitUntil([&] { return Whole(); })) << cluster_.log(0);
+  cluster_.Settle();
   EXPECT_THAT(Rows(), Each(-pushed()));
 
   // It has everything, alone, and its files are whole.
   cluster_.StopServer(0, SIGTERM);
   cluster_.StartServer(0);
-  ASSERT_TRUE(WaitUntil([&] { return Whole(); }));
+  cluster_.Settle();
   EXPECT_FALSE(fs::exists(aside(2))) << cluster_.log(0);
   cluster_.StopServer(1, SIGKILL);
   EXPECT_THAT(Rows(), Each(-pushed()));
@@ -151,7 +131,6 @@ TEST_P(DamagedBackupTest, TheOtherReplicaGivesWhatIsLost) {
 // Each server makes the shards anew, since the other one still stands in sync:
 // nobody can.
 TEST_F(DamagedStoreTest, WhatEveryServerHasLostIsSaidWithTheWayOut) {
-  ASSERT_TRUE(WaitUntil([&] { return Whole(); }));
   Push(50);
   for (const int server : {0, 1}) {
     ASSERT_EQ(cluster_.StopServer(server, SIGKILL),
@@ -188,14 +167,13 @@ TEST_F(DamagedStoreTest, WhatEveryServerHasLostIsSaidWithTheWayOut) {
 
 // The metadata have a server's promises, so it returns as a new incarnation.
 TEST_F(DamagedStoreTest, AServerWithDamagedMetadataIsRepaired) {
-  ASSERT_TRUE(WaitUntil([&] { return Whole(); }));
   Push(50);
   const std::string dir = cluster_.data_dir(0);
   ASSERT_EQ(cluster_.StopServer(0, SIGTERM), "exit status 0");
   FlipBit(LargestOf(dir + "/meta", "MANIFEST"));
   cluster_.StartServer(0);
   EXPECT_THAT(cluster_.log(0), HasSubstr(dir + "/meta.damaged-1"));
-  ASSERT_TRUE(WaitUntil([&] { return Whole(); })) << cluster_.log(0);
+  cluster_.Settle();
   cluster_.StopServer(1, SIGKILL);
   EXPECT_THAT(Rows(), Each(-pushed()));
 }

@@ -3,7 +3,6 @@
 #include <gtest/gtest.h>
 #include <signal.h>
 
-#include <set>
 
 #include "tests/integration/cluster/counted_cluster.h"
 
@@ -41,7 +40,6 @@ class MemoryFailoverTest : public FailoverTest {
 };
 
 TEST_F(FailoverTest, EveryShardHasTwoReplicasAndAcknowledgesWithBoth) {
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
   auto ack = table_->Push(keys_, ones_);
   ASSERT_TRUE(ack.ok()) << ack.status().ToString();
   EXPECT_EQ(ack->replicas, 2u);
@@ -49,7 +47,6 @@ TEST_F(FailoverTest, EveryShardHasTwoReplicasAndAcknowledgesWithBoth) {
 }
 
 void FailoverTest::KillUnderLoad() {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   StartLoad();
   for (int victim = 0; victim < 3; ++victim) {
     WaitForPushes(20);
@@ -57,8 +54,7 @@ void FailoverTest::KillUnderLoad() {
               "killed by signal 9 (Killed)");
     WaitForPushes(20);  // without it
     cluster_.StartServer(victim);
-    EXPECT_TRUE(WaitUntil([&] { return InSync(2); }))
-        << "the replicas are not whole again after victim " << victim;
+    cluster_.Settle();
   }
   WaitForPushes(20);
   StopLoad();
@@ -78,28 +74,12 @@ TEST_F(MemoryFailoverTest, ADeadServerCostsATakeoverAndNothingElse) {
 // The last ones to stop have records that were never committed, whose rows no
 // log has.
 TEST_F(MemoryFailoverTest, ServersThatStopOneAfterAnotherGoOn) {
-  const auto is_whole = [&] {
-    const v1::ClusterState state = State();
-    std::set<uint32_t> up;
-    for (const v1::Server& server : state.servers()) {
-      if (server.status() == v1::SERVER_STATUS_UP) up.insert(server.id());
-    }
-    return std::all_of(state.shards().begin(), state.shards().end(),
-                       [&](const auto& shard) {
-                         return shard.in_sync_size() == 2 && !shard.fencing() &&
-                                up.contains(shard.in_sync(0).server()) &&
-                                up.contains(shard.in_sync(1).server());
-                       });
-  };
-  ASSERT_TRUE(WaitUntil(is_whole));
   StartLoad();
   for (const int server : {2, 1, 0}) {
     if (server > 0) WaitForPushes(20);
     EXPECT_EQ(cluster_.StopServer(server, SIGTERM), "exit status 0")
         << cluster_.log(server);
-    if (server == 2) {
-      EXPECT_TRUE(WaitUntil(is_whole));
-    }
+    if (server == 2) cluster_.Settle();
   }
   for (const int server : {0, 1, 2}) cluster_.StartServer(server);
   WaitForPushes(20);

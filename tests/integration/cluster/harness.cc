@@ -8,6 +8,7 @@
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/data.pb.h"
+#include "tests/integration/cluster/settling.h"
 
 namespace paramo::test {
 
@@ -59,7 +60,7 @@ TestCluster::TestCluster(ClusterOptions options)
     LaunchServer(i);
   }
   for (Node& node : servers_) node.AwaitReady();
-  WaitUntilUp();
+  Settle();
 }
 
 std::string TestCluster::data_dir(int server) const {
@@ -81,6 +82,7 @@ void TestCluster::StartCoordinator() {
   args.insert(args.end(),
               {"--listen=" + address, "--metrics-listen=127.0.0.1:0",
                "--data-dir=" + dir() + "/coordinator",
+               "--balance-after=" + absl::FormatDuration(options_.balance_after),
                absl::StrCat("--servers=", servers()),
                absl::StrCat("--replicas=", options_.replicas),
                absl::StrCat("--shards=", options_.shards)});
@@ -107,30 +109,13 @@ void TestCluster::StartServer(int server) {
   servers_[server].AwaitReady();
 }
 
-void TestCluster::WaitUntilUp() {
-  const bool up = WaitUntil(
-      [&] {
-        auto state = coordinator().State();
-        if (!state.ok() || state->shards_size() == 0) return false;
-        int count = 0;
-        for (const v1::Server& server : state->servers()) {
-          bool same = false;
-          for (const Node& node : servers_) {
-            same |= node.peer->address() == server.address();
-          }
-          count += same && server.status() == v1::SERVER_STATUS_UP ? 1 : 0;
-        }
-        if (count != servers()) return false;
-        // Placed, and taken over: each is served by somebody.
-        int served = 0;
-        for (int i = 0; i < servers(); ++i) {
-          served += server(i).Stats().shards_size();
-        }
-        return served == state->shards_size();
-      },
-      kHangLimit);
-  if (!up) {
-    Die(absl::StrCat("the cluster does not come up; the coordinator's log:\n",
+void TestCluster::Settle() {
+  SettleOptions wanted = {.balances =
+                              options_.balance_after > absl::ZeroDuration()};
+  for (Node& node : servers_) wanted.servers += node.daemon.Running() ? 1 : 0;
+  const absl::Status status = test::Settle(coordinator(), wanted);
+  if (!status.ok()) {
+    Die(absl::StrCat(status.message(), "; the coordinator's log:\n",
                      coordinator_.daemon.ReadLog()));
   }
 }

@@ -109,9 +109,11 @@ struct ClusterOptions {
   absl::Duration failure_timeout = kLongFailureTimeout;
   std::vector<std::string> server_args = {};
   std::vector<std::string> coordinator_args = {};
+  // The coordinator's flag of that name. By default, the balancer is off.
+  absl::Duration balance_after = absl::ZeroDuration();
 };
 
-// Returns from construction when every shard is placed; ends the test with
+// Returns from construction when the cluster has settled; ends the test with
 // logs when that fails. Threads: one.
 class TestCluster {
  public:
@@ -140,8 +142,9 @@ class TestCluster {
   // same one. Return when it is ready.
   void StartServer(int server);
   void StartCoordinator();
-  // Until the coordinator knows every server as up.
-  void WaitUntilUp();
+  // Waits as in settling.h, with exactly the running servers up. A frozen server
+  // prevents that. Ends the test with the coordinator's log if the wait fails.
+  void Settle();
 
   // Sums over all servers: rows, and the checksum of protocols.
   std::pair<uint64_t, uint64_t> Checksum(uint32_t table) const;

@@ -90,7 +90,7 @@ TEST(LargeRoundTest, ClosesThoughItsGradientsDoNotFitAndServersDie) {
         WaitUntil([&] { return steps >= kWorkers * (server + 1) + 1; }));
     cluster.StopServer(server, SIGKILL);
     cluster.StartServer(server);
-    cluster.WaitUntilUp();
+    cluster.Settle();
   }
   for (std::thread& thread : threads) thread.join();
 }

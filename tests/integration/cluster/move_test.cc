@@ -23,9 +23,7 @@ class MoveTest : public CountedClusterTest {
   static constexpr int kShards = 8;
 
   MoveTest()
-      : CountedClusterTest({.servers = 3, .replicas = 2, .shards = kShards}) {
-    EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
-  }
+      : CountedClusterTest({.servers = 3, .replicas = 2, .shards = kShards}) {}
 
   Ran Paramo(std::vector<std::string> args,
              absl::Duration within = kHangLimit) {
@@ -98,7 +96,7 @@ TEST_F(MoveTest, ADrainCostsNoPush) {
     WaitForPushes(20);
     std::printf("longest push of draining server %u: %.1f ms (%.1f without)\n",
                 server, TakeWorstMs(), before);
-    EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+    cluster_.Settle();
     const v1::ClusterState state = State();
     for (const v1::Shard& shard : state.shards()) {
       for (const v1::Replica& replica : shard.in_sync()) {
@@ -148,8 +146,7 @@ class BalanceTest : public CountedClusterTest {
                             .replicas = 3,
                             .shards = 16,
                             .failure_timeout = kShortFailureTimeout,
-                            .coordinator_args = {"--balance-after", "300ms"}}) {
-  }
+                            .balance_after = absl::Milliseconds(300)}) {}
 
   bool Balanced() {
     std::map<uint32_t, int> led = {{1, 0}, {2, 0}, {3, 0}};
@@ -162,14 +159,13 @@ class BalanceTest : public CountedClusterTest {
 };
 
 TEST_F(BalanceTest, PrimariesReturnToAServerThatDiedAndCostNoPush) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(3); }));
   StartLoad();
   WaitForPushes(20);
   cluster_.StopServer(0, SIGKILL);
   EXPECT_TRUE(WaitUntil([&] { return !Balanced(); }));
   cluster_.StartServer(0);
-  EXPECT_TRUE(WaitUntil([&] { return InSync(3); }));
   TakeWorstMs();
+  cluster_.Settle();
   EXPECT_TRUE(WaitUntil([&] { return Balanced(); }));
   WaitForPushes(20);
   std::printf("longest push while balancing: %.1f ms\n", TakeWorstMs());
@@ -184,8 +180,7 @@ class ReplicaBalanceTest : public CountedClusterTest {
                             .replicas = 2,
                             .shards = 16,
                             .failure_timeout = kShortFailureTimeout,
-                            .coordinator_args = {"--balance-after", "300ms"}}) {
-  }
+                            .balance_after = absl::Milliseconds(300)}) {}
 
   // Shards in sync on server 1 to 3, and those led by it.
   std::pair<std::map<uint32_t, int>, std::map<uint32_t, int>> HeldAndLed() {
@@ -202,13 +197,11 @@ class ReplicaBalanceTest : public CountedClusterTest {
 };
 
 TEST_F(ReplicaBalanceTest, AServerThatDiedGetsItsShareOfReplicasAgain) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   StartLoad();
   WaitForPushes(20);
   cluster_.StopServer(0, SIGKILL);
-  EXPECT_TRUE(WaitUntil([&] {  // made anew on the other two
-    return InSync(2) && HeldAndLed().first.size() == 2;
-  }));
+  cluster_.Settle();
+  EXPECT_EQ(HeldAndLed().first.size(), 2u);  // made anew on the other two
   cluster_.StartServer(0);
   TakeWorstMs();
   EXPECT_TRUE(
@@ -234,7 +227,7 @@ class SmallLogTest : public CountedClusterTest {
              .failure_timeout = kShortFailureTimeout,
              .server_args = {"--log-segment-bytes", "1MiB", "--flush-log-bytes",
                              "1MiB", "--flush-interval", "200ms"},
-             .coordinator_args = {"--balance-after", "300ms"}},
+             .balance_after = absl::Milliseconds(300)},
             /*dim=*/64) {}
 
   bool EachServerHolds(int shards) {
@@ -251,12 +244,11 @@ class SmallLogTest : public CountedClusterTest {
 
 // It comes back with records of shards that have gone on elsewhere.
 TEST_F(SmallLogTest, AServerThatLostShardsMeanwhileCutsItsLog) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   StartLoad();
   WaitForPushes(50);
   cluster_.StopServer(0, SIGKILL);
   WaitForPushes(50);
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+  cluster_.Settle();
   cluster_.StartServer(0);
   EXPECT_TRUE(WaitUntil([&] { return EachServerHolds(/*shards=*/8); }));
   // A push has 50 KiB, so each server logs more than 17 MiB.

@@ -72,9 +72,8 @@ class RepairTest : public CountedClusterTest {
 };
 
 TEST_F(RepairTest, TheOtherReplicaGivesWhatIsMissing) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   RestartDamaged();
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+  cluster_.Settle();
   EXPECT_GT(CountDamaged(), 0u) << cluster_.log(0);
   WaitForPushes(20);
   // What server 0 has now is whole: alone, after another death.
@@ -83,7 +82,7 @@ TEST_F(RepairTest, TheOtherReplicaGivesWhatIsMissing) {
   cluster_.StartServer(0);
   // By now it is known whether it was missed: it has what is pushed, or joins.
   WaitForPushes(20);
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+  cluster_.Settle();
   EXPECT_EQ(CountDamaged(), before) << cluster_.log(0);
   StopLoad();
   cluster_.StopServer(1, SIGKILL);
@@ -93,14 +92,13 @@ TEST_F(RepairTest, TheOtherReplicaGivesWhatIsMissing) {
 // What server 1 missed is in the log of server 0, which cannot read all of it
 // any more, and in its memory.
 TEST_F(RepairTest, AServerWhoseLogRotsServesOnAndBringsBackTheOther) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   cluster_.StopServer(1, SIGKILL);
-  ASSERT_TRUE(WaitUntil([&] { return InSync(1); }));
+  cluster_.Settle();
   StartLoad();
   WaitForPushes(200);
   DamageLog(cluster_.data_dir(0));
   cluster_.StartServer(1);
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+  cluster_.Settle();
   EXPECT_THAT(cluster_.log(0), HasSubstr("the disk is damaged"));
   WaitForPushes(20);
   StopLoad();

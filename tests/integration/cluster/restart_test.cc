@@ -99,7 +99,7 @@ class RestartTest : public ::testing::Test {
     EXPECT_EQ(cluster_.StopServer(server, SIGTERM), kStopped)
         << cluster_.log(server);
     cluster_.StartServer(server);
-    cluster_.WaitUntilUp();
+    cluster_.Settle();
   }
 
   TestCluster cluster_;
@@ -122,7 +122,7 @@ TEST_F(RestartTest, AStoppedServerContinuesWithIdenticalRows) {
   // Twice, so that what was read back is also written back right.
   for (int round = 0; round < 2; ++round) {
     for (int server = 0; server < 2; ++server) Restart(server);
-    cluster_.WaitUntilUp();
+    cluster_.Settle();
     EXPECT_EQ(cluster_.Checksum(sparse.info().id), sparse_sum);
     EXPECT_EQ(cluster_.Checksum(dense.info().id), dense_sum);
     const std::map<uint32_t, uint64_t> after = Lsns(cluster_);
@@ -153,7 +153,7 @@ TEST_F(RestartTest, TheWholeClusterContinuesToo) {
   EXPECT_EQ(cluster_.StopCoordinator(SIGTERM), kStopped);
   cluster_.StartCoordinator();
   for (int server = 0; server < 2; ++server) cluster_.StartServer(server);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   auto again = cluster_.coordinator().State();
   ASSERT_TRUE(again.ok());
   EXPECT_EQ(again->cluster_id(), state->cluster_id());
@@ -213,7 +213,7 @@ TEST_F(RestartTest, ATableDroppedMeanwhileStaysDropped) {
   const Status dropped = client_->DropTable("gone");
   ASSERT_TRUE(dropped.ok()) << dropped.ToString();
   cluster_.StartServer(0);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   // Each shard learns of it by a record.
   EXPECT_TRUE(WaitUntil([&] {
     int gone = 0;
@@ -276,7 +276,7 @@ TEST_F(KillTest, OfEveryServerLosesNothingAcknowledged) {
   for (int round = 0; round < 2; ++round) {
     for (int server = 0; server < 2; ++server) Kill(server);
     for (int server = 0; server < 2; ++server) cluster_.StartServer(server);
-    cluster_.WaitUntilUp();
+    cluster_.Settle();
     EXPECT_EQ(cluster_.Checksum(table.info().id), sum);
     EXPECT_THAT(Rows(table), Each(-50));
   }
@@ -306,7 +306,7 @@ TEST_F(KillTest, UnderLoadAppliesEveryPushOnce) {
     Kill(round % 2);
     cluster_.StartServer(round % 2);
   }
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   stop.store(true);
   load.join();
   EXPECT_THAT(Rows(table), Each(-pushed.load()));
@@ -328,7 +328,7 @@ TEST_F(KillTest, OfAServerWithPushesInMemoryOnlyIsAnotherIncarnation) {
   std::set<uint64_t> all = incarnations();
   Kill(0);
   cluster_.StartServer(0);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   all.merge(incarnations());
   EXPECT_EQ(all.size(), 3u);  // two, and a new one
   EXPECT_THAT(cluster_.log(0), HasSubstr("may be missing"));
@@ -345,7 +345,7 @@ TEST_F(KillTest, OfTheOnlyReplicaLosesRowsThatOnlyMemoryHad) {
   }
   for (int server = 0; server < 2; ++server) Kill(server);
   for (int server = 0; server < 2; ++server) cluster_.StartServer(server);
-  cluster_.WaitUntilUp();
+  cluster_.Settle();
   EXPECT_THAT(Rows(logged), Each(-20));
   const std::vector<float> stored = Rows(in_memory);
   EXPECT_THAT(stored, Each(AllOf(Ge(-20), Le(0))));

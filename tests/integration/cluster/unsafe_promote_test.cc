@@ -66,7 +66,6 @@ class UnsafePromoteTest : public CountedClusterTest {
 };
 
 TEST_F(UnsafePromoteTest, WhatALaggingReplicaHasGoesOnAndTheOtherBeginsAnew) {
-  ASSERT_TRUE(WaitUntil([&] { return InSync(2); }));
   Push(50);
   const int both_have = pushed();
   const Ran needless = Promote(0, {"--empty", "--yes-lose-data"});
@@ -114,7 +113,7 @@ TEST_F(UnsafePromoteTest, WhatALaggingReplicaHasGoesOnAndTheOtherBeginsAnew) {
   // The old one returns with more than the others know, which is void.
   std::filesystem::rename(aside, cluster_.data_dir(0));
   cluster_.StartServer(0);
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+  cluster_.Settle();
   EXPECT_THAT(cluster_.log(0),
               HasSubstr("goes on without what this server has"));
   cluster_.StopServer(1, SIGKILL);
@@ -124,7 +123,7 @@ TEST_F(UnsafePromoteTest, WhatALaggingReplicaHasGoesOnAndTheOtherBeginsAnew) {
   cluster_.StartServer(0);
   EXPECT_THAT(Rows(), Each(-now));
   cluster_.StartServer(1);
-  EXPECT_TRUE(WaitUntil([&] { return InSync(2); }));
+  cluster_.Settle();
   Push(5);
 }
 

@@ -49,7 +49,7 @@ class Fleet {
   void StartCoordinator(int i) {
     std::vector<std::string> args = FailureFlags(kShortFailureTimeout);
     args.insert(args.end(),
-                {"--listen", ports_[i].address(),
+                {"--listen", ports_[i].address(), "--balance-after=0s",
                  "--store", store_, "--cluster-name", name_, "--servers",
                  absl::StrCat(server_count_), "--shards=4", "--leader-lease",
                  absl::FormatDuration(lease_)});
