@@ -12,12 +12,15 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+import released_curves
 import released_external
 import released_history
+import released_key_rows
 import released_limits
 import released_marks
 import released_members
 import released_positions
+import released_recovery
 import released_runs
 import released_scores
 import released_tags
@@ -42,6 +45,10 @@ def main(commit):
         "marks": released_marks.write,
         "members": released_members.write,
         "tags": released_tags.write,
+        "curves": released_curves.write,
+        "recovery": released_recovery.write,
+        "conflict": released_recovery.write_conflict,
+        "key_rows": released_key_rows.write,
         "job": shares_test.write_unfinished_job,
     }
     for name, write in writers.items():

@@ -12,7 +12,7 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
-RELEASES = ["236a64cd", "eea50de8", "5ddf7912"]
+RELEASES = ["236a64cd", "eea50de8", "5ddf7912", "57b2a58d"]
 
 
 @pytest.fixture(params=RELEASES)
@@ -42,7 +42,7 @@ def test_stored_sessions_continue_until_their_leases_end(root):
     sessions = json.loads((root / "sessions.json").read_text())
     with limits.cluster_in(root) as nodes:
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             visits = client.table("visits")
             assert visits.pull([0]) == len(sessions)

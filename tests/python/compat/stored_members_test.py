@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["eea50de8", "5ddf7912"]
+RELEASES = ["eea50de8", "5ddf7912", "57b2a58d"]
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -24,7 +24,7 @@ def test_copysets_stay_and_removed_members_are_refused(release, tmp_path):
         stored = json.loads((tmp_path / "stored.json").read_text())
         first, *former, last = stored["members"]
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             visits = client.table("visits")
             found = visits.pull(members.KEYS)[:, 0]

@@ -13,7 +13,14 @@ from pytorch.life import released_models  # noqa: E402
 
 from paramo.torch import attach  # noqa: E402
 
-RELEASES = ["97d8b3fd", "c5e0233e", "236a64cd", "eea50de8", "5ddf7912"]
+RELEASES = [
+    "97d8b3fd",
+    "c5e0233e",
+    "236a64cd",
+    "eea50de8",
+    "5ddf7912",
+    "57b2a58d",
+]
 
 
 @pytest.fixture(scope="module", params=RELEASES)

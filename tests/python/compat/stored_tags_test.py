@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["5ddf7912"]
+RELEASES = ["5ddf7912", "57b2a58d"]
 
 
 def check_next_day(nodes):
@@ -38,7 +38,7 @@ def test_a_grace_continues_and_rows_keep_their_tags(
         assert tags.is_awaited(nodes)
         nodes.servers.append(tags.ABSENT)
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -8,6 +8,7 @@ import subprocess
 
 import numpy as np
 from support.serving import page
+from support.settling import settle
 from support.storage_cluster import PATIENT, failure_detection
 from support.versions import make_model
 from support.waiting import TIMEOUT, wait_until
@@ -27,6 +28,8 @@ certs describe certs/ads
 certs revoke certs/ads --ca=certs/ca
 job list
 job describe training
+history finished
+history finished --run=latest
 job stop training
 job delete finished
 federation describe clinics
@@ -84,6 +87,8 @@ shard transfer 0 --to=2
 server drain 2
 server undrain 2
 cluster recover
+cluster events
+cluster losses
 cluster rebuild-limit 50MB
 doctor
 """
@@ -122,6 +127,7 @@ def read(root):
         table.push([1], np.ones((1, table.dim), np.float32))
         job.clock(1)
         surface = json_keys("paramo dev", up)
+        surface |= _job_metrics(up["processes"][0]["metrics"])
         surface |= _commands(root, up["address"])
         surface |= _dashboard(up["dashboard_url"])
         for process in up["processes"]:
@@ -184,6 +190,17 @@ def _dev_cluster():
         yield json.loads(process.stdout.readline())
 
 
+def _job_metrics(coordinator):
+    """The labels appear once the coordinator has sampled a worker's step."""
+
+    def page_with_step():
+        text = _get(coordinator, "/metrics")
+        series = "paramo_job_examples{", "paramo_job_step_seconds{"
+        return all(name in text for name in series) and text
+
+    return metrics("paramo-coordinator", wait_until(page_with_step))
+
+
 def _commands(root, address):
     def run(line):
         # The exit status of `doctor` depends on the machine.
@@ -201,7 +218,7 @@ def _commands(root, address):
         status = run("status")
         return status["memory"] and status["table_memory"] and status
 
-    wait_until(lambda: all("2" in x["in_sync"] for x in run("shard list")))
+    settle(address)
     surface = json_keys("paramo status", wait_until(status_with_memory))
     for line in SCRIPT.strip().splitlines():
         surface |= json_keys(_name(line.split()), run(line))
