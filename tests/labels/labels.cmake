@@ -59,7 +59,7 @@ quick(client_ common_ coordinator_snapshots server_ worker_ device.Cpu
   integration_coordinator.CoordinatorTest sim.seeds transport.Stream
   fuzz.gossip python.collective_state$ python.doctest$ python.federated_owner$
   python.gossip$ python.health$ python.image$ python.snapshot_format$
-  python.storage_compat$ python.surface$
+  python.storage_compat$ python.surface$ python.released_suite$
   python.table$ python.tls_access$ python.torch$)
 
 # Those in the areas storage and coordinator stay on the disk.
