@@ -59,7 +59,7 @@ class MixedCluster(StorageCluster):
         self._architectures = dict(zip(self.servers, servers, strict=True))
         with programs_of(coordinator):
             self.start()
-        self.wait_until_in_sync()
+        self.settle()
 
     def launch(self, name):
         with programs_of(self._architectures[name]):

@@ -83,7 +83,7 @@ def test_a_mixed_cluster_fails_over_and_its_snapshot_is_restored(
         tmp_path / "mixed", servers=2, shards=16, failure_timeout=FAILOVER
     ) as nodes:
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         with counter(nodes) as table:
             for victim, package in ("server-2", second), ("server-1", first):
                 add_one(table)
@@ -91,7 +91,7 @@ def test_a_mixed_cluster_fails_over_and_its_snapshot_is_restored(
                 add_one(table)
                 use(package)
                 nodes.start()
-                nodes.wait_until_in_sync()
+                nodes.settle()
         for server in nodes.servers:
             assert counts_on(nodes, server) == {4}
         nodes.cli("snapshot", "create", "s", f"--to={store}")

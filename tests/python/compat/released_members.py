@@ -96,7 +96,7 @@ def add_one(nodes, member, seq):
 def write(directory):
     with cluster_in(directory) as nodes:
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         wait_until(lambda: all(read_placement(nodes)["copysets"]), CLI_PERIOD)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             values = KEYS[:, None].astype(np.float32)

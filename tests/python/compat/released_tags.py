@@ -40,7 +40,7 @@ def train_day(nodes, day, *flags):
 def write(directory):
     with contextlib.chdir(directory), cluster_in(directory) as nodes:
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         train_day(nodes, 0)
         worker_runs.train()
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:

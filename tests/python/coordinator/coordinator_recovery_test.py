@@ -58,7 +58,7 @@ def test_recover_rebuilds_the_store(nodes, from_backup, restart_servers):
     assert nodes.cli("table", "list") == tables
     for name in ("new", "new", "dropped"):
         nodes.push(name)
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     nodes.kill()
     nodes.start_coordinator()
     nodes.start_servers()
@@ -96,7 +96,7 @@ def test_a_job_runs_again_after_recovery(nodes):
 
 
 def test_a_missing_server_needs_consent_and_may_return(nodes):
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     nodes.kill("coordinator", "server-2")
     nodes.replace_store(from_backup=False)
     nodes.start_coordinator()
@@ -106,7 +106,7 @@ def test_a_missing_server_needs_consent_and_may_return(nodes):
     assert nodes.recover("--allow-missing-servers")["missing_servers"] == [2]
     nodes.push("old")
     nodes.start_servers()
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     nodes.kill("server-1")
     assert nodes.counts() == {"old": {2}}
 
@@ -148,7 +148,8 @@ def test_the_replication_factor_changes_only_on_request(nodes):
         CLI_PERIOD)
     nodes.kill_coordinator()
     nodes.start_coordinator("--balance-after=10ms", "--replicas=1")
-    nodes.wait_for_replicas(1)
+    wait_until(lambda: all(len(shard["in_sync"].split()) == 1
+                           for shard in nodes.cli("shard", "list")), 0.1)
     assert nodes.counts() == {"old": {1}}
 
 

@@ -61,4 +61,4 @@ def test_a_server_waits_for_a_late_coordinator(nodes: StorageCluster) -> None:
     wait_until(lambda: "waiting for the coord" in nodes.output("server-1"))
     assert "ends the wait" not in nodes.output("server-1")
     nodes.start()
-    nodes.wait_until_in_sync()
+    nodes.settle()

@@ -154,9 +154,7 @@ def test_a_server_serves_on_while_another_is_away(pods, zones, end):
     pods.create(zones, failure_timeout="20s" if end == "terminate" else "3s")
     with load(pods):
         # A server that was slow to start may still be catching up.
-        wait_until(lambda: all(len(shard["in_sync"].split()) == 2
-                               for shard in pods.cli("shard", "list")),
-                   CLI_PERIOD)
+        pods.settle()
         getattr(pods, end)("pod-0")
         wait_until(lambda: pods.column("status")[0] == "down", CLI_PERIOD)
         pods.processes["pod-1"].terminate()

@@ -71,7 +71,7 @@ def test_a_quota_outlives_a_lost_store_and_a_server(tmp_path):
             nodes.start_coordinator()
             nodes.recover()
             assert_is_full(nodes, table)
-            nodes.wait_for_replicas(2)
+            nodes.settle()
             nodes.kill("server-1")
             table.push(KEYS, ONES)
             assert_is_full(nodes, table)

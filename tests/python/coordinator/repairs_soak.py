@@ -63,9 +63,10 @@ def pushed_rows(nodes, without=None):
 
 def report(event, nodes, before, missed_rows):
     began = time.monotonic()
-    nodes.wait_until_in_sync()
+    lacking = "paramo_coordinator_shards_under_replicated"
+    wait_until(lambda: not nodes.metric("coordinator", lacking), 0.1)
     seconds = time.monotonic() - began
-    wait_until(lambda: not any(nodes.cli("status")["moves"].values()), 2)
+    nodes.settle()
     log, checkpoints = copied_mb(nodes) - before
     missed = missed_rows * PUSHED_ROW_BYTES / (SERVERS - 1) / 1e6
     peak = max(nodes.proc(x, "status", "VmHWM") for x in nodes.servers) / 1024

@@ -85,7 +85,7 @@ def test_a_crashed_server_gets_only_the_pushes_that_it_missed(tmp_path):
         wait_for_problem(nodes, "the repair waits for server")
         nodes.servers.append("server-1")
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         assert copied_mib(nodes, "checkpoint") == 0
         assert copied_mib(nodes, "log") > 1.5  # two thirds of the 3 MiB
         nodes.kill("server-2")
@@ -102,7 +102,7 @@ def test_replicas_that_fit_nowhere_wait_for_a_new_server(small_disks):
         wait_for_problem(nodes, "replicas fit on no disk: server")
         add_one(table, [32])
         add_server(nodes)
-        nodes.wait_until_in_sync()
+        nodes.settle()
         assert copied_mib(nodes, "checkpoint") > 18  # 21 shards of 1 MiB
         assert (table.pull(np.arange(33 * BLOCK)) == 1).all()
 
@@ -124,10 +124,6 @@ def test_a_copy_ends_when_its_server_would_refuse_it(small_disks):
 
 
 def test_an_added_server_relieves_full_disks(small_disks):
-    # Four equal disks may not suffice. A file of rows takes a quarter of such a
-    # small capacity, so a nearly full server cannot merge its outdated rows
-    # away. The new server therefore gets the folder of the test.
-    (small_disks / "server-4").unlink()
     with running(small_disks) as (nodes, table):
         pushed = []
         for block in range(200):
@@ -140,7 +136,7 @@ def test_an_added_server_relieves_full_disks(small_disks):
                 pushed.append(block)
         add_server(nodes)
         add_one(table, [200])
-        nodes.wait_until_in_sync()
+        nodes.settle()
         wait_until(
             lambda: not any(
                 nodes.metric(name, "paramo_disk_full") for name in nodes.servers

@@ -163,7 +163,7 @@ def run_phases(cluster, fleet):
     fleet.await_steps(3)
     yield f"the workers continued after the loss of zone {zone}"
 
-    cluster.wait_until_in_sync()
+    cluster.settle()
     fleet.await_steps(1)
     servers = cluster.cli("status")["servers"]
     assert {x["name"] for x in servers if x["status"] == "down"} == set(lost)
@@ -182,7 +182,7 @@ def soak_a_large_cluster_counts_every_push(tmp_path, monkeypatch):
         servers=SERVERS - ADDED,
         shards=SHARDS,
         failure_timeout="20s",  # 96 processes may wait for two processors
-        coordinator_flags=["--replicas=2"],
+        coordinator_flags=["--replicas=2", "--balance-after=10s"],
         wrapper=["nice", f"--adjustment={NICENESS}"],
         flags=[
             "--memory-limit=512MiB",

@@ -35,7 +35,7 @@ def restart_with(nodes, name, calendar):
             patch.setenv(variable, value)
         nodes.start()
     assert calendar.is_used_by(nodes.processes[name])
-    nodes.wait_until_in_sync()
+    nodes.settle()
 
 
 def await_finding(nodes, text):

@@ -28,7 +28,7 @@ SPENT = ("budget_spent", pytest.approx(4.0113, abs=1e-4))
 def nodes(tmp_path):
     with RecoveryCluster(tmp_path) as nodes:
         nodes.create()
-        nodes.wait_for_replicas(2)
+        nodes.settle()
         yield nodes
 
 
@@ -103,7 +103,7 @@ def test_rounds_apply_exactly_once_under_random_kills(nodes, kills=3):
             time.sleep(chance.random() / 10)
             nodes.kill(chance.choice(["coordinator"] * 2 + nodes.servers))
             nodes.start()
-            nodes.wait_for_replicas(2)
+            nodes.settle()
         run.create(rounds=1)
         list(done)
         report = run.owner.wait()
@@ -156,7 +156,7 @@ def test_nothing_refunds_the_budget(nodes, tmp_path):
         assert budget() == SPENT
 
         # The other replica has the same noise.
-        nodes.wait_for_replicas(2)
+        nodes.settle()
         nodes.kill("server-1", "coordinator")
         nodes.start_coordinator()
         assert_array_equal(run.model, final)

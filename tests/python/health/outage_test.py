@@ -23,7 +23,7 @@ def start(nodes, zones="abc"):
     nodes.start_coordinator(*nodes.shape_flags)
     for name, zone in zip(nodes.servers, zones, strict=True):
         nodes.start_server(name, f"--zone={zone}")
-    wait_until(lambda: states(nodes) == {"serving"}, CLI_PERIOD)
+    nodes.settle()
 
 
 def text(address, *args):

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from support.processes import freeze
 from support.storage_cluster import FAILOVER, StorageCluster
-from support.waiting import TIMEOUT, wait_until
+from support.waiting import TIMEOUT
 
 import paramo
 
@@ -89,8 +89,7 @@ def test_a_scan_leaves_a_primary_that_does_not_answer(tmp_path):
     with StorageCluster(tmp_path, servers=2, shards=4,
                         failure_timeout=FAILOVER) as cluster:
         cluster.start()
-        wait_until(lambda: all(len(shard["in_sync"].split()) == 2
-                               for shard in cluster.cli("shard", "list")), 0.2)
+        cluster.settle()
         with connect(cluster) as client:
             table = client.table("t", dim=1)
             table.assign(np.arange(100), np.ones((100, 1), np.float32))

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from numpy.testing import assert_array_equal
 from support.background import Background
-from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import wait_until
 
 import paramo
@@ -93,14 +93,9 @@ def servers(tmp_path):
 def heal(servers):
     """Restarts what is down and waits until every replica is in sync."""
     servers.start()
-
-    def in_sync():
-        for name in servers.servers:
-            assert "has stopped" not in servers.output(name)
-        return all(server["replicas"] == SHARDS
-                   for server in servers.cli("server", "list"))
-
-    wait_until(in_sync, CLI_PERIOD)
+    servers.settle()
+    for name in servers.servers:
+        assert "has stopped" not in servers.output(name)
 
 
 def churn(models, rng, changes):

@@ -73,7 +73,7 @@ class Chaos:
         return client
 
     def wait_until_healthy(self):
-        self.servers.wait_until_in_sync()
+        self.servers.settle()
         self.wait_for_pushes()
 
     def wait_for_pushes(self):

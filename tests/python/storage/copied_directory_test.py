@@ -92,7 +92,7 @@ def test_a_restored_backup_never_overrules_another_replica(
         # The backup must wait until this coordinator gives up a killed server.
         nodes.start_coordinator(f"--failure-timeout={3 if killed else 30}s")
         nodes.start_servers()
-        nodes.wait_for_replicas(servers)
+        nodes.settle()
         nodes.push("t")
         nodes.kill("server-1") if killed else nodes.stop()
         shutil.rmtree(directory)
@@ -105,6 +105,6 @@ def test_a_restored_backup_never_overrules_another_replica(
         (directory / "RESTORED").touch()
         nodes.start_servers("server-1", wait=False)
         nodes.start_servers()
-        nodes.wait_for_replicas(servers)
+        nodes.settle()
         assert nodes.counts() == {"t": {2 if servers > 1 else 1}}
         assert not (directory / "RESTORED").exists()

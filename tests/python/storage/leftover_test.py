@@ -48,14 +48,9 @@ class Growing(StorageCluster):
         old = len(self.servers)
         self.servers.append(f"server-{old + 1}")
         self.start()
-
-        def has_moved():
-            status = self.cli("status")
-            held = [x["replicas"] for x in status["servers"]]
-            moves = status["moves"]["replicas"] + status["moves"]["primaries"]
-            return min(held) > 0 and (sum(held), moves) == (2 * old * old, 0)
-
-        wait_until(has_moved, CLI_PERIOD)
+        self.settle()
+        held = [x["replicas"] for x in self.cli("server", "list")]
+        assert min(held) > 0 and sum(held) == 2 * old * old
 
     def table_bytes(self):
         """Returns the tables' memory on all servers."""

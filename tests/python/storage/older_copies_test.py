@@ -68,7 +68,7 @@ def test_conflicting_copies_stay_until_one_is_chosen(tmp_path, chosen, pushes):
         for shard in range(nodes.shards):
             nodes.cli("shard", "unsafe-promote", str(shard),
                       f"--server={chosen}", "--yes-lose-data")
-        nodes.wait_for_replicas(2)
+        nodes.settle()
         assert nodes.counts() == {"rows": {pushes}}
         assert find_problem(nodes, "conflicts") is None
         assert "table rows" in find_problem(nodes, "losses")["found"]
@@ -112,7 +112,7 @@ def test_no_recovery_undoes_an_erasure_unseen(tmp_path, servers):
 def test_a_grown_cluster_warns_until_the_replicas_are_chosen(tmp_path):
     with RecoveryCluster(tmp_path) as nodes:
         nodes.failure_timeout = PATIENT
-        nodes.start_coordinator("--servers=1", "--balance-after=0s")
+        nodes.start_coordinator("--servers=1")
         nodes.start_servers()
         assert nodes.cli("status")["replicas"] == 1
         assert "one replica" in find_problem(nodes, "replicas")["found"]

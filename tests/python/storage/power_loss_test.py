@@ -40,7 +40,7 @@ def test_synced_shards_return_by_themselves(nodes):
                 nodes.start_servers(name)
             for push in pushes:  # the session survives, and so do its retries
                 push.result()
-            nodes.wait_for_replicas(2)
+            nodes.settle()
 
     # The reboot does not count against a later crash of the processes alone.
     nodes.push("logged")
@@ -53,7 +53,7 @@ def test_synced_shards_return_by_themselves(nodes):
 def test_one_command_recovers_the_other_levels(nodes, coordinator_lost):
     for level in ("synced", "logged", "replicated"):
         nodes.push(level, durability=level)
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     lose_power(nodes)
     if coordinator_lost:
         nodes.replace_store(from_backup=False)
@@ -69,7 +69,7 @@ def test_one_command_recovers_the_other_levels(nodes, coordinator_lost):
     assert {one["state"] for one in nodes.cli("shard", "list")} == {"offline"}
 
     assert nodes.recover("--yes-lose-data")["promoted"] == nodes.shards
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     nodes.push("synced", durability="synced")
     counts = nodes.counts()
     assert counts["synced"] == {2}
@@ -79,11 +79,11 @@ def test_one_command_recovers_the_other_levels(nodes, coordinator_lost):
 @pytest.mark.parametrize("lagging", ["server-1", "server-2"])
 def test_the_most_advanced_replica_is_chosen(nodes, lagging):
     nodes.push("rows")
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     nodes.stop()
     copy_sparse(nodes.root / lagging, nodes.root / "early")
     nodes.start()
-    nodes.wait_for_replicas(2)
+    nodes.settle()
     nodes.push("rows")
     nodes.push("barrier", durability="synced")  # syncs the push before it
     nodes.kill()

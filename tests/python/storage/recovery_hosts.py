@@ -46,11 +46,9 @@ class HostCluster(RecoveryCluster):
             super().__exit__(*error)
 
     def create(self, *flags):
-        # Moves would change the in-sync sets, and so what a fault may lose.
-        self.coordinator_flags = ["--balance-after=0s", "--restart-grace=5m",
-                                  *flags]
+        self.coordinator_flags = ["--restart-grace=5m", *flags]
         super().create()
-        self.wait_until_in_sync()
+        self.settle()
 
     def copy_directory(self, name):
         """Takes the copy to which Harm.OLDER and Harm.RESTORED go back."""
@@ -84,7 +82,7 @@ class HostCluster(RecoveryCluster):
         self.hosts[name].calendar.set(offset)
         if restarts:
             self.start()
-            self.wait_until_in_sync()
+            self.settle()
 
     def await_server(self, name):
         """Returns whether the server was refused until its copy was marked.

@@ -74,7 +74,7 @@ class Trial(contextlib.ExitStack):
                    if self._needs_operator(suffered)}
         self._recover(waiting)
         errors = self._finish_pushes()
-        self.cluster.wait_until_in_sync()
+        self.cluster.settle()
         if fault.wrong_date:
             self._train_with_wrong_date(fault.wrong_date[0])
         losses = self._take_losses([min(suffered) for suffered in by_shard])

@@ -137,7 +137,7 @@ def test_the_other_replica_takes_over(tmp_path, activity):
             take_two_steps(trainer, wait)
             # Only at the start does each server have a backup and a primary.
             for point in sorted(points(activity), key=ON_BACKUPS.__ne__):
-                cluster.wait_until_in_sync()
+                cluster.settle()
                 kill_at(cluster, point, wait)
                 take_two_steps(trainer, wait)  # they need the failover
                 cluster.start()

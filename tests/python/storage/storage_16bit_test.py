@@ -13,7 +13,6 @@ from numpy.typing import NDArray
 from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
 from support.storage_cluster import FAILOVER, StorageCluster
-from support.waiting import wait_until
 
 import paramo
 from paramo.local import binary
@@ -179,10 +178,6 @@ def test_values_beyond_the_range_are_skipped_or_refused(
 
 
 def test_replicas_and_replay_round_identically(tmp_path: Path) -> None:
-    def in_sync() -> bool:
-        return all(server["replicas"] == nodes.shards
-                   for server in nodes.cli("server", "list"))
-
     with StorageCluster(tmp_path, servers=2, shards=2, failure_timeout=FAILOVER,
                         flags=["--flush-interval=100ms"]) as nodes:
         nodes.start()
@@ -195,8 +190,7 @@ def test_replicas_and_replay_round_identically(tmp_path: Path) -> None:
             for seed, victims in enumerate([nodes.servers, ["server-1"],
                                             ["server-2"]]):
                 nodes.start()
-                nodes.wait_until_in_sync()
-                wait_until(in_sync, period=0.1)
+                nodes.settle()
                 for table in tables:
                     table.push(KEYS, random_rows(seed))
                 before = [contents(table) for table in tables]

@@ -30,7 +30,7 @@ def status(cluster):
 
 
 def wait_until_healthy(cluster):
-    cluster.wait_until_in_sync()
+    cluster.settle()
     wait_until(lambda: status(cluster).get("health") == "ok", CLI_PERIOD)
 
 

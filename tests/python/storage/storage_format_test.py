@@ -123,7 +123,7 @@ def test_stores_that_were_set_aside_can_be_put_back(tmp_path, servers, ending):
     with nodes:
         for end in nodes.stop, getattr(nodes, ending):
             nodes.start()
-            nodes.wait_until_in_sync()
+            nodes.settle()
             with counter(nodes) as table:
                 add_one(table)
             end()

@@ -84,7 +84,7 @@ def nodes(request: pytest.FixtureRequest,
                              failure_timeout=FAILOVER)
     with small_disks(tmp_path, cluster.servers, DISK_MIB), cluster:
         cluster.start()
-        wait_for_replicas(cluster)
+        cluster.settle()
         yield cluster
 
 
@@ -109,13 +109,6 @@ def under_quota(root: Path, full: str,
 def client(nodes: StorageCluster) -> Iterator[paramo.Cluster]:
     with paramo.connect(nodes.address, timeout=60, deadline=60) as client:
         yield client
-
-
-def wait_for_replicas(nodes: StorageCluster) -> None:
-    wait_until(lambda: all(
-        shard["state"] == "serving"
-        and len(shard["in_sync"].split()) == len(nodes.servers)
-        for shard in nodes.cli("shard", "list")), CLI_PERIOD)
 
 
 def fill_disk(folder: Path) -> None:
@@ -146,7 +139,7 @@ def expect_recovery(nodes: StorageCluster, blocks: Blocks) -> None:
     blocks.push()
     blocks.check()
     wait_for_gauges(nodes, full=False)
-    wait_for_replicas(nodes)
+    nodes.settle()
     assert all(process.poll() is None for process in nodes.processes.values())
 
 

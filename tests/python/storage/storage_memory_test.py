@@ -58,12 +58,6 @@ def check_peak(cluster, *names, limit=LIMIT):
         assert peak < limit
 
 
-def wait_for_replicas(cluster):
-    wait_until(lambda: all(len(shard["in_sync"].split()) == 2
-                           for shard in cluster.cli("shard", "list")),
-               period=0.2)
-
-
 def evicted_rows(cluster):
     return {table["table"]: table["evicted_rows"]
             for table in cluster.cli("status")["table_memory"]}
@@ -92,7 +86,7 @@ def check_a_large_table(root, table_bytes):
         check(cluster, "early", LIMIT // 128, factor=-2.5)
         check_peak(cluster, *cluster.servers)
 
-        cluster.wait_until_in_sync()
+        cluster.settle()
         # A clean stop needs no failure timeout.
         leaving = cluster.processes.pop("server-2")
         leaving.terminate()
@@ -102,7 +96,7 @@ def check_a_large_table(root, table_bytes):
         ) == cluster.shards)
         cluster.servers = ["server-1", "server-3"]
         cluster.start()
-        cluster.wait_until_in_sync()
+        cluster.settle()
         lead_all_shards(cluster, "server-3")
         check(cluster, "large", table_bytes)
         check_peak(cluster, *cluster.servers)
@@ -318,7 +312,7 @@ def soak_a_table_of_60_percent_of_the_limit(root):
         cluster.start()
         with connect(cluster) as client:
             table = client.table("t", dim=dim, rule=paramo.SGD(lr=1))
-            wait_for_replicas(cluster)
+            cluster.settle()
             cluster.kill("server-2")
             for keys in [*parts, *parts]:
                 table.push(keys, ones)
@@ -328,7 +322,7 @@ def soak_a_table_of_60_percent_of_the_limit(root):
             try:
                 cluster.start()  # server-2 copies the table
                 assert client.snapshot("s", str(root / "snapshots"))
-                wait_for_replicas(cluster)
+                cluster.settle()
             finally:
                 done.set()
             pushes = 2 + sum(loads)

@@ -43,7 +43,7 @@ def test_a_push_to_several_replicated_tables_is_replayed(tmp_path, servers,
     with StorageCluster(tmp_path, servers=servers, failure_timeout=FAILOVER,
                         flags=["--flush-interval=1h"]) as nodes:
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             tables = [client.table(name, durability="replicated", **options)
                       for name in "ab"]

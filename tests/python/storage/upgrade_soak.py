@@ -105,7 +105,7 @@ class MixedCluster(RecoveryCluster):
                       f"--shards={self.shards}", f"--replicas={replicas}")
         for name, version in zip(SERVERS, servers, strict=False):
             self.start_as(version, name)
-        self.wait_for_replicas(replicas)
+        self.settle()
 
     def upgrade(self, name):
         self.terminate(name)
@@ -202,7 +202,7 @@ def test_rules_have_equal_mixed_replicas_after_a_kill(tmp_path):
             nodes.start_as("released", "server-1")
             nodes.start_as("current", "server-2")
             for server in "1", "2":
-                nodes.wait_for_replicas(2)
+                nodes.settle()
                 nodes.cli("server", "drain", server)
                 assert read(client) == before
                 nodes.cli("server", "undrain", server)
@@ -269,7 +269,7 @@ def test_a_rolling_upgrade_fails_and_loses_no_push(tmp_path, order):
                 print(file=worker.stdin, flush=True)
                 assert worker.stdout.readline(), "the worker failed"
                 nodes.upgrade(name)
-                nodes.wait_for_replicas(2)
+                nodes.settle()
             count = int(worker.communicate(timeout=TIMEOUT)[0])
         finally:
             worker.kill()
@@ -307,14 +307,14 @@ def test_mixed_servers_release_ended_sessions(tmp_path, coordinator):
                        "--session-lease=6s")
         for name in SERVERS[:2]:
             nodes.start_as("released", name)
-        nodes.wait_for_replicas(2)
+        nodes.settle()
         with subprocess.Popen([sys.executable, "-c", WORKER, nodes.address],
                               stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                               env=environment, text=True) as worker:
             for _ in range(50):
                 visit()
             nodes.upgrade("server-1")
-            nodes.wait_for_replicas(2)
+            nodes.settle()
             # Only the worker's session stays, with 1.2 KB on each shard.
             wait_until(lambda: 0 < min(session_bytes())
                        and max(session_bytes()) < 7000)
@@ -325,7 +325,7 @@ def test_mixed_servers_release_ended_sessions(tmp_path, coordinator):
         nodes.start_as("released", "server-3")
         nodes.cli("server", "drain", "1")
         assert (visit() == -51).all()
-        nodes.wait_for_replicas(2)
+        nodes.settle()
 
 
 @pytest.mark.parametrize("coordinator", BIN)
@@ -408,7 +408,7 @@ def test_l2_passes_through_an_upgrade(tmp_path, monkeypatch, coordinator):
         worker_runs.train(history.LOAD)
         for name in "server-1", "coordinator":
             nodes.upgrade(name)
-            nodes.wait_for_replicas(2)
+            nodes.settle()
         train_day("released", nodes, 2, history.SAVE)
         worker_runs.train(history.LOAD)
         history.assert_like_reference()
@@ -435,7 +435,7 @@ def test_a_crash_of_released_servers_loses_no_logged_push(tmp_path,
         nodes.kill(*nodes.servers)
         for name in nodes.servers:
             nodes.start_as("current", name)
-        nodes.wait_for_replicas(2)
+        nodes.settle()
         assert nodes.counts() == {"logged": {3}}
         assert "losses" not in [x["check"]
                                 for x in nodes.cli("status")["problems"]]

@@ -7,7 +7,7 @@ import subprocess
 
 import numpy as np
 from support.processes import spawn
-from support.storage_cluster import CLI_PERIOD, FAILOVER, StorageCluster
+from support.storage_cluster import FAILOVER, StorageCluster
 from support.waiting import wait_until
 
 import paramo
@@ -49,12 +49,6 @@ class RecoveryCluster(StorageCluster):
 
     def wait_for_log(self, name, text):
         wait_until(lambda: text in self.output(name))
-
-    def wait_for_replicas(self, count):
-        wait_until(lambda: all(
-            shard["state"] == "serving"
-            and len(shard["in_sync"].split()) == count
-            for shard in self.cli("shard", "list")), CLI_PERIOD)
 
     def recover(self, *flags):
         return self.cli("cluster", "recover", "--timeout=30s", *flags)

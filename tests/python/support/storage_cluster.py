@@ -152,19 +152,6 @@ class StorageCluster:
                    if name in self._launched_servers and process.poll() is None]
         settling.settle(self.address, len(running), balances=self._balances)
 
-    def wait_until_in_sync(self):
-        """Waits until every shard has a primary and all its replicas.
-
-        The coordinator's gauges cost a tenth of a run of the command line.
-        """
-        def is_in_sync():
-            page = self._metrics("coordinator")
-            return not any(
-                _number_after(page, f"paramo_coordinator_shards_{state}")
-                for state in ("offline", "under_replicated"))
-
-        wait_until(is_in_sync, period=0.1)
-
     def proc(self, name, file, field):
         """Returns a number from a file in the process's /proc directory."""
         path = Path(f"/proc/{self.processes[name].pid}/{file}")

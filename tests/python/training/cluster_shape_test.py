@@ -135,7 +135,7 @@ def test_one_worker_trains_the_same_model(expected, tmp_path, seed):
     }
     with StorageCluster(tmp_path, **shape) as nodes:
         nodes.start()
-        nodes.wait_until_in_sync()
+        nodes.settle()
         jobs = [(x, UNGATED[(seed + i) % 2]) for i, x in enumerate(MODELS)]
         jobs += [(draw.choice(list(MODELS)), sync) for sync in GATED]
         for turn, (model, sync) in enumerate(jobs):

@@ -46,13 +46,13 @@ def test_every_push_counts_once_through_two_kills(tmp_path: Path) -> None:
                     push.result()
                 job.clock()
                 if step == 7:
-                    servers.wait_until_in_sync()
+                    servers.settle()
 
     with UnequalCluster(
         tmp_path, servers=3, shards=16, failure_timeout=FAILOVER
     ) as servers:
         servers.start()
         run_workers(servers.address, WORKERS, work, deadline=TIMEOUT)
-        servers.wait_until_in_sync()
+        servers.settle()
         for name in servers.servers:
             assert "differs from its primary" not in servers.output(name)

@@ -145,7 +145,7 @@ class AgedCluster(contextlib.ExitStack):
     def _start_nodes(self):
         with self._store_at(self._stores["cluster"]):
             self.nodes.start()
-        self.nodes.wait_until_in_sync()
+        self.nodes.settle()
 
     def _use_store(self, server):
         self._patch.setenv("AWS_ENDPOINT_URL", f"http://{server.address}")

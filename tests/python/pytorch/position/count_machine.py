@@ -167,15 +167,6 @@ class Machine:
 
         wait_until(has_expired, period=0.1)
 
-    def await_replicas(self):
-        wait_until(
-            lambda: all(
-                len(shard["in_sync"].split()) == len(self.nodes.servers)
-                for shard in self.nodes.cli("shard", "list")
-            ),
-            period=0.1,
-        )
-
     def first_at(self, hold, steps=PUBLISH_STEPS):
         """Returns the first worker that is held, or None if the run ends."""
 
@@ -248,7 +239,7 @@ class Machine:
 
     def hold_on_a_server(self, stack, *points):
         """Holds the points on one server, and returns the first hold."""
-        self.await_replicas()
+        self.nodes.settle()
         server = self.random.choice(self.nodes.servers)
         pid = self.nodes.processes[server].pid
         holds = [
@@ -372,11 +363,11 @@ class Machine:
         self.pause(self.workers)
 
     def fail_over(self):
-        self.await_replicas()
+        self.nodes.settle()
         self.nodes.kill(self.random.choice(self.nodes.servers))
         self.train()
         self.nodes.start()
-        self.await_replicas()
+        self.nodes.settle()
 
     def snapshot(self):
         model = self.program.name

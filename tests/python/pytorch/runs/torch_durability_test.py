@@ -234,7 +234,7 @@ def test_a_loss_is_reported_until_it_is_acknowledged(tmp_path):
         nodes.kill()
         nodes.failure_timeout = FAILOVER
         nodes.start()
-        nodes.wait_for_replicas(1)
+        nodes.settle()
         nodes.kill_coordinator()
         nodes.failure_timeout = PATIENT
         nodes.start()
