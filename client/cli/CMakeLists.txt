@@ -16,9 +16,10 @@ paramo_library(client/cli COLD
     demo/demo_options.cc demo/demo_report.cc demo/demo_compress.cc
     commands/model_versions.cc commands/federation.cc demo/demo_federated.cc
     snapshot/cluster_commands.cc snapshot/store_commands.cc snapshot/support.cc
-    local/janitor.cc local/local_cluster.cc local/process.cc
+    local/janitor.cc local/local_cluster.cc local/process.cc local/start_watch.cc
     commands/cluster_losses.cc commands/cluster_purge.cc commands/table_drop.cc commands/table_erase.cc
     command_list.cc command_reference.cc terminal.cc commands/completion.cc commands/wait.cc
+    readiness.cc
     commands/history.cc limits/quota.cc limits/rebuild_limit.cc snapshot/progress.cc snapshot/stages.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash
        paramo::client_core paramo::client_federated paramo::client_model paramo::client_snapshot paramo::common_tls

@@ -204,6 +204,13 @@ std::vector<health::Process> FetchWitnesses(client::Control& control,
   return witnesses;
 }
 
+std::vector<health::Process> FetchServers(client::Control& control,
+                                          const v1::ClusterState& state) {
+  std::vector<health::Process> targets;
+  AddServers(state, targets);
+  return AskProcesses(control, targets, kStatsTime);
+}
+
 std::string NoLeaderText(const std::vector<health::Process>& processes) {
   const bool is_named =
       std::ranges::count(processes, health::Process::kCoordinator,

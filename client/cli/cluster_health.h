@@ -32,6 +32,11 @@ ClusterHealth FetchHealth(client::Control& control,
 std::vector<health::Process> FetchWitnesses(client::Control& control,
                                             const v1::ClusterState& state);
 
+// Asks every server that is up.
+// Cost: blocks for up to twice kStatsTime.
+std::vector<health::Process> FetchServers(client::Control& control,
+                                          const v1::ClusterState& state);
+
 // A line of warning if `processes` has coordinators and none of them leads.
 std::string NoLeaderText(const std::vector<health::Process>& processes);
 

@@ -16,7 +16,7 @@
 #include "common/codec/codec.h"
 #include "common/config/value.h"
 #include "common/health/holdup_watch.h"
-#include "common/health/recovery_checks.h"
+#include "common/health/outage.h"
 #include "common/health/shard_health.h"
 #include "common/health/sickness_checks.h"
 #include "common/routing/storage_formats.h"
@@ -140,7 +140,8 @@ std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard) {
                       " reports: ", server.damage(), ".\n");
     }
   }
-  if (const auto outage = health::ExplainOutage(state, shard)) {
+  const auto outage = health::ExplainOutage(state, {shard.id()});
+  if (outage && outage->kind > health::Outage::Kind::kReplicasDown) {
     absl::StrAppend(&text, "Cause: ", outage->cause,
                     ".\nAdvice: ", outage->advice, ".\n");
   } else if (!holders.down.empty()) {

@@ -124,8 +124,7 @@ std::string TableSummaryText(const v1::ClusterState& state,
   const bool is_partial =
       std::ranges::any_of(state.servers(), [&](const v1::Server& server) {
         const health::Process* process = health::FindServer(processes, server);
-        return process == nullptr ? !IsRetired(state, server)
-                                  : !process->status.ok();
+        return process == nullptr ? !IsRetired(server) : !process->status.ok();
       });
   return absl::StrCat(
       "\n", largest,

@@ -21,5 +21,5 @@ paramo_library(client/core
   DEPS paramo::client_include paramo::common_base paramo::common_clock paramo::common_codec
     paramo::common_mem paramo::common_routing paramo::common_rules paramo::common_wire
     paramo::common_hash absl::flat_hash_map absl::flat_hash_set
-  PRIVATE_DEPS paramo::common_text
+  PRIVATE_DEPS paramo::common_text paramo::common_health_outage
     paramo::common_ranking paramo::common_transport paramo::proto_grpc gRPC::grpc++)

@@ -23,6 +23,7 @@
 #include "common/base/kept_push.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/health/shard_health.h"
 #include "common/transport/client/data_client.h"
 #include "common/wire/reply.h"
 #include "paramo/v1/cluster.pb.h"
@@ -101,10 +102,13 @@ absl::StatusOr<wire::ReplyView> Parse(absl::StatusOr<Rope> reply) {
 std::string DescribeDownServers(View& view) {
   std::string text;
   view.ReadState([&](const v1::ClusterState& state) {
-    const auto down = std::ranges::count(
-        state.servers(), v1::SERVER_STATUS_DOWN, &v1::Server::status);
+    const auto retired = std::ranges::count_if(state.servers(), IsRetired);
+    const auto down =
+        std::ranges::count_if(state.servers(), [](const v1::Server& server) {
+          return server.status() == v1::SERVER_STATUS_DOWN && !server.drained();
+        });
     if (down == 0) return;
-    text = absl::StrCat("; ", down, " of ", state.servers_size(),
+    text = absl::StrCat("; ", down, " of ", state.servers_size() - retired,
                         " servers are down, which `paramo status` lists");
   });
   return text;

@@ -1,5 +1,6 @@
 #include "client/core/primary_call.h"
 
+#include <utility>
 #include <vector>
 
 #include "absl/strings/str_cat.h"
@@ -68,8 +69,11 @@ Status AskPrimary(Core& core, const Table& table, const PrimaryCall& call,
     }
     Status served = AwaitPrimary(table, call.shard, deadline);
     if (served.code() == Code::kDeadlineExceeded) {
-      return fail(
-          errors.Explain(absl::DeadlineExceededError(served.message())));
+      ErrorDetails details =
+          fail(errors.Explain(absl::DeadlineExceededError(served.message())))
+              .details();
+      details.hint = served.details().hint;  // it may be an outage's remedy
+      return {Code::kDeadlineExceeded, std::move(details)};
     }
     if (!served.ok()) return served;
   }

@@ -15,6 +15,7 @@
 #include "common/health/findings.h"
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
+#include "common/health/outage.h"
 #include "common/health/quota_check.h"
 #include "common/health/recovery_checks.h"
 #include "common/health/room_check.h"
@@ -26,7 +27,6 @@
 #include "common/health/speed_checks.h"
 #include "common/health/table_check.h"
 #include "common/health/zone_check.h"
-#include "common/routing/missing_servers.h"
 #include "paramo/v1/monitor.pb.h"
 
 namespace paramo::health {
@@ -117,7 +117,7 @@ Result Servers(const Observation& seen) {
       continue;
     }
     ++up;
-    if (server.recent_failures() >= kUnstableFailures &&
+    if (!server.drained() && server.recent_failures() >= kUnstableFailures &&
         server.grace_left_ms() == 0) {
       unstable.push_back(AddressAndName(server));
     }
@@ -167,32 +167,13 @@ Names DamagedServers(const v1::ClusterState& state,
           return std::cmp_less(shard, state.shards_size()) &&
                  matches(state.shards(static_cast<int>(shard)));
         });
-    if (count == 0 || IsRetired(state, server)) continue;
+    if (count == 0 || IsRetired(server)) continue;
     names.push_back(absl::StrCat(count, " on ", AddressAndName(server)));
     if (server.damage().empty()) continue;
     absl::StrAppend(&names.back(), " (",
                     Printable(server.damage(), kCauseBytesMax), ")");
   }
   return names;
-}
-
-constexpr char kLossAdvice[] =
-    "start any server that has another replica; otherwise restore a snapshot, "
-    "or accept the loss with `paramo cluster recover`";
-
-// Another server is the wrong advice while one is sick or a link is broken.
-std::string RemedyOf(const v1::ClusterState& state, const char* usual) {
-  for (const v1::Server& server : state.servers()) {
-    if (server.room().disk_full() && !server.drained()) {
-      return "make room on the full disks or add a server, and start any "
-             "server that is down";
-    }
-  }
-  const char* repair = CountBrokenLinks(state) > 0   ? "the broken links"
-                       : CountSickServers(state) > 0 ? "the stalled servers"
-                                                     : nullptr;
-  if (repair == nullptr) return usual;
-  return absl::StrCat("repair ", repair, " and start any server that is down");
 }
 
 Result Shards(const Observation& seen) {
@@ -216,33 +197,23 @@ Result Shards(const Observation& seen) {
   const std::string found = absl::StrCat(
       serving, " of ", seen.state.shard_count(), " serving", others);
   if (serving == seen.state.shard_count()) return Good(found);
-  const std::string missing = DescribeMissingServers(seen.state);
-  if (!missing.empty()) return Finding{"", Verdict::kBad, found, missing};
   const Names damaged = DamagedServers(seen.state, [&](const v1::Shard& shard) {
     return !HasIntactReplica(seen.state, shard);
   });
   if (!damaged.empty()) {
     return Finding{"", Verdict::kBad,
                    absl::StrCat(found, "; damaged: ", JoinNames(damaged)),
-                   kLossAdvice};
+                   kDamageAdvice};
   }
-  if (const std::optional<OutageCause> outage = ExplainOutage(seen.state)) {
-    return Finding{"", Verdict::kBad, absl::StrCat(found, ": ", outage->cause),
-                   outage->advice};
-  }
-  const bool are_all_up =
-      std::ranges::all_of(seen.state.servers(), [&](const v1::Server& one) {
-        return one.status() == v1::SERVER_STATUS_UP ||
-               IsRetired(seen.state, one);
-      });
-  const char* remedy =
-      are_all_up
-          ? "if this lasts, check that the servers run, and read their logs"
-          : "start the missing servers";
-  return Finding{"", Verdict::kBad, found,
-                 absl::StrCat(RemedyOf(seen.state, remedy),
-                              "; see `paramo shard list` and "
-                              "`paramo shard describe`")};
+  const Outage outage =
+      ExplainOutage(seen.state).value_or(ExplainDelay(seen.state));
+  // For the other kinds, the counts and the servers check give the cause.
+  const bool names_cause = (outage.kind >= Outage::Kind::kReplicasRetired &&
+                            outage.kind <= Outage::Kind::kPowerLoss) ||
+                           outage.kind == Outage::Kind::kReplay;
+  return Finding{"", Verdict::kBad,
+                 names_cause ? absl::StrCat(found, ": ", outage.cause) : found,
+                 outage.advice};
 }
 
 Result Replicas(const Observation& seen) {
@@ -259,7 +230,7 @@ Result Replicas(const Observation& seen) {
       return Finding{
           "", Verdict::kCare, absl::StrCat(found, "; ", waits),
           absl::StrCat(
-              RemedyOf(seen.state, "start the server again"),
+              AdviseOnRepair(seen.state, "start the server again"),
               "; if it will not recover, `paramo server drain` ends the wait")};
     }
     const bool is_limited = seen.state.rebuild_bytes_per_second() > 0;
@@ -269,9 +240,7 @@ Result Replicas(const Observation& seen) {
             found, is_limited
                        ? ", and `paramo cluster rebuild-limit` limits rebuilds"
                        : ""),
-        absl::StrCat(RemedyOf(seen.state, "start or add a server"),
-                     ", unless `paramo shard list` shows replicas catching "
-                     "up")};
+        AdviseOnMissingReplicas(seen.state, wanted)};
   }
   if (wanted == 0 || std::ranges::count(all, v1::SHARD_HEALTH_OK) == 0) {
     return std::nullopt;
@@ -297,7 +266,7 @@ Result Damage(const Observation& seen) {
   };
   Finding finding = Good("none was found");
   AddProblem(finding, Verdict::kBad, "damaged replicas without an intact copy",
-             damaged(/*repairable=*/false), kLossAdvice);
+             damaged(/*repairable=*/false), kDamageAdvice);
   AddProblem(finding, Verdict::kCare, "damaged replicas to be repaired",
              damaged(/*repairable=*/true),
              "keep the other servers running until the repair ends, and check "
@@ -380,7 +349,8 @@ Result StorageFault(const Observation& seen, const std::string& metric,
   Finding finding = Good(good);
   AddProblem(finding, Verdict::kBad, bad, faulty(/*drained=*/false), advice);
   AddProblem(finding, Verdict::kCare, absl::StrCat("drained and ", bad),
-             faulty(/*drained=*/true), advice);
+             faulty(/*drained=*/true),
+             "stop the server once `paramo server drain` has succeeded");
   return finding;
 }
 
@@ -407,7 +377,7 @@ Result LargestTables(const Observation& seen) {
   Finding finding = Good("every table has room to grow");
   AddProblem(finding, Verdict::kCare,
              "the largest table of a nearly full server", tables,
-             "limit it with `paramo table alter TABLE --max-rows N`, or add "
+             "shrink it with `paramo table alter TABLE --max-rows N`, or add "
              "servers; if memory is full and `paramo status` shows a large "
              "overhead, drop unused tables instead");
   return finding;
@@ -555,6 +525,7 @@ std::vector<Check> AllChecks() {
   return {
       {"coordinators", {"ParamoNoLeader", "ParamoProcessDown"}, Coordinators},
       {"servers", {"ParamoProcessDown", "ParamoServerOutOfReach"}, Servers},
+      {"other clusters", {}, CheckOtherClusters},
       {"shards", {"ParamoShardsOffline", "ParamoShardsReadOnly"}, Shards},
       {"replicas", {"ParamoShardsUnderReplicated"}, Replicas},
       {"room", {"ParamoReplicasLackRoom", "ParamoNoRoomForRepair"}, CheckRoom},

@@ -6,46 +6,13 @@
 #include <vector>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/log.h"
 #include "common/health/shard_health.h"
 #include "common/routing/losses.h"
 #include "paramo/v1/monitor.pb.h"
 
 namespace paramo::health {
 namespace {
-
-constexpr char kRecoverAdvice[] =
-    "`paramo cluster recover` shows what each table may lose, and recovers "
-    "with --yes-lose-data";
-
-// What has become of the in-sync replicas of an offline shard.
-struct FormerReplicas {
-  bool has_missing = false;
-  bool has_complete_log = false;
-  Names replaced;
-  Names outdated;
-  Names unproven;
-};
-
-FormerReplicas SurveyFormerReplicas(const v1::ClusterState& state,
-                                    const v1::Shard& shard) {
-  FormerReplicas former;
-  for (const v1::Replica& replica : shard.in_sync()) {
-    const v1::Server& server = ServerOrDefault(state, replica.server());
-    const v1::FormerIncarnation* proof = FindProof(server, shard);
-    if (server.replaced_by() != 0) {
-      former.replaced.push_back(NameServer(server));
-    } else if (!IsUpAndReachable(server)) {
-      former.has_missing = true;
-    } else if (IsOutdated(shard, server.id())) {
-      former.outdated.push_back(NameServer(server));
-    } else if (proof == nullptr) {
-      former.unproven.push_back(NameServer(server));
-    } else if (proof->kept() == v1::FormerIncarnation::LOGGED) {
-      former.has_complete_log = true;
-    }
-  }
-  return former;
-}
 
 // A coordinator of an earlier release records neither losses nor conflicts.
 Result GoodIfRecorded(const Observation& seen, const char* found) {
@@ -54,55 +21,6 @@ Result GoodIfRecorded(const Observation& seen, const char* found) {
 }
 
 }  // namespace
-
-std::optional<OutageCause> ExplainOutage(const v1::ClusterState& state,
-                                         const v1::Shard& shard) {
-  const FormerReplicas former = SurveyFormerReplicas(state, shard);
-  if (former.has_missing) return std::nullopt;
-  if (!former.replaced.empty()) {
-    return OutageCause{
-        "new, empty data directories have replaced " +
-            JoinNames(former.replaced),
-        "check that the volumes are mounted, and restart the servers on their "
-        "former directories; if those are lost, run `paramo cluster recover "
-        "--allow-missing-servers`"};
-  }
-  if (!former.outdated.empty()) {
-    return OutageCause{
-        absl::StrCat(JoinNames(former.outdated), " returned with older data"),
-        absl::StrCat("restore newer data directories if you have them; ",
-                     kRecoverAdvice)};
-  }
-  if (!former.unproven.empty()) {
-    return OutageCause{absl::StrCat(JoinNames(former.unproven),
-                                    " returned without proof of complete data, "
-                                    "as after damage or a restore"),
-                       kRecoverAdvice};
-  }
-  if (!former.has_complete_log) {
-    return OutageCause{
-        "the servers are back, but may have lost unsynced writes in a power "
-        "loss or a failure of their volumes",
-        kRecoverAdvice};
-  }
-  if (MostAreDown(state)) return std::nullopt;
-  return OutageCause{
-      "the servers are back after a crash, and replay their logs",
-      "wait; the shards return by themselves"};
-}
-
-std::optional<OutageCause> ExplainOutage(const v1::ClusterState& state) {
-  const std::vector<v1::ShardHealth> health = ComputeShardHealth(state);
-  std::optional<OutageCause> first;
-  for (int id = 0; id < state.shards_size(); ++id) {
-    if (health[id] != v1::SHARD_HEALTH_OFFLINE) continue;
-    const std::optional<OutageCause> one =
-        ExplainOutage(state, state.shards(id));
-    if (!one) return std::nullopt;
-    if (!first) first = one;
-  }
-  return first;
-}
 
 size_t CountLosses(const v1::ClusterState& state) {
   return std::ranges::count_if(state.losses(), [&](const v1::DataLoss& loss) {
@@ -114,6 +32,33 @@ size_t CountConflicts(const v1::ClusterState& state) {
   return std::ranges::count_if(state.shards(), [](const v1::Shard& shard) {
     return !shard.conflicting().empty();
   });
+}
+
+Result CheckOtherClusters(const Observation& seen) {
+  Names with_tables;
+  Names empty;
+  for (const Process& process : seen.processes) {
+    for (const auto& [address, tables] : MetricsByLabel(
+             process, R"(paramo_coordinator_foreign_tables{address=")")) {
+      (tables > 0 ? with_tables : empty).push_back(Printable(address));
+    }
+  }
+  if (with_tables.empty() && empty.empty() &&
+      !ReportsMetric(seen, "paramo_coordinator_foreign_tables")) {
+    return std::nullopt;
+  }
+  Finding finding = Good("none of their servers was refused");
+  AddProblem(finding, Verdict::kCare,
+             "refused servers that hold the tables of another cluster",
+             with_tables,
+             "correct their --coordinator; but if this cluster was created "
+             "because their coordinator lost its store, stop it, start the "
+             "coordinator on an empty store and run `paramo cluster recover`");
+  AddProblem(finding, Verdict::kCare,
+             "refused servers of another cluster that has no tables", empty,
+             "stop them, and start them on empty data directories; or correct "
+             "their --coordinator");
+  return finding;
 }
 
 Result CheckLosses(const Observation& seen) {

@@ -23,14 +23,8 @@ bool IsStalled(const v1::Server& server) {
          server.sickness() == v1::SICKNESS_STALLED;
 }
 
-bool IsRetired(const v1::ClusterState& state, const v1::Server& server) {
-  const auto names = [&](const auto& replicas) {
-    return std::ranges::count(replicas, server.id(), &v1::Replica::server) > 0;
-  };
-  return server.status() == v1::SERVER_STATUS_DOWN && server.drained() &&
-         std::ranges::none_of(state.shards(), [&](const v1::Shard& shard) {
-           return names(shard.in_sync()) || names(shard.learners());
-         });
+bool IsRetired(const v1::Server& server) {
+  return server.status() == v1::SERVER_STATUS_DOWN && server.drained();
 }
 
 bool IsOutdated(const v1::Shard& shard, uint32_t server) {
@@ -69,7 +63,7 @@ bool HasIntactReplica(const v1::ClusterState& state, const v1::Shard& shard) {
 bool MostAreDown(const v1::ClusterState& state) {
   size_t down = 0, all = 0;
   for (const v1::Server& server : state.servers()) {
-    if (IsRetired(state, server)) continue;
+    if (IsRetired(server)) continue;
     ++all;
     down += server.status() == v1::SERVER_STATUS_DOWN;
   }

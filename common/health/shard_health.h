@@ -21,8 +21,8 @@ bool IsUpAndReachable(const v1::Server& server);
 // Whether it is up, and the coordinator finds that its own work stands still.
 bool IsStalled(const v1::Server& server);
 
-// Whether it is drained and down, and no shard names it any more.
-bool IsRetired(const v1::ClusterState& state, const v1::Server& server);
+// Whether it is down, and drained or replaced. Nothing waits for such a server.
+bool IsRetired(const v1::Server& server);
 
 // Whether the server has returned with less of the shard than it acknowledged.
 bool IsOutdated(const v1::Shard& shard, uint32_t server);

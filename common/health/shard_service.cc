@@ -20,12 +20,18 @@ struct Answers {
   bool is_rebalancing = false;
 };
 
+bool HasUnheard(const Process& leader) {
+  return MetricOf(leader, "paramo_coordinator_servers_unheard") > 0;
+}
+
 Answers CollectAnswers(const v1::ClusterState& state,
                        absl::Span<const Process> processes) {
   Answers answers;
+  // The moves of a leader that has yet to hear from a server prove nothing.
+  const auto leader = std::ranges::find_if(processes, IsServingCoordinator);
   answers.is_rebalancing = state.moves().primaries() > 0 &&
                            !state.moves().waiting() && !MostAreDown(state) &&
-                           std::ranges::any_of(processes, IsServingCoordinator);
+                           leader != processes.end() && !HasUnheard(*leader);
   for (const v1::Server& server : state.servers()) {
     const Process* process = FindServer(processes, server);
     if (process == nullptr) continue;
@@ -93,8 +99,7 @@ bool IsInDoubt(const v1::ClusterState& state,
   return leader == processes.end() ||
          MetricOf(*leader, "paramo_coordinator_state_version") >
              static_cast<double>(state.version()) ||
-         MetricOf(*leader, "paramo_coordinator_servers_unheard") > 0 ||
-         MostAreDown(state);
+         HasUnheard(*leader) || MostAreDown(state);
 }
 
 std::vector<ShardService> ObserveShards(const v1::ClusterState& state,
@@ -113,6 +118,26 @@ std::vector<ShardService> ObserveShards(const v1::ClusterState& state,
                      : service);
   }
   return services;
+}
+
+std::vector<ShardId> ListUnconfirmed(const v1::ClusterState& state,
+                                     absl::Span<const Process> processes) {
+  const Answers answers = CollectAnswers(state, processes);
+  const std::vector<v1::ShardHealth> health = ComputeShardHealth(state);
+  std::vector<ShardId> shards;
+  for (ShardId id = 0; id < health.size(); ++id) {
+    const uint32_t primary = state.shards(static_cast<int>(id)).primary();
+    const Process* asked =
+        FindServer(processes, ServerOrDefault(state, primary));
+    const bool may_not_ask =
+        asked != nullptr && absl::IsPermissionDenied(asked->status);
+    if (health[id] == v1::SHARD_HEALTH_OFFLINE ||
+        health[id] == v1::SHARD_HEALTH_NO_PRIMARY ||
+        !(answers.served.contains(id) || may_not_ask)) {
+      shards.push_back(id);
+    }
+  }
+  return shards;
 }
 
 }  // namespace paramo::health

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "absl/types/span.h"
+#include "common/base/ids.h"
 #include "common/health/observation.h"
 
 namespace paramo::health {
@@ -33,5 +34,10 @@ bool IsInDoubt(const v1::ClusterState& state,
 // By shard id. The state is believed for servers that are not in `processes`.
 std::vector<ShardService> ObserveShards(const v1::ClusterState& state,
                                         absl::Span<const Process> processes);
+
+// The shards that lack a primary, or that no server among `processes` reports
+// as served. Unlike ObserveShards, this excuses no handover.
+std::vector<ShardId> ListUnconfirmed(const v1::ClusterState& state,
+                                     absl::Span<const Process> processes);
 
 }  // namespace paramo::health

@@ -72,7 +72,7 @@ Result ServerProgress(const Observation& seen) {
              are_full
                  ? "its disk is full; make room or add a server"
                  : "healthy backups take over its shards; check its disk and "
-                   "network, and restart or drain it");
+                   "network, and restart it, or drain and stop it");
   return finding;
 }
 

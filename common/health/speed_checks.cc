@@ -27,12 +27,12 @@ struct Latency {
 };
 using Latencies = std::vector<Latency>;
 
-// Leaves out the servers that are down or have no measurement.
+// Leaves out the servers that are down, drained or have no measurement.
 Latencies LatenciesOf(const v1::ClusterState& state,
                       absl::FunctionRef<double(const v1::Server&)> measure) {
   Latencies latencies;
   for (const v1::Server& server : state.servers()) {
-    if (server.status() != v1::SERVER_STATUS_UP) continue;
+    if (server.status() != v1::SERVER_STATUS_UP || server.drained()) continue;
     const double seconds = measure(server);
     if (seconds >= 0) latencies.push_back({&server, seconds});
   }
@@ -144,7 +144,10 @@ Result LinkSpeed(const Observation& seen) {
   Names slow;
   for (const v1::Server& from : seen.state.servers()) {
     const Process* process = FindServer(seen.processes, from);
-    if (process == nullptr || probes.slow.contains(from.id())) continue;
+    if (process == nullptr || from.drained() ||
+        probes.slow.contains(from.id())) {
+      continue;
+    }
     Latencies links = LatenciesOf(seen.state, [&](const v1::Server& to) {
       return MetricOf(*process, absl::StrCat("paramo_link_seconds{server=\"",
                                              to.id(), "\"}"));

@@ -7,7 +7,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
-#include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::health {
@@ -22,7 +21,7 @@ struct ZoneLayout {
 ZoneLayout LayoutOf(const v1::ClusterState& state) {
   ZoneLayout layout;
   for (const v1::Server& server : state.servers()) {
-    if (IsRetired(state, server)) continue;
+    if (server.drained()) continue;
     ++layout.servers;
     if (!server.zone().empty()) layout.zones[server.zone()].insert(server.id());
   }

@@ -1,6 +1,7 @@
 #include "common/routing/shard_map.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "absl/strings/str_format.h"
 #include "common/base/check.h"
@@ -21,22 +22,21 @@ bool IsInUse(const v1::ClusterState& state, const v1::Server& server) {
   return false;
 }
 
-bool HasRunningReplica(const v1::ClusterState& state, const v1::Shard& shard) {
-  for (const v1::Replica& replica : shard.in_sync()) {
-    for (const v1::Server& server : state.servers()) {
-      if (server.id() == replica.server() &&
-          server.incarnation() == replica.incarnation() &&
-          server.status() == v1::SERVER_STATUS_UP) {
-        return true;
-      }
-    }
-  }
-  return false;
-}
-
 }  // namespace
 
 absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
+    const v1::ClusterState& state) {
+  return Build(state);
+}
+
+absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
+    std::shared_ptr<const v1::ClusterState> state) {
+  absl::StatusOr<std::shared_ptr<ShardMap>> map = Build(*state);
+  if (map.ok()) (*map)->state_ = std::move(state);
+  return map;
+}
+
+absl::StatusOr<std::shared_ptr<ShardMap>> ShardMap::Build(
     const v1::ClusterState& state) {
   if (!IsValidShardCount(state.shard_count()) ||
       state.shards_size() != static_cast<int>(state.shard_count())) {
@@ -58,7 +58,6 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     location.id = server.id();
     location.incarnation = server.incarnation();
     location.address = server.address();
-    location.damage = server.damage();
     map->servers_.push_back(std::move(location));
     if (!HasCapability(server, Capability::kBundles) &&
         IsInUse(state, server)) {
@@ -100,26 +99,7 @@ absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     }
     map->shards_.push_back(location);
   }
-  for (const v1::Server& server : state.servers()) {
-    for (const uint32_t id : server.damaged_shards()) {
-      if (id < map->shards_.size() &&
-          !HasRunningReplica(state, state.shards(static_cast<int>(id)))) {
-        map->shards_[id].lost_by = server.id();
-      }
-    }
-  }
-  return std::shared_ptr<const ShardMap>(std::move(map));
-}
-
-std::string ShardMap::DescribeLoss(ShardId id) const {
-  for (const ServerLocation& server : servers_) {
-    if (id >= shards_.size() || server.id != shards_[id].lost_by) continue;
-    return absl::StrFormat(
-        "shard %d is offline, because server %d has lost files (%s) and no "
-        "other replica is up; see `paramo shard describe %d`",
-        id, server.id, server.damage, id);
-  }
-  return "";
+  return map;
 }
 
 const std::string& ShardMap::address(ShardId id) const {

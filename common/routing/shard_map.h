@@ -23,15 +23,12 @@ struct ShardLocation {
   uint32_t server = 0;  // id of its primary; 0 = not placed yet
   // Index into ShardMap::servers(); kNoServer when not placed.
   uint32_t server_index = 0;
-  // While no in-sync replica is up: a server that has lost its copy, or 0.
-  uint32_t lost_by = 0;
 };
 
 struct ServerLocation {
   uint32_t id = 0;
   uint64_t incarnation = 0;
   std::string address;  // host:port of its data plane
-  std::string damage;   // see Server.damage
 };
 
 // One version of the shard map. Immutable, shared by all who route by it.
@@ -44,6 +41,9 @@ class ShardMap {
   //                           among the servers
   static absl::StatusOr<std::shared_ptr<const ShardMap>> FromState(
       const v1::ClusterState& state);
+  // Likewise, and keeps the state, which explains why a shard is not served.
+  static absl::StatusOr<std::shared_ptr<const ShardMap>> FromState(
+      std::shared_ptr<const v1::ClusterState> state);
 
   uint64_t version() const { return version_; }
   uint64_t cluster_id() const { return cluster_id_; }
@@ -67,11 +67,14 @@ class ShardMap {
   // host:port of the shard's primary; empty when it has none.
   const std::string& address(ShardId id) const;
 
-  // Says why the shard is offline if a server has lost its files; else empty.
-  std::string DescribeLoss(ShardId id) const;
+  // The state that the map was made from, or null if it was not kept.
+  const v1::ClusterState* state() const { return state_.get(); }
 
  private:
   ShardMap() = default;
+
+  static absl::StatusOr<std::shared_ptr<ShardMap>> Build(
+      const v1::ClusterState& state);
 
   uint64_t version_ = 0;
   uint64_t cluster_id_ = 0;
@@ -83,6 +86,7 @@ class ShardMap {
   bool has_full_quota_ = false;
   std::vector<ServerLocation> servers_;  // ascending by id
   std::vector<ShardLocation> shards_;    // index = shard id
+  std::shared_ptr<const v1::ClusterState> state_;  // shared with its watcher
 };
 
 }  // namespace paramo

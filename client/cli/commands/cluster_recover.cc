@@ -12,6 +12,7 @@
 #include "client/cli/commands.h"
 #include "client/cli/commands/recovery_plan.h"
 #include "client/cli/describe.h"
+#include "client/cli/readiness.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -215,6 +216,8 @@ int RunClusterRecover(const Args& args) {
   const absl::Status status = RecoverShards(control, flags, report);
   Print(flags.cluster.json() ? ToJson(report) : ToText(report));
   if (!status.ok()) return Fail(status);
+  const absl::Status served = AwaitShardsServed(control, flags.cluster.timeout);
+  if (!served.ok()) return Fail(served);
   if (!flags.cluster.json()) Print("No shard is offline.\n");
   return kExitOk;
 }

@@ -112,6 +112,7 @@ int RunDev(const Args& args) {
       options.cluster.failure_timeout == absl::ZeroDuration()) {
     options.cluster.failure_timeout = absl::Seconds(3);
   }
+  options.cluster.awaits_operator = options.parent_fd < 0;
   const absl::Status status = Dev(options);
   return status.ok() ? kExitOk : Fail(status);
 }

@@ -57,7 +57,7 @@ std::string WhyItStays(const v1::ClusterState& state, const v1::Shard& shard) {
   }
   if (MostAreDown(state)) {
     return "no shard moves while more than half of the servers are down: start "
-           "them";
+           "them, or drain all that are lost";
   }
   if (HasSuccessor(state, shard)) {
     return absl::StrCat("shard ", shard.id(),
@@ -80,6 +80,7 @@ std::string WhyItStays(const v1::ClusterState& state, const v1::Shard& shard) {
 
 Drain LookAtDrain(const v1::ClusterState& state, uint32_t id) {
   Drain drain;
+  drain.most_are_down = MostAreDown(state);
   for (const v1::Server& server : state.servers()) {
     if (server.id() != id) continue;
     drain.known = true;

@@ -18,6 +18,7 @@ struct Drain {
   uint32_t stranded = 0;  // of these, backups that no other server can take
   // Why the first shard that it leads stays; empty when it leads none.
   bool lacks_room = false;  // `obstacle` then says where
+  bool most_are_down = false;
   std::string obstacle;
 
   bool done() const { return marked && leads == 0 && holds == stranded; }

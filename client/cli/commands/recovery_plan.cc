@@ -46,13 +46,17 @@ RecoveryPlan PlanRecovery(const v1::ClusterState& state,
   RecoveryPlan plan;
   for (const v1::Shard& shard : state.shards()) {
     if (!IsOffline(state, shard)) continue;
+    const auto promotion = ChooseReplica(state, shard, stats);
     for (const v1::Replica& replica : shard.in_sync()) {
-      if (stats.contains(replica.server())) continue;
+      // A retired server matters only if no intact replica stands in for it.
+      const bool is_spare = promotion && promotion->intact &&
+                            IsRetired(ServerOrDefault(state, replica.server()));
+      if (stats.contains(replica.server()) || is_spare) continue;
       plan.missing_servers.insert(replica.server());
     }
     if (!shard.conflicting().empty()) {
       plan.conflicting.push_back(shard.id());
-    } else if (const auto promotion = ChooseReplica(state, shard, stats)) {
+    } else if (promotion) {
       plan.promotions.push_back(*promotion);
       const auto tables = ListUndoneErasures(state, *promotion->copy);
       plan.tables_to_erase_again.insert(tables.begin(), tables.end());

@@ -67,9 +67,11 @@ std::string HowToGoOn(uint32_t server) {
 }
 
 std::string ProgressText(uint32_t server, const Drain& drain) {
+  const bool is_blocked =
+      drain.lacks_room || (drain.most_are_down && !drain.obstacle.empty());
   return absl::StrCat("server ", server, " leads ", drain.leads,
                       " shards and holds ", drain.holds, " replicas",
-                      drain.lacks_room ? "; " + drain.obstacle : "", "\n");
+                      is_blocked ? "; " + drain.obstacle : "", "\n");
 }
 
 std::string DoneText(uint32_t server, const Drain& drain) {

@@ -15,6 +15,7 @@
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
 #include "client/cli/cluster_health.h"
+#include "client/cli/readiness.h"
 #include "client/core/control/control.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -88,13 +89,14 @@ int AwaitGoal(const std::string& goal, absl::Duration timeout,
 
 absl::Status CheckHealthy(client::Control& control, bool allows_care) {
   PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(kStatsTime));
+  const ClusterHealth checked = FetchHealth(control, *state, kStatsTime);
   const std::vector<health::Finding> problems =
-      health::Problems(FetchHealth(control, *state, kStatsTime).findings);
-  if (problems.empty()) return absl::OkStatus();
-  const health::Finding& worst = problems.front();
-  if (allows_care && worst.verdict == health::Verdict::kCare) {
-    return absl::OkStatus();
+      health::Problems(checked.findings);
+  if (problems.empty() ||
+      (allows_care && problems.front().verdict == health::Verdict::kCare)) {
+    return CheckShardsServed(*state, checked.processes);
   }
+  const health::Finding& worst = problems.front();
   return NotYet("health is ", health::VerdictName(worst.verdict), ": ",
                 worst.found, "; ", worst.advice);
 }

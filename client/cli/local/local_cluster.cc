@@ -12,6 +12,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
+#include "client/cli/local/start_watch.h"
 #include "client/core/control/control.h"
 #include "common/base/daemon.h"
 #include "common/base/log.h"
@@ -29,6 +30,7 @@ namespace {
 // A cluster of 16 servers starts within 3 s on two busy cores.
 constexpr absl::Duration kReadyWithin = absl::Seconds(60);
 constexpr absl::Duration kPollEvery = absl::Milliseconds(20);
+constexpr absl::Duration kLatePollEvery = absl::Milliseconds(500);
 constexpr absl::Duration kAskWithin = absl::Seconds(5);
 constexpr absl::Duration kStopGrace = absl::Seconds(10);
 // Servers store their dirty rows when they stop. Longer than this is explained.
@@ -142,6 +144,8 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
   // On one machine, copies are cheap and a silent worker is most likely dead.
   coordinator_args.insert(coordinator_args.end(),
                           {"--restart-grace=0s", "--worker-lease=3s"});
+  // All replicas lose power together, so no better copy is worth waiting for.
+  coordinator_args.emplace_back("--recover-after-power-loss");
   if (const int64_t ms = absl::ToInt64Milliseconds(options.failure_timeout)) {
     coordinator_args.push_back(absl::StrCat("--failure-timeout=", ms, "ms"));
     // Loopback loses no heartbeats, so the fewest allowed are enough.
@@ -179,7 +183,7 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
                                                 "paramo-server", server_args));
     PARAMO_RETURN_IF_ERROR(cluster->WaitUntilReady());
   }
-  PARAMO_RETURN_IF_ERROR(cluster->WaitUntilPlaced(options.servers));
+  PARAMO_RETURN_IF_ERROR(cluster->WaitUntilServed(options));
   return cluster;
 }
 
@@ -349,34 +353,38 @@ absl::Status LocalCluster::WaitUntilReady() {
   return absl::OkStatus();
 }
 
-// Ready servers are registered; the coordinator places shards on all of them.
-absl::Status LocalCluster::WaitUntilPlaced(uint32_t servers) {
+absl::Status LocalCluster::WaitUntilServed(const LocalClusterOptions& options) {
   const SteadyClock clock;
   const Deadline deadline(clock, kReadyWithin);
-  client::Control control({address()}, tls_);
+  StartWatch watch(address(), tls_, options.servers, clock);
+  std::string told;
   while (true) {
     PARAMO_RETURN_IF_ERROR(CheckAlive());
-    auto state = control.State(kAskWithin);
-    uint32_t up = 0;
-    bool placed = state.ok() && (*state)->shards_size() > 0;
-    if (state.ok()) {
-      for (const v1::Server& server : (*state)->servers()) {
-        up += server.status() == v1::SERVER_STATUS_UP ? 1 : 0;
-      }
-      for (const v1::Shard& shard : (*state)->shards()) {
-        placed &= shard.primary() != 0;
-      }
+    const absl::Status status = watch.Check();
+    if (status.ok()) return status;
+    const bool is_stuck = absl::IsFailedPrecondition(status);
+    if (is_stuck && !options.awaits_operator) {
+      return absl::FailedPreconditionError(
+          absl::StrCat(status.message(), ". `paramo dev --servers ",
+                       options.servers, " --dir ", Printable(dir_),
+                       "` keeps this cluster running for such a command"));
     }
-    if (up >= servers && placed) return absl::OkStatus();
-    if (deadline.passed()) {
+    if (deadline.passed() && !options.awaits_operator) {
       return absl::DeadlineExceededError(absl::StrCat(
-          "only ", up, " of ", servers, " servers are up after ",
-          absl::FormatDuration(kReadyWithin),
-          state.ok() ? "" : absl::StrCat(": ", state.status().message()),
-          "; the end of the coordinator's log:\n",
+          "not ready after ", absl::FormatDuration(kReadyWithin), ": ",
+          status.message(), "; the end of the coordinator's log:\n",
           LogTail(members_.front().process->log_file())));
     }
-    if (interrupt_.Wait(kPollEvery)) return Interrupted();
+    const bool is_late = is_stuck || deadline.passed();
+    if (is_late && told != status.message()) {
+      told = std::string(status.message());
+      LogWarning("the cluster is not ready: %s. Reach it with --address %s%s",
+                 told, address(),
+                 tls_ == nullptr ? "" : " --tls-dir " + TlsDir("admin"));
+    }
+    if (interrupt_.Wait(is_late ? kLatePollEvery : kPollEvery)) {
+      return Interrupted();
+    }
   }
 }
 

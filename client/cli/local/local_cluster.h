@@ -34,6 +34,8 @@ struct LocalClusterOptions {
   std::vector<std::string> server_args;  // more flags, for every server
   // Bytes for each server. 0: $PARAMO_MEMORY_LIMIT, or a share of the machine.
   uint64_t memory_limit = 0;
+  // Start waits without a limit, and says how to recover offline shards.
+  bool awaits_operator = false;
 
   // INVALID_ARGUMENT unless `shards` is a power of two, or 0, and there is a
   // server for each replica.
@@ -47,9 +49,10 @@ struct LocalClusterOptions {
 // Threads: one.
 class LocalCluster {
  public:
-  // Returns once every server is up and every shard is placed. Borrows both.
+  // Returns once every server is up and every shard is served. Borrows both.
   // Errors: CANCELLED            interrupted
-  //         FAILED_PRECONDITION  a process ended, with the tail of its log
+  //         FAILED_PRECONDITION  a process ended, with the tail of its log; a
+  //                              shard needs an operator, with the remedy
   //         DEADLINE_EXCEEDED    not ready in time, with the tail of a log
   static absl::StatusOr<std::unique_ptr<LocalCluster>> Start(
       const LocalClusterOptions& options, Workplace& workplace,
@@ -104,7 +107,7 @@ class LocalCluster {
                            std::vector<std::string> args);
   absl::Status Run(Member& member, const std::string& name);
   absl::Status WaitUntilReady();
-  absl::Status WaitUntilPlaced(uint32_t servers);
+  absl::Status WaitUntilServed(const LocalClusterOptions& options);
   void WaitUntilSpare(const std::string& victim);
   void StopServers();
 

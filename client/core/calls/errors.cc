@@ -1,9 +1,11 @@
 #include "client/core/calls/errors.h"
 
 #include <algorithm>
+#include <optional>
 #include <set>
 #include <utility>
 
+#include "absl/strings/cord.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
@@ -14,6 +16,7 @@
 #include "client/core/delivery/session.h"
 #include "client/core/job/ended_steps.h"
 #include "common/base/status.h"
+#include "common/health/outage.h"
 #include "common/routing/quotas.h"
 
 namespace paramo::client {
@@ -21,6 +24,8 @@ namespace {
 
 using wire::Outcome;
 using wire::Reason;
+
+constexpr absl::string_view kRemedyUrl = "paramo/remedy";
 
 // "push of tables ads, users".
 std::string What(const Call& call, bool of_pulls = false) {
@@ -226,28 +231,23 @@ Status JudgeStep(const Call& call, const Status& status, EndedSteps& steps) {
   return judged;
 }
 
-}  // namespace
-
-const absl::Status* CauseOf(const Call& call) {
-  const auto rank = [](const absl::Status& cause) {
-    if (absl::IsResourceExhausted(cause)) return 2;
-    return absl::IsAborted(cause) ? 0 : 1;
-  };
-  const absl::Status* best = nullptr;
-  for (const Progress& progress : call.progress) {
-    if (progress.cause.ok() ||
-        (progress.state == ParcelState::kSettled && progress.error.ok())) {
-      continue;
-    }
-    if (best == nullptr || rank(progress.cause) >= rank(*best)) {
-      best = &progress.cause;
-    }
+// The outage that holds the call up, unless it is a mere failover.
+std::optional<health::Outage> FindOutage(const Call& call,
+                                         const ShardMap* map) {
+  if (map == nullptr || map->state() == nullptr) return std::nullopt;
+  std::vector<ShardId> shards;
+  for (uint32_t i = 0; i < call.parcels.size(); ++i) {
+    if (call.progress[i].state == ParcelState::kSettled) continue;
+    shards.push_back(call.parcels[i].shard);
   }
-  return best;
+  std::optional<health::Outage> outage =
+      health::ExplainOutage(*map->state(), shards);
+  if (outage && outage->kind == health::Outage::Kind::kTransient) return {};
+  return outage;
 }
 
-std::string DescribeWait(const Call& call, absl::Duration now,
-                         const ShardMap* map) {
+std::string DescribeWaitFor(const Call& call, absl::Duration now,
+                            const std::optional<health::Outage>& outage) {
   std::set<ShardId> shards;
   std::set<std::string> endpoints;
   int attempts = 0;
@@ -271,18 +271,50 @@ std::string DescribeWait(const Call& call, absl::Duration now,
   if (queued > 0) {
     absl::StrAppend(&text, "; ", queued, " behind earlier pushes");
   }
-  for (const ShardId shard : shards) {
-    const std::string loss = map != nullptr ? map->DescribeLoss(shard) : "";
-    if (loss.empty()) continue;
-    absl::StrAppend(&text, "; ", loss);
-    break;
-  }
+  if (outage) absl::StrAppend(&text, "; ", outage->Describe());
   absl::StrAppend(&text, " (", attempts,
                   attempts == 1 ? " attempt" : " attempts");
-  if (failed != nullptr) {
+  // A server's request for a newer shard map would only mislead in an outage.
+  if (failed != nullptr && !(outage && absl::IsAborted(*failed))) {
     absl::StrAppend(&text, "; last: ", paramo::ToString(*failed));
   }
   return absl::StrCat(text, ")");
+}
+
+}  // namespace
+
+const absl::Status* CauseOf(const Call& call) {
+  const auto rank = [](const absl::Status& cause) {
+    if (absl::IsResourceExhausted(cause)) return 2;
+    return absl::IsAborted(cause) ? 0 : 1;
+  };
+  const absl::Status* best = nullptr;
+  for (const Progress& progress : call.progress) {
+    if (progress.cause.ok() ||
+        (progress.state == ParcelState::kSettled && progress.error.ok())) {
+      continue;
+    }
+    if (best == nullptr || rank(progress.cause) >= rank(*best)) {
+      best = &progress.cause;
+    }
+  }
+  return best;
+}
+
+std::string DescribeWait(const Call& call, absl::Duration now,
+                         const ShardMap* map) {
+  const std::optional<health::Outage> outage = FindOutage(call, map);
+  const std::string text = DescribeWaitFor(call, now, outage);
+  return outage ? absl::StrCat(text, "; ", outage->advice) : text;
+}
+
+absl::Status TimeoutError(const Call& call, absl::Duration now,
+                          const ShardMap* map) {
+  const std::optional<health::Outage> outage = FindOutage(call, map);
+  absl::Status error =
+      absl::DeadlineExceededError(DescribeWaitFor(call, now, outage));
+  if (outage) error.SetPayload(kRemedyUrl, absl::Cord(outage->advice));
+  return error;
 }
 
 Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
@@ -317,8 +349,11 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
       (answered && progress.answer.is_quota_full) || IsFullQuotaError(message);
   if (details.is_quota_full) details.hint = kFullQuotaHint;
   if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
-  if (const absl::Status* cause =
-          code == Code::kDeadlineExceeded ? CauseOf(call) : nullptr) {
+  const auto remedy = progress.error.GetPayload(kRemedyUrl);
+  if (remedy.has_value()) {
+    details.hint = std::string(*remedy);
+  } else if (const absl::Status* cause =
+                 code == Code::kDeadlineExceeded ? CauseOf(call) : nullptr) {
     details.message = WithLastError(details.message, *cause);
     if (absl::IsResourceExhausted(*cause)) {
       details.hint = HintFor(Code::kResourceExhausted, 0);
@@ -335,7 +370,8 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
           {{"nothing was applied", "its shard refused that table's rows"}},
           &details.message);
     }
-  } else if (code == Code::kDeadlineExceeded && EndedStepsOf(call) != nullptr) {
+  } else if (code == Code::kDeadlineExceeded && !remedy.has_value() &&
+             EndedStepsOf(call) != nullptr) {
     std::string own = EndedStepsOf(call)->ExplainOwnWait(call.pull_clock);
     if (!own.empty()) details.hint = std::move(own);
   }

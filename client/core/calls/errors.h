@@ -17,9 +17,14 @@ inline constexpr char kFullQuotaHint[] =
     "`paramo quota list` shows its use";
 
 // "push of table ads has waited 5.0 s for shards 3, 7 at 127.0.0.1:4001 (2
-// attempts; last: UNAVAILABLE: ...)". `map` adds why a shard is offline.
+// attempts; last: UNAVAILABLE: ...)". `map` adds why a shard is not served, and
+// the remedy.
 std::string DescribeWait(const Call& call, absl::Duration now,
                          const ShardMap* map = nullptr);
+
+// DEADLINE_EXCEEDED with that text. MakeStatus turns the remedy into the hint.
+absl::Status TimeoutError(const Call& call, absl::Duration now,
+                          const ShardMap* map);
 
 // The cause of some parcel that has not succeeded, or null. A server's limit
 // comes before other causes, and a change of primary last.

@@ -12,7 +12,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
-#include "common/routing/missing_servers.h"
+#include "common/health/outage.h"
 #include "common/transport/resolver.h"
 #include "paramo/rows.h"
 #include "paramo/v1/cluster.pb.h"
@@ -22,6 +22,21 @@ namespace {
 
 constexpr absl::Duration kPauseFirst = absl::Milliseconds(10);
 constexpr absl::Duration kPauseMax = absl::Milliseconds(500);
+
+absl::Status IncompleteError(const v1::ClusterState& state) {
+  const health::Outage outage =
+      health::ExplainOutage(state).value_or(health::Outage());
+  constexpr char kLead[] = "the cluster has shards without a server: ";
+  if (outage.is_passing()) {
+    return absl::UnavailableError(
+        absl::StrCat(kLead, "it is starting, or servers are down"));
+  }
+  if (outage.kind == health::Outage::Kind::kNotPlaced) {
+    return absl::UnavailableError(kLead + outage.advice);
+  }
+  return absl::UnavailableError(
+      absl::StrCat(kLead, outage.Describe(), "; ", outage.advice));
+}
 
 }  // namespace
 
@@ -126,8 +141,8 @@ void View::WatchOne(Watcher& me) {
   }
 }
 
-void View::Accept(std::unique_ptr<v1::ClusterState> state) {
-  auto map = ShardMap::FromState(*state);
+void View::Accept(std::shared_ptr<const v1::ClusterState> state) {
+  auto map = ShardMap::FromState(state);
   std::string complaint;
   {
     MutexLock lock(mu_);
@@ -168,13 +183,7 @@ absl::Status View::WaitComplete(absl::Duration timeout) {
   while (map_ == nullptr || !map_->complete()) {
     if (absl::IsPermissionDenied(last_failure_)) return last_failure_;
     if (deadline.Wait(changed_, mu_)) continue;
-    if (map_ != nullptr) {
-      const std::string missing =
-          state_ == nullptr ? "" : DescribeMissingServers(*state_);
-      return absl::UnavailableError(absl::StrCat(
-          "the cluster has shards without a server: ",
-          missing.empty() ? "it is starting, or servers are down" : missing));
-    }
+    if (map_ != nullptr) return IncompleteError(*state_);
     const std::string& watched = watchers_[0].address;
     if (last_failure_.ok() && !watched.empty() &&
         control_.IsResolving(watched)) {

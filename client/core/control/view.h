@@ -76,7 +76,7 @@ class View {
 
   void Run(Watcher& me);
   void WatchOne(Watcher& me);
-  void Accept(std::unique_ptr<v1::ClusterState> state);
+  void Accept(std::shared_ptr<const v1::ClusterState> state);
   // False when it is time to stop.
   bool TakeAddress(Watcher& me, size_t& turn);
   std::shared_ptr<const TableHandle> AddTableLocked(TableInfo info)
@@ -92,7 +92,8 @@ class View {
   CondVar changed_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   std::array<Watcher, 2> watchers_ ABSL_GUARDED_BY(mu_);  // but for `thread`
-  std::unique_ptr<v1::ClusterState> state_ ABSL_GUARDED_BY(mu_);
+  // Shared with map_.
+  std::shared_ptr<const v1::ClusterState> state_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<const ShardMap> map_ ABSL_GUARDED_BY(mu_);
   absl::Status last_failure_ ABSL_GUARDED_BY(mu_);
   RefreshPace refreshes_ ABSL_GUARDED_BY(mu_);

@@ -94,9 +94,7 @@ void Delivery::Tick(absl::Duration now, Effects& effects) {
     call->wake = absl::InfiniteDuration();
     if (now >= call->deadline) {
       InheritCause(*call);
-      GiveUp(call,
-             absl::DeadlineExceededError(DescribeWait(*call, now, map_.get())),
-             now, effects);
+      GiveUp(call, TimeoutError(*call, now, map_.get()), now, effects);
       continue;
     }
     if (now >= call->next_log) {
@@ -135,7 +133,7 @@ void Delivery::InheritCause(Call& call) const {
 }
 
 std::string Delivery::DescribeOldest(absl::Duration now) const {
-  return DescribeWait(*live_.begin()->second, now);
+  return DescribeWait(*live_.begin()->second, now, map_.get());
 }
 
 absl::Duration Delivery::NextWake() const {

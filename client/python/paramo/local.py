@@ -97,7 +97,7 @@ class LocalCluster:
         return self._process is not None
 
     def start(self) -> LocalCluster:
-        """Returns once every server is up; nothing if it was started before.
+        """Returns once every shard is served; at once if it was started before.
 
         Raises:
             NotFound: the programs are missing.

@@ -38,7 +38,6 @@ struct ServerFacts {
   bool late = false;                    // does not answer probes
   bool out_of_reach = false;            // and is taken for dead
   bool drained = false;
-  bool retired = false;  // as of the last tick
   bool stopping = false;
   int flaps = 0;  // times it went down lately
   absl::Duration flapped_at = -absl::InfiniteDuration();
@@ -52,6 +51,8 @@ struct ServerFacts {
   std::map<ShardId, absl::Duration> joined_at;
 
   bool IsUp() const { return incarnation && !out_of_reach; }
+  // Nothing waits for a server that is drained and down.
+  bool IsRetired() const { return drained && !incarnation; }
   bool TakesShards() const { return IsUp() && !drained && !stopping; }
   bool IsFull() const { return storage && storage->disk_full; }
 };

@@ -27,6 +27,15 @@ bool AwaitsReports(const ClusterFacts& facts, absl::Duration now) {
   });
 }
 
+// A new leader takes the stored servers for running until it hears otherwise.
+bool HasUnheardHolder(const ClusterFacts& facts) {
+  return std::ranges::any_of(facts.servers, [&](const auto& entry) {
+    const auto& [id, server] = entry;
+    return server.IsUp() && server.unreported_since &&
+           facts.counts.Held(id) > 0;
+  });
+}
+
 // Every change is a new cluster state, so a figure is rounded up, and stays
 // until it is too low or a third too high.
 int64_t SteadyFigure(int64_t published, int64_t bytes) {
@@ -184,7 +193,7 @@ void Rebalancer::NoteCalm(const ClusterFacts& facts,
     return facts.IsWhole(shard, set) ||
            (stages_[shard] == MoveStage::kAwaitingRoom && set.learners.empty());
   };
-  if (facts.progress.HasLinkOnProbation() ||
+  if (facts.progress.HasLinkOnProbation() || HasUnheardHolder(facts) ||
       !std::ranges::all_of(unsettled, is_calm)) {
     calm_since_.reset();
     is_plan_stale_ = true;

@@ -58,7 +58,7 @@ void ReplicaSets::ServerUp(const ServerLife& life, absl::Duration now,
   }
   server.incarnation = life.incarnation;
   server.late = server.out_of_reach = false;  // until it is known
-  server.retired = server.stopping = false;
+  server.stopping = false;
   server.damaged = damaged;
   AdoptAlone(life, damaged, continues);
   PlaceWhenComplete();
@@ -142,7 +142,7 @@ void ReplicaSets::SetReach(const std::map<ServerLife, Reach>& reach,
   };
   size_t gone = 0, all = 0;
   for (const auto& [id, server] : facts_.servers) {
-    if (server.retired) continue;
+    if (server.IsRetired()) continue;
     ++all;
     gone += !server.incarnation || is_lost(id, server);
   }
@@ -209,7 +209,6 @@ void ReplicaSets::Tick(absl::Duration now) {
       return now - join.second > kReportAgeMax;
     });
   }
-  NoteRetired();
   JudgeProgress(now);
   const std::map<ShardId, Fence> under_way = fences_;
   for (const auto& [shard, fence] : under_way) TryCompleteFence(shard, now);
@@ -236,27 +235,16 @@ std::set<ShardId> ReplicaSets::TakeChanged() {
 bool ReplicaSets::safe_mode() const {
   size_t down = 0, all = 0;
   for (const auto& [id, server] : facts_.servers) {
-    if (server.retired) continue;
+    if (server.IsRetired()) continue;
     ++all;
     down += !server.incarnation;
   }
   return down * 2 > all;
 }
 
-// Replaced servers stay listed, so in time most of them may be gone for good.
-// While one is down no shard begins to name it, so it stays retired.
-void ReplicaSets::NoteRetired() {
-  for (auto& [id, server] : facts_.servers) {
-    if (server.incarnation || !server.drained || server.retired) continue;
-    server.retired = facts_.counts.Held(id) == 0;
-  }
-}
-
 bool ReplicaSets::TryForget(uint32_t server) {
   const ServerFacts& entry = facts_.servers.at(server);
-  if (entry.incarnation || !entry.drained || facts_.counts.Held(server) > 0) {
-    return false;
-  }
+  if (!entry.IsRetired() || facts_.counts.Held(server) > 0) return false;
   facts_.servers.erase(server);
   rebalancer_.planner().Forget(server);
   graces().Forget(server);

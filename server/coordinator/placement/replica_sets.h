@@ -101,6 +101,8 @@ class ReplicaSets {
   // ---- After a restart: every stored set, every listed server, then
   // Resume once. Who is up is told by ServerUp, as usual.
   void Load(ShardId shard, ReplicaSet set);
+  // Gives a loaded set a new epoch, and changes nothing else.
+  void Renew(ShardId shard) { Change(shard, facts_.sets[shard]); }
   void LoadServer(uint32_t server, bool drained, uint32_t copyset = 0,
                   uint32_t share_percent = 0) {
     facts_.servers[server].drained = drained;
@@ -202,8 +204,8 @@ class ReplicaSets {
   const Rebalancer& rebalancer() const { return rebalancer_; }
   bool needs_tick() const { return !fences_.empty(); }
   // Rule 3.9: more than half of the servers look dead, so perhaps it is we who
-  // are cut off. No fence starts, nobody is dropped or placed. Who has retired
-  // does not count: drained, down, and named by no shard.
+  // are cut off. No fence starts, nobody is dropped or placed. A server that is
+  // drained and down does not count.
   bool safe_mode() const;
   // No member of in_sync is up (or those that are have stopped): it waits for
   // one to return.
@@ -226,7 +228,6 @@ class ReplicaSets {
   using Fence = std::map<ServerLife, Answer>;  // who has answered it
 
   bool Answers(const ServerLife& life) const;
-  void NoteRetired();
   void NoteDown(uint32_t id, absl::Duration now);
   bool IsDrained(const ServerLife& life) const {
     return facts_.Of(life.server).drained;

@@ -99,7 +99,6 @@ std::optional<ServerLife> ReplicaSets::ChooseIntact(
 
 void ReplicaSets::SetDrained(uint32_t server, bool drained) {
   facts_.servers[server].drained = drained;
-  if (!drained) facts_.servers[server].retired = false;
 }
 
 void ReplicaSets::SetStopping(uint32_t server,

@@ -112,6 +112,7 @@ std::optional<ShardReturn> ShardEvidence::PlanReturn(
   std::tuple<CopyEnd, bool, bool> best;
   for (const ServerLife& former : set.in_sync) {
     const ServerFacts& server = facts.Of(former.server);
+    if (server.IsRetired()) continue;
     const std::optional<CopyEnd> end = FindEnd(shard, set, former.server);
     if (!server.IsUp() || server.damaged.contains(shard) || !end ||
         ClaimedLoss(former) == LossCause::kIncompleteCopy) {

@@ -40,10 +40,6 @@ struct Others {
 };
 
 Others SurveyOthers(const v1::ClusterState& state, uint32_t self, Await await) {
-  std::set<uint32_t> named;
-  for (const v1::Shard& shard : state.shards()) {
-    for (const v1::Replica& one : shard.in_sync()) named.insert(one.server());
-  }
   Others others;
   for (const v1::Server& server : state.servers()) {
     const ReplicaId id = {server.id(), server.incarnation()};
@@ -53,7 +49,7 @@ Others SurveyOthers(const v1::ClusterState& state, uint32_t self, Await await) {
         (!server.stopping() || id.server > self)) {
       others.staying.insert(id);
       if (IsRunning(server) && !server.drained()) others.takers.insert(id);
-    } else if (up || !server.drained() || named.contains(id.server)) {
+    } else if (up || !server.drained()) {
       ++others.absent;
       others.down += up ? 0 : 1;
       others.awaited |= !server.drained() && IsAwaited(server, await);

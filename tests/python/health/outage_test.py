@@ -61,8 +61,9 @@ def test_a_critical_zone_is_named_and_its_loss_is_told_truly(tmp_path):
         )
         assert states(nodes, primary=3) == {"pulls only"}
         assert nodes.problems()["shards"].startswith("0 of 8 serving")
-        drain = text(nodes.address, "server", "drain", "1", "--within=100ms")
-        assert "more than half of the servers are down" in drain
+        status = text(nodes.address, "status")
+        assert "more than half of the servers are down" in status
+        assert "retire lost ones with `paramo server drain`" in status
 
         nodes.kill("server-3")
         wait_until(lambda: states(nodes) == {"offline"}, CLI_PERIOD)

@@ -94,6 +94,8 @@ TEST_F(DrainTest, DoesNotDenyABackupThatIsInSync) {
   EXPECT_THAT(LookAtDrain(state_, 2).obstacle, HasSubstr("to its backup"));
   server(1).set_status(v1::SERVER_STATUS_DOWN);
   server(2).set_status(v1::SERVER_STATUS_DOWN);
+  EXPECT_THAT(LookAtDrain(state_, 2).obstacle, HasSubstr("to its backup"));
+  state_.add_servers()->set_status(v1::SERVER_STATUS_DOWN);
   EXPECT_THAT(LookAtDrain(state_, 2).obstacle, HasSubstr("more than half"));
   server(3).set_status(v1::SERVER_STATUS_DOWN);
   EXPECT_THAT(LookAtDrain(state_, 2).obstacle, HasSubstr("0 is offline"));

@@ -53,6 +53,7 @@ struct Cluster {
                      {"paramo_coordinator_loss_lacking_bytes", 0},
                      {"paramo_coordinator_links_broken", 0},
                      {"paramo_coordinator_losses", 0},
+                     {"paramo_coordinator_foreign_tables", NAN},
                      {"paramo_coordinator_clocks_wrong", 0},
                      {ProbeMetric(1), 0},
                      {ProbeMetric(2), 0.02},
@@ -518,6 +519,15 @@ TEST(HealthChecks, ARefusedDuplicateIsAProblem) {
   EXPECT_THAT(cluster.Report(), ElementsAre("care duplicates refused: 2"));
 }
 
+TEST(HealthChecks, ADrainedServerIsNeitherSlowNorUnstable) {
+  Cluster cluster;
+  cluster.Set(0, ProbeMetric(2), 1);
+  cluster.server(2).set_recent_failures(9);
+  EXPECT_THAT(cluster.Report(), testing::SizeIs(2));
+  cluster.server(2).set_drained(true);
+  EXPECT_THAT(cluster.Report(), IsEmpty());
+}
+
 TEST(MostAreDownTest, DoesNotCountTheRetired) {
   v1::ClusterState state;
   for (uint32_t id = 1; id <= 5; ++id) {
@@ -528,8 +538,11 @@ TEST(MostAreDownTest, DoesNotCountTheRetired) {
   }
   EXPECT_FALSE(MostAreDown(state));  // one of three
   state.add_shards()->add_in_sync()->set_server(4);
-  EXPECT_FALSE(MostAreDown(state));  // two of four
   state.add_shards()->add_learners()->set_server(5);
+  EXPECT_FALSE(MostAreDown(state));  // although shards name them
+  state.mutable_servers(3)->set_drained(false);
+  EXPECT_FALSE(MostAreDown(state));  // two of four
+  state.mutable_servers(4)->set_drained(false);
   EXPECT_TRUE(MostAreDown(state));
 }
 

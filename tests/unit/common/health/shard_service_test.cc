@@ -79,6 +79,9 @@ TEST_F(ShardServiceTest, AHandoverOfRebalancingIsNoFault) {
   EXPECT_THAT(States(), ElementsAre("waiting", "serving", "serving"));
   state.mutable_moves()->set_primaries(1);
   EXPECT_THAT(States(), ElementsAre("serving", "serving", "serving"));
+  EXPECT_THAT(ListUnconfirmed(state, seen.processes), ElementsAre(0));
+  seen.processes[0].metrics["paramo_coordinator_servers_unheard"] = 1;
+  EXPECT_THAT(States(), ElementsAre("waiting", "serving", "serving"));
 }
 
 TEST_F(ShardServiceTest, APrimaryWaitsUnlessAnotherServerHasTakenOver) {

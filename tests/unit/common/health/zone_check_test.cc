@@ -54,5 +54,12 @@ TEST(ZoneCheck, AnOutageDoesNotChangeTheLayoutButARetirementDoes) {
   EXPECT_THAT(FindCriticalZones(cluster.state), ElementsAre(Key("a")));
 }
 
+TEST(ZoneCheck, DrainingAServerEvensOutTheZonesAtOnce) {
+  ZonedCluster cluster("aab", {1, 3});
+  EXPECT_THAT(FindCriticalZones(cluster.state), ElementsAre(Key("a")));
+  cluster.server(2).set_drained(true);
+  EXPECT_THAT(FindCriticalZones(cluster.state), IsEmpty());
+}
+
 }  // namespace
 }  // namespace paramo::health

@@ -160,6 +160,15 @@ TEST_F(ReplicaReturnTest, Rule3_20_AShardReturnsOnceAllReplicasAreBack) {
   EXPECT_THAT(TakeCauses(), ElementsAre(kCrash));
 }
 
+TEST_F(ReplicaReturnTest, Rule3_20_NoShardWaitsForARetiredReplica) {
+  CrashBoth();
+  Return(1, kCrash, 40);
+  EXPECT_TRUE(sets_->Offline(0));
+  sets_->SetDrained(2, true);
+  sets_->Tick(now_);
+  EXPECT_THAT(set().in_sync, ElementsAre(ServerLife{1, 99}));
+}
+
 TEST_F(ReplicaReturnTest, Rule3_20_ABaseMayRestartBeforeItsFirstRecord) {
   RestartBase(kCrash, /*committed=*/0);
   EXPECT_THAT(set().in_sync, ElementsAre(ServerLife{1, 100}));

@@ -200,14 +200,15 @@ TEST_F(ReplicaSetsTest, Rule3_9_TheRetiredAreNotCountedAmongTheDead) {
   EXPECT_TRUE(sets.safe_mode());
 }
 
-TEST_F(ReplicaSetsTest, Rule3_9_ADrainedServerThatAShardNamesIsMissed) {
+TEST_F(ReplicaSetsTest, Rule3_9_ADrainedServerThatAShardNamesIsNotMissed) {
   ReplicaSets sets = Three();
-  for (uint32_t server : {2, 3}) {
-    sets.SetDrained(server, true);
-    sets.ServerDown(Life(server), now_);
-  }
+  for (uint32_t server : {1, 2}) sets.ServerDown(Life(server), now_);
   sets.Tick(now_);
-  EXPECT_TRUE(sets.safe_mode());
+  EXPECT_FALSE(sets.sets()[0].fencing);
+  for (uint32_t server : {1, 2}) sets.SetDrained(server, true);
+  sets.Tick(now_);
+  sets.OnNews(Answer(sets, 3, 1, 5), now_);
+  EXPECT_THAT(sets.sets()[0].in_sync, ElementsAre(Life(3)));
 }
 
 TEST_F(ReplicaSetsTest, Rule3_9_FlappingServersWait) {
