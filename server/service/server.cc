@@ -376,6 +376,9 @@ void Server::Parts::SampleHealth() {
   if (const ServerLog* log = storage.log()) {
     disk_latency.Sample(clock.Now(), log->Stats());
   }
+  request_health.NoteShortage(
+      storage.row_memory().exhausted() ||
+      (storage.disk() != nullptr && storage.disk()->full()));
   const health::Work new_rows = {health::Activity::kPush, ~uint32_t{0}};
   if (!storage.row_memory().exhausted()) return troubles.NoteSuccess(new_rows);
   const absl::Status cause = NameLargestTable(

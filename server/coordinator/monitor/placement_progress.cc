@@ -46,7 +46,8 @@ void SampleCatchUp(const v1::Server& server, const Holdings& holdings,
                    bool has_gained, absl::Duration copy_patience,
                    health::Troubles& troubles) {
   const health::Work work = {Activity::kCatchUp, 0, server.id()};
-  if (has_gained || server.status() != v1::SERVER_STATUS_UP) {
+  if (has_gained || server.drained() ||
+      server.status() != v1::SERVER_STATUS_UP) {
     return troubles.NoteSuccess(work);
   }
   // A learner that is dropped and added again has not made progress.

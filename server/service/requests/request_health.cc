@@ -2,9 +2,12 @@
 
 #include <algorithm>
 #include <string>
+#include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "common/health/shard_health.h"
+#include "paramo/v1/cluster.pb.h"
 #include "server/service/requests/request.h"
 #include "server/shard/shard.h"
 
@@ -41,6 +44,19 @@ bool IsCallersMistakeOrRouting(absl::StatusCode code, wire::Reason reason) {
              code == absl::StatusCode::kUnauthenticated ||
              code == absl::StatusCode::kCancelled;
   }
+}
+
+// Whether `work` is the TableOf a table that exists.
+bool IsOfTable(const health::Work& work, const ClusterView& view) {
+  return std::in_range<TableId>(work.id) &&
+         view.FindTable(static_cast<TableId>(work.id)) != nullptr;
+}
+
+bool HasLeft(const ClusterView& view, uint64_t server) {
+  if (view.state == nullptr) return false;
+  const v1::Server& entry =
+      ServerOrDefault(*view.state, static_cast<uint32_t>(server));
+  return entry.drained() || entry.status() != v1::SERVER_STATUS_UP;
 }
 
 }  // namespace
@@ -188,18 +204,43 @@ void RequestHealth::NoteView(const ClusterView& before,
     const ShardConfig& old_config = before.shards[shard].config;
     const ShardConfig& config = after.shards[shard].config;
     return old_config.term != config.term ||
-           old_config.in_sync != config.in_sync;
+           old_config.in_sync != config.in_sync ||
+           old_config.min_insync != config.min_insync;
   };
   bool any_has_changed = false;
   for (size_t shard = 0; shard < after.shards.size(); ++shard) {
     any_has_changed |= has_changed(shard);
   }
-  if (!any_has_changed) return;
+  const bool has_drop = std::ranges::any_of(
+      after.changed_tables,
+      [&](TableId table) { return after.FindTable(table) == nullptr; });
   troubles_.Forget([&](const health::Work& work) {
-    if (work.activity == Activity::kScan) return true;  // its shard is unknown
-    return (work.activity == Activity::kPush ||
-            work.activity == Activity::kPull) &&
-           has_changed(work.shard);
+    switch (work.activity) {
+      case Activity::kPush:
+      case Activity::kPull:
+        return has_changed(work.shard) ||
+               (has_drop && work.shard < after.shards.size() &&
+                !IsOfTable(work, after));
+      case Activity::kScan:  // its shard and table are unknown
+        return any_has_changed || has_drop;
+      case Activity::kMerge:
+        return has_drop;
+      case Activity::kCopy:
+        return has_changed(work.shard) || HasLeft(after, work.id);
+      default:
+        return false;
+    }
+  });
+}
+
+void RequestHealth::NoteShortage(bool is_short) {
+  if (!is_short_.exchange(is_short, std::memory_order_relaxed) || is_short) {
+    return;
+  }
+  troubles_.Forget([](const health::Work& work) {
+    return work.activity == Activity::kPush ||
+           work.activity == Activity::kPull ||
+           work.activity == Activity::kMerge;
   });
 }
 

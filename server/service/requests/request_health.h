@@ -56,8 +56,13 @@ class RequestHealth {
   void NoteRefusal(const wire::RequestView& request, const absl::Status& status,
                    wire::Reason reason);
 
-  // Forgets the failures of shards whose primary or in-sync replicas changed.
+  // Forgets the failures that the change may have cured: those of shards whose
+  // replicas changed, of dropped tables, and of copies to servers that left.
   void NoteView(const ClusterView& before, const ClusterView& after);
+
+  // Takes whether the server lacks disk space or memory for rows. The end of a
+  // shortage ends the failures of requests and merges. Called periodically.
+  void NoteShortage(bool is_short);
 
   // Looks for requests that have waited for too long. Called periodically.
   void Sample();
@@ -95,6 +100,7 @@ class RequestHealth {
   const Clock& clock_;
   const ShardCounters& counters_;
   std::array<OverloadCounters, 2> overloads_;  // of pushes and of pulls
+  std::atomic<bool> is_short_{false};          // relaxed: it has one writer
 
   Mutex mu_;
   Entry* running_ ABSL_GUARDED_BY(mu_) = nullptr;

@@ -77,6 +77,14 @@ TEST_F(PlacementProgressTest, CopiesAreStalledUntilOneFinishes) {
   EXPECT_THAT(After(PlacementProgress::kCopyPatience / 2), IsEmpty());
 }
 
+TEST_F(PlacementProgressTest, DrainingTheLearnerEndsItsStall) {
+  shard(0).add_learners()->set_server(2);
+  EXPECT_THAT(After(PlacementProgress::kCopyPatience), ElementsAre("catch-up"));
+  state_.mutable_servers(1)->set_drained(true);
+  shard(0).clear_learners();
+  EXPECT_THAT(After({}), IsEmpty());
+}
+
 TEST_F(PlacementProgressTest, ARebuildLimitGivesCopiesMoreTime) {
   state_.mutable_servers(0)->set_drained(true);
   shard(0).add_learners()->set_server(2);

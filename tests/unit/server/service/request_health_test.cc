@@ -193,6 +193,41 @@ TEST_F(RequestHealthTest, AShardsNewTermEndsItsTroubles) {
   EXPECT_THAT(After({}), IsEmpty());
 }
 
+TEST_F(RequestHealthTest, TheEndOfAShortageEndsItsTroubles) {
+  troubles_.NoteFailure({health::Activity::kPush, 0, 5}, "disk full", {});
+  troubles_.NoteFailure({health::Activity::kMerge}, "no room", {});
+  for (const bool is_short : {false, true, true}) {
+    health_.NoteShortage(is_short);
+    EXPECT_THAT(After({}), testing::SizeIs(2));
+  }
+  health_.NoteShortage(false);
+  EXPECT_THAT(After({}), IsEmpty());
+}
+
+TEST_F(RequestHealthTest, ADropEndsOnlyTheTroublesThatItMayHaveCured) {
+  troubles_.NoteFailure({health::Activity::kPush, 0, 1}, "table 1", {});
+  troubles_.NoteFailure({health::Activity::kPull, 0, 2}, "table 2", {});
+  ClusterView after = *service_.view();
+  after.changed_tables = {2};
+  health_.NoteView(*service_.view(), after);
+  EXPECT_THAT(After({}), ElementsAre("push: table 1"));
+}
+
+TEST_F(RequestHealthTest, AFailingCopyEndsWhenItsServerIsDrained) {
+  troubles_.NoteFailure({health::Activity::kCopy, 0, 2}, "to server 2", {});
+  auto state = std::make_shared<v1::ClusterState>();
+  v1::Server& target = *state->add_servers();
+  target.set_id(2);
+  target.set_status(v1::SERVER_STATUS_UP);
+  ClusterView after = *service_.view();
+  after.state = state;
+  health_.NoteView(*service_.view(), after);
+  EXPECT_THAT(After({}), ElementsAre("copy: to server 2"));
+  target.set_drained(true);
+  health_.NoteView(*service_.view(), after);
+  EXPECT_THAT(After({}), IsEmpty());
+}
+
 TEST_F(RequestHealthTest, APushThatIsNotCommittedIsATroubleUntilItIs) {
   ports_[0]->Hold();
   EXPECT_EQ(Push(1), "no reply");
