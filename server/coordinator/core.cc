@@ -93,13 +93,17 @@ absl::Status Core::Load(absl::Duration now) {
   jobs_.Resume(now);
   history_.Resume(now);
   history_.OnTablesDropped(has_model());  // a crash may have kept their runs
-  // Two suspicion periods of grace: servers have to find this process first.
+  AwaitServers(now);
+  versions_.BeginRun();
+  return absl::OkStatus();
+}
+
+// Two suspicion periods of grace: servers have to find this process first.
+void Core::AwaitServers(absl::Duration now) {
   membership_->ForEachUp([&](const v1::Server& server) {
     liveness_.Track(server.id(), server.incarnation(), now,
                     liveness_.times().failure);
   });
-  versions_.BeginRun();
-  return absl::OkStatus();
 }
 
 std::array<IdCounter*, 3> Core::counters() {
@@ -448,7 +452,9 @@ void Core::CheckApplied(absl::Duration now) {
 void Core::Tick(absl::Duration now) {
   if (!suspension().ok()) {
     recovery_.Tick(*published_, now);
-    if (suspension().ok()) changes_.MarkStateChanged();
+    if (!suspension().ok()) return;
+    AwaitServers(now);
+    changes_.MarkStateChanged();
     return;
   }
   // All of them before anything is moved: with most of them silent it may be we
@@ -464,7 +470,7 @@ void Core::Tick(absl::Duration now) {
   membership_->Tick(now);
   // A server with a hung disk cannot store a state, and counts as down here.
   liveness_.SetUnawaited(membership_->ListReplacedStalled());
-  duplicates_.Tick(now);
+  duplicates_.Tick(*published_, now);
   quotas_.Review(*published_, now);
   if (const auto until = contact_.Check(*published_, liveness_, now)) {
     jobs_.ExcuseSilence(*until);

@@ -35,6 +35,7 @@
 #include "server/coordinator/membership.h"
 #include "server/coordinator/placement/liveness.h"
 #include "server/coordinator/recovery/duplicates.h"
+#include "server/coordinator/recovery/foreign_servers.h"
 #include "server/coordinator/recovery/recovery.h"
 #include "server/coordinator/recovery/recovery_records.h"
 #include "server/coordinator/server_contact.h"
@@ -239,6 +240,7 @@ class Core {
   // For the monitor.
   History& history() { return history_; }
   const Duplicates& duplicates() const { return duplicates_; }
+  const ForeignServers& foreign_servers() const { return foreign_servers_; }
   const Membership& membership() const { return *membership_; }
 
   // Not OK while the store is known to be lost or stale. The only requests
@@ -312,6 +314,7 @@ class Core {
   // Passes what the heartbeats have reported as applied to versions_.
   void NoteAccepted();
   void Suspend();
+  void AwaitServers(absl::Duration now);
   // Replaces the store's content with `state` and loads it.
   absl::Status Restore(const v1::ClusterState& state, absl::Duration now);
 
@@ -361,6 +364,7 @@ class Core {
   PublishedDates dates_;
   StateVersion versions_{changes_};
   Duplicates duplicates_{liveness_, versions_, changes_};
+  ForeignServers foreign_servers_;
   Recovery recovery_;
   RecoveryRecords records_{*cluster_};
   std::shared_ptr<const v1::ClusterState> published_;  // shared with watchers

@@ -21,12 +21,16 @@ namespace paramo {
 void Core::RegisterServer(const v1::RegisterServerRequest& request,
                           v1::RegisterServerReply* reply, absl::Duration now,
                           Done done) {
-  const bool was_current = suspension().ok();
+  const absl::Status former_suspension = suspension();
   NoteAccepted();
   absl::Status status = duplicates_.Check(
       *published_, membership_->Find(request.server_id()), request, now);
   if (status.ok()) status = recovery_.Admit(*published_, request, now);
-  if (was_current && !suspension().ok()) Suspend();
+  if (!suspension().ok() && suspension() != former_suspension) Suspend();
+  if (status.ok() && request.cluster_id() != 0 &&
+      request.cluster_id() != cluster_id()) {
+    foreign_servers_.NoteRefused(request, now);  // by Membership::Register
+  }
   if (status.ok() && !SupportsAllTables(request)) {
     // The published state lacks a table that was created in this step.
     v1::ClusterState state;
@@ -44,6 +48,7 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
   if (status.ok()) {
     has_registration_ = true;
     duplicates_.OnRegistered(reply->server_id());
+    foreign_servers_.NoteRegistered(request);
     versions_.NoteStarted(reply->server_id());
     liveness_.Track(reply->server_id(), request.incarnation(), now, kBeatGrace);
     reply->set_heartbeat_ms(static_cast<uint32_t>(

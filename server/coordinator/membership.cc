@@ -113,6 +113,8 @@ absl::Status Membership::LoadShard(absl::string_view value) {
     return absl::DataLossError("unreadable shard entry");
   }
   sets_.Load(shard.id(), ReadReplicaSet(shard));
+  // Replicas ignore a configuration whose epoch they already know.
+  if (shard.min_insync() != options_.min_insync) sets_.Renew(shard.id());
   return absl::OkStatus();
 }
 
@@ -149,11 +151,15 @@ absl::Status Membership::CheckIdentity(
     const v1::RegisterServerRequest& request) const {
   if (request.cluster_id() != 0 &&
       request.cluster_id() != options_.cluster_id) {
+    const bool is_empty =
+        request.has_last_state() && request.last_state().tables().empty();
     return absl::FailedPreconditionError(absl::StrFormat(
         "the data directory belongs to cluster %016x, this is cluster %016x; "
-        "use the right coordinator, or, if its store is lost, start one on an "
-        "empty store and run `paramo cluster recover` before adding servers",
-        request.cluster_id(), options_.cluster_id));
+        "use the right coordinator, or, %s",
+        request.cluster_id(), options_.cluster_id,
+        is_empty ? "since it holds no tables, start on an empty data directory"
+                 : "if its store is lost, start one on an empty store and run "
+                   "`paramo cluster recover`"));
   }
   PARAMO_RETURN_IF_ERROR(ValidateRegistration(request));
   if (request.server_id() == 0) return absl::OkStatus();

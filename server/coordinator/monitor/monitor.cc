@@ -70,6 +70,7 @@ class SamplingMonitor final : public Monitor {
   struct Sample {
     v1::Overview overview;  // jobs, events, snapshots and schedules
     std::vector<RunPtr> runs;
+    std::map<MetricLabels, double> foreign_tables;
   };
 
   void AddShardGauges();
@@ -87,6 +88,10 @@ class SamplingMonitor final : public Monitor {
       // likewise
       options_.metrics, "paramo_coordinator_lacking_bytes",
       "Disk space that a server lacks for replicas that fit on no server."};
+  health::GaugeFamily foreign_tables_{
+      // likewise
+      options_.metrics, "paramo_coordinator_foreign_tables",
+      "Tables of a server that was refused as part of another cluster."};
 
   // Set by FetchSample. Relaxed: each is a number on its own.
   std::atomic<size_t> duplicates_{0};
@@ -111,6 +116,7 @@ SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
     quota_gauges_.Set(sample.overview);
     job_gauges_.Set(sample.overview, sample.runs);
     lacking_room_.Set(ListLackingBytes(options_.watch.state().get()));
+    foreign_tables_.Set(sample.foreign_tables);
     MutexLock lock(mu_);
     sample_ = std::move(sample);
     return kSamplePeriod;
@@ -197,7 +203,7 @@ void SamplingMonitor::AddSampledGauges() {
         }));
   };
   add("paramo_coordinator_duplicate_servers",
-      "Copied data directories that were refused in the last 10 minutes.",
+      "Copied or older data directories that were refused lately.",
       &duplicates_);
   add("paramo_coordinator_shards_waiting",
       "Shards that are not served until half of the servers are up.",
@@ -270,7 +276,11 @@ SamplingMonitor::Sample SamplingMonitor::ReadCore(Core& core,
   *overview.mutable_snapshots() = core.snapshot_history().Read();
   *overview.mutable_events() = core.history().events()->events();
   overview.set_unavailable(std::string(core.suspension().message()));
-  return {std::move(overview), core.history().ListRuns()};
+  std::map<MetricLabels, double> foreign;
+  for (const auto& [address, tables] : core.foreign_servers().ListRecent(now)) {
+    foreign[{{"address", address}}] = tables;
+  }
+  return {std::move(overview), core.history().ListRuns(), std::move(foreign)};
 }
 
 v1::Overview SamplingMonitor::ComputeOverview(const std::string& job) const {

@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/health/shard_health.h"
 #include "common/routing/lineage.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
@@ -90,7 +91,14 @@ absl::Status Duplicates::Check(const v1::ClusterState& state,
                 now);
 }
 
-void Duplicates::Tick(absl::Duration now) {
+void Duplicates::Tick(const v1::ClusterState& state, absl::Duration now) {
+  for (auto& [directory, refusal] : refused_) {
+    if (!refusal.is_reported) continue;
+    const v1::Server& server = ServerOrDefault(state, std::get<0>(directory));
+    const bool is_down = server.status() == v1::SERVER_STATUS_DOWN;
+    refusal.is_reported = !IsRetired(server) &&
+                          now - refusal.at < (is_down ? kRecentTime : kLinger);
+  }
   renewed_at_ = std::min(renewed_at_, now);
   if (now - renewed_at_ < kRenewalTime) return;
   renewed_at_ = now;
@@ -101,11 +109,14 @@ void Duplicates::OnRegistered(uint32_t server) {
   std::erase_if(claims_, [&](const auto& claim) {
     return std::get<0>(claim.first) == server;
   });
+  for (auto& [directory, refusal] : refused_) {
+    if (std::get<0>(directory) == server) refusal.is_reported = false;
+  }
 }
 
 size_t Duplicates::CountRecent(absl::Duration now) const {
   return std::ranges::count_if(refused_, [&](const auto& refusal) {
-    return now - refusal.second <= kRecentTime;
+    return refusal.second.is_reported && now - refusal.second.at <= kRecentTime;
   });
 }
 
@@ -165,16 +176,16 @@ absl::Duration Duplicates::NoteClaim(const v1::RegisterServerRequest& request,
 
 absl::Status Duplicates::Refuse(const v1::RegisterServerRequest& request,
                                 absl::string_view message, absl::Duration now) {
-  const auto [entry, first] = refused_.try_emplace(DirectoryOf(request), now);
-  if (first || now - entry->second > kRecentTime) {
+  const auto [entry, first] = refused_.try_emplace(DirectoryOf(request));
+  if (first || now - entry->second.at > kRecentTime) {
     LogError("refused a duplicate server: %s", message);
   }
-  entry->second = now;
+  entry->second = {.at = now};
   // The next version tells the holder's directory from an exact copy (rule 3).
   if (first) changes_.MarkStateChanged();
   if (refused_.size() > kEntriesMax) {
     refused_.erase(std::ranges::min_element(
-        refused_, {}, [](const auto& refusal) { return refusal.second; }));
+        refused_, {}, [](const auto& refusal) { return refusal.second.at; }));
   }
   return absl::FailedPreconditionError(message);
 }

@@ -36,6 +36,8 @@ class Duplicates {
  public:
   // A heartbeat of a crashed process is assumed to arrive within this time.
   static constexpr absl::Duration kOverlapTime = absl::Seconds(1);
+  // A refused server exits, so its attempt has to stay visible for a while.
+  static constexpr absl::Duration kLinger = absl::Seconds(30);
   // Twice the longest delay with which Kubernetes restarts a failed container.
   static constexpr absl::Duration kRecentTime = absl::Minutes(10);
 
@@ -56,13 +58,17 @@ class Duplicates {
                      absl::Duration now);
 
   // Publishes a new version every kRenewalTime. Without it, yesterday's copy of
-  // a server in a quiet cluster would pass for the original.
-  void Tick(absl::Duration now);
+  // a server in a quiet cluster would pass for the original. Also ends the
+  // reports of refusals that need no operator any more.
+  void Tick(const v1::ClusterState& state, absl::Duration now);
 
-  // A process has registered as `server`, so earlier arrivals prove nothing.
+  // A process has registered as `server`, so earlier arrivals prove nothing,
+  // and earlier refusals are no longer reported.
   void OnRegistered(uint32_t server);
 
-  // Counts the duplicates that were refused within kRecentTime.
+  // Counts the refusals that an operator should see. One is reported for
+  // kLinger, and for up to kRecentTime while its server is down, unless that
+  // server registers or is retired.
   size_t CountRecent(absl::Duration now) const;
 
  private:
@@ -73,6 +79,11 @@ class Duplicates {
   struct Claim {
     absl::Duration arrived_at;
     absl::Duration renewed_at;
+  };
+
+  struct Refusal {
+    absl::Duration at;  // the last time
+    bool is_reported = true;
   };
 
   static Directory DirectoryOf(const v1::RegisterServerRequest& request);
@@ -96,7 +107,7 @@ class Duplicates {
   absl::Duration renewed_at_ =
       absl::InfiniteDuration();      // until the first tick
   std::map<Process, Claim> claims_;  // by id, incarnation and address
-  std::map<Directory, absl::Duration> refused_;  // with the last refusal's time
+  std::map<Directory, Refusal> refused_;
 };
 
 }  // namespace paramo

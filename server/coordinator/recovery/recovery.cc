@@ -8,7 +8,6 @@
 #include "absl/strings/str_format.h"
 #include "absl/strings/str_join.h"
 #include "common/base/limits.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/routing/lineage.h"
 #include "common/routing/routing.h"
@@ -59,11 +58,21 @@ absl::Status ValidateReport(const v1::RegisterServerRequest& request) {
       "last_state is not a consistent state of this server's cluster");
 }
 
+// Whether the cluster has never held a row, so that a recovery may replace it.
+bool IsUnused(const v1::ClusterState& state) {
+  const bool had_tables =
+      !state.tables().empty() || !state.dropped_tables().ranges().empty();
+  return !had_tables || state.servers_expected() > 0;
+}
+
 absl::Status Diagnose(const v1::ClusterState& state,
                       const v1::RegisterServerRequest& request) {
   if (request.cluster_id() != state.cluster_id()) {
-    // A cluster that is in use refuses the server instead.
-    if (!state.servers().empty()) return absl::OkStatus();
+    // New servers may have registered before the survivors of a lost store. A
+    // cluster that is in use refuses the server instead.
+    const bool may_be_survivor =
+        IsUnused(state) && !request.last_state().tables().empty();
+    if (!state.servers().empty() && !may_be_survivor) return absl::OkStatus();
     return absl::FailedPreconditionError(absl::StrFormat(
         "the coordinator's store is new, but server %d at %s belongs to "
         "cluster %016x; if that cluster's store is lost, run `paramo cluster "
@@ -91,6 +100,7 @@ absl::Status Recovery::Admit(const v1::ClusterState& state,
   if (request.has_last_state()) {
     PARAMO_RETURN_IF_ERROR(ValidateAddress("address", request.address()));
     PARAMO_RETURN_IF_ERROR(ValidateReport(request));
+    if (!status_.ok()) WeighOtherCluster(state, request, now);
     if (status_.ok()) {
       status_ = Diagnose(state, request);
       cluster_id_ = request.cluster_id();
@@ -109,6 +119,28 @@ absl::Status Recovery::Admit(const v1::ClusterState& state,
     }
   }
   return status_.ok() ? status_ : absl::AbortedError(status_.message());
+}
+
+// Servers that joined an empty coordinator form a cluster too, and may report
+// before the survivors.
+void Recovery::WeighOtherCluster(const v1::ClusterState& state,
+                                 const v1::RegisterServerRequest& request,
+                                 absl::Duration now) {
+  if (cluster_id_ == state.cluster_id() ||
+      request.cluster_id() == cluster_id_ ||
+      request.cluster_id() == state.cluster_id() ||
+      request.last_state().tables().empty()) {
+    return;
+  }
+  const bool has_tables = std::ranges::any_of(reports_, [](const auto& entry) {
+    return !entry.second->last_state().tables().empty();
+  });
+  if (!has_tables) {
+    Finish();
+    return;
+  }
+  other_cluster_address_ = request.address();
+  other_cluster_at_ = now;
 }
 
 // A server that restarts neither returns to an earlier state nor, as a rule,
@@ -130,7 +162,6 @@ void Recovery::NoteRival(const v1::RegisterServerRequest& request) {
       " both claim to be server ", request.server_id(),
       ", so one runs on a copied data directory; no rows were deleted; stop "
       "all servers of the copy and restart the coordinator"));
-  LogError("%s", status_.message());
 }
 
 std::string Recovery::DescribeClaimants(const v1::ClusterState& state) const {
@@ -164,6 +195,13 @@ absl::StatusOr<v1::ClusterState> Recovery::Plan(
     const v1::ClusterState& state, const v1::RecoverClusterRequest& request,
     absl::Duration now, v1::RecoverClusterReply* reply) const {
   if (has_rivals_) return status_;
+  if (now - other_cluster_at_ < kReportTime) {
+    return absl::FailedPreconditionError(absl::StrCat(
+        "the servers at ", reports_.begin()->second->address(), " and ",
+        other_cluster_address_,
+        " hold the tables of two different clusters; stop all servers of the "
+        "cluster that you do not want, and recover again"));
+  }
   std::vector<const v1::ClusterState*> seen;
   seen.reserve(reports_.size());
   for (const auto& [id, report] : reports_) {
@@ -189,7 +227,8 @@ absl::StatusOr<v1::ClusterState> Recovery::Plan(
   const bool waited = now - first_report_at_ >= kReportTime;
   for (const v1::Server& server : state.servers()) {
     // Other servers are not required, but get the time to report.
-    if (!waited && server.status() == v1::SERVER_STATUS_UP &&
+    if (!waited && state.cluster_id() == cluster_id_ &&
+        server.status() == v1::SERVER_STATUS_UP &&
         !reports_.contains(server.id())) {
       missing.insert(server.id());
     }
@@ -214,6 +253,7 @@ std::vector<v1::RegisterServerRequest> Recovery::Finish() {
   reports_.clear();
   displaced_.clear();
   has_rivals_ = false;
+  other_cluster_at_ = -absl::InfiniteDuration();
   return deferred;
 }
 

@@ -52,7 +52,8 @@ class Recovery {
 
   // Returns the state to store, and fills `reply`. Requires !status().ok().
   // Errors: UNAVAILABLE          servers have yet to report
-  //         FAILED_PRECONDITION  two processes have reported as one server;
+  //         FAILED_PRECONDITION  two processes have reported as one server,
+  //                              or servers of two clusters have;
   //                              those of RebuildState
   absl::StatusOr<v1::ClusterState> Plan(
       const v1::ClusterState& state, const v1::RecoverClusterRequest& request,
@@ -62,6 +63,11 @@ class Recovery {
   std::vector<v1::RegisterServerRequest> Finish();
 
  private:
+  // Handles a server of a further cluster. That cluster replaces a reported one
+  // without tables, and otherwise rules out recovery while it keeps reporting.
+  void WeighOtherCluster(const v1::ClusterState& state,
+                         const v1::RegisterServerRequest& request,
+                         absl::Duration now);
   // Rules out recovery if `request` shows that two processes share its id.
   void NoteRival(const v1::RegisterServerRequest& request);
   // Returns the start of an error message that names who contradicts `state`.
@@ -74,6 +80,8 @@ class Recovery {
   std::map<uint32_t, std::unique_ptr<v1::RegisterServerRequest>> reports_;
   std::map<uint32_t, std::string> displaced_;  // each id's previous address
   bool has_rivals_ = false;
+  std::string other_cluster_address_;
+  absl::Duration other_cluster_at_ = -absl::InfiniteDuration();
 };
 
 }  // namespace paramo

@@ -237,5 +237,18 @@ TEST_F(CoreTest, DamagedEntriesAreDataLoss) {
   EXPECT_TRUE(opened.ok()) << opened;
 }
 
+TEST_F(CoreTest, AnotherMinimumOfReplicasReachesTheServersInANewEpoch) {
+  replicas_ = 3;
+  ASSERT_TRUE(Open().ok());
+  AddServer(11);
+  const uint64_t epoch = published_->shards(0).epoch();
+  ASSERT_TRUE(Open().ok());
+  EXPECT_EQ(published_->shards(0).epoch(), epoch);
+  replicas_ = 1;
+  ASSERT_TRUE(Open().ok());
+  EXPECT_EQ(published_->shards(0).min_insync(), 1U);
+  EXPECT_GT(published_->shards(0).epoch(), epoch);
+}
+
 }  // namespace
 }  // namespace paramo

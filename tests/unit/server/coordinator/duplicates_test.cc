@@ -101,8 +101,34 @@ TEST_F(DuplicatesTest, AnOlderCopyReplacesAStoppedOriginalOnlyAsARestore) {
   EXPECT_CODE(kFailedPrecondition, refusal);
   EXPECT_THAT(refusal.message(),
               AllOf(HasSubstr(kOriginal), HasSubstr("RESTORED")));
+  Pass(2 * Duplicates::kLinger);
+  EXPECT_EQ(core_->duplicates().CountRecent(now_), 1U);
   restored_ = true;
   EXPECT_CODE(kOk, Claim(kCopy, copy));
+  EXPECT_EQ(core_->duplicates().CountRecent(now_), 0U);
+}
+
+TEST_F(DuplicatesTest, ARefusalBesideTheOriginalIsReportedOnlyBriefly) {
+  const v1::ClusterState copy = *published_;
+  EXPECT_CODE(kAlreadyExists, Claim(kCopy, copy));
+  BeatAfter(Duplicates::kOverlapTime);
+  EXPECT_CODE(kFailedPrecondition, Claim(kCopy, copy));
+  BeatAfter(Duplicates::kLinger);
+  EXPECT_EQ(core_->duplicates().CountRecent(now_), 0U);
+}
+
+TEST_F(DuplicatesTest, ARefusalIsNotReportedOnceItsServerIsRetired) {
+  const v1::ClusterState copy = *published_;
+  AddServer(22);
+  Apply(1, 11);
+  StopHolder();
+  EXPECT_CODE(kFailedPrecondition, Claim(kCopy, copy));
+  v1::DrainServerRequest drain;
+  drain.set_server(1);
+  v1::DrainServerReply reply;
+  EXPECT_CODE(kOk, Do(&Core::DrainServer, drain, &reply));
+  Pass(absl::ZeroDuration());
+  EXPECT_EQ(core_->duplicates().CountRecent(now_), 0U);
 }
 
 TEST_F(DuplicatesTest, AnOldCopyOfAServerInAQuietClusterIsRefused) {

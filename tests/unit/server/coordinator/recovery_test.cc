@@ -148,6 +148,56 @@ TEST_F(RecoveryTest, ANewClusterResumesWhenAForeignServerStops) {
   EXPECT_TRUE(core_->suspension().ok());
 }
 
+TEST_F(RecoveryTest, ASurvivorWithTablesReplacesAnUnusedCluster) {
+  Create("ads");
+  const v1::ClusterState survivor = *published_;
+  RestoreBackup({});
+  AddServer(22);
+  const v1::ClusterState unused = *published_;
+  EXPECT_CODE(kAborted, Report(survivor));
+  EXPECT_CODE(kOk, Recover());
+  EXPECT_THAT(Names(*published_), ElementsAre("ads"));
+
+  EXPECT_THAT(Report(unused).message(), testing::HasSubstr("no tables"));
+  EXPECT_THAT(core_->foreign_servers().ListRecent(now_),
+              ElementsAre(testing::Pair("127.0.0.1:7701", 0)));
+  AddServer(33);  // at the same address
+  EXPECT_THAT(core_->foreign_servers().ListRecent(now_), testing::IsEmpty());
+
+  RestoreBackup({});
+  EXPECT_CODE(kAborted, Report(unused));
+  EXPECT_CODE(kAborted, Report(survivor));
+  EXPECT_CODE(kOk, Recover());
+  EXPECT_EQ(published_->cluster_id(), survivor.cluster_id());
+}
+
+TEST_F(RecoveryTest, AServerThatDiedDuringASuspensionIsMarkedDown) {
+  Create("ads");
+  const v1::ClusterState stray = *published_;
+  RestoreBackup({});
+  AddServer(22);
+  EXPECT_CODE(kAborted, Report(stray));
+  Pass(absl::Seconds(4));
+  Pass(absl::Minutes(1));
+  EXPECT_EQ(published_->servers(0).status(), v1::SERVER_STATUS_DOWN);
+}
+
+TEST_F(RecoveryTest, AClusterThatHadTablesRefusesAndReportsASurvivor) {
+  Create("ads");
+  const v1::ClusterState survivor = *published_;
+  RestoreBackup({});
+  AddServer(11);
+  StopServer();
+  Create("new");
+  Drop("new");
+  EXPECT_CODE(kFailedPrecondition, Report(survivor));
+  const ForeignServers& foreign = core_->foreign_servers();
+  EXPECT_THAT(foreign.ListRecent(now_),
+              ElementsAre(testing::Pair("127.0.0.1:7701", 1)));
+  EXPECT_THAT(foreign.ListRecent(now_ + ForeignServers::kLinger),
+              testing::IsEmpty());
+}
+
 TEST_F(RecoveryTest, AReportInTheStepOfTheRecoveryIsAccepted) {
   const v1::ClusterState seen = *published_;
   RestoreBackup({});
