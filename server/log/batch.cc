@@ -152,7 +152,7 @@ void LogBatch::OnWritten() {
 }
 
 bool LogBatch::Keep() {
-  if (kept_) buffer_->SetBytes(number_, bytes_);
+  if (kept_) buffer_->SetBytes(number_, bytes_, records_crc_);
   return kept_;
 }
 

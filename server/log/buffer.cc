@@ -45,6 +45,27 @@ size_t WholeRecords(const std::string& bytes) {
   return at;
 }
 
+uint64_t SealOfBatch(uint64_t position, uint32_t records_crc) {
+  return position << 32 | records_crc;
+}
+
+// Returns the size of the intact records at the front of `records` that `seal`
+// describes, or 0. Later ones were not acknowledged. `records` are whole.
+size_t MeasureSealed(const std::string& records, uint64_t position,
+                     uint64_t seal) {
+  const auto* bytes = reinterpret_cast<const uint8_t*>(records.data());
+  uint32_t records_crc = 0;
+  for (size_t at = 0; at < records.size();) {
+    RecordHeader header;
+    std::memcpy(&header, bytes + at, sizeof(header));
+    if (!CheckLogged(header, bytes + at + sizeof(header))) break;
+    at += LoggedBytes(header);
+    records_crc = SumRecord(records_crc, header);
+    if (SealOfBatch(position, records_crc) == seal) return at;
+  }
+  return 0;
+}
+
 }  // namespace
 
 // Written while the process may be killed between any two stores. `bytes` comes
@@ -67,10 +88,18 @@ struct LogBuffer::Notes {
   Note notes[2];
 };
 
+// Shares a sector with the exit stamp, so it is as recent as the stamp. Each
+// word is stored after what it describes, and before that is acknowledged.
+struct LogBuffer::Seal {
+  uint64_t run;
+  std::atomic<uint64_t> written;
+  std::atomic<uint64_t> batches[2];  // SealOfBatch for each note; 0 = none
+};
+
 absl::StatusOr<std::unique_ptr<LogBuffer>> LogBuffer::Open(
     LogDisk& disk, const std::string& dir, size_t bytes,
     const std::string& boot_id) {
-  static_assert(sizeof(Notes) <= kStampOffset);
+  static_assert(sizeof(Notes) + sizeof(Seal) <= kStampOffset);
   static_assert(std::atomic<uint64_t>::is_always_lock_free);
   PARAMO_ASSIGN_OR_RETURN(
       LogMemory memory,
@@ -82,19 +111,41 @@ absl::StatusOr<std::unique_ptr<LogBuffer>> LogBuffer::Open(
 LogBuffer::LogBuffer(LogMemory memory, const std::string& boot_id)
     : memory_(std::move(memory)),
       notes_(reinterpret_cast<Notes*>(memory_.bytes.data())),
+      seal_(reinterpret_cast<Seal*>(memory_.bytes.data() + kStampOffset) - 1),
       blocks_(std::min(kBlocksMax,
                        (memory_.bytes.size() - kNotesBytes) / kLogBlockBytes)) {
   std::copy_n(boot_id.begin(), std::min(boot_id.size(), sizeof(boot_id_)),
               boot_id_);
-  found_ = std::memcmp(notes_->magic, kMagic, sizeof(notes_->magic)) == 0 &&
-           (notes_->format_version == kFormatWithoutParity ||
-            (notes_->format_version == kFormatVersion && HasValidParity())) &&
+  found_ = HasKnownFormat() &&
            std::memcmp(notes_->boot_id, boot_id_, sizeof(boot_id_)) == 0 &&
            boot_id != "unknown";
   if (!found_) return;
   std::optional<std::string> leftover = ReadLeftover();
   found_ = leftover.has_value();
   if (found_) leftover_ = *std::move(leftover);
+}
+
+uint64_t LogBuffer::run() const { return seal_->run; }
+
+bool LogBuffer::TryVerify() {
+  if (!HasKnownFormat() || notes_->sync_failed != 0 ||
+      written() < seal_->written) {
+    return false;
+  }
+  const size_t older =
+      ValueOf(notes_->notes[0].position) > ValueOf(notes_->notes[1].position);
+  std::optional<std::string> first = ReadSealedRecords(older);
+  const std::optional<std::string> second = ReadSealedRecords(1 - older);
+  if (!first || !second) return false;
+  leftover_ = *std::move(first) + *second;
+  found_ = true;
+  return true;
+}
+
+bool LogBuffer::HasKnownFormat() const {
+  return std::memcmp(notes_->magic, kMagic, sizeof(notes_->magic)) == 0 &&
+         (notes_->format_version == kFormatWithoutParity ||
+          (notes_->format_version == kFormatVersion && HasValidParity()));
 }
 
 bool LogBuffer::HasValidParity() const {
@@ -120,25 +171,44 @@ std::optional<std::string> LogBuffer::ReadLeftover() const {
   std::string records;
   for (const Note* note : {older, newer}) {
     if (ValueOf(note->position) < written()) continue;
-    uint64_t left = ValueOf(note->bytes);
-    size_t skipped = note->skipped;
-    std::string batch;
-    for (uint32_t i = 0; i < std::min<size_t>(note->block_count, blocks_) &&
-                         note->blocks[i] < blocks_ && left > 0;
-         ++i) {
-      const size_t part = std::min<uint64_t>(left, kLogBlockBytes - skipped);
-      const uint8_t* begin = Block(note->blocks[i]) + skipped;
-      batch.append(reinterpret_cast<const char*>(begin), part);
-      left -= part;
-      skipped = 0;
-    }
-    if (left > 0) return std::nullopt;
-    if (batch.size() <= sizeof(BatchHeader)) continue;
-    batch.erase(0, sizeof(BatchHeader));
-    if (WholeRecords(batch) != batch.size()) return std::nullopt;
-    records += batch;
+    const std::optional<std::string> batch = ReadRecords(*note);
+    if (!batch) return std::nullopt;
+    records += *batch;
   }
   return records;
+}
+
+std::optional<std::string> LogBuffer::ReadRecords(const Note& note) const {
+  uint64_t left = ValueOf(note.bytes);
+  size_t skipped = note.skipped;
+  std::string batch;
+  for (uint32_t i = 0; i < std::min<size_t>(note.block_count, blocks_) &&
+                       note.blocks[i] < blocks_ && left > 0;
+       ++i) {
+    const size_t part = std::min<uint64_t>(left, kLogBlockBytes - skipped);
+    const uint8_t* begin = Block(note.blocks[i]) + skipped;
+    batch.append(reinterpret_cast<const char*>(begin), part);
+    left -= part;
+    skipped = 0;
+  }
+  if (left > 0) return std::nullopt;
+  batch.erase(0, sizeof(BatchHeader));
+  if (WholeRecords(batch) != batch.size()) return std::nullopt;
+  return batch;
+}
+
+// Returns the acknowledged records of a note that no segment has, or nullopt if
+// the file lacks one.
+std::optional<std::string> LogBuffer::ReadSealedRecords(size_t index) const {
+  const uint64_t seal = seal_->batches[index];
+  // A seal has the low half of its position, which lies close to `written`.
+  const auto ahead = static_cast<int32_t>((seal >> 32) - written());
+  if (seal == 0 || ahead < 0) return "";
+  const Note& note = notes_->notes[index];
+  std::optional<std::string> records = ReadRecords(note);
+  if (!records) return std::nullopt;
+  records->resize(MeasureSealed(*records, ValueOf(note.position), seal));
+  return records->empty() ? std::nullopt : std::move(records);
 }
 
 void LogBuffer::NoteFailedSync() { notes_->sync_failed = 1; }
@@ -151,7 +221,8 @@ uint64_t LogBuffer::written() const { return ValueOf(notes_->written); }
 
 // A new one is not believed before it says how far the segments are written:
 // who finds it after a kill would take them for empty.
-void LogBuffer::Forget(uint64_t written) {
+void LogBuffer::Forget(uint64_t written, uint64_t run) {
+  seal_->run = run;
   if (!found_) std::memset(notes_->magic, 0, sizeof(notes_->magic));
   std::atomic_thread_fence(std::memory_order_seq_cst);
   SetWritten(written);  // with this nothing counts, whatever happens now
@@ -159,6 +230,7 @@ void LogBuffer::Forget(uint64_t written) {
     note.bytes.store(0, std::memory_order_release);
     note.position.store(0, std::memory_order_release);
   }
+  for (auto& seal : seal_->batches) seal.store(0, std::memory_order_release);
   std::string().swap(leftover_);
   // The version promises parity, so it is stored after the words above.
   std::atomic_thread_fence(std::memory_order_seq_cst);
@@ -194,12 +266,17 @@ void LogBuffer::AddBlock(uint64_t batch, uint16_t block) {
   note.blocks[note.block_count++] = block;
 }
 
-void LogBuffer::SetBytes(uint64_t batch, uint64_t bytes) {
-  NoteOf(batch).bytes.store(WithParity(bytes), std::memory_order_release);
+void LogBuffer::SetBytes(uint64_t batch, uint64_t bytes, uint32_t records_crc) {
+  Note& note = NoteOf(batch);
+  note.bytes.store(WithParity(bytes), std::memory_order_release);
+  seal_->batches[batch % 2].store(
+      SealOfBatch(ValueOf(note.position), records_crc),
+      std::memory_order_release);
 }
 
 void LogBuffer::SetWritten(uint64_t position) {
   notes_->written.store(WithParity(position), std::memory_order_release);
+  seal_->written.store(position, std::memory_order_release);
 }
 
 }  // namespace paramo

@@ -8,7 +8,8 @@
 // many of its bytes are complete. There are two, since there are two batches at
 // most: one that is being written to a segment and one that grows. Beside them
 // stands how far the segments are written, and below that no note counts. After
-// a power loss, when pages may be of any age, nothing in here does.
+// a power loss pages may be of any age, so under another boot id only what the
+// seal beside the exit stamp vouches for does.
 #pragma once
 
 #include <atomic>
@@ -41,6 +42,12 @@ class LogBuffer {
   // Whether it was there, of this boot, and intact.
   bool found() const { return found_; }
 
+  // The run that the exit stamp belongs to, or 0.
+  uint64_t run() const;
+  // For a file of another boot whose exit stamp is set. If the file has all
+  // that its writer acknowledged, returns true and counts as found.
+  bool TryVerify();
+
   // Of the process before this one, until Forget: where what it has written to
   // segments ends, in the stream, and the whole records behind that, in the
   // order in which they were appended. They mean something only if found().
@@ -48,7 +55,7 @@ class LogBuffer {
   const std::string& Leftover() const { return leftover_; }
 
   // The segments have them, and end at `written`. Before the first batch.
-  void Forget(uint64_t written);
+  void Forget(uint64_t written, uint64_t run);
 
   // A sync has failed. The kernel takes the pages for written from then on and
   // will not write them, so the process after this one must not believe them.
@@ -67,8 +74,8 @@ class LogBuffer {
   // It will lie at `position`. Its first block is used from byte `skipped` on.
   void Begin(uint64_t batch, uint64_t position, size_t skipped);
   void AddBlock(uint64_t batch, uint16_t block);
-  // Everything up to here is there.
-  void SetBytes(uint64_t batch, uint64_t bytes);
+  // Everything up to here is there. `records_crc`: as in BatchHeader.
+  void SetBytes(uint64_t batch, uint64_t bytes, uint32_t records_crc);
   // The segments have everything before `position`, whose blocks may be used
   // again.
   void SetWritten(uint64_t position);
@@ -76,14 +83,19 @@ class LogBuffer {
  private:
   struct Note;
   struct Notes;
+  struct Seal;
 
   LogBuffer(LogMemory memory, const std::string& boot_id);
   Note& NoteOf(uint64_t batch) const;
   bool HasValidParity() const;
+  bool HasKnownFormat() const;
   std::optional<std::string> ReadLeftover() const;  // nullopt: damaged
+  std::optional<std::string> ReadRecords(const Note& note) const;  // likewise
+  std::optional<std::string> ReadSealedRecords(size_t index) const;
 
   const LogMemory memory_;
   Notes* const notes_;
+  Seal* const seal_;
   const size_t blocks_;
   char boot_id_[40] = {};  // as the notes have it
   bool found_ = false;

@@ -1,6 +1,7 @@
 // Takes over the files that opener.h has read, and begins new segments.
 #include <utility>
 
+#include "common/base/random.h"
 #include "common/base/status.h"
 #include "server/log/log.h"
 #include "server/log/opener.h"
@@ -10,6 +11,7 @@ namespace paramo {
 absl::StatusOr<std::unique_ptr<Log>> Log::Open(LogOptions options) {
   if (options.boot_id.empty()) options.boot_id = KernelBootId();
   LogDisk& disk = options.disk != nullptr ? *options.disk : PosixLogDisk();
+  if (disk.HasKernelFiles()) options.run = MakeRandomId();
   PARAMO_ASSIGN_OR_RETURN(OpenedLog opened, OpenLogFiles(options, disk));
   const uint64_t oldest = opened.oldest;
   std::unique_ptr<Log> log(
@@ -38,10 +40,11 @@ Log::Log(LogOptions options, LogDisk& disk, OpenedLog opened)
 absl::Status Log::BeginWriting(uint64_t oldest_segment) {
   if (!options_.mark_path.empty()) {
     // OpenSegment sets the end.
+    const LogExtent extent = {.cluster_id = options_.cluster_id,
+                              .server_id = options_.server_id,
+                              .oldest = oldest_segment};
     PARAMO_RETURN_IF_ERROR(
-        mark_.Open(options_.mark_path, {.cluster_id = options_.cluster_id,
-                                        .server_id = options_.server_id,
-                                        .oldest = oldest_segment}));
+        mark_.Open(options_.mark_path, extent, options_.run));
   }
   const std::string& dir = options_.path;
   const bool drops_buffer = buffer_ && disk_.CopiesOnWrite(dir);

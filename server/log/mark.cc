@@ -19,6 +19,8 @@ struct StoredExtent {
 };
 static_assert(sizeof(StoredExtent) == LogMark::kStampOffset);
 
+constexpr size_t kRunOffset = LogMark::kStampOffset + 8;
+
 }  // namespace
 
 std::optional<LogExtent> LogMark::Read(const std::string& path) {
@@ -33,10 +35,22 @@ std::optional<LogExtent> LogMark::Read(const std::string& path) {
   return std::nullopt;
 }
 
-absl::Status LogMark::Open(const std::string& path, const LogExtent& extent) {
+uint64_t LogMark::ReadRun(const std::string& path) {
+  const Descriptor file(open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  uint64_t run = 0;
+  const bool is_read = file.valid() && pread(file.get(), &run, sizeof(run),
+                                             kRunOffset) == sizeof(run);
+  return is_read ? run : 0;
+}
+
+absl::Status LogMark::Open(const std::string& path, const LogExtent& extent,
+                           uint64_t run) {
   path_ = path;
   file_ = Descriptor(open(path.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0644));
   if (!file_.valid()) return ErrnoStatus(errno, "opening " + path);
+  if (pwrite(file_.get(), &run, sizeof(run), kRunOffset) != sizeof(run)) {
+    return ErrnoStatus(errno, "writing " + path);
+  }
   {
     MutexLock lock(mu_);
     extent_ = extent;

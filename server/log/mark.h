@@ -38,9 +38,13 @@ class LogMark {
   // Returns nullopt if the file is missing or damaged.
   static std::optional<LogExtent> Read(const std::string& path);
 
-  // Creates the file if needed, and sets it to `extent` durably.
+  // Returns the run whose extent and stamp the file has, or 0.
+  static uint64_t ReadRun(const std::string& path);
+
+  // Creates the file if needed, and sets it to `extent` and `run` durably.
   // Errors: of the disk
-  absl::Status Open(const std::string& path, const LogExtent& extent);
+  absl::Status Open(const std::string& path, const LogExtent& extent,
+                    uint64_t run = 0);
 
   // A new segment is durable up to `position`.
   void SetNewest(uint64_t number, uint32_t header_crc, uint64_t position);

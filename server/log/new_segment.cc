@@ -36,6 +36,7 @@ absl::StatusOr<WritableSegment> CreateSegment(const LogOptions& options,
   header.first_position = name.first_position;
   header.has_buffer = has_buffer ? 1 : 0;
   std::copy(options.boot_id.begin(), options.boot_id.end(), header.boot_id);
+  header.run = options.run;
   Seal(header);
   BatchHeader batch;
   batch.position = name.first_position + sizeof(header);

@@ -133,6 +133,7 @@ class LogOpener {
   absl::Status Run();
 
  private:
+  absl::Status RemoveObsolete();
   void CheckBeginning();
   absl::Status ReadSegments();
   absl::Status ReadSegment(const SegmentName& name, const SegmentName* next,
@@ -152,6 +153,8 @@ class LogOpener {
 absl::Status LogOpener::Run() {
   if (!names_.empty()) {
     tail_ = ExamineTail(options_, disk_, names_.back(), opened_.buffer.get());
+    if (tail_.verdict.is_final) builder_.NoteFinal(BootIdOf(*tail_.header));
+    PARAMO_RETURN_IF_ERROR(RemoveObsolete());
     CheckBeginning();
     PARAMO_RETURN_IF_ERROR(ReadSegments());
   }
@@ -172,6 +175,30 @@ absl::Status LogOpener::Run() {
   }
   opened_.oldest = names_.empty() ? opened_.newest + 1 : names_.front().number;
   return absl::OkStatus();
+}
+
+// A copy that adds files to an earlier copy brings back segments that the log
+// has deleted, perhaps incomplete ones.
+absl::Status LogOpener::RemoveObsolete() {
+  // A mark that was restored from the metadata does not know the beginning.
+  if (!mark_ || mark_->oldest > mark_->newest || !tail_.header) {
+    return absl::OkStatus();
+  }
+  const auto first =
+      std::ranges::find(names_, mark_->oldest, &SegmentName::number);
+  const bool is_marked_log = (names_.back().number > mark_->newest ||
+                              tail_.header->crc32c == mark_->newest_crc) &&
+                             tail_.header->cluster_id == mark_->cluster_id &&
+                             tail_.header->server_id == mark_->server_id;
+  if (first == names_.end() || !is_marked_log) return absl::OkStatus();
+  for (auto name = names_.begin(); name != first; ++name) {
+    LogInfo("deleting the obsolete log segment %s/%s", options_.path,
+            name->Format());
+    PARAMO_RETURN_IF_ERROR(disk_.Remove(options_.path, name->Format()));
+  }
+  if (first == names_.begin()) return absl::OkStatus();
+  names_.erase(names_.begin(), first);
+  return disk_.SyncDirectory(options_.path);
 }
 
 void LogOpener::CheckBeginning() {
@@ -269,7 +296,13 @@ absl::Status LogOpener::SaveLeftover() {
   const NewSegment segment = {.name = {names_.back().number + 1, tail_.end},
                               .has_buffer = true,
                               .records = tail_.leftover};
-  PARAMO_RETURN_IF_ERROR(CreateSegment(options_, disk_, segment).status());
+  // Until it is emptied, the buffer must stay that of the newest segment.
+  LogOptions writer = options_;
+  if (tail_.header) {
+    writer.boot_id = std::string(BootIdOf(*tail_.header));
+    writer.run = tail_.header->run;
+  }
+  PARAMO_RETURN_IF_ERROR(CreateSegment(writer, disk_, segment).status());
   names_.push_back(segment.name);
   const uint64_t end = tail_.end + sizeof(SegmentHeader) + sizeof(BatchHeader) +
                        tail_.leftover.size();
@@ -290,7 +323,9 @@ absl::StatusOr<OpenedLog> OpenLogFiles(const LogOptions& options,
   if (options.on_recovered) {
     PARAMO_RETURN_IF_ERROR(options.on_recovered(*opened.recovery));
   }
-  if (opened.buffer != nullptr) opened.buffer->Forget(opened.position);
+  if (opened.buffer != nullptr) {
+    opened.buffer->Forget(opened.position, options.run);
+  }
   return opened;
 }
 

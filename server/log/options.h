@@ -24,6 +24,7 @@ struct LogOptions {
   uint32_t server_id = 0;
   uint64_t incarnation = 0;  // of the server that opens the log now
   std::string boot_id;       // KernelBootId() when empty
+  uint64_t run = 0;          // set by Open, if the log has exit stamps
   // Per shard, the last lsn that is needed no more (its rows are stored). A
   // first record above the next one then counts as damage. Also Release()s.
   absl::flat_hash_map<ShardId, Lsn> released;

@@ -14,6 +14,7 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -88,6 +89,11 @@ class LogRecovery {
   // Whether unsynced records of the last run may be gone without a trace, as
   // after a power loss or the failure of a volume.
   bool may_lack_unsynced() const { return may_lack_unsynced_; }
+  // The boot id of the last run, if its own exit stamp proves that the log has
+  // all that it acknowledged.
+  const std::optional<std::string>& final_boot_id() const {
+    return final_boot_id_;
+  }
 
   uint64_t position() const { return position_; }  // end of the good stream
   uint64_t durable() const { return durable_; }    // all below was promised
@@ -111,6 +117,7 @@ class LogRecovery {
   std::string last_corruption_;  // that may have held records
   std::string cut_;
   bool may_lack_unsynced_ = false;
+  std::optional<std::string> final_boot_id_;
   uint64_t position_ = 0;
   uint64_t durable_ = 0;
   uint64_t bytes_ = 0;

@@ -38,6 +38,10 @@ class LogRecoveryBuilder {
                  bool cache_kept);
   // See LogRecovery::may_lack_unsynced.
   void NoteLostWrites() { recovery_->may_lack_unsynced_ = true; }
+  // See LogRecovery::final_boot_id.
+  void NoteFinal(absl::string_view boot_id) {
+    recovery_->final_boot_id_ = std::string(boot_id);
+  }
   // Precedes AddPromised or AddNewest of a segment with `bytes` bytes.
   void AddSegment(const SegmentName& name, std::shared_ptr<LogFile> file,
                   uint64_t bytes);

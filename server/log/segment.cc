@@ -21,6 +21,10 @@ uint32_t ComputeCrc(const Header& header) {
 
 }  // namespace
 
+absl::string_view BootIdOf(const SegmentHeader& header) {
+  return {header.boot_id, strnlen(header.boot_id, sizeof(header.boot_id))};
+}
+
 void Seal(SegmentHeader& header) {
   std::memcpy(header.magic, kSegmentMagic, sizeof(header.magic));
   header.crc32c = ComputeCrc(header);

@@ -29,7 +29,8 @@ struct SegmentHeader {
   uint64_t number = 0;          // 1, 2, 3, ... per stream
   uint64_t first_position = 0;  // in the stream, of this header's first byte
   char boot_id[40] = {};        // of the writer's kernel, padded with 0
-  uint8_t reserved1[32] = {};
+  uint64_t run = 0;  // which exit stamps are the writer's; 0 = unknown
+  uint8_t reserved1[24] = {};
 };
 static_assert(sizeof(SegmentHeader) == 128);
 static_assert(offsetof(SegmentHeader, boot_id) == 56);
@@ -48,6 +49,8 @@ struct BatchHeader {
   uint32_t reserved = 0;
 };
 static_assert(sizeof(BatchHeader) == 40);
+
+absl::string_view BootIdOf(const SegmentHeader& header);
 
 // Set magic and crc32c.
 void Seal(SegmentHeader& header);

@@ -1,7 +1,6 @@
 #include "server/log/tail.h"
 
 #include <algorithm>
-#include <cstring>
 #include <string>
 
 #include "server/log/mark.h"
@@ -11,9 +10,7 @@ namespace {
 
 // A kernel that does not tell its id has always restarted.
 bool IsOfBoot(const SegmentHeader& header, const std::string& boot_id) {
-  const absl::string_view written(
-      header.boot_id, strnlen(header.boot_id, sizeof(header.boot_id)));
-  return written == boot_id && boot_id != "unknown";
+  return BootIdOf(header) == boot_id && boot_id != "unknown";
 }
 
 // Looks at single places of the newest segment.
@@ -43,7 +40,7 @@ class SegmentProbe {
     return position + sizeof(batch) + batch.bytes;
   }
 
-  bool IsWholeBatch(uint64_t begin, uint64_t end) const {
+  bool IsIntact(uint64_t begin, uint64_t end) const {
     const auto bytes =
         disk_.Map(dir_, name_.Format(), end - name_.first_position);
     if (!bytes.ok()) return false;
@@ -81,29 +78,69 @@ TailEvidence::Buffer CompareBuffer(const LogBuffer& buffer,
   return is_earlier ? Buffer::kOfEarlierSegment : Buffer::kBehind;
 }
 
+void ReadStamps(const LogOptions& options, const SegmentProbe& segment,
+                const LogBuffer* buffer, TailEvidence& evidence) {
+  evidence.buffer_stamp = ExitStamp::Read(options.path + "/" + kLogBufferName,
+                                          LogBuffer::kStampOffset);
+  evidence.mark_stamp =
+      ExitStamp::Read(options.mark_path, LogMark::kStampOffset);
+  const uint64_t writer = segment.header() ? segment.header()->run : 0;
+  if (writer == 0) return;
+  evidence.has_writers_stamp =
+      evidence.had_buffer ? evidence.buffer_stamp == ExitStamp::State::kSet &&
+                                buffer != nullptr && buffer->run() == writer
+                          : evidence.mark_stamp == ExitStamp::State::kSet &&
+                                LogMark::ReadRun(options.mark_path) == writer;
+}
+
+// Returns where the writer's stamp says that the segment ends, if the files
+// have all the acknowledged records. `buffer` is null if the writer had none.
+std::optional<uint64_t> VerifyEnd(const LogOptions& options,
+                                  const SegmentProbe& segment,
+                                  LogBuffer* buffer) {
+  uint64_t written = 0;
+  if (buffer != nullptr) {
+    written = buffer->written();
+  } else if (const auto mark = LogMark::Read(options.mark_path)) {
+    written = mark->written;
+  } else {
+    return std::nullopt;
+  }
+  const uint64_t end = std::max(written, segment.body());
+  if (!segment.IsIntact(/*begin=*/0, end)) return std::nullopt;
+  if (buffer != nullptr &&
+      (CompareBuffer(*buffer, segment) != TailEvidence::Buffer::kCurrent ||
+       !buffer->TryVerify())) {
+    return std::nullopt;
+  }
+  return end;
+}
+
 }  // namespace
 
 LogTail ExamineTail(const LogOptions& options, LogDisk& disk,
-                    const SegmentName& newest, const LogBuffer* buffer) {
+                    const SegmentName& newest, LogBuffer* buffer) {
   const SegmentProbe segment(disk, options.path, newest);
   const std::optional<SegmentHeader>& header = segment.header();
-  const bool found = buffer != nullptr && buffer->found();
+  const auto is_found = [&] { return buffer != nullptr && buffer->found(); };
   TailEvidence evidence;
   evidence.same_boot = !header || IsOfBoot(*header, options.boot_id);
-  evidence.had_buffer = header ? header->has_buffer != 0 : found;
-  evidence.buffer =
-      found ? CompareBuffer(*buffer, segment) : TailEvidence::Buffer::kUnusable;
-  if (disk.HasKernelFiles()) {
-    evidence.buffer_stamp = ExitStamp::Read(options.path + "/" + kLogBufferName,
-                                            LogBuffer::kStampOffset);
-    evidence.mark_stamp =
-        ExitStamp::Read(options.mark_path, LogMark::kStampOffset);
+  evidence.had_buffer = header ? header->has_buffer != 0 : is_found();
+  if (disk.HasKernelFiles()) ReadStamps(options, segment, buffer, evidence);
+  std::optional<uint64_t> verified_end;
+  if (!evidence.same_boot && evidence.has_writers_stamp) {
+    verified_end =
+        VerifyEnd(options, segment, evidence.had_buffer ? buffer : nullptr);
   }
+  evidence.is_verified = verified_end.has_value();
+  evidence.buffer = is_found() ? CompareBuffer(*buffer, segment)
+                               : TailEvidence::Buffer::kUnusable;
 
   LogTail tail;
   tail.verdict = JudgeTail(evidence);
   tail.header = header;
-  tail.sync_failed = found && evidence.had_buffer && buffer->sync_failed();
+  tail.sync_failed = is_found() && evidence.had_buffer && buffer->sync_failed();
+  tail.end = verified_end.value_or(kNoEnd);
   if (!tail.verdict.uses_buffer) return tail;
   tail.end = std::max(buffer->written(), segment.body());
   tail.leftover = buffer->Leftover();
@@ -111,7 +148,7 @@ LogTail ExamineTail(const LogOptions& options, LogDisk& disk,
   const uint64_t covered =
       tail.end + sizeof(BatchHeader) + tail.leftover.size();
   const std::optional<uint64_t> next = segment.EndOfBatchAt(tail.end);
-  if (next && *next > covered && segment.IsWholeBatch(tail.end, *next)) {
+  if (next && *next > covered && segment.IsIntact(tail.end, *next)) {
     tail.end = *next;
     tail.leftover = {};
   }

@@ -17,13 +17,14 @@ namespace paramo {
 struct LogTail {
   TailVerdict verdict;
   std::optional<SegmentHeader> header;  // of the newest segment, if intact
-  uint64_t end = kNoEnd;       // of the newest segment, if the buffer tells
+  uint64_t end = kNoEnd;       // of the newest segment, if that is known
   absl::string_view leftover;  // the records after `end`; owned by the buffer
   bool sync_failed = false;
 };
 
-// Only reads, and leaves errors to the scan that follows. `buffer` may be null.
+// Changes no file, and leaves errors to the scan that follows. `buffer` may be
+// null.
 LogTail ExamineTail(const LogOptions& options, LogDisk& disk,
-                    const SegmentName& newest, const LogBuffer* buffer);
+                    const SegmentName& newest, LogBuffer* buffer);
 
 }  // namespace paramo

@@ -5,7 +5,11 @@ namespace paramo {
 TailVerdict JudgeTail(const TailEvidence& evidence) {
   using Buffer = TailEvidence::Buffer;
   using State = ExitStamp::State;
-  if (!evidence.same_boot) return {};
+  // Some containers invent a boot id, but the power may also fail after a kill.
+  if (!evidence.same_boot &&
+      !(evidence.has_writers_stamp && evidence.is_verified)) {
+    return {};
+  }
   // The stamp that counts shares a page with the last acknowledged position.
   const State stamp =
       evidence.had_buffer ? evidence.buffer_stamp : evidence.mark_stamp;
@@ -19,7 +23,8 @@ TailVerdict JudgeTail(const TailEvidence& evidence) {
   return {.kept_unsynced_writes = true,
           .uses_buffer = evidence.had_buffer && is_current,
           .lacks_buffer = evidence.had_buffer && !is_current,
-          .needs_written_mark = true};
+          .needs_written_mark = true,
+          .is_final = evidence.has_writers_stamp};
 }
 
 }  // namespace paramo

@@ -9,7 +9,7 @@ namespace paramo {
 struct TailEvidence {
   // How the buffer's `written` compares with the newest segment.
   enum class Buffer {
-    kUnusable,          // missing, damaged or of another boot
+    kUnusable,          // missing, damaged, or unverified after a reboot
     kCurrent,           // at most one batch follows, as after a kill
     kBehind,            // several batches follow
     kOfEarlierSegment,  // likewise, and it lies before the segment
@@ -22,6 +22,10 @@ struct TailEvidence {
   Buffer buffer = Buffer::kCurrent;
   ExitStamp::State buffer_stamp = ExitStamp::State::kAbsent;
   ExitStamp::State mark_stamp = ExitStamp::State::kAbsent;
+  // The stamp that counts is set, and names the run of the newest segment.
+  bool has_writers_stamp = false;
+  // Checksums show that the files reach the position beside that stamp.
+  bool is_verified = false;
 };
 
 struct TailVerdict {
@@ -33,6 +37,8 @@ struct TailVerdict {
   bool lacks_buffer = false;
   // The log must reach the mark's written position, not only its synced one.
   bool needs_written_mark = false;
+  // The files are not from before the end of their writer.
+  bool is_final = false;
 
   bool operator==(const TailVerdict&) const = default;
 };

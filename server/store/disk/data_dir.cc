@@ -240,6 +240,10 @@ absl::Status DataDir::NoteLostWrites() {
   return WriteFile(file);
 }
 
+void DataDir::NoteKeptWrites(absl::string_view boot_id) {
+  same_boot_ |= file_.boot_id == boot_id;
+}
+
 absl::Status DataDir::EndIncarnation(uint64_t continues,
                                      std::vector<FormerIncarnation> former) {
   DataDirFile file = file_;

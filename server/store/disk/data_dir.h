@@ -84,6 +84,11 @@ class DataDir {
   // same_boot() is false, as after a reboot.
   absl::Status NoteLostWrites();
 
+  // The log has proven that its writer, which ran under `boot_id`, lost
+  // nothing. If the last use ran under that id, same_boot() is true from then
+  // on.
+  void NoteKeptWrites(absl::string_view boot_id);
+
   // Keeps the incarnation across a reboot, when nothing acknowledged can be
   // missing, and records the boot id of the running kernel.
   absl::Status KeepIncarnation();

@@ -104,6 +104,7 @@ absl::Status CheckDatabaseExists(const std::string& data_dir,
         has_files ? index : places.current(), " is missing or empty"));
   }
   RemoveEmptyOptionsFiles(places.current());
+  PARAMO_RETURN_IF_ERROR(RemoveAll(places.complete()));
   return RemoveAll(places.migrated());
 }
 

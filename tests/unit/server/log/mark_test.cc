@@ -106,6 +106,27 @@ TEST_F(LogMarkTest, SegmentsThatTheLogDeletesAreNotMissing) {
   EXPECT_THAT(Reopen(disk_)->corruptions(), IsEmpty());
 }
 
+TEST_F(LogMarkTest, ADeletedSegmentThatACopyBringsBackIsRemoved) {
+  RunOnce(first_);
+  const std::string obsolete = SegmentName{1, 0}.Format();
+  copy_.Put(obsolete, disk_.Bytes(obsolete));
+  RunOnce(first_);
+  Start(Marked(disk_))->Release(0, 2);
+  ASSERT_EQ(LogMark::Read(path_)->oldest, 3u);
+  CopySegments(copy_, 3, 3);
+  EXPECT_THAT(Reopen(copy_, "boot-2")->corruptions(), IsEmpty());
+  EXPECT_THAT(copy_.Names(), testing::Not(testing::Contains(obsolete)));
+}
+
+TEST_F(LogMarkTest, AMarkThatDoesNotKnowTheBeginningRemovesNothing) {
+  RunOnce(first_);
+  LogExtent restored = *LogMark::Read(path_);
+  restored.oldest = restored.newest + 1;
+  RunOnce(first_);
+  ASSERT_TRUE(LogMark().Open(path_, restored).ok());
+  EXPECT_EQ(Reopen(disk_)->Shard(0).first_lsn(), 1u);
+}
+
 TEST_F(LogMarkTest, ALossIsFoundAgainUntilItHasBeenRecorded) {
   RunOnce(first_);
   LogOptions options = Marked(copy_);

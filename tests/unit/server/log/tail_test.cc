@@ -26,6 +26,8 @@ TEST(TailVerdictTest, FollowsFromTheEvidence) {
   exact.uses_buffer = true;
   TailVerdict damaged = kept;
   damaged.lacks_buffer = true;
+  TailVerdict proven = exact;
+  proven.is_final = true;
   const struct {
     const char* name;
     TailEvidence evidence;
@@ -35,6 +37,18 @@ TEST(TailVerdictTest, FollowsFromTheEvidence) {
       {"kill of a release without stamps", {}, exact},
       {"older mark", {.buffer_stamp = kSet, .mark_stamp = kPending}, exact},
       {"reboot", {.same_boot = false, .buffer_stamp = kSet}, lost},
+      {"kill with the writer's own stamp",
+       {.buffer_stamp = kSet, .has_writers_stamp = true},
+       proven},
+      {"kill and a new boot id",
+       {.same_boot = false,
+        .buffer_stamp = kSet,
+        .has_writers_stamp = true,
+        .is_verified = true},
+       proven},
+      {"kill and then a power loss",
+       {.same_boot = false, .buffer_stamp = kSet, .has_writers_stamp = true},
+       lost},
       {"failed volume",
        {.buffer_stamp = kPending, .mark_stamp = kPending},
        lost},
