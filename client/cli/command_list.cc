@@ -101,6 +101,8 @@ constexpr Command kCommands[] = {
      RunClusterEvents},
     {"cluster", "recover", "recover from a lost coordinator or a power loss",
      RunClusterRecover},
+    {"cluster", "resolve", "choose among conflicting copies of shards",
+     RunClusterResolve},
     {"cluster", "losses", "list or acknowledge what recoveries may have lost",
      RunClusterLosses},
     {"cluster", "rebuild-limit", "limit the bandwidth of rebuilds and moves",

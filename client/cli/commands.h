@@ -59,6 +59,7 @@ int RunShardDescribe(const Args& args);
 int RunShardTransfer(const Args& args);
 int RunShardUnsafePromote(const Args& args);
 int RunClusterRecover(const Args& args);
+int RunClusterResolve(const Args& args);
 int RunClusterLosses(const Args& args);
 int RunServerList(const Args& args);
 int RunServerDrain(const Args& args);

@@ -98,11 +98,10 @@ Result CheckConflicts(const Observation& seen) {
         finding, Verdict::kBad,
         absl::StrCat(
             NameServer(ServerOrDefault(seen.state, server)),
-            " has acknowledged pushes that the primaries lack, in shards"),
+            " may have acknowledged pushes that the primaries lack, in shards"),
         shards,
-        "keep all data directories; `paramo shard unsafe-promote SHARD "
-        "--server SERVER` compares the copies, and chooses one with "
-        "--yes-lose-data");
+        "keep all data directories; `paramo cluster resolve --server SERVER` "
+        "compares the copies, and keeps that server's with --yes-lose-data");
   }
   return finding;
 }

@@ -10,6 +10,7 @@
 #include "absl/time/time.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
+#include "client/cli/commands/recovery_calls.h"
 #include "client/cli/commands/recovery_plan.h"
 #include "client/cli/describe.h"
 #include "client/cli/readiness.h"
@@ -39,22 +40,6 @@ struct Report {
   int promoted = 0;
 };
 
-std::map<uint32_t, v1::StatsReply> FetchStats(const v1::ClusterState& state,
-                                              absl::Duration timeout,
-                                              const tls::CredentialsPtr& tls) {
-  std::map<uint32_t, v1::StatsReply> stats;
-  for (const v1::Server& server : state.servers()) {
-    if (server.status() != v1::SERVER_STATUS_UP) continue;
-    client::Control control({server.address()}, tls);
-    // A server serves the state only once it has loaded its replicas.
-    if (!control.State(timeout).ok()) continue;
-    const auto reply =
-        control.Stats(server.address(), timeout, /*all_replicas=*/true);
-    if (reply.ok()) stats[server.id()] = **reply;
-  }
-  return stats;
-}
-
 absl::Status CheckConsent(const RecoveryPlan& plan, const RecoverFlags& flags) {
   if (!plan.replaying_servers.empty()) {
     return absl::UnavailableError(
@@ -73,25 +58,6 @@ absl::Status CheckConsent(const RecoveryPlan& plan, const RecoverFlags& flags) {
       plan.promotions.size() + plan.without_replica.size(),
       " shards are still offline; to continue from the listed replicas and "
       "accept the listed losses, run again with --yes-lose-data"));
-}
-
-absl::Status Promote(client::Control& control,
-                     const RecoveryPlan::Promotion& promotion,
-                     absl::Duration timeout) {
-  const absl::Status status =
-      control
-          .UnsafePromote(promotion.shard, promotion.server, promotion.copy,
-                         timeout)
-          .status();
-  if (absl::IsUnavailable(status) || absl::IsFailedPrecondition(status)) {
-    // The promotion may be stored but not yet served, or the shard may have
-    // returned by itself.
-    PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(timeout));
-    if (!IsOffline(*state, state->shards(static_cast<int>(promotion.shard)))) {
-      return absl::OkStatus();
-    }
-  }
-  return Annotate(status, absl::StrCat("recovering shard ", promotion.shard));
 }
 
 absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
@@ -133,8 +99,8 @@ absl::Status RecoverShards(client::Control& control, const RecoverFlags& flags,
   if (!plan.conflicting.empty()) {
     return absl::FailedPreconditionError(
         absl::StrCat("shard ", absl::StrJoin(plan.conflicting, ", "),
-                     " has conflicting copies; choose one with `paramo shard "
-                     "unsafe-promote SHARD --server SERVER`"));
+                     " has conflicting copies; choose one with `paramo cluster "
+                     "resolve --server SERVER`"));
   }
   if (plan.without_replica.empty()) return absl::OkStatus();
   return absl::DataLossError(absl::StrCat(

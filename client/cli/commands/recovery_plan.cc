@@ -4,6 +4,7 @@
 #include <tuple>
 
 #include "absl/algorithm/container.h"
+#include "absl/strings/str_cat.h"
 #include "client/cli/describe.h"
 #include "common/health/shard_health.h"
 #include "common/routing/losses.h"
@@ -99,13 +100,25 @@ std::string DescribeLoss(const RecoveryPlan& plan, const v1::TableSpec& table) {
                       [](const auto& one) { return one.intact; })) {
     return "any push that a lagging or damaged replica lacks";
   }
+  const bool is_proven = absl::c_all_of(plan.promotions, [](const auto& one) {
+    return one.copy->has_final_files();
+  });
+  // A power loss leaves the same files as a snapshot of a running server.
+  const char* unless_proven =
+      is_proven ? "" : ", and any push after a restored volume snapshot";
   switch (table.durability()) {
     case v1::DURABILITY_SYNCED:
-      return "nothing";
+      return is_proven ? "nothing"
+                       : "only pushes after a restored volume snapshot, if any";
     case v1::DURABILITY_REPLICATED:
-      return "pushes since its rows were last flushed";
+      return absl::StrCat("pushes since its rows were last flushed",
+                          unless_proven);
     default:
-      return "pushes that the operating system had not written to disk";
+      return is_proven ? "nothing"
+                       : absl::StrCat(
+                             "pushes that the operating system had "
+                             "not written to disk",
+                             unless_proven);
   }
 }
 

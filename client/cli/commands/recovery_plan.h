@@ -24,8 +24,8 @@ struct RecoveryPlan {
     ShardId shard = 0;
     uint32_t server = 0;  // has the most advanced replica; 0: starts empty
     Lsn last_lsn = 0;
-    // That replica was in sync and its files are neither damaged nor outdated,
-    // so it lacks only what had not reached the disk.
+    // That replica was in sync and its files are not known to be damaged or
+    // outdated. An older copy of its volume may pass for intact.
     bool intact = false;
     const v1::ShardStats* copy = nullptr;  // points into the planner's `stats`
   };

@@ -242,7 +242,7 @@ std::map<std::string, Fault> FaultsByAlert() {
         "damaged replicas on: s2"}},
       {"ParamoCopiesConflict",
        {[](Cluster& c) { c.state.mutable_shards(0)->add_conflicting(2); },
-        "server 2 (s2) has acknowledged pushes that the primaries lack, in "
+        "server 2 (s2) may have acknowledged pushes that the primaries lack, in "
         "shards: 0"}},
       {"ParamoDataLost",
        {[](Cluster& c) {
