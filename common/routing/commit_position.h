@@ -2,11 +2,14 @@
 // than it acknowledged (docs/internals/replication.md, rules 3.18 to 3.20).
 #pragma once
 
+#include <compare>
+
 #include "common/base/ids.h"
 
 namespace paramo {
 namespace v1 {
 class CommitPosition;
+class UncheckedTakeover;
 }  // namespace v1
 
 // A committed record that a replica has logged.
@@ -24,6 +27,14 @@ CommitPosition ReadCommitPosition(const v1::CommitPosition& message);
 void FillCommitPosition(const CommitPosition& position,
                         v1::CommitPosition& message);
 
+// The last record of a copy. A fence prefers the greater one.
+struct CopyEnd {
+  Epoch epoch = 0;
+  Lsn lsn = 0;
+
+  friend auto operator<=>(const CopyEnd&, const CopyEnd&) = default;
+};
+
 // How far one copy of a shard has come.
 struct CopyPosition {
   CommitPosition committed;
@@ -39,14 +50,22 @@ struct CopyPosition {
 struct UncheckedTakeover {
   Epoch term = 0;
   Lsn lsn = 0;
+  // A coordinator of release 0.9.0 sets neither of these.
+  Epoch last_epoch = 0;      // of record `lsn`
+  bool is_unproven = false;  // the primary may lack acknowledged records
 
   // Whether the takeover continued without this record.
   bool Omits(Epoch record_epoch, Lsn record_lsn) const {
-    return record_epoch < term && record_lsn > lsn;
+    const bool is_of_later_epoch = last_epoch != 0 && record_epoch > last_epoch;
+    return record_epoch < term && (record_lsn > lsn || is_of_later_epoch);
   }
 
   friend bool operator==(const UncheckedTakeover&,
                          const UncheckedTakeover&) = default;
 };
+
+UncheckedTakeover ReadUncheckedTakeover(const v1::UncheckedTakeover& message);
+void FillUncheckedTakeover(const UncheckedTakeover& takeover,
+                           v1::UncheckedTakeover& message);
 
 }  // namespace paramo

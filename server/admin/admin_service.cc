@@ -51,11 +51,13 @@ std::optional<uint64_t> ContinueChecksum(const Shard& shard,
 }  // namespace
 
 AdminService::AdminService(MetricsRegistry& metrics, ForEachShard for_each,
-                           health::Troubles* troubles, const TableUsage* usage)
+                           health::Troubles* troubles, const TableUsage* usage,
+                           std::function<bool()> has_final_files)
     : metrics_(metrics),
       for_each_(std::move(for_each)),
       troubles_(troubles),
       usage_(usage),
+      has_final_files_(std::move(has_final_files)),
       started_(SteadyClock().Now()) {}
 
 absl::Status AdminService::Stats(const v1::StatsRequest& request,
@@ -108,6 +110,7 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
     stats.set_sessions(report.sessions);
     stats.set_parked(report.parked);
     stats.set_replaying(shard.replaying());
+    stats.set_has_final_files(has_final_files_ && has_final_files_());
   });
   if (usage_ != nullptr) tables.AddTraffic(usage_->Traffic());
   tables.AppendMetrics(reply);

@@ -37,7 +37,8 @@ class AdminService {
  public:
   AdminService(MetricsRegistry& metrics, ForEachShard for_each,
                health::Troubles* troubles = nullptr,
-               const TableUsage* usage = nullptr);
+               const TableUsage* usage = nullptr,
+               std::function<bool()> has_final_files = nullptr);
   // Waits for the answers being made.
   ~AdminService() { running_.WaitForNone(); }
 
@@ -56,6 +57,7 @@ class AdminService {
   const ForEachShard for_each_;
   health::Troubles* const troubles_;  // may be null
   const TableUsage* const usage_;     // may be null
+  const std::function<bool()> has_final_files_;  // may be null
   const absl::Duration started_;
   tls::DenialLog denials_{metrics_};
   Counter& listings_ = metrics_.AddCounter(

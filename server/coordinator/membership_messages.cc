@@ -97,6 +97,7 @@ std::optional<ReplicaNews> ReadReplicaNews(const v1::HeartbeatRequest& beat,
   news.last_lsn = report.last_lsn();
   news.committed = ReadCommitPosition(report.committed());
   news.unconfirmed = report.unconfirmed();
+  news.has_final_files = report.has_final_files();
   if (report.has_waited_ms()) {
     news.waited = absl::Milliseconds(report.waited_ms());
   }
@@ -157,7 +158,7 @@ ReplicaSet ReadReplicaSet(const v1::Shard& shard) {
   set.outdated = {shard.outdated().begin(), shard.outdated().end()};
   set.conflicting = {shard.conflicting().begin(), shard.conflicting().end()};
   for (const v1::UncheckedTakeover& takeover : shard.unchecked_takeovers()) {
-    set.unchecked_takeovers.push_back({takeover.term(), takeover.lsn()});
+    set.unchecked_takeovers.push_back(ReadUncheckedTakeover(takeover));
   }
   return set;
 }
@@ -174,9 +175,7 @@ void FillReplicaSet(const ReplicaSet& set, v1::Shard* shard) {
   for (const uint32_t server : set.outdated) shard->add_outdated(server);
   for (const uint32_t server : set.conflicting) shard->add_conflicting(server);
   for (const UncheckedTakeover& takeover : set.unchecked_takeovers) {
-    v1::UncheckedTakeover& entry = *shard->add_unchecked_takeovers();
-    entry.set_term(takeover.term);
-    entry.set_lsn(takeover.lsn);
+    FillUncheckedTakeover(takeover, *shard->add_unchecked_takeovers());
   }
   for (const ServerLife& life : set.in_sync) {
     ToProto(life, shard->add_in_sync());

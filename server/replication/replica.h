@@ -267,9 +267,10 @@ class Replica {
   // Some restored records lack their payloads (rule 3.11).
   bool incomplete() const { return incomplete_; }
   CopyPosition position() const;
-  // It has committed records that the primary lacks, so its data must stay
-  // until an operator decides (rule 3.19).
+  // It may have acknowledged records that the primary lacks, so its data must
+  // stay until an operator decides (rule 3.19).
   bool conflicts() const { return conflicts_; }
+  bool is_unconfirmed() const { return restart_.is_unconfirmed(); }
   // As things are, nothing will be committed here: no configuration names this
   // replica, or it has stopped, or its primary has been silent for long.
   bool IsLeftAlone() const;
@@ -396,6 +397,7 @@ class Replica {
   void NoteMissing(const PeerMessage& message);
   void NoteConflict();
   void UpdateConflict(const ShardConfig& config);
+  CopyEnd FindLastChange() const;
   void ReportEvidence();
 
   // Fixed at construction.

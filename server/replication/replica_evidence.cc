@@ -2,6 +2,7 @@
 // restart (rule 3.18), and records that its primary lacks (rule 3.19).
 #include <algorithm>
 
+#include "common/routing/returning_copy.h"
 #include "server/replication/replica.h"
 
 namespace paramo {
@@ -34,19 +35,31 @@ void Replica::NoteConflict() {
 }
 
 void Replica::UpdateConflict(const ShardConfig& config) {
-  const bool is_in_sync = std::ranges::count(config.in_sync, options_.self) > 0;
-  const bool is_new_term = config.fencing || config.term != config_.term;
-  if (config.history != history_ || (is_in_sync && is_new_term)) {
-    conflicts_ = false;
+  if (std::ranges::count(config.in_sync, options_.self) > 0) {
+    // The coordinator judges an in-sync replica, and begins a term if it wins.
+    conflicts_ &= !config.fencing && config.term == config_.term &&
+                  config.history == history_;
     return;
   }
-  if (is_in_sync) return;
-  conflicts_ |=
+  const bool is_listed =
       std::ranges::count(config.conflicting, options_.self.server) > 0;
-  if (damaged_) return;
-  for (const UncheckedTakeover& takeover : config.unchecked_takeovers) {
-    conflicts_ |= takeover.Omits(tail_.EpochOf(committed_), committed_);
+  const ReturningCopy copy = {
+      .is_of_history = config.history == history_,
+      .is_damaged = damaged_,
+      .conflicts = conflicts_ || is_listed,
+      .committed = {tail_.EpochOf(committed_), committed_},
+      .last_change = FindLastChange()};
+  const ShardKnowledge shard = {.takeovers = config.unchecked_takeovers};
+  conflicts_ = JudgeReturn(copy, shard).verdict == ReturnVerdict::kIsKept;
+}
+
+CopyEnd Replica::FindLastChange() const {
+  if (options_.bugs.trust_commit_position) return {};
+  for (Lsn lsn = last(); lsn > committed_ && tail_.Holds(lsn); --lsn) {
+    const Record& record = tail_.at(lsn).record;
+    if (record.kind() != RecordKind::kNoOp) return {record.header.epoch, lsn};
   }
+  return {};
 }
 
 void Replica::ReportEvidence() {

@@ -32,6 +32,7 @@ struct SeededBugs {
   PARAMO_SEEDED_BUG(keep_incomplete);     // and states without their rows
   PARAMO_SEEDED_BUG(wipe_in_term);        // a damaged learner wipes at once
   PARAMO_SEEDED_BUG(keep_old_acks);       // also those of a deleted copy
+  PARAMO_SEEDED_BUG(trust_commit_position);  // later records count as unacked
 };
 
 #undef PARAMO_SEEDED_BUG

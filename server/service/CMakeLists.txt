@@ -18,6 +18,7 @@ paramo_library(server/service
     storage/copy_sizes.cc storage/storage_reporter.cc peers/copy_meter.cc
     control/position_reporter.cc
     startup/log_replayer.cc startup/mark_copies.cc
+    startup/file_proof.cc
     startup/replay_plan.cc startup/start_verdict.cc startup/startup_progress.cc
     startup/startup_damage.cc startup/startup_reporter.cc startup/stored_meta.cc
     startup/stored_rows.cc

@@ -224,7 +224,7 @@ void Server::Parts::ReportStartup() {
           RunOn(*shard, [&] { read(*shard); }, "an admin request");
         }
       },
-      &troubles, &table_usage);
+      &troubles, &table_usage, [this] { return storage.has_final_files(); });
   search = std::make_unique<SearchService>(
       metrics, [this] { return storage.shards().shards(); });
   snapshots = std::make_unique<SnapshotAgent>(SnapshotAgent::Options{
@@ -496,6 +496,7 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
     out.set_last_lsn(report.last_lsn);
     FillCommitPosition(report.committed, *out.mutable_committed());
     out.set_unconfirmed(report.unconfirmed);
+    out.set_has_final_files(storage.has_final_files());
     if (report.kind == ReplicaReport::Kind::kDrop) {
       out.set_waited_ms(report.waited_ms);
     }

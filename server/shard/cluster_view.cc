@@ -83,7 +83,7 @@ ShardConfig ConfigOf(const v1::Shard& shard) {
   config.min_insync = std::max(1u, shard.min_insync());
   config.conflicting = {shard.conflicting().begin(), shard.conflicting().end()};
   for (const v1::UncheckedTakeover& takeover : shard.unchecked_takeovers()) {
-    config.unchecked_takeovers.push_back({takeover.term(), takeover.lsn()});
+    config.unchecked_takeovers.push_back(ReadUncheckedTakeover(takeover));
   }
   return config;
 }

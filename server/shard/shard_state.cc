@@ -173,7 +173,7 @@ bool Shard::CatchUpOrDiscard(Epoch epoch, HistoryId history, Lsn lsn) {
     return replica.server == options_.self.server;
   };
   if (newest.epoch < epoch || newest.history != history || newest.fencing ||
-      replica_->role() != Role::kNone ||
+      replica_->role() != Role::kNone || replica_->conflicts() ||
       std::any_of(newest.in_sync.begin(), newest.in_sync.end(), is_here) ||
       std::any_of(newest.learners.begin(), newest.learners.end(), is_here)) {
     return false;

@@ -21,6 +21,7 @@ bool Catch(const Control& control, uint64_t first, uint64_t seeds) {
     options.gray = control.gray;
     options.leases = control.leases;
     options.older_disks = control.older_disks;
+    options.late_replica = control.late_replica;
     control.plant(options.bugs);
     const Result result = Run(options);
     if (result.violations.empty()) continue;

@@ -34,8 +34,11 @@ class Checker {
 
   bool failed() const { return !result_.violations.empty(); }
   void Violation(std::string what) {
-    result_.violations.push_back(std::move(what));
+    if (!is_suspended_) result_.violations.push_back(std::move(what));
   }
+  // Ends the checks, for a run in which shards lose committed records.
+  void Suspend() { is_suspended_ = true; }
+  bool is_suspended() const { return is_suspended_; }
 
   // A history of a shard, as a replica or the store has it.
   struct Past {
@@ -79,6 +82,7 @@ class Checker {
   }
 
   Result& result_;
+  bool is_suspended_ = false;
   std::map<Past, Chain> chains_;
   std::map<std::pair<ShardId, uint32_t>, HistoryId> holds_;  // by server
   std::map<ShardId, HistoryId> newest_;

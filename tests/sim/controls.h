@@ -17,6 +17,7 @@ struct Control {
   bool leases = false;
   uint64_t first_seed = 1;  // near one that catches a rare bug
   bool older_disks = false;
+  bool late_replica = false;
 };
 
 const std::vector<Control>& Controls();

@@ -119,7 +119,7 @@ void Coordinator::HearOfSilence(uint32_t server, Micros waited) {
                                   world_.loop().time());
 }
 
-void Coordinator::Told(const ReplicaReport& report) {
+void Coordinator::Told(const ReplicaReport& report, bool has_final_files) {
   ReplicaNews news;
   news.kind = static_cast<ReplicaNews::Kind>(report.kind);
   news.shard = report.shard;
@@ -130,10 +130,8 @@ void Coordinator::Told(const ReplicaReport& report) {
   news.last_lsn = report.last_lsn;
   news.committed = report.committed;
   news.unconfirmed = report.unconfirmed;
-  if (report.kind == ReplicaReport::Kind::kConflict) {
-    world_.checker().Violation(absl::StrCat(
-        "shard ", report.shard, ": server ", report.from.server, " conflicts"));
-  }
+  news.has_final_files = has_final_files;
+  if (report.kind == ReplicaReport::Kind::kConflict) world_.OnConflict(report);
   if (world_.reports_waits() && report.kind == ReplicaReport::Kind::kDrop) {
     news.waited = absl::Milliseconds(report.waited_ms);
   }

@@ -39,7 +39,7 @@ class Coordinator {
             const std::map<ShardId, CopyPosition>& copies);
   // A client has failed to reach the server for `waited`.
   void HearOfSilence(uint32_t server, Micros waited);
-  void Told(const ReplicaReport& report);
+  void Told(const ReplicaReport& report, bool has_final_files);
   // An operator's order; whether it changed anything.
   bool Transfer(ShardId shard, uint32_t server);
   void SetDrained(uint32_t server, bool drained);

@@ -44,6 +44,9 @@ class Disk {
   std::set<ShardId> stopped;
   bool clean = false;      // stopped in order
   bool log_intact = true;  // no power loss since the last start
+  // As FileProof: the exit stamp, and the note of a start without one.
+  bool is_final = true;
+  bool is_unproven = false;
 
   void Write(const std::string& bytes) { log_ += bytes; }
   void Sync() { synced_ = log_.size(); }

@@ -62,6 +62,9 @@ void Server::Start() {
   }
   world_.Trace(
       absl::StrCat("server ", node_, " starts as #", disk_.incarnation));
+  if (world_.options().bugs.doubt_forgotten) disk_.is_unproven = false;
+  disk_.is_unproven |= !std::exchange(disk_.is_final, false);
+  has_final_files_ = !disk_.is_unproven;
   disk_.clean = false;
   disk_.log_intact = true;
   log_keeps_ = (node_ + life_) % 2 == 0;
@@ -115,6 +118,7 @@ void Server::CheckRestored(const std::map<ShardId, RestoredReplica>& restored) {
 void Server::Kill() {
   if (!alive_) return;
   alive_ = false;
+  disk_.is_final = true;
   ++life_;
   if (log_keeps_) {
     for (const Write& write : batch_) disk_.Write(write.bytes);
@@ -145,6 +149,8 @@ bool Server::AnswersProbes() const {
 void Server::LosePower() {
   Kill();
   disk_.LosePower(world_.loop());
+  disk_.is_final = false;
+  has_lost_writes_ = true;
 }
 
 void Server::GoBackTo(const Disk& copy) {
@@ -153,6 +159,7 @@ void Server::GoBackTo(const Disk& copy) {
   }
   Kill();
   disk_ = copy;
+  has_lost_writes_ = true;
   acknowledged_.clear();
 }
 
@@ -193,6 +200,7 @@ void Server::Tick() {
     // Rule 3.17, without the product's waits.
     if (world_.deletes_leftovers() && !shard->is_void() &&
         replica.role() == Role::kNone && replica.last() > 0 &&
+        !replica.conflicts() &&
         replica.config().epoch != 0 &&
         replica.config().epoch == replica.promise().epoch) {
       ++world_.result().progress["leftovers deleted"];
@@ -250,6 +258,14 @@ void Server::OnState(uint64_t version, const std::vector<ReplicaSet>& sets,
   for (ShardId id = 0; id < sets.size(); ++id) {
     if (sets[id].epoch != 0) Configure(id);
   }
+  if (AreReplicasConfirmed()) disk_.is_unproven = false;
+}
+
+bool Server::AreReplicasConfirmed() {
+  return std::ranges::none_of(shards_, [&](const auto& entry) {
+    return NamesServer(state_[entry.first].in_sync, node_) &&
+           entry.second->replica().is_unconfirmed();
+  });
 }
 
 void Server::Configure(ShardId id) {
@@ -417,8 +433,9 @@ void Server::SendToPeer(const ReplicaId& to, PeerMessage message) {
 }
 
 void Server::SendReport(const ReplicaReport& report) {
-  world_.SendToCoordinator(*this,
-                           [this, report] { world_.coordinator_told(report); });
+  world_.SendToCoordinator(*this, [this, report, is_final = has_final_files_] {
+    world_.coordinator().Told(report, is_final);
+  });
 }
 
 void Server::SendCheckpoint(const ReplicaId& learner, ShardId id,

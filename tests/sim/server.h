@@ -48,6 +48,8 @@ class Server {
   // Kills the process, and replaces the disk with an earlier copy.
   void GoBackTo(const Disk& copy);
   bool MayHaveLost(ShardId shard, Lsn lsn) { return lsn <= lost_up_to_[shard]; }
+  // Whether it has ever lost power or gone back.
+  bool has_lost_writes() const { return has_lost_writes_; }
   void Pause(Micros until) { paused_until_ = until; }
   void set_slow_disk(bool slow) { slow_disk_ = slow; }
   // Every write and sync takes this much longer; kHung stops them.
@@ -102,6 +104,7 @@ class Server {
   void OnSyncFailed();
   void Logged(const std::map<ShardId, Lsn>& progress, Durability level);
   bool ProvesItsPast() const;
+  bool AreReplicasConfirmed();
   void Configure(ShardId id);
   void CheckRestored(const std::map<ShardId, RestoredReplica>& restored);
   Micros DiskDelay(Micros low, Micros high);
@@ -116,9 +119,11 @@ class Server {
   uint64_t incarnations_ = 0;
   std::map<ShardId, std::map<Lsn, uint32_t>> acknowledged_;
   std::map<ShardId, Lsn> lost_up_to_;  // by GoBackTo
+  bool has_lost_writes_ = false;
 
   // Of the process.
   bool alive_ = false;
+  bool has_final_files_ = false;
   PeerSigns signs_;
   SilentServers silent_;
   int life_ = 0;

@@ -24,6 +24,7 @@ struct Bugs {
   bool transfer_lagging = false;  // an orderly transfer goes to a learner
   bool restart_unproven = false;  // an incarnation outlives lost data
   bool trust_restarted = false;   // a fence accepts an older disk
+  bool doubt_forgotten = false;   // the end of any run proves a disk complete
   bool dedup_by_applied = false;  // a pending push is not seen as appended
   bool sessions_lost = false;     // a new primary knows no sessions
   bool session_reused = false;    // a new client counts from 1 again
@@ -47,6 +48,8 @@ struct Options {
   bool leases = false;
   // Servers also return on earlier copies of their disks; see OlderDisks.
   bool older_disks = false;
+  // One history in place of the random faults; see LateReplica.
+  bool late_replica = false;
   Micros faults_for = 5 * kSecond;
   Micros heal_for = 30 * kSecond;  // at most; progress ends it
   bool trace = false;

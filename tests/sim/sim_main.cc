@@ -5,6 +5,7 @@
 //   paramo-sim --gray --seeds 100     300 gray failures, with progress checks
 //   paramo-sim --leases --seeds 50    with released sessions and late pushes
 //   paramo-sim --older-disks --seeds 100  with disks that go back
+//   paramo-sim --late-replica --seeds 100 the best copy returns last
 //   paramo-sim --repairs --seeds 2000  placement alone, on disks that fill
 #include <algorithm>
 #include <cstdio>
@@ -25,6 +26,7 @@ struct Flags {
   bool gray = false;
   bool leases = false;
   bool older_disks = false;
+  bool late_replica = false;
   bool repairs = false;
   bool admission_bug = false;
 };
@@ -41,6 +43,8 @@ Flags Parse(int argc, char** argv) {
       flags.leases = true;
     } else if (std::strcmp(argv[i], "--older-disks") == 0) {
       flags.older_disks = true;
+    } else if (std::strcmp(argv[i], "--late-replica") == 0) {
+      flags.late_replica = true;
     } else if (std::strcmp(argv[i], "--repairs") == 0) {
       flags.repairs = true;
     } else if (std::strcmp(argv[i], "--admission-bug") == 0) {
@@ -52,7 +56,8 @@ Flags Parse(int argc, char** argv) {
     } else {
       std::fprintf(stderr,
                    "paramo-sim [--first N] [--seeds N] [--gray] [--leases] "
-                   "[--older-disks] [--repairs [--admission-bug]] [--trace]\n");
+                   "[--older-disks] [--late-replica] "
+                   "[--repairs [--admission-bug]] [--trace]\n");
       std::exit(2);
     }
   }
@@ -86,6 +91,7 @@ int Main(int argc, char** argv) {
     options.gray = flags.gray;
     options.leases = flags.leases;
     options.older_disks = flags.older_disks;
+    options.late_replica = flags.late_replica;
     const Result result = flags.repairs
                               ? RunRepairHistory(options, flags.admission_bug)
                               : Run(options);

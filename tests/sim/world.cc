@@ -6,6 +6,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "tests/sim/gray_phase.h"
+#include "tests/sim/late_replica.h"
 
 namespace paramo::sim {
 
@@ -22,6 +23,7 @@ World::World(const Options& options, Result& result)
   level_ = static_cast<Durability>(loop_.Between(0, 2));
   slow_disks_ = loop_.Chance(0.25);
   promotes_ = loop_.Chance(0.4);
+  if (options.late_replica) level_ = Durability::kSynced;
   if (options.gray) {
     shards_ += 2;  // enough for balancing to move some
     min_insync_ = replicas > 2 ? 2 : 1;
@@ -46,8 +48,10 @@ void World::Run() {
   }
   if (options_.gray) GrayPhase(*this).Run();
   in_gray_phase_ = false;
+  if (options_.late_replica) LateReplica(*this).Run();
+  if (checker_.is_suspended()) return;
   const Micros begin = loop_.now() + kSecond / 2;
-  faults_->Start(begin);
+  if (!options_.late_replica) faults_->Start(begin);
   if (options_.leases) leases_.Start();
   if (options_.older_disks) older_disks_.Start();
   const Micros healed = begin + options_.faults_for;
@@ -80,13 +84,8 @@ bool World::Whole() {
     if (GivenUp(shard)) continue;
     const ReplicaSet& set = coordinator_->stored(shard);
     if (set.fencing) return false;
-    size_t usable = 0;
-    for (auto& server : servers_) {
-      HostedShard* host = server->shard(shard);
-      usable += !host || host->replica().role() != Role::kStopped;
-    }
     if (set.in_sync.size() <
-        std::min<size_t>(coordinator_->replicas(), usable)) {
+        std::min<size_t>(coordinator_->replicas(), CountUsable(shard))) {
       return false;
     }
     for (auto& client : clients_) {
@@ -273,14 +272,32 @@ void World::OnStopped(Server& server, ShardId shard, bool damaged,
   }
 }
 
-bool World::GivenUp(ShardId shard) {
-  size_t usable = 0;
-  for (auto& server : servers_) {
-    HostedShard* host = server->shard(shard);
-    usable += !host || host->replica().role() != Role::kStopped;
+// No disk here goes back unnoticed, so no conflicting copy is a better one. But
+// a power loss looks the same.
+void World::OnConflict(const ReplicaReport& report) {
+  const ReplicaSet& set = coordinator_->stored(report.shard);
+  if (report.committed.history != set.history) return;
+  if (std::ranges::any_of(servers_, &Server::has_lost_writes) &&
+      std::ranges::any_of(set.unchecked_takeovers,
+                          &UncheckedTakeover::is_unproven)) {
+    ++result_.progress["conflicts reported"];
+    return;
   }
+  checker_.Violation(absl::StrCat("shard ", report.shard, ": server ",
+                                  report.from.server, " conflicts"));
+}
+
+size_t World::CountUsable(ShardId shard) {
+  return std::ranges::count_if(servers_, [&](const auto& server) {
+    HostedShard* host = server->shard(shard);
+    return !coordinator_->stored(shard).conflicting.contains(server->node()) &&
+           (!host || host->replica().role() != Role::kStopped);
+  });
+}
+
+bool World::GivenUp(ShardId shard) {
   return spoiled_.count(shard) != 0 || coordinator_->Offline(shard) ||
-         usable < min_insync_;
+         CountUsable(shard) < min_insync_;
 }
 
 void World::Trace(const std::string& what) {

@@ -68,9 +68,6 @@ class World {
                  const std::vector<ReplicaSet>& sets);
   void SendPush(Node client, Node to, const PushRequest& request,
                 const PushDone& done);
-  void coordinator_told(const ReplicaReport& report) {
-    coordinator_->Told(report);
-  }
 
   // ---- What is checked ------------------------------------------------------
 
@@ -80,12 +77,14 @@ class World {
   void OnPrimary(Server& server, ShardId shard, HostedShard& host);
   void OnStopped(Server& server, ShardId shard, bool damaged,
                  const std::string& why);
+  void OnConflict(const ReplicaReport& report);
   // No replica can lead it any more, or its damage has spread: no progress is
   // demanded.
   bool GivenUp(ShardId shard);
 
  private:
   void CheckInSyncHas(ShardId shard, Lsn lsn, uint32_t crc);
+  size_t CountUsable(ShardId shard);
   bool Whole();
   void CheckEnd();
   std::optional<std::string> DamagedInSync();

@@ -19,7 +19,7 @@ constexpr absl::Duration kFlapMemory = absl::Seconds(60);
 constexpr absl::Duration kReportAgeMax = absl::Seconds(2);
 
 // A fence that only sick or restarted servers have answered waits this many
-// times as long for the others: 3 s by default.
+// times as long for the others, which makes ten failure timeouts.
 constexpr int kSickAnswerFactor = 30;
 
 void Remove(std::vector<ServerLife>& lives, const ServerLife& life) {
@@ -184,6 +184,7 @@ void ReplicaSets::OnNews(const ReplicaNews& news, absl::Duration now) {
     answer->second.last_epoch = news.last_epoch;
     answer->second.last_lsn = news.last_lsn;
     answer->second.unconfirmed = news.unconfirmed && !options_.trust_restarted;
+    answer->second.has_final_files = news.has_final_files;
     TryCompleteFence(news.shard, now);
     return;
   }
@@ -361,7 +362,8 @@ void ReplicaSets::TryCompleteFence(ShardId shard, absl::Duration now) {
   });
   const absl::Duration wait =
       options_.fence_wait * (in_doubt ? kSickAnswerFactor : 1);
-  if (!all && now - first < wait) return;
+  const bool awaits = !all || AwaitsAbsentProof(shard, answers);
+  if (awaits && now - first < wait) return;
   set.primary = ChoosePrimary(answers).server;
   set.fencing = false;
   set.term = set.epoch + 1;

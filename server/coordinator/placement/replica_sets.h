@@ -70,7 +70,8 @@ struct ReplicaNews {
   // the request is not weighed.
   std::optional<absl::Duration> waited;
   CommitPosition committed = {};
-  bool unconfirmed = false;  // it has restarted, and may have gone back
+  bool unconfirmed = false;      // it has restarted, and may have gone back
+  bool has_final_files = false;  // see ReplicaReport in control.proto
 };
 
 struct ReplicaSetsOptions : RebalancerOptions {
@@ -222,8 +223,14 @@ class ReplicaSets {
     Lsn last_lsn = 0;
     absl::Duration at;  // the first time
     bool unconfirmed = false;
+    bool has_final_files = false;
 
-    CopyEnd end() const { return {last_epoch, last_lsn}; }
+    ReturningCopy copy() const {
+      return {.is_in_sync = true,
+              .is_confirmed = !unconfirmed,
+              .has_final_files = has_final_files,
+              .end = {last_epoch, last_lsn}};
+    }
   };
   using Fence = std::map<ServerLife, Answer>;  // who has answered it
 
@@ -268,9 +275,13 @@ class ReplicaSets {
   absl::Status CheckPromotion(ShardId shard, uint32_t server) const;
 
   // replica_sets_return.cc
-  bool IsOutdated(ShardId shard, const Answer& answer) const;
+  ReturnVerdict Judge(ShardId shard, const Answer& answer) const;
   void RemoveOutdated(ShardId shard, Fence& answers) const;
+  bool HasProof(ShardId shard, const Fence& answers) const;
+  bool AwaitsAbsentProof(ShardId shard, const Fence& answers) const;
   void NoteTakeover(ShardId shard, const Fence& answers, ReplicaSet& set);
+  void AcceptLoss(ShardId shard, const Answer& answer,
+                  std::optional<LossCause> recorded);
   void OnConflict(const ReplicaNews& news);
   void ReviewOutage(ShardId shard);
   std::optional<bool> IsBackOutdated(ShardId shard,

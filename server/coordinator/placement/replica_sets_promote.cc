@@ -30,7 +30,7 @@ absl::Status ReplicaSets::PromoteUnsafely(ShardId shard, uint32_t server,
   losses_.push_back(
       {.shard = shard,
        .cause = set.conflicting.empty()
-                    ? evidence_.JudgeCopy(shard, facts_, server)
+                    ? evidence_.FindWorstLoss(shard, facts_, server)
                     : LossCause::kIncompleteCopy,
        .unchecked_end =
            evidence_.FindEnd(shard, set, server).value_or(CopyEnd()),

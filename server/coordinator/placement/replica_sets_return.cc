@@ -1,6 +1,5 @@
-// What happens when replicas return after a restart: an outdated one does not
-// lead (rule 3.18), a conflicting one is kept (rule 3.19), and an offline shard
-// continues once its logged data is proven complete (rule 3.20).
+// Carries out the verdicts of JudgeReturn about replicas that return after a
+// restart (rules 3.18 to 3.20).
 #include <algorithm>
 #include <utility>
 
@@ -10,25 +9,49 @@ namespace paramo {
 namespace {
 
 // The list is part of every cluster state.
-constexpr size_t kUncheckedTakeoversKept = 4;
+constexpr size_t kUncheckedTakeoversKept = 8;
+
+// A server that keeps restarting alone must not displace the takeover that
+// protects an absent replica, so only an `is_vital` one displaces an unproven.
+void AddTakeover(const UncheckedTakeover& takeover, bool is_vital,
+                 std::vector<UncheckedTakeover>& takeovers) {
+  if (takeovers.size() >= kUncheckedTakeoversKept) {
+    const auto proven =
+        std::ranges::find(takeovers, false, &UncheckedTakeover::is_unproven);
+    if (proven == takeovers.end() && !is_vital) return;
+    takeovers.erase(proven == takeovers.end() ? takeovers.begin() : proven);
+  }
+  takeovers.push_back(takeover);
+}
 
 }  // namespace
 
-// A replica that has run without a restart cannot have gone back.
-bool ReplicaSets::IsOutdated(ShardId shard, const Answer& answer) const {
-  return answer.unconfirmed && (evidence_.LacksCommitted(shard, answer.end()) ||
-                                evidence_.LacksErasure(shard, answer.end()));
+ReturnVerdict ReplicaSets::Judge(ShardId shard, const Answer& answer) const {
+  return evidence_.Judge(shard, facts_, answer.copy());
 }
 
-// A single replica continues with what it has, unless that undoes an erasure.
 void ReplicaSets::RemoveOutdated(ShardId shard, Fence& answers) const {
-  const bool is_single =
-      options_.replicas == 1 && facts_.sets[shard].in_sync.size() == 1;
   std::erase_if(answers, [&](const auto& entry) {
-    const Answer& answer = entry.second;
-    return IsOutdated(shard, answer) &&
-           (!is_single || evidence_.LacksErasure(shard, answer.end()));
+    return Judge(shard, entry.second) == ReturnVerdict::kIsOutdated;
   });
+}
+
+// The best log has all committed records of the others, and so their proof.
+bool ReplicaSets::HasProof(ShardId shard, const Fence& answers) const {
+  return std::ranges::any_of(answers, [&](const auto& entry) {
+    return Judge(shard, entry.second) == ReturnVerdict::kLeads;
+  });
+}
+
+// Hosts return one by one after a power loss. Without the wait, each of them
+// that had a push in flight would have a conflicting copy.
+bool ReplicaSets::AwaitsAbsentProof(ShardId shard, const Fence& answers) const {
+  const auto is_down = [&](const ServerLife& member) {
+    const ServerFacts& server = facts_.Of(member.server);
+    return !server.incarnation && !server.IsRetired();
+  };
+  return std::ranges::any_of(facts_.sets[shard].in_sync, is_down) &&
+         !HasProof(shard, answers);
 }
 
 // `set` has the new primary and term, and still the members that were fenced.
@@ -36,30 +59,40 @@ void ReplicaSets::NoteTakeover(ShardId shard, const Fence& answers,
                                ReplicaSet& set) {
   set.outdated.clear();
   const Answer& best = answers.at(ChoosePrimary(answers));
+  const bool has_loss = Judge(shard, best) == ReturnVerdict::kLeadsWithLoss;
+  const bool is_unproven = !HasProof(shard, answers);
   const auto claimed = claimed_losses_.extract(shard);
-  const bool is_outdated = IsOutdated(shard, best);
-  if (is_outdated) {
-    if (!claimed ||
-        evidence_.LacksCommitted(shard, best.end(), claimed.mapped())) {
-      losses_.push_back({shard, LossCause::kIncompleteCopy});
-    }
-    evidence_.ForgetCommitted(shard);
+  if (has_loss) {
+    AcceptLoss(shard, best,
+               claimed ? std::optional(claimed.mapped()) : std::nullopt);
   }
-  std::vector<UncheckedTakeover>& takeovers = set.unchecked_takeovers;
   // The shard continues with these records after all.
-  std::erase_if(takeovers, [&](const UncheckedTakeover& earlier) {
+  std::erase_if(set.unchecked_takeovers, [&](const UncheckedTakeover& earlier) {
     return earlier.Omits(best.last_epoch, best.last_lsn);
   });
-  const bool has_other_copies =
-      !set.learners.empty() ||
-      answers.size() < std::max(set.in_sync.size(), facts_.replicas);
+  const bool leaves_member = answers.size() < set.in_sync.size();
+  const bool has_other_copies = leaves_member || !set.learners.empty() ||
+                                answers.size() < facts_.replicas;
   const bool is_unconfirmed = std::ranges::all_of(
       answers, [](const auto& entry) { return entry.second.unconfirmed; });
-  if (!is_outdated && !(is_unconfirmed && has_other_copies)) return;
-  if (takeovers.size() >= kUncheckedTakeoversKept) {
-    takeovers.erase(takeovers.begin());
+  if (!has_loss && !(is_unconfirmed && has_other_copies)) return;
+  AddTakeover({.term = set.term,
+               .lsn = best.last_lsn,
+               .last_epoch = best.last_epoch,
+               .is_unproven = is_unproven},
+              /*is_vital=*/has_loss || (is_unproven && leaves_member),
+              set.unchecked_takeovers);
+}
+
+// The loss that was `recorded` at the server's start may explain the gap.
+void ReplicaSets::AcceptLoss(ShardId shard, const Answer& answer,
+                             std::optional<LossCause> recorded) {
+  ReturningCopy copy = answer.copy();
+  copy.claimed_loss = recorded;
+  if (evidence_.Judge(shard, facts_, copy) == ReturnVerdict::kLeadsWithLoss) {
+    losses_.push_back({shard, LossCause::kIncompleteCopy});
   }
-  takeovers.push_back({set.term, best.last_lsn});
+  evidence_.ForgetCommitted(shard);
 }
 
 void ReplicaSets::OnConflict(const ReplicaNews& news) {
@@ -69,11 +102,12 @@ void ReplicaSets::OnConflict(const ReplicaNews& news) {
       server == set.primary || set.conflicting.contains(server)) {
     return;
   }
-  // An in-sync replica that never restarted and has no record of this term has
-  // kept the primary from committing any. So only the primary is outdated.
-  if (Names(set.in_sync, news.from) && !news.unconfirmed &&
-      news.last_epoch < set.term &&
-      evidence_.committed()[news.shard].epoch < set.term) {
+  const ReturningCopy copy = {.is_in_sync = Names(set.in_sync, news.from),
+                              .is_confirmed = !news.unconfirmed,
+                              .conflicts = true,
+                              .end = {news.last_epoch, news.last_lsn}};
+  if (evidence_.Judge(news.shard, facts_, copy) ==
+      ReturnVerdict::kReplacesPrimary) {
     std::erase(set.in_sync, PrimaryOf(set));
     Put(news.shard, std::move(set));
     return StartFence(news.shard);
@@ -92,16 +126,12 @@ std::optional<bool> ReplicaSets::IsBackOutdated(
     if (fence == fences_.end() || !fence->second.contains(member)) {
       return std::nullopt;
     }
-    return IsOutdated(shard, fence->second.at(member));
+    return Judge(shard, fence->second.at(member)) == ReturnVerdict::kIsOutdated;
   }
-  const ServerFacts& server = facts_.Of(member.server);
-  if (!server.IsUp() ||
-      !evidence_.FindEnd(shard, facts_.sets[shard], member.server)) {
-    return std::nullopt;
-  }
-  return !server.damaged.contains(shard) &&
-         evidence_.JudgeCopy(shard, facts_, member.server) >
-             evidence_.ClaimedLoss(member);
+  if (!facts_.Of(member.server).IsUp()) return std::nullopt;
+  const auto verdict = evidence_.JudgeFormer(shard, facts_, member.server);
+  if (!verdict) return std::nullopt;
+  return verdict == ReturnVerdict::kIsOutdated;
 }
 
 void ReplicaSets::ReviewOutage(ShardId shard) {

@@ -45,23 +45,29 @@ void ShardEvidence::NoteCommitted(ShardId shard, const ReplicaSet& set,
   known.synced_lsn = std::max(known.synced_lsn, position.synced_lsn);
 }
 
-bool ShardEvidence::LacksCommitted(ShardId shard, const CopyEnd& end,
-                                   LossCause explained) const {
-  const CommitPosition& known = committed_[shard];
-  switch (explained) {
-    case LossCause::kCrash:
-      return end.epoch < known.epoch || end.lsn < known.lsn;
-    case LossCause::kUnsyncedWrites:
-      return end.lsn < known.synced_lsn;
-    default:
-      return false;
-  }
+ReturnVerdict ShardEvidence::Judge(ShardId shard, const ClusterFacts& facts,
+                                   const ReturningCopy& copy) const {
+  const ReplicaSet& set = facts.sets[shard];
+  const ShardKnowledge known = {
+      .term = set.term,
+      .committed = committed_[shard],
+      .erased = erased_[shard],
+      .has_one_replica = facts.replicas == 1 && set.in_sync.size() == 1,
+      .takeovers = set.unchecked_takeovers};
+  return JudgeReturn(copy, known).verdict;
 }
 
-bool ShardEvidence::LacksErasure(ShardId shard, const CopyEnd& end) const {
-  // The first record of a history is a no-op, which erases nothing.
-  return end.epoch < erased_[shard].epoch ||
-         std::max<Lsn>(end.lsn, 1) < erased_[shard].lsn;
+std::optional<ReturnVerdict> ShardEvidence::JudgeFormer(
+    ShardId shard, const ClusterFacts& facts, uint32_t server) const {
+  const ReplicaSet& set = facts.sets[shard];
+  const std::optional<ServerLife> former = MemberOf(set, server);
+  const std::optional<CopyEnd> end = FindEnd(shard, set, server);
+  if (!former || !end) return std::nullopt;
+  return Judge(shard, facts,
+               {.is_in_sync = true,
+                .is_damaged = facts.Of(server).damaged.contains(shard),
+                .claimed_loss = ClaimedLoss(*former),
+                .end = *end});
 }
 
 LossCause ShardEvidence::ClaimedLoss(const ServerLife& former) const {
@@ -89,18 +95,12 @@ std::optional<CopyEnd> ShardEvidence::FindEnd(ShardId shard,
   return CopyEnd{copy->second.last_epoch, copy->second.last_lsn};
 }
 
-LossCause ShardEvidence::JudgeCopy(ShardId shard, const ClusterFacts& facts,
-                                   uint32_t server) const {
-  const ReplicaSet& set = facts.sets[shard];
-  const std::optional<ServerLife> former = MemberOf(set, server);
-  const std::optional<CopyEnd> end = FindEnd(shard, set, server);
-  if (!former || !end || *end == CopyEnd() ||
-      facts.Of(server).damaged.contains(shard) || LacksErasure(shard, *end)) {
-    return LossCause::kIncompleteCopy;
-  }
-  const LossCause claimed = ClaimedLoss(*former);
-  return LacksCommitted(shard, *end, claimed) ? LossCause::kIncompleteCopy
-                                              : claimed;
+LossCause ShardEvidence::FindWorstLoss(ShardId shard, const ClusterFacts& facts,
+                                       uint32_t server) const {
+  const auto verdict = JudgeFormer(shard, facts, server);
+  if (verdict == ReturnVerdict::kReturns) return LossCause::kCrash;
+  return verdict == ReturnVerdict::kIsRecoverable ? LossCause::kUnsyncedWrites
+                                                  : LossCause::kIncompleteCopy;
 }
 
 // The most advanced log contains all committed records of the other logs, so
@@ -114,11 +114,12 @@ std::optional<ShardReturn> ShardEvidence::PlanReturn(
     const ServerFacts& server = facts.Of(former.server);
     if (server.IsRetired()) continue;
     const std::optional<CopyEnd> end = FindEnd(shard, set, former.server);
-    if (!server.IsUp() || server.damaged.contains(shard) || !end ||
-        ClaimedLoss(former) == LossCause::kIncompleteCopy) {
+    if (!server.IsUp() || !end ||
+        JudgeFormer(shard, facts, former.server) == ReturnVerdict::kWaits) {
       return std::nullopt;
     }
-    plan.cause = std::min(plan.cause, JudgeCopy(shard, facts, former.server));
+    plan.cause =
+        std::min(plan.cause, FindWorstLoss(shard, facts, former.server));
     const std::tuple<CopyEnd, bool, bool> rank = {
         *end, !servers_.at(former.server).copies.at(shard).incomplete,
         former.server == set.primary};

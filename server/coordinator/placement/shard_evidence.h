@@ -9,20 +9,10 @@
 #include <vector>
 
 #include "common/routing/commit_position.h"
+#include "common/routing/returning_copy.h"
 #include "server/coordinator/placement/cluster_facts.h"
 
 namespace paramo {
-
-// As DataLoss.Cause in cluster.proto. A later cause affects more tables.
-enum class LossCause { kCrash, kUnsyncedWrites, kIncompleteCopy };
-
-// The last record of a copy.
-struct CopyEnd {
-  Epoch epoch = 0;
-  Lsn lsn = 0;
-
-  friend auto operator<=>(const CopyEnd&, const CopyEnd&) = default;
-};
 
 // A shard continues from a copy that may lack acknowledged pushes.
 struct ShardLoss {
@@ -68,10 +58,14 @@ class ShardEvidence {
 
   // By shard.
   const std::vector<CommitPosition>& committed() const { return committed_; }
-  // Whether a copy lacks more committed records than `explained` accounts for.
-  bool LacksCommitted(ShardId shard, const CopyEnd& end,
-                      LossCause explained = LossCause::kCrash) const;
-  bool LacksErasure(ShardId shard, const CopyEnd& end) const;
+  // Applies JudgeReturn with what is known about the shard.
+  ReturnVerdict Judge(ShardId shard, const ClusterFacts& facts,
+                      const ReturningCopy& copy) const;
+  // The same for the copy on `server`, after its in-sync incarnation has ended.
+  // Returns nothing if it was not in sync, or has not loaded the shard yet.
+  std::optional<ReturnVerdict> JudgeFormer(ShardId shard,
+                                           const ClusterFacts& facts,
+                                           uint32_t server) const;
   // The worst that an ended incarnation may have lost, by its server's proof.
   LossCause ClaimedLoss(const ServerLife& former) const;
   // Returns nothing until the server has loaded the shard, and {0, 0} for a
@@ -79,8 +73,8 @@ class ShardEvidence {
   std::optional<CopyEnd> FindEnd(ShardId shard, const ReplicaSet& set,
                                  uint32_t server) const;
   // The worst that the shard loses if it continues from the copy on `server`.
-  LossCause JudgeCopy(ShardId shard, const ClusterFacts& facts,
-                      uint32_t server) const;
+  LossCause FindWorstLoss(ShardId shard, const ClusterFacts& facts,
+                          uint32_t server) const;
   // Requires that all former in-sync replicas are back with undamaged files.
   std::optional<ShardReturn> PlanReturn(ShardId shard,
                                         const ClusterFacts& facts) const;

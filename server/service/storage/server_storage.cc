@@ -12,6 +12,7 @@
 #include "common/base/status.h"
 #include "common/health/shard_health.h"
 #include "paramo/v1/cluster.pb.h"
+#include "server/service/run_on.h"
 #include "server/service/startup/start_verdict.h"
 #include "server/service/startup/stored_meta.h"
 #include "server/service/startup/stored_rows.h"
@@ -41,6 +42,20 @@ std::set<uint64_t> InSyncIncarnations(const v1::ClusterState& state,
     }
   }
   return incarnations;
+}
+
+// Includes the replicas that are in sync under an earlier incarnation.
+bool AreConfirmed(ShardHost& host, const ClusterView& view,
+                  const ReplicaId& self) {
+  return std::ranges::all_of(host.shards(), [&](Shard* shard) {
+    const std::vector<ReplicaId>& in_sync =
+        view.shards[shard->id()].config.in_sync;
+    bool is_confirmed = true;
+    if (std::ranges::count(in_sync, self.server, &ReplicaId::server) > 0) {
+      RunOn(*shard, [&] { is_confirmed = !shard->replica().is_unconfirmed(); });
+    }
+    return is_confirmed;
+  });
 }
 
 // The other half is for what a primary sends: nobody refuses that, but it is
@@ -251,7 +266,11 @@ absl::Status ServerStorage::OpenLog() {
   opening.on_recovered = [&](const LogRecovery& recovery) -> absl::Status {
     if (recovery.may_lack_unsynced()) {
       PARAMO_RETURN_IF_ERROR(data_dir_->NoteLostWrites());
+    } else if (recovery.final_boot_id()) {
+      data_dir_->NoteKeptWrites(*recovery.final_boot_id());
     }
+    PARAMO_RETURN_IF_ERROR(
+        file_proof_.NoteStart(*meta_, AreFilesFinal(recovery), StampOf(last)));
     return NoteLogDamage(recovery, last.shard_count());
   };
   opening.cluster_id = data_dir_->cluster_id();
@@ -302,6 +321,12 @@ absl::Status ServerStorage::OpenLog() {
                      .copies = &context_.copies},
                     *round_memory_, &row_memory_);
   return absl::OkStatus();
+}
+
+bool ServerStorage::AreFilesFinal(const LogRecovery& recovery) const {
+  if (restored() || recovery.may_lack_unsynced()) return false;
+  return data_dir_->last_stop_was_clean() ||
+         (data_dir_->same_boot() && recovery.final_boot_id());
 }
 
 absl::Status ServerStorage::NoteLogDamage(const LogRecovery& recovery,
@@ -358,7 +383,9 @@ absl::Status ServerStorage::Apply(std::shared_ptr<const ClusterView> view,
   context_.copies.Configure(*view->state, self.server);
   const bool needs_room =
       ServerOrDefault(*view->state, self.server).room().needs_room();
-  PARAMO_RETURN_IF_ERROR(shards_->Apply(std::move(view), self));
+  file_proof_.NoteState(*view->state);
+  PARAMO_RETURN_IF_ERROR(shards_->Apply(view, self));
+  file_proof_.Settle([&] { return AreConfirmed(*shards_, *view, self); });
   reporter_->OnState(needs_room);
   return absl::OkStatus();
 }

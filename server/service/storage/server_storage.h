@@ -15,6 +15,7 @@
 #include "server/service/requests/push_pacer.h"
 #include "server/service/server.h"
 #include "server/service/shard_host.h"
+#include "server/service/startup/file_proof.h"
 #include "server/service/startup/mark_copies.h"
 #include "server/service/startup/startup_progress.h"
 #include "server/service/storage/row_damage.h"
@@ -80,6 +81,8 @@ class ServerStorage {
   ReplicaIo* replica_io() { return replica_io_.get(); }
   // See CoordinatorLink::Options.
   uint64_t continues() const { return continues_; }
+  // See FileProof. Usable at any time.
+  bool has_final_files() const { return file_proof_.holds(); }
   // See MeasureRowCapacity.
   uint64_t MeasureCapacity() const;
   // Brings the shards to `view`; see ShardHost::Apply.
@@ -94,6 +97,7 @@ class ServerStorage {
 
  private:
   absl::Status OpenDataDir();
+  bool AreFilesFinal(const LogRecovery& recovery) const;
   absl::Status NoteLogDamage(const LogRecovery& recovery, uint32_t shard_count);
   void OpenRoundFile();
   void StartWriteBehind();
@@ -111,6 +115,7 @@ class ServerStorage {
   RebuildLimiter rebuilds_{context_.clock};
   std::unique_ptr<DataDir> data_dir_;
   std::unique_ptr<MetaStore> meta_;
+  FileProof file_proof_;
   // Used by write-behind once the disk is watched, and until that stops.
   std::unique_ptr<MarkCopies> mark_copies_;
   std::unique_ptr<RowStore> rows_;

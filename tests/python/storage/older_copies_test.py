@@ -5,11 +5,15 @@ import shutil
 import signal
 
 import pytest
+from support.processes import freeze
 from support.recovery_cluster import KEYS, ONES, RecoveryCluster, open_table
 from support.storage_cluster import CLI_PERIOD, FAILOVER, PATIENT, copy_sparse
 from support.waiting import TIMEOUT, wait_until
 
 import paramo
+
+# A replica without proof waits ten failure timeouts for an absent one.
+BRIEF = "500ms"
 
 
 def find_problem(nodes, check):
@@ -22,9 +26,10 @@ def put_back(nodes, name):
     (nodes.root / f"{name}.copy").rename(nodes.root / name)
 
 
-def create_conflict(nodes):
+def create_conflict(nodes, *, crashes=False):
     """Server 1 serves 1 + 1 pushes, and server 2 has 1 + 3.
 
+    If server 2 `crashes`, it no longer knows that its pushes are committed.
     With a weaker table, the copy of a running server would not serve at all.
     """
     nodes.failure_timeout = PATIENT
@@ -41,12 +46,18 @@ def create_conflict(nodes):
         for _ in range(3):
             table.push(KEYS, ONES)
         nodes.kill("server-1")
-        nodes.processes["server-2"].send_signal(signal.SIGINT)
-        assert nodes.processes.pop("server-2").wait(TIMEOUT) == 0
+        if crashes:
+            nodes.kill("server-2")
+        else:
+            nodes.processes["server-2"].send_signal(signal.SIGINT)
+            assert nodes.processes.pop("server-2").wait(TIMEOUT) == 0
         put_back(nodes, "server-1")
-        nodes.failure_timeout = FAILOVER
+        nodes.failure_timeout = BRIEF
         nodes.start_coordinator()
     nodes.start_servers("server-1")
+    if crashes:  # the stamp of this exit must not pass for proof
+        nodes.kill("server-1")
+        nodes.start_servers("server-1")
     nodes.push("rows", durability="synced")
     nodes.kill_coordinator()
     nodes.failure_timeout = PATIENT
@@ -72,6 +83,52 @@ def test_conflicting_copies_stay_until_one_is_chosen(tmp_path, chosen, pushes):
         assert nodes.counts() == {"rows": {pushes}}
         assert find_problem(nodes, "conflicts") is None
         assert "table rows" in find_problem(nodes, "losses")["found"]
+
+
+@pytest.mark.parametrize(("choice", "pushes"),
+                         [("--primaries", 2), ("--server=2", 4)])
+def test_a_crashed_better_copy_is_kept(tmp_path, choice, pushes):
+    with RecoveryCluster(tmp_path) as nodes:
+        nodes.flags = ["--flush-interval=1h"]
+        create_conflict(nodes, crashes=True)
+        nodes.kill()
+        nodes.start()
+        assert "cluster resolve" in find_problem(nodes, "conflicts")["advice"]
+        assert "no server 9" in nodes.refused(
+            "cluster", "resolve", "--server=9", "--yes-lose-data")[1]
+        assert nodes.counts() == {"rows": {2}}
+        report, error = nodes.refused("cluster", "resolve", choice)
+        assert "--yes-lose-data" in error
+        assert len(report["copies"]) == 2 * nodes.shards
+
+        report = nodes.cli("cluster", "resolve", choice, "--yes-lose-data")
+        assert report["resolved"] == nodes.shards
+        nodes.settle()
+        assert nodes.counts() == {"rows": {pushes}}
+        assert find_problem(nodes, "conflicts") is None
+
+
+def test_an_unacknowledged_push_is_no_conflict(tmp_path):
+    """Both servers are killed, and the one with more records returns last."""
+    with RecoveryCluster(tmp_path) as nodes:
+        nodes.failure_timeout = PATIENT
+        nodes.create()
+        with paramo.connect(nodes.address, deadline=60) as client:
+            table = open_table(client, "rows")
+            table.push(KEYS, ONES)
+            freeze(nodes.processes["server-1"].pid)
+            with nodes.faults.hold("server.push.logged") as hold:
+                push = table.push_async(KEYS, ONES)
+                wait_until(lambda: hold.held)
+                nodes.kill()
+            nodes.failure_timeout = FAILOVER
+            nodes.start_coordinator()
+            nodes.start_servers("server-1")
+            push.result()
+        nodes.start_servers()
+        nodes.settle()
+        assert nodes.counts() == {"rows": {2}}
+        assert find_problem(nodes, "conflicts") is None
 
 
 @pytest.mark.parametrize("servers", [1, 2])

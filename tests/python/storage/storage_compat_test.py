@@ -64,14 +64,20 @@ def replace_marked_crc(mark, old_crc, new_crc):
         mark.write_bytes(fields + xxh3(fields))
 
 
-def set_boot_id(server, boot_id):
-    """Changes only the boot id and the checksums over it (docs/formats)."""
+def set_boot_id(server, boot_id, *, keeps_stamp=False):
+    """Changes the boot id and the checksums over it (docs/formats).
+
+    As after a power loss, the exit stamp proves nothing unless `keeps_stamp`.
+    """
     text = (server / "PARAMO").read_bytes().rpartition(b"crc32 ")[0]
     text = re.sub(rb"boot \S+", b"boot " + boot_id, text)
     (server / "PARAMO").write_bytes(text + b"crc32 %08x\n" % zlib.crc32(text))
     with open(server / "log/buffer", "r+b") as buffer:
         buffer.seek(16)
         buffer.write(boot_id)
+        if not keeps_stamp:
+            buffer.seek(4056)  # the run that the stamp belongs to
+            buffer.write(bytes(8))
     for segment in server.glob("log/*.log"):
         data = bytearray(segment.read_bytes())
         old_crc = data[8:12]

@@ -37,6 +37,13 @@ class RecoveryRecordsTest : public ::testing::Test {
     return records_.AddErasure(request, state_, sets_, evidence_);
   }
 
+  static bool IsOutdated(const ShardEvidence& evidence, ShardId shard,
+                         Lsn last) {
+    return evidence.Judge(shard, ClusterFacts(2, 2, {}),
+                          {.is_in_sync = true, .end = {0, last}}) ==
+           ReturnVerdict::kIsOutdated;
+  }
+
   v1::StoredCluster cluster_;
   v1::ClusterState state_;
   std::vector<ReplicaSet> sets_{2};
@@ -72,8 +79,8 @@ TEST_F(RecoveryRecordsTest, ALossNamesTheErasuresThatItsCopyLacks) {
     return Lose({0, LossCause::kIncompleteCopy, CopyEnd{0, last}});
   };
   EXPECT_THAT(undo(180).tables_to_erase_again(), ElementsAre(19, 20));
-  EXPECT_FALSE(evidence_.LacksErasure(0, {0, 180}));
-  EXPECT_TRUE(evidence_.LacksErasure(1, {0, 180}));
+  EXPECT_FALSE(IsOutdated(evidence_, 0, 180));
+  EXPECT_TRUE(IsOutdated(evidence_, 1, 180));
   EXPECT_EQ(undo(9).tables_to_erase_again_size(), 20);
 }
 
@@ -93,14 +100,14 @@ TEST_F(RecoveryRecordsTest, PositionsOutliveTheCoordinatorButNotTheirTable) {
   EXPECT_FALSE(records_.SaveCommittedIfDue(evidence_, absl::Hours(1)));
   ShardEvidence loaded(2);
   RecoveryRecords(cluster_).Load(sets_, loaded);
-  EXPECT_TRUE(loaded.LacksCommitted(1, {0, 39}));
-  EXPECT_TRUE(loaded.LacksErasure(1, {0, 49}));
+  EXPECT_EQ(loaded.committed()[1].lsn, 40u);
+  EXPECT_TRUE(IsOutdated(loaded, 1, 49));
 
   state_.clear_tables();
   state_.set_newest_table(20);
   *state_.mutable_dropped_tables() = InferDroppedTables(state_);
   EXPECT_TRUE(records_.ForgetDroppedTables(state_, loaded));
-  EXPECT_FALSE(loaded.LacksErasure(1, {0, 49}));
+  EXPECT_FALSE(IsOutdated(loaded, 1, 49));
 }
 
 }  // namespace

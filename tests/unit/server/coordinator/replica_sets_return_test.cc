@@ -23,9 +23,12 @@ class ReplicaReturnTest : public ReplicaSetsTest {
   void RestartPrimary() {
     sets_->OnNews(News(*sets_, ReplicaNews::Kind::kTakeAgain, 1), now_);
   }
-  void AnswerAfterRestart(uint32_t server, Lsn last) {
+  enum class Files { kUnproven, kFinal };
+  void AnswerAfterRestart(uint32_t server, Lsn last,
+                          Files files = Files::kUnproven) {
     ReplicaNews news = Answer(*sets_, server, 1, last);
     news.unconfirmed = true;
+    news.has_final_files = files == Files::kFinal;
     sets_->OnNews(news, now_);
     sets_->Tick(now_);
   }
@@ -128,8 +131,10 @@ TEST_F(ReplicaReturnTest, Rule3_19_AConflictingCopyIsNoLearnerUntilAPromotion) {
   RestartPrimary();
   sets_->ServerDown(Life(2), now_);
   AnswerAfterRestart(1, 40);
+  EXPECT_TRUE(set().fencing);  // server 2 may be about to return
+  sets_->Tick(now_ += absl::Minutes(1));
   EXPECT_THAT(set().unchecked_takeovers,
-              ElementsAre(UncheckedTakeover{set().term, 40}));
+              ElementsAre(UncheckedTakeover{set().term, 40, 1, true}));
   Up(*sets_, 2);
   ReportConflict(2);
   sets_->Tick(now_ += absl::Hours(1));
@@ -139,6 +144,31 @@ TEST_F(ReplicaReturnTest, Rule3_19_AConflictingCopyIsNoLearnerUntilAPromotion) {
   EXPECT_TRUE(sets_->PromoteUnsafely(0, 2, 7).ok());
   EXPECT_THAT(set().conflicting, IsEmpty());
   EXPECT_THAT(TakeCauses(), ElementsAre(kIncompleteCopy));
+}
+
+TEST_F(ReplicaReturnTest, Rule3_19_FinalFilesOfAnyRespondentProveATakeover) {
+  Create(3);
+  RestartPrimary();
+  sets_->ServerDown(Life(3), now_);
+  AnswerAfterRestart(1, 42);
+  AnswerAfterRestart(2, 41, Files::kFinal);
+  EXPECT_EQ(set().primary, 1u);
+  EXPECT_THAT(set().unchecked_takeovers,
+              ElementsAre(UncheckedTakeover{set().term, 42, 1, false}));
+}
+
+TEST_F(ReplicaReturnTest, Rule3_19_RestartsAloneKeepTheFirstTakeover) {
+  Create(2);
+  sets_->ServerDown(Life(2), now_);
+  Epoch first_term = 0;
+  for (int restarts = 0; restarts < 20; ++restarts) {
+    RestartPrimary();
+    AnswerAfterRestart(1, 40);
+    sets_->Tick(now_ += absl::Minutes(1));
+    if (restarts == 0) first_term = set().term;
+  }
+  ASSERT_EQ(set().unchecked_takeovers.size(), 8u);
+  EXPECT_EQ(set().unchecked_takeovers[0].term, first_term);
 }
 
 TEST_F(ReplicaReturnTest, Rule3_19_AnObjectionBeforeAnyCommitDropsThePrimary) {

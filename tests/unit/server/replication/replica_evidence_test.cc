@@ -96,5 +96,28 @@ TEST_F(ReplicaEvidenceTest, Rule3_19_ACopyBeyondATakeoverWaitsForANewHistory) {
   EXPECT_EQ(a.void_told, 1);
 }
 
+TEST_F(ReplicaEvidenceTest, Rule3_19_ACrashedCopyIsCutOnlyWithProof) {
+  for (const bool is_unproven : {false, true}) {
+    // It has the records 1 to 4, and no longer knows that they are committed.
+    const std::vector<Record> records = wiring_[kB].applied;
+    Node& b = RestartBackupWith(4);
+    b.applied = records;  // for the next restart
+    ShardConfig config = Config(4 + is_unproven, 3, kC.server, {kC}, {kB});
+    config.unchecked_takeovers = {
+        {.term = 3, .lsn = 3, .last_epoch = 1, .is_unproven = is_unproven}};
+    Reconfigure(config);
+    EXPECT_EQ(b.replica.conflicts(), is_unproven);
+    EXPECT_EQ(b.replica.role(), is_unproven ? Role::kNone : Role::kLearner);
+  }
+}
+
+TEST_F(ReplicaEvidenceTest, Rule3_19_ANoOpIsNoConflict) {
+  Node& b = RestartBackupWith(1);
+  ShardConfig config = Config(4, 3, kC.server, {kC}, {kB});
+  config.unchecked_takeovers = {{.term = 3, .lsn = 0, .is_unproven = true}};
+  Reconfigure(config);
+  EXPECT_EQ(b.replica.role(), Role::kLearner);
+}
+
 }  // namespace
 }  // namespace paramo
