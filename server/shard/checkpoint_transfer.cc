@@ -52,7 +52,9 @@ absl::Status CheckpointTransfer::BeginInstall(HistoryId history, Epoch epoch) {
   }
   if (wiping()) return absl::UnavailableError("the replica is being deleted");
   phase_ = Phase::kInstalling;
-  staged_bytes_ = 0;
+  // Without staged bytes, the coordinator sees only the old copy, and would
+  // keep a checkpoint whose first rows wait for room.
+  staged_bytes_ = 1;
   options_.flush.CancelSweep();
   options_.on_change();
   return absl::OkStatus();

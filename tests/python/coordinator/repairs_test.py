@@ -18,7 +18,7 @@ SHARDS = 32
 
 
 @contextlib.contextmanager
-def running(root, *coordinator_flags):
+def running(root, *coordinator_flags, **table_options):
     """Yields three servers, and a table."""
     with StorageCluster(
         root,
@@ -32,7 +32,8 @@ def running(root, *coordinator_flags):
         with paramo.connect(
             nodes.address, timeout=TIMEOUT, deadline=TIMEOUT
         ) as client:
-            yield nodes, client.table("t", dim=DIM, rule=paramo.SGD(lr=1))
+            rule = paramo.SGD(lr=1)
+            yield nodes, client.table("t", dim=DIM, rule=rule, **table_options)
 
 
 @pytest.fixture
@@ -67,6 +68,12 @@ def copied_mib(nodes, source):
 def add_server(nodes):
     nodes.servers.append("server-4")
     nodes.start()
+
+
+def take_room_for_copies(disk):
+    """The disk is full below 6.4 MiB, and takes copies only above 9.6 MiB."""
+    free = shutil.disk_usage(disk).free
+    (disk / "ballast").write_bytes(bytes(free - 9 * 2**20))
 
 
 def test_a_crashed_server_gets_only_the_pushes_that_it_missed(tmp_path):
@@ -113,14 +120,35 @@ def test_a_copy_ends_when_its_server_would_refuse_it(small_disks):
         nodes.cli("cluster", "rebuild-limit", "1KiB")
         add_server(nodes)
         wait_until(lambda: nodes.cli("status")["moves"]["copying"], CLI_PERIOD)
-        # The disk is full below 6.4 MiB, and takes copies only above 9.6 MiB.
-        # The four copies under way would fit into the 2.6 MiB in between.
-        free = shutil.disk_usage(small_disks / "server-4").free
-        (small_disks / "server-4/ballast").write_bytes(bytes(free - 9 * 2**20))
+        # The four copies under way would fit before the disk is full.
+        take_room_for_copies(small_disks / "server-4")
         wait_until(
             lambda: not nodes.cli("status")["moves"]["copying"], CLI_PERIOD
         )
         assert not nodes.metric("server-4", "paramo_disk_full")
+
+
+def test_a_refused_copy_ends_also_beside_an_old_copy(small_disks):
+    # The log lacks the pushes to this table, so a returning server gets rows.
+    grace = "--restart-grace=1h"
+    with running(small_disks, grace, durability="replicated") as (nodes, table):
+        add_one(table, range(8))
+        nodes.settle()
+        nodes.terminate("server-1")
+        add_one(table, range(8))
+        nodes.cli("cluster", "rebuild-limit", "1KiB")
+        nodes.start()
+        wait_until(lambda: nodes.cli("status")["moves"]["copying"], CLI_PERIOD)
+        take_room_for_copies(small_disks / "server-1")
+        nodes.cli("cluster", "rebuild-limit", "1GiB")
+        wait_until(
+            lambda: not nodes.cli("status")["moves"]["copying"], CLI_PERIOD
+        )
+        assert not nodes.metric("server-1", "paramo_disk_full")
+        (small_disks / "server-1/ballast").unlink()
+        nodes.settle()
+        nodes.kill("server-2")
+        assert (table.pull(np.arange(8 * BLOCK)) == 2).all()
 
 
 def test_an_added_server_relieves_full_disks(small_disks):
