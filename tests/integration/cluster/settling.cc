@@ -61,7 +61,7 @@ bool HasUnplannedServer(const v1::ClusterState& state, const UpServers& up) {
       held.insert(replica.server());
     }
   }
-  return held.size() >= CountTakers(up) &&
+  return held.size() >= CountTakers(up) && state.moves().without_room() == 0 &&
          std::ranges::any_of(up, [&](const auto& entry) {
            return !entry.second->drained() && !held.contains(entry.first);
          });

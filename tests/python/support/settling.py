@@ -32,6 +32,7 @@ class _State(NamedTuple):
     up: dict[int, _Server]
     shards: list[_Shard]
     has_moves: bool
+    has_moves_without_room: bool  # those may never start, and are not awaited
 
 
 def settle(address, servers=None, *, balances=False):
@@ -98,7 +99,8 @@ def _has_unplanned_server(state):
     """The moves to an empty server are planned only after it has registered."""
     held = [number for shard in state.shards for number in shard.in_sync]
     takers = _list_takers(state)
-    return len(held) >= len(takers) and not takers <= set(held)
+    may_stay_empty = len(held) < len(takers) or state.has_moves_without_room
+    return not may_stay_empty and not takers <= set(held)
 
 
 def _list_takers(state):
@@ -125,6 +127,8 @@ def _fetch_state(address):
     state = plain_rpc.call(address, "Cluster/Watch", _WATCH_ONCE)
     if state is None or not state.is_set(6):
         return None
+    moves = state.messages(75)
+    replicas, primaries, without_room = 1, 3, 5
     return _State(
         version=state.number(3),
         replicas=state.number(12),
@@ -134,7 +138,8 @@ def _fetch_state(address):
             if server.number(4) == _STATUS_UP
         },
         shards=[_read_shard(shard) for shard in state.messages(6)],
-        has_moves=any(_has_moves(moves) for moves in state.messages(75)),
+        has_moves=any(x.is_set(replicas) or x.is_set(primaries) for x in moves),
+        has_moves_without_room=any(x.is_set(without_room) for x in moves),
     )
 
 
@@ -157,9 +162,3 @@ def _read_shard(shard):
             shard.is_set(x) for x in (learners, fencing, leaving, outdated)
         ),
     )
-
-
-def _has_moves(moves):
-    """Leaves out the moves that fit on no disk, which may never start."""
-    replicas, primaries = 1, 3
-    return moves.is_set(replicas) or moves.is_set(primaries)
