@@ -87,6 +87,8 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
     versions.promote(client.models.publish("shop", sys.argv[2]))
     print([x.number for x in versions.list()])
 """
+KEY_ROWS = {"version": 3, "optimizer": {"rule": "adam", "lr": 0.01},
+            "model": {"kind": "deepfm", "dim": 5, "hidden": [4], "l2": 1}}
 RULES = [paramo.SGD(weight_decay=0.1), paramo.PartialRowwiseAdam(),
          paramo.RowwiseAdagrad(initial_accumulator_value=0.1)]
 
@@ -389,27 +391,28 @@ def test_a_worker_resumes_the_job_of_a_released_worker(tmp_path, data):
         job.check(start_worker(job, "current"))
 
 
-def train_day(version, nodes, day, *flags):
+def train_day(version, nodes, day, job, *flags):
     """Trains the model `daily` with l2."""
-    history.write_day("daily", day)
+    history.write_day("daily", day, **job)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
         worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
 
 
 @pytest.mark.parametrize("coordinator", BIN)
-def test_l2_passes_through_an_upgrade(tmp_path, monkeypatch, coordinator):
+@pytest.mark.parametrize("job", [{}, KEY_ROWS], ids=["logistic", "key_rows"])
+def test_l2_passes_through_an_upgrade(tmp_path, monkeypatch, coordinator, job):
     monkeypatch.chdir(tmp_path)
     with MixedCluster(tmp_path / "nodes") as nodes:
         nodes.create_as(coordinator, ["released", "current"], replicas=2)
-        train_day("released", nodes, 0)
+        train_day("released", nodes, 0, job)
         worker_runs.train()
-        train_day("current", nodes, 1)
+        train_day("current", nodes, 1, job)
         worker_runs.train(history.LOAD)
         for name in "server-1", "coordinator":
             nodes.upgrade(name)
             nodes.settle()
-        train_day("released", nodes, 2, history.SAVE)
+        train_day("released", nodes, 2, job, history.SAVE)
         worker_runs.train(history.LOAD)
         history.assert_like_reference()
 
