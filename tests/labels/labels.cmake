@@ -22,7 +22,8 @@ area(devices device gpu python.replica_gpu)
 area(docs protocol python.doctest)
 area(federated)
 area(gossip)
-area(health common_metrics server_admin server_monitor)
+area(health advice/ common_metrics server_admin server_monitor
+  soak.random_operator)
 area(libraries "common_(base|clock|config|fault|hash|mem|strand)"
   "fuzz.(arguments|cgroup|config|fault|value|yaml)")
 area(replication chaos model sim server_operations
@@ -72,7 +73,7 @@ first_and_alone(bad_input.OverloadTest bad_input.FrozenBackupTest)
 cost(90 coordinators etcd_kv transport.Stall bad_input.DeadlineTest
   python.network$ python.coordinator_recovery$ python.copied_directory$
   python.storage_damage$ python.storage_loss$ python.durability$
-  python.recovery_chaos$)
+  python.recovery_chaos$ python.advice$ python.random_operator$)
 # These are long, and would otherwise finish alone.
 cost(60 python.kubernetes$)
 cost(40 e2e.Demo e2e.Training cluster python.parallel$ python.strategy$

@@ -94,6 +94,11 @@ paramo_soak_test(storage_recovery ENVIRONMENT PARAMO_CHAOS_SEEDS=1-12
 paramo_soak_test(storage_recovery_xfs
   ENVIRONMENT PARAMO_CHAOS_SEEDS=13-24 PARAMO_CHAOS_FILE_SYSTEM=xfs
   COMMAND ${pytest} -s storage/recovery_chaos_test.py)
+# A seed mostly waits, so these run well side by side.
+foreach(seeds 1-13 14-26 27-39 40-52)
+  paramo_soak_test(random_operator_${seeds} ENVIRONMENT PARAMO_CHAOS_SEEDS=${seeds}
+    COMMAND ${pytest} -s advice/random_operator_test.py)
+endforeach()
 paramo_soak_test(storage_memory COMMAND ${soak} storage/storage_memory_test.py)
 paramo_soak_test(storage_compat COMMAND ${soak} storage/storage_compat_test.py)
 paramo_soak_test(scale COMMAND ${soak} coordinator/scale_soak.py)
