@@ -88,6 +88,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
   LastCause errors;
   Reminder reminder(clock_);
   bool was_answered = false;
+  ErrorsByAddress answers;
   while (true) {
     absl::Status last;
     for (const std::string& address : addresses_) {
@@ -108,18 +109,22 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
         return state;
       }
       const absl::Status ended = reader.Finish();
-      was_answered |= !absl::IsDeadlineExceeded(ended) &&
-                      channel.Get()->GetState(/*try_to_connect=*/false) ==
-                          GRPC_CHANNEL_READY;
+      const bool is_answer =
+          !absl::IsDeadlineExceeded(ended) &&
+          channel.Get()->GetState(/*try_to_connect=*/false) ==
+              GRPC_CHANNEL_READY;
+      was_answered |= is_answer;
       last = errors.Explain(channel.Report(AtAddress(address, ended)));
+      if (is_answer) answers.Note(address, last);
     }
     if (!absl::IsUnavailable(last) && !absl::IsDeadlineExceeded(last)) {
       return last;
     }
     if (!deadline.SleepBeforeRetry(pause)) {
-      return was_answered ? last : WithLead(kNobodyAnswered, last);
+      return was_answered ? answers.AddTo(last)
+                          : WithLead(kNobodyAnswered, last);
     }
-    if (retry_log_ && reminder.TakeDue()) retry_log_(last);
+    if (retry_log_ && reminder.TakeDue()) retry_log_(answers.AddTo(last));
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }

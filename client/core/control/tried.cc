@@ -55,4 +55,21 @@ absl::Status LastCause::Explain(absl::Status result) {
   return result;
 }
 
+void ErrorsByAddress::Note(const std::string& address,
+                           const absl::Status& error) {
+  constexpr size_t kAddressesMax = 5;
+  if (!absl::IsUnavailable(error)) return;
+  if (messages_.size() < kAddressesMax || messages_.contains(address)) {
+    messages_[address] = std::string(error.message());
+  }
+}
+
+absl::Status ErrorsByAddress::AddTo(const absl::Status& last) const {
+  std::string text(last.message());
+  for (const auto& [address, message] : messages_) {
+    if (!absl::StrContains(text, message)) absl::StrAppend(&text, "; ", message);
+  }
+  return {last.code(), text};
+}
+
 }  // namespace paramo::client

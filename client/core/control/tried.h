@@ -1,6 +1,7 @@
 // What a failed control-plane call went through; travels in its status.
 #pragma once
 
+#include <map>
 #include <string>
 
 #include "absl/status/status.h"
@@ -41,6 +42,18 @@ class LastCause {
 
  private:
   absl::Status cause_;
+};
+
+// The latest error of each address. A standby only names its leader, so no
+// single error explains why several coordinators give no state.
+class ErrorsByAddress {
+ public:
+  void Note(const std::string& address, const absl::Status& error);
+  // `last`, followed by the errors of the first few addresses that it lacks.
+  absl::Status AddTo(const absl::Status& last) const;
+
+ private:
+  std::map<std::string, std::string> messages_;
 };
 
 }  // namespace paramo::client

@@ -137,6 +137,7 @@ void View::WatchOne(Watcher& me) {
   me.stream.reset();
   if (!stopping_ && !status.ok() && !absl::IsCancelled(status)) {
     last_failure_ = status;
+    failures_.Note(me.address, status);
     if (absl::IsPermissionDenied(status)) changed_.NotifyAll();
   }
 }
@@ -194,7 +195,7 @@ absl::Status View::WaitComplete(absl::Duration timeout) {
         absl::StrCat(kNobodyAnswered, " at ", control_.addresses()[0],
                      control_.addresses().size() > 1 ? ", ..." : "",
                      last_failure_.ok() ? "" : "; last: ",
-                     last_failure_.message()));
+                     failures_.AddTo(last_failure_).message()));
   }
   return absl::OkStatus();
 }

@@ -14,6 +14,7 @@
 #include "absl/time/time.h"
 #include "client/core/control/control.h"
 #include "client/core/control/refresh_pace.h"
+#include "client/core/control/tried.h"
 #include "client/core/table_handle.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
@@ -96,6 +97,7 @@ class View {
   std::shared_ptr<const v1::ClusterState> state_ ABSL_GUARDED_BY(mu_);
   std::shared_ptr<const ShardMap> map_ ABSL_GUARDED_BY(mu_);
   absl::Status last_failure_ ABSL_GUARDED_BY(mu_);
+  ErrorsByAddress failures_ ABSL_GUARDED_BY(mu_);
   RefreshPace refreshes_ ABSL_GUARDED_BY(mu_);
   std::map<uint32_t, std::shared_ptr<const TableHandle>> tables_  // by id
       ABSL_GUARDED_BY(mu_);

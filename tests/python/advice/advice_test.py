@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import signal
 from pathlib import Path
 
@@ -142,6 +143,31 @@ def test_survivors_are_named_after_the_empty_cluster_was_used(tmp_path):
         cluster.start("coordinator")
         assert cluster.recover("--allow-missing-servers")["rebuilt"]
         assert cluster.counts() == {"rows": {1}}
+
+
+def test_a_standby_does_not_hide_that_the_store_is_lost(tmp_path):
+    if shutil.which("etcd") is None:
+        pytest.skip("etcd is not installed")
+    with OperatedCluster(tmp_path, servers=1, replicas=1, etcd=True) as cluster:
+        cluster.start()
+        cluster.push("rows")
+        cluster.lose_store()
+        for name in cluster.coordinators:  # the first one leads
+            cluster.start(name)
+            cluster.wait_for_log("coordinator", "paramo cluster recover")
+
+        def refuse_client():
+            with pytest.raises(paramo.Unavailable) as raised:
+                paramo.connect(cluster.address, timeout=1)
+            return str(raised.value)
+
+        def names_both(text):
+            return " leads" in text and "paramo cluster recover" in text
+
+        wait_until(
+            lambda: names_both(cluster.say("status", "--timeout=1s").stderr)
+        )
+        wait_until(lambda: names_both(refuse_client()))
 
 
 def test_nothing_is_ready_after_a_power_loss_with_uneven_primaries(tmp_path):
