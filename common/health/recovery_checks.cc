@@ -101,7 +101,8 @@ Result CheckConflicts(const Observation& seen) {
             " may have acknowledged pushes that the primaries lack, in shards"),
         shards,
         "keep all data directories; `paramo cluster resolve --server SERVER` "
-        "compares the copies, and keeps that server's with --yes-lose-data");
+        "compares the copies, and keeps that server's with --yes-lose-data; if "
+        "nobody restored a volume, pass --primaries instead of --server");
   }
   return finding;
 }
