@@ -27,7 +27,7 @@ class Healer:
             "start them on empty data directories": self._empty_refused,
             "`paramo cluster recover": self._recover,
             "--acknowledge": self._acknowledge,
-            "--yes-lose-data": self._resolve_conflicts,
+            "`paramo cluster resolve": self._resolve_conflicts,
         }
 
     def heal(self):
@@ -209,14 +209,11 @@ class Healer:
                 self._cluster.run("cluster", "losses", "--acknowledge")
 
     def _resolve_conflicts(self, problem, _):
-        assert problem["check"] == "conflicts", problem
-        assert Fault.OLDER_VOLUME in self._site.faults, problem
-        # Nothing was pushed since the fault, so the kept copies lack nothing.
-        server, shards = re.search(
-            r"server (\d+) .*?in shards: ([\d, ]+)", problem["found"]
-        ).groups()
-        for shard in shards.split(","):
-            self._cluster.run(
-                *("shard", "unsafe-promote", shard.strip()),
-                *(f"--server={server}", "--yes-lose-data"),
-            )
+        if Fault.OLDER_VOLUME in self._site.faults:
+            # Nothing was pushed since the fault, so these copies lack nothing.
+            server = re.search(r"server (\d+)", problem["found"])[1]
+            choice = f"--server={server}"
+        else:
+            assert Fault.POWER_LOSS in self._site.faults, problem
+            choice = "--primaries"
+        self._cluster.run("cluster", "resolve", choice, "--yes-lose-data")

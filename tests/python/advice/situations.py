@@ -98,7 +98,12 @@ class Situations:
             )
             early = [x for x in cluster.servers if x != late]
             cluster.start(*cluster.coordinators, *early)
-            cluster.say("wait", "cluster", "--allow-care", "--timeout=6s")
+            # The shards go on without the late server after ten failure
+            # timeouts, if all tables are synced.
+            seconds = 20 if load.tables == ["synced"] else 3
+            cluster.say(
+                "wait", "cluster", "--allow-care", f"--timeout={seconds}s"
+            )
             self._healer.heal()
             self._site.unmarked.discard(name)
 
