@@ -157,6 +157,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
   LastCause errors;
   Reminder reminder(clock_);
   absl::Status explanation;
+  ErrorsByAddress answers;  // of leaders
   while (true) {
     absl::Status last;
     size_t not_coordinators = 0;
@@ -205,6 +206,7 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       const bool is_away = nothing_happened || IsUnanswered(status, *used);
       tried.was_away |= is_away;
       tried.was_answered |= !is_away;
+      if (!is_away) answers.Note(address, last);
       if (nothing_happened) continue;
       const bool silent =
           status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED &&
@@ -230,8 +232,8 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
     if (is_patient && tried.was_away) {
       outage_wait_->Log(clock_.Now() - began, last);
     }
-    if (!deadline.SleepBeforeRetry(pause)) return last;
-    if (retry_log_ && reminder.TakeDue()) retry_log_(last);
+    if (!deadline.SleepBeforeRetry(pause)) return answers.AddTo(last);
+    if (retry_log_ && reminder.TakeDue()) retry_log_(answers.AddTo(last));
     pause = std::min(pause * 2, kAskPauseMax);
   }
 }

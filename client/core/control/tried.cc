@@ -67,7 +67,8 @@ void ErrorsByAddress::Note(const std::string& address,
 absl::Status ErrorsByAddress::AddTo(const absl::Status& last) const {
   std::string text(last.message());
   for (const auto& [address, message] : messages_) {
-    if (!absl::StrContains(text, message)) absl::StrAppend(&text, "; ", message);
+    if (absl::StrContains(text, message)) continue;
+    absl::StrAppend(&text, "; ", message);
   }
   return {last.code(), text};
 }

@@ -45,7 +45,7 @@ class LastCause {
 };
 
 // The latest error of each address. A standby only names its leader, so no
-// single error explains why several coordinators give no state.
+// single error explains why several coordinators refuse a request.
 class ErrorsByAddress {
  public:
   void Note(const std::string& address, const absl::Status& error);

@@ -148,10 +148,10 @@ def test_survivors_are_named_after_the_empty_cluster_was_used(tmp_path):
 def test_a_standby_does_not_hide_that_the_store_is_lost(tmp_path):
     if shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
-    with OperatedCluster(tmp_path, servers=1, replicas=1, etcd=True) as cluster:
+    with OperatedCluster(tmp_path, servers=2, etcd=True) as cluster:
         cluster.start()
         cluster.push("rows")
-        cluster.lose_store()
+        lose_node(cluster)
         for name in cluster.coordinators:  # the first one leads
             cluster.start(name)
             cluster.wait_for_log("coordinator", "paramo cluster recover")
@@ -168,6 +168,12 @@ def test_a_standby_does_not_hide_that_the_store_is_lost(tmp_path):
             lambda: names_both(cluster.say("status", "--timeout=1s").stderr)
         )
         wait_until(lambda: names_both(refuse_client()))
+        wait_until(
+            lambda: (
+                "--allow-missing-servers"
+                in cluster.say("cluster", "recover", "--timeout=1s").stderr
+            )
+        )
 
 
 def test_nothing_is_ready_after_a_power_loss_with_uneven_primaries(tmp_path):
