@@ -114,6 +114,14 @@ rocksdb::Status CheckOptionsFile(
       rocksdb::ConfigOptions::SanityLevel::kSanityLevelLooselyCompatible;
   status = rocksdb::CheckOptionsCompatibility(config, dir, options, families);
   if (status.ok()) return status;
+  // RocksDB adds the families one by one, and a crash may have interrupted it.
+  auto created = families;
+  while (options.create_missing_column_families && created.size() > 1) {
+    created.pop_back();
+    const rocksdb::Status fits =
+        rocksdb::CheckOptionsCompatibility(config, dir, options, created);
+    if (fits.ok()) return fits;
+  }
   return rocksdb::Status::InvalidArgument(file, status.ToString());
 }
 

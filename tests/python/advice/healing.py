@@ -72,7 +72,9 @@ class Healer:
                 self._site.unmarked.remove(name)
                 (self._cluster.root / name / "RESTORED").touch()
             else:
-                assert "since it holds no tables" in last_words, last_words
+                assert "since it holds no tables" in last_words, (
+                    f"{name} ended with {process.returncode}: {last_words}"
+                )
                 self._cluster.wipe(name)
             self._site.note("  followed the log of", name)
             self._cluster.start(name)
