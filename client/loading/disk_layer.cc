@@ -15,8 +15,8 @@
 namespace paramo::serving {
 namespace {
 
-// A page's entries in the run's index, in its file's map and in RocksDB's.
-constexpr size_t kIndexBytesPerPage = 21;
+// A page's entries in the run's index and in its file's map.
+constexpr size_t kIndexBytesPerPage = 16;
 
 // A record is a key and its value, padded to the store's minimum.
 const uint8_t* ValueOfRecord(absl::string_view record) {
@@ -79,7 +79,7 @@ class DiskLayer final : public Layer {
   uint64_t memory_bytes() const override {
     if (runs_.empty()) return 0;
     const Run& run = runs_[0];
-    return run.filter->bytes() + run.extent.pages * kIndexBytesPerPage;
+    return run.filter.bytes() + run.extent.pages * kIndexBytesPerPage;
   }
   uint64_t disk_bytes() const override {
     return runs_.empty() ? 0 : runs_[0].file->bytes();
@@ -164,7 +164,7 @@ class DiskLayerBuilder final : public LayerBuilder {
   absl::Status MergeRuns() {
     RunCursor cursor(pages_, runs_);
     runs_.clear();
-    PARAMO_ASSIGN_OR_RETURN(file_, pages_.NewFile({.cached = true}));
+    PARAMO_ASSIGN_OR_RETURN(file_, pages_.NewFile({.fetched = true}));
     RunWriter writer(*file_);
     writer.Begin({.filter_bytes = options_.filter_bytes});
     for (uint64_t count = 0;; ++count) {
@@ -203,7 +203,7 @@ class DiskLayerBuilder final : public LayerBuilder {
 
 absl::StatusOr<std::unique_ptr<LayerBuilder>> BuildOnDisk(
     PageStore& pages, const DiskLayerOptions& options) {
-  PARAMO_ASSIGN_OR_RETURN(auto file, pages.NewFile({.cached = true}));
+  PARAMO_ASSIGN_OR_RETURN(auto file, pages.NewFile({.fetched = true}));
   return std::make_unique<DiskLayerBuilder>(pages, options, std::move(file));
 }
 

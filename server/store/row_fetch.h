@@ -5,6 +5,7 @@
 #include <utility>
 #include <vector>
 
+#include "absl/container/btree_map.h"
 #include "absl/status/status.h"
 #include "common/base/ids.h"
 #include "server/store/shard_flush.h"
@@ -14,7 +15,7 @@ namespace paramo {
 class RowStore;
 
 // Keys that a shard does not have in memory, by table; ascending and distinct.
-using ColdTables = std::map<TableId, std::vector<Key>>;
+using ColdTables = absl::btree_map<TableId, std::vector<Key>>;
 
 // A key that is in neither member is not stored.
 struct FetchedRows {

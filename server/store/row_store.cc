@@ -113,31 +113,28 @@ absl::Status RowStore::LoadTable(TableId table, ShardId shard,
   RunSet set = *Runs(table, shard);
   if (set.runs.empty()) return absl::OkStatus();
   const uint64_t records = set.records();
-  std::vector<std::shared_ptr<std::vector<Key>>> first_keys;
-  std::vector<std::shared_ptr<KeyFilter>> filters;
+  std::vector<std::vector<Key>> first_keys(set.runs.size());
   for (Run& run : set.runs) {
-    first_keys.push_back(std::make_shared<std::vector<Key>>());
-    first_keys.back()->reserve(run.extent.pages);
-    run.first_keys = first_keys.back();
-    filters.push_back(std::make_shared<KeyFilter>(
-        directory_.DensityFor(run.extent.records, records).filter_bytes));
-    run.filter = filters.back();
+    run.filter = KeyFilter(
+        directory_.DensityFor(run.extent.records, records).filter_bytes);
     run.record_bytes_max = 0;
   }
-  RunCursor cursor(*pages_, set.runs, /*from=*/0,
-                   [&](size_t run, const PageView& page) {
-                     first_keys[run]->push_back(RecordKey(page[0]));
-                     size_t& widest = set.runs[run].record_bytes_max;
-                     for (size_t i = 0; i < page.size(); ++i) {
-                       filters[run]->Prefetch(
-                           KeyFilter::HashOf(RecordKey(page[i])));
-                     }
-                     for (size_t i = 0; i < page.size(); ++i) {
-                       filters[run]->Add(KeyFilter::HashOf(RecordKey(page[i])));
-                       widest = std::max(widest, page[i].size());
-                     }
-                   });
+  const auto add_to_index = [&](size_t index, const PageView& page) {
+    Run& run = set.runs[index];
+    first_keys[index].push_back(RecordKey(page[0]));
+    for (size_t i = 0; i < page.size(); ++i) {
+      run.filter.Prefetch(KeyFilter::HashOf(RecordKey(page[i])));
+    }
+    for (size_t i = 0; i < page.size(); ++i) {
+      run.filter.Add(KeyFilter::HashOf(RecordKey(page[i])));
+      run.record_bytes_max = std::max(run.record_bytes_max, page[i].size());
+    }
+  };
+  RunCursor cursor(*pages_, set.runs, /*from=*/0, add_to_index);
   PARAMO_RETURN_IF_ERROR(VisitRows(set, cursor, visit));
+  for (size_t i = 0; i < set.runs.size(); ++i) {
+    set.runs[i].SetFirstKeys(first_keys[i]);
+  }
   MutexLock lock(commit_mu_);
   directory_.Set({shard, table}, std::move(set));
   directory_.FitIndexes();
@@ -202,6 +199,7 @@ RowStoreStats RowStore::Stats() const {
           .run_bytes = totals.run_bytes,
           .records = totals.records,
           .index_bytes = totals.index_bytes,
+          .index_bytes_needed = totals.index_bytes_needed,
           .ingests = ingests_.load(std::memory_order_relaxed),
           .rows_ingested = rows_ingested_.load(std::memory_order_relaxed),
           .bytes_ingested = bytes_ingested_.load(std::memory_order_relaxed),

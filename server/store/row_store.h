@@ -45,6 +45,7 @@ struct RowStoreStats {
   uint64_t run_bytes = 0;
   uint64_t records = 0;  // in all runs, so a row may count several times
   uint64_t index_bytes = 0;
+  uint64_t index_bytes_needed = 0;  // see RunDirectory::Totals
   uint64_t ingests = 0;  // since open, as are the following
   uint64_t rows_ingested = 0;
   uint64_t bytes_ingested = 0;  // of row records
@@ -180,6 +181,7 @@ class RowStore {
     return directory_.Get({shard, table});
   }
   const PageStore& pages() const { return *pages_; }
+  void SetCacheBytes(uint64_t bytes) { pages_->SetCacheBytes(bytes); }
 
   // Calls `visit` with every record of one shard of a table, in key order, as
   // of the start of the scan. Stops at, and returns, the first error.

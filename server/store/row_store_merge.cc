@@ -180,7 +180,9 @@ absl::Status RowStore::RunClaimed(std::vector<MergeTask>& tasks,
 absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
                              const MergeLimits& limits,
                              SpaceClaims::Claim& space) {
-  const bool cached = absl::c_any_of(
+  uint64_t input_bytes = 0;
+  for (const MergeTask& task : tasks) input_bytes += task.input_bytes();
+  const bool fetched = absl::c_any_of(
       tasks, [](const MergeTask& task) { return !task.resident; });
   const bool aligned = ShouldAlign(tasks);
   // Other merges may free no file, and would keep the room that deletes need.
@@ -191,7 +193,9 @@ absl::Status RowStore::Merge(const std::vector<MergeTask>& tasks,
                : absl::ResourceExhaustedError("the disk has become full");
   };
   PARAMO_ASSIGN_OR_RETURN(
-      const auto file, pages_->NewFile({.cached = cached, .aligned = aligned}));
+      const auto file,
+      pages_->NewFile(
+          {.fetched = fetched, .aligned = aligned, .bytes = input_bytes}));
   RunWriter writer(*file);
   std::vector<std::optional<Run>> merged;
   uint64_t bytes = 0;

@@ -111,21 +111,24 @@ absl::Status WriteRun(RunWriter& writer, RunDensity density,
 absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
   TableBatches tables = GroupByTable(batch);
   PageStore::Entries states;
-  SpaceClaims::Claim space(space_claims_);
+  uint64_t bytes = 0;
   for (const ShardFlush& flush : batch) {
-    space.Add(flush.arena.size());
+    bytes += flush.arena.size();
     if (!flush.state.empty()) states[StateEntryKey(flush.shard)] = flush.state;
   }
   if (tables.empty() && states.empty()) return absl::OkStatus();
+  SpaceClaims::Claim space(space_claims_);
+  space.Add(bytes);
 
-  const bool cached = absl::c_any_of(tables, [](const auto& entry) {
+  const bool fetched = absl::c_any_of(tables, [](const auto& entry) {
     return entry.second.use && !entry.second.use->resident;
   });
   const bool aligned = !disk_full() && ShouldAlign(tables, /*resident=*/true);
   PARAMO_ASSIGN_OR_RETURN(const auto file,
-                          pages_->NewFile({.cached = cached,
+                          pages_->NewFile({.fetched = fetched,
                                            .hurried = pace == Pace::kHurried,
-                                           .aligned = aligned}));
+                                           .aligned = aligned,
+                                           .bytes = bytes}));
   RunWriter writer(*file);
   RunExtent written;
   for (auto& [id, table] : tables) {
@@ -173,9 +176,11 @@ absl::Status RowStore::Ingest(const FlushBatch& batch, Pace pace) {
 absl::Status RowStore::Stage(const ShardFlush& rows, Staged& staged) {
   TableBatches tables = GroupByTable({&rows, 1});
   const bool aligned = ShouldAlign(tables, /*resident=*/false);
-  PARAMO_ASSIGN_OR_RETURN(
-      const auto writing,
-      pages_->NewFile({.cached = true, .hurried = true, .aligned = aligned}));
+  PARAMO_ASSIGN_OR_RETURN(const auto writing,
+                          pages_->NewFile({.fetched = true,
+                                           .hurried = true,
+                                           .aligned = aligned,
+                                           .bytes = rows.arena.size()}));
   RunWriter writer(*writing);
   for (auto& [id, table] : tables) {
     PARAMO_RETURN_IF_ERROR(

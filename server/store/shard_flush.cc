@@ -1,12 +1,17 @@
 #include "server/store/shard_flush.h"
 
+#include <algorithm>
+
 #include "common/base/check.h"
 #include "common/store/runs/record.h"
 
 namespace paramo {
 
 void ShardFlush::Reserve(size_t count, size_t record_bytes) {
-  rows.reserve(rows.size() + count);
+  // An exact reservation for each of many tables would copy all earlier rows.
+  if (rows.size() + count > rows.capacity()) {
+    rows.reserve(std::max(rows.size() + count, 2 * rows.capacity()));
+  }
   arena.reserve(arena.size() + count * record_bytes);
 }
 

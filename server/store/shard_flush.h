@@ -25,6 +25,7 @@ struct RowRecord {
 struct TableUse {
   uint64_t live_bytes = 0;  // of its current records
   bool resident = true;     // all of them are in memory
+  uint64_t live_records = 0;
 };
 
 // What a flush says about a table besides its rows.

@@ -293,7 +293,7 @@ std::vector<FlushSource*> WriteBehind::NextSources(Due due) {
   std::vector<FlushSource*> leaving;
   for (size_t i = 0; i < sources_.size(); ++i) {
     FlushSource* source = sources_[(next_leaving_ + i) % sources_.size()];
-    if (source->WantsFlush()) leaving.push_back(source);
+    if (source->JoinsFlush()) leaving.push_back(source);
   }
   return leaving;
 }

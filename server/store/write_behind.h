@@ -35,7 +35,7 @@ class FlushSource {
                        std::function<void(ShardFlush)> done) = 0;
 
   // The same, of dirty rows that keep the shard above a memory budget, or on a
-  // full disk of deletions only; never state. Called when WantsFlush, between
+  // full disk of deletions only; never state. Called when JoinsFlush, between
   // any two calls of Collect.
   virtual void CollectLeaving(size_t rows_max,
                               std::function<void(ShardFlush)> done) = 0;
@@ -55,6 +55,10 @@ class FlushSource {
   // Whether dirty rows keep it above a memory budget: they are to be stored
   // now. Any thread; an atomic read.
   virtual bool WantsFlush() const = 0;
+
+  // Whether it has enough such rows to join the flush that another source
+  // wants. Any thread; an atomic read.
+  virtual bool JoinsFlush() const { return WantsFlush(); }
 
   // How close dirty rows have brought it to refusing pushes, from 0 to 1. Any
   // thread; an atomic read.

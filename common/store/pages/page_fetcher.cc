@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "common/store/pages/page_map.h"
+#include "common/store/pages/page_reader.h"
 #include "common/store/pages/page_store.h"
 #include "common/store/pages/sst_format.h"
 
@@ -13,36 +14,33 @@ namespace paramo {
 // The reads that are in flight together, and their buffer.
 class PageFetcher::Batch {
  public:
-  Batch(std::unique_ptr<ReadQueue> queue, bool direct)
-      : queue_(std::move(queue)), direct_(direct) {}
+  using VisitBlock = absl::FunctionRef<void(size_t, absl::string_view block)>;
+
+  explicit Batch(const PageReadOptions& options) : options_(options) {}
 
   // Returns false if the buffer has no room for the block.
-  bool TryAdd(size_t index, int fd, sst::BlockRange block) {
-    const size_t skipped = direct_ ? block.offset % kDiskBlockBytes : 0;
+  bool TryAdd(size_t index, const OpenFile& file, sst::BlockRange block) {
+    const size_t skipped = file.direct ? block.offset % kDiskBlockBytes : 0;
     const size_t room = RoundUpToDiskBlock(skipped + block.bytes);
     if (room == 0 || used_ + room > buffer_->bytes.size()) return false;
-    reads_.push_back(
-        {.fd = fd,
+    Reads& group = file.direct ? direct_ : cached_;
+    if (group.queue == nullptr) group.queue = MakeQueue(file.direct);
+    group.reads.push_back(
+        {.fd = file.fd,
          .offset = block.offset - skipped,
-         .buffer = {&buffer_->bytes[used_], direct_ ? room : block.bytes}});
-    blocks_.push_back({index, skipped, block.bytes});
+         .buffer = {&buffer_->bytes[used_], file.direct ? room : block.bytes}});
+    group.blocks.push_back({index, skipped, block.bytes});
     used_ += room;
     return true;
   }
 
   // Reads the blocks and empties the batch. A failed read gives a short block.
-  void Read(absl::FunctionRef<void(size_t, absl::string_view block)> visit) {
-    if (reads_.empty()) return;
-    queue_->Start(absl::MakeSpan(reads_));
-    queue_->Wait(absl::MakeSpan(reads_));
-    for (size_t i = 0; i < reads_.size(); ++i) {
-      const Block& block = blocks_[i];
-      const absl::string_view read(reads_[i].buffer.data(),
-                                   reads_[i].bytes_read);
-      visit(block.index, absl::ClippedSubstr(read, block.begin, block.bytes));
-    }
-    reads_.clear();
-    blocks_.clear();
+  // The cached blocks are visited while the disk reads the others.
+  void Read(VisitBlock visit) {
+    direct_.Start();
+    cached_.Start();
+    cached_.Finish(visit);
+    direct_.Finish(visit);
     used_ = 0;
   }
 
@@ -52,21 +50,51 @@ class PageFetcher::Batch {
     size_t begin;  // in its read
     size_t bytes;
   };
+  struct Reads {
+    void Start() {
+      if (!reads.empty()) queue->Start(absl::MakeSpan(reads));
+    }
+    void Finish(VisitBlock visit) {
+      if (!reads.empty()) queue->Wait(absl::MakeSpan(reads));
+      for (size_t i = 0; i < reads.size(); ++i) {
+        const Block& block = blocks[i];
+        const absl::string_view read(reads[i].buffer.data(),
+                                     reads[i].bytes_read);
+        visit(block.index, absl::ClippedSubstr(read, block.begin, block.bytes));
+      }
+      reads.clear();
+      blocks.clear();
+    }
+
+    std::unique_ptr<ReadQueue> queue;
+    std::vector<FileRead> reads;
+    std::vector<Block> blocks;  // one for each read
+  };
   struct alignas(kDiskBlockBytes) Buffer {
     std::array<char, kReadsInFlightMax * kDiskBlockBytes> bytes;
   };
 
-  const std::unique_ptr<ReadQueue> queue_;
-  const bool direct_;
+  // If AIO contexts run out, the other queue does direct reads one at a time.
+  std::unique_ptr<ReadQueue> MakeQueue(bool direct) const {
+    std::unique_ptr<ReadQueue> queue;
+    if (direct) queue = MakeDirectReadQueue().value_or(nullptr);
+    if (queue == nullptr) queue = MakeCachedReadQueue();
+    if (options_.wrap_queue) queue = options_.wrap_queue(std::move(queue));
+    return queue;
+  }
+
+  const PageReadOptions& options_;
   const std::unique_ptr<Buffer> buffer_ =
       std::make_unique_for_overwrite<Buffer>();
   size_t used_ = 0;
-  std::vector<FileRead> reads_;
-  std::vector<Block> blocks_;  // one for each read
+  Reads cached_;
+  Reads direct_;
 };
 
-PageFetcher::PageFetcher(const PageStore& store, PageReadOptions options)
-    : store_(store), options_(std::move(options)) {}
+PageFetcher::PageFetcher(const PageStore& store,
+                         std::shared_ptr<CachePlan> cache,
+                         PageReadOptions options)
+    : store_(store), cache_(std::move(cache)), options_(std::move(options)) {}
 
 PageFetcher::~PageFetcher() = default;
 
@@ -81,19 +109,19 @@ void PageFetcher::Fetch(absl::Span<const Address> pages, Visit visit) {
     if (page) return visit(index, *page);
     ReadThroughRocks(address, index, visit);
   };
-  std::vector<const PageMap*> maps(pages.size());
+  std::vector<OpenFile> files(pages.size());
   for (size_t i = 0; i < pages.size(); ++i) {
     const bool same_file = i > 0 && pages[i].file == pages[i - 1].file;
-    maps[i] = same_file ? maps[i - 1] : TryMap(pages[i].file);
-    if (maps[i] != nullptr) maps[i]->Prefetch(pages[i].page);
+    files[i] = same_file ? files[i - 1] : Open(pages[i].file, Use::kFetch);
+    if (files[i].map != nullptr) files[i].map->Prefetch(pages[i].page);
   }
   std::unique_ptr<Batch> batch = TakeBatch();
   for (size_t i = 0; i < pages.size(); ++i) {
-    const PageMap* map = maps[i];
+    const PageMap* map = files[i].map;
     if (const auto block = map ? map->Find(pages[i].page) : std::nullopt) {
-      if (batch->TryAdd(i, map->fd(), *block)) continue;
+      if (batch->TryAdd(i, files[i], *block)) continue;
       batch->Read(on_block);
-      if (batch->TryAdd(i, map->fd(), *block)) continue;
+      if (batch->TryAdd(i, files[i], *block)) continue;
     }
     ReadThroughRocks(pages[i], i, visit);
   }
@@ -111,32 +139,34 @@ std::unique_ptr<PageFetcher::Batch> PageFetcher::TakeBatch() {
       return batch;
     }
   }
-  // If AIO contexts run out, the other queue does direct reads one at a time.
-  std::unique_ptr<ReadQueue> queue;
-  if (options_.direct) queue = MakeDirectReadQueue().value_or(nullptr);
-  if (queue == nullptr) queue = MakeCachedReadQueue();
-  if (options_.wrap_queue) queue = options_.wrap_queue(std::move(queue));
-  return std::make_unique<Batch>(std::move(queue), options_.direct);
+  return std::make_unique<Batch>(options_);
 }
 
-// A file gets its map at its first fetch, so resident tables need none.
-const PageMap* PageFetcher::TryMap(const PageFile* file) const {
-  if (file == nullptr) return nullptr;
+// A file gets its map at its first read. A scan does not make a file count as
+// fetched, because it is also how resident tables are loaded.
+PageFetcher::OpenFile PageFetcher::Open(const PageFile* file, Use use) const {
+  if (file == nullptr) return {};
   MutexLock lock(file->map_mu_);
-  if (file->map_ != nullptr) return file->map_.get();
-  for (const PageStore::FileInfo& info : store_.ListFiles()) {
-    if (info.id != file->id()) continue;
-    file->map_ = PageMap::TryOpen(info.path, info.id, options_.direct);
+  if (file->cache_) {
+    file->cache_->Review();
+  } else if (use == Use::kFetch) {
+    file->cache_.emplace(cache_, file->bytes(), cache_->Fits(file->bytes()));
   }
-  return file->map_.get();
+  const bool direct = file->cache_ ? !file->cache_->cached() : options_.direct;
+  if (file->map_ == nullptr) {
+    file->map_ =
+        PageMap::TryOpen(store_.PathOf(file->id()), file->id(), direct);
+  }
+  const int fd = file->map_ == nullptr ? -1 : file->map_->Open(direct);
+  if (fd < 0) return {};
+  return {file->map_.get(), fd, direct};
 }
 
 void PageFetcher::ReadThroughRocks(const Address& address, size_t index,
                                    Visit visit) {
   slow_reads_.fetch_add(1, std::memory_order_relaxed);
-  const std::unique_ptr<PageReader> reader = store_.ReadPages(
-      address.file_id, address.page, /*pages=*/1, /*readahead_bytes=*/0);
-  visit(index, reader->Next());
+  RocksPageReader reader(store_, {address, /*count=*/1}, /*buffer_bytes=*/0);
+  visit(index, reader.Next());
 }
 
 }  // namespace paramo

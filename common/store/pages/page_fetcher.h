@@ -20,12 +20,14 @@
 
 namespace paramo {
 
+class CachePlan;
 class PageFile;
 class PageMap;
 class PageStore;
 
 struct PageReadOptions {
-  // Bypasses the page cache, if the file system and the kernel allow it.
+  // Bypasses the page cache for all files, if the file system and the kernel
+  // allow it.
   bool direct = false;
   // Decorates each queue, for example to count its reads. May be null.
   std::function<std::unique_ptr<ReadQueue>(std::unique_ptr<ReadQueue>)>
@@ -36,7 +38,8 @@ struct PageReadOptions {
 // call that has run at the same time.
 class PageFetcher {
  public:
-  PageFetcher(const PageStore& store, PageReadOptions options);
+  PageFetcher(const PageStore& store, std::shared_ptr<CachePlan> cache,
+              PageReadOptions options);
   ~PageFetcher();
 
   struct Address {
@@ -52,6 +55,15 @@ class PageFetcher {
   // Visits each page once, in any order. The caller keeps the files alive.
   void Fetch(absl::Span<const Address> pages, Visit visit);
 
+  struct OpenFile {
+    const PageMap* map = nullptr;  // null if only RocksDB can read the file
+    int fd = -1;
+    bool direct = false;
+  };
+  enum class Use { kFetch, kScan };
+  // The result is valid as long as `file`, which may be null.
+  OpenFile Open(const PageFile* file, Use use) const;
+
   // The pages requested since opening, and those that RocksDB had to read.
   uint64_t reads() const { return reads_.load(std::memory_order_relaxed); }
   uint64_t slow_reads() const {
@@ -62,10 +74,10 @@ class PageFetcher {
   class Batch;
 
   std::unique_ptr<Batch> TakeBatch();
-  const PageMap* TryMap(const PageFile* file) const;
   void ReadThroughRocks(const Address& address, size_t index, Visit visit);
 
   const PageStore& store_;
+  const std::shared_ptr<CachePlan> cache_;  // shared with the files
   const PageReadOptions options_;
   std::atomic<uint64_t> reads_{0};  // statistics: relaxed
   std::atomic<uint64_t> slow_reads_{0};

@@ -12,15 +12,18 @@
 
 namespace paramo {
 
-// Immutable. It takes 8 bytes per page.
+// It takes 8 bytes per page. Threads: any, but Open one at a time.
 class PageMap {
  public:
   // Returns null if the file cannot be opened now, and an empty map if its
-  // index cannot be read. `direct` sets O_DIRECT on the descriptor.
+  // index cannot be read. `direct` is the likely argument of Open.
   static std::unique_ptr<PageMap> TryOpen(const std::string& path,
                                           uint64_t file, bool direct);
 
-  int fd() const { return fd_.get(); }
+  // Returns a descriptor with or without O_DIRECT, which is valid as long as
+  // the map; -1 if the file cannot be opened now.
+  int Open(bool direct);
+
   std::optional<sst::BlockRange> Find(uint32_t page) const {
     return page < blocks_.size() ? std::optional(blocks_[page]) : std::nullopt;
   }
@@ -29,7 +32,11 @@ class PageMap {
   }
 
  private:
-  Descriptor fd_;
+  void Keep(Descriptor file, bool direct);
+
+  std::string path_;
+  Descriptor cached_;
+  Descriptor direct_;
   std::vector<sst::BlockRange> blocks_;
 };
 

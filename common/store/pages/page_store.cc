@@ -1,4 +1,4 @@
-// Opening, reading and closing the database.
+// Opening and closing the database, and reading its entries.
 #include "common/store/pages/page_store.h"
 
 #include <fcntl.h>
@@ -9,6 +9,7 @@
 #include <filesystem>
 #include <utility>
 
+#include <rocksdb/cache.h>
 #include <rocksdb/convenience.h>
 #include <rocksdb/iterator.h>
 #include <rocksdb/table.h>
@@ -32,6 +33,8 @@ namespace {
 constexpr char kPagesFamily[] = "pages";
 constexpr char kRowsFamily[] = "rows";  // of releases 0.1.0 and 0.2.0
 constexpr char kEntriesFamily[] = "state";
+// Holds the index of a file of 400 MB.
+constexpr size_t kIndexCacheBytes = size_t{1} << 20;
 
 rocksdb::Options MakeEntryOptions(bool create) {
   rocksdb::Options rocks = BaseRocksOptions({});
@@ -46,14 +49,17 @@ rocksdb::Options MakeEntryOptions(bool create) {
 }
 
 // Every file is ingested into level 1 and stays there.
-rocksdb::Options MakePageOptions(rocksdb::Options rocks, bool aligned) {
+rocksdb::Options MakePageOptions(rocksdb::Options rocks, bool aligned,
+                                 std::shared_ptr<rocksdb::Cache> indexes) {
   static_assert(sst::kFormatVersion == kRocksTableFormat);
   rocksdb::BlockBasedTableOptions table;
   // Either way, a full page gets a block of its own.
   table.block_size = aligned ? kDiskBlockBytes : kDiskBlockBytes / 2;
   table.block_align = aligned;
   table.index_block_restart_interval = 64;  // 5 bytes per page; 10 if aligned
-  table.no_block_cache = true;
+  // RocksDB reads pages only after an error, so it need not keep the indexes.
+  table.cache_index_and_filter_blocks = true;
+  table.block_cache = std::move(indexes);
   SetCommonRocksOptions(table, rocks);
   rocks.compaction_style = rocksdb::kCompactionStyleLevel;
   rocks.level_compaction_dynamic_level_bytes = false;
@@ -92,7 +98,8 @@ bool TakesDirectWrites(const std::string& dir) {
   return takes;
 }
 
-bool CanReadDirectly(const std::string& scratch_dir) {
+// `consequence` begins the warning if the result is false.
+bool CanReadDirectly(const std::string& scratch_dir, const char* consequence) {
   std::error_code ignored;
   std::filesystem::create_directories(scratch_dir, ignored);
   const absl::Status status =
@@ -100,17 +107,10 @@ bool CanReadDirectly(const std::string& scratch_dir) {
           ? MakeDirectReadQueue().status()
           : absl::UnavailableError("O_DIRECT fails in " + scratch_dir);
   if (!status.ok()) {
-    LogWarning("--direct-reads is ignored, and rows use the page cache: %s",
+    LogWarning("%s, and rows use the page cache: %s", consequence,
                status.message());
   }
   return status.ok();
-}
-
-// What a page takes in its file, assuming that small gaps are padded.
-size_t FileBytesOf(size_t page_bytes) {
-  const size_t framed = page_bytes + kPageFramingBytes;
-  const size_t padded = RoundUpToDiskBlock(framed);
-  return padded - framed <= kDiskBlockBytes / 5 ? padded : framed;
 }
 
 // A row store keeps nothing in the default column family.
@@ -125,16 +125,6 @@ absl::Status CheckIsRowStore(rocksdb::DB& db, const std::string& dir) {
       "directory, or start with an empty one"));
 }
 
-absl::Status PageError(const rocksdb::Status& status, uint64_t file,
-                       uint32_t page) {
-  const std::string name = absl::StrCat("page ", page, " of row file ", file);
-  if (status.ok() || status.IsNotFound()) {
-    return absl::DataLossError(absl::StrCat(name, " is missing"));
-  }
-  return {FromRocks(status, name).code(),
-          absl::StrCat("reading ", name, ": ", status.ToString())};
-}
-
 }  // namespace
 
 absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
@@ -143,13 +133,18 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
   const std::string dir = absl::StrCat(data_dir, "/rows");
   auto impl = std::make_unique<Impl>(mark);
   impl->sst_dir = absl::StrCat(data_dir, "/rows.ingest");
-  reads.direct = reads.direct && CanReadDirectly(impl->sst_dir);
+  reads.direct = reads.direct &&
+                 CanReadDirectly(impl->sst_dir, "--direct-reads is ignored");
+  if (reads.direct) impl->cache->SetRoom(0);
   impl->entry_options = MakeEntryOptions(create);
   impl->entry_options.use_direct_reads = reads.direct;
   impl->entry_options.listeners.push_back(impl->full_disk);
-  impl->page_options = MakePageOptions(impl->entry_options, /*aligned=*/false);
+  const auto indexes =
+      rocksdb::NewLRUCache(kIndexCacheBytes, /*num_shard_bits=*/0);
+  impl->page_options =
+      MakePageOptions(impl->entry_options, /*aligned=*/false, indexes);
   impl->aligned_page_options =
-      MakePageOptions(impl->entry_options, /*aligned=*/true);
+      MakePageOptions(impl->entry_options, /*aligned=*/true, indexes);
   PARAMO_RETURN_IF_ERROR(OpenRocks(dir, [&] {
     const rocksdb::Options& rocks = impl->entry_options;
     std::vector<rocksdb::ColumnFamilyDescriptor> families = {
@@ -199,7 +194,7 @@ absl::StatusOr<std::unique_ptr<PageStore>> PageStore::Open(
 }
 
 PageStore::PageStore(std::unique_ptr<Impl> impl, PageReadOptions reads)
-    : impl_(std::move(impl)), fetcher_(*this, std::move(reads)) {}
+    : impl_(std::move(impl)), fetcher_(*this, impl_->cache, std::move(reads)) {}
 
 PageStore::~PageStore() = default;
 
@@ -270,13 +265,17 @@ absl::Status PageStore::ScanEntries(
   return FromRocks(entries->status(), "reading the row store");
 }
 
-std::unique_ptr<PageReader> PageStore::ReadPages(uint64_t file,
-                                                 uint32_t first_page,
-                                                 uint32_t pages,
-                                                 size_t readahead_bytes) const {
-  return std::unique_ptr<PageReader>(
-      new PageReader(*this, file, first_page, pages, readahead_bytes));
+void PageStore::SetCacheBytes(uint64_t bytes) {
+  if (impl_->entry_options.use_direct_reads) return;
+  std::optional<bool>& can = impl_->can_read_directly;
+  const uint64_t fetched = cache().cached_bytes() + cache().direct_bytes();
+  if (!can && fetched > bytes / 2) {
+    can = CanReadDirectly(impl_->sst_dir, "direct reads are unavailable");
+  }
+  if (can.value_or(false)) impl_->cache->SetRoom(bytes);
 }
+
+const CachePlan& PageStore::cache() const { return *impl_->cache; }
 
 void PageStore::SetDamageHandler(DamageHandler handler) {
   impl_->on_damage = std::move(handler);
@@ -304,6 +303,19 @@ std::vector<PageStore::FileInfo> PageStore::ListFiles() const {
   return files;
 }
 
+// Listing takes time for each file, so one list serves all files that it has.
+std::string PageStore::PathOf(uint64_t file) const {
+  MutexLock lock(impl_->paths_mu);
+  if (!impl_->paths.contains(file)) {
+    impl_->paths.clear();
+    for (FileInfo& info : ListFiles()) {
+      impl_->paths[info.id] = std::move(info.path);
+    }
+  }
+  const auto found = impl_->paths.find(file);
+  return found == impl_->paths.end() ? "" : found->second;
+}
+
 uint64_t PageStore::bytes() const {
   uint64_t total = 0;
   for (auto* family : {impl_->pages_cf, impl_->entries_cf}) {
@@ -313,49 +325,6 @@ uint64_t PageStore::bytes() const {
     total += bytes;
   }
   return total;
-}
-
-PageReader::PageReader(const PageStore& store, uint64_t file, uint32_t page,
-                       uint32_t pages, size_t buffer_bytes)
-    : store_(store),
-      file_(file),
-      buffer_bytes_(buffer_bytes),
-      end_page_(page + pages),
-      page_(page) {}
-
-absl::StatusOr<absl::string_view> PageReader::Next() {
-  if (next_ == ends_.size()) PARAMO_RETURN_IF_ERROR(Refill());
-  const size_t begin = next_ == 0 ? 0 : ends_[next_ - 1];
-  return absl::string_view(buffer_).substr(begin, ends_[next_++] - begin);
-}
-
-// Copies the pages that one read of the disk brings. An error behind the first
-// page waits until that page is asked for.
-absl::Status PageReader::Refill() {
-  buffer_.clear();
-  buffer_.reserve(buffer_bytes_);
-  ends_.clear();
-  next_ = 0;
-  const PageKey end(file_, UINT32_MAX);
-  const rocksdb::Slice bound = end.slice();
-  rocksdb::ReadOptions read;
-  read.readahead_size = buffer_bytes_;
-  read.iterate_upper_bound = &bound;
-  const std::unique_ptr<rocksdb::Iterator> pages(
-      store_.impl_->db->NewIterator(read, store_.impl_->pages_cf));
-  size_t read_bytes = 0;
-  for (pages->Seek(PageKey(file_, page_).slice());
-       pages->Valid() && pages->key() == PageKey(file_, page_).slice();
-       pages->Next()) {
-    const rocksdb::Slice page = pages->value();
-    buffer_.append(page.data(), page.size());
-    ends_.push_back(buffer_.size());
-    const size_t file_bytes = FileBytesOf(page.size());
-    read_bytes += file_bytes;
-    if (++page_ == end_page_ || read_bytes + file_bytes > buffer_bytes_) break;
-  }
-  return ends_.empty() ? PageError(pages->status(), file_, page_)
-                       : absl::OkStatus();
 }
 
 }  // namespace paramo

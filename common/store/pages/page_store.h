@@ -18,6 +18,7 @@
 #include "absl/strings/string_view.h"
 #include "common/base/ids.h"
 #include "common/base/mutex.h"
+#include "common/store/pages/cache_plan.h"
 #include "common/store/pages/page_fetcher.h"
 
 namespace rocksdb {
@@ -44,20 +45,24 @@ class PageFile {
 
  private:
   friend class PageFetcher;
+  friend class PageStore;
 
   const uint64_t id_;
   const uint64_t bytes_;
   const std::shared_ptr<ReleasedFiles> released_;  // shared with the PageStore
 
   mutable Mutex map_mu_;  // held while the map is read, so that it is read once
-  mutable std::unique_ptr<const PageMap> map_ ABSL_GUARDED_BY(map_mu_);
+  mutable std::unique_ptr<PageMap> map_ ABSL_GUARDED_BY(map_mu_);
+  // Set once the file is known to have rows that are fetched.
+  mutable std::optional<CachePlan::File> cache_ ABSL_GUARDED_BY(map_mu_);
 };
 
 // How a file is written.
 struct WriteStyle {
-  bool cached = false;   // through the page cache, because it will be read soon
+  bool fetched = false;  // it will be read soon, so it is cached if it fits
   bool hurried = false;  // in large writes, which leave less disk to the log
   bool aligned = false;  // padded, so that a page is read in one disk block
+  uint64_t bytes = 0;    // an estimate of its size
 };
 
 // A file under construction, outside the database. Threads: one at a time.
@@ -79,41 +84,17 @@ class PageFileWriter {
 
  private:
   friend class PageStore;
-  PageFileWriter(uint64_t id, std::string path, bool aligned,
+  PageFileWriter(uint64_t id, std::string path, WriteStyle style, bool cached,
                  std::unique_ptr<rocksdb::SstFileWriter> writer);
 
   const uint64_t id_;
   const std::string path_;
-  const bool aligned_;
+  const WriteStyle style_;
+  const bool cached_;
   const std::unique_ptr<rocksdb::SstFileWriter> writer_;
   uint32_t pages_ = 0;
   uint64_t bytes_ = 0;
   size_t block_room_ = 0;  // the largest page that fits the last disk block
-};
-
-// Reads consecutive pages of a file, which the caller keeps alive. It holds no
-// RocksDB iterator between calls, because an iterator keeps every file of the
-// database on disk. Threads: one at a time.
-class PageReader {
- public:
-  // The result is valid until the next call.
-  // Errors: DATA_LOSS  the page is missing or damaged
-  absl::StatusOr<absl::string_view> Next();
-
- private:
-  friend class PageStore;
-  PageReader(const PageStore& store, uint64_t file, uint32_t page,
-             uint32_t pages, size_t buffer_bytes);
-  absl::Status Refill();
-
-  const PageStore& store_;
-  const uint64_t file_;
-  const size_t buffer_bytes_;
-  const uint32_t end_page_;
-  uint32_t page_;  // the first one that is not in the buffer
-  std::string buffer_;
-  std::vector<size_t> ends_;  // of the pages in buffer_
-  size_t next_ = 0;           // in ends_
 };
 
 // Must be destroyed before main returns, and after its readers and writers.
@@ -171,11 +152,13 @@ class PageStore {
                                absl::string_view key, absl::string_view value)>
                                visit) const;
 
-  // The readers of scattered and of consecutive pages.
+  // Reads scattered pages. page_reader.h reads consecutive ones.
   PageFetcher& fetcher() const { return fetcher_; }
-  std::unique_ptr<PageReader> ReadPages(uint64_t file, uint32_t first_page,
-                                        uint32_t pages,
-                                        size_t readahead_bytes) const;
+
+  // The part of the page cache that the files may take. The others bypass the
+  // cache, if the file system and the kernel allow it. One thread at a time.
+  void SetCacheBytes(uint64_t bytes);
+  const CachePlan& cache() const;
 
   // Every reader of a run passes its error through ReportDamage, and returns
   // what the handler makes of it. Set the handler before any read.
@@ -191,12 +174,14 @@ class PageStore {
     uint64_t pages = 0;  // likewise
   };
   std::vector<FileInfo> ListFiles() const;
+  // Empty if the database has no such file of pages.
+  std::string PathOf(uint64_t file) const;
 
   // Of all files, on disk.
   uint64_t bytes() const;
 
  private:
-  friend class PageReader;
+  friend class RocksPageReader;
   struct Impl;
   PageStore(std::unique_ptr<Impl> impl, PageReadOptions reads);
 

@@ -1,11 +1,12 @@
-// The members of PageStore, shared by page_store.cc (open, read, close) and
-// page_store_write.cc.
+// The members of PageStore, shared by page_store.cc (open, close),
+// page_store_write.cc and page_reader.cc.
 #pragma once
 
 #include <array>
 #include <atomic>
 #include <map>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -65,8 +66,14 @@ struct PageStore::Impl {
   std::map<uint64_t, std::shared_ptr<const PageFile>> found_files;
   const std::shared_ptr<ReleasedFiles> released =
       std::make_shared<ReleasedFiles>();
+  const std::shared_ptr<CachePlan> cache = std::make_shared<CachePlan>();
+
+  std::optional<bool> can_read_directly;  // tested when SetCacheBytes needs it
 
   std::atomic<uint64_t> next_file{1};  // relaxed: it only has to be unique
+
+  Mutex paths_mu;
+  std::map<uint64_t, std::string> paths ABSL_GUARDED_BY(paths_mu);  // by file
 
   // Serializes commits and deletions. RocksDB 7.8 aborts if the files of the
   // pages change during an ingestion.

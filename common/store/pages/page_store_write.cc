@@ -56,18 +56,20 @@ PageFile::~PageFile() {
   released_->ids.push_back(id_);
 }
 
-PageFileWriter::PageFileWriter(uint64_t id, std::string path, bool aligned,
+PageFileWriter::PageFileWriter(uint64_t id, std::string path, WriteStyle style,
+                               bool cached,
                                std::unique_ptr<rocksdb::SstFileWriter> writer)
     : id_(id),
       path_(std::move(path)),
-      aligned_(aligned),
+      style_(style),
+      cached_(cached),
       writer_(std::move(writer)) {}
 
 PageFileWriter::~PageFileWriter() { std::remove(path_.c_str()); }
 
 size_t PageFileWriter::NextPageBytes(size_t first_bytes,
                                      size_t page_bytes) const {
-  if (!aligned_) return page_bytes;
+  if (!style_.aligned) return page_bytes;
   return first_bytes <= block_room_ ? block_room_
                                     : page_bytes - kPageFramingBytes;
 }
@@ -99,17 +101,17 @@ absl::StatusOr<std::unique_ptr<PageFileWriter>> PageStore::NewFile(
   PARAMO_CHECK(!impl_->has_row_layout);
   rocksdb::Options options =
       style.aligned ? impl_->aligned_page_options : impl_->page_options;
-  if (options.use_direct_reads) style.cached = false;
+  const bool cached = style.fetched && impl_->cache->Fits(style.bytes);
   options.env = impl_->sst_env.get();
   if (style.hurried) options.writable_file_max_buffer_size = kHugeWriteBytes;
   rocksdb::EnvOptions env(options);
-  env.use_direct_writes = impl_->takes_direct_writes && !style.cached;
+  env.use_direct_writes = impl_->takes_direct_writes && !cached;
   const uint64_t id = impl_->next_file.fetch_add(1, std::memory_order_relaxed);
   return std::unique_ptr<PageFileWriter>(new PageFileWriter(
-      id, absl::StrCat(impl_->sst_dir, "/", id, ".sst"), style.aligned,
+      id, absl::StrCat(impl_->sst_dir, "/", id, ".sst"), style, cached,
       std::make_unique<rocksdb::SstFileWriter>(
           env, options, /*column_family=*/nullptr,
-          /*invalidate_page_cache=*/!style.cached)));
+          /*invalidate_page_cache=*/!cached)));
 }
 
 absl::StatusOr<std::shared_ptr<const PageFile>> PageStore::Commit(
@@ -137,8 +139,13 @@ absl::StatusOr<std::shared_ptr<const PageFile>> PageStore::Commit(
   PARAMO_RETURN_IF_ERROR(FromRocks(status, "ingesting rows"));
   impl_->mark.Advance();
   if (!has_pages) return nullptr;
-  return std::make_shared<const PageFile>(file->id(), file->bytes_,
-                                          impl_->released);
+  auto committed = std::make_shared<const PageFile>(file->id(), file->bytes_,
+                                                    impl_->released);
+  if (file->style_.fetched) {
+    MutexLock file_lock(committed->map_mu_);
+    committed->cache_.emplace(impl_->cache, file->bytes_, file->cached_);
+  }
+  return committed;
 }
 
 absl::Status PageStore::CompactEntries() {

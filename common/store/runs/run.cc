@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstring>
+#include <utility>
 
 #include "common/base/check.h"
 #include "common/store/runs/record.h"
@@ -30,7 +31,36 @@ bool IsPlausible(const RunExtent& extent) {
 
 uint32_t Run::PagesUpTo(Key key) const {
   PARAMO_CHECK(first_keys != nullptr);
-  return std::ranges::upper_bound(*first_keys, key) - first_keys->begin();
+  const absl::Span<const Key> keys = FirstKeys();
+  return std::ranges::upper_bound(keys, key) - keys.begin();
+}
+
+void Run::SetFirstKeys(absl::Span<const Key> keys) {
+  PARAMO_CHECK(keys.size() == extent.pages);
+  auto copy = std::make_shared<Key[]>(keys.size());
+  std::ranges::copy(keys, copy.get());
+  first_keys = std::move(copy);
+}
+
+// The oldest run has most keys, which then need no other filter.
+uint32_t MayBeStored(absl::Span<const Run> runs, absl::Span<const Key> keys) {
+  uint32_t stored = 0;
+  for (const auto part :
+       {runs.subspan(0, 1), runs.subspan(runs.empty() ? 0 : 1)}) {
+    for (size_t i = 0; i < keys.size(); ++i) {
+      if ((stored >> i & 1) == 0) PrefetchFilters(part, keys[i]);
+    }
+    for (size_t i = 0; i < keys.size(); ++i) {
+      const uint64_t hash = KeyFilter::HashOf(keys[i]);
+      const auto may_have = [hash](const Run& run) {
+        return run.MayContain(hash);
+      };
+      if ((stored >> i & 1) == 0 && std::ranges::any_of(part, may_have)) {
+        stored |= uint32_t{1} << i;
+      }
+    }
+  }
+  return stored;
 }
 
 absl::Status ForeignPageError() {

@@ -35,14 +35,20 @@ struct Run {
   // Orders the runs of this process; a merged run has that of its newest input.
   uint64_t sequence = 0;
   std::shared_ptr<const PageFile> file;
-  // Null in a run that was found at startup, until RowStore::LoadTable.
-  std::shared_ptr<const std::vector<Key>> first_keys;  // of each page
-  std::shared_ptr<const KeyFilter> filter;
+  // The index: the first key of each page, and a filter. A run that was found
+  // at startup has none until RowStore::LoadTable.
+  std::shared_ptr<const Key[]> first_keys;
+  KeyFilter filter;
   size_t record_bytes_max = SIZE_MAX;  // known once the run has an index
 
   bool MayContain(uint64_t key_hash) const {
-    return filter == nullptr || filter->MayContain(key_hash);
+    return filter.MayContain(key_hash);
   }
+  absl::Span<const Key> FirstKeys() const {
+    return {first_keys.get(), first_keys == nullptr ? 0 : extent.pages};
+  }
+  // Shapes: keys [extent.pages].
+  void SetFirstKeys(absl::Span<const Key> keys);
   // The number of pages that begin at or below `key`. Needs the index.
   uint32_t PagesUpTo(Key key) const;
 };
@@ -51,10 +57,11 @@ struct Run {
 [[gnu::always_inline]] inline void PrefetchFilters(absl::Span<const Run> runs,
                                                    Key key) {
   const uint64_t hash = KeyFilter::HashOf(key);
-  for (const Run& run : runs) {
-    if (run.filter != nullptr) run.filter->Prefetch(hash);
-  }
+  for (const Run& run : runs) run.filter.Prefetch(hash);
 }
+
+// Bit i is set if some run may have keys[i]. Shapes: at most 32 keys.
+uint32_t MayBeStored(absl::Span<const Run> runs, absl::Span<const Key> keys);
 
 // DATA_LOSS, for an intact page whose keys do not fit its place in a run.
 absl::Status ForeignPageError();

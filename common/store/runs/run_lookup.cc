@@ -55,16 +55,20 @@ std::vector<Probe> FirstProbes(absl::Span<const KeyLookup> lookups,
   probes.reserve(end - begin);
   for (; begin < end; begin += kGroup) {
     const auto group = lookups.first(end).subspan(begin, kGroup);
+    const Run* fetched = nullptr;
+    for (const KeyLookup& next :
+         lookups.subspan(begin + group.size(), kGroup)) {
+      if (std::exchange(fetched, next.runs.data()) == next.runs.data())
+        continue;
+      for (const Run& run : next.runs) __builtin_prefetch(&run.filter);
+    }
     for (const auto& [runs, key] : group) PrefetchFilters(runs, key);
     std::array<const Run*, kGroup> newest{};
     for (size_t i = 0; i < group.size(); ++i) {
       newest[i] = NewestAccepting(group[i].runs, group[i].key);
-      if (newest[i] != nullptr) __builtin_prefetch(newest[i]->first_keys.get());
-    }
-    for (const Run* run : newest) {
-      if (run == nullptr || run->first_keys == nullptr) continue;
+      if (newest[i] == nullptr) continue;
       // The first three steps of the binary search.
-      const std::vector<Key>& keys = *run->first_keys;
+      const absl::Span<const Key> keys = newest[i]->FirstKeys();
       for (size_t eighth = 1; eighth < 8; ++eighth) {
         __builtin_prefetch(keys.data() + keys.size() * eighth / 8);
       }
@@ -82,7 +86,7 @@ absl::StatusOr<PageView> ParsePage(
     const Probe& probe, const absl::StatusOr<absl::string_view>& bytes) {
   PARAMO_RETURN_IF_ERROR(bytes.status());
   PARAMO_ASSIGN_OR_RETURN(const PageView page, PageView::Parse(*bytes));
-  if (RecordKey(page[0]) == (*probe.run->first_keys)[probe.page]) return page;
+  if (RecordKey(page[0]) == probe.run->FirstKeys()[probe.page]) return page;
   return ForeignPageError();
 }
 

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "common/base/status.h"
+#include "common/store/pages/page_reader.h"
 #include "common/store/runs/record.h"
 
 namespace paramo {
@@ -17,8 +18,8 @@ constexpr size_t kRunBufferBytesMax = size_t{1} << 20;
 
 struct RunCursor::Source {
   Run run;
-  std::unique_ptr<PageReader> reader;
-  uint32_t pages_read = 0;  // including those that were skipped
+  std::unique_ptr<PageReader> reader;  // null at the end of the run
+  uint32_t pages_read = 0;             // including those that were skipped
   uint64_t records_read = 0;
   Key last_key = 0;
   PageView page;
@@ -42,20 +43,9 @@ bool RunCursor::IsAfter(const Head& a, const Head& b) {
 }
 
 absl::StatusOr<absl::string_view> RunCursor::Next() {
-  if (!std::exchange(started_, true)) PARAMO_RETURN_IF_ERROR(Start());
-  for (const size_t index : consumed_) {
-    ++sources_[index].next;
-    PARAMO_RETURN_IF_ERROR(Advance(index));
-  }
-  consumed_.clear();
+  PARAMO_RETURN_IF_ERROR(std::exchange(started_, true) ? SkipKey() : Start());
   if (heap_.empty()) return absl::string_view();
-  const Head newest = heap_.front();
-  while (!heap_.empty() && heap_.front().key == newest.key) {
-    consumed_.push_back(heap_.front().source);
-    std::pop_heap(heap_.begin(), heap_.end(), IsAfter);
-    heap_.pop_back();
-  }
-  const Source& source = sources_[newest.source];
+  const Source& source = sources_[heap_.front().source];
   return source.page[source.next];
 }
 
@@ -74,33 +64,62 @@ absl::Status RunCursor::Start() {
                  std::min(run_bytes / 512, kRunBufferBytesMax / 8));
     const size_t buffer_bytes = std::min(
         {share_bytes, kRunBufferBytesMax, extent.pages > 1 ? run_bytes : 0});
-    source.reader =
-        pages_.ReadPages(extent.file, extent.first_page + source.pages_read,
-                         extent.pages - source.pages_read, buffer_bytes);
+    const PageRange range = {.first = {source.run.file.get(), extent.file,
+                                       extent.first_page + source.pages_read},
+                             .count = extent.pages - source.pages_read};
+    source.reader = std::make_unique<PageReader>(pages_, range, buffer_bytes);
     PARAMO_RETURN_IF_ERROR(ReadPage(i));
     source.next = source.page.LowerBound(from_);
-    PARAMO_RETURN_IF_ERROR(Advance(i));
+    if (source.next == source.page.size()) PARAMO_RETURN_IF_ERROR(TurnPage(i));
+    if (source.reader == nullptr) continue;
+    heap_.push_back({RecordKey(source.page[source.next]), i});
+  }
+  std::ranges::make_heap(heap_, IsAfter);
+  return absl::OkStatus();
+}
+
+// Advances every source that is at the key of the last record.
+absl::Status RunCursor::SkipKey() {
+  if (heap_.empty()) return absl::OkStatus();
+  const Key key = heap_.front().key;
+  while (!heap_.empty() && heap_.front().key == key) {
+    Head& top = heap_.front();
+    Source& source = sources_[top.source];
+    if (++source.next == source.page.size()) {
+      PARAMO_RETURN_IF_ERROR(TurnPage(top.source));
+    }
+    if (source.reader == nullptr) {
+      top = heap_.back();
+      heap_.pop_back();
+    } else {
+      top.key = RecordKey(source.page[source.next]);
+    }
+    SiftDown();
   }
   return absl::OkStatus();
 }
 
-// Puts the source's next record on the heap, if it has one.
-absl::Status RunCursor::Advance(size_t index) {
-  Source& source = sources_[index];
-  if (source.next == source.page.size()) {
-    if (source.pages_read == source.run.extent.pages) {
-      source.reader = nullptr;
-      const bool complete =
-          from_ > 0 || source.records_read == source.run.extent.records;
-      return complete
-                 ? absl::OkStatus()
-                 : pages_.ReportDamage(source.run.extent, ForeignPageError());
+// Most records come from the largest run, so the top usually stays.
+void RunCursor::SiftDown() {
+  for (size_t at = 0, child = 1; child < heap_.size(); child = 2 * at + 1) {
+    if (child + 1 < heap_.size() && IsAfter(heap_[child], heap_[child + 1])) {
+      ++child;
     }
-    PARAMO_RETURN_IF_ERROR(ReadPage(index));
+    if (!IsAfter(heap_[at], heap_[child])) return;
+    std::swap(heap_[at], heap_[child]);
+    at = child;
   }
-  heap_.push_back({RecordKey(source.page[source.next]), index});
-  std::push_heap(heap_.begin(), heap_.end(), IsAfter);
-  return absl::OkStatus();
+}
+
+// Reads the source's next page, or releases its reader at the end of the run.
+absl::Status RunCursor::TurnPage(size_t index) {
+  Source& source = sources_[index];
+  if (source.pages_read < source.run.extent.pages) return ReadPage(index);
+  source.reader = nullptr;
+  const bool complete =
+      from_ > 0 || source.records_read == source.run.extent.records;
+  return complete ? absl::OkStatus()
+                  : pages_.ReportDamage(source.run.extent, ForeignPageError());
 }
 
 absl::Status RunCursor::ReadPage(size_t index) {

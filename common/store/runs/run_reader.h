@@ -31,7 +31,7 @@ class RunCursor {
   // Errors: DATA_LOSS  a page is missing or damaged; do not call again
   absl::StatusOr<absl::string_view> Next();
   // The position in `runs` of the run that had the last record.
-  size_t last_run() const { return consumed_.front(); }
+  size_t last_run() const { return heap_.front().source; }
 
  private:
   struct Source;
@@ -42,7 +42,9 @@ class RunCursor {
   static bool IsAfter(const Head& a, const Head& b);
 
   absl::Status Start();
-  absl::Status Advance(size_t index);
+  absl::Status SkipKey();
+  void SiftDown();
+  absl::Status TurnPage(size_t index);
   absl::Status ReadPage(size_t index);
   absl::Status TryReadPage(size_t index);
 
@@ -50,8 +52,7 @@ class RunCursor {
   const Key from_;
   const OnPage on_page_;
   std::vector<Source> sources_;
-  std::vector<Head> heap_;
-  std::vector<size_t> consumed_;  // sources that are at the last record's key
+  std::vector<Head> heap_;  // its top is at the last record
   bool started_ = false;
 };
 

@@ -24,14 +24,14 @@ void RunWriter::Begin(RunDensity density) {
   page_.Clear();
   extent_ = {.file = file_.id(), .first_page = file_.pages()};
   first_keys_.clear();
-  filter_ = std::make_shared<KeyFilter>(density.filter_bytes);
+  filter_ = KeyFilter(density.filter_bytes);
 }
 
 absl::Status RunWriter::Add(absl::string_view record) {
   const Key key = RecordKey(record);
   PARAMO_CHECK(extent_.records == 0 || key > last_key_);
   // The filter gets each key one record later, when its block is in the cache.
-  filter_->Prefetch(KeyFilter::HashOf(key));
+  filter_.Prefetch(KeyFilter::HashOf(key));
   const Key previous = std::exchange(last_key_, key);
   if (!page_.empty() && page_.SizeWith(record.size()) > page_end_bytes_) {
     PARAMO_RETURN_IF_ERROR(WritePage());
@@ -43,7 +43,7 @@ absl::Status RunWriter::Add(absl::string_view record) {
   }
   record_bytes_max_ = std::max(record_bytes_max_, record.size());
   page_.Add(record);
-  if (extent_.records > 0) filter_->Add(KeyFilter::HashOf(previous));
+  if (extent_.records > 0) filter_.Add(KeyFilter::HashOf(previous));
   ++extent_.records;
   extent_.bytes += record.size();
   return absl::OkStatus();
@@ -52,11 +52,11 @@ absl::Status RunWriter::Add(absl::string_view record) {
 absl::StatusOr<std::optional<Run>> RunWriter::End() {
   if (page_.empty()) return std::nullopt;
   PARAMO_RETURN_IF_ERROR(WritePage());
-  filter_->Add(KeyFilter::HashOf(last_key_));
+  filter_.Add(KeyFilter::HashOf(last_key_));
   Run run;
   run.extent = extent_;
-  run.first_keys = std::make_shared<const std::vector<Key>>(first_keys_);
-  run.filter = std::move(filter_);
+  run.SetFirstKeys(first_keys_);
+  run.filter = std::exchange(filter_, {});
   run.record_bytes_max = record_bytes_max_;
   return run;
 }

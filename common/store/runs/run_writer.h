@@ -58,7 +58,7 @@ class RunWriter {
   RunExtent extent_;
   Key last_key_ = 0;
   std::vector<Key> first_keys_;
-  std::shared_ptr<KeyFilter> filter_;
+  KeyFilter filter_;
 };
 
 }  // namespace paramo

@@ -5,19 +5,20 @@
 
 #include "absl/algorithm/container.h"
 #include "common/store/pages/page_store.h"
-#include "server/store/runs/merge_policy.h"
 
 namespace paramo {
 namespace {
 
-// A page's first key, and its entries in a PageMap and in RocksDB's index.
-constexpr uint64_t kIndexBytesPerPage = sizeof(Key) + 8 + 10;
+// A page's first key, and its entry in a PageMap.
+constexpr uint64_t kIndexBytesPerPage = sizeof(Key) + 8;
+// Every lookup probes the small runs too, and more bits cost little there.
+constexpr uint64_t kBitsPerKey = 10;
+constexpr uint64_t kBitsPerKeyOfSmallRun = 16;
 constexpr uint64_t kPageBytesMin = 4 << 10;
 constexpr uint64_t kPageBytesMax = 256 << 10;
 
 uint64_t IndexBytes(const Run& run) {
-  return run.extent.pages * kIndexBytesPerPage +
-         (run.filter == nullptr ? 0 : run.filter->bytes());
+  return run.extent.pages * kIndexBytesPerPage + run.filter.bytes();
 }
 
 std::vector<uint64_t> SizesOf(absl::Span<const Run> runs) {
@@ -67,7 +68,7 @@ void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
   if (old != nullptr) Count(id.second, *old, -1);
   if (!set) {
     entries_.erase(id);
-    due_.erase(id);
+    policy_.Remove(id);
     return SetDamaged(id, false);
   }
   if (set->runs.empty() || set->runs[0].sequence > entry.damaged_up_to) {
@@ -76,7 +77,7 @@ void RunDirectory::Set(TableShardId id, std::optional<RunSet> set) {
   }
   entry.set = std::make_shared<const RunSet>(*std::move(set));
   Count(id.second, *entry.set, +1);
-  Review(id, entry);
+  Review(id);
 }
 
 void RunDirectory::SetUse(TableShardId id, TableUse use) {
@@ -84,7 +85,7 @@ void RunDirectory::SetUse(TableShardId id, TableUse use) {
   const auto entry = entries_.find(id);
   if (entry == entries_.end()) return;
   entry->second.use = use;
-  Review(id, entry->second);
+  Review(id);
 }
 
 StoredTableSize RunDirectory::LargestTable() const {
@@ -111,29 +112,53 @@ void RunDirectory::Count(TableId table, const RunSet& set, int sign) {
   }
 }
 
-void RunDirectory::Review(TableShardId id, const Entry& entry) {
-  due_.erase(id);
-  if (!entry.use) return;
-  const std::vector<uint64_t> sizes =
-      SizesOf(NewerThan(entry.damaged_up_to, entry.set->runs));
-  if (!ChooseMerge(sizes, *entry.use, is_short_of_space_).empty()) {
-    due_[id] = MergeDebt(sizes, *entry.use);
+// Runs that were added during a long merge are merged beside it.
+absl::Span<const Run> RunDirectory::FreeRuns(TableShardId id,
+                                             const Entry& entry) const {
+  absl::Span<const Run> runs = NewerThan(entry.damaged_up_to, entry.set->runs);
+  for (auto claim = claimed_.lower_bound({id, 0});
+       claim != claimed_.end() && claim->first == id; ++claim) {
+    runs = NewerThan(claim->second, runs);
+  }
+  return runs;
+}
+
+void RunDirectory::Review(TableShardId id) {
+  const auto found = entries_.find(id);
+  if (found == entries_.end() || !found->second.use) return;
+  const Entry& entry = found->second;
+  MergePolicy::Runs runs = {.bytes = SizesOf(FreeRuns(id, entry)),
+                            .use = *entry.use};
+  absl::Span<const Run> older = NewerThan(entry.damaged_up_to, entry.set->runs);
+  older.remove_suffix(runs.bytes.size());
+  for (const Run& run : older) runs.merging_bytes += run.extent.bytes;
+  policy_.Set(id, std::move(runs));
+}
+
+void RunDirectory::Claim(absl::Span<const MergeTask> tasks) {
+  for (const MergeTask& task : tasks) {
+    claimed_.emplace(task.id, task.inputs.back().sequence);
+    Review(task.id);
   }
 }
 
-// Every lookup probes the small runs too, and more bits cost little there.
-// Pages grow with the store, so that their index takes about a third of the
-// budget.
 RunDensity RunDirectory::DensityFor(uint64_t records,
                                     uint64_t all_records) const {
-  const uint64_t bits_per_key = records < all_records / 8 ? 16 : 10;
+  const uint64_t bits_per_key =
+      records < all_records / 8 ? kBitsPerKeyOfSmallRun : kBitsPerKey;
   MutexLock lock(mu_);
+  return {.page_bytes = PageBytes(),
+          .filter_bytes =
+              std::min(records * bits_per_key / 8, index_bytes_max_ / 4)};
+}
+
+// Pages grow with the store, so that their index takes about a third of the
+// budget.
+uint64_t RunDirectory::PageBytes() const {
   const uint64_t page_bytes = std::clamp(
       totals_.run_bytes * kIndexBytesPerPage / (index_bytes_max_ / 3 + 1),
       kPageBytesMin, kPageBytesMax);
-  return {.page_bytes = RoundUpToDiskBlock(page_bytes - kDiskBlockBytes / 2),
-          .filter_bytes =
-              std::min(records * bits_per_key / 8, index_bytes_max_ / 4)};
+  return RoundUpToDiskBlock(page_bytes - kDiskBlockBytes / 2);
 }
 
 void RunDirectory::FitIndexes() {
@@ -143,8 +168,8 @@ void RunDirectory::FitIndexes() {
     if (totals_.index_bytes <= index_bytes_max_) return;
     for (const auto& [id, entry] : entries_) {
       for (size_t i = 0; i < entry.set->runs.size(); ++i) {
-        const auto& filter = entry.set->runs[i].filter;
-        if (filter != nullptr) filters.emplace_back(filter->bytes(), id, i);
+        const size_t bytes = entry.set->runs[i].filter.bytes();
+        if (bytes > 0) filters.emplace_back(bytes, id, i);
       }
     }
   }
@@ -154,9 +179,9 @@ void RunDirectory::FitIndexes() {
     auto& [bytes, id, index] = filters.back();
     RunSet set = *Get(id);
     auto& filter = set.runs[index].filter;
-    filter = std::make_shared<const KeyFilter>(filter->Folded());
-    if (filter->bytes() == bytes) return;  // all are as small as they can be
-    bytes = filter->bytes();
+    filter = filter.Folded();
+    if (filter.bytes() == bytes) return;  // all are as small as they can be
+    bytes = filter.bytes();
     Set(id, std::move(set));
     absl::c_push_heap(filters);
   }
@@ -165,75 +190,35 @@ void RunDirectory::FitIndexes() {
 std::vector<MergeTask> RunDirectory::ClaimMerges(uint64_t bytes_max,
                                                  uint64_t waste_bytes,
                                                  uint64_t room_bytes) {
-  bytes_max = std::min(bytes_max, room_bytes);
   MutexLock lock(mu_);
-  std::vector<MergeTask> tasks = PlanMoves(bytes_max, waste_bytes, room_bytes);
-  std::vector<std::tuple<double, size_t, TableShardId>> urgent;
+  std::vector<MergeTask> tasks = PlanMoves({.run_bytes = totals_.run_bytes,
+                                            .waste_bytes = waste_bytes,
+                                            .bytes_max = bytes_max,
+                                            .room_bytes = room_bytes});
   if (tasks.empty()) {
-    for (const auto& [id, debt] : due_) {
-      urgent.emplace_back(debt, entries_.at(id).set->runs.size(), id);
+    for (const auto& [id, range] : policy_.Choose(bytes_max, room_bytes)) {
+      const Entry& entry = entries_.at(id);
+      const absl::Span<const Run> runs = FreeRuns(id, entry);
+      tasks.push_back(
+          {.id = id,
+           .inputs = {runs.begin() + range.begin, runs.begin() + range.end},
+           .includes_oldest = &runs[range.begin] == entry.set->runs.data(),
+           .resident = entry.use && entry.use->resident});
     }
   }
-  std::sort(urgent.rbegin(), urgent.rend());
-  uint64_t bytes = 0;
-  for (const auto& [debt, runs, id] : urgent) {
-    std::optional<MergeTask> task = PlanMerge(id);
-    if (!task || task->input_bytes() > room_bytes) continue;
-    bytes += task->input_bytes();
-    if (!tasks.empty() && bytes > bytes_max) break;
-    tasks.push_back(*std::move(task));
-  }
-  for (const MergeTask& task : tasks) {
-    claimed_.emplace(task.id, task.inputs.back().sequence);
-  }
+  Claim(tasks);
   return tasks;
 }
 
-// Runs that were added during a long merge are merged beside it.
-std::optional<MergeTask> RunDirectory::PlanMerge(TableShardId id) const {
-  const Entry& entry = entries_.at(id);
-  absl::Span<const Run> runs = NewerThan(entry.damaged_up_to, entry.set->runs);
-  const TableUse use = *entry.use;
-  for (auto claim = claimed_.lower_bound({id, 0});
-       claim != claimed_.end() && claim->first == id; ++claim) {
-    runs = NewerThan(claim->second, runs);
-  }
-  const MergeRange range = ChooseMerge(SizesOf(runs), use, is_short_of_space_);
-  if (range.empty()) return std::nullopt;
-  return MergeTask{
-      .id = id,
-      .inputs = {runs.begin() + range.begin, runs.begin() + range.end},
-      .includes_oldest = &runs[range.begin] == entry.set->runs.data(),
-      .resident = use.resident};
-}
-
-std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
-                                               uint64_t waste_bytes,
-                                               uint64_t room_bytes) const {
-  std::vector<std::pair<double, uint64_t>> sparse;  // live fraction, file
-  uint64_t wasted = 0;
+std::vector<MergeTask> RunDirectory::PlanMoves(
+    const MergePolicy::MoveLimits& limits) const {
+  std::vector<MergePolicy::File> files;
+  files.reserve(files_.size());
   for (const auto& [id, file] : files_) {
-    // RocksDB adds about a kilobyte to every file. Padding takes up to a sixth.
-    const uint64_t tolerated = file.bytes / (is_short_of_space_ ? 5 : 3);
-    if (file.live_bytes + (4 << 10) + tolerated >= file.bytes) continue;
-    wasted += file.bytes - file.live_bytes;
-    sparse.emplace_back(
-        static_cast<double>(file.live_bytes) / static_cast<double>(file.bytes),
-        id);
+    files.push_back({id, file.bytes, file.live_bytes});
   }
-  if (wasted <= (is_short_of_space_ ? totals_.run_bytes / 32
-                                    : totals_.run_bytes / 4 + waste_bytes)) {
-    return {};
-  }
-  absl::c_sort(sparse);
-  std::set<uint64_t> chosen;
-  uint64_t bytes = 0;
-  for (const auto& [fraction, id] : sparse) {
-    if (files_.at(id).live_bytes > room_bytes) continue;
-    bytes += files_.at(id).live_bytes;
-    if (!chosen.empty() && bytes > bytes_max) break;
-    chosen.insert(id);
-  }
+  const std::set<uint64_t> chosen = policy_.ChooseFilesToEmpty(files, limits);
+  if (chosen.empty()) return {};
   std::vector<MergeTask> tasks;
   for (const auto& [id, entry] : entries_) {
     const auto claim = claimed_.lower_bound({id, 0});
@@ -250,8 +235,7 @@ std::vector<MergeTask> RunDirectory::PlanMoves(uint64_t bytes_max,
 
 void RunDirectory::SetShortOfSpace(bool is_short) {
   MutexLock lock(mu_);
-  if (std::exchange(is_short_of_space_, is_short) == is_short) return;
-  for (const auto& [id, entry] : entries_) Review(id, entry);
+  policy_.SetShortOfSpace(is_short);
 }
 
 std::vector<uint64_t> RunDirectory::FilesToPrune() const {
@@ -287,9 +271,7 @@ std::vector<MergeTask> RunDirectory::ClaimFile(uint64_t file) {
                        .pruned_by = entry.set});
     }
   }
-  for (const MergeTask& task : tasks) {
-    claimed_.emplace(task.id, task.inputs.back().sequence);
-  }
+  Claim(tasks);
   return tasks;
 }
 
@@ -318,15 +300,14 @@ std::optional<std::vector<MergeTask>> RunDirectory::ClaimRuns(
       tasks.back().inputs.push_back(run);
     }
   }
-  for (const MergeTask& task : tasks) {
-    claimed_.emplace(task.id, task.inputs.back().sequence);
-  }
+  Claim(tasks);
   return tasks;
 }
 
 void RunDirectory::ReleaseMerge(const MergeTask& task) {
   MutexLock lock(mu_);
   claimed_.erase(claimed_.find({task.id, task.inputs.back().sequence}));
+  Review(task.id);
 }
 
 std::optional<TableShardId> RunDirectory::MarkDamaged(const RunExtent& run) {
@@ -336,7 +317,7 @@ std::optional<TableShardId> RunDirectory::MarkDamaged(const RunExtent& run) {
       if (stored.extent != run) continue;
       entry.damaged_up_to = std::max(entry.damaged_up_to, stored.sequence);
       SetDamaged(id, true);
-      Review(id, entry);
+      Review(id);
       return id;
     }
   }
@@ -359,14 +340,21 @@ std::set<TableShardId> RunDirectory::damaged() const {
 
 RunDirectory::Totals RunDirectory::totals() const {
   MutexLock lock(mu_);
-  return totals_;
+  // Padding leaves about a tenth of a page empty, and a third of the records
+  // are in small runs.
+  const uint64_t pages = policy_.live_bytes() / (PageBytes() / 10 * 9);
+  const uint64_t bits =
+      policy_.live_records() * (2 * kBitsPerKey + kBitsPerKeyOfSmallRun) / 3;
+  const uint64_t live_index_bytes = pages * kIndexBytesPerPage + bits / 8;
+  Totals totals = totals_;
+  totals.index_bytes_needed = static_cast<uint64_t>(
+      MergePolicy::kPacedRatio * static_cast<double>(live_index_bytes));
+  return totals;
 }
 
 double RunDirectory::merge_debt() const {
   MutexLock lock(mu_);
-  double highest = 0;
-  for (const auto& [id, debt] : due_) highest = std::max(highest, debt);
-  return highest;
+  return policy_.debt();
 }
 
 }  // namespace paramo

@@ -16,11 +16,10 @@
 #include "common/base/mutex.h"
 #include "common/store/runs/run.h"
 #include "common/store/runs/run_writer.h"
+#include "server/store/runs/merge_policy.h"
 #include "server/store/shard_flush.h"
 
 namespace paramo {
-
-using TableShardId = std::pair<ShardId, TableId>;
 
 // With the offsets in its pages and the framing of RocksDB's blocks.
 uint64_t DiskBytes(const RunExtent& extent);
@@ -47,8 +46,9 @@ struct MergeTask {
   uint64_t input_bytes() const;
 };
 
-// Keeps the runs' indexes within a memory budget and plans merges. It does no
-// I/O. Threads: any; the store serializes calls of Set and FitIndexes.
+// Keeps the runs' indexes within a memory budget, and hands out the merges that
+// the MergePolicy chooses. It does no I/O.
+// Threads: any; the store serializes calls of Set and FitIndexes.
 class RunDirectory {
  public:
   explicit RunDirectory(uint64_t index_bytes_max)
@@ -69,14 +69,9 @@ class RunDirectory {
   // Halves the largest filters until the indexes fit their budget.
   void FitIndexes();
 
-  // Claims the most urgent merges, of about `bytes_max` in all. Live runs are
-  // also moved out of files that are mostly obsolete, once such files waste a
-  // quarter of the live bytes plus `waste_bytes`. The inputs never exceed
-  // `room_bytes`.
+  // Claims merges or moves of runs; see MergePolicy::MoveLimits.
   std::vector<MergeTask> ClaimMerges(uint64_t bytes_max, uint64_t waste_bytes,
                                      uint64_t room_bytes);
-  // While this is set, ClaimMerges empties files that are a fifth obsolete,
-  // once they waste a 32nd of the live bytes.
   void SetShortOfSpace(bool is_short);
   // The files that probably have obsolete records, oldest first.
   std::vector<uint64_t> FilesToPrune() const;
@@ -103,10 +98,12 @@ class RunDirectory {
     uint64_t records = 0;
     uint64_t run_bytes = 0;
     uint64_t index_bytes = 0;
+    // What the indexes of the tables with evicted rows would take if merges
+    // were so far behind that pushes are paced.
+    uint64_t index_bytes_needed = 0;
   };
   Totals totals() const;
   StoredTableSize LargestTable() const;
-  // The highest MergeDebt of any table shard.
   double merge_debt() const;
 
  private:
@@ -124,13 +121,14 @@ class RunDirectory {
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Count(TableId table, const RunSet& set, int sign)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  void Review(TableShardId id, const Entry& entry)
+  absl::Span<const Run> FreeRuns(TableShardId id, const Entry& entry) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  std::optional<MergeTask> PlanMerge(TableShardId id) const
+  void Review(TableShardId id) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void Claim(absl::Span<const MergeTask> tasks)
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  std::vector<MergeTask> PlanMoves(uint64_t bytes_max, uint64_t waste_bytes,
-                                   uint64_t room_bytes) const
+  std::vector<MergeTask> PlanMoves(const MergePolicy::MoveLimits& limits) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  uint64_t PageBytes() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const uint64_t index_bytes_max_;
   const std::shared_ptr<const RunSet> empty_ = std::make_shared<RunSet>();
@@ -138,12 +136,10 @@ class RunDirectory {
   mutable Mutex mu_;
   absl::flat_hash_map<TableShardId, Entry> entries_ ABSL_GUARDED_BY(mu_);
   std::map<uint64_t, FileUse> files_ ABSL_GUARDED_BY(mu_);
-  // The table shards that have a merge due, with their debt.
-  std::map<TableShardId, double> due_ ABSL_GUARDED_BY(mu_);
+  MergePolicy policy_ ABSL_GUARDED_BY(mu_);
   // For each claimed merge, the sequence number of its newest input.
   std::multiset<std::pair<TableShardId, uint64_t>> claimed_
       ABSL_GUARDED_BY(mu_);
-  bool is_short_of_space_ ABSL_GUARDED_BY(mu_) = false;
   Totals totals_ ABSL_GUARDED_BY(mu_);
   absl::flat_hash_map<TableId, uint64_t> table_bytes_ ABSL_GUARDED_BY(mu_);
   std::set<TableShardId> damaged_ ABSL_GUARDED_BY(mu_);

@@ -1,5 +1,6 @@
 #include "server/store/runs/merge_policy.h"
 
+#include <algorithm>
 #include <cmath>
 #include <numeric>
 
@@ -12,6 +13,22 @@ constexpr uint64_t kOneMiB = 1 << 20;
 
 TableUse ColdUse(uint64_t live_bytes) {
   return {.live_bytes = live_bytes, .resident = false};
+}
+
+constexpr uint64_t kAny = UINT64_MAX;
+
+// The next merge of a store with one table shard.
+MergeRange ChooseMerge(std::vector<uint64_t> runs, TableUse use) {
+  MergePolicy policy;
+  policy.Set({0, 1}, {.bytes = std::move(runs), .use = use});
+  const std::vector<MergePolicy::Merge> merges = policy.Choose(kAny, kAny);
+  return merges.empty() ? MergeRange{} : merges[0].range;
+}
+
+double MergeDebt(std::vector<uint64_t> runs, TableUse use) {
+  MergePolicy policy;
+  policy.Set({0, 1}, {.bytes = std::move(runs), .use = use});
+  return policy.debt();
 }
 
 // The run sizes of one table shard whose merges keep up with its flushes.
@@ -91,7 +108,7 @@ TEST(MergePolicy, BoundsRunsRewritesAndSpaceUnderIrregularUpdates) {
     ASSERT_LT(std::reduce(table.runs.begin(), table.runs.end()),
               2 * kLiveBytes);
   }
-  EXPECT_LE(table.runs_max, 20U);
+  EXPECT_LE(table.runs_max, 24U);
   EXPECT_LE(table.merged / table.flushed, 6);
 }
 
@@ -110,14 +127,77 @@ TEST(MergePolicy, BoundsTheSmallRunsOfAResidentTable) {
 TEST(MergePolicy, DebtGrowsWithRunsAndWithSpace) {
   const auto debt = [](size_t runs, uint64_t run_mib) {
     return MergeDebt(std::vector<uint64_t>(runs, run_mib * kOneMiB),
-                     ColdUse(996 * kOneMiB));  // 1000 MiB with the slack
+                     ColdUse(936 * kOneMiB));  // 1000 MiB with the slack
   };
-  EXPECT_EQ(debt(20, 1), 0);
-  EXPECT_DOUBLE_EQ(debt(30, 1), 0.5);
+  EXPECT_EQ(debt(24, 1), 0);
+  EXPECT_DOUBLE_EQ(debt(34, 1), 0.5);
   EXPECT_EQ(debt(50, 1), 1);
-  EXPECT_EQ(debt(2, 1000), 0);
-  EXPECT_DOUBLE_EQ(debt(2, 1125), 0.5);
+  EXPECT_EQ(debt(2, 875), 0);
+  EXPECT_DOUBLE_EQ(debt(2, 1000), 0.5);
   EXPECT_EQ(debt(3, 1000), 1);
+  EXPECT_EQ(debt(1, 3000), 0);  // no merge could help
+}
+
+// 640 table shards of 1 MiB each, all with the same outdated bytes.
+class TurnsTest : public testing::Test {
+ protected:
+  void SetAll(uint64_t outdated_kib) {
+    for (ShardId shard = 0; shard < 64; ++shard) {
+      for (TableId table = 1; table <= 10; ++table) {
+        policy_.Set({shard, table}, {.bytes = {kOneMiB, outdated_kib << 10},
+                                     .use = ColdUse(kOneMiB)});
+      }
+    }
+  }
+  std::vector<TableShardId> MergeAllThatAreDue() {
+    std::vector<TableShardId> merged;
+    for (;;) {
+      const auto merges = policy_.Choose(64 * kOneMiB, kAny);
+      if (merges.empty()) return merged;
+      for (const auto& [id, range] : merges) {
+        merged.push_back(id);
+        policy_.Set(id, {.bytes = {kOneMiB}, .use = ColdUse(kOneMiB)});
+      }
+    }
+  }
+
+  MergePolicy policy_;
+};
+
+TEST_F(TurnsTest, TableShardsThatReachTheRatioTogetherAreMergedInTurn) {
+  SetAll(500);
+  EXPECT_TRUE(MergeAllThatAreDue().empty());
+  SetAll(550);
+  const std::vector<TableShardId> first = MergeAllThatAreDue();
+  EXPECT_GE(first.size(), 25U);  // 22 KiB of each 534 are too much
+  EXPECT_LE(first.size(), 64U);
+  SetAll(550);
+  const std::vector<TableShardId> second = MergeAllThatAreDue();
+  EXPECT_TRUE(std::ranges::is_sorted(first));
+  EXPECT_GT(second.front(), first.back());
+}
+
+TEST_F(TurnsTest, ManySmallTableShardsArePacedLikeOneLargeOne) {
+  SetAll(1500);
+  EXPECT_GT(policy_.debt(), 0.9);
+}
+
+TEST_F(TurnsTest, SmallMergesPassTheTurns) {
+  SetAll(600);
+  std::vector<uint64_t> runs(11, 20 << 10);
+  runs[0] = kOneMiB;
+  policy_.Set({40, 1}, {.bytes = runs, .use = ColdUse(kOneMiB)});
+  const auto merges = policy_.Choose(64 * kOneMiB, kAny);
+  ASSERT_EQ(merges.size(), 1U);
+  EXPECT_EQ(merges[0].id, TableShardId(40, 1));
+  EXPECT_EQ(merges[0].range.begin, 1U);
+}
+
+TEST_F(TurnsTest, ATableShardThatIsFarAheadDoesNotWaitForTheOthers) {
+  SetAll(0);
+  policy_.Set({7, 7},
+              {.bytes = {kOneMiB, kOneMiB, kOneMiB}, .use = ColdUse(kOneMiB)});
+  EXPECT_EQ(MergeAllThatAreDue(), (std::vector<TableShardId>{{7, 7}}));
 }
 
 }  // namespace

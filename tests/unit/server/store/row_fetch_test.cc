@@ -181,6 +181,28 @@ TEST_P(RowFetch, MissesInManyTablesAndFilesAreReadTogether) {
   ExpectBatchedAlignedReads();
 }
 
+TEST_P(RowFetch, FilesBeyondThePageCacheAreReadDirectly) {
+  Flush({.rows = 5000});
+  const std::string path = ListSstFiles(dir_.path())[0].second;
+  if (!Descriptor(open(path.c_str(), O_RDONLY | O_DIRECT)).valid() ||
+      !MakeDirectReadQueue().ok()) {
+    GTEST_SKIP() << "this file system has no direct reads";
+  }
+  const auto direct_share = [this] {
+    counts_ = {};
+    for (int i = 0; i < 8; ++i) Fetch();
+    return 1.0 * counts_.direct_reads / counts_.reads;
+  };
+  store_->SetCacheBytes(store_->pages().bytes() * 3 / 2);
+  for (int i = 0; i < 3; ++i) Flush({.rows = 5000});
+  EXPECT_NEAR(direct_share(), GetParam() ? 1 : 0.75, 0.1);
+  store_->SetCacheBytes(0);
+  EXPECT_EQ(direct_share(), 1);
+  store_->SetCacheBytes(uint64_t{1} << 40);
+  EXPECT_EQ(direct_share(), GetParam() ? 1 : 0);
+  EXPECT_EQ(slow_reads(), 0u);
+}
+
 TEST_P(RowFetch, WithoutAioAStoreReadsBatchesThroughThePageCache) {
   Flush({.rows = 30'000});
   WithoutAio([&] {
