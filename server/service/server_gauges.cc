@@ -27,6 +27,16 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
         [&] { return static_cast<double>(storage.row_memory().used()); });
   gauge("paramo_row_overhead_bytes", "Row memory that eviction cannot release",
         [&] { return static_cast<double>(storage.row_memory().overhead()); });
+  gauge("paramo_memory_wanted_bytes",
+        "Memory limit that would hold all rows; 0 while they fit", [&] {
+          const RowMemory& rows = storage.row_memory();
+          if (rows.share() == kUnlimited) return 0.0;
+          return static_cast<double>(MemoryPlan::LimitFor(
+              rows.demand() + rows.overhead() - rows.reserved()));
+        });
+  gauge("paramo_miss_time_share",
+        "Share of the last seconds in which evicted rows kept the server busy",
+        [&] { return storage.misses().share(); });
   gauge("paramo_dirty_rows", "Rows that the store does not have yet", [&] {
     return static_cast<double>(storage.write_behind().Stats().dirty_rows);
   });
@@ -53,6 +63,11 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge("paramo_slow_page_reads", "Page reads that could not be batched", [&] {
     return static_cast<double>(storage.rows().pages().fetcher().slow_reads());
   });
+  gauge("paramo_store_uncached_bytes",
+        "Bytes of row files that are read without the page cache", [&] {
+          return static_cast<double>(
+              storage.rows().pages().cache().direct_bytes());
+        });
   gauge("paramo_merged_bytes", "Bytes of rows that merges have rewritten", [&] {
     return static_cast<double>(storage.rows().Stats().bytes_merged);
   });

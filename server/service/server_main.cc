@@ -163,7 +163,7 @@ void Declare(Config& config, Options& options) {
       .Rare();
   config
       .Switch("direct-reads", server.direct_reads,
-              "read stored rows without the page cache")
+              "read all stored rows without the page cache")
       .Rare();
   server.register_timeout = absl::InfiniteDuration();
   config

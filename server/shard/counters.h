@@ -51,6 +51,8 @@ struct ShardCounters {
   // An estimate of the time that replaying the records so far would take,
   // without reading the log. Relaxed.
   std::atomic<uint64_t> replay_work_ns{0};
+  // The shards whose evicted rows are being read. Relaxed.
+  std::atomic<int> fetches_running{0};
 
   void CountRefusal(wire::Reason reason) {
     refused[static_cast<size_t>(reason)]->Add();

@@ -229,7 +229,12 @@ class Shard final : public ReplicaListener, public FlushSource {
   uint64_t UnstoredLogBytes() const override {
     return unstored_bytes_.load(std::memory_order_relaxed);
   }
-  bool WantsFlush() const override { return residency_.wants_flush(); }
+  bool WantsFlush() const override {
+    return residency_.flush_need() == FlushNeed::kUrgent;
+  }
+  bool JoinsFlush() const override {
+    return residency_.flush_need() != FlushNeed::kNone;
+  }
   double MemoryPressure() const override { return residency_.pressure(); }
 
   // ---- Checkpoints for learners (strand) ------------------------------------

@@ -80,6 +80,7 @@ void Shard::CollectLeaving(size_t rows_max,
       }
       return Give(std::move(flush), done);
     }
+    flush.arena.reserve(residency_.evictor().BytesToStore(rows_max));
     for (TableShard* table : residency_.evictor().budgeted()) {
       for (const auto part : TableShard::kParts) {
         const size_t wanted = residency_.evictor().RowsToStore(*table, part);
@@ -96,6 +97,7 @@ void Shard::CollectLeaving(size_t rows_max,
 void Shard::Give(ShardFlush flush,
                  const std::function<void(ShardFlush)>& done) {
   flush_.Started(flush);
+  residency_.NoteFlush();
   UpdateDirty();
   done(std::move(flush));
 }
@@ -107,7 +109,7 @@ void Shard::Flushed(const ShardFlush& flush, const absl::Status& status) {
       flush_.Discarded(outcome);
       return checkpoints_.WipeWhenQuiet();
     }
-    residency_.FlushEnded();
+    residency_.NoteFlush();
     if (flush_.Finished(outcome)) ReleaseLog();
     UpdateDirty();
   });

@@ -3,7 +3,8 @@ paramo_library(server/table
           table_edit.cc table_evict.cc table_gather.cc table_shard.cc
           row_format.cc row_pool.cc table_scan.cc value_format.cc
           admission.cc cold_keys.cc row_age.cc table_load.cc value_scan.cc
-          memory/page_holes.cc
+          memory/awaited_rows.cc memory/memory_policy.cc
+    memory/page_holes.cc
           memory/pool_budget.cc memory/row_arena.cc memory/row_memory.cc
           memory/zeroed_array.cc rewrite/generations.cc rewrite/rewrite_pace.cc
           rewrite/table_flush.cc

@@ -22,8 +22,8 @@ class ProtectedKeys {
     for (const Key key : keys) counts_.prefetch(key);
   }
 
-  // Returns whether the key was unprotected. Each Add needs one Remove.
-  bool Add(Key key) { return ++counts_[key] == 1; }
+  // Each Add needs one Remove.
+  void Add(Key key) { ++counts_[key]; }
   void Remove(Key key) {
     const auto found = counts_.find(key);
     if (--found->second == 0) counts_.erase(found);

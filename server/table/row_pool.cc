@@ -24,7 +24,7 @@ constexpr size_t kEvictedTogether = 32;
 
 size_t RowPool::bytes() const {
   return arena_.bytes() + index_.bytes() + 3 * live_.bytes() + uses_.bytes() +
-         pins_->bytes();
+         pins_->bytes() + awaited_.bytes();
 }
 
 uint32_t RowPool::Allocate() {
@@ -50,6 +50,7 @@ void RowPool::Remove(uint32_t row) {
   index_.Erase(RowIndex::HashOf(Header(row).key), row);
   live_[row / 64] &= ~BitOf(row);
   --size_;
+  awaited_.Remove(row);
   SetClean(row);
   if (!Has(flushing_, row)) arena_.Free(row);
 }
@@ -79,17 +80,24 @@ uint32_t RowPool::NextToSweep(size_t& looks) {
 
 uint32_t RowPool::NextToClean(size_t& looks) {
   looks = std::min<size_t>(looks, kTurnsMax * slots());
-  return AdvanceHand(cleaning_hand_, /*dirty=*/true, looks);
+  return AdvanceHand(cleaning_hand_, Wanted::kDirty, looks);
 }
 
-// The next dirty or clean record that is not in flush and has no credit left.
-uint32_t RowPool::AdvanceHand(Hand& hand, bool dirty, size_t& looks) {
+// Leaves out the records in flush.
+uint64_t RowPool::BitsOf(Wanted wanted, size_t word) const {
+  const uint64_t settled = live_[word] & ~flushing_[word];
+  if (wanted == Wanted::kDirty) return settled & dirty_[word];
+  const uint64_t clean = settled & ~dirty_[word];
+  return wanted == Wanted::kClean ? clean : clean & ~awaited_.BitsAt(word);
+}
+
+// The next wanted record that has no credit left.
+uint32_t RowPool::AdvanceHand(Hand& hand, Wanted wanted, size_t& looks) {
   while (looks > 0 && size_ > 0) {
     if (hand.at >= slots()) hand.at = 0;
     const size_t word = hand.at / 64;
-    const uint64_t ahead = (dirty ? dirty_[word] : ~dirty_[word]) &
-                           live_[word] & ~flushing_[word] &
-                           (~uint64_t{0} << (hand.at % 64));
+    const uint64_t ahead =
+        BitsOf(wanted, word) & (~uint64_t{0} << (hand.at % 64));
     const size_t next = std::min<size_t>(
         word * 64 + (ahead == 0 ? 64 : __builtin_ctzll(ahead) + 1), slots());
     looks -= std::min(looks, next - hand.at);
@@ -122,9 +130,19 @@ void RowPool::EndFlush(uint32_t row, bool stored) {
   }
 }
 
+void RowPool::SetBudget(uint64_t records, uint64_t slots) {
+  awaited_.SetLimit(KeptRecordsMax(records));
+  arena_.SetRowsWanted(slots);
+}
+
 void RowPool::CountUse(uint32_t row, RowUse use) const {
   if (row >= uses_.size()) uses_.Cover(slots());
   uses_[row].Add(use);
+  if (use == RowUse::kUpdate) {
+    awaited_.Remove(row);
+  } else if (use == RowUse::kRead && !IsDirty(row)) {
+    awaited_.Add(row);
+  }
 }
 
 RowPins::Set RowPool::NewPins() {
@@ -134,6 +152,8 @@ RowPins::Set RowPool::NewPins() {
 
 size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before,
                       const ProtectedKeys* kept) {
+  const Wanted wanted =
+      awaited() + count > size_ ? Wanted::kClean : Wanted::kCleanAndIdle;
   count = std::min<size_t>(count, size_ - dirty_count_);
   size_t looks = std::min<size_t>(
       kTurnsMax * slots(), std::max<size_t>(count, 2) * kLooksPerEviction);
@@ -143,7 +163,7 @@ size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before,
   const auto count_evictable = [&] {
     size_t evictable = 0;
     for (size_t word = 0; word * 64 < slots(); ++word) {
-      uint64_t stored = live_[word] & ~dirty_[word] & ~flushing_[word];
+      uint64_t stored = BitsOf(wanted, word);
       for (; stored != 0; stored &= stored - 1) {
         const auto row =
             static_cast<uint32_t>(word * 64 + __builtin_ctzll(stored));
@@ -162,14 +182,18 @@ size_t RowPool::Evict(size_t count, absl::FunctionRef<void(uint32_t)> before,
     uint32_t chosen[kEvictedTogether];
     size_t n = 0;
     while (n < std::min(kEvictedTogether, count - evicted)) {
-      const uint32_t row = AdvanceHand(evicting_hand_, /*dirty=*/false, looks);
+      const uint32_t row = AdvanceHand(evicting_hand_, wanted, looks);
       if (row == kNoRow) break;
       if (IsPinned(row)) continue;
       live_[row / 64] &= ~BitOf(row);  // so that the hand does not return to it
       Prefetch(Row(row), record_bytes_);
       chosen[n++] = row;
     }
-    for (size_t i = 0; i < n; ++i) PrefetchKey(Header(chosen[i]).key);
+    for (size_t i = 0; i < n; ++i) {
+      const Key& key = Header(chosen[i]).key;
+      PrefetchKey(key);
+      if (kept != nullptr) kept->Prefetch({&key, 1});
+    }
     for (size_t i = 0; i < n; ++i) {
       if (kept != nullptr && kept->Contains(Header(chosen[i]).key)) {
         live_[chosen[i] / 64] |= BitOf(chosen[i]);
@@ -196,6 +220,7 @@ size_t RowPool::Shrink(uint64_t bytes, size_t count,
       std::memcpy(Row(to), Row(last), record_bytes_);
       if (IsDirty(last)) SetDirty(to);
       if (last < uses_.size()) uses_[to] = uses_[last];
+      if (awaited_.Contains(last)) awaited_.Add(to);
       Remove(last);
       Link(to);
       moved(last, to);
@@ -204,6 +229,7 @@ size_t RowPool::Shrink(uint64_t bytes, size_t count,
     sweep_end_ = std::min<size_t>(sweep_end_, last);
     ++released;
   }
+  arena_.FitOnlyBlock();
   return released;
 }
 

@@ -11,6 +11,7 @@
 #include "absl/strings/string_view.h"
 #include "absl/types/span.h"
 #include "server/table/index.h"
+#include "server/table/memory/awaited_rows.h"
 #include "server/table/memory/row_arena.h"
 #include "server/table/memory/use_credit.h"
 #include "server/table/memory/zeroed_array.h"
@@ -47,7 +48,7 @@ class RowPool {
   // Numbers are below this. It includes free ones.
   uint64_t slots() const { return arena_.rows(); }
   size_t bytes() const;  // all memory held
-  size_t block_bytes() const { return arena_.bytes(); }
+  const RowArena& arena() const { return arena_; }
 
   // ---- Records --------------------------------------------------------------
 
@@ -138,7 +139,12 @@ class RowPool {
 
   // ---- Eviction -------------------------------------------------------------
 
+  // Both are in records; `slots` is 0 unless the pool has to fill its blocks.
+  void SetBudget(uint64_t records, uint64_t slots);
+
+  // A clean record that is read then awaits its update.
   void CountUse(uint32_t row, RowUse use) const;
+  size_t awaited() const { return awaited_.size(); }
   [[gnu::always_inline]] void PrefetchUse(uint32_t row) const {
     if (row < uses_.size()) __builtin_prefetch(&uses_[row], /*rw=*/1);
   }
@@ -147,8 +153,9 @@ class RowPool {
     return row < pins_->size() && (*pins_)[row] > 0;
   }
 
-  // Removes up to `count` records that are neither dirty, in flush nor pinned,
-  // nor in `kept`, and calls `before` with each. Returns how many.
+  // Removes up to `count` records that are neither dirty, in flush, pinned nor
+  // awaited, nor in `kept`, and calls `before` with each. Returns how many.
+  // Awaited records go too if they are more than the records that are to stay.
   // Cost: it may look at 64 records for each of `count`.
   size_t Evict(size_t count, absl::FunctionRef<void(uint32_t row)> before,
                const ProtectedKeys* kept = nullptr);
@@ -171,7 +178,9 @@ class RowPool {
   }
 
   void SetClean(uint32_t row);
-  uint32_t AdvanceHand(Hand& hand, bool dirty, size_t& looks);
+  enum class Wanted { kDirty, kClean, kCleanAndIdle };
+  uint64_t BitsOf(Wanted wanted, size_t word) const;
+  uint32_t AdvanceHand(Hand& hand, Wanted wanted, size_t& looks);
 
   const size_t record_bytes_;
   const size_t stride_;
@@ -187,6 +196,7 @@ class RowPool {
   size_t flushing_count_ = 0;
   size_t sweep_cursor_ = 0;
   size_t sweep_end_ = 0;
+  mutable AwaitedRows awaited_;
 
   // Shared with the RowPins, which may outlive the table.
   std::shared_ptr<PinCounts> pins_ = std::make_shared<PinCounts>();

@@ -96,6 +96,19 @@ void TableShard::FitBudget(uint32_t shard_count, RowMemory* memory) {
   }
 }
 
+PoolState TableShard::StateOf(Part part) const {
+  const RowPool& records = pool(part);
+  PoolState state = {.budget = budget(part) / records.stride(),
+                     .size = records.size(),
+                     .dirty = records.dirty(),
+                     .in_flush = records.in_flush()};
+  if (part == Part::kStubs) return state;
+  // Most rows that await a push were announced.
+  const std::shared_ptr<const ProtectedKeys> announced = protected_.lock();
+  state.kept = std::max(records.awaited(), announced ? announced->size() : 0);
+  return state;
+}
+
 std::shared_ptr<ProtectedKeys> TableShard::Protect() {
   std::shared_ptr<ProtectedKeys> keys = protected_.lock();
   if (keys == nullptr) protected_ = keys = std::make_shared<ProtectedKeys>();
@@ -108,7 +121,8 @@ size_t TableShard::Evict(uint64_t bytes, size_t rows_max, Part part) {
   if (pool.size() <= wanted) return 0;
   // A budget that has shrunk since the keys were announced comes first.
   std::shared_ptr<const ProtectedKeys> kept = protected_.lock();
-  if (kept != nullptr && kept->size() * pool.stride() > budget(part) / 2) {
+  if (kept != nullptr &&
+      kept->size() > KeptRecordsMax(budget(part) / pool.stride())) {
     kept = nullptr;
   }
   uint64_t now_cold = cold(part);
@@ -140,7 +154,7 @@ size_t TableShard::Shrink(uint64_t bytes, size_t rows_max, Part part) {
         }
       });
   summed_ = std::min<size_t>(summed_, rows_.slots());
-  budget_of(part).NoteChange(released);
+  budget_of(part).NoteChange(std::max<size_t>(released, 1));  // or its block
   return released;
 }
 
@@ -189,19 +203,16 @@ void TableShard::KeepCold(std::vector<Key>& keys, size_t first) const {
   if (!has_cold()) return keys.resize(first);
   if (store_ == nullptr || first == keys.size()) return;
   const std::shared_ptr<const RunSet> set = stored_runs();
-  constexpr size_t kKeysAhead = 4;
+  constexpr size_t kKeysTogether = 16;
   size_t kept = first;
-  for (size_t i = first, ahead = first; i < keys.size(); ++i) {
-    for (; ahead < keys.size() && ahead <= i + kKeysAhead; ++ahead) {
-      PrefetchFilters(set->runs, keys[ahead]);
-    }
-    const uint64_t hash = KeyFilter::HashOf(keys[i]);
-    const auto may_have = [hash](const Run& run) {
-      return run.MayContain(hash);
-    };
-    if (absl::c_any_of(set->runs, may_have) ||
-        absl::c_binary_search(fetching_, keys[i])) {
-      keys[kept++] = keys[i];
+  for (size_t begin = first; begin < keys.size(); begin += kKeysTogether) {
+    const auto group = absl::MakeConstSpan(keys).subspan(begin, kKeysTogether);
+    const uint32_t stored = MayBeStored(set->runs, group);
+    for (size_t i = 0; i < group.size(); ++i) {
+      if ((stored >> i & 1) != 0 ||
+          absl::c_binary_search(fetching_, group[i])) {
+        keys[kept++] = group[i];
+      }
     }
   }
   keys.resize(kept);
@@ -214,6 +225,13 @@ void TableShard::BeginFetch(std::vector<Key>& keys) {
   for (const Key key : keys) rows_.PrefetchKey(key);
   std::erase_if(keys, [&](Key key) { return FindRecord(key).has_value(); });
   fetching_ = keys;
+}
+
+// A step fetches a few rows of each table, which then allocates nothing.
+void TableShard::EndFetch() {
+  constexpr size_t kKeptKeysMax = 32;
+  fetching_.clear();
+  if (fetching_.capacity() > kKeptKeysMax) fetching_.shrink_to_fit();
 }
 
 absl::Status TableShard::FetchBack(absl::string_view record) {

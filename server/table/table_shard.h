@@ -313,6 +313,11 @@ class TableShard {
     return budget_of(part).bytes();
   }
 
+  // See PoolBudget::slot_bytes.
+  uint64_t slot_budget(Part part) const { return budget_of(part).slot_bytes(); }
+  // For the decisions of memory_policy.h.
+  PoolState StateOf(Part part) const;
+
   // Recomputes budget(). From the first call on the table is counted in
   // `memory`, which outlives it; null means that the server has no limit.
   void UpdateBudget(uint32_t shard_count, RowMemory* memory);
@@ -346,7 +351,7 @@ class TableShard {
   // and those that need no fetch any more. Until EndFetch the others count as
   // cold, so nothing can change them while they are being read.
   void BeginFetch(std::vector<Key>& keys);
-  void EndFetch() { fetching_ = {}; }
+  void EndFetch();
 
   // The result of the fetch for one key.
   // Errors: DATA_LOSS  wrong size, or not finite; the key is cold as before

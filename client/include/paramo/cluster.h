@@ -185,7 +185,7 @@ class Cluster {
 
   // Tells all replicas that these keys will be used soon, so that they load the
   // evicted rows meanwhile. Call it once for each coming batch. The rows stay
-  // in memory for `keep` further calls, or 30 s at most, within a quarter of
+  // in memory for `keep` further calls, or 30 s at most, within half of
   // the table's memory. Never waits for a server, and copies the keys.
   //
   // Effects: none on any result. Errors are ignored; they only cost time.

@@ -359,8 +359,8 @@ class Cluster(GroupMethods, SnapshotMethods):
         soon, so that they load the evicted rows meanwhile.
 
         Call it once for each coming batch; `prefetch` does so for PyTorch. The
-        rows stay in memory for `keep` further calls, or 30 s at most, within a
-        quarter of the table's memory. It never waits and changes no result.
+        rows stay in memory for `keep` further calls, or 30 s at most, within
+        half of the table's memory. It never waits and changes no result.
 
         Raises:
             InvalidArgument: the keys or `keep`. Server errors are ignored.

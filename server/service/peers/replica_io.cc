@@ -251,6 +251,9 @@ void ReplicaIo::SendCheckpoint(ShardId shard, const ReplicaId& learner) {
 
 void ReplicaIo::FetchRows(ShardId shard, ColdTables rows,
                           std::function<void(FetchedRows)> done) {
+  if (counters_ != nullptr) {
+    counters_->fetches_running.fetch_add(1, std::memory_order_relaxed);
+  }
   readers_.Run([this, shard, rows = std::move(rows), done = std::move(done)] {
     const SteadyClock clock;
     const absl::Duration began = clock.Now();
@@ -260,6 +263,7 @@ void ReplicaIo::FetchRows(ShardId shard, ColdTables rows,
       counters_->replay_work_ns.fetch_add(
           absl::ToInt64Nanoseconds(clock.Now() - began) / 4,
           std::memory_order_relaxed);
+      counters_->fetches_running.fetch_sub(1, std::memory_order_relaxed);
     }
     done(std::move(fetched));
   });

@@ -6,12 +6,8 @@
 namespace paramo {
 namespace {
 
-constexpr int kRowsGrowPercent = 85;
-constexpr int kRowsShrinkPercent = 87;
-constexpr int kAdmitPercent = 90;
-constexpr int kCriticalPercent = 93;
-
-constexpr absl::Duration kPeriod = absl::Milliseconds(200);
+constexpr absl::Duration kPeriod =
+    absl::Milliseconds(1000 / CapacityPolicy::kStepsPerSecond);
 
 // A push also takes memory in the log, in new rows and in a flush.
 constexpr uint64_t kGrowthPerAdmittedByte = 8;
@@ -24,7 +20,9 @@ constexpr double kCriticalSlowdown = 8;
 }  // namespace
 
 MemoryGovernor::MemoryGovernor(Context context)
-    : context_(std::move(context)) {}
+    : context_(std::move(context)),
+      plan_(MemoryPlan::Of(context_.limit_bytes)),
+      policy_(plan_) {}
 
 void MemoryGovernor::Start() {
   thread_.Start("memory-governor", [this] {
@@ -34,44 +32,33 @@ void MemoryGovernor::Start() {
 }
 
 void MemoryGovernor::Rebalance() {
-  const uint64_t high = Percent(kRowsShrinkPercent);
-  uint64_t used = Measure();
-  if (used > high) {
+  CapacityPolicy::Reading now = Read();
+  if (policy_.WantsRelease(now)) {
     context_.release_free();
-    used = Measure();
+    now = Read();
   }
-  RowMemory& rows = context_.rows;
-  uint64_t capacity = rows.capacity();
-  const uint64_t in_rows = rows.used();
-  const uint64_t shrunk = in_rows - std::min(in_rows, rows.overdraft() / 4);
-  if (used > high) {
-    capacity = std::min(capacity, shrunk);
-  } else if (used < Percent(kRowsGrowPercent)) {
-    capacity += Percent(1) / 4;
-  }
-  const uint64_t sessions = context_.sessions ? context_.sessions() : 0;
-  // Rows make room for sessions in the same small steps.
-  const uint64_t beside_sessions =
-      rows.capacity_max() - std::min(rows.capacity_max(), sessions);
-  capacity = std::min(capacity, std::max(beside_sessions, shrunk));
-  rows.SetCapacity(
-      std::min(std::max(capacity, RowCapacityMin()), rows.capacity_max()));
+  context_.rows.SetCapacity(policy_.Step(now));
 }
 
-uint64_t MemoryGovernor::RowCapacityMin() const {
-  return std::max(context_.rows.capacity_max() / 2, context_.limit_bytes / 8);
+CapacityPolicy::Reading MemoryGovernor::Read() {
+  const RowMemory& rows = context_.rows;
+  return {.process = Measure(),
+          .rows = rows.used(),
+          .reserved = rows.reserved(),
+          .sessions = context_.sessions ? context_.sessions() : 0,
+          .capacity = rows.capacity()};
 }
 
 bool MemoryGovernor::AdmitMeasured(uint64_t bytes) {
   // The measurement includes this request and its reply.
   const uint64_t used = Measure();
-  if (used <= Percent(kAdmitPercent)) return true;
+  if (used <= Marks().slow) return true;
   double rate = std::max(
       kSlowBytesPerSecondMin,
       kSlowLimitsPerSecond * static_cast<double>(context_.limit_bytes));
   // Waiting longer helps only while rows can make room.
   const RowMemory& rows = context_.rows;
-  if (used > Percent(kCriticalPercent) && rows.capacity() > RowCapacityMin()) {
+  if (used > Marks().critical && rows.capacity() > policy_.capacity_min()) {
     rate /= kCriticalSlowdown;
   }
   const absl::Duration now = context_.clock.Now();
@@ -86,7 +73,7 @@ bool MemoryGovernor::AdmitMeasured(uint64_t bytes) {
 // are not resident yet, and all become so at once.
 uint64_t MemoryGovernor::Measure() {
   const uint64_t used = context_.measure() + context_.replies.held();
-  const uint64_t room = std::max(Percent(kAdmitPercent), used) - used;
+  const uint64_t room = std::max(Marks().slow, used) - used;
   credit_.store(static_cast<int64_t>(room / kGrowthPerAdmittedByte),
                 std::memory_order_relaxed);
   return used;

@@ -10,6 +10,7 @@
 #include "common/base/periodic_thread.h"
 #include "common/clock/clock.h"
 #include "common/mem/budget.h"
+#include "server/table/memory/memory_policy.h"
 #include "server/table/memory/row_memory.h"
 
 namespace paramo {
@@ -17,13 +18,10 @@ namespace paramo {
 // The governor measures the process, so it also covers memory that nothing
 // accounts for: gRPC's buffers, shared memory, snapshots and fragmentation.
 //
-// Invariants:
-//   1. Above 90 % of the limit, requests are admitted only slowly. They never
-//      stop, because a push may be what ends a round and frees its memory.
-//   2. Above 87 %, rows give up memory, down to half of their maximum. They
-//      get it back below 85 %.
-//   3. Rows give it up no faster than they are evicted, so that alone never
-//      overcommits them.
+// The CapacityPolicy turns these measurements into the rows' capacity.
+//
+// Above the plan's AdmissionMarks, requests are admitted only slowly. They
+// never stop, because a push may be what ends a round and frees its memory.
 //
 // Owned by the server. Threads: any; Start adds one, "memory-governor".
 class MemoryGovernor {
@@ -60,12 +58,12 @@ class MemoryGovernor {
  private:
   bool AdmitMeasured(uint64_t bytes);
   uint64_t Measure();
-  uint64_t RowCapacityMin() const;
-  uint64_t Percent(int percent) const {
-    return context_.limit_bytes / 100 * percent;
-  }
+  CapacityPolicy::Reading Read();
+  AdmissionMarks Marks() const { return plan_.MarksFor(context_.rows.used()); }
 
   const Context context_;
+  const MemoryPlan plan_;
+  CapacityPolicy policy_;
 
   // Bytes to admit before the next measurement. Relaxed: it orders nothing.
   std::atomic<int64_t> credit_{0};

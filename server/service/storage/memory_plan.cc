@@ -11,8 +11,6 @@ namespace paramo {
 namespace {
 
 constexpr uint64_t kMiB = uint64_t{1} << 20;
-// Code, stacks, the log's buffer and a flush.
-constexpr uint64_t kBaseBytes = 256 * kMiB;
 // The largest message, with the read blocks that it pins.
 constexpr uint64_t kOneMessageBytes = kMessageBytesMax + 8 * kMiB;
 // The server starts four pools of this size.
@@ -40,9 +38,13 @@ ServerOptions WithDerivedSizes(ServerOptions options) {
   // it needs.
   const auto by_replay_time = static_cast<uint64_t>(
       absl::ToInt64Seconds(options.replay_time) * 16 * kMiB);
-  derive(
-      options.log_segment_bytes, 32, 8 * kMiB,
-      std::clamp<uint64_t>(by_replay_time, 8 * kMiB, kLogSegmentBytesDefault));
+  // The log keeps up to six segments that hold nothing of use.
+  const uint64_t by_disk = options.disk_limit == 0
+                               ? kUnlimited
+                               : options.disk_limit / 64 / kMiB * kMiB;
+  derive(options.log_segment_bytes, 32, 8 * kMiB,
+         std::clamp<uint64_t>(std::min(by_replay_time, by_disk), 8 * kMiB,
+                              kLogSegmentBytesDefault));
   return options;
 }
 
@@ -55,15 +57,6 @@ int StoreThreads(const ServerOptions& options) {
   const uint64_t fitting = options.memory_limit / 32 / StoreBatchBytes(options);
   return static_cast<int>(
       std::clamp<uint64_t>(options.threads / 2, 1, fitting));
-}
-
-uint64_t RowMemoryBytes(uint64_t memory_limit) {
-  const uint64_t usable = memory_limit / 5 * 4;
-  return std::max(usable - std::min(usable, kBaseBytes), memory_limit / 8);
-}
-
-uint64_t RowOverdraftBytes(uint64_t memory_limit) {
-  return std::min(RowMemoryBytes(memory_limit) / 2, memory_limit / 12);
 }
 
 LanePlan PlanLanes(uint64_t memory_limit) {

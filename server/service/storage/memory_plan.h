@@ -1,4 +1,4 @@
-// Derives upper bounds for a server's buffers and rows from its memory limit.
+// Derives upper bounds for a server's buffers from its memory limit.
 // They add up to more than the limit, which memory_governor.h enforces.
 #pragma once
 
@@ -19,12 +19,6 @@ uint64_t StoreBatchBytes(const ServerOptions& options);
 
 // Returns how many such batches flushes write in parallel.
 int StoreThreads(const ServerOptions& options);
-
-// Returns the most bytes that rows and their indexes get.
-uint64_t RowMemoryBytes(uint64_t memory_limit);
-
-// Returns the bytes by which changed rows may exceed that.
-uint64_t RowOverdraftBytes(uint64_t memory_limit);
 
 // The shared memory for local clients; further clients use gRPC. A client fills
 // its lane before the server can refuse a request, so lanes need a fixed bound.

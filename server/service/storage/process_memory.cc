@@ -8,6 +8,7 @@
 #include <string>
 
 #include "common/base/limits.h"
+#include "common/base/resources.h"
 #include "server/table/block.h"
 
 namespace paramo {
@@ -31,6 +32,21 @@ uint64_t MeasureProcessMemory() {
     status.ignore(std::numeric_limits<std::streamsize>::max(), '\n');
   }
   return bytes;
+}
+
+uint64_t MeasureCacheRoom() {
+  const uint64_t allowed = AvailableMemory();
+  uint64_t bytes = allowed - std::min(allowed, MeasureProcessMemory());
+  std::ifstream info("/proc/meminfo");
+  for (std::string field; info >> field;) {
+    uint64_t kib = 0;
+    if (field == "MemAvailable:" && info >> kib) {
+      bytes = std::min(bytes, kib << 10);
+      break;
+    }
+    info.ignore(std::numeric_limits<std::streamsize>::max(), '\n');
+  }
+  return bytes / 4 * 3;
 }
 
 void ReleaseFreeMemory() {

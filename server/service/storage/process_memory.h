@@ -13,4 +13,8 @@ uint64_t MeasureProcessMemory();
 // Cost: delays allocations on other threads while it runs.
 void ReleaseFreeMemory();
 
+// The page cache that this process can expect for its row files: three quarters
+// of what the machine and its cgroup have left.
+uint64_t MeasureCacheRoom();
+
 }  // namespace paramo

@@ -61,7 +61,10 @@ bool AreConfirmed(ShardHost& host, const ClusterView& view,
 // The other half is for what a primary sends: nobody refuses that, but it is
 // acknowledged only when it is kept or written, which slows the primary down.
 size_t MappedLogBytes(const ServerOptions& options) {
-  return std::min(kLogKeptBytes, options.log_buffer_bytes / 2);
+  const size_t bytes = std::min(kLogKeptBytes, options.log_buffer_bytes / 2);
+  if (options.disk_limit == 0) return bytes;
+  // The file takes at most an eighth of the smallest limit.
+  return std::min(bytes, options.disk_limit >> 23 << 20);
 }
 
 }  // namespace
@@ -69,12 +72,12 @@ size_t MappedLogBytes(const ServerOptions& options) {
 ServerStorage::ServerStorage(Context context)
     : context_(std::move(context)),
       options_(context_.options),
-      row_memory_(RowMemoryBytes(options_.memory_limit),
-                  RowOverdraftBytes(options_.memory_limit)) {}
+      memory_plan_(MemoryPlan::Of(options_.memory_limit)),
+      row_memory_(memory_plan_.rows, memory_plan_.overdraft) {}
 
 absl::Status ServerStorage::Open() {
-  LogInfo("memory limit %d MiB, of which up to %d MiB for rows; %d threads",
-          options_.memory_limit >> 20, row_memory_.capacity_max() >> 20,
+  LogInfo("memory limit %d MiB, of which it plans %d MiB for rows; %d threads",
+          options_.memory_limit >> 20, row_memory_.planned() >> 20,
           options_.threads);
   PARAMO_RETURN_IF_ERROR(OpenDataDir());
   // A server that has joined a cluster has had both stores before.
@@ -91,7 +94,7 @@ absl::Status ServerStorage::Open() {
   RowStoreOptions store;
   store.reads.direct = options_.direct_reads;
   store.create = fresh;
-  store.index_bytes_max = row_memory_.capacity_max() / 5 * 2;
+  store.index_bytes_max = memory_plan_.indexes;
   // Twice the threads, because each also waits for its reads. Each has 4 MiB of
   // buffers.
   const size_t loaders =
@@ -237,6 +240,8 @@ absl::Status ServerStorage::StartWatching() {
                               .disk = *disk_,
                               .write_behind = *write_behind_,
                               .memory = row_memory_,
+                              .memory_plan = memory_plan_,
+                              .misses = misses_,
                               .held = context_.held,
                               .pacer = context_.pacer,
                               .rebuilds = rebuilds_,
@@ -245,7 +250,7 @@ absl::Status ServerStorage::StartWatching() {
       BudgetOptions());
   reporter_ = std::make_unique<StorageReporter>(
       StorageReporter::Context{.data_dir = options_.data_dir,
-                               .memory_bytes = row_memory_.capacity_max(),
+                               .memory_bytes = row_memory_.planned(),
                                .disk = *disk_,
                                .shards = *shards_,
                                .copies = context_.copies,

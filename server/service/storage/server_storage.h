@@ -71,6 +71,7 @@ class ServerStorage {
   WriteBehind& write_behind() { return *write_behind_; }
   const PushPacer& pacer() const { return context_.pacer; }
   RowMemory& row_memory() { return row_memory_; }
+  const MissWatch& misses() const { return misses_; }
   RebuildLimiter& rebuilds() { return rebuilds_; }
   // Null in a new directory until Adopt.
   ServerLog* log() { return log_.get(); }
@@ -111,6 +112,8 @@ class ServerStorage {
   const Context context_;
   const ServerOptions& options_;
   StartupProgress progress_;
+  const MemoryPlan memory_plan_;
+  MissWatch misses_;
   RowMemory row_memory_;
   RebuildLimiter rebuilds_{context_.clock};
   std::unique_ptr<DataDir> data_dir_;

@@ -4,11 +4,14 @@
 #include <cmath>
 #include <utility>
 
+#include "server/service/storage/process_memory.h"
+
 namespace paramo {
 namespace {
 
 constexpr absl::Duration kBusyPeriod = absl::Milliseconds(20);
 constexpr absl::Duration kIdlePeriod = absl::Milliseconds(100);
+constexpr absl::Duration kCachePeriod = absl::Seconds(1);
 
 // Debt is paid in steps of a batch, so the pressure falls slowly. It rises
 // quickly, because memory has little headroom.
@@ -36,7 +39,14 @@ bool StorageMonitor::Sample(absl::Duration elapsed) {
   const WriteBehindStats flush = context_.write_behind.Stats();
   const LogStats log = context_.log.Stats();
   const RowStoreStats store = context_.rows.Stats();
-  indexes_.Set({.overhead = store.index_bytes});
+  const uint64_t indexes = IndexBytesToCharge(
+      context_.memory_plan, store.index_bytes, store.index_bytes_needed);
+  indexes_.Set({.overhead = indexes, .reserved = indexes - store.index_bytes});
+  since_cache_measured_ += elapsed;
+  if (store.index_bytes_needed > 0 && since_cache_measured_ >= kCachePeriod) {
+    since_cache_measured_ = absl::ZeroDuration();
+    context_.rows.SetCacheBytes(MeasureCacheRoom());
+  }
   budget_.Update(
       {.unflushed_log = flush.unstored_log_bytes,
        .log_on_disk = context_.log.keeps_all() ? 0 : log.segment_bytes,
@@ -60,9 +70,12 @@ bool StorageMonitor::Sample(absl::Duration elapsed) {
   // This is the log's usual size under full load, so it slows down no push.
   context_.log.Retain(context_.copies.ExpectsReturn() ? 3 * trigger : 0);
 
-  const double target =
-      std::min(1.0, std::max({budget_.pressure(), flush.memory_pressure,
-                              kMergePressureMax * context_.rows.merge_debt()}));
+  const double of_evicted = std::max(
+      flush.memory_pressure, kMergePressureMax * context_.rows.merge_debt());
+  const bool fetches =
+      context_.counters.fetches_running.load(std::memory_order_relaxed) > 0;
+  context_.misses.Sample(fetches || of_evicted > 0, elapsed);
+  const double target = std::min(1.0, std::max(budget_.pressure(), of_evicted));
   const double seconds = target > pressure_ ? kRiseSeconds : kFallSeconds;
   pressure_ = target + (pressure_ - target) *
                            std::exp(-absl::ToDoubleSeconds(elapsed) / seconds);

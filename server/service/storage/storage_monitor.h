@@ -13,10 +13,12 @@
 #include "server/service/peers/rebuild_limiter.h"
 #include "server/service/requests/push_pacer.h"
 #include "server/service/storage/log_budget.h"
+#include "server/service/storage/miss_watch.h"
 #include "server/shard/counters.h"
 #include "server/store/disk/disk_guard.h"
 #include "server/store/row_store.h"
 #include "server/store/write_behind.h"
+#include "server/table/memory/memory_policy.h"
 #include "server/table/memory/row_memory.h"
 
 namespace paramo {
@@ -32,10 +34,12 @@ class StorageMonitor {
     const Clock& clock;
     const ShardCounters& counters;
     Log& log;
-    const RowStore& rows;
+    RowStore& rows;
     const DiskGuard& disk;
     WriteBehind& write_behind;
     RowMemory& memory;
+    MemoryPlan memory_plan;
+    MissWatch& misses;
     const Budget& held;  // requests, and the open rounds that flushes rewrite
     PushPacer& pacer;
     RebuildLimiter& rebuilds;
@@ -59,6 +63,7 @@ class StorageMonitor {
   // Used by the thread only.
   LogBudget budget_;
   RowMemory::Account indexes_;  // the store's
+  absl::Duration since_cache_measured_ = absl::InfiniteDuration();
   double pressure_ = 0;
   uint64_t logged_ = 0;
 

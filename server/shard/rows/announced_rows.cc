@@ -3,7 +3,9 @@
 #include <algorithm>
 #include <utility>
 
+#include "absl/container/inlined_vector.h"
 #include "common/wire/hint_limits.h"
+#include "server/table/memory/memory_policy.h"
 
 namespace paramo {
 namespace {
@@ -15,6 +17,57 @@ constexpr size_t kProtectionBytes = 256;
 constexpr size_t kProtectionsMax = 4096;
 
 }  // namespace
+
+// The announced keys that need protection.
+class AnnouncedRows::Endangered {
+ public:
+  struct Part {
+    TableShard* table;
+    absl::Span<const Key> keys;
+    size_t resident;  // the first keys; the others are cold
+  };
+
+  Endangered(absl::Span<const TableKeys> announced, size_t key_count) {
+    keys_.reserve(key_count);  // the parts point into it
+    absl::InlinedVector<RowLookup, 64> lookups;
+    for (const auto& [table, keys] : announced) {
+      lookups.push_back({&table->pool(RecordPart::kRows), keys, sizeof(Key)});
+    }
+    RowFinder finder(lookups);
+    for (const auto& [table, keys] : announced) Add(*table, keys, finder);
+  }
+
+  absl::Span<const Part> parts() const { return parts_; }
+  size_t key_count() const { return keys_.size(); }
+
+ private:
+  void Add(TableShard& table, absl::Span<const Key> keys, RowFinder& finder) {
+    const RowPool& rows = table.pool(RecordPart::kRows);
+    const size_t first = keys_.size();
+    absent_.clear();
+    for (const Key key : keys) {
+      const uint32_t row = finder.Next();
+      if (row != kNoRow && rows.IsDirty(row)) {
+        rows.CountUse(row, RowUse::kAnnounce);
+      } else if (row != kNoRow ||
+                 table.pool(RecordPart::kStubs).Find(key) != kNoRow) {
+        keys_.push_back(key);
+      } else {
+        absent_.push_back(key);
+      }
+    }
+    const size_t resident = keys_.size() - first;
+    table.KeepCold(absent_, 0);
+    keys_.insert(keys_.end(), absent_.begin(), absent_.end());
+    if (keys_.size() == first) return;
+    parts_.push_back(
+        {&table, absl::MakeConstSpan(keys_).subspan(first), resident});
+  }
+
+  std::vector<Key> keys_;
+  std::vector<Key> absent_;  // scratch of Add
+  absl::InlinedVector<Part, 64> parts_;
+};
 
 AnnouncedRows::Protection::~Protection() {
   for (const Part& part : parts) __builtin_prefetch(part.table.get());
@@ -42,47 +95,47 @@ void AnnouncedRows::Add(const Announcement& announcement, absl::Duration now,
     key_count += part.keys.size();
   }
   if (key_count == 0) return;
+  const Endangered endangered(parts, key_count);
+  size_t ignored = endangered.key_count();
   BudgetCharge charge;
-  if (protections_.size() >= kProtectionsMax ||
-      !announcement.memory->TryCharge(
-          kProtectionBytes + (parts.size() + key_count) * kProtectedKeyBytes,
+  if (ignored > 0 && protections_.size() < kProtectionsMax &&
+      announcement.memory->TryCharge(
+          kProtectionBytes + (parts.size() + ignored) * kProtectedKeyBytes,
           charge)) {
-    counters_.announced_keys_ignored.Add(key_count);
-    return;
+    Protection& protection = protections_.emplace_back();
+    protection.sender = announcement.sender;
+    protection.until_sequence = announcement.sequence + announcement.keep;
+    protection.until = now + absl::Seconds(wire::kHintSeconds);
+    protection.charge = std::move(charge);
+    protection.parts.reserve(parts.size());
+    protection.keys.reserve(ignored);
+    TableKeysList cold;
+    for (const auto& [table, keys, resident] : endangered.parts()) {
+      const size_t count = Protect(*table, keys, protection);
+      if (count <= resident) continue;
+      cold.push_back({table, keys.first(count).subspan(resident)});
+    }
+    loader_.PrefetchCold(cold, bytes_max);
+    ignored -= protection.keys.size();
   }
-
-  Protection& protection = protections_.emplace_back();
-  protection.sender = announcement.sender;
-  protection.until_sequence = announcement.sequence + announcement.keep;
-  protection.until = now + absl::Seconds(wire::kHintSeconds);
-  protection.charge = std::move(charge);
-  protection.parts.reserve(parts.size());
-  protection.keys.reserve(key_count);
-  std::vector<Key> added;
-  added.reserve(key_count);  // the parts point into it
-  for (auto& [table, keys] : parts) {
-    const size_t first = added.size();
-    Protect(*table, keys, protection, added);
-    keys = absl::MakeConstSpan(added).subspan(first);
-  }
-  loader_.Prefetch(parts, bytes_max);
-  counters_.announced_keys.Add(protection.keys.size());
-  counters_.announced_keys_ignored.Add(key_count - protection.keys.size());
+  counters_.announced_keys.Add(key_count - ignored);
+  counters_.announced_keys_ignored.Add(ignored);
 }
 
-void AnnouncedRows::Protect(TableShard& table, absl::Span<const Key> keys,
-                            Protection& protection, std::vector<Key>& added) {
+size_t AnnouncedRows::Protect(TableShard& table, absl::Span<const Key> keys,
+                              Protection& protection) {
   Protection::Part& part = protection.parts.emplace_back();
   part.table = table.Protect();
   part.table->Prefetch(keys);
-  const uint64_t keys_max =
-      std::max<uint64_t>(table.budget() / 4 / table.layout().stride(), 1);
+  const uint64_t keys_max = std::max<uint64_t>(
+      KeptRecordsMax(table.budget() / table.layout().stride()), 1);
   for (const Key key : keys) {
-    if (part.table->size() >= keys_max) return;
-    if (part.table->Add(key)) added.push_back(key);
+    if (part.table->size() >= keys_max) break;
+    part.table->Add(key);
     protection.keys.push_back(key);
     ++part.count;
   }
+  return part.count;
 }
 
 void AnnouncedRows::Expire(absl::Duration now) {

@@ -28,8 +28,10 @@ struct Announcement {
   Budget* memory = nullptr;  // for remembering the keys; outlives the shard
 };
 
-// Protected rows take at most a quarter of a table's budget; further keys are
-// ignored. Threads: the shard's strand.
+// Only rows that are evicted or could be evicted now are protected. A dirty row
+// gets UseCredit instead, which keeps it from the next flush. Protected rows
+// take at most half of a table's budget; further keys are ignored.
+// Threads: the shard's strand.
 class AnnouncedRows {
  public:
   AnnouncedRows(ShardTables& tables, ColdRowLoader& loader,
@@ -63,9 +65,11 @@ class AnnouncedRows {
     BudgetCharge charge;
   };
 
-  // Appends to `added` the keys that were unprotected.
-  static void Protect(TableShard& table, absl::Span<const Key> keys,
-                      Protection& protection, std::vector<Key>& added);
+  class Endangered;
+
+  // Returns how many of the first keys it has protected.
+  static size_t Protect(TableShard& table, absl::Span<const Key> keys,
+                        Protection& protection);
 
   ShardTables& tables_;
   ColdRowLoader& loader_;

@@ -16,6 +16,19 @@ bool Contains(const ColdTables& tables, TableId table, Key key) {
   return keys != tables.end() && absl::c_binary_search(keys->second, key);
 }
 
+void SortDistinct(std::vector<Key>& keys) {
+  absl::c_sort(keys);
+  keys.erase(std::unique(keys.begin(), keys.end()), keys.end());
+}
+
+// Requests may ask for the same rows again and again, so the duplicates go
+// before the list grows.
+void MakeRoom(std::vector<Key>& keys, size_t count) {
+  if (keys.size() + count <= keys.capacity()) return;
+  SortDistinct(keys);
+  keys.reserve(2 * keys.size() + count);
+}
+
 }  // namespace
 
 ColdRowLoader::HeldRows ColdRowLoader::Hold(TableShard& table,
@@ -120,14 +133,19 @@ bool ColdRowLoader::ReleaseRecord() {
 
 void ColdRowLoader::Prefetch(absl::Span<const TableKeys> parts,
                              uint64_t bytes_max) {
-  uint64_t bytes = 0;
-  for (const auto& [id, keys] : wanted_) bytes += BytesOf(id, keys.size());
+  uint64_t bytes = WantedBytes();
   ForEachCold(parts, [&](const TableKeys& cold) {
-    const TableId table = cold.table->config().id;
-    bytes += BytesOf(table, cold.keys.size());
-    if (bytes <= bytes_max) Want(table, cold.keys);
-    return bytes <= bytes_max;
+    return WantWithin(cold, bytes_max, bytes);
   });
+  StartFetch();
+}
+
+void ColdRowLoader::PrefetchCold(absl::Span<const TableKeys> cold,
+                                 uint64_t bytes_max) {
+  uint64_t bytes = WantedBytes();
+  for (const TableKeys& part : cold) {
+    if (!WantWithin(part, bytes_max, bytes)) break;
+  }
   StartFetch();
 }
 
@@ -195,13 +213,34 @@ bool ColdRowLoader::Enter(LoadGate& gate, uint64_t bytes, TicketPtr& ticket) {
   return ticket->granted();
 }
 
+uint64_t ColdRowLoader::WantedBytes() const {
+  uint64_t bytes = 0;
+  for (const auto& [id, keys] : wanted_) bytes += BytesOf(id, keys.size());
+  return bytes;
+}
+
+// Adds the rows to `bytes`, and requests them unless that exceeds `bytes_max`.
+bool ColdRowLoader::WantWithin(const TableKeys& cold, uint64_t bytes_max,
+                               uint64_t& bytes) {
+  const TableId table = cold.table->config().id;
+  bytes += BytesOf(table, cold.keys.size());
+  if (bytes <= bytes_max) Want(table, cold.keys);
+  return bytes <= bytes_max;
+}
+
 // Returns whether some of the rows come after the running fetch.
 bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
   bool later = false;
+  std::vector<Key>* wanted = nullptr;
   for (const Key key : cold) {
     if (Contains(fetching_, table, key)) continue;
     later = true;
-    if (!Contains(batch_, table, key)) wanted_[table].insert(key);
+    if (Contains(batch_, table, key)) continue;
+    if (wanted == nullptr) {
+      wanted = &wanted_[table];
+      MakeRoom(*wanted, cold.size());
+    }
+    wanted->push_back(key);
   }
   return later;
 }
@@ -210,26 +249,26 @@ bool ColdRowLoader::Want(TableId table, absl::Span<const Key> cold) {
 void ColdRowLoader::StartFetch() {
   if (!fetching_.empty()) return;
   if (batch_.empty()) {
-    for (const auto& [id, wanted] : std::exchange(wanted_, {})) {
-      batch_[id].assign(wanted.begin(), wanted.end());
-      absl::c_sort(batch_[id]);
-    }
+    batch_.swap(wanted_);
+    for (auto& [id, keys] : batch_) SortDistinct(keys);
   }
   if (batch_.empty()) return;
   for (uint64_t bytes = 0; bytes < kFetchBytes && !batch_.empty();) {
-    auto& [id, rest] = *batch_.begin();
-    std::vector<Key>& keys = fetching_[id];
+    const TableId id = batch_.begin()->first;
+    std::vector<Key>& rest = batch_.begin()->second;
     TableShard* table = tables_.Find(id);
-    if (table != nullptr) {
-      const size_t stride = table->layout().stride();
-      const size_t count =
-          std::min<size_t>(rest.size(), (kFetchBytes - bytes) / stride + 1);
+    const size_t stride = table == nullptr ? 1 : table->layout().stride();
+    const size_t count = (kFetchBytes - bytes) / stride + 1;
+    std::vector<Key>& keys = fetching_[id];
+    if (table != nullptr && count < rest.size()) {
       keys.assign(rest.end() - static_cast<ptrdiff_t>(count), rest.end());
       rest.resize(rest.size() - count);
-      table->BeginFetch(keys);
-      bytes += count * stride;
+    } else {
+      if (table != nullptr) keys = std::move(rest);
+      batch_.erase(batch_.begin());
     }
-    if (table == nullptr || rest.empty()) batch_.erase(batch_.begin());
+    bytes += keys.size() * stride;
+    if (table != nullptr) table->BeginFetch(keys);
   }
   fetch_started_ = clock_.Now();
   start_read_(++fetch_, fetching_);

@@ -10,7 +10,6 @@
 #include <utility>
 #include <vector>
 
-#include "absl/container/flat_hash_set.h"
 #include "common/clock/clock.h"
 #include "server/shard/shard_tables.h"
 #include "server/shard/waiting.h"
@@ -74,6 +73,8 @@ class ColdRowLoader {
   // Requests cold rows without a ticket, unless more than `bytes_max` of rows
   // would then wait to be read.
   void Prefetch(absl::Span<const TableKeys> parts, uint64_t bytes_max);
+  // The same for keys that are known to be cold.
+  void PrefetchCold(absl::Span<const TableKeys> cold, uint64_t bytes_max);
   void Prefetch(const HeldRows& rows);
 
   // Whether a ticket has been granted since the last call.
@@ -88,6 +89,10 @@ class ColdRowLoader {
 
   Refusal Wait(SectionTask* task);
   const std::vector<SectionTask*>& waiting() const { return waiting_; }
+  // Whether a request waits, or the next record waits for its ticket.
+  bool is_waiting() const {
+    return !waiting_.empty() || (record_ticket_ != nullptr && !loading_record_);
+  }
   uint64_t fetches_started() const { return fetch_; }
   // Removes and returns the waiting requests that match, in arrival order.
   std::vector<SectionTask*> TakeWaiting(
@@ -107,6 +112,8 @@ class ColdRowLoader {
 
   uint64_t BytesOf(TableId table, size_t cold_keys) const;
   bool Enter(LoadGate& gate, uint64_t bytes, TicketPtr& ticket);
+  uint64_t WantedBytes() const;
+  bool WantWithin(const TableKeys& cold, uint64_t bytes_max, uint64_t& bytes);
   bool Want(TableId table, absl::Span<const Key> cold);
   void StartFetch();
   void Insert(FetchedRows& fetched);
@@ -119,7 +126,7 @@ class ColdRowLoader {
   const StartRead start_read_;
   std::atomic<bool> granted_{false};  // see LoadGate::Ticket
 
-  std::map<TableId, absl::flat_hash_set<Key>> wanted_;
+  ColdTables wanted_;    // in any order, and possibly with duplicates
   ColdTables batch_;     // the rest of the batch that is being fetched
   ColdTables fetching_;  // empty: no fetch is running
   uint64_t fetch_ = 0;   // the running fetch, or the last one

@@ -5,6 +5,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
+#include "common/base/limits.h"
 
 namespace paramo {
 namespace {
@@ -45,13 +46,8 @@ double Overdraft(const TableShard& table, Part part) {
          static_cast<double>(table.budget(part) + kOverBudgetBytes);
 }
 
-// A pool that is evicting stores its dirty records from three quarters of its
-// budget down to half, so that pushes need not wait for the disk.
-size_t DirtyAbove(const TableShard& table, Part part, uint64_t quarters) {
-  const RowPool& pool = table.pool(part);
-  if (table.cold(part) == 0 && BytesOverBudget(table, part) == 0) return 0;
-  const uint64_t allowed = table.budget(part) / pool.stride() / 4 * quarters;
-  return pool.dirty() - std::min<uint64_t>(pool.dirty(), allowed);
+bool Evicts(const TableShard& table, Part part) {
+  return table.cold(part) > 0 || BytesOverBudget(table, part) > 0;
 }
 
 }  // namespace
@@ -99,13 +95,13 @@ Refusal RowEvictor::CheckNewKeys(const TableShard& table,
       is_admitted && IsFaultPointHeld("server.step.no_memory");
   if (memory_ != nullptr && (memory_->exhausted() || is_injected) &&
       std::any_of(keys.begin(), keys.end(), is_new)) {
-    return {absl::ResourceExhaustedError(absl::StrCat(
-                "the server has no memory for new rows of table ",
-                table.config().name,
-                ": indexes and the tables' fixed costs fill most of the ",
-                memory_->capacity_max(),
-                " bytes that --memory-limit leaves for rows")),
-            wire::Reason::kRows};
+    return {
+        absl::ResourceExhaustedError(absl::StrCat(
+            "the server has no memory for new rows of table ",
+            table.config().name,
+            ": indexes and the tables' fixed costs fill most of the ",
+            memory_->planned(), " bytes that --memory-limit leaves for rows")),
+        wire::Reason::kRows};
   }
   return {};
 }
@@ -156,32 +152,40 @@ uint64_t RowEvictor::backlog_bytes_max() const {
 }
 
 size_t RowEvictor::RowsToStore(const TableShard& table, Part part) const {
-  const RowPool& pool = table.pool(part);
-  const uint64_t over = BytesOverBudget(table, part);
-  // Without a margin, each small push would create a file.
-  const size_t needed =
-      over == 0 ? 0 : (over + table.budget(part) / 16) / pool.stride() + 1;
-  size_t ahead = DirtyAbove(table, part, /*quarters=*/2);
-  // While the server takes memory back, every shard needs its turn soon.
-  if (memory_ != nullptr && memory_->capacity() < memory_->capacity_max() &&
-      memory_->pressure() > 0) {
-    const size_t turn = table.budget(part) / 16 / pool.stride() + 1;
-    ahead = std::min(ahead, turn - std::min(turn, pool.in_flush()));
+  if (!Evicts(table, part)) return 0;
+  const bool takes_memory_back = memory_ != nullptr &&
+                                 memory_->capacity() < memory_->planned() &&
+                                 memory_->pressure() > 0;
+  return RecordsToStore(table.StateOf(part), takes_memory_back);
+}
+
+size_t RowEvictor::BytesToStore(size_t rows_max) const {
+  size_t bytes = 0;
+  for (const TableShard* table : budgeted_) {
+    for (const Part part : TableShard::kParts) {
+      const RowPool& pool = table->pool(part);
+      const size_t rows =
+          std::min({RowsToStore(*table, part), pool.dirty(), rows_max});
+      bytes += rows * pool.record_bytes();
+      rows_max -= rows;
+    }
   }
-  return std::max(needed - std::min(needed, pool.in_flush()), ahead);
+  return std::min(bytes, kFlushShardBytesMax);
 }
 
 RowEvictor::Result RowEvictor::EvictSome() {
   if (budgeted_.empty() && resident_rows_ == 0) return {};
-  const bool shrinks =
-      memory_ != nullptr && memory_->used() > memory_->capacity();
-  if (std::exchange(settled_, true) && !shrinks) return {};
+  const bool shrinks = keeps_free_slots_ && lacks_memory();
+  if (std::exchange(settled_, true) && !shrinks) {
+    return {.flush_need = flush_need_};
+  }
+  keeps_free_slots_ = false;
   Result result;
   for (const TableShard* table : budgeted_) table->PrefetchFields();
   for (TableShard* table : budgeted_) {
     for (const Part part : TableShard::kParts) EvictFrom(*table, part, result);
   }
-  if (result.needs_flush) settled_ = false;
+  flush_need_ = result.flush_need;
   CountResident();
   return result;
 }
@@ -207,11 +211,8 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
     table.Evict(kept, kEvictedAtOnce, part);
     if (pool.resident_bytes() > kept) settled_ = false;
   }
-  if (memory_ != nullptr && memory_->used() > memory_->capacity() &&
-      budget < memory_->capacity()) {
-    result.more |= table.Shrink(budget + memory_->SpareBytes(budget),
-                                kEvictedAtOnce, part) > 0;
-  }
+  FlushNeed need =
+      Evicts(table, part) ? NeedOfFlush(table.StateOf(part)) : FlushNeed::kNone;
   if (BytesOverBudget(table, part) > 0) {
     // The margin avoids an eviction after every request.
     const uint64_t spare = std::min(budget / 64, kSpareRows * pool.stride());
@@ -220,18 +221,40 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
     if (BytesOverBudget(table, part) > 0) {
       settled_ = false;
       result.more |= evicted > 0;
-      result.needs_flush |= evicted == 0 && pool.dirty() > 0;
+      if (evicted == 0 && pool.dirty() > 0) need = FlushNeed::kUrgent;
     }
   }
-  result.needs_flush |= DirtyAbove(table, part, /*quarters=*/3) > 0;
+  ReleaseSlots(table, part, result);
+  result.flush_need = std::max(result.flush_need, need);
   result.storing |= UnstoredExcess(table, part) > 0;
   // Counts only what flushing can relieve, beyond the first quarter.
-  if (pool.dirty() + pool.in_flush() == pool.size() || result.needs_flush) {
+  if (pool.dirty() + pool.in_flush() == pool.size() ||
+      need == FlushNeed::kUrgent) {
     const double overdraft = Overdraft(table, part);
     result.pressure = std::max(
         {result.pressure, (overdraft - 0.25) / 0.75,
          overdraft > 0 && memory_ != nullptr ? memory_->pressure() : 0});
   }
+}
+
+// A pool within a budget of its own keeps its free slots while the server has
+// the memory.
+void RowEvictor::ReleaseSlots(TableShard& table, Part part, Result& result) {
+  const RowPool& pool = table.pool(part);
+  uint64_t bytes = table.slot_budget(part);
+  if (bytes == kUnlimited &&
+      pool.slots() * pool.stride() > table.budget(part)) {
+    keeps_free_slots_ = true;
+    if (lacks_memory()) bytes = table.budget(part);
+  }
+  if (pool.slots() * pool.stride() <= bytes &&
+      !pool.arena().has_oversized_block()) {
+    return;
+  }
+  const bool released = table.Shrink(bytes, kEvictedAtOnce, part) > 0;
+  if (pool.slots() * pool.stride() <= bytes) return;
+  settled_ = false;
+  result.more |= released;
 }
 
 void RowEvictor::CountResident() {

@@ -8,6 +8,7 @@
 
 #include "server/shard/refusal.h"
 #include "server/shard/shard_tables.h"
+#include "server/table/memory/memory_policy.h"
 
 namespace paramo {
 
@@ -63,19 +64,21 @@ class RowEvictor {
   uint64_t backlog_bytes_max() const;
   // How many dirty rows should be stored now so that they can be evicted.
   size_t RowsToStore(const TableShard& table, TableShard::Part part) const;
+  // The size of the first `rows_max` such rows of all tables.
+  size_t BytesToStore(size_t rows_max) const;
 
   struct Result {
-    bool more = false;         // another call can evict more rows
-    bool needs_flush = false;  // few rows are left that could be evicted
-    bool storing = false;      // a flush would release memory
-    double pressure = 0;       // see FlushSource::MemoryPressure
+    bool more = false;  // another call can evict more rows
+    FlushNeed flush_need = FlushNeed::kNone;  // the highest of any table
+    bool storing = false;                     // a flush would release memory
+    double pressure = 0;                      // see FlushSource::MemoryPressure
   };
   // Evicts a bounded number of rows from each table above its budget.
   Result EvictSome();
   // Whether EvictSome has left nothing to do.
   bool settled() const { return settled_; }
-  // Must be called when records may have been added or become dirty.
-  void NoteGrowth() { settled_ = false; }
+  // Must be called when records may have been added, changed or stored.
+  void NoteChange() { settled_ = false; }
   // Tells the server whether this shard is about to release memory by a flush.
   void SetStoring(bool storing);
 
@@ -83,6 +86,10 @@ class RowEvictor {
   void Add(TableShard& table);
   void ChargeTables(size_t count);
   void EvictFrom(TableShard& table, TableShard::Part part, Result& result);
+  bool lacks_memory() const {
+    return memory_ != nullptr && memory_->used() > memory_->capacity();
+  }
+  void ReleaseSlots(TableShard& table, TableShard::Part part, Result& result);
   bool overcommitted() const {
     return memory_ != nullptr && memory_->overcommitted();
   }
@@ -97,7 +104,9 @@ class RowEvictor {
   std::optional<RowMemory::Account> tables_account_;
   bool storing_ = false;
   bool settled_ = false;
-  int64_t resident_rows_ = 0;  // as last added to the gauges
+  bool keeps_free_slots_ = false;            // that the server may need later
+  FlushNeed flush_need_ = FlushNeed::kNone;  // of the last visit
+  int64_t resident_rows_ = 0;                // as last added to the gauges
   int64_t resident_bytes_ = 0;
 };
 

@@ -181,7 +181,7 @@ TableShard* RowResidency::FindBudgeted(TableId id) const {
 
 void RowResidency::RecordApplied() {
   loader_.ReleaseRecord();
-  evictor_.NoteGrowth();
+  evictor_.NoteChange();
 }
 
 void RowResidency::Prefetch(const Record& record) {
@@ -230,7 +230,7 @@ void RowResidency::StartFetch(uint64_t fetch, const ColdTables& rows) {
 
 // Waiting work resumes before anything is evicted, so it finds all its rows.
 void RowResidency::OnFetched(uint64_t fetch, FetchedRows fetched) {
-  evictor_.NoteGrowth();
+  evictor_.NoteChange();
   loader_.Receive(fetch, std::move(fetched), [&] {
     expirer_.HoldCandidates(tables_);
     limiter_.HoldCandidates();
@@ -271,10 +271,12 @@ void RowResidency::KeepBudgets() {
       options_.on_change();
     });
   }
-  const bool needs_flush = options_.port.CheckDisk().ok()
-                               ? result.needs_flush
-                               : HasDirtyStubs(tables_);
-  wants_flush_.store(needs_flush && may_flush, std::memory_order_relaxed);
+  FlushNeed need = result.flush_need;
+  if (!options_.port.CheckDisk().ok()) {
+    need = HasDirtyStubs(tables_) ? FlushNeed::kUrgent : FlushNeed::kNone;
+  }
+  flush_need_.store(may_flush ? need : FlushNeed::kNone,
+                    std::memory_order_relaxed);
   pressure_.store(may_flush ? result.pressure : 0, std::memory_order_relaxed);
   if (!result.more) {
     eviction_slices_ = 0;
@@ -300,10 +302,9 @@ void RowResidency::ContinueEvicting() {
 
 TickNeed RowResidency::NeedOfTicks() const {
   const bool deletes = expirer_.scanning() || limiter_.running();
-  return {.busy = deletes || awaits_store_ || !loader_.waiting().empty() ||
-                  (!evictor_.budgeted().empty() && !evictor_.settled()),
-          .hurried = deletes || awaits_store_ || limiter_.has_limits() ||
-                     !evictor_.budgeted().empty()};
+  const bool busy = deletes || awaits_store_ || loader_.is_waiting() ||
+                    (!evictor_.budgeted().empty() && !evictor_.settled());
+  return {.busy = busy, .hurried = busy || limiter_.has_limits()};
 }
 
 void RowResidency::StartDeleting() {

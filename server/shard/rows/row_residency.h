@@ -28,7 +28,7 @@ namespace paramo {
 // and the loader's other users: announcements, expiry and the row limit. It
 // lives as long as its shard.
 //
-// Threads: the shard's strand, except for wants_flush and pressure.
+// Threads: the shard's strand, except for flush_need and pressure.
 class RowResidency {
  public:
   struct Options {
@@ -77,10 +77,11 @@ class RowResidency {
   // learns that other shards have released memory or tickets.
   void KeepBudgets();
   TickNeed NeedOfTicks() const;
-  void FlushEnded() { evictor_.NoteGrowth(); }
+  // Must be called when a flush has taken rows, and when it has ended.
+  void NoteFlush() { evictor_.NoteChange(); }
   // See FlushSource. Both are hints, so the accesses are relaxed.
-  bool wants_flush() const {
-    return wants_flush_.load(std::memory_order_relaxed);
+  FlushNeed flush_need() const {
+    return flush_need_.load(std::memory_order_relaxed);
   }
   double pressure() const { return pressure_.load(std::memory_order_relaxed); }
 
@@ -126,7 +127,7 @@ class RowResidency {
   size_t eviction_slices_ = 0;  // of the current eviction
   bool evicting_ = false;       // a task that continues eviction is posted
   bool awaits_store_ = false;   // the next record waits for memory
-  std::atomic<bool> wants_flush_{false};
+  std::atomic<FlushNeed> flush_need_{FlushNeed::kNone};
   std::atomic<double> pressure_{0};
 };
 

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "server/table/block.h"
+#include "server/table/memory/memory_policy.h"
 
 namespace paramo {
 namespace {
@@ -14,16 +15,24 @@ constexpr uint64_t kUsedPoolBytes = 1024;
 }  // namespace
 
 void PoolBudget::Update(uint64_t configured, RowMemory* memory) {
-  bytes_ = configured;
   const bool altered = std::exchange(configured_, configured) != configured;
-  if (memory == nullptr) return;
-  if (std::exchange(memory_, memory) == nullptr || altered) Report();
-  // A pool within its share keeps the faster path that pins no rows.
-  const uint64_t records =
-      memory->share() / (pool_.stride() + RowPool::kOverheadBytes);
-  if (wanted_records() > records) {
-    bytes_ = std::min(bytes_, records * pool_.stride());
+  if (memory != nullptr &&
+      (std::exchange(memory_, memory) == nullptr || altered ||
+       (account_ == nullptr && wanted_records() > 0))) {
+    Report();
   }
+  slot_bytes_ = kUnlimited;
+  bytes_ = configured;
+  uint64_t slots = 0;
+  // A pool within its share keeps the faster path that pins no rows.
+  if (account_ != nullptr && memory != nullptr &&
+      ComputeDemand() > memory->share()) {
+    slots = SlotsOfShare(pool_.arena().FillingRows(memory->share() / cost()),
+                         account_->serial());
+    slot_bytes_ = slots * pool_.stride();
+    bytes_ = std::min(bytes_, RecordsOfSlots(slots) * pool_.stride());
+  }
+  pool_.SetBudget(bytes_ / pool_.stride(), slots);
 }
 
 void PoolBudget::Expect(uint64_t records) {
@@ -36,13 +45,12 @@ void PoolBudget::Expect(uint64_t records) {
 void PoolBudget::NoteChange(size_t records) {
   if (memory_ == nullptr || records == 0) return;
   unreported_bytes_ += records * pool_.stride();
-  const bool small_block_resized =
-      pool_.block_bytes() != reported_block_bytes_ &&
-      std::min(pool_.block_bytes(), reported_block_bytes_) < kBlockUnitBytes;
-  if (small_block_resized ||
-      unreported_bytes_ >=
-          std::max<size_t>(kBlockUnitBytes,
-                           pool_.slots() * pool_.stride() / 256)) {
+  const size_t noticed_bytes = pool_.slots() * pool_.stride() / 256;
+  const size_t block_bytes = pool_.arena().bytes();
+  const size_t resized_by = std::max(block_bytes, reported_block_bytes_) -
+                            std::min(block_bytes, reported_block_bytes_);
+  if (resized_by > noticed_bytes ||
+      unreported_bytes_ >= std::max(kBlockUnitBytes, noticed_bytes)) {
     Report();
   }
 }
@@ -52,21 +60,35 @@ uint64_t PoolBudget::wanted_records() const {
   return std::max({pool_.size() + evicted_, pool_.slots(), expected_});
 }
 
+uint64_t PoolBudget::cost() const {
+  return pool_.arena().slot_bytes() + RowPool::kOverheadBytes;
+}
+
+// The unused part of the last block counts, because eviction can release it.
+uint64_t PoolBudget::ComputeDemand() const {
+  const uint64_t records =
+      std::min(wanted_records(), configured_ / pool_.stride());
+  if (records == 0) return 0;
+  const RowArena& arena = pool_.arena();
+  const uint64_t slots =
+      std::max(arena.FillingRows(records - 1).above, records);
+  const uint64_t held = records == pool_.slots() ? arena.bytes() : 0;
+  return std::max(slots * arena.slot_bytes(), held) +
+         records * RowPool::kOverheadBytes;
+}
+
 void PoolBudget::Report() {
   unreported_bytes_ = 0;
-  reported_block_bytes_ = pool_.block_bytes();
+  reported_block_bytes_ = pool_.arena().bytes();
   if (memory_ == nullptr) return;
   if (account_ == nullptr) {
     if (wanted_records() == 0) return;
     account_ = std::make_unique<RowMemory::Account>(*memory_);
   }
-  const uint64_t cost = pool_.stride() + RowPool::kOverheadBytes;
   account_->Set(
-      {.rows = pool_.slots() * cost,
-       .demand =
-           std::min(wanted_records(), configured_ / pool_.stride()) * cost,
-       .overhead = kUsedPoolBytes + pool_.block_bytes() -
-                   pool_.slots() * pool_.stride()});
+      {.rows = reported_block_bytes_ + pool_.slots() * RowPool::kOverheadBytes,
+       .demand = ComputeDemand(),
+       .overhead = kUsedPoolBytes});
 }
 
 }  // namespace paramo

@@ -14,10 +14,14 @@ namespace paramo {
 // Threads: one at a time.
 class PoolBudget {
  public:
-  explicit PoolBudget(const RowPool& pool) : pool_(pool) {}
+  explicit PoolBudget(RowPool& pool) : pool_(pool) {}
 
   // Bytes of records to keep in memory, or kUnlimited.
   uint64_t bytes() const { return bytes_; }
+
+  // Bytes of slots to keep, or kUnlimited unless the server's memory limits
+  // the pool.
+  uint64_t slot_bytes() const { return slot_bytes_; }
 
   // Sets the budget to the smaller of `configured` and the pool's share of
   // `memory`. From then on the pool is counted in `memory`, which outlives it.
@@ -40,13 +44,16 @@ class PoolBudget {
 
  private:
   uint64_t wanted_records() const;
+  uint64_t ComputeDemand() const;
+  uint64_t cost() const;
   void Report();
 
-  const RowPool& pool_;
+  RowPool& pool_;
   uint64_t configured_ = kUnlimited;
   uint64_t bytes_ = kUnlimited;
   uint64_t evicted_ = 0;
   uint64_t expected_ = 0;
+  uint64_t slot_bytes_ = kUnlimited;
   RowMemory* memory_ = nullptr;
   std::unique_ptr<RowMemory::Account> account_;  // from the first record on
   size_t unreported_bytes_ = 0;

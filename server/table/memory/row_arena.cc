@@ -22,7 +22,8 @@ size_t RowsPerBlock(size_t stride) {
 RowArena::RowArena(size_t stride)
     : stride_(stride),
       block_rows_(RowsPerBlock(stride)),
-      reciprocal_(UINT64_MAX / block_rows_) {}
+      reciprocal_(UINT64_MAX / block_rows_),
+      slot_bytes_(RoundUpToBlock(block_rows_ * stride) / block_rows_) {}
 
 uint32_t RowArena::Take() {
   if (freed_ == 0) {
@@ -31,7 +32,8 @@ uint32_t RowArena::Take() {
   }
   const uint32_t row = first_freed_;
   first_freed_ = static_cast<uint32_t>(HeaderOf(Row(row)).key);
-  --freed_;
+  // Rows arrive in groups, and each free slot names the next one.
+  if (--freed_ > 0) Prefetch(Row(first_freed_), std::min<size_t>(stride_, 512));
   return row;
 }
 
@@ -64,10 +66,34 @@ void RowArena::PopFree() {
   }
 }
 
+// The only block is a whole number of units, or smaller than half a unit.
+SlotChoice RowArena::FillingRows(uint64_t rows) const {
+  if (rows >= block_rows_) {
+    const uint64_t below = rows / block_rows_ * block_rows_;
+    return {rows, below, below + block_rows_};
+  }
+  if (rows * stride_ < kBlockUnitBytes / 2) return {rows, rows, rows};
+  const size_t above = RoundUpToBlock(rows * stride_);
+  const size_t below =
+      std::max(above - kBlockUnitBytes, kBlockUnitBytes / 2 - 1);
+  return {rows, below / stride_, std::min(above / stride_, block_rows_)};
+}
+
+bool RowArena::has_oversized_block() const {
+  return blocks_.size() == 1 && rows_ <= rows_wanted_ &&
+         RoundUpToBlock(rows_wanted_ * stride_) < bytes_;
+}
+
+void RowArena::FitOnlyBlock() {
+  if (has_oversized_block()) ResizeOnlyBlock(rows_wanted_);
+}
+
 void RowArena::Grow() {
   if (capacity_ == 0) return AddBlock(1);
   if (capacity_ >= block_rows_) return AddBlock(block_rows_);
-  ResizeOnlyBlock(std::min<size_t>(rows_ + rows_ / 2 + 1, block_rows_));
+  size_t rows = std::min<size_t>(rows_ + rows_ / 2 + 1, block_rows_);
+  if (rows_ < rows_wanted_) rows = std::min<size_t>(rows, rows_wanted_);
+  ResizeOnlyBlock(rows);
 }
 
 void RowArena::ResizeOnlyBlock(size_t rows) {

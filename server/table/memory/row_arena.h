@@ -8,6 +8,7 @@
 
 #include "common/mem/prefetch.h"
 #include "server/table/block.h"
+#include "server/table/memory/memory_policy.h"
 #include "server/table/row.h"
 
 namespace paramo {
@@ -19,8 +20,8 @@ inline constexpr uint32_t kNoRow = ~uint32_t{0};
 //
 // All blocks hold the same number of rows, and take 32 KiB unless rows are
 // wide. A server has an arena for each table and shard, so an arena's only
-// block is resized to fit its rows. Append, Take and PopFree may then move
-// them.
+// block is resized to fit its rows. Append, Take, PopFree and FitOnlyBlock may
+// then move them.
 class RowArena {
  public:
   explicit RowArena(size_t stride);
@@ -62,6 +63,16 @@ class RowArena {
   // then unused.
   void PopFree();
 
+  // The nearest numbers of rows around `rows` that leave no block partly empty.
+  SlotChoice FillingRows(uint64_t rows) const;
+  // A size at which the only block stops when it grows or shrinks; 0 for none.
+  void SetRowsWanted(uint64_t rows) { rows_wanted_ = rows; }
+  // Whether the only block is larger than that, and its rows are fewer.
+  bool has_oversized_block() const;
+  void FitOnlyBlock();
+  // The memory of a row in a full block.
+  size_t slot_bytes() const { return slot_bytes_; }
+
   // Numbers are below it, freed ones too.
   uint64_t rows() const { return rows_; }
   uint64_t freed() const { return freed_; }
@@ -86,6 +97,8 @@ class RowArena {
   uint64_t freed_ = 0;
   uint32_t first_freed_ = kNoRow;
   size_t bytes_ = 0;
+  const size_t slot_bytes_;
+  uint64_t rows_wanted_ = 0;
 };
 
 }  // namespace paramo

@@ -4,6 +4,8 @@
 #include <utility>
 #include <vector>
 
+#include "server/table/memory/memory_policy.h"
+
 namespace paramo {
 namespace {
 
@@ -20,6 +22,7 @@ uint64_t Distance(uint64_t a, uint64_t b) { return a > b ? a - b : b - a; }
 RowMemory::Account::Account(RowMemory& memory) : memory_(memory) {
   MutexLock lock(memory_.mu_);
   usage_ = memory_.usages_.emplace(memory_.usages_.end());
+  serial_ = memory_.accounts_made_++;
 }
 
 RowMemory::Account::~Account() {
@@ -33,6 +36,8 @@ void RowMemory::Account::Set(const Usage& usage) {
   const Usage old = std::exchange(*usage_, usage);
   memory_.used_ += (usage.rows + usage.overhead) - (old.rows + old.overhead);
   memory_.overhead_ += usage.overhead - old.overhead;
+  memory_.reserved_ += usage.reserved - old.reserved;
+  memory_.fixed_ = memory_.overhead_ - memory_.reserved_;
   memory_.drift_ += Distance(usage.demand, old.demand) +
                     Distance(usage.overhead, old.overhead);
   memory_.demand_ += usage.demand - old.demand;
@@ -49,25 +54,18 @@ void RowMemory::SetCapacity(uint64_t capacity) {
 // An unchanged share is announced too, because a pool may have grown past it.
 void RowMemory::Divide() {
   drift_ = 0;
-  const uint64_t share = ComputeShare();
-  if (share_.exchange(share) != kUnlimited || share != kUnlimited)
+  const uint64_t room = capacity_ - std::min(overhead_.load(), overhead_max());
+  uint64_t share = kUnlimited;
+  if (demand_ > room) {
+    std::vector<uint64_t> demands;
+    for (const Usage& usage : usages_) {
+      if (usage.demand > 0) demands.push_back(usage.demand);
+    }
+    share = ComputeShare(std::move(demands), room);
+  }
+  if (share_.exchange(share) != kUnlimited || share != kUnlimited) {
     ++generation_;
-}
-
-uint64_t RowMemory::ComputeShare() const {
-  uint64_t left = capacity_ - std::min(overhead_.load(), overhead_max());
-  if (demand_ <= left) return kUnlimited;
-  std::vector<uint64_t> demands;
-  for (const Usage& usage : usages_) {
-    if (usage.demand > 0) demands.push_back(usage.demand);
   }
-  std::sort(demands.begin(), demands.end());
-  for (size_t i = 0; i < demands.size(); ++i) {
-    const uint64_t share = left / (demands.size() - i);
-    if (demands[i] > share) return share;
-    left -= demands[i];
-  }
-  return kUnlimited;
 }
 
 }  // namespace paramo

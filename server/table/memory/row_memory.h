@@ -1,4 +1,4 @@
-// Divides the memory that a server has for rows among its table shards.
+// Counts the memory of a server's table shards, and tells them their share.
 #pragma once
 
 #include <algorithm>
@@ -12,18 +12,18 @@
 
 namespace paramo {
 
-// The division is max-min fair: table shards smaller than share() stay in
-// memory whole, and the others keep share() bytes each. This class only
-// accounts; each shard evicts its own rows when generation() changes.
+// memory_policy.h decides the share. This class only accounts; each shard
+// evicts its own rows when generation() changes.
 //
 // Owned by the server; outlives its tables. Threads: any.
 class RowMemory {
  public:
   // Of one table shard, in bytes.
   struct Usage {
-    uint64_t rows = 0;      // row slots in memory, including free ones
-    uint64_t demand = 0;    // rows it would hold without the server's limit
+    uint64_t rows = 0;      // the blocks of its rows, and their index
+    uint64_t demand = 0;    // the same without the server's limit
     uint64_t overhead = 0;  // not evictable, such as the indexes of the store
+    uint64_t reserved = 0;  // the part of the overhead that is not allocated
   };
 
   // Counts one table shard for as long as it exists.
@@ -35,32 +35,36 @@ class RowMemory {
     Account& operator=(const Account&) = delete;
 
     void Set(const Usage& usage);
+    // Counts the server's accounts in the order of their creation.
+    uint64_t serial() const { return serial_; }
 
    private:
     RowMemory& memory_;
     std::list<Usage>::iterator usage_;
+    uint64_t serial_ = 0;
   };
 
   // `overdraft`: the bytes by which rows may exceed the capacity while they
   // wait for the store.
-  RowMemory(uint64_t capacity_max, uint64_t overdraft)
-      : capacity_max_(capacity_max),
+  RowMemory(uint64_t planned, uint64_t overdraft)
+      : planned_(planned),
         overdraft_(overdraft),
         reads_(overdraft / 4),
         pushes_(overdraft / 4),
-        capacity_(capacity_max) {}
-  explicit RowMemory(uint64_t capacity_max)
-      : RowMemory(capacity_max, capacity_max / 2) {}
+        capacity_(planned) {}
+  explicit RowMemory(uint64_t planned) : RowMemory(planned, planned / 2) {}
 
-  // Eviction starts at capacity(). It is below capacity_max() while the server
-  // needs the memory for something else.
+  // Eviction starts at capacity(), which follows what the rest of the server
+  // needs. Fixed limits derive from planned().
   uint64_t capacity() const { return capacity_; }
-  uint64_t capacity_max() const { return capacity_max_; }
+  uint64_t planned() const { return planned_; }
   void SetCapacity(uint64_t capacity);
   uint64_t overdraft() const { return overdraft_; }
 
   uint64_t used() const { return used_; }
   uint64_t overhead() const { return overhead_; }  // part of used()
+  uint64_t reserved() const { return reserved_; }  // part of overhead()
+  uint64_t demand() const { return demand_; }
   // Bytes of rows that one table shard may keep; kUnlimited while all fit.
   uint64_t share() const { return share_; }
   uint64_t generation() const { return generation_; }
@@ -81,19 +85,12 @@ class RowMemory {
   // Counts the shards that will release memory once their rows are stored.
   void AddShardsStoring(int count) { shards_storing_ += count; }
   // Eviction cannot make room for more rows.
-  bool exhausted() const { return overhead_ > capacity_max_ / 4 * 3; }
+  bool exhausted() const { return fixed_ > planned_ / 4 * 3; }
   // Steps that are under way may still add rows, although it is exhausted().
-  bool has_room_for_steps() const { return overhead_ <= capacity_max_ / 8 * 7; }
+  bool has_room_for_steps() const { return fixed_ <= planned_ / 8 * 7; }
 
-  // The free slots that an evicting pool keeps for the rows that come next, in
-  // bytes. Together they take an eighth of the overdraft.
-  uint64_t SpareBytes(uint64_t budget) const {
-    return budget / (8 * capacity_max_ / overdraft_);
-  }
   // The most that one use of memory outside the budgets should take.
-  uint64_t burst_bytes() const {
-    return std::min(capacity_max_ / 4, overdraft_);
-  }
+  uint64_t burst_bytes() const { return std::min(planned_ / 4, overdraft_); }
 
   // Evicted rows are loaded on top of the capacity, through one of two gates. A
   // ticket of the first is held only while the disk is read. A push holds its
@@ -117,9 +114,8 @@ class RowMemory {
     return used - std::min(used, capacity_ + stuck);
   }
   void Divide() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  uint64_t ComputeShare() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
-  const uint64_t capacity_max_;
+  const uint64_t planned_;
   const uint64_t overdraft_;
   LoadGate reads_;
   LoadGate pushes_;
@@ -128,13 +124,16 @@ class RowMemory {
   Mutex mu_;
   std::list<Usage> usages_ ABSL_GUARDED_BY(mu_);
   uint64_t drift_ ABSL_GUARDED_BY(mu_) = 0;  // bytes changed since Divide
-  uint64_t demand_ ABSL_GUARDED_BY(mu_) = 0;
+  uint64_t accounts_made_ ABSL_GUARDED_BY(mu_) = 0;
 
   // Written under mu_ and read without it, sequentially consistent: a reader
   // that sees a generation also sees its share.
   std::atomic<uint64_t> capacity_;
   std::atomic<uint64_t> used_{0};
   std::atomic<uint64_t> overhead_{0};
+  std::atomic<uint64_t> reserved_{0};
+  std::atomic<uint64_t> fixed_{0};  // overhead_ - reserved_
+  std::atomic<uint64_t> demand_{0};
   std::atomic<uint64_t> share_{kUnlimited};
   std::atomic<uint64_t> generation_{0};
 };

@@ -6,17 +6,20 @@
 
 namespace paramo {
 
-enum class RowUse { kRead, kUpdate };
+enum class RowUse { kAnnounce, kRead, kUpdate };
 
 // A training step reads a row and then updates it. The step that brings a row
 // into memory earns it nothing, because most such rows are not used again soon.
-// Each later read or update earns two passes.
+// Each later read or update earns two passes, and an announcement leaves at
+// least two.
 class UseCredit {
  public:
   static constexpr int kPassesMax = 15;
 
   void Add(RowUse use) {
-    if (use == RowUse::kUpdate && !updated_) {
+    if (use == RowUse::kAnnounce) {
+      passes_ = std::max<int>(passes_, kPassesPerUse);
+    } else if (use == RowUse::kUpdate && !updated_) {
       // The read's passes have kept the row for this update.
       passes_ = std::max(passes_ - kPassesPerUse, 0);
       updated_ = true;

@@ -29,7 +29,8 @@ std::shared_ptr<const RunSet> TableShard::stored_runs() const {
 TableUse TableShard::use() const {
   return {.live_bytes = rows() * rows_.record_bytes() +
                         pending_keys_ * stubs_.record_bytes(),
-          .resident = !budgeted()};
+          .resident = !budgeted(),
+          .live_records = rows() + pending_keys_};
 }
 
 void TableShard::BeginSweep() {

@@ -10,7 +10,7 @@ from support.waiting import TIMEOUT
 
 import paramo
 
-LIMIT = 256 << 20  # leaves 32 MiB for rows
+LIMIT = 256 << 20  # plans 32 MiB for rows
 SMALL = [f"--memory-limit={LIMIT}", "--threads=2"]
 
 

@@ -111,7 +111,7 @@ def soak_a_table_twice_the_limit_survives_kills_and_is_copied(root):
 
 
 def check_narrow_rows(root, count):
-    """Rows get 32 MiB. A row or a pending key takes over 45 bytes there."""
+    """A row or a pending key takes over 45 bytes of the rows' memory."""
     batch, spread = 50_000, np.uint64(0x9E3779B97F4A7C15)
     admit_after = {"rows": 1, "pending": 2}
     ones = np.ones((batch, 1), np.float32)

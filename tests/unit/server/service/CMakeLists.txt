@@ -18,7 +18,7 @@ paramo_test(server_health
   DEPS paramo::server_service paramo::proto
   LABELS unit)
 paramo_test(server_pacing
-  SOURCES memory_governor_test.cc pacing_test.cc quota_pacer_test.cc
+  SOURCES long_run_test.cc memory_governor_test.cc pacing_test.cc quota_pacer_test.cc
           rebuild_limiter_test.cc start_verdict_test.cc
   DEPS paramo::server_service paramo::proto
   LABELS unit)

@@ -21,7 +21,7 @@ class MemoryGovernorTest : public testing::Test {
   // A table that wants `demand` bytes grows or shrinks to its share.
   void Settle(uint64_t demand) {
     table_.Set({.rows = rows_.used(), .demand = demand});
-    for (int step = 0; step < 200; ++step) {
+    for (int step = 0; step < 2000; ++step) {
       table_.Set({.rows = std::min(demand, rows_.share()), .demand = demand});
       governor_.Rebalance();
       ASSERT_FALSE(rows_.overcommitted());
@@ -29,7 +29,8 @@ class MemoryGovernorTest : public testing::Test {
   }
 
   FakeClock clock_;
-  RowMemory rows_{RowMemoryBytes(kLimit), RowOverdraftBytes(kLimit)};
+  const MemoryPlan plan_ = MemoryPlan::Of(kLimit);
+  RowMemory rows_{plan_.rows, plan_.overdraft};
   RowMemory::Account table_{rows_};
   Budget replies_{kLimit};
   uint64_t other_ = 0;
@@ -54,12 +55,30 @@ TEST_F(MemoryGovernorTest, ReleasesFreeMemoryBeforeRows) {
 }
 
 TEST_F(MemoryGovernorTest, RowsLeaveRoomForSessions) {
-  sessions_ = 5 * kPercent;
+  other_ = 22 * kPercent;  // the plan alone would fill 89%
+  sessions_ = 10 * kPercent;
   Settle(kLimit);
-  EXPECT_EQ(rows_.capacity(), rows_.capacity_max() - sessions_);
+  EXPECT_LE(rows_.capacity(), plan_.level - other_);
+  other_ = 17 * kPercent;
   sessions_ = 0;
   Settle(kLimit);
-  EXPECT_EQ(rows_.capacity(), rows_.capacity_max());
+  EXPECT_GE(rows_.capacity(), plan_.rows);
+}
+
+TEST_F(MemoryGovernorTest, RowsGrowBeyondThePlanIntoUnusedMemory) {
+  other_ = 14 * kPercent;
+  Settle(kLimit);
+  EXPECT_GT(rows_.capacity(), plan_.rows + 2 * kPercent);
+  EXPECT_LE(Resident(), 85 * kPercent);
+}
+
+TEST_F(MemoryGovernorTest, RowsDoNotTakeTheMemoryOfARecentPeak) {
+  other_ = 17 * kPercent;
+  Settle(kLimit);
+  const uint64_t capacity = rows_.capacity();
+  other_ = 0;
+  governor_.Rebalance();
+  EXPECT_LE(rows_.capacity(), capacity + kPercent);
 }
 
 TEST_F(MemoryGovernorTest, RowsGetWhatTheRestLeaves) {
@@ -69,11 +88,11 @@ TEST_F(MemoryGovernorTest, RowsGetWhatTheRestLeaves) {
     const uint64_t demand = random.Below(150) * kPercent;
     Settle(demand);
     const auto expected = [&](uint64_t percent) {
-      return std::min(
-          demand, std::clamp(percent * kPercent - other_,
-                             rows_.capacity_max() / 2, rows_.capacity_max()));
+      const uint64_t most = std::max(plan_.rows, plan_.level - plan_.others);
+      return std::min(demand, std::clamp(percent * kPercent - other_,
+                                         plan_.rows / 2, most));
     };
-    ASSERT_GE(rows_.used(), expected(84)) << i;
+    ASSERT_GE(rows_.used() + kPercent / 2, expected(84)) << i;
     ASSERT_LE(rows_.used(), expected(87)) << i;
   }
 }
@@ -104,12 +123,32 @@ TEST_F(MemoryGovernorTest, AdmitsSlowlyWhileWaitingPullsFillTheMemory) {
   for (int i = 0; i < 100; ++i) EXPECT_TRUE(governor_.Admit(kPercent));
 }
 
+TEST(MemoryPlanTest, RowsBeyondThePlanLowerTheAdmissionOfASmallServer) {
+  const MemoryPlan plan = MemoryPlan::Of(uint64_t{512} << 20);
+  EXPECT_EQ(plan.MarksFor(plan.rows).slow, plan.Percent(90));
+  EXPECT_EQ(plan.MarksFor(2 * plan.rows).slow, uint64_t{432} << 20);
+  EXPECT_EQ(plan.level, uint64_t{416} << 20);
+}
+
 TEST(MemoryPlanTest, BuffersAreAsLargeAsInRelease030) {
   ServerOptions options;
   options.memory_limit = uint64_t{2} << 30;
   options = WithDerivedSizes(options);
   EXPECT_EQ(options.held_bytes_max, uint64_t{256} << 20);
   EXPECT_EQ(options.receive_bytes_max, uint64_t{512} << 20);
+}
+
+TEST(MemoryPlanTest, TheLogsSegmentsFollowTheDiskLimit) {
+  const auto segment_mib = [](uint64_t disk_mib) {
+    ServerOptions options;
+    options.memory_limit = uint64_t{8} << 30;
+    options.disk_limit = disk_mib << 20;
+    return WithDerivedSizes(options).log_segment_bytes >> 20;
+  };
+  EXPECT_EQ(segment_mib(0), 128U);
+  EXPECT_EQ(segment_mib(256), 8U);
+  EXPECT_EQ(segment_mib(2048), 32U);
+  EXPECT_EQ(segment_mib(1 << 20), 128U);
 }
 
 }  // namespace

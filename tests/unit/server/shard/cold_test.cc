@@ -447,7 +447,7 @@ TEST_F(ColdRoundTest, AParkedPullStartsItsReads) {
 
 // ---- Announced rows ---------------------------------------------------------
 
-// 40 of 400 rows fit, so that 10 can be protected.
+// 40 of 400 rows fit, so that 20 can be protected.
 class AnnouncedTest : public ColdTest {
  protected:
   AnnouncedTest() {
@@ -493,13 +493,36 @@ TEST_F(AnnouncedTest, OnlyTheSendersLaterAnnouncementReleasesRows) {
   EXPECT_EQ(Survivors(), 0u);
 }
 
-TEST_F(AnnouncedTest, RowsTakeAQuarterOfTheBudgetForThirtySeconds) {
+TEST_F(AnnouncedTest, RowsTakeHalfOfTheBudgetForThirtySeconds) {
   AnnounceTo(h_, First(100));
-  EXPECT_EQ(h_.counters().announced_keys_ignored.Value(), 90u);
+  EXPECT_EQ(h_.counters().announced_keys_ignored.Value(), 80u);
   h_.Expire(h_.clock().Now() + absl::Seconds(29));
-  EXPECT_EQ(Survivors(), 10u);
+  EXPECT_EQ(Survivors(), 20u);
   h_.Expire(h_.clock().Now() + absl::Seconds(30));
   EXPECT_EQ(Survivors(), 0u);
+}
+
+TEST_F(AnnouncedTest, ChangedRowsAndNewKeysTakeNoProtection) {
+  const std::vector<Key> changed(all_.end() - 15, all_.end());
+  ASSERT_EQ(PushTo(changed, 1)->outcome(), Outcome::kApplied);
+  std::vector<Key> keys = changed;
+  const std::vector<Key> more = KeysOf(2, 402);
+  keys.insert(keys.end(), more.end() - 2, more.end());
+  keys.insert(keys.end(), all_.begin(), all_.begin() + 18);
+  AnnounceTo(h_, keys);
+  EXPECT_EQ(h_.counters().announced_keys_ignored.Value(), 0u);
+  EXPECT_EQ(h_.counters().announced_keys.Value(), keys.size());
+}
+
+// The other pushes leave only the pulled rows clean.
+TEST_F(AnnouncedTest, ARowThatAPullFetchedStaysUntilItsPush) {
+  h_.Pull(h_.Header(), First(8));
+  for (auto key = all_.begin() + 100; key < all_.begin() + 150; ++key) {
+    ASSERT_EQ(PushTo({*key}, 1)->outcome(), Outcome::kApplied);
+  }
+  const int fetches = h_.port().fetches();
+  EXPECT_EQ(PushTo(First(8), 1)->outcome(), Outcome::kApplied);
+  EXPECT_EQ(h_.port().fetches(), fetches);
 }
 
 TEST_F(AnnouncedTest, ASmallerBudgetEndsTheProtection) {

@@ -45,7 +45,7 @@ class RowResidencyTest : public TransferFixture {
     flush_.Started(rows);
     primary_.Store(rows);
     flush_.Finished({rows, /*was_stored=*/true});
-    residency_.FlushEnded();
+    residency_.NoteFlush();
     residency_.KeepBudgets();
   }
 
@@ -89,10 +89,10 @@ class RowResidencyTest : public TransferFixture {
 TEST_F(RowResidencyTest, EvictsRowsOnlyAfterTheyAreStored) {
   residency_.KeepBudgets();
   EXPECT_EQ(Resident(), keys_.size());
-  EXPECT_TRUE(residency_.wants_flush());
+  EXPECT_EQ(residency_.flush_need(), FlushNeed::kUrgent);
   StoreAndEvict();
   EXPECT_LE(Resident(), 1U);
-  EXPECT_FALSE(residency_.wants_flush());
+  EXPECT_EQ(residency_.flush_need(), FlushNeed::kNone);
 }
 
 TEST_F(RowResidencyTest, APullResumesWhileAllItsRowsAreInMemory) {
@@ -157,7 +157,7 @@ TEST_F(RowResidencyTest, ARecordWaitsUntilAnInstallationEnds) {
   on_resume_ = [&] { ++resumes; };
   residency_.KeepBudgets();
   EXPECT_EQ(resumes, 0);
-  EXPECT_FALSE(residency_.wants_flush());
+  EXPECT_EQ(residency_.flush_need(), FlushNeed::kNone);
   transfer_.AbortInstall();
   residency_.KeepBudgets();
   EXPECT_EQ(resumes, 1);

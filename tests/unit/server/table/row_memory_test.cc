@@ -2,6 +2,7 @@
 
 #include <gtest/gtest.h>
 
+#include <deque>
 #include <random>
 
 #include "tests/unit/server/table/table_test_util.h"
@@ -90,14 +91,17 @@ TEST(PoolBudget, IsUnlimitedOnlyWhileThePoolFitsItsShare) {
   constexpr uint64_t kCapacity = 1 << 20;
   constexpr uint64_t kCost = 64 + RowPool::kOverheadBytes;
   RowMemory memory(kCapacity);
-  const RowPool pool(/*record_bytes=*/60, /*stride=*/64);
+  RowPool pool(/*record_bytes=*/60, /*stride=*/64);
   PoolBudget budget(pool);
   budget.Update(kUnlimited, &memory);
   EXPECT_EQ(budget.bytes(), kUnlimited);
 
   budget.Expect(kCapacity);
   budget.Update(kUnlimited, &memory);
-  EXPECT_EQ(budget.bytes(), (kCapacity - memory.overhead()) / kCost * 64);
+  const uint64_t share = (kCapacity - memory.overhead()) / kCost * 64;
+  EXPECT_NEAR(budget.slot_bytes(), share, kBlockUnitBytes);
+  EXPECT_EQ(budget.slot_bytes() % kBlockUnitBytes, 0u);
+  EXPECT_EQ(budget.bytes(), budget.slot_bytes() / 32 * 31);
   budget.Update(/*configured=*/640, &memory);
   EXPECT_EQ(budget.bytes(), 640u);
   EXPECT_EQ(memory.share(), kUnlimited);  // the pool asks only for its budget
@@ -105,6 +109,42 @@ TEST(PoolBudget, IsUnlimitedOnlyWhileThePoolFitsItsShare) {
   budget.Expect(0);
   budget.Update(kUnlimited, &memory);
   EXPECT_EQ(budget.bytes(), kUnlimited);
+}
+
+// The shares go from a fraction of a block to several blocks.
+TEST(PoolBudget, SmallPoolsFillTheirBlocksAndTogetherTheCapacity) {
+  constexpr size_t kPools = 200;
+  for (const size_t stride : {48, 288, 1072, 8224}) {
+    for (const uint64_t share_kib : {10, 24, 40, 120, 300}) {
+      SCOPED_TRACE(testing::Message()
+                   << stride << " B, " << share_kib << " KiB");
+      RowMemory memory(kPools * share_kib << 10);
+      std::deque<RowPool> pools;
+      std::deque<PoolBudget> budgets;
+      for (size_t i = 0; i < kPools; ++i) {
+        budgets.emplace_back(pools.emplace_back(stride, stride));
+        budgets.back().Update(kUnlimited, &memory);
+        budgets.back().Expect(1'000'000);
+      }
+      memory.SetCapacity(memory.capacity() + 1);  // divides it again
+      uint64_t blocks = 0;
+      uint64_t slots = 0;
+      for (size_t i = 0; i < kPools; ++i) {
+        budgets[i].Update(kUnlimited, &memory);
+        while (pools[i].slots() * stride < budgets[i].slot_bytes()) {
+          pools[i].Allocate();
+        }
+        blocks += pools[i].arena().bytes();
+        slots += pools[i].slots();
+      }
+      EXPECT_GE(slots * stride, 0.75 * blocks);
+      EXPECT_LE(blocks, 1.2 * memory.capacity());
+      if (stride > kBlockUnitBytes / 16) continue;
+      EXPECT_GE(slots * stride, 0.97 * blocks);
+      EXPECT_NEAR(blocks + slots * RowPool::kOverheadBytes + memory.overhead(),
+                  memory.capacity(), 0.07 * memory.capacity());
+    }
+  }
 }
 
 TEST(PoolBudget, ATableIsCountedAsLongAsItExists) {

@@ -126,6 +126,28 @@ TEST_F(RowPoolTest, EvictSpendsAllCreditOfTheOnlyEvictableRecord) {
   EXPECT_EQ(Evict(4), std::vector<Key>{3});
 }
 
+TEST_F(RowPoolTest, APulledRecordStaysUntilItsUpdate) {
+  pool_.SetBudget(/*records=*/8, /*slots=*/0);
+  for (Key key = 0; key < 8; ++key) pool_.SetDirty(Add(key));
+  const uint32_t pulled = Add(8);
+  pool_.CountUse(pulled, RowUse::kRead);
+  for (int turn = 0; turn < 5; ++turn) EXPECT_EQ(Evict(1), std::vector<Key>{});
+  pool_.CountUse(pulled, RowUse::kUpdate);
+  EXPECT_EQ(Evict(1), std::vector<Key>{8});
+}
+
+TEST_F(RowPoolTest, PullsWithoutUpdatesKeepAtMostHalfOfTheBudget) {
+  pool_.SetBudget(/*records=*/40, /*slots=*/0);
+  for (Key key = 0; key < 100; ++key) {
+    pool_.CountUse(Add(key), RowUse::kRead);
+    ASSERT_LE(pool_.awaited(), 20u);
+    ASSERT_GE(pool_.awaited(), std::min<size_t>(key, 10));
+  }
+  for (const Key key : Evict(80)) EXPECT_LT(key, 80u);
+  pool_.SetBudget(/*records=*/4, /*slots=*/0);
+  EXPECT_LE(pool_.awaited(), 2u);
+}
+
 TEST_F(RowPoolTest, ShrinkStopsAtAPinnedRecord) {
   for (Key key = 0; key < 4; ++key) Add(key);
   RowPins::Set pins = pool_.NewPins();
