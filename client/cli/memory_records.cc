@@ -6,6 +6,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
+#include "common/health/miss_check.h"
 #include "common/health/server_traffic.h"
 #include "common/health/shard_health.h"
 #include "common/health/table_use.h"
@@ -126,10 +127,12 @@ std::string TableSummaryText(const v1::ClusterState& state,
         const health::Process* process = health::FindServer(processes, server);
         return process == nullptr ? !IsRetired(server) : !process->status.ok();
       });
+  const std::string misses = health::DescribeMisses(processes);
   return absl::StrCat(
       "\n", largest,
       LeaderText(state, processes, &health::TableUse::bytes_per_second,
                  "busiest", "/s"),
+      misses, misses.empty() ? "" : "\n",
       is_partial ? "the tables' figures lack the servers that are down or sent "
                    "no metrics\n"
                  : "");

@@ -15,6 +15,7 @@
 #include "common/health/findings.h"
 #include "common/health/job_check.h"
 #include "common/health/limit_check.h"
+#include "common/health/miss_check.h"
 #include "common/health/outage.h"
 #include "common/health/quota_check.h"
 #include "common/health/recovery_checks.h"
@@ -539,6 +540,7 @@ std::vector<Check> AllChecks() {
       {"link speed", {"ParamoLinkSlow"}, LinkSpeed},
       {"disk speed", {"ParamoDiskSlow"}, DiskSpeed},
       {"table load", {"ParamoTableCrowdsServer"}, TableCrowding},
+      {"evicted rows", {}, EvictedRows},
       {"requests", {"ParamoRequestsFailing"}, Requests},
       {"background work", {"ParamoWorkStalled"}, BackgroundWork},
       {"damage", {"ParamoReplicasDamaged"}, Damage},
