@@ -59,7 +59,7 @@ absl::Status AwaitShardsServed(client::Control& control,
   const Deadline deadline(clock, timeout);
   while (true) {
     PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(timeout));
-    const absl::Status served =
+    absl::Status served =
         CheckShardsServed(*state, FetchServers(control, *state));
     if (served.ok()) WarnOfWhatRemains(control, *state);
     if (served.ok() || !deadline.SleepBeforeRetry(kServedPollPeriod)) {

@@ -60,8 +60,7 @@ absl::Status StartWatch::Check() {
                 : absl::StatusCode::kUnavailable,
             absl::StrCat(outage->Describe(), "; ", outage->advice)};
   }
-  const absl::Status served =
-      CheckShardsServed(state, FetchServers(control_, state));
+  absl::Status served = CheckShardsServed(state, FetchServers(control_, state));
   if (served.ok()) LogLosses(state);
   return served;
 }
