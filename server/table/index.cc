@@ -51,6 +51,14 @@ void RowIndex::Erase(uint64_t hash, uint32_t row) {
   }
 }
 
+// Parts of up to 64 groups are half empty after they have grown.
+void RowIndex::ShrinkNextPart(const RowArena& arena) {
+  Part& part = parts_[next_to_shrink_++ % parts_.size()];
+  if (part.group_count > 65 && part.used < part.group_count * kSlots / 2) {
+    part = MakePart(Entries(part, arena));
+  }
+}
+
 size_t RowIndex::bytes() const {
   size_t groups = 0;
   for (const Part& part : parts_) groups += part.group_count;

@@ -80,6 +80,9 @@ class RowIndex {
   // Forgets row `row` of hash `hash`, which must be there.
   void Erase(uint64_t hash, uint32_t row);
 
+  // Looks at the next part, and places its rows anew if it is half empty.
+  void ShrinkNextPart(const RowArena& arena);
+
   size_t bytes() const;
   // The calls of Find so far, and the keys that a RowFinder has searched for.
   uint64_t probes() const { return probes_; }
@@ -145,6 +148,7 @@ class RowIndex {
   size_t part_mask_ = 0;  // of the smallest power of two >= parts_.size()
   size_t rows_ = 0;
   mutable uint64_t probes_ = 0;
+  size_t next_to_shrink_ = 0;
 };
 
 inline uint32_t RowIndex::Match(const Group& group, uint8_t tag) {

@@ -19,6 +19,9 @@ constexpr size_t kTurnsMax = UseCredit::kPassesMax + 1;
 constexpr int kSparedMax = 32;
 // Their cache misses overlap.
 constexpr size_t kEvictedTogether = 32;
+// A shrinking pool releases its index and its pins too, which are a quarter of
+// the memory of narrow rows.
+constexpr uint32_t kSlotsPerTrim = 256;
 
 }  // namespace
 
@@ -228,6 +231,10 @@ size_t RowPool::Shrink(uint64_t bytes, size_t count,
     arena_.PopFree();
     sweep_end_ = std::min<size_t>(sweep_end_, last);
     ++released;
+    if (last % kSlotsPerTrim == 0) {
+      index_.ShrinkNextPart(arena_);
+      pins_->TrimZeros(slots());
+    }
   }
   arena_.FitOnlyBlock();
   return released;

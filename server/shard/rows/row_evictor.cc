@@ -241,7 +241,10 @@ void RowEvictor::EvictFrom(TableShard& table, Part part, Result& result) {
 // the memory.
 void RowEvictor::ReleaseSlots(TableShard& table, Part part, Result& result) {
   const RowPool& pool = table.pool(part);
-  uint64_t bytes = table.slot_budget(part);
+  // The pool may have grown since its budget was set.
+  uint64_t bytes =
+      std::max(table.slot_budget(part),
+               std::min(pool.resident_bytes(), table.budget(part)));
   if (bytes == kUnlimited &&
       pool.slots() * pool.stride() > table.budget(part)) {
     keeps_free_slots_ = true;

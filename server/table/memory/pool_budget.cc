@@ -32,6 +32,14 @@ void PoolBudget::Update(uint64_t configured, RowMemory* memory) {
     slot_bytes_ = slots * pool_.stride();
     bytes_ = std::min(bytes_, RecordsOfSlots(slots) * pool_.stride());
   }
+  // Deleted records must not compete with the rows of other pools. The budget
+  // makes the evictor visit this pool.
+  if (memory != nullptr && memory->share() != kUnlimited &&
+      CountSurplusSlots() > 0) {
+    bytes_ = std::min(bytes_, memory->share() / cost() * pool_.stride());
+    const uint64_t needed = pool_.slots() - CountSurplusSlots();
+    slot_bytes_ = std::min(slot_bytes_, needed * pool_.stride());
+  }
   pool_.SetBudget(bytes_ / pool_.stride(), slots);
 }
 
@@ -58,6 +66,14 @@ void PoolBudget::NoteChange(size_t records) {
 // The slots of deleted records count until they are released.
 uint64_t PoolBudget::wanted_records() const {
   return std::max({pool_.size() + evicted_, pool_.slots(), expected_});
+}
+
+// The slots that all records together would not fill; 0 if they are few.
+uint64_t PoolBudget::CountSurplusSlots() const {
+  const uint64_t records = std::max(pool_.size() + evicted_, expected_);
+  const uint64_t tolerated =
+      records + records / 8 + kBlockUnitBytes / pool_.stride();
+  return pool_.slots() > tolerated ? pool_.slots() - records : 0;
 }
 
 uint64_t PoolBudget::cost() const {
@@ -88,7 +104,8 @@ void PoolBudget::Report() {
   account_->Set(
       {.rows = reported_block_bytes_ + pool_.slots() * RowPool::kOverheadBytes,
        .demand = ComputeDemand(),
-       .overhead = kUsedPoolBytes});
+       .overhead = kUsedPoolBytes,
+       .surplus = CountSurplusSlots() * cost()});
 }
 
 }  // namespace paramo

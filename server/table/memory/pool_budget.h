@@ -44,6 +44,7 @@ class PoolBudget {
 
  private:
   uint64_t wanted_records() const;
+  uint64_t CountSurplusSlots() const;
   uint64_t ComputeDemand() const;
   uint64_t cost() const;
   void Report();

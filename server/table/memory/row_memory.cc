@@ -39,7 +39,8 @@ void RowMemory::Account::Set(const Usage& usage) {
   memory_.reserved_ += usage.reserved - old.reserved;
   memory_.fixed_ = memory_.overhead_ - memory_.reserved_;
   memory_.drift_ += Distance(usage.demand, old.demand) +
-                    Distance(usage.overhead, old.overhead);
+                    Distance(usage.overhead, old.overhead) +
+                    Distance(usage.surplus, old.surplus);
   memory_.demand_ += usage.demand - old.demand;
   if (memory_.drift_ >= DriftMax(memory_.overdraft_, memory_.usages_.size())) {
     memory_.Divide();

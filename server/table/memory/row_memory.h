@@ -24,6 +24,7 @@ class RowMemory {
     uint64_t demand = 0;    // the same without the server's limit
     uint64_t overhead = 0;  // not evictable, such as the indexes of the store
     uint64_t reserved = 0;  // the part of the overhead that is not allocated
+    uint64_t surplus = 0;   // the part of the demand that deletions have freed
   };
 
   // Counts one table shard for as long as it exists.

@@ -4,6 +4,7 @@
 
 #include <cstdlib>
 #include <cstring>
+#include <utility>
 
 #include "common/base/check.h"
 
@@ -38,6 +39,14 @@ void ZeroedBytes::GrowTo(size_t bytes) {
   }
   data_ = grown;
   size_ = bytes;
+}
+
+void ZeroedBytes::ShrinkTo(size_t bytes) {
+  ZeroedBytes smaller;
+  smaller.GrowTo(bytes);
+  std::memcpy(smaller.data_, data_, bytes);
+  std::swap(data_, smaller.data_);
+  std::swap(size_, smaller.size_);
 }
 
 }  // namespace paramo

@@ -19,6 +19,8 @@ class ZeroedBytes {
   size_t size() const { return size_; }
   // Keeps the contents, but may move them. Needs bytes > size().
   void GrowTo(size_t bytes);
+  // The same for 0 < bytes < size().
+  void ShrinkTo(size_t bytes);
 
  private:
   void* data_ = nullptr;
@@ -42,6 +44,15 @@ class ZeroedArray {
   // would waste much of a memory budget.
   void Cover(size_t count) {
     if (count > size()) bytes_.GrowTo((count + count / 8) * sizeof(T));
+  }
+
+  // Drops the elements from `count` on, if they are many and all zero.
+  void TrimZeros(size_t count) {
+    if (count + count / 2 + 1024 > size()) return;
+    for (size_t i = count; i < size(); ++i) {
+      if ((*this)[i] != T{}) return;
+    }
+    bytes_.ShrinkTo((count + 1) * sizeof(T));
   }
 
  private:

@@ -169,6 +169,11 @@ def test_rows_beyond_memory_train_steadily_and_exactly(tmp_path):
                     f"{describe_servers(nodes)}",
                     flush=True,
                 )
+            rows = [
+                nodes.metric(x, "paramo_resident_row_bytes")
+                for x in nodes.servers
+            ]
+            assert min(rows) > LIMIT / 5  # the expired rows have left
             trainer.check(np.arange(0, ROWS, ROWS // 200_000))
             old = trainer.old.pull(keys_of(np.arange(2 * USED_OLD_ROWS)))
             assert (old[:USED_OLD_ROWS] == trainer.steps + 1).all()

@@ -147,6 +147,44 @@ TEST(PoolBudget, SmallPoolsFillTheirBlocksAndTogetherTheCapacity) {
   }
 }
 
+TEST(PoolBudget, DeletedRowsGiveAllTheirMemoryToAPoolThatEvicts) {
+  constexpr Key kRows = 40'000;
+  RowMemory memory(8 << 20);
+  RowPool emptied(48, 48), large(48, 48);
+  PoolBudget emptied_budget(emptied), large_budget(large);
+  const auto update = [&] {
+    emptied_budget.Update(kUnlimited, &memory);
+    large_budget.Update(kUnlimited, &memory);
+  };
+  update();
+  for (Key key = 0; key < kRows; ++key) {
+    const uint32_t row = emptied.Allocate();
+    emptied.Header(row) = {key, 1, 0, 1, 0, 0};
+    emptied.Link(row);
+  }
+  emptied_budget.NoteChange(kRows);
+  large_budget.Expect(1'000'000);
+  update();
+  RowPins::Set pins = emptied.NewPins();
+  const size_t full_bytes = emptied.bytes();
+  ASSERT_LT(large_budget.slot_bytes(), 5U << 20);
+
+  const uint64_t generation = memory.generation();
+  for (Key key = 0; key < kRows - 100; ++key) emptied.Remove(emptied.Find(key));
+  emptied_budget.NoteChange(kRows);
+  EXPECT_NE(memory.generation(), generation);
+  update();
+  emptied_budget.NoteChange(emptied.Shrink(emptied_budget.slot_bytes(), kRows,
+                                           [](uint32_t, uint32_t) {}));
+  update();
+  EXPECT_LT(emptied.bytes(), full_bytes / 20);
+  EXPECT_EQ(emptied_budget.bytes(), kUnlimited);
+  EXPECT_GT(large_budget.slot_bytes(), 6U << 20);
+  for (Key key = kRows - 100; key < kRows; ++key) {
+    EXPECT_NE(emptied.Find(key), kNoRow);
+  }
+}
+
 TEST(PoolBudget, ATableIsCountedAsLongAsItExists) {
   RowMemory memory(64 << 20);
   {
