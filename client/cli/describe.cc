@@ -141,10 +141,12 @@ std::string OfflineText(const v1::ClusterState& state, const v1::Shard& shard) {
     }
   }
   const auto outage = health::ExplainOutage(state, {shard.id()});
-  if (outage && outage->kind > health::Outage::Kind::kReplicasDown) {
+  if (outage && outage->kind != health::Outage::Kind::kReplicasDown) {
     absl::StrAppend(&text, "Cause: ", outage->cause,
                     ".\nAdvice: ", outage->advice, ".\n");
-  } else if (!holders.down.empty()) {
+  }
+  if (!holders.down.empty() &&
+      (!outage || outage->kind <= health::Outage::Kind::kReplicasDown)) {
     absl::StrAppend(&text, "Start again, they may have it: ",
                     absl::StrJoin(holders.down, ", "), ".\n");
   }

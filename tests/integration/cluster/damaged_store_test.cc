@@ -151,7 +151,7 @@ TEST_F(DamagedStoreTest, WhatEveryServerHasLostIsSaidWithTheWayOut) {
   EXPECT_THAT(told({"server", "list"}), HasSubstr("`paramo shard describe 0`"));
   const std::string described = told({"shard", "describe", "3"});
   EXPECT_THAT(described, HasSubstr("offline"));
-  EXPECT_THAT(described, HasSubstr("without proof of complete data"));
+  EXPECT_THAT(described, HasSubstr("has lost files"));
   EXPECT_THAT(described, HasSubstr("restore its data directory"));
   EXPECT_THAT(described, HasSubstr("unsafe-promote 3 --server SERVER"));
   EXPECT_THAT(described, HasSubstr("unsafe-promote 3 --empty"));
