@@ -3,7 +3,7 @@ paramo_library(client/cli COLD
   SOURCES
     cluster_health.cc commands.cc describe.cc interrupt.cc memory_records.cc pending_moves.cc output.cc
     commands/bench.cc commands/config_show.cc commands/dev.cc commands/doctor.cc
-    commands/doctor_etcd.cc commands/drain.cc commands/gradient_spec.cc
+    commands/doctor_etcd.cc commands/drain.cc commands/server_argument.cc commands/gradient_spec.cc
     commands/neighbours.cc commands/server.cc commands/shard.cc
     commands/shard_promote.cc commands/status.cc commands/table.cc
     commands/table_export.cc commands/table_neighbours.cc commands/table_rows.cc

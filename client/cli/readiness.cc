@@ -27,13 +27,15 @@ void WarnOfWhatRemains(client::Control& control,
     absl::FPrintF(stderr, "paramo: warning: %s; %s\n", outage->Describe(),
                   outage->advice);
   }
-  const health::Result refused =
-      health::CheckOtherClusters({.state = state,
-                                  .now = absl::Now(),
-                                  .processes = FetchWitnesses(control, state)});
-  if (refused && refused->verdict != health::Verdict::kGood) {
-    absl::FPrintF(stderr, "paramo: warning: %s; %s\n", refused->found,
-                  refused->advice);
+  const health::Observation seen = {
+      .state = state,
+      .now = absl::Now(),
+      .processes = FetchWitnesses(control, state)};
+  for (const health::Result& finding :
+       {health::CheckOtherClusters(seen), health::CheckConflicts(seen)}) {
+    if (!finding || finding->verdict == health::Verdict::kGood) continue;
+    absl::FPrintF(stderr, "paramo: warning: %s; %s\n", finding->found,
+                  finding->advice);
   }
 }
 

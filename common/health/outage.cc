@@ -215,7 +215,8 @@ Outage ExplainDelay(const v1::ClusterState& state) {
   const char* usual =
       are_all_up
           ? "if this lasts, check that the servers run, and read their logs"
-          : "start the missing servers";
+          : "start the missing servers, or wait ten failure timeouts (20 s by "
+            "default) for a takeover without them";
   return {.kind = Outage::Kind::kTransient,
           .cause = "it has no working primary",
           .advice = absl::StrCat(

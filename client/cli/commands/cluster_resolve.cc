@@ -6,12 +6,14 @@
 #include <utility>
 #include <vector>
 
+#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/recovery_calls.h"
 #include "client/cli/commands/recovery_plan.h"
+#include "client/cli/commands/server_argument.h"
 #include "client/cli/describe.h"
 #include "client/core/control/control.h"
 #include "common/base/status.h"
@@ -24,7 +26,7 @@ namespace {
 
 struct ResolveFlags {
   ClusterFlags cluster;
-  uint32_t server = 0;
+  std::string server;  // a number or a name
   bool primaries = false;
   bool lose_data = false;
 };
@@ -60,10 +62,22 @@ const v1::ShardStats* FindCopy(const std::map<uint32_t, v1::StatsReply>& stats,
   return copy == copies.end() ? nullptr : &*copy;
 }
 
-void Choose(const v1::Shard& shard, const ResolveFlags& flags,
+absl::StatusOr<uint32_t> FindChosenServer(const v1::ClusterState& state,
+                                          const std::string& text) {
+  uint32_t server = 0;
+  if (!absl::SimpleAtoi(text, &server)) return FindServerByName(state, text);
+  if (std::ranges::count(state.servers(), server, &v1::Server::id) > 0) {
+    return server;
+  }
+  return absl::NotFoundError(absl::StrCat("there is no server ", server,
+                                          "; `paramo server list` shows them"));
+}
+
+// `chosen` is 0 for the shard's primary.
+void Choose(const v1::Shard& shard, uint32_t chosen,
             const std::map<uint32_t, v1::StatsReply>& stats,
             Resolution& resolution) {
-  const uint32_t wanted = flags.primaries ? shard.primary() : flags.server;
+  const uint32_t wanted = chosen == 0 ? shard.primary() : chosen;
   for (const auto& [server, role] : ListCandidates(shard)) {
     const v1::ShardStats* copy = FindCopy(stats, server, shard.id());
     const bool is_chosen = server == wanted && copy != nullptr;
@@ -81,15 +95,13 @@ absl::Status Resolve(client::Control& control, const ResolveFlags& flags,
                      Resolution& resolution) {
   const absl::Duration timeout = flags.cluster.timeout;
   PARAMO_ASSIGN_OR_RETURN(const auto state, control.State(timeout));
-  if (!flags.primaries && std::ranges::count(state->servers(), flags.server,
-                                             &v1::Server::id) == 0) {
-    return absl::NotFoundError(
-        absl::StrCat("there is no server ", flags.server,
-                     "; `paramo server list` shows them"));
+  uint32_t chosen = 0;
+  if (!flags.primaries) {
+    PARAMO_ASSIGN_OR_RETURN(chosen, FindChosenServer(*state, flags.server));
   }
   const auto stats = FetchStats(*state, timeout, control.tls());
   for (const v1::Shard& shard : state->shards()) {
-    if (!shard.conflicting().empty()) Choose(shard, flags, stats, resolution);
+    if (!shard.conflicting().empty()) Choose(shard, chosen, stats, resolution);
   }
   if (!resolution.choices.empty() && !flags.lose_data) {
     return absl::FailedPreconditionError(absl::StrCat(
@@ -117,7 +129,13 @@ absl::Status Resolve(client::Control& control, const ResolveFlags& flags,
 std::string ToText(const Resolution& resolution) {
   if (resolution.copies.empty()) return "";
   std::string text = resolution.copies.Table();
-  if (resolution.resolved == 0) return text;
+  if (resolution.resolved == 0) {
+    return absl::StrCat(
+        text,
+        "\nEach copy may have pushes that the other lacks, whichever last_lsn "
+        "is higher.\nA conflicting copy has pushes from before the takeover, "
+        "and a primary those since.\n");
+  }
   return absl::StrCat(
       text, "\nResolved the conflicts of ", resolution.resolved,
       " shards. Clients must reconnect and workers rejoin.\n"
@@ -131,7 +149,7 @@ int RunClusterResolve(const Args& args) {
   Config config("paramo cluster resolve",
                 "chooses a copy for every shard with conflicting copies");
   config
-      .Int("server", flags.server, {0, UINT32_MAX}, "keep this server's copies")
+      .Text("server", flags.server, "keep the copies of this number or --name")
       .FlagOnly()
       .Unit("SERVER");
   config
@@ -144,7 +162,7 @@ int RunClusterResolve(const Args& args) {
       .FlagOnly();
   flags.cluster.AddTo(config);
   config.Check([&]() -> absl::Status {
-    if (flags.primaries != (flags.server != 0)) return absl::OkStatus();
+    if (flags.primaries == flags.server.empty()) return absl::OkStatus();
     return absl::InvalidArgumentError(
         "choose the copies with either --server SERVER or --primaries");
   });

@@ -87,11 +87,17 @@ Drain LookAtDrain(const v1::ClusterState& state, uint32_t id) {
     drain.marked = server.drained();
   }
   for (const v1::Shard& shard : state.shards()) {
+    drain.conflicts += std::ranges::count(shard.conflicting(), id);
     if (!Names(shard.in_sync(), id) && !Names(shard.learners(), id)) continue;
     ++drain.holds;
     if (shard.primary() == id) {
       ++drain.leads;
-      if (drain.obstacle.empty()) drain.obstacle = WhyItStays(state, shard);
+      const bool is_offline = !HasIntactReplica(state, shard);
+      if (drain.obstacle.empty() ||
+          (is_offline && !drain.leads_offline_shard)) {
+        drain.obstacle = WhyItStays(state, shard);
+      }
+      drain.leads_offline_shard |= is_offline;
     } else if (!HasTaker(state, shard)) {
       ++drain.stranded;
     }

@@ -15,7 +15,9 @@ struct Drain {
   bool marked = false;  // it is to be drained
   uint32_t leads = 0;   // shards
   uint32_t holds = 0;   // replicas, those of the shards that it leads included
-  uint32_t stranded = 0;  // of these, backups that no other server can take
+  uint32_t stranded = 0;   // of these, backups that no other server can take
+  uint32_t conflicts = 0;  // shards of which it keeps a conflicting copy
+  bool leads_offline_shard = false;
   // Why the first shard that it leads stays; empty when it leads none.
   bool lacks_room = false;  // `obstacle` then says where
   bool most_are_down = false;

@@ -7,6 +7,7 @@
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
 #include "client/cli/commands/drain.h"
+#include "client/cli/commands/server_argument.h"
 #include "client/cli/describe.h"
 #include "client/cli/interrupt.h"
 #include "client/core/control/control.h"
@@ -38,25 +39,11 @@ struct ServerArgument {
     });
   }
 
-  // Looks a name up among the servers that have not been replaced.
   absl::Status Resolve(client::Control& control, absl::Duration timeout) {
     if (server != 0) return absl::OkStatus();
     PARAMO_ASSIGN_OR_RETURN(auto state, control.State(timeout));
-    int up = 0;
-    for (const v1::Server& one : state->servers()) {
-      if (one.name() != text) continue;
-      const bool is_up = one.status() == v1::SERVER_STATUS_UP;
-      if (is_up || (up == 0 && one.replaced_by() == 0)) server = one.id();
-      up += is_up ? 1 : 0;
-    }
-    if (up > 1) {
-      return absl::FailedPreconditionError(absl::StrCat(
-          up, " servers are named ", Printable(text), "; give the number"));
-    }
-    if (server != 0) return absl::OkStatus();
-    return absl::NotFoundError(
-        absl::StrCat("no server is named ", Printable(text),
-                     "; `paramo server list` shows them"));
+    PARAMO_ASSIGN_OR_RETURN(server, FindServerByName(*state, text));
+    return absl::OkStatus();
   }
 };
 
@@ -67,8 +54,8 @@ std::string HowToGoOn(uint32_t server) {
 }
 
 std::string ProgressText(uint32_t server, const Drain& drain) {
-  const bool is_blocked =
-      drain.lacks_room || (drain.most_are_down && !drain.obstacle.empty());
+  const bool is_blocked = drain.lacks_room || drain.leads_offline_shard ||
+                          (drain.most_are_down && !drain.obstacle.empty());
   return absl::StrCat("server ", server, " leads ", drain.leads,
                       " shards and holds ", drain.holds, " replicas",
                       is_blocked ? "; " + drain.obstacle : "", "\n");
@@ -98,6 +85,13 @@ absl::Status AwaitDrain(client::Control& control, const ClusterFlags& flags,
     if (marked && !drain.marked) {
       return absl::AbortedError(absl::StrCat(
           "server ", server, " was undrained by somebody else meanwhile"));
+    }
+    if (drain.conflicts > 0) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "server ", server, " keeps a conflicting copy of ", drain.conflicts,
+          " shards, which may have acknowledged pushes that no other server "
+          "has. Keep its data directory, choose the copies with `paramo "
+          "cluster resolve`, and then run this command again"));
     }
     marked = drain.marked;  // one that lags behind may not know yet
     const std::string text =

@@ -73,7 +73,13 @@ int ShowShard(const ClusterFlags& flags, client::Control& control,
   const int shown = ShowRecords(flags, records);
   if (!flags.json()) {
     Print(NoLeaderText(witnesses));
-    Print(OfflineText(**state, (*state)->shards(static_cast<int>(shard))));
+    const v1::Shard& described = (*state)->shards(static_cast<int>(shard));
+    Print(OfflineText(**state, described));
+    for (const uint32_t server : described.conflicting()) {
+      Print(absl::StrCat("Server ", server,
+                         " keeps a conflicting copy; see `paramo cluster "
+                         "resolve`.\n"));
+    }
   }
   return shown;
 }

@@ -76,6 +76,9 @@ def test_conflicting_copies_stay_until_one_is_chosen(tmp_path, chosen, pushes):
         assert "server 2" in find_problem(nodes, "conflicts")["found"]
         assert "conflicting copy" in nodes.refused("table", "erase", "rows")[1]
 
+        assert "conflicting copy" in nodes.refused("server", "drain", "2")[1]
+        nodes.cli("server", "undrain", "2")
+
         for shard in range(nodes.shards):
             nodes.cli("shard", "unsafe-promote", str(shard),
                       f"--server={chosen}", "--yes-lose-data")
@@ -96,6 +99,8 @@ def test_a_crashed_better_copy_is_kept(tmp_path, choice, pushes):
         assert "cluster resolve" in find_problem(nodes, "conflicts")["advice"]
         assert "no server 9" in nodes.refused(
             "cluster", "resolve", "--server=9", "--yes-lose-data")[1]
+        assert "no server is named s9" in nodes.refused(
+            "cluster", "resolve", "--server=s9")[1]
         assert nodes.counts() == {"rows": {2}}
         report, error = nodes.refused("cluster", "resolve", choice)
         assert "--yes-lose-data" in error
