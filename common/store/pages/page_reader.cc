@@ -123,15 +123,16 @@ void PageReader::Refill(sst::BlockRange block) {
   };
   const sst::BlockRange last =
       file_.map->Find(left_.first.page + left_.count - 1).value_or(block);
-  offset_ = uint64_t{block.offset} / kDiskBlockBytes * kDiskBlockBytes;
+  const uint64_t unit = file_.direct ? kDiskBlockBytes : 1;
+  offset_ = uint64_t{block.offset} / unit * unit;
   const uint64_t end =
       std::max(end_of(block), std::min(end_of(last), offset_ + buffer_bytes_));
-  const size_t bytes = RoundUpToDiskBlock(end - offset_);
+  const size_t bytes = (end - offset_ + unit - 1) / unit * unit;
   if (bytes > capacity_) {
+    capacity_ = RoundUpToDiskBlock(bytes);
     buffer_.reset(
-        static_cast<char*>(std::aligned_alloc(kDiskBlockBytes, bytes)));
+        static_cast<char*>(std::aligned_alloc(kDiskBlockBytes, capacity_)));
     PARAMO_CHECK(buffer_ != nullptr);
-    capacity_ = bytes;
   }
   const ssize_t count =
       pread(file_.fd, buffer_.get(), bytes, static_cast<off_t>(offset_));

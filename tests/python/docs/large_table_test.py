@@ -9,8 +9,8 @@ from docs.one_shell import NUMBER, patched, run, with_free_port
 from support.manual_blocks import blocks, read
 
 PAGE = "docs/start/large_table.md"
-# Each server gets about 50 MB of rows, and keeps at most 32 MiB in memory.
-EXAMPLES = 60_000
+# Each server gets about 75 MB of rows, and keeps at most 48 MiB in memory.
+EXAMPLES = 90_000
 MEMORY_LIMIT_KIB = 256 * 1024
 
 

@@ -151,7 +151,7 @@ def check_narrow_rows(root, count):
 
 
 def test_keys_that_do_not_fit_into_memory_train_and_restart(root):
-    check_narrow_rows(root, 750_000)
+    check_narrow_rows(root, 1_200_000)
 
 
 def soak_millions_of_keys_train_and_restart(root):
