@@ -12,9 +12,11 @@ namespace {
 
 constexpr double kPacingShare = 0.5;
 
-// Rounds up, in the form that --memory-limit accepts.
+// Rounds up to a whole number, because --memory-limit refuses most fractions.
 std::string LimitText(double bytes) {
-  return absl::StrFormat("%.1fGiB", std::ceil(bytes / 0x1p30 * 10) / 10);
+  if (bytes > 0x1p33)
+    return absl::StrFormat("%.0fGiB", std::ceil(bytes / 0x1p30));
+  return absl::StrFormat("%.0fMiB", 64 * std::ceil(bytes / 0x1p26));
 }
 
 // With Zipf keys, misses are proportional to ln(rows / rows in memory), so the

@@ -74,7 +74,8 @@ bool StorageMonitor::Sample(absl::Duration elapsed) {
       flush.memory_pressure, kMergePressureMax * context_.rows.merge_debt());
   const bool fetches =
       context_.counters.fetches_running.load(std::memory_order_relaxed) > 0;
-  context_.misses.Sample(fetches || of_evicted > 0, elapsed);
+  context_.misses.Sample(fetches || of_evicted > 0,
+                         context_.counters.rows_fetched.Value(), elapsed);
   const double target = std::min(1.0, std::max(budget_.pressure(), of_evicted));
   const double seconds = target > pressure_ ? kRiseSeconds : kFallSeconds;
   pressure_ = target + (pressure_ - target) *

@@ -122,8 +122,10 @@ Refusal RowEvictor::CheckUnstoredRows(const TableShard& table) const {
             table.pool(part).resident_bytes(),
             " bytes of rows in memory, its budget for shard ", table.shard(),
             " is ", table.budget(part),
-            ": changed rows must reach the store first; push more slowly, or "
-            "raise the table's memory budget or --memory-limit")),
+            ": changed rows must reach the store first; if this lasts, push "
+            "more slowly, or raise ",
+            table.slot_budget(part) == kUnlimited ? "the table's memory budget"
+                                                  : "--memory-limit")),
         wire::Reason::kOverloaded};
   }
   return {};

@@ -23,7 +23,7 @@ TEST(MissCheck, AdvisesTheLimitOfTheServerWithTheMostRows) {
                             ServerWithMisses("b:1", 0.6, 9),
                             ServerWithMisses("c:1", 0.1, 25)}),
             "misses set the pace on a:1 (90% of the time), b:1 (60% of the "
-            "time): --memory-limit 9.0GiB would hold all rows, and 3.0GiB "
+            "time): --memory-limit 9GiB would hold all rows, and 3072MiB "
             "would about halve the misses of skewed keys");
 }
 

@@ -7,6 +7,7 @@
 
 #include "common/base/random.h"
 #include "server/service/storage/memory_plan.h"
+#include "server/service/storage/miss_watch.h"
 
 namespace paramo {
 namespace {
@@ -128,6 +129,16 @@ TEST(MemoryPlanTest, RowsBeyondThePlanLowerTheAdmissionOfASmallServer) {
   EXPECT_EQ(plan.MarksFor(plan.rows).slow, plan.Percent(90));
   EXPECT_EQ(plan.MarksFor(2 * plan.rows).slow, uint64_t{432} << 20);
   EXPECT_EQ(plan.level, uint64_t{416} << 20);
+}
+
+TEST(MissWatchTest, AnUploadOfNewKeysHasNoMisses) {
+  MissWatch watch;
+  for (int i = 0; i < 100; ++i) watch.Sample(true, 0, absl::Milliseconds(100));
+  EXPECT_EQ(watch.share(), 0);
+  for (int i = 1; i < 1000; ++i) {
+    watch.Sample(i % 4 != 0, i, absl::Milliseconds(100));
+  }
+  EXPECT_NEAR(watch.share(), 0.75, 0.02);
 }
 
 TEST(MemoryPlanTest, BuffersAreAsLargeAsInRelease030) {
