@@ -108,9 +108,9 @@ def measure_paramo(
 
 
 def measure_rocksdb(case: str, workload: Workload) -> Figures:
-    """A tenth of the rows is in memory. The misses are those of 200 steps."""
+    """A tenth of the rows is in memory. The misses are those of 100 steps."""
     mode = "direct" if case.endswith("-direct") else "cached"
-    sizes = FEATURES * workload.rows, workload.row_bytes, 0.1, 2_000_000
+    sizes = FEATURES * workload.rows, workload.row_bytes, 0.1, 1_000_000
     with tempfile.TemporaryDirectory() as folder:
         command = [binary("rocksdb_misses"), folder, *map(str, sizes), mode]
         return {"miss_cpu_us": float(subprocess.check_output(command))}
