@@ -5,7 +5,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
-#include "absl/time/clock.h"
 #include "client/cli/cluster_health.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
@@ -28,9 +27,7 @@ void WarnOfWhatRemains(client::Control& control,
                   outage->advice);
   }
   const health::Observation seen = {
-      .state = state,
-      .now = absl::Now(),
-      .processes = FetchWitnesses(control, state)};
+      .state = state, .now = {}, .processes = FetchWitnesses(control, state)};
   for (const health::Result& finding :
        {health::CheckOtherClusters(seen), health::CheckConflicts(seen)}) {
     if (!finding || finding->verdict == health::Verdict::kGood) continue;

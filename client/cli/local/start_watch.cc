@@ -5,7 +5,6 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
-#include "absl/time/clock.h"
 #include "client/cli/cluster_health.h"
 #include "client/cli/readiness.h"
 #include "common/base/log.h"
@@ -28,7 +27,7 @@ bool NeedsOperator(const health::Outage& outage) {
 
 void LogLosses(const v1::ClusterState& state) {
   const health::Result losses =
-      health::CheckLosses({.state = state, .now = absl::Now()});
+      health::CheckLosses({.state = state, .now = {}});
   if (losses) LogWarning("%s; %s", losses->found, losses->advice);
 }
 
