@@ -40,7 +40,8 @@ area(serving python.torch_versions fuzz.registry fuzz.rpc_session
 area(snapshots common_blob "[a-z0-9_.]*snapshot" fuzz.manifest fuzz.s3)
 area(storage integration_log server_log server_store server_table
   "cluster.*(Budget|Damaged|DataDirectory|Kill|Restart|SmallLog)"
-  bad_input.Database bad_input.Store chaos.Evicting fuzz.stored_runs)
+  bad_input.Database bad_input.Store chaos.Evicting fuzz.stored_runs
+  soak.beyond_memory)
 area(tools bench integration_chaos layers tests_ "[a-z0-9_.]*sanitiz"
   soak.combinations)
 area(torch pytorch/*/ python.replica_ python.replica$ python.federated_torch

@@ -10,7 +10,7 @@ from support.waiting import TIMEOUT
 
 import paramo
 
-LIMIT = 256 << 20  # plans 32 MiB for rows
+LIMIT = 256 << 20  # leaves 32 to 48 MiB for rows
 SMALL = [f"--memory-limit={LIMIT}", "--threads=2"]
 
 
@@ -19,8 +19,8 @@ def connect(cluster):
 
 
 def test_requests_above_the_row_memory_complete_on_every_replica(tmp_path):
-    """Each of the four requests needs 4,400 rows x 8 KiB = 34 MiB."""
-    dim, parts = 1024, np.arange(17_600).reshape(4, -1)
+    """Each of the four requests needs 6,200 rows x 8 KiB = 48.4 MiB."""
+    dim, parts = 1024, np.arange(24_800).reshape(4, -1)
     ones = np.ones((parts.shape[1], dim), np.float32)
     with (StorageCluster(tmp_path, servers=2, shards=8, flags=SMALL) as cluster,
           ThreadPoolExecutor(len(parts)) as pool):

@@ -15,14 +15,14 @@ ROUNDS = 10
 ONES = np.ones((BATCH, DIM), np.float32)
 
 
-def connect(servers):
-    return paramo.connect(servers.address, timeout=TIMEOUT, deadline=TIMEOUT)
+def connect(address):
+    return paramo.connect(address, timeout=TIMEOUT, deadline=TIMEOUT)
 
 
-def overload(servers, parts, seed):
+def overload(address, parts, seed):
     """Keeps 16 MiB in flight. Returns its pushes by part."""
     random, pushes = np.random.default_rng(seed), np.zeros(len(parts))
-    with connect(servers) as client:
+    with connect(address) as client:
         table = client.table("t")
         for _ in range(ROUNDS):
             chosen = random.choice(len(parts), 4, replace=False)
@@ -52,7 +52,7 @@ def test_overload_a_snapshot_and_a_copy_begin_at_once(tmp_path, limit_mib):
         ThreadPoolExecutor(CLIENTS) as pool,
     ):
         servers.start()
-        with connect(servers) as client:
+        with connect(servers.address) as client:
             table = client.table("t", dim=DIM, rule=paramo.SGD(lr=1))
             servers.settle()
             servers.terminate("server-2")
@@ -62,7 +62,7 @@ def test_overload_a_snapshot_and_a_copy_begin_at_once(tmp_path, limit_mib):
             rows = servers.metric("server-1", "paramo_row_memory_bytes")
             assert rows > planned
             loads = [
-                pool.submit(overload, servers, parts, seed)
+                pool.submit(overload, servers.address, parts, seed)
                 for seed in range(CLIENTS)
             ]
             servers.start()  # server-2 copies the table

@@ -82,6 +82,8 @@ struct Cluster {
                        {R"(paramo_requests_failing{activity="push"})", 0},
                        {"paramo_storage_pressure", 0.5},
                        {"paramo_memory_limit_bytes", 1000},
+                       {"paramo_miss_time_share", 0.49},
+                       {"paramo_rows_fetched_total", 1},
                        {"paramo_resident_memory_bytes", 900},
                        {"paramo_tls_reload_failing", 0},
                        {ExpiryMetric("ca.crt"), 14 * kDay},
@@ -242,7 +244,8 @@ std::map<std::string, Fault> FaultsByAlert() {
         "damaged replicas on: s2"}},
       {"ParamoCopiesConflict",
        {[](Cluster& c) { c.state.mutable_shards(0)->add_conflicting(2); },
-        "server 2 (s2) may have acknowledged pushes that the primaries lack, in "
+        "server 2 (s2) may have acknowledged pushes that the primaries lack, "
+        "in "
         "shards: 0"}},
       {"ParamoDataLost",
        {[](Cluster& c) {
