@@ -44,6 +44,12 @@ class PageFetcher::Batch {
     used_ = 0;
   }
 
+  void ReadDirectly(absl::Span<FileRead> reads) {
+    if (direct_.queue == nullptr) direct_.queue = MakeQueue(/*direct=*/true);
+    direct_.queue->Start(reads);
+    direct_.queue->Wait(reads);
+  }
+
  private:
   struct Block {
     size_t index;  // of the caller
@@ -126,6 +132,15 @@ void PageFetcher::Fetch(absl::Span<const Address> pages, Visit visit) {
     ReadThroughRocks(pages[i], i, visit);
   }
   batch->Read(on_block);
+  MutexLock lock(mu_);
+  idle_.push_back(std::move(batch));
+}
+
+void PageFetcher::ReadDirectly(absl::Span<FileRead> reads) {
+  std::unique_ptr<Batch> batch = TakeBatch();
+  for (size_t at = 0; at < reads.size(); at += kReadsInFlightMax) {
+    batch->ReadDirectly(reads.subspan(at, kReadsInFlightMax));
+  }
   MutexLock lock(mu_);
   idle_.push_back(std::move(batch));
 }

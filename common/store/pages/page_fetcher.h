@@ -64,6 +64,9 @@ class PageFetcher {
   // The result is valid as long as `file`, which may be null.
   OpenFile Open(const PageFile* file, Use use) const;
 
+  // Does any number of direct reads, with many in flight together.
+  void ReadDirectly(absl::Span<FileRead> reads);
+
   // The pages requested since opening, and those that RocksDB had to read.
   uint64_t reads() const { return reads_.load(std::memory_order_relaxed); }
   uint64_t slow_reads() const {

@@ -85,6 +85,24 @@ PageReader::PageReader(const PageStore& store, PageRange range,
       left_(range),
       file_(store.fetcher().Open(range.first.file, PageFetcher::Use::kScan)) {}
 
+void PageReader::StartTogether(const PageStore& store,
+                               absl::Span<PageReader* const> readers) {
+  std::vector<PageReader*> started;
+  std::vector<FileRead> reads;
+  for (PageReader* reader : readers) {
+    if (!reader->file_.direct) continue;
+    const auto block = reader->file_.map->Find(reader->left_.first.page);
+    if (!block) continue;
+    started.push_back(reader);
+    reads.push_back(reader->PlanRefill(*block));
+  }
+  if (reads.empty()) return;
+  store.fetcher().ReadDirectly(absl::MakeSpan(reads));
+  for (size_t i = 0; i < reads.size(); ++i) {
+    started[i]->read_ = {reads[i].buffer.data(), reads[i].bytes_read};
+  }
+}
+
 absl::StatusOr<absl::string_view> PageReader::Next() {
   if (!rocks_) {
     if (const auto page = TryNext()) return *page;
@@ -111,13 +129,16 @@ std::optional<absl::string_view> PageReader::TryNext() {
 absl::string_view PageReader::Read(sst::BlockRange block) {
   const uint64_t begin = block.offset;
   if (begin < offset_ || begin + block.bytes > offset_ + read_.size()) {
-    Refill(block);
+    const FileRead read = PlanRefill(block);
+    const ssize_t count = pread(read.fd, read.buffer.data(), read.buffer.size(),
+                                static_cast<off_t>(read.offset));
+    read_ = {buffer_.get(), static_cast<size_t>(std::max<ssize_t>(count, 0))};
   }
   return absl::ClippedSubstr(read_, begin - offset_, block.bytes);
 }
 
-// Reads `block`, and as many of the range's further blocks as fit.
-void PageReader::Refill(sst::BlockRange block) {
+// The read covers `block`, and as many of the range's further blocks as fit.
+FileRead PageReader::PlanRefill(sst::BlockRange block) {
   const auto end_of = [](sst::BlockRange range) {
     return uint64_t{range.offset} + range.bytes;
   };
@@ -134,9 +155,7 @@ void PageReader::Refill(sst::BlockRange block) {
         static_cast<char*>(std::aligned_alloc(kDiskBlockBytes, capacity_)));
     PARAMO_CHECK(buffer_ != nullptr);
   }
-  const ssize_t count =
-      pread(file_.fd, buffer_.get(), bytes, static_cast<off_t>(offset_));
-  read_ = {buffer_.get(), static_cast<size_t>(std::max<ssize_t>(count, 0))};
+  return {.fd = file_.fd, .offset = offset_, .buffer = {buffer_.get(), bytes}};
 }
 
 }  // namespace paramo

@@ -11,6 +11,7 @@
 
 #include "absl/status/statusor.h"
 #include "absl/strings/string_view.h"
+#include "absl/types/span.h"
 #include "common/store/pages/page_fetcher.h"
 #include "common/store/pages/sst_format.h"
 
@@ -56,6 +57,11 @@ class PageReader {
  public:
   PageReader(const PageStore& store, PageRange range, size_t buffer_bytes);
 
+  // Fills the buffers of new readers. Fetches keep the disk's queue long, and a
+  // merge of small runs would otherwise wait in that queue once for each run.
+  static void StartTogether(const PageStore& store,
+                            absl::Span<PageReader* const> readers);
+
   // As RocksPageReader::Next.
   absl::StatusOr<absl::string_view> Next();
 
@@ -66,7 +72,7 @@ class PageReader {
 
   std::optional<absl::string_view> TryNext();
   absl::string_view Read(sst::BlockRange block);
-  void Refill(sst::BlockRange block);
+  FileRead PlanRefill(sst::BlockRange block);
 
   const PageStore& store_;
   const size_t buffer_bytes_;

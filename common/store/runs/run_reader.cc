@@ -50,8 +50,9 @@ absl::StatusOr<absl::string_view> RunCursor::Next() {
 }
 
 absl::Status RunCursor::Start() {
-  for (size_t i = 0; i < sources_.size(); ++i) {
-    Source& source = sources_[i];
+  std::vector<PageReader*> readers;
+  readers.reserve(sources_.size());
+  for (Source& source : sources_) {
     const RunExtent& extent = source.run.extent;
     if (from_ > 0) {
       source.pages_read = std::max<size_t>(source.run.PagesUpTo(from_), 1) - 1;
@@ -68,6 +69,11 @@ absl::Status RunCursor::Start() {
                                        extent.first_page + source.pages_read},
                              .count = extent.pages - source.pages_read};
     source.reader = std::make_unique<PageReader>(pages_, range, buffer_bytes);
+    readers.push_back(source.reader.get());
+  }
+  PageReader::StartTogether(pages_, readers);
+  for (size_t i = 0; i < sources_.size(); ++i) {
+    Source& source = sources_[i];
     PARAMO_RETURN_IF_ERROR(ReadPage(i));
     source.next = source.page.LowerBound(from_);
     if (source.next == source.page.size()) PARAMO_RETURN_IF_ERROR(TurnPage(i));

@@ -203,6 +203,15 @@ TEST_P(RowFetch, FilesBeyondThePageCacheAreReadDirectly) {
   EXPECT_EQ(slow_reads(), 0u);
 }
 
+TEST_P(RowFetch, AMergeWaitsForTheDiskOnceForAllItsSmallRuns) {
+  for (int i = 0; i < 12; ++i) Flush({.tables = 26, .rows = 200});
+  counts_ = {};
+  ASSERT_TRUE(MergeUntilDone(*store_).ok());
+  EXPECT_EQ(counts_.reads, 12 * counts_.waits);
+  EXPECT_EQ(counts_.waits, counts_.direct_reads > 0 ? 26u : 0u);
+  Fetch();
+}
+
 TEST_P(RowFetch, WithoutAioAStoreReadsBatchesThroughThePageCache) {
   Flush({.rows = 30'000});
   WithoutAio([&] {
