@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -27,6 +28,17 @@ enum class SplitRule {
 // Version 1 reads a Parquet value as its text in a CSV file. Version 2 keeps
 // the meaning of its type (docs/formats/model.md).
 inline constexpr int kReadingVersion = 2;
+
+// How a column writes the dates whose year comes last.
+enum class DateOrder { kUnknown, kDayFirst, kMonthFirst };
+
+// The bad rows that may be skipped. At most one member is above zero.
+struct BadRowLimit {
+  uint64_t rows = 0;
+  double percent = 0;  // of all rows
+
+  bool allows_any() const { return rows > 0 || percent > 0; }
+};
 
 struct EarlierTraining;
 
@@ -61,6 +73,9 @@ struct ExampleFormat {
   bool weight_is_optional = false;  // a file without the column has weights 1
   std::string group;                // the column that groups the AUC, if any
   bool skips_group = false;         // the file has no held-out rows
+  std::string negative;             // the other label; needs `positive`
+  BadRowLimit max_bad_rows;
+  std::map<std::string, DateOrder> dates;  // by the name of a numeric column
 
   // The rest comes from the model, not from the job file. The defaults are
   // those of a model that does not record them.
