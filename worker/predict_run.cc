@@ -19,6 +19,8 @@
 #include "common/model/joined_rows.h"
 #include "common/model/scorer.h"
 #include "common/text/unicode.h"
+#include "worker/data/bad_rows/bad_row_guard.h"
+#include "worker/data/bad_rows/bad_row_report.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/labelled_data.h"
 #include "worker/data/read_progress.h"
@@ -115,16 +117,20 @@ struct Prediction {
   FeatureModel& model;
   ExampleScorer& scorer;
   DeviceGroup* devices;
+  const std::vector<DataBlock>& blocks;
   const ExampleFormat& format = schema.format;
   FeatureScaler scaler{format};
   NumericColumns numeric{schema};
-  uint64_t printed = 0;
+  BadRowGuard guard{format.max_bad_rows, blocks};
+  std::vector<BlockBadRows> skipped = {};  // by block, up to the current one
+  uint64_t scored = 0;
+  uint64_t printed = 0;  // also counts the bad rows
   ReadProgress progress{"scoring"};
   // Scores in a terminal show the progress themselves.
   const bool shows_progress = ::isatty(STDOUT_FILENO) == 0;
 };
 
-// Scores a piece of the file as one batch, and prints a line for each example.
+// Scores a piece of the file as one batch, and prints a line for each row.
 class ScoredPiece final : public ExamplePiece {
  public:
   // About 2,000 of Criteo's rows. A larger batch fetches fewer keys per row.
@@ -137,6 +143,7 @@ class ScoredPiece final : public ExamplePiece {
     numeric_.Clear();
     ids_.clear();
     cells_.clear();
+    lines_.clear();
   }
 
   void Add(const Example& example) override {
@@ -153,25 +160,56 @@ class ScoredPiece final : public ExamplePiece {
     all_.model.Prepare(FeatureBatchOf(batch_), step_);
   }
 
-  absl::Status Finish(double) override {
-    if (batch_.size == 0) return absl::OkStatus();
-    const auto on_unseen = [&](size_t e, uint32_t f) { KeepSample(e, f); };
-    PARAMO_ASSIGN_OR_RETURN(const auto outputs,
-                            all_.scorer.Score(batch_, step_, on_unseen));
+  absl::Status Accept(size_t index, const Position&) override {
+    if (refusal_.ok()) lines_.push_back({index});
+    return absl::OkStatus();
+  }
+
+  // Finish returns a refusal, so that the rows before it get their lines.
+  absl::Status Skip(const BadRow& row, const Position& position) override {
+    if (refusal_.ok()) refusal_ = all_.guard.Admit(row, position);
+    if (!refusal_.ok()) return absl::OkStatus();
+    all_.skipped.back().Add(row, position.line());
+    lines_.push_back({std::nullopt, row.id});
+    return absl::OkStatus();
+  }
+
+  absl::Status Finish(double progress) override {
+    std::vector<float> outputs;
+    if (batch_.size > 0) {
+      const auto on_unseen = [&](size_t e, uint32_t f) { KeepSample(e, f); };
+      PARAMO_ASSIGN_OR_RETURN(outputs,
+                              all_.scorer.Score(batch_, step_, on_unseen));
+    }
     if (all_.devices != nullptr) PARAMO_RETURN_IF_ERROR(all_.devices->status());
-    all_.printed += batch_.size;
+    all_.guard.Advance(batch_.size, progress);
+    all_.scored += batch_.size;
+    all_.printed += lines_.size();
     if (all_.shows_progress)
       all_.progress.Observe(all_.printed, /*fraction=*/0);
     all_.numeric.Add(numeric_);
-    return Print(outputs);
+    PARAMO_RETURN_IF_ERROR(Print(outputs));
+    return refusal_;
   }
 
  private:
+  struct Line {
+    std::optional<size_t> example;  // absent for a bad row
+    std::string bad_id = {};
+  };
+
   absl::Status Print(const std::vector<float>& outputs) const {
     std::string text;
-    for (size_t e = 0; e < outputs.size(); ++e) {
-      if (!all_.format.id.empty()) text += CsvField(ids_[e]) + ",";
-      const double score = ScoreOfOutput(outputs[e], all_.format);
+    for (const auto& [example, bad_id] : lines_) {
+      if (!all_.format.id.empty()) {
+        text += CsvField(example ? ids_[*example] : absl::string_view(bad_id)) +
+                ",";
+      }
+      if (!example.has_value()) {
+        text += "nan\n";
+        continue;
+      }
+      const double score = ScoreOfOutput(outputs[*example], all_.format);
       char digits[32];
       const auto end = std::to_chars(digits, std::end(digits), score,
                                      std::chars_format::general, 9);
@@ -185,9 +223,11 @@ class ScoredPiece final : public ExamplePiece {
 
   void KeepSample(size_t example, uint32_t field) {
     const size_t cell = example * all_.format.fields() + field;
+    const size_t line =
+        std::ranges::find(lines_, example, &Line::example) - lines_.begin();
     all_.scorer.unseen().sample(field) =
         absl::StrCat(cells_.empty() ? "" : Quoted(cells_[cell]) + " ",
-                     "in row ", all_.printed + example + 1);
+                     "in row ", all_.printed + line + 1);
   }
 
   Prediction& all_;
@@ -196,7 +236,25 @@ class ScoredPiece final : public ExamplePiece {
   NumericColumns numeric_;
   std::vector<absl::string_view> ids_;
   std::vector<absl::string_view> cells_;  // [examples, fields], or none
+  std::vector<Line> lines_;
+  absl::Status refusal_;
 };
+
+absl::Status ScoreBlocks(Prediction& all, const Threads& threads) {
+  const PieceSink sink = {[&] { return std::make_unique<ScoredPiece>(all); },
+                          threads, ScoredPiece::kTextBytes, /*is_prompt=*/true};
+  SeparatorWarning separators(all.format);
+  for (const DataBlock& block : all.blocks) {
+    all.guard.StartBlock(block);
+    all.skipped.emplace_back();
+    PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
+                            ReadBlock(block, all.format, sink));
+    separators.Observe(read.separators);
+  }
+  return ReportBadRows(all.blocks, all.skipped, all.scored,
+                       all.format.max_bad_rows)
+      .status();
+}
 
 absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
                          TrainedRows rows) {
@@ -215,12 +273,12 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
                          : MakeFeatureModel(schema.model, options.job.threads);
   ExampleScorer scorer(*model, std::move(rows), format,
                        schema.statistics.label);
-  Prediction prediction = {schema, *model, scorer, devices.get()};
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto blocks,
+      ListDataBlocks(options.predict_file, format, UINT64_MAX));
+  Prediction prediction = {schema, *model, scorer, devices.get(), blocks};
   prediction.scaler.Keep(schema.statistics);
-  const PieceSink sink = {
-      [&] { return std::make_unique<ScoredPiece>(prediction); },
-      options.job.threads, ScoredPiece::kTextBytes, /*is_prompt=*/true};
-  PARAMO_RETURN_IF_ERROR(ReadExamples(options.predict_file, format, sink));
+  PARAMO_RETURN_IF_ERROR(ScoreBlocks(prediction, options.job.threads));
   if (prediction.printed == 0) {
     return absl::InvalidArgumentError(options.predict_file +
                                       ": holds 0 examples");

@@ -49,11 +49,11 @@ absl::Status ReadFirstExample(const std::string& pattern,
       blocks, [](const DataBlock& block) { return block.file_bytes > 0; });
   if (first == blocks.end()) return absl::OkStatus();
   bool found = false;
-  const auto read = ReadBlock(
-      *first, format, OneByOne([&found](const Example&, const Position&) {
-        found = true;
-        return absl::CancelledError("one example is enough");
-      }));
+  const auto stop = [&found](const auto&, const Position&) {
+    found = true;
+    return absl::CancelledError("one row is enough");
+  };
+  const auto read = ReadBlock(*first, format, OneByOne(stop, stop));
   return found ? absl::OkStatus() : read.status();
 }
 

@@ -30,7 +30,8 @@ std::string FiguresJson(const Evaluation& held_out) {
   return json;
 }
 
-std::string DetailsJson(const JobFile& job, const ReferenceResult& result) {
+std::string DetailsJson(const Workload& work, const ReferenceResult& result) {
+  const JobFile& job = work.job;
   if (!job.classifier()) return "";
   const std::vector<std::string> names = FieldNames(job.example_format);
   std::string unseen;
@@ -40,7 +41,13 @@ std::string DetailsJson(const JobFile& job, const ReferenceResult& result) {
                     JsonNumber(share));
     ++f;
   }
-  return absl::StrCat(FiguresJson(result.held_out),
+  std::string bad_rows;
+  for (const auto& [name, count] : work.bad_rows) {
+    absl::StrAppend(&bad_rows, ", \"", name, "\": ", JsonNumber(count));
+  }
+  return absl::StrCat(", \"", work.metric_name, "\": ",
+                      JsonNumber(result.held_out.metric),
+                      FiguresJson(result.held_out), bad_rows,
                       ", \"best_epoch\": ", result.best_epoch,
                       ", \"unseen\": {", unseen, "}");
 }
@@ -67,7 +74,7 @@ std::string ResultJson(const Workload& work, const ReferenceResult& result,
       JsonNumber(static_cast<double>(examples * result.epochs) / seconds),
       ", \"loss\": ", JsonNumber(result.loss), ", \"metric_name\": \"",
       work.metric_name, "\", \"metric\": ", JsonNumber(result.held_out.metric),
-      DetailsJson(job, result), "}\n");
+      DetailsJson(work, result), "}\n");
 }
 
 // Sets `start` to the model of --load-weights.

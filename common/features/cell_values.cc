@@ -44,7 +44,8 @@ std::vector<uint64_t> ComputeColumnKeys(const ExampleFormat& format) {
   return keys;
 }
 
-bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value) {
+bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value,
+                     DateOrder order) {
   if (cell.empty()) return false;
   if (decimal_comma
           ? ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}),
@@ -52,7 +53,7 @@ bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value) {
           : ParseFloat(cell, value)) {
     return true;
   }
-  const std::optional<double> seconds = ParseDateCell(cell);
+  const std::optional<double> seconds = ParseDateCell(cell, order);
   if (seconds.has_value()) value = static_cast<float>(*seconds);
   return seconds.has_value();
 }

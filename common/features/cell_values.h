@@ -27,7 +27,8 @@ inline bool ParseCount(absl::string_view text, float& value) {
 
 // Reads a finite number, true, false, or a date as seconds since 1970.
 // `cell` has no padding.
-bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value);
+bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value,
+                     DateOrder order = DateOrder::kUnknown);
 
 // Whether `cell`, which has no padding, is missing. In a `literal` cell, which
 // comes from a format that has nulls, words such as NA are ordinary values.

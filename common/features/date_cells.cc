@@ -78,32 +78,75 @@ std::optional<WrittenDate> SplitDate(absl::string_view text) {
   return date;
 }
 
+// Converts " 9:30:15 PM" to " 21:30:15", and keeps any other text.
+void ConvertTo24Hours(std::string& time) {
+  const bool is_pm = absl::EndsWithIgnoreCase(time, "pm");
+  int hour = 0;
+  if ((!is_pm && !absl::EndsWithIgnoreCase(time, "am")) ||
+      time.find(':') != 3 || !absl::SimpleAtoi(time.substr(1, 2), &hour) ||
+      hour < 1 || hour > 12) {
+    return;
+  }
+  time.resize(time.size() - 2);
+  absl::StripTrailingAsciiWhitespace(&time);
+  time.replace(1, 2, absl::StrFormat("%02d", hour % 12 + (is_pm ? 12 : 0)));
+}
+
 // Returns an empty string if the spelling has several readings.
-std::string IsoSpelling(const WrittenDate& date) {
+std::string IsoSpelling(const WrittenDate& date, DateOrder order) {
+  const bool has_order = order != DateOrder::kUnknown;
   auto [year, month, day] = date.fields;
   if (year.digits != 4) {
     std::swap(year, day);
-    if (day.digits == 0) std::swap(month, day);
-    if (year.digits != 4 || month.digits != 0) return "";
+    if (day.digits == 0 ||
+        (month.digits != 0 && order == DateOrder::kMonthFirst)) {
+      std::swap(month, day);
+    }
+    if (!has_order && (year.digits != 4 || month.digits != 0)) return "";
+    // As strptime reads %y.
+    if (year.digits == 2) year.value += year.value < 69 ? 2000 : 1900;
   }
   if (day.digits == 0 || day.digits == 4 || month.digits == 4) return "";
   std::string time(date.time);
   if (time.find(':') == 2) time.insert(time.begin() + 1, '0');  // as in " 9:30"
+  if (has_order) ConvertTo24Hours(time);
   return absl::StrFormat("%04d-%02d-%02d%s", year.value, month.value, day.value,
                          time);
 }
 
 }  // namespace
 
-std::optional<double> ParseDateCell(absl::string_view cell) {
+std::optional<double> ParseDateCell(absl::string_view cell, DateOrder order) {
   std::string iso;  // `time` borrows it
   std::optional<Timestamp> time = Timestamp::Parse(cell);
   if (!time.has_value()) {
-    if (const auto date = SplitDate(cell)) iso = IsoSpelling(*date);
+    if (const auto date = SplitDate(cell)) iso = IsoSpelling(*date, order);
     time = Timestamp::Parse(iso);
   }
   if (!time.has_value()) return {};
   return time->UnixSeconds();
+}
+
+std::string ExplainUnreadableDate(DateOrder order) {
+  if (order != DateOrder::kUnknown) {
+    return absl::StrFormat(
+        " is not a valid date in the order %s, which data.dates gives for the "
+        "column; correct the order, or write the date as YYYY-MM-DD",
+        kDateOrderNames[static_cast<size_t>(order)]);
+  }
+  return " is a date that is ambiguous or invalid; write it as YYYY-MM-DD or "
+         "YYYY-MM-DD HH:MM:SS (ISO 8601), train with `data.dates: {COLUMN: "
+         "day_first}` or `month_first`, or list the column in data.categorical";
+}
+
+std::vector<DateOrder> ListDateOrders(const ExampleFormat& format) {
+  std::vector<DateOrder> orders;
+  for (const std::string& name : format.numeric) {
+    const auto found = format.dates.find(name);
+    orders.push_back(found == format.dates.end() ? DateOrder::kUnknown
+                                                 : found->second);
+  }
+  return orders;
 }
 
 bool LooksLikeDate(absl::string_view cell) {

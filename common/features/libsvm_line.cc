@@ -17,9 +17,25 @@ namespace {
 
 bool SeparatesWords(char c) { return c == ' ' || c == '\t'; }
 
-absl::Status NotAFeature(absl::string_view word) {
+// Returns advice if `line`, whose `word` is no feature, has a related format.
+const char* NameOtherFormat(absl::string_view word, absl::string_view line) {
+  if (absl::StrContains(line, '|')) {
+    return "; the line looks like the format of Vowpal Wabbit, which is not "
+           "read. Convert it to CSV or Parquet, with a multi-valued column for "
+           "each namespace";
+  }
+  if (std::ranges::count(word, ':') == 2) {
+    return "; the line looks like FIELD:INDEX:VALUE of libffm, which is not "
+           "read. Remove each FIELD: to get LIBSVM, or convert it to CSV with "
+           "a column for each field";
+  }
+  return "";
+}
+
+absl::Status NotAFeature(absl::string_view word, absl::string_view line) {
   return absl::InvalidArgumentError(
-      "expected INDEX:VALUE, such as 7:0.5, not " + Quoted(word));
+      absl::StrCat("expected INDEX:VALUE, such as 7:0.5, not ", Quoted(word),
+                   NameOtherFormat(word, line)));
 }
 
 }  // namespace
@@ -66,11 +82,13 @@ absl::Status LibsvmLine::ReadFeature(absl::string_view word,
   float value = 0;
   if (colon == absl::string_view::npos ||
       !absl::SimpleAtoi(word.substr(0, colon), &feature)) {
-    return NotAFeature(word);
+    return NotAFeature(word, line_);
   }
   const absl::string_view number = word.substr(colon + 1);
   if (!ParseCount(number, value) &&
       (!absl::SimpleAtof(number, &value) || !std::isfinite(value))) {
+    if (absl::StrContains(number, ':')) return NotAFeature(word, line_);
+    has_bad_number_ = true;
     column_ += colon + 1;
     return absl::InvalidArgumentError(Quoted(number) +
                                       " is not a finite number");
@@ -84,7 +102,7 @@ absl::Status ParseLibsvmFeatures(absl::string_view line,
   Example example;
   PARAMO_RETURN_IF_ERROR(LibsvmLine(line).Read(example));
   if (example.label.find_first_of(",;") != absl::string_view::npos) {
-    return NotAFeature(example.label);
+    return NotAFeature(example.label, line);
   }
   features = std::move(example.features);
   return absl::OkStatus();

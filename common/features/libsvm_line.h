@@ -27,6 +27,8 @@ class LibsvmLine {
   // The column of the first word, or of the error of Read. Columns count from
   // 1, and 0 stands for the whole line.
   size_t column() const { return column_; }
+  // Whether Read failed for the VALUE of a well-formed INDEX:VALUE.
+  bool has_bad_number() const { return has_bad_number_; }
 
  private:
   absl::string_view NextWord();
@@ -35,6 +37,7 @@ class LibsvmLine {
   const absl::string_view line_;  // without the comment
   size_t end_ = 0;                // of the last word
   size_t column_ = 0;
+  bool has_bad_number_ = false;
   absl::string_view first_word_;
 };
 

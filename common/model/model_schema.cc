@@ -13,6 +13,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/limits.h"
+#include "common/features/date_cells.h"
 #include "common/features/label_value.h"
 #include "common/model/unseen_values.h"
 #include "common/text/feature_key.h"
@@ -23,6 +24,7 @@ namespace paramo {
 namespace {
 
 using Json = nlohmann::json;
+using DateOrders = decltype(ExampleFormat::dates);
 using Standardizers = decltype(ScalingStatistics::features);
 
 constexpr int kSchemaVersion = 1;
@@ -73,6 +75,9 @@ void ForEachEntry(Schema& schema, Visit visit) {
   visit("model.joined", schema.model.is_joined, kOptional);
   visit("job_version", schema.job_version, kOptional);
   visit("profiles", schema.statistics.columns, kOptional);
+  visit("data.dates", format.dates, kOptional);
+  visit("data.max_bad_rows", format.max_bad_rows.rows, kOptional);
+  visit("data.max_bad_percent", format.max_bad_rows.percent, kOptional);
 }
 
 template <typename T>
@@ -86,6 +91,13 @@ Json ToJson(Scaling scaling) {
 Json ToJson(SplitRule rule) { return kSplitNames[static_cast<size_t>(rule)]; }
 Json ToJson(const std::optional<double>& number) {
   return number.has_value() ? Json(*number) : Json();
+}
+Json ToJson(const DateOrders& dates) {
+  Json object = Json::object();
+  for (const auto& [name, order] : dates) {
+    object[name] = kDateOrderNames[static_cast<size_t>(order)];
+  }
+  return object;
 }
 Json ToJson(const Standardizers& features) {
   Json rows = Json::array();
@@ -153,6 +165,13 @@ bool FromJson(const Json& json, SplitRule& out) {
 }
 bool FromJson(const Json& json, std::optional<double>& out) {
   return json.is_null() || FromJson(json, out.emplace());
+}
+bool FromJson(const Json& json, DateOrders& out) {
+  if (!json.is_object()) return false;
+  for (const auto& item : json.items()) {
+    if (!FromName(item.value(), kDateOrderNames, out[item.key()])) return false;
+  }
+  return true;
 }
 bool FromJson(const Json& json, Standardizers& out) {
   return json.is_array() &&
@@ -234,6 +253,8 @@ const char* FindInvalidEntry(const ModelSchema& schema) {
     return "data.delimiters";
   }
   if (format.separator.empty()) return "data.separator";
+  const double percent = format.max_bad_rows.percent;
+  if (percent < 0 || percent > 100) return "data.max_bad_percent";
   if (format.key_version < 1) return "key_version";
   if (format.reading_version < 1) return "reading_version";
   if (schema.statistics.label.deviation <= 0) return "label.deviation";
@@ -267,6 +288,10 @@ std::string EncodeSchema(const ModelSchema& schema) {
   if (schema.job_version == 1) json.erase("job_version");
   if (!schema.model.is_joined) json.erase("model.joined");
   if (schema.statistics.columns.empty()) json.erase("profiles");
+  const ExampleFormat& format = schema.format;
+  if (format.dates.empty()) json.erase("data.dates");
+  if (format.max_bad_rows.rows == 0) json.erase("data.max_bad_rows");
+  if (format.max_bad_rows.percent == 0) json.erase("data.max_bad_percent");
   return Dump(json, /*ascii=*/true);
 }
 

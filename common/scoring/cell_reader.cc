@@ -56,6 +56,7 @@ CellReader::CellReader(const ModelSchema& schema, KnownRows& rows,
     : format_(schema.format),
       keys_(ComputeColumnKeys(format_)),
       profiles_(ProfilesByField(schema.statistics.columns, format_)),
+      date_orders_(ListDateOrders(format_)),
       literal_(format_.parquet && format_.reading_version >= 2),
       rows_(rows),
       items_left_(items_max) {}
@@ -120,6 +121,7 @@ absl::Status CellReader::ReadLine(const Element& cell,
 
 absl::Status CellReader::ReadNumber(const Element& cell,
                                     std::vector<Feature>& out) {
+  const DateOrder order = date_orders_[field_];
   // Returns NaN for a missing value, and infinity for a malformed value.
   const auto convert = [&]<typename T>(const T& value) -> double {
     if constexpr (std::is_arithmetic_v<T>) {
@@ -127,7 +129,9 @@ absl::Status CellReader::ReadNumber(const Element& cell,
     } else {
       const absl::string_view text = TextOf(cell);
       float number = 0;
-      if (ParseNumberCell(text, format_.decimal_comma, number)) return number;
+      if (ParseNumberCell(text, format_.decimal_comma, number, order)) {
+        return number;
+      }
       return IsMissingValue(text) || IsNullWord(text) ? NAN : INFINITY;
     }
   };
@@ -138,7 +142,9 @@ absl::Status CellReader::ReadNumber(const Element& cell,
     return absl::OkStatus();
   }
   const absl::string_view text = TextOf(cell);
-  if (LooksLikeDate(text)) return BadCell(Quoted(text), kUnreadableDate);
+  if (LooksLikeDate(text)) {
+    return BadCell(Quoted(text), ExplainUnreadableDate(order));
+  }
   return BadCell(Quoted(text),
                  " is not a finite 32-bit number; send such a number, or null "
                  "for a missing value");

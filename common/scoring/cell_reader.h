@@ -60,6 +60,7 @@ class CellReader {
   const ExampleFormat& format_;
   const std::vector<uint64_t> keys_;           // by field
   const std::vector<ColumnProfile> profiles_;  // by field
+  const std::vector<DateOrder> date_orders_;   // by numeric field
   const bool literal_;  // words such as NA were categories in training
   KnownRows& rows_;
   size_t items_left_;

@@ -21,7 +21,8 @@ void CheckCell(absl::string_view cell) {
   PARAMO_CHECK(CategoryKey(0, cell) == CategoryKey(0, canonical, 1));
 }
 
-// Returns the keys of all examples, with a 0 after each example.
+// Returns the keys of all examples, with a 0 after each example, and the cause
+// of each bad row.
 absl::StatusOr<std::vector<uint64_t>> ReadKeys(const std::string& path,
                                                const ExampleFormat& format,
                                                uint64_t block_bytes,
@@ -44,7 +45,10 @@ absl::StatusOr<std::vector<uint64_t>> ReadKeys(const std::string& path,
   };
   PARAMO_ASSIGN_OR_RETURN(const auto blocks,
                           ListDataBlocks(path, format, block_bytes));
-  PieceSink sink = OneByOne(add);
+  PieceSink sink = OneByOne(add, [&](const BadRow& row, const Position&) {
+    keys.push_back(1 + static_cast<uint64_t>(row.cause));
+    return absl::OkStatus();
+  });
   sink.text_bytes = piece_bytes;
   for (const DataBlock& block : blocks) {
     PARAMO_RETURN_IF_ERROR(ReadBlock(block, format, sink).status());
@@ -70,6 +74,8 @@ PARAMO_FUZZ_TARGET(csv, const uint8_t* data, size_t size) {
   if (size % 11 < 2) format.weight = "x";
   if (size % 17 < 4) format.group = "c";
   format.needs_label = size % 13 > 2;
+  if (size % 19 < 9) format.max_bad_rows.percent = 100;
+  if (size % 23 < 8) format.dates["x"] = paramo::DateOrder::kMonthFirst;
   const auto whole = paramo::ReadKeys(file.path(), format, UINT64_MAX, 1 << 20);
   PARAMO_CHECK(whole == paramo::ReadKeys(file.path(), format, UINT64_MAX,
                                          1 + size / 16));

@@ -29,7 +29,13 @@ PARAMO_FUZZ_TARGET(libsvm, const uint8_t* data, size_t size) {
   SetLog(LogLevel::kError, "fuzz");
   const fuzz::MemoryFile file(
       absl::string_view(reinterpret_cast<const char*>(data), size));
-  const auto status = ReadExamples(file.path(), {}, OneByOne(Check));
+  ExampleFormat format;
+  format.max_bad_rows.rows = size % 2;
+  const auto skip = [](const BadRow& row, const Position&) {
+    PARAMO_CHECK(!row.problem.empty());
+    return absl::OkStatus();
+  };
+  const auto status = ReadExamples(file.path(), format, OneByOne(Check, skip));
   PARAMO_CHECK(status.ok() || absl::IsInvalidArgument(status) ||
                absl::IsDataLoss(status) || absl::IsResourceExhausted(status));
   return 0;

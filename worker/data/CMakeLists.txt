@@ -2,6 +2,7 @@ paramo_library(worker/data
   SOURCES
     dataset.cc example_piece.cc example_store.cc
     indexed_dataset.cc label_set.cc labelled_data.cc read_progress.cc spill_buffer.cc
+    bad_rows/bad_row_guard.cc bad_rows/bad_row_report.cc
     cache/cache_forecast.cc cache/example_loader.cc cache/feature_packer.cc
     cache/file_mapping.cc cache/record_file.cc
     files/byte_source.cc files/example_files.cc files/file_kind.cc
@@ -13,6 +14,7 @@ paramo_library(worker/data
     formats/idx_dataset.cc formats/text_pieces.cc
     formats/libsvm.cc formats/parquet.cc formats/row_report.cc
     formats/grouped_numbers.cc formats/text_examples.cc formats/total_rows.cc
+    formats/csv_splitter.cc formats/label_check.cc formats/other_separators.cc
     shares/batch_plan.cc shares/block_cache.cc shares/block_order.cc
     shares/partition.cc shares/share_layout.cc shares/shared_data.cc
     shares/survey_records.cc

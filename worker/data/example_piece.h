@@ -8,12 +8,14 @@
 #include "absl/status/status.h"
 #include "common/features/example.h"
 #include "common/threads/threads.h"
+#include "worker/data/formats/bad_row.h"
 
 namespace paramo {
 
 // Receives a run of consecutive examples. A reader calls the methods in the
 // order below, and then reuses the object. After Seal, the reader may also
-// discard the examples, so only Accept and Finish may have outside effects.
+// discard the examples, so only the methods after Seal may have outside
+// effects.
 class ExamplePiece {
  public:
   virtual ~ExamplePiece() = default;
@@ -29,7 +31,12 @@ class ExamplePiece {
   virtual absl::Status Accept(size_t /*index*/, const Position&) {
     return absl::OkStatus();
   }
-  // Not called for a piece that ends in an invalid row. `progress` estimates
+  // Called instead for each bad row, if ExampleFormat::max_bad_rows allows any.
+  // The piece enforces that limit.
+  virtual absl::Status Skip(const BadRow& row, const Position& position) {
+    return position.Error(row.problem);
+  }
+  // Not called for a piece that ends in an error. `progress` estimates
   // the fraction of the block that has been read, and is 0 for a pipe.
   virtual absl::Status Finish(double /*progress*/) { return absl::OkStatus(); }
 };
@@ -43,7 +50,10 @@ struct PieceSink {
   bool is_prompt = false;
 };
 
-// Passes the examples of all pieces to `sink` in order.
-PieceSink OneByOne(ExampleSink sink);
+using BadRowSink = std::function<absl::Status(const BadRow&, const Position&)>;
+
+// Passes the examples of all pieces to `sink` and their bad rows to `skip`, in
+// order. Without `skip`, a bad row is an error.
+PieceSink OneByOne(ExampleSink sink, BadRowSink skip = nullptr);
 
 }  // namespace paramo

@@ -1,16 +1,14 @@
 #include "worker/data/label_set.h"
 
 #include <algorithm>
-#include <cmath>
-#include <limits>
+#include <optional>
 
-#include "absl/strings/ascii.h"
-#include "absl/strings/match.h"
-#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/files/line_reader.h"
+#include "worker/data/formats/bad_row.h"
+#include "worker/data/formats/label_check.h"
 #include "worker/data/split/training_history.h"
 
 namespace paramo {
@@ -21,26 +19,17 @@ absl::StatusOr<Label> LabelSet::Add(absl::string_view text,
     PARAMO_ASSIGN_OR_RETURN(const uint8_t id, FindId(text, reader));
     return Label{id};
   }
-  std::string digits(text);
-  if (format_.decimal_comma) std::ranges::replace(digits, ',', '.');
-  double number = 0;
-  if (absl::SimpleAtod(digits, &number) &&
-      std::abs(number) <= std::numeric_limits<float>::max()) {
-    // As floats, so that a float32 column of Parquet agrees with its text.
-    const auto target = static_cast<float>(number);
-    return Label{format_.threshold.has_value() &&
-                     target >= static_cast<float>(*format_.threshold),
-                 target};
+  const std::optional<float> target = ParseTarget(text, format_);
+  if (!target.has_value()) {
+    return reader.Error(ExplainBadTarget(text, format_) + kBadRowAdvice);
   }
-  return reader.Error(absl::StrCat(
-      "the label is ", Quoted(text), ", but ",
-      format_.regression ? "regression" : "data.threshold", " needs a number",
-      absl::StrContains(text, ',') && format_.csv() && !format_.parquet
-          ? "; remove thousands separators, and set data.decimal to the file's "
-            "decimal mark (point or comma)"
-          : ""));
+  // As floats, so that a float32 column of Parquet agrees with its text.
+  return Label{format_.threshold.has_value() &&
+                   *target >= static_cast<float>(*format_.threshold),
+               *target};
 }
 
+// A refused label is not kept, so that it is refused again.
 absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
                                          const Position& reader) {
   for (size_t id = 0; id < texts_.size(); ++id) {
@@ -49,29 +38,44 @@ absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
   const LabelValue value = ParseLabel(text);
   const size_t id = std::ranges::find(values_, value) - values_.begin();
   if (id < values_.size()) return id;
+  // LIBSVM files that mix -1 and 0 are valid input to version 0.1.0.
+  if (id >= 2 && (format_.csv() || !IsUsualClass(value) ||
+                  !std::ranges::all_of(values_, IsUsualClass))) {
+    return reader.Error(ExplainThirdLabel(text));
+  }
+  if (std::holds_alternative<std::string>(value) && format_.positive.empty()) {
+    return reader.Error(absl::StrCat(
+        "the label is ", Quoted(text),
+        "; for text labels, name the positive one in data.positive",
+        kBadRowAdvice));
+  }
   values_.push_back(value);
   texts_.emplace_back(text);
   if (id >= 2) {
-    // LIBSVM files that mix -1 and 0 are valid input to version 0.1.0.
-    const auto is_sign = [](const LabelValue& v) {
-      return v == LabelValue(-1.0) || v == LabelValue(0.0) ||
-             v == LabelValue(1.0);
-    };
-    if (format_.csv() || !std::ranges::all_of(values_, is_sign)) {
-      return reader.Error(absl::StrCat("found the labels ", List(),
-                                       ", but the model has two classes"));
-    }
     LogWarning(
         "%s:%d: found three labels (%s); the two that are not the "
         "positive label form one class",
         reader.path(), reader.line(), List());
   }
-  if (std::holds_alternative<std::string>(value) && format_.positive.empty()) {
-    return reader.Error(absl::StrCat(
-        "the label is ", Quoted(text),
-        "; for text labels, name the positive one in data.positive"));
-  }
   return id;
+}
+
+std::string LabelSet::ExplainThirdLabel(absl::string_view text) const {
+  const LabelValue value = ParseLabel(text);
+  const auto is_number = [](const LabelValue& label) {
+    return std::holds_alternative<double>(label);
+  };
+  const bool all_numbers =
+      is_number(value) && std::ranges::all_of(values_, is_number);
+  // LabelCheck then knows the classes without further keys.
+  const bool is_stray =
+      std::ranges::all_of(values_, IsUsualClass) && !IsUsualClass(value);
+  return absl::StrCat(
+      "found the labels ", List(), ", ", Quoted(text),
+      ", but the model has two classes", all_numbers ? kNumericLabelAdvice : "",
+      is_stray ? kBadRowAdvice
+               : ". To skip the rows of other classes, set data.positive, "
+                 "data.negative and data.max_bad_rows in the job file");
 }
 
 absl::StatusOr<uint8_t> LabelSet::Positive() const {
@@ -102,9 +106,7 @@ absl::StatusOr<uint8_t> LabelSet::PositiveOfPart() const {
   const size_t id = std::ranges::find(values_, positive) - values_.begin();
   if (named) return values_.size() == 1 ? id : Positive();
   for (const LabelValue& value : values_) {
-    if (value == positive || value == LabelValue(0.0) ||
-        value == LabelValue(-1.0))
-      continue;
+    if (IsUsualClass(value)) continue;
     return absl::InvalidArgumentError(
         absl::StrCat("the labels are ", List(),
                      "; name the positive one in data.positive at every site"));

@@ -55,6 +55,7 @@ class LabelSet {
  private:
   absl::StatusOr<uint8_t> FindId(absl::string_view text,
                                  const Position& reader);
+  std::string ExplainThirdLabel(absl::string_view text) const;
   std::string List() const;
 
   const ExampleFormat& format_;

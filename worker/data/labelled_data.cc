@@ -89,17 +89,21 @@ class WholeData {
       return hashes_.Append(&example.row.labelled, sizeof(uint64_t));
     };
     const size_t needed = paths_.one_site || format_.earlier ? 1 : 2;
+    BadRowGuard guard(format_.max_bad_rows, blocks_);
     for (const DataBlock& block : blocks_) {
       rows.emplace_back();
-      PARAMO_RETURN_IF_ERROR(loader.Load(block, add));
+      PARAMO_RETURN_IF_ERROR(loader.Load(block, add, &guard));
+      skipped_.push_back(loader.bad_rows());
       scaler_->AddProfiles(loader.profiles());
       if (rows.size() <= train_blocks) rows.back().MoveSamplesTo(rows.front());
       if (rows.size() == train_blocks && store_->examples() < needed) {
+        PARAMO_RETURN_IF_ERROR(CountBadRows());
         return absl::InvalidArgumentError(
             absl::StrCat(paths_.file, ": holds ", store_->examples(),
                          " examples, too few to train on"));
       }
     }
+    PARAMO_RETURN_IF_ERROR(CountBadRows());
     PARAMO_RETURN_IF_ERROR(CheckOverlap(train_blocks, rows));
     split_ = RowSplit(format_, blocks_, train_blocks, std::move(rows));
     return absl::OkStatus();
@@ -142,10 +146,18 @@ class WholeData {
                         labels_.Names(positive),
                         scaler_,
                         split_.rule(),
-                        split_.files()};
+                        split_.files(),
+                        bad_rows_};
   }
 
  private:
+  absl::Status CountBadRows() {
+    PARAMO_ASSIGN_OR_RETURN(bad_rows_,
+                            ReportBadRows(blocks_, skipped_, store_->examples(),
+                                          format_.max_bad_rows));
+    return absl::OkStatus();
+  }
+
   // RowSplit compares only samples, which miss a small overlap. After a warning
   // here, it gets none of the test data, so that it does not warn again.
   absl::Status CheckOverlap(size_t train_blocks,
@@ -177,6 +189,8 @@ class WholeData {
   LabelSet labels_{format_};
   std::vector<DataBlock> blocks_;
   SpillBuffer hashes_{paths_.cache_dir, kHashBytesInMemory};  // of all rows
+  std::vector<BlockBadRows> skipped_;  // by block that has been read
+  BadRowCounts bad_rows_;
   RowSplit split_;
   uint64_t fingerprint_ = 0;
 };

@@ -7,6 +7,7 @@
 
 #include "absl/status/statusor.h"
 #include "common/features/example.h"
+#include "worker/data/bad_rows/bad_row_report.h"
 #include "worker/data/example_store.h"
 #include "worker/data/label_set.h"
 #include "worker/data/split/row_split.h"
@@ -29,6 +30,7 @@ struct LabelledData {
   std::shared_ptr<FeatureScaler> scaler = {};  // fitted
   SplitRule split = SplitRule::kOrder;
   RunFiles files = {};
+  BadRowCounts bad_rows = {};  // that were skipped
 };
 
 struct ClassCounts {

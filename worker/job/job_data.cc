@@ -6,9 +6,12 @@
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/strip.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
+#include "common/features/date_cells.h"
 #include "common/text/unicode.h"
+#include "worker/data/formats/label_check.h"
 
 namespace paramo {
 namespace {
@@ -49,6 +52,28 @@ void ReadRole(YamlMap& data, const char* key, const std::string& label,
   }
 }
 
+void ReadDateOrders(YamlMap& data, ExampleFormat& format) {
+  const bool has_pattern = std::ranges::any_of(
+      format.numeric, [](auto& name) { return absl::StrContains(name, '*'); });
+  const auto read = [&](const std::string& name,
+                        const YamlNode& node) -> absl::Status {
+    if (!has_pattern && std::ranges::count(format.numeric, name) == 0) {
+      return node.Error("column " + Quoted(name) + " is not in data.numeric");
+    }
+    PARAMO_ASSIGN_OR_RETURN(const std::string text, YamlText(node));
+    const auto* found = std::ranges::find(kDateOrderNames, text);
+    if (text.empty() || found == kDateOrderNames.end()) {
+      return node.Error(
+          "expected day_first, as in 25/12/2024 or 25.12.2024, or month_first, "
+          "as in 12/25/2024");
+    }
+    format.dates[name] =
+        static_cast<DateOrder>(found - kDateOrderNames.begin());
+    return absl::OkStatus();
+  };
+  data.Entries("dates", read);
+}
+
 void ReadColumns(YamlMap& data, ExampleFormat& format) {
   data.Text("label", format.label).Required();
   std::set<std::string> used = {format.label};
@@ -63,6 +88,7 @@ void ReadColumns(YamlMap& data, ExampleFormat& format) {
   ReadRole(data, "weight", format.label, format.weight);
   ReadRole(data, "id", format.label, format.id);
   ReadRole(data, "auc_group", format.label, format.group);
+  ReadDateOrders(data, format);
   std::string absent = "error";
   data.Choice("absent_columns", absent, {"error", "missing"});
   format.absent_is_missing = absent == "missing";
@@ -125,6 +151,39 @@ void RefuseTextSyntax(YamlMap& data) {
   }
 }
 
+void ReadBadRowLimit(YamlMap& data, BadRowLimit& limit) {
+  std::string text = "0";
+  data.Text("max_bad_rows", text);
+  absl::string_view number = text;
+  if (absl::ConsumeSuffix(&number, "%")) {
+    const auto percent =
+        ParseNumber(absl::StripTrailingAsciiWhitespace(number), {0, 100});
+    limit.percent = percent.value_or(0);
+    if (percent.ok()) return;
+  } else if (const auto rows = ParseInt(number, {}); rows.ok()) {
+    limit.rows = *rows;
+    return;
+  }
+  data.Refuse("max_bad_rows",
+              "expected a whole number of rows, such as 100, or a share of up "
+              "to 100%, such as 0.01%");
+}
+
+void ReadNegativeLabel(YamlMap& data, ExampleFormat& format) {
+  data.Text("negative", format.negative);
+  if (!format.negative.empty()) {
+    if (format.positive.empty() ||
+        IsSameLabel(format.positive, format.negative)) {
+      data.Refuse("negative", "needs another label in data.positive");
+    }
+  } else if (format.max_bad_rows.allows_any() && !format.positive.empty() &&
+             !IsUsualClass(ParseLabel(format.positive))) {
+    data.Refuse("max_bad_rows",
+                "needs both classes to recognize a bad label; name the other "
+                "one in data.negative");
+  }
+}
+
 void ReadDeepFm(YamlMap& model, JobFile& job) {
   FeatureModelOptions& options = job.feature_model;
   options.dim = 8;
@@ -179,6 +238,8 @@ void ReadExampleFormat(YamlMap& data, JobFile& job) {
   ReadPaths(data, "test_file", job.test_file);
   format.skips_group = !job.test_file.empty();
   data.Text("positive", format.positive);
+  ReadBadRowLimit(data, format.max_bad_rows);
+  ReadNegativeLabel(data, format);
   if (data.Find("threshold") != nullptr) {
     data.Number("threshold", format.threshold.emplace(), {-1e30, 1e30});
     if (!format.positive.empty()) {

@@ -244,7 +244,11 @@ sdk::Durability JobFile::BookkeepingDurability() const {
 
 absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
                                      absl::string_view file) {
-  PARAMO_ASSIGN_OR_RETURN(const YamlNode root, ParseYaml(text, file));
+  PARAMO_ASSIGN_OR_RETURN(YamlNode root, ParseYaml(text, file));
+  // Compose files have taught users to write `version: "3"`.
+  for (size_t i = 0; i < root.keys.size(); ++i) {
+    if (root.keys[i] == "version") root.items[i].quoted = false;
+  }
   JobFile job;
   job.text = std::string(text.data(), text.size());
   std::string sync = "bsp";

@@ -208,6 +208,7 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
     }
     PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
     PARAMO_RETURN_IF_ERROR(options_.step->Conclude());
+    ReportSkippedRows(*options_.work, progress_.metric_epoch, job_);
     if (!options_.weights_file.empty()) {
       PARAMO_RETURN_IF_ERROR(options_.step->Save(options_.weights_file));
     }

@@ -40,7 +40,7 @@ class JobMembership final : public Membership {
     job_.Report(progress);
   }
   void ReportMetric(const char* name, double value, double epoch) override {
-    (void)job_.ReportMetric(name, value, epoch);  // the names are literals
+    (void)job_.ReportMetric(name, value, epoch);  // the names are valid
   }
   WorkerState SetState(WorkerState state) override {
     return job_.SetState(state);

@@ -5,6 +5,7 @@
 #include "worker/step/membership.h"
 #include "worker/step/step_meter.h"
 #include "worker/step/step_work.h"
+#include "worker/step/workload.h"
 
 namespace paramo {
 
@@ -34,6 +35,14 @@ inline void ReportHeldOutLoss(const JobFile& file, const StepWork& work,
                               double epochs_done, Membership& job) {
   if (work.held_out_loss() == 0 || file.example_format.regression) return;
   job.ReportMetric("held_out_log_loss", work.held_out_loss(), epochs_done);
+}
+
+// Adds the counts of the skipped rows to the run's history.
+inline void ReportSkippedRows(const Workload& work, double epochs_done,
+                              Membership& job) {
+  for (const auto& [name, count] : work.bad_rows) {
+    job.ReportMetric(name.c_str(), count, epochs_done);
+  }
 }
 
 }  // namespace paramo

@@ -134,6 +134,7 @@ absl::Status Trainer::Evaluate(double epochs_done, bool last) {
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = epochs_done;
   ReportHeldOutLoss(file_, work_, epochs_done, job_);
+  if (last) ReportSkippedRows(*options_.work, epochs_done, job_);
   const bool stopped = epochs_done != std::floor(epochs_done);  // kLastSteps
   LogInfo("after epoch %.0f of %d%s: %s %.4f", epochs_done, file_.epochs,
           last && file_.keep_best ? ", at the best epoch (the final model)"

@@ -70,6 +70,7 @@ absl::Status AddClassifier(LabelledData data, Workload& work) {
   }
   work.split = data.split;
   work.files = std::move(data.files);
+  work.bad_rows = data.bad_rows.ListFigures(job.example_format.max_bad_rows);
   work.scaler = data.scaler;
   // For a trained model, AdoptStatistics warns, and includes the earlier runs.
   if (job.example_format.earlier == nullptr) {

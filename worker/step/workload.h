@@ -3,6 +3,8 @@
 
 #include <memory>
 #include <string>
+#include <utility>
+#include <vector>
 
 #include "absl/status/statusor.h"
 #include "common/features/feature_scaler.h"
@@ -42,6 +44,7 @@ struct Workload {
   LabelNames labels;
   SplitRule split = SplitRule::kOrder;
   RunFiles files;
+  std::vector<std::pair<std::string, double>> bad_rows;  // by output key
   std::shared_ptr<FeatureScaler> scaler;  // fitted on `train`
   std::unique_ptr<const PackageGraph> graph;
   std::unique_ptr<SparseModel> sparse;

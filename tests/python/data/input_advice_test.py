@@ -7,6 +7,7 @@ import pytest
 from support.worker_runs import (
     JOB,
     needs_parquet,
+    predict,
     run,
     train,
     write_job,
@@ -57,3 +58,38 @@ def test_a_label_with_a_decimal_comma_names_its_setting():
     assert "set data.decimal" in train(status=1)
     write_job(data | {"decimal": "comma"}, model=model)
     assert "mean_label 2.2500" in train()
+
+
+@pytest.mark.parametrize(
+    "form", ["csv", pytest.param("parquet", marks=needs_parquet)]
+)
+def test_another_separator_gives_a_warning(form):
+    columns = {
+        "y": [0, 1] * 20,
+        "user": ["a", "b"] * 20,
+        "seen": ["1^2", "3"] * 20,
+        "genres": ["Film Noir", "Film Noir|Crime"] * 20,
+        "tags": ["a"] * 37 + ["b c"] * 3,
+    }
+    write_part("parquet", columns)
+    rows = [columns, *zip(*columns.values(), strict=True)]
+    Path("csv").write_text("".join(",".join(map(str, x)) + "\n" for x in rows))
+    data = {"format": form, "file": form}
+    write_job(data | {"multi_valued": ["seen", "genres", "tags"]})
+    warning = r"column `(\w+)` is multi-valued.*`data.separator: (.*)`"
+    assert re.findall(warning, train()) == [("seen", '"^"')]
+    _, log = run(f"--predict={form}", "--load-weights=m.npz")
+    assert re.findall(warning, log) == [("seen", '"^"')]
+    write_job(data | {"multi_valued": "seen", "separator": "^"})
+    assert "separator" not in train()
+
+
+@needs_parquet
+def test_text_in_parquet_follows_the_order_of_dates():
+    days = ["02/03/2024", "2024-02-03", "2024-03-02", "12/25/2024"] * 10
+    write_part("a", {"y": [0, 1] * 20, "user": ["a"] * 40, "day": days})
+    data = {"file": "a", "numeric": "day", "scaling": "standard"}
+    write_job(data | {"dates": {"day": "month_first"}})
+    train()
+    scores = predict("a")
+    assert scores[0] == scores[1] != scores[2]

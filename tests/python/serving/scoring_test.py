@@ -97,6 +97,21 @@ def test_int8_rows_leave_the_schema_intact(model: Model, version: int) -> None:
     assert got != wanted and got == pytest.approx(wanted, abs=0.01)
 
 
+def test_a_model_keeps_the_order_of_its_dates(model: Model) -> None:
+    columns = draw_columns()
+    columns["day"] = [f"{1 + x % 12}.{1 + x // 4}.24" for x in columns["user"]]
+    file = write_csv(model.folder / "train.csv", columns)
+    days = {"day": ["02/03/2024", "2024-03-02", "2024-02-03"]}
+    model.file = write_csv(model.folder / "examples.csv", days)
+    data = {"format": "csv", "file": str(file), "label": "y", "numeric": "day"}
+    data |= {"scaling": "standard", "dates": {"day": "day_first"}}
+    wanted = model.release(data)
+    assert wanted[0] == wanted[1] != wanted[2]
+    assert model.predict() == wanted
+    with model.serve() as group:
+        assert printed(group.infer(text_request(days))) == wanted
+
+
 @needs_parquet
 def test_a_parquet_model_tells_na_from_null(model: Model) -> None:
     file = model.folder / "train.parquet"

@@ -18,6 +18,8 @@ struct LoadTarget {
   std::function<void(double progress)> on_progress;
   const ExampleFormat& format;
   ColumnProfiles& profiles;
+  BlockBadRows& bad_rows;
+  BadRowGuard* guard;
 };
 
 // Add does all work that takes time for each feature, so that the serial Accept
@@ -57,7 +59,16 @@ class PackedExamples final : public ExamplePiece {
         {&bytes_[offsets_[index]], offsets_[index + 1] - offsets_[index]});
   }
 
+  absl::Status Skip(const BadRow& row, const Position& position) override {
+    target_.bad_rows.Add(row, position.line());
+    if (target_.guard == nullptr) return absl::OkStatus();
+    return target_.guard->Admit(row, position);
+  }
+
   absl::Status Finish(double progress) override {
+    if (target_.guard != nullptr) {
+      target_.guard->Advance(digests_.size(), progress);
+    }
     target_.on_progress(progress);
     profiler_.MergeInto(target_.profiles);
     return absl::OkStatus();
@@ -74,7 +85,8 @@ class PackedExamples final : public ExamplePiece {
 
 }  // namespace
 
-absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit) {
+absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit,
+                                 BadRowGuard* guard) {
   const auto on_progress = [&](double progress) {
     const double bytes = input_bytes_ + progress * block.bytes;
     const double expected = forecast_.input_bytes();
@@ -82,13 +94,17 @@ absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit) {
     progress_.Observe(store_.examples(), expected > 0 ? bytes / expected : 0);
   };
   profiles_.clear();
-  const LoadTarget target = {hasher_,     labels_, store_,   visit,
-                             on_progress, format_, profiles_};
+  bad_rows_ = {};
+  if (guard != nullptr) guard->StartBlock(block);
+  const LoadTarget target = {hasher_, labels_,   store_,    visit, on_progress,
+                             format_, profiles_, bad_rows_, guard};
   const PieceSink sink = {
       [&] { return std::make_unique<PackedExamples>(target); },
       store_.threads()};
   PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
                           ReadBlock(block, format_, sink));
+  bad_rows_.lines = read.lines;
+  separators_.Observe(read.separators);
   MergeProfiles(read.types, profiles_);
   if (block.is_test) profiles_.clear();
   input_bytes_ += block.bytes;

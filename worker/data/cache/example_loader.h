@@ -7,6 +7,8 @@
 
 #include "absl/status/status.h"
 #include "common/features/column_profile.h"
+#include "worker/data/bad_rows/bad_row_guard.h"
+#include "worker/data/bad_rows/bad_row_report.h"
 #include "worker/data/cache/cache_forecast.h"
 #include "worker/data/example_store.h"
 #include "worker/data/files/example_files.h"
@@ -39,12 +41,15 @@ class ExampleLoader {
         forecast_(std::move(forecast)) {}
 
   // Appends the examples of `block` to the store, and visits them in order on
-  // the calling thread.
-  // Errors: those of ReadBlock, LabelSet, ExampleStore and `visit`.
-  absl::Status Load(const DataBlock& block, const Visit& visit);
+  // the calling thread. Without a `guard`, any number of rows may be skipped.
+  // Errors: those of ReadBlock, LabelSet, ExampleStore, `visit` and `guard`.
+  absl::Status Load(const DataBlock& block, const Visit& visit,
+                    BadRowGuard* guard = nullptr);
 
   // Of the block that was loaded last; empty for test data.
   const ColumnProfiles& profiles() const { return profiles_; }
+  // Of the block that was loaded last.
+  const BlockBadRows& bad_rows() const { return bad_rows_; }
 
  private:
   const ExampleFormat& format_;
@@ -54,6 +59,8 @@ class ExampleLoader {
   CacheForecast forecast_;
   ReadProgress progress_{"reading the data"};
   ColumnProfiles profiles_;
+  BlockBadRows bad_rows_;
+  SeparatorWarning separators_{format_};
   uint64_t input_bytes_ = 0;  // of the blocks that were loaded
 };
 

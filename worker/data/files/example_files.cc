@@ -80,9 +80,12 @@ absl::StatusOr<BlockRead> ReadParquetBlock(const DataBlock& block,
         ParquetFile::Open({block.path, block.file_bytes, block.s3}));
     file = std::make_shared<const ParquetFile>(std::move(opened));
   }
-  PARAMO_ASSIGN_OR_RETURN(const uint64_t bytes,
-                          file->Read(format, block.begin, block.end, sink));
-  return BlockRead{block.begin, block.end, bytes, file->DescribeTypes(format)};
+  BlockRead read = {block.begin, block.end};
+  PARAMO_ASSIGN_OR_RETURN(
+      read.bytes_read,
+      file->Read(format, block.begin, block.end, sink, read.separators));
+  read.types = file->DescribeTypes(format);
+  return read;
 }
 
 // Returns nothing for a blank file.

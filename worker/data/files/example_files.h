@@ -8,6 +8,7 @@
 #include "absl/status/statusor.h"
 #include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
+#include "worker/data/formats/other_separators.h"
 
 namespace paramo {
 
@@ -67,6 +68,8 @@ struct BlockRead {
   uint64_t last = 0;
   uint64_t bytes_read = 0;
   ColumnProfiles types = {};  // the traits that a Parquet file declares
+  uint64_t lines = 0;         // of text; 0 for Parquet
+  ColumnSeparators separators = {};
 };
 
 // Passes the examples of `block` to `sink`; there may be none. `format` is the

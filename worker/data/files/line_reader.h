@@ -37,6 +37,12 @@ class LineReader final : public Position {
   // Borrows `source`, which is not compressed.
   static absl::StatusOr<LineReader> Open(ByteSource& source, Range range);
 
+  // Opens the lines behind a range that ends_early. Threads: any.
+  absl::StatusOr<LineReader> OpenRest() const {
+    return Open(*source_, {range_.end, source_->size(), range_.line_end,
+                           /*probe=*/true});
+  }
+
   // The next line, without its line break; false at the end. `line` is valid
   // until the next call.
   // Errors: DATA_LOSS           the file is damaged or cut off

@@ -2,11 +2,11 @@
 
 #include <algorithm>
 #include <memory>
+#include <optional>
 #include <utility>
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
-#include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/features/cell_values.h"
 #include "common/features/column_profile.h"
@@ -14,8 +14,10 @@
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
 #include "worker/data/formats/csv_row.h"
+#include "worker/data/formats/csv_splitter.h"
 #include "worker/data/formats/group_key.h"
 #include "worker/data/formats/grouped_numbers.h"
+#include "worker/data/formats/label_check.h"
 #include "worker/data/formats/text_pieces.h"
 #include "worker/data/formats/total_rows.h"
 
@@ -53,7 +55,9 @@ class RowParser final : public LinesParser {
         layout_(layout),
         keys_(keys),
         checks_(checks),
-        row_(format.quote, format.escape) {
+        labels_(format),
+        date_orders_(ListDateOrders(format)),
+        splitter_(reader, format, layout) {
     example_.cells.resize(keys_.size());
   }
 
@@ -65,14 +69,18 @@ class RowParser final : public LinesParser {
     signs_.clear();
     numbers_.clear();
     grouped_ = GroupedNumbers(format_.numeric.size());
+    parsed.counts.separators.resize(format_.multi_valued.size());
     for (line_ = lines.first; line_ < lines.end(); ++line_) {
       row_line_ = line_;
-      PARAMO_RETURN_IF_ERROR(Split(lines));
-      if (parsed.open_row != 0) break;
-      if (ShouldSkip()) continue;
-      PARAMO_RETURN_IF_ERROR(ParseRow(lines.line(row_line_)));
-      examples.Add(example_);
-      parsed.example_lines.push_back(line_);
+      PARAMO_ASSIGN_OR_RETURN(const Outcome outcome,
+                              splitter_.Split(lines, line_));
+      if (outcome == Outcome::kNeedsLines) {
+        parsed.open_row = row_line_;
+        break;
+      }
+      PARAMO_RETURN_IF_ERROR(outcome == Outcome::kComplete
+                                 ? AddRow(lines.line(row_line_), examples)
+                                 : RejectQuotes(outcome));
     }
     return absl::OkStatus();
   }
@@ -80,8 +88,8 @@ class RowParser final : public LinesParser {
   void Review(RowCounts& counts) override {
     const size_t fields = format_.numeric.size();
     for (size_t row = 0; const auto& [line, sign] : signs_) {
-      if (checks_.totals.Observe(sign,
-                                 {numbers_.data() + fields * row++, fields})) {
+      if (checks_.totals.Observe(
+              sign, {numbers_.data() + fields * row++, fields}, line)) {
         counts.Add(Oddity::kTotalRow, reader_, line);
       }
     }
@@ -89,19 +97,19 @@ class RowParser final : public LinesParser {
   }
 
  private:
-  absl::Status ParseRow(absl::string_view first_line) {
-    const size_t cells = row_.cells().size();
-    if (cells != layout_.names.size()) {
-      return Error(absl::StrCat(
-          "expected ", layout_.names.size(), " columns, found ", cells,
-          cells == 1 ? " in " + Quoted(row_.cells()[0]) : "",
-          line_ > row_line_ ? kQuotingAdvice
-          : cells > layout_.names.size()
-              ? "; quote values that contain the delimiter"
-              : ""));
+  using Outcome = CsvSplitter::Outcome;
+  using Problem = std::optional<BadRow>;
+
+  absl::Status AddRow(absl::string_view first_line, ExamplePiece& examples) {
+    parsed_->counts.Add(Oddity::kMultiLineValue, reader_, row_line_ + 1,
+                        line_ - row_line_);
+    row_.KeepCellsIn(unquoted_);
+    if (ShouldSkip()) return absl::OkStatus();
+    if (Problem bad = ParseRow()) {
+      numbers_.resize(signs_.size() * format_.numeric.size());
+      if (bad->cause != BadCause::kColumns) bad->id = std::string(example_.id);
+      return parsed_->Reject(row_line_, *std::move(bad), format_);
     }
-    PARAMO_RETURN_IF_ERROR(ParseOtherColumns());
-    PARAMO_RETURN_IF_ERROR(ParseFeatures());
     signs_.emplace_back(row_line_, TotalRows::FindSign(row_.cells()));
     // Spreadsheets write semicolons where the decimal mark is a comma.
     if (layout_.delimiter == ';') grouped_.Observe(example_.cells, row_line_);
@@ -109,37 +117,42 @@ class RowParser final : public LinesParser {
         !std::all_of(example_.cells.begin(), example_.cells.end(), IsUtf8)) {
       Count(Oddity::kNotUtf8);
     }
+    examples.Add(example_);
+    parsed_->example_lines.push_back(line_);
     return absl::OkStatus();
   }
 
-  // Splits the row that starts at line_, and moves line_ to the row's end.
-  absl::Status Split(const TextLines& lines) {
-    CsvRow::State state = row_.Split(lines.line(line_), layout_.delimiter);
-    while (state == CsvRow::State::kOpenQuote &&
-           row_.buffered_bytes() <= kDataLineBytesMax) {
-      if (line_ + 1 == lines.end()) {
-        if (lines.last) break;
-        parsed_->open_row = row_line_;
-        return absl::OkStatus();
-      }
-      state = row_.Continue(lines.line(++line_));
+  // Only the first line is bad. The lines that its quote took in are rows.
+  absl::Status RejectQuotes(Outcome outcome) {
+    line_ = row_line_;
+    std::string problem =
+        absl::StrCat(outcome == Outcome::kTextAfterQuote
+                         ? "text follows a closing quote"
+                         : "a quoted value has no closing quote",
+                     kQuotingAdvice);
+    if (outcome != Outcome::kCut) {
+      return parsed_->Reject(row_line_, {BadCause::kQuotes, std::move(problem)},
+                             format_);
     }
-    if (state == CsvRow::State::kComplete) {
-      parsed_->counts.Add(Oddity::kMultiLineValue, reader_, row_line_ + 1,
-                          line_ - row_line_);
-      row_.KeepCellsIn(unquoted_);
-      return absl::OkStatus();
+    parsed_->error_line = row_line_;
+    return absl::InvalidArgumentError(problem + kCutValueAdvice);
+  }
+
+  Problem ParseRow() {
+    const size_t cells = row_.cells().size();
+    if (cells != layout_.names.size()) {
+      return BadRow{
+          BadCause::kColumns,
+          absl::StrCat("expected ", layout_.names.size(), " columns, found ",
+                       cells,
+                       cells == 1 ? " in " + Quoted(row_.cells()[0]) : "",
+                       line_ > row_line_ ? kQuotingAdvice
+                       : cells > layout_.names.size()
+                           ? "; quote values that contain the delimiter"
+                           : "")};
     }
-    if (state == CsvRow::State::kTextAfterQuote) {
-      return Error(
-          absl::StrCat("text follows a closing quote", kQuotingAdvice));
-    }
-    return Error(
-        absl::StrCat("a quoted value has no closing quote", kQuotingAdvice,
-                     reader_.ends_early()
-                         ? ". If the value holds lines that look like rows, "
-                           "compress the file, so that it is read whole"
-                         : ""));
+    if (Problem bad = ParseOtherColumns()) return bad;
+    return ParseFeatures();
   }
 
   absl::string_view Cell(size_t column) const {
@@ -168,7 +181,7 @@ class RowParser final : public LinesParser {
     return !any_line;
   }
 
-  absl::Status ParseOtherColumns() {
+  Problem ParseOtherColumns() {
     if (layout_.id) example_.id = Cell(*layout_.id);
     if (layout_.group) {
       example_.group = GroupKey(Cell(*layout_.group), /*literal=*/false);
@@ -176,21 +189,28 @@ class RowParser final : public LinesParser {
     if (layout_.label) {
       example_.label = Cell(*layout_.label);
       if (IsMissingValue(example_.label)) {
-        return Error("the label is missing in column " + Quoted(format_.label));
+        return BadRow{BadCause::kLabel, "the label is missing in column " +
+                                            Quoted(format_.label)};
+      }
+      if (!labels_.Accepts(example_.label)) {
+        return BadRow{BadCause::kLabel, labels_.Explain(example_.label)};
       }
     }
-    if (!layout_.weight) return absl::OkStatus();
+    if (!layout_.weight) return std::nullopt;
     const absl::string_view cell = Cell(*layout_.weight);
-    if (!ParseNumber(cell, example_.weight) || example_.weight < 0) {
-      return Error(absl::StrCat("the weight in column ", Quoted(format_.weight),
-                                " is ", cell.empty() ? "missing" : Quoted(cell),
-                                "; expected a finite number of at least 0"));
+    if (!ParseNumber(cell, DateOrder::kUnknown, example_.weight) ||
+        example_.weight < 0) {
+      return BadRow{
+          BadCause::kWeight,
+          absl::StrCat("the weight in column ", Quoted(format_.weight), " is ",
+                       cell.empty() ? "missing" : Quoted(cell),
+                       "; expected a finite number of at least 0")};
     }
-    return absl::OkStatus();
+    return std::nullopt;
   }
 
   // The loops use local copies of members, which then stay in registers.
-  absl::Status ParseFeatures() {
+  Problem ParseFeatures() {
     const absl::Span<const uint64_t> keys = keys_;
     const size_t numeric = format_.numeric.size();
     const size_t singles = numeric + format_.categorical.size();
@@ -202,12 +222,12 @@ class RowParser final : public LinesParser {
     Feature* out = example_.features.data();
     uint32_t field = 0;
     for (; field < numeric; ++field) {
-      if (ParseNumber(cells[field], numbers[field])) {
+      if (ParseNumber(cells[field], date_orders_[field], numbers[field])) {
         *out++ = {keys[field], numbers[field], field};
       } else if (IsMissingValue(cells[field])) {
         numbers[field] = 0;
       } else {
-        return NotANumber(field, cells[field]);
+        return BadRow{BadCause::kNumber, ExplainNumber(field, cells[field])};
       }
     }
     for (; field < singles; ++field) {
@@ -215,7 +235,7 @@ class RowParser final : public LinesParser {
     }
     example_.features.resize(out - example_.features.data());
     for (; field < keys.size(); ++field) AddItems(field, cells[field]);
-    return absl::OkStatus();
+    return std::nullopt;
   }
 
   // Sets example_.cells, and returns them.
@@ -229,29 +249,30 @@ class RowParser final : public LinesParser {
 
   void AddItems(uint32_t field, absl::string_view cell) {
     if (IsBracketed(cell)) Count(Oddity::kListSyntax);
+    const size_t column =
+        field - format_.numeric.size() - format_.categorical.size();
+    parsed_->counts.separators[column].Observe(cell, format_.separator);
     AppendItems(cell, keys_[field], field, format_, example_.features);
   }
 
-  bool ParseNumber(absl::string_view cell, float& value) const {
+  bool ParseNumber(absl::string_view cell, DateOrder order,
+                   float& value) const {
     return ParseCount(cell, value) ||
-           ParseNumberCell(cell, format_.decimal_comma, value);
+           ParseNumberCell(cell, format_.decimal_comma, value, order);
   }
 
-  absl::Status NotANumber(size_t field, absl::string_view cell) const {
+  std::string ExplainNumber(size_t field, absl::string_view cell) const {
     const std::string subject = absl::StrCat(Quoted(cell), " in column ",
                                              Quoted(format_.numeric[field]));
-    if (LooksLikeDate(cell)) return Error(subject + kUnreadableDate);
-    return Error(absl::StrCat(
+    if (LooksLikeDate(cell)) {
+      return subject + ExplainUnreadableDate(date_orders_[field]);
+    }
+    return absl::StrCat(
         subject, " is not a finite number; ",
         absl::StrContains(cell, format_.decimal_comma ? '.' : ',')
             ? "remove thousands separators, and set data.decimal to the "
               "file's decimal mark (point or comma)"
-            : "write a plain number, or list the column in data.categorical"));
-  }
-
-  absl::Status Error(absl::string_view problem) const {
-    parsed_->error_line = row_line_;
-    return absl::InvalidArgumentError(problem);
+            : "write a plain number, or list the column in data.categorical");
   }
 
   void Count(Oddity oddity) { parsed_->counts.Add(oddity, reader_, row_line_); }
@@ -261,9 +282,12 @@ class RowParser final : public LinesParser {
   const CsvLayout& layout_;
   const absl::Span<const uint64_t> keys_;  // of each field's name
   ColumnChecks& checks_;                   // used by Review only
+  const LabelCheck labels_;
+  const std::vector<DateOrder> date_orders_;  // by numeric field
 
   // The current row.
-  CsvRow row_;
+  CsvSplitter splitter_;
+  CsvRow& row_ = splitter_.row();
   size_t row_line_ = 0;  // where the row starts
   size_t line_ = 0;      // where the row ends
   Example example_;
@@ -287,9 +311,38 @@ absl::Status ParseCsvRows(LineReader& reader, TextLines head,
   };
   PARAMO_RETURN_IF_ERROR(ReadTextPieces(
       reader, std::move(head), {make_parser, format.quote}, sink, counts));
+  if (const size_t line = checks.totals.FindFinalTotal(); line != 0) {
+    counts.Add(Oddity::kTotalRow, reader, line);
+  }
   const auto [cells, first_line] = checks.grouped.Count();
   counts.Add(Oddity::kGroupedNumber, reader, first_line, cells);
   return absl::OkStatus();
+}
+
+// Returns the lines that FindCsvLayout has read and that are rows. `line` is
+// the last one that it read.
+TextLines ListFirstRows(const LineReader& reader, const ExampleFormat& format,
+                        const CsvLayout& layout, absl::string_view line,
+                        RowCounts& counts) {
+  TextLines head;
+  for (const std::string& text : layout.first_lines) head.Append(text);
+  if (!layout.first_lines.empty()) return head;
+  CsvRow row(format.quote, format.escape);
+  row.Split(line, layout.delimiter);
+  if (EqualsHeader(row, layout)) {
+    counts.Add(Oddity::kTitleLine, reader, 1, layout.title_lines);
+    counts.Add(Oddity::kBlankRow, reader, 1, layout.blank_lines);
+    if (!format.columns.empty()) {
+      counts.Add(Oddity::kRepeatedHeader, reader, reader.line());
+    }
+    return head;
+  }
+  if (layout.resembles_header) {
+    counts.Add(Oddity::kRowLikeHeader, reader, reader.line());
+  }
+  for (size_t i = 0; i < layout.blank_lines; ++i) head.Append("");
+  head.Append(line);
+  return head;
 }
 
 }  // namespace
@@ -300,22 +353,7 @@ absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
   PARAMO_ASSIGN_OR_RETURN(const auto layout,
                           FindCsvLayout(reader, format, line));
   if (!layout.has_value()) return absl::OkStatus();
-  CsvRow row(format.quote, format.escape);
-  row.Split(line, layout->delimiter);
-  TextLines head;
-  if (EqualsHeader(row, *layout)) {
-    counts.Add(Oddity::kTitleLine, reader, 1, layout->title_lines);
-    counts.Add(Oddity::kBlankRow, reader, 1, layout->blank_lines);
-    if (!format.columns.empty()) {
-      counts.Add(Oddity::kRepeatedHeader, reader, reader.line());
-    }
-  } else {
-    if (layout->resembles_header) {
-      counts.Add(Oddity::kRowLikeHeader, reader, reader.line());
-    }
-    for (size_t i = 0; i < layout->blank_lines; ++i) head.Append("");
-    head.Append(line);
-  }
+  TextLines head = ListFirstRows(reader, format, *layout, line, counts);
   return ParseCsvRows(reader, std::move(head), format, *layout, sink, counts);
 }
 

@@ -9,6 +9,7 @@
 #include "common/base/status.h"
 #include "worker/data/files/folder_columns.h"
 #include "worker/data/files/line_reader.h"
+#include "worker/data/formats/bad_row.h"
 #include "worker/data/formats/csv_row.h"
 
 namespace paramo {
@@ -127,56 +128,103 @@ Candidate BestHeader(const ExampleFormat& format, const std::string& path,
   return best;
 }
 
+// Tries lines as the header or the first row. Borrows its arguments.
+class LayoutSearch {
+ public:
+  LayoutSearch(const LineReader& reader, const ExampleFormat& format)
+      : reader_(reader), format_(format) {}
+
+  // Returns the layout of `line`, which the reader returned last, if it fits.
+  absl::StatusOr<std::optional<CsvLayout>> Try(absl::string_view line) {
+    Candidate header = format_.columns.empty()
+                           ? Candidate()
+                           : BestHeader(format_, reader_.path(), line);
+    if (header.found > 0 && header.problem.empty()) {
+      return std::move(header.layout);
+    }
+    // In training, the label tells whether such a row is an example.
+    if (header.found > 1 && !format_.needs_label) {
+      return reader_.Error(header.problem);
+    }
+    CsvRow row(format_.quote, format_.escape);
+    for (const char delimiter : format_.delimiters) {
+      if (row.Split(line, delimiter) != CsvRow::State::kComplete) {
+        error_.Update(Refuse(absl::StrCat("the first row has unbalanced quotes",
+                                          kQuotingAdvice)));
+        continue;
+      }
+      Candidate candidate =
+          Match(format_, reader_.path(), row, format_.columns.empty());
+      candidate.layout.resembles_header = header.found > 0;
+      candidate.layout.delimiter = delimiter;
+      if (candidate.problem.empty()) return std::move(candidate.layout);
+      const std::pair score(candidate.found, row.cells().size());
+      if (score <= best_score_) continue;
+      best_score_ = score;
+      closest_delimiter_ = delimiter;
+      error_ = row.cells().size() == candidate.layout.names.size()
+                   ? reader_.Error(candidate.problem)
+                   : Refuse(candidate.problem);
+    }
+    return std::optional<CsvLayout>();
+  }
+
+  // Of the candidate that came closest.
+  const absl::Status& error() const { return error_; }
+  char closest_delimiter() const { return closest_delimiter_; }
+
+ private:
+  // Returns the error of a line that may be a bad row.
+  absl::Status Refuse(absl::string_view problem) const {
+    const bool can_skip =
+        !format_.columns.empty() && !format_.max_bad_rows.allows_any();
+    return reader_.Error(absl::StrCat(problem, can_skip ? kBadRowAdvice : ""));
+  }
+
+  const LineReader& reader_;
+  const ExampleFormat& format_;
+  absl::Status error_;
+  std::pair<size_t, size_t> best_score_;
+  char closest_delimiter_ = format_.delimiters.front();
+};
+
 }  // namespace
 
 absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     LineReader& reader, const ExampleFormat& format, absl::string_view& line) {
-  absl::Status error;  // of the candidate that came closest
-  std::pair<size_t, size_t> best;
-  CsvRow row(format.quote, format.escape);
+  LayoutSearch search(reader, format);
+  const bool has_header = format.columns.empty();
+  const bool skips_rows = !has_header && format.max_bad_rows.allows_any();
+  std::vector<std::string> first_lines;
   size_t blank_lines = 0;
   // Without a header, a skipped line could be a damaged example.
-  size_t attempts = format.columns.empty() ? kTitleLinesMax + 1 : 1;
+  size_t attempts = has_header || skips_rows ? kTitleLinesMax + 1 : 1;
   while (attempts > 0) {
     PARAMO_ASSIGN_OR_RETURN(const bool more, reader.Next(line));
     if (!more) break;
+    if (skips_rows) first_lines.emplace_back(line);
     if (absl::StripAsciiWhitespace(line).empty()) {
       ++blank_lines;
       continue;
     }
     --attempts;
-    Candidate header = format.columns.empty()
-                           ? Candidate()
-                           : BestHeader(format, reader.path(), line);
-    if (header.found > 0 && header.problem.empty()) {
-      header.layout.blank_lines = blank_lines;
-      return std::move(header.layout);
-    }
-    // In training, the label tells whether such a row is an example.
-    if (header.found > 1 && !format.needs_label) {
-      return reader.Error(header.problem);
-    }
-    for (const char delimiter : format.delimiters) {
-      if (row.Split(line, delimiter) != CsvRow::State::kComplete) {
-        error.Update(reader.Error(absl::StrCat(
-            "the first row has unbalanced quotes", kQuotingAdvice)));
-        continue;
-      }
-      Candidate candidate =
-          Match(format, reader.path(), row, format.columns.empty());
-      candidate.layout.resembles_header = header.found > 0;
-      candidate.layout.delimiter = delimiter;
-      candidate.layout.blank_lines = blank_lines;
-      candidate.layout.title_lines = reader.line() - 1 - blank_lines;
-      if (candidate.problem.empty()) return std::move(candidate.layout);
-      const std::pair score(candidate.found, row.cells().size());
-      if (score <= best) continue;
-      best = score;
-      error = reader.Error(candidate.problem);
-    }
+    PARAMO_ASSIGN_OR_RETURN(std::optional<CsvLayout> layout, search.Try(line));
+    if (!layout.has_value()) continue;
+    layout->blank_lines = blank_lines;
+    layout->title_lines = reader.line() - 1 - blank_lines;
+    if (layout->title_lines > 0) layout->first_lines = std::move(first_lines);
+    return layout;
   }
-  PARAMO_RETURN_IF_ERROR(error);
-  return std::optional<CsvLayout>();
+  if (search.error().ok()) return std::optional<CsvLayout>();
+  if (!skips_rows || attempts == 0) return search.error();
+  // The file is short, and all its rows are bad.
+  Candidate given;
+  given.layout.names = format.columns;
+  given.layout.delimiter = search.closest_delimiter();
+  given.layout.first_lines = std::move(first_lines);
+  LocateColumns(format, reader.path(), given);
+  if (!given.problem.empty()) return search.error();
+  return std::move(given.layout);
 }
 
 }  // namespace paramo

@@ -25,6 +25,8 @@ struct CsvLayout {
   bool resembles_header = false;  // the first row is data but names a column
   size_t title_lines = 0;         // before the header
   size_t blank_lines = 0;         // before the header or the first row
+  // If a file without a header starts with bad rows: all lines that were read.
+  std::vector<std::string> first_lines;
 };
 
 // Reads up to the header, or up to the first row if format.columns is set and
@@ -34,6 +36,11 @@ struct CsvLayout {
 //         `reader`.
 absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     LineReader& reader, const ExampleFormat& format, absl::string_view& line);
+
+// Follows the error of a range of a file that ends inside a quoted value.
+inline constexpr char kCutValueAdvice[] =
+    ". If the value holds lines that look like rows, compress the file, so "
+    "that it is read whole";
 
 // Advice for a row whose quotes do not parse.
 inline constexpr char kQuotingAdvice[] =

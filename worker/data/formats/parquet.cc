@@ -17,6 +17,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/files/folder_columns.h"
 #include "worker/data/formats/group_key.h"
+#include "worker/data/formats/label_check.h"
 #include "worker/data/formats/parquet_module.h"
 
 namespace paramo {
@@ -78,7 +79,10 @@ uint32_t TraitsOfType(const ParquetField& field) {
 class ParquetFile::RowBuilder final : public Position {
  public:
   RowBuilder(const ParquetFile& file, const ExampleFormat& format)
-      : file_(file), format_(format) {}
+      : file_(file),
+        format_(format),
+        labels_(format),
+        separators_(format.multi_valued.size()) {}
 
   // Finds the job's columns in the file.
   absl::Status Locate() {
@@ -89,6 +93,9 @@ class ParquetFile::RowBuilder final : public Position {
       for (const std::string& name : *names) {
         PARAMO_RETURN_IF_ERROR(Add(name, role));
       }
+    }
+    for (size_t field = 0; const DateOrder order : ListDateOrders(format_)) {
+      columns_[field++].date_order = order;
     }
     if (!format_.needs_label) {
       return format_.id.empty() ? absl::OkStatus() : Add(format_.id, kId);
@@ -109,6 +116,7 @@ class ParquetFile::RowBuilder final : public Position {
 
   const std::vector<ParquetRequest>& requests() const { return requests_; }
   const ColumnProfiles& types() const { return types_; }
+  const ColumnSeparators& separators() const { return separators_; }
   // Sets the rows of the file that Emit will get.
   void SetRows(uint64_t first, uint64_t count) {
     row_ = first_row_ = first;
@@ -150,6 +158,7 @@ class ParquetFile::RowBuilder final : public Position {
     absl::string_view name;
     Role role = kNumeric;
     uint64_t key = 0;
+    DateOrder date_order = DateOrder::kUnknown;
     ParquetValues constant;  // of a partition or an absent column
     const ParquetValues* values = nullptr;
     // By code. A number is NaN if missing, and infinite if malformed.
@@ -164,8 +173,9 @@ class ParquetFile::RowBuilder final : public Position {
   static constexpr size_t kPieceRows = 1024;
   struct Piece {
     std::unique_ptr<ExamplePiece> examples;
-    size_t rows = 0;
-    const Column* invalid = nullptr;  // has a bad cell in the row after `rows`
+    size_t begin = 0;  // its rows in the batch
+    size_t end = 0;
+    std::vector<std::pair<size_t, BadRow>> bad_rows;  // by row in the batch
   };
 
   absl::Status EmitRows(size_t first, size_t rows, const PieceSink& sink) {
@@ -173,42 +183,52 @@ class ParquetFile::RowBuilder final : public Position {
     sink.threads.ForRanges(rows, kPieceRows, [&](size_t begin, size_t end) {
       Piece& piece = pieces_[begin / kPieceRows];
       if (piece.examples == nullptr) piece.examples = sink.make_piece();
+      piece.begin = first + begin;
+      piece.end = first + end;
+      piece.bad_rows.clear();
       piece.examples->Clear();
-      piece.rows = AddRows(first + begin, first + end, piece);
+      AddRows(piece);
       piece.examples->Seal();
     });
-    for (size_t row = first; const Piece& piece : pieces_) {
-      for (size_t index = 0; index < piece.rows; ++index, ++row) {
-        ++row_;
-        PARAMO_RETURN_IF_ERROR(piece.examples->Accept(index, *this));
-      }
-      if (piece.invalid != nullptr) {
-        ++row_;
-        return CellError(*piece.invalid, row);
-      }
-      PARAMO_RETURN_IF_ERROR(
-          piece.examples->Finish(1.0 * (row_ - first_row_) / rows_));
-    }
+    for (const Piece& piece : pieces_) PARAMO_RETURN_IF_ERROR(Deliver(piece));
     return absl::OkStatus();
   }
 
-  // Returns the number of rows before the first invalid one.
-  size_t AddRows(size_t begin, size_t end, Piece& piece) const {
+  void AddRows(Piece& piece) const {
     Example example;
     if (!format_.needs_label) example.cells.resize(format_.fields());
-    for (size_t row = begin; row < end; ++row) {
+    for (size_t row = piece.begin; row < piece.end; ++row) {
       example.features.clear();
+      const Column* invalid = nullptr;
       for (uint32_t field = 0; field < columns_.size(); ++field) {
-        if (AddCell(field, row, example)) continue;
-        piece.invalid = &columns_[field];
-        return row - begin;
+        if (AddCell(field, row, example) || invalid != nullptr) continue;
+        invalid = &columns_[field];
+      }
+      if (invalid != nullptr) {
+        piece.bad_rows.emplace_back(row, ExplainCell(*invalid, row, example));
+        piece.bad_rows.back().second.id = std::string(example.id);
+        continue;
       }
       for (size_t field = 0; field < example.cells.size(); ++field) {
         example.cells[field] = FirstText(*columns_[field].values, row);
       }
       piece.examples->Add(example);
     }
-    return end - begin;
+  }
+
+  absl::Status Deliver(const Piece& piece) {
+    auto bad = piece.bad_rows.begin();
+    for (size_t row = piece.begin, index = 0; row < piece.end; ++row) {
+      ++row_;
+      if (bad == piece.bad_rows.end() || bad->first != row) {
+        PARAMO_RETURN_IF_ERROR(piece.examples->Accept(index++, *this));
+      } else if (format_.max_bad_rows.allows_any()) {
+        PARAMO_RETURN_IF_ERROR(piece.examples->Skip(bad++->second, *this));
+      } else {
+        return Error(bad->second.problem + kBadRowAdvice);
+      }
+    }
+    return piece.examples->Finish(1.0 * (row_ - first_row_) / rows_);
   }
 
   // An exact name is preferred to one that differs in case.
@@ -298,18 +318,33 @@ class ParquetFile::RowBuilder final : public Position {
       } else if (column.role == kNumeric || column.role == kWeight) {
         const absl::string_view cell = StripPadding(text);
         float number = 0;
-        column.numbers.push_back(
-            IsMissingValue(cell) ? NAN
-            : ParseNumberCell(cell, /*decimal_comma=*/false, number)
-                ? number
-                : INFINITY);
+        column.numbers.push_back(IsMissingValue(cell) ? NAN
+                                 : ParseNumberCell(cell,
+                                                   /*decimal_comma=*/false,
+                                                   number, column.date_order)
+                                     ? number
+                                     : INFINITY);
       }
     }
+    if (column.role == kCategories) CountSeparators(field);
     if (column.role != kCategory) return;
     // The keys of one column fit in the cache, but not those of all columns.
     column.row_keys.resize(column.values->codes.size());
     std::ranges::transform(column.values->codes, column.row_keys.begin(),
                            [&](uint32_t code) { return column.keys[code]; });
+  }
+
+  void CountSeparators(uint32_t field) {
+    const ParquetValues& values = *columns_[field].values;
+    if (!values.offsets.empty()) return;  // a list needs no separator
+    std::vector<uint64_t> uses(values.texts.size());
+    for (const uint32_t code : values.codes) ++uses[code];
+    SeparatorCounts& counts = separators_[field - format_.numeric.size() -
+                                          format_.categorical.size()];
+    for (size_t code = 0; code < uses.size(); ++code) {
+      counts.Observe(StripPadding(values.texts[code]), format_.separator,
+                     uses[code]);
+    }
   }
 
   static absl::string_view FirstText(const ParquetValues& values, size_t row) {
@@ -347,7 +382,7 @@ class ParquetFile::RowBuilder final : public Position {
         return true;
       case kLabel:
         example.label = StripPadding(values.texts[values.codes[row]]);
-        return !IsMissingCell(example.label, typed() && values.strings);
+        return !LacksLabel(column, example) && labels_.Accepts(example.label);
       case kWeight: {
         const double number = NumberAt(column, row);
         if (!(number >= 0 && number <= kMax)) return false;
@@ -380,28 +415,43 @@ class ParquetFile::RowBuilder final : public Position {
     if (list) SortItems(first, features);
   }
 
-  absl::Status CellError(const Column& column, size_t row) const {
+  bool LacksLabel(const Column& column, const Example& example) const {
+    return IsMissingCell(example.label, typed() && column.values->strings);
+  }
+
+  BadRow ExplainCell(const Column& column, size_t row,
+                     const Example& example) const {
     const ParquetValues& values = *column.values;
     const std::string where = " in column " + Quoted(column.name);
-    if (column.role == kLabel) return Error("the label is missing" + where);
+    if (column.role == kLabel) {
+      return {BadCause::kLabel, LacksLabel(column, example)
+                                    ? "the label is missing" + where
+                                    : labels_.Explain(example.label)};
+    }
     if (std::isnan(NumberAt(column, row))) {
-      return Error("the weight is missing" + where);
+      return {BadCause::kWeight, "the weight is missing" + where};
     }
     const bool text = values.numbers.empty();
-    const bool date =
-        text && LooksLikeDate(StripPadding(values.texts[values.codes[row]]));
-    return Error(absl::StrCat(
-        text ? Quoted(values.texts[values.codes[row]])
-             : absl::StrCat(values.numbers[row]),
-        where,
-        column.role == kWeight ? " is not a finite weight of at least 0"
-        : date                 ? kUnreadableDate
-        : text ? " is not a finite number; list the column in data.categorical"
-               : " is not a finite 32-bit number"));
+    const absl::string_view cell = text ? values.texts[values.codes[row]] : "";
+    const std::string subject =
+        (text ? Quoted(cell) : absl::StrCat(values.numbers[row])) + where;
+    if (column.role == kWeight) {
+      return {BadCause::kWeight,
+              subject + " is not a finite weight of at least 0"};
+    }
+    if (LooksLikeDate(StripPadding(cell))) {
+      return {BadCause::kNumber,
+              subject + ExplainUnreadableDate(column.date_order)};
+    }
+    return {BadCause::kNumber,
+            subject + (text ? " is not a finite number; list the column in "
+                              "data.categorical"
+                            : " is not a finite 32-bit number")};
   }
 
   const ParquetFile& file_;
   const ExampleFormat& format_;
+  const LabelCheck labels_;
   std::vector<Column> columns_;  // the fields in order, then the other roles
   std::vector<ParquetRequest> requests_;  // for all but the partition columns
   uint64_t row_ = 0;                      // in the file, from 1
@@ -409,6 +459,7 @@ class ParquetFile::RowBuilder final : public Position {
   uint64_t rows_ = 0;
   std::vector<Piece> pieces_;
   ColumnProfiles types_;
+  ColumnSeparators separators_;
 };
 
 absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
@@ -459,7 +510,8 @@ ColumnProfiles ParquetFile::DescribeTypes(const ExampleFormat& format) const {
 
 absl::StatusOr<uint64_t> ParquetFile::Read(const ExampleFormat& format,
                                            uint64_t begin, uint64_t end,
-                                           const PieceSink& sink) const {
+                                           const PieceSink& sink,
+                                           ColumnSeparators& separators) const {
   const std::vector<uint64_t>& rows = footer_->group_rows();
   end = std::min<uint64_t>(end, rows.size());
   if (begin >= end) return 0;
@@ -483,6 +535,7 @@ absl::StatusOr<uint64_t> ParquetFile::Read(const ExampleFormat& format,
     }
     PARAMO_RETURN_IF_ERROR(ExplainUnsupported(file_.path, read));
   }
+  AddSeparators(builder.separators(), separators);
   return source->bytes_read();
 }
 

@@ -11,6 +11,7 @@
 #include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
 #include "worker/data/files/byte_source.h"
+#include "worker/data/formats/other_separators.h"
 
 namespace paramo {
 
@@ -35,11 +36,13 @@ class ParquetFile {
   ColumnProfiles DescribeTypes(const ExampleFormat& format) const;
 
   // Passes the examples of the row groups [begin, end) to `sink`, and returns
-  // the number of bytes read. `end` may exceed the number of groups.
+  // the number of bytes read. `end` may exceed the number of groups. Adds the
+  // text cells of the multi-valued columns to `separators`.
   // Errors: also INVALID_ARGUMENT for a bad value; DATA_LOSS; those of
   //         ByteSource and `sink`.
   absl::StatusOr<uint64_t> Read(const ExampleFormat& format, uint64_t begin,
-                                uint64_t end, const PieceSink& sink) const;
+                                uint64_t end, const PieceSink& sink,
+                                ColumnSeparators& separators) const;
 
  private:
   class RowBuilder;

@@ -10,6 +10,7 @@
 
 #include "common/base/mutex.h"
 #include "worker/data/files/line_reader.h"
+#include "worker/data/formats/other_separators.h"
 
 namespace paramo {
 
@@ -49,9 +50,11 @@ struct RowCounts {
       if (entries[i].count == 0) entries[i].first = later.entries[i].first;
       entries[i].count += later.entries[i].count;
     }
+    AddSeparators(later.separators, separators);
   }
 
   std::array<Entry, static_cast<size_t>(Oddity::kCount)> entries;
+  ColumnSeparators separators;
 };
 
 // Limits the number of files that log each oddity, because a data set may have

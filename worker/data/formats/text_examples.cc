@@ -120,6 +120,8 @@ absl::StatusOr<BlockRead> TextExamples::Read(uint64_t begin, uint64_t end,
   PARAMO_RETURN_IF_ERROR(status);
   report_.Add(begin, counts);
   read.bytes_read = reader.bytes_read();
+  read.lines = reader.line();
+  read.separators = std::move(counts.separators);
   return read;
 }
 

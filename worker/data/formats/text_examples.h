@@ -15,8 +15,9 @@ namespace paramo {
 
 // Both neighbours of a cut between two ranges move it to the same row start,
 // by looking only at the lines behind it. The earlier range fails if it then
-// ends inside a quoted value. So if all ranges succeed, they hold exactly the
-// rows of the file. Threads: any, after PrepareRanges.
+// ends inside a quoted value. So the ranges before the first one that fails
+// hold exactly the rows of the file, and that range starts at a row too.
+// Threads: any, after PrepareRanges.
 class TextExamples {
  public:
   TextExamples(DataFile file, std::shared_ptr<ReportLimit> limit)

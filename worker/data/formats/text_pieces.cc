@@ -22,18 +22,19 @@ constexpr absl::Duration kPatientRoundTime = absl::Milliseconds(50);
 
 class LinePosition final : public Position {
  public:
-  LinePosition(const LineReader& reader, size_t line)
-      : reader_(reader), line_(line) {}
+  LinePosition(const LineReader& reader, size_t line, size_t column = 0)
+      : reader_(reader), line_(line), column_(column) {}
 
   const std::string& path() const override { return reader_.path(); }
   size_t line() const override { return line_; }
   absl::Status Error(absl::string_view problem) const override {
-    return reader_.ErrorAt(line_, problem);
+    return reader_.ErrorAt(line_, problem, column_);
   }
 
  private:
   const LineReader& reader_;
   const size_t line_;
+  const size_t column_;
 };
 
 // Three stages run at the same time, each on one round of pieces:
@@ -174,11 +175,21 @@ class TextPipeline {
 
   absl::Status DeliverExamples(Piece& piece) {
     const ParsedLines& parsed = piece.parsed;
+    auto bad = parsed.bad_lines.begin();
+    const auto skip_before = [&](size_t end) -> absl::Status {
+      for (; bad != parsed.bad_lines.end() && bad->line < end; ++bad) {
+        PARAMO_RETURN_IF_ERROR(piece.examples->Skip(
+            bad->row, LinePosition(reader_, bad->line, bad->row.column)));
+      }
+      return absl::OkStatus();
+    };
     for (size_t index = 0; const size_t line : parsed.example_lines) {
+      PARAMO_RETURN_IF_ERROR(skip_before(line));
       PARAMO_RETURN_IF_ERROR(
           piece.examples->Accept(index++, LinePosition(reader_, line)));
     }
-    if (!piece.parse_status.ok()) {
+    PARAMO_RETURN_IF_ERROR(skip_before(SIZE_MAX));
+    if (absl::IsInvalidArgument(piece.parse_status)) {
       // A pipe's earlier rows get their results, however they were grouped.
       if (is_prompt_) {
         PARAMO_RETURN_IF_ERROR(piece.examples->Finish(piece.progress));
@@ -186,6 +197,7 @@ class TextPipeline {
       return reader_.ErrorAt(parsed.error_line, piece.parse_status.message(),
                              parsed.error_column);
     }
+    PARAMO_RETURN_IF_ERROR(piece.parse_status);
     PARAMO_RETURN_IF_ERROR(piece.read_status);
     counts_.Append(parsed.counts);
     piece.parser->Review(counts_);
@@ -207,6 +219,17 @@ class TextPipeline {
 };
 
 }  // namespace
+
+absl::Status ParsedLines::Reject(size_t line, BadRow row,
+                                 const ExampleFormat& format) {
+  if (format.max_bad_rows.allows_any()) {
+    bad_lines.push_back({line, std::move(row)});
+    return absl::OkStatus();
+  }
+  error_line = line;
+  error_column = row.column;
+  return absl::InvalidArgumentError(row.problem + kBadRowAdvice);
+}
 
 absl::Status ReadTextPieces(LineReader& reader, TextLines head,
                             const TextSyntax& syntax, const PieceSink& sink,

@@ -36,7 +36,17 @@ struct TextLines {
 
 // What a parser found in TextLines, besides the examples.
 struct ParsedLines {
+  struct BadLine {
+    size_t line = 0;
+    BadRow row;
+  };
+
+  // Lists `row` in `bad_lines`, or returns its error if `format` allows no bad
+  // rows.
+  absl::Status Reject(size_t line, BadRow row, const ExampleFormat& format);
+
   std::vector<size_t> example_lines;  // the last line of each example
+  std::vector<BadLine> bad_lines;
   RowCounts counts;
   size_t open_row = 0;  // the first line of a row that needs more lines, or 0
   size_t error_line = 0;
@@ -48,7 +58,7 @@ class LinesParser {
  public:
   virtual ~LinesParser() = default;
 
-  // Adds the examples up to the first invalid row. The error has no location;
+  // Adds the examples up to the first error. INVALID_ARGUMENT has no location;
   // `parsed` gets the location. Threads: any, beside the other parsers.
   virtual absl::Status Parse(const TextLines& lines, ExamplePiece& examples,
                              ParsedLines& parsed) = 0;

@@ -29,14 +29,20 @@ TotalRows::Sign TotalRows::FindSign(absl::Span<const absl::string_view> cells) {
                                                         : Sign::kNone;
 }
 
-bool TotalRows::Observe(Sign sign, absl::Span<const float> numbers) {
-  bool is_sum = false;
+bool TotalRows::Observe(Sign sign, absl::Span<const float> numbers,
+                        size_t line) {
+  size_t present = 0;
+  size_t sums = 0;
   for (size_t f = 0; sign == Sign::kEmptyCell && f < numbers.size(); ++f) {
     const double size = std::abs(numbers[f]);
+    present += size > 0;
     // A value of ordinary size can equal the sum by chance.
-    is_sum |=
+    sums +=
         size > 4 * largest_[f] && std::abs(numbers[f] - sums_[f]) < 1e-6 * size;
   }
+  // So can a large count among the first rows, but hardly in the last row.
+  const bool is_sum = sums >= 2 && sums == present;
+  suspect_line_ = sums > 0 && !is_sum ? line : 0;
   for (size_t f = 0; f < numbers.size(); ++f) {
     sums_[f] += numbers[f];
     largest_[f] = std::max<double>(largest_[f], std::abs(numbers[f]));

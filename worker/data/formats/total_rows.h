@@ -20,14 +20,20 @@ class TotalRows {
       : sums_(numeric_fields), largest_(numeric_fields) {}
 
   // Takes each row in turn. Returns whether it starts with a word such as
-  // "Total", or has the sum of a column above it and an empty cell.
+  // "Total", or has an empty cell and several numbers, each of which is the sum
+  // of its column.
   // Shapes: numbers [numeric_fields], with 0 for a missing value.
-  bool Observe(Sign sign, absl::Span<const float> numbers);
+  bool Observe(Sign sign, absl::Span<const float> numbers, size_t line);
+
+  // Returns the line of the last row if Observe let it pass, although it has an
+  // empty cell and the sum of a column. Returns 0 otherwise.
+  size_t FindFinalTotal() const { return suspect_line_; }
 
  private:
   // By field.
   std::vector<double> sums_;
   std::vector<double> largest_;
+  size_t suspect_line_ = 0;
 };
 
 }  // namespace paramo

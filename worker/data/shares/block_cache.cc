@@ -21,9 +21,10 @@ BlockCache::BlockCache(const ShareLayout& layout, const ExampleFormat& format,
               CacheForecast(paths.cache_dir, blocks_, layout.shares.size())),
       loaded_(blocks_.size()) {}
 
-absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block) {
+absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block,
+                                                           BadRowGuard* guard) {
   const std::optional<Loaded>& loaded = loaded_[block];
-  const absl::Status status = loaded ? absl::OkStatus() : Parse(block);
+  const absl::Status status = loaded ? absl::OkStatus() : Parse(block, guard);
   const bool surveyed = !expected_.empty();
   if (loaded && (!surveyed || loaded->counts == expected_[block])) {
     return &*loaded;
@@ -38,7 +39,7 @@ absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block) {
       "the job with `paramo job stop` and start it again"));
 }
 
-absl::Status BlockCache::Parse(size_t block) {
+absl::Status BlockCache::Parse(size_t block, BadRowGuard* guard) {
   Loaded loaded;
   loaded.first_row = store_.examples();
   BlockCounts& counts = loaded.counts;
@@ -55,7 +56,8 @@ absl::Status BlockCache::Parse(size_t block) {
         example.features_hash;
     return absl::OkStatus();
   };
-  PARAMO_RETURN_IF_ERROR(loader_.Load(blocks_[block], add));
+  PARAMO_RETURN_IF_ERROR(loader_.Load(blocks_[block], add, guard));
+  loaded.bad_rows = loader_.bad_rows();
   loaded.profiles = loader_.profiles();
   loaded_[block] = std::move(loaded);
   return absl::OkStatus();

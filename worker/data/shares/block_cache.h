@@ -25,6 +25,7 @@ class BlockCache {
     BlockRows rows;
     std::vector<std::string> labels;  // one spelling of each
     ColumnProfiles profiles;
+    BlockBadRows bad_rows;
   };
 
   BlockCache(const ShareLayout& layout, const ExampleFormat& format,
@@ -33,8 +34,9 @@ class BlockCache {
 
   // Reads the block unless it is cached. The result stays valid.
   // Errors: INVALID_ARGUMENT if it differs from what Expect was given; those
-  //         of ReadBlock, LabelSet and ExampleStore.
-  absl::StatusOr<const Loaded*> Load(size_t block);
+  //         of ExampleLoader.
+  absl::StatusOr<const Loaded*> Load(size_t block,
+                                     BadRowGuard* guard = nullptr);
 
   // Sets what the survey found in each block.
   void Expect(std::vector<BlockCounts> counts) {
@@ -45,7 +47,7 @@ class BlockCache {
   LabelSet& labels() { return labels_; }
 
  private:
-  absl::Status Parse(size_t block);
+  absl::Status Parse(size_t block, BadRowGuard* guard);
 
   const std::vector<DataBlock>& blocks_;
   LabelSet labels_;  // its ids are valid in this process only

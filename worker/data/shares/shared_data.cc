@@ -2,13 +2,16 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <utility>
 
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
+#include "worker/data/formats/csv_layout.h"
 
 namespace paramo {
 namespace {
@@ -136,21 +139,26 @@ absl::StatusOr<std::vector<KeyCount>> SharedData::FetchUses(size_t share) {
 absl::StatusOr<std::string> SharedData::Count(size_t share,
                                               const SurveyExchange& exchange) {
   ShareCounts counts;
+  const bool skips_rows = format_.max_bad_rows.allows_any();
+  BadRowGuard guard(format_.max_bad_rows, layout_.blocks);
   for (const size_t block : layout_.shares[share]) {
     PARAMO_RETURN_IF_ERROR(exchange.check());
-    const auto loaded = cache_.Load(block);
+    const auto loaded = cache_.Load(block, &guard);
     if (!loaded.ok()) {
-      // Within a file, a wrong guess of a row's start looks like bad data.
+      // Within a file, a wrong guess of a row's start looks like bad data, and
+      // the guard may have counted such rows in an earlier block.
       const absl::Status& error = loaded.status();
       const DataBlock& part = layout_.blocks[block];
-      if (!absl::IsInvalidArgument(error) || part.text == nullptr ||
-          part.bytes == part.file_bytes) {
+      const bool is_range =
+          part.text != nullptr && part.bytes < part.file_bytes;
+      if (!absl::IsInvalidArgument(error) || !(is_range || skips_rows)) {
         return error;
       }
       counts.problem = std::string(error.message());
       break;
     }
     counts.blocks.push_back((*loaded)->counts);
+    if (skips_rows) counts.bad_rows.push_back((*loaded)->bad_rows);
     for (const std::string& label : (*loaded)->labels) {
       if (cache_.labels().numeric()) break;
       if (!std::ranges::count(counts.labels, label)) {
@@ -158,27 +166,44 @@ absl::StatusOr<std::string> SharedData::Count(size_t share,
       }
     }
   }
+  KeepFirstPlaces(counts.bad_rows);
   return EncodeRecord(counts);
 }
 
 absl::StatusOr<std::string> SharedData::MergeCounts(
     const std::vector<std::string>& records) {
   std::vector<BlockCounts> blocks(layout_.blocks.size());
+  std::vector<BlockBadRows> skipped(blocks.size());
   std::vector<std::string> texts;
+  std::map<size_t, std::string> problems;  // by block
+  uint64_t all_examples = 0;
   for (size_t share = 0; share < records.size(); ++share) {
-    PARAMO_ASSIGN_OR_RETURN(const auto counts, DecodeCounts(records[share]));
-    if (!counts.problem.empty()) return counts.problem;
-    if (counts.blocks.size() != layout_.shares[share].size()) {
+    PARAMO_ASSIGN_OR_RETURN(auto counts, DecodeCounts(records[share]));
+    const std::vector<size_t>& own = layout_.shares[share];
+    if (!counts.problem.empty() && counts.blocks.size() < own.size()) {
+      problems[own[counts.blocks.size()]] = counts.problem;
+      continue;
+    }
+    if (counts.blocks.size() != own.size()) {
       return absl::DataLossError("the data survey does not fit the files");
     }
+    counts.bad_rows.resize(own.size());
     uint64_t examples = 0;
-    for (size_t i = 0; i < counts.blocks.size(); ++i) {
-      blocks[layout_.shares[share][i]] = counts.blocks[i];
+    for (size_t i = 0; i < own.size(); ++i) {
+      blocks[own[i]] = counts.blocks[i];
+      skipped[own[i]] = std::move(counts.bad_rows[i]);
       examples += counts.blocks[i].examples;
     }
     PARAMO_RETURN_IF_ERROR(CheckExampleCount(examples));
+    all_examples += examples;
     texts.insert(texts.end(), counts.labels.begin(), counts.labels.end());
   }
+  if (!problems.empty()) {
+    return ReviewProblem(problems.begin()->first, problems.begin()->second);
+  }
+  PARAMO_ASSIGN_OR_RETURN(bad_rows_,
+                          ReportBadRows(layout_.blocks, skipped, all_examples,
+                                        format_.max_bad_rows));
   PARAMO_RETURN_IF_ERROR(Number(blocks));
   cache_.Expect(std::move(blocks));
 
@@ -194,6 +219,19 @@ absl::StatusOr<std::string> SharedData::MergeCounts(
     (ids[i] == positive_ ? names_.positive : names_.negative) = texts[i];
   }
   return "";
+}
+
+// `block` is the first one that failed. All earlier blocks ended with a row, so
+// this block starts with one, and only its end can be a wrong guess.
+absl::StatusOr<std::string> SharedData::ReviewProblem(
+    size_t block, const std::string& problem) {
+  if (absl::StrContains(problem, kCutValueAdvice)) return problem;
+  if (format_.max_bad_rows.allows_any()) {
+    return absl::InvalidArgumentError(problem);
+  }
+  // The row may have been corrected since an earlier start wrote the record.
+  PARAMO_RETURN_IF_ERROR(cache_.Load(block).status());
+  return problem;
 }
 
 absl::Status SharedData::Number(const std::vector<BlockCounts>& counts) {
@@ -348,6 +386,7 @@ absl::StatusOr<LabelledData> SharedData::MergeSummaries(
   data.scaler = scaler_;
   data.split = split_.rule();
   data.files = split_.files();
+  data.bad_rows = bad_rows_;
   return data;
 }
 

@@ -52,6 +52,8 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   // Returns the reason to read all data instead, or an empty string.
   absl::StatusOr<std::string> MergeCounts(
       const std::vector<std::string>& records);
+  absl::StatusOr<std::string> ReviewProblem(size_t block,
+                                            const std::string& problem);
   absl::Status Number(const std::vector<BlockCounts>& counts);
   absl::StatusOr<std::vector<BlockRows>> GatherRows(
       const SurveyExchange& exchange);
@@ -79,6 +81,7 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   uint64_t held_out_step_ = 1;            // one in so many is evaluated
   uint32_t positive_ = 1;
   LabelNames names_;
+  BadRowCounts bad_rows_;
   RowSplit split_;
   decltype(SurveyExchange::get) get_;
   decltype(SurveyExchange::put) put_;

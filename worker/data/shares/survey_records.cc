@@ -1,6 +1,7 @@
 #include "worker/data/shares/survey_records.h"
 
 #include <cstring>
+#include <utility>
 
 #include "common/base/status.h"
 #include "worker/data/record_bytes.h"
@@ -43,7 +44,9 @@ std::string EncodeRecord(const ShareCounts& counts) {
   PutList(counts.problem, record);
   PutList(counts.blocks, record);
   for (const std::string& label : counts.labels) PutList(label, record);
-  return record;
+  if (counts.bad_rows.empty()) return record;
+  PutList(std::string(), record);  // no label is empty
+  return record + EncodeBadRows(counts.bad_rows);
 }
 
 std::string EncodeRecord(const ShareSummary& summary) {
@@ -86,9 +89,16 @@ absl::StatusOr<ShareCounts> DecodeCounts(absl::string_view record) {
   ShareCounts counts;
   bool ok = TakeList(record, counts.problem) && TakeList(record, counts.blocks);
   while (ok && !record.empty()) {
-    ok = TakeList(record, counts.labels.emplace_back());
+    std::string label;
+    ok = TakeList(record, label);
+    if (label.empty()) {  // the bad rows follow
+      ok &= !record.empty();
+      break;
+    }
+    counts.labels.push_back(std::move(label));
   }
   if (!ok) return Malformed();
+  PARAMO_ASSIGN_OR_RETURN(counts.bad_rows, DecodeBadRows(record));
   return counts;
 }
 

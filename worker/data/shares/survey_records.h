@@ -58,9 +58,10 @@ struct BlockCounts {
 };
 
 struct ShareCounts {
-  std::string problem;  // why a block cannot be read alone, if so
+  std::string problem;  // of the share's block after `blocks`, if any
   std::vector<BlockCounts> blocks;
-  std::vector<std::string> labels;  // as written, in order of appearance
+  std::vector<std::string> labels;     // as written, in order of appearance
+  std::vector<BlockBadRows> bad_rows;  // by block, if the job allows any
 };
 
 struct ShareSummary {

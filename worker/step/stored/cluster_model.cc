@@ -418,6 +418,7 @@ absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
   std::map<std::string, double> metrics(held_out.figures.begin(),
                                         held_out.figures.end());
   metrics[work.metric_name] = held_out.metric;
+  metrics.insert(work.bad_rows.begin(), work.bad_rows.end());
   const Records records = RecordsOf(cluster, work.job);
   PARAMO_ASSIGN_OR_RETURN(const Record run, FetchRecord(records, "run"));
   ModelInfo stored;

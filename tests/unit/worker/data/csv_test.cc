@@ -158,6 +158,49 @@ TEST_F(CsvTest, AnotherDateIsRefusedWithTheIsoSpelling) {
   }
 }
 
+TEST_F(CsvTest, AnOrderGivesADateOneReading) {
+  constexpr float kFirstOfMarch = 1709251200.0F;  // of 2024
+  const auto read = [](const char* text, DateOrder order) {
+    float seconds = 0;
+    return ParseNumberCell(text, false, seconds, order) ? seconds : -1;
+  };
+  for (const auto& [day_first, month_first] :
+       {std::pair("01/03/2024", "03/01/2024"),
+        {"1.3.2024", "3.1.2024"},
+        {"01-03-24", "3-1-24 0:00"},
+        {"1.3.24 12:00 am", "3/1/2024 12:00:00AM"},
+        {"1-Mar-24", "1-Mar-24"},
+        {"Mar 1, 24", "Mar 1, 24"},
+        {"2024/3/1", "2024/3/1"}}) {
+    EXPECT_EQ(read(day_first, DateOrder::kDayFirst), kFirstOfMarch);
+    EXPECT_EQ(read(month_first, DateOrder::kMonthFirst), kFirstOfMarch);
+  }
+  EXPECT_EQ(read("1/2/70 1:30 PM", DateOrder::kMonthFirst), 37.5 * 3600);
+  EXPECT_EQ(read("1/1/70 12:00 PM", DateOrder::kMonthFirst), 12 * 3600);
+  for (const char* text : {"12/25/2024", "30.2.2024", "1/3/2024 13:00 PM"}) {
+    EXPECT_EQ(read(text, DateOrder::kDayFirst), -1) << text;
+  }
+  format_.numeric = {"x", "z"};
+  format_.dates = {{"z", DateOrder::kDayFirst}};
+  EXPECT_EQ(Read("y,c,x,z\n1,a,1,25.12.2024\n"), absl::OkStatus());
+  EXPECT_THAT(Refusal("y,c,x,z\n1,a,25.12.2024,1\n"), HasSubstr("data.dates"));
+  EXPECT_THAT(Refusal("y,c,x,z\n1,a,1,12/25/2024\n"),
+              HasSubstr("not a valid date in the order day_first"));
+}
+
+TEST_F(CsvTest, ACountThatEqualsTheSumAboveItIsNoTotal) {
+  format_.numeric = {"x", "z"};
+  std::string text = "y,c,x,z\n";
+  for (int row = 0; row < 5; ++row) text += "1,a,1,2\n";
+  for (const auto& [rows, warns] : {std::pair("1,,5,2\n1,a,1,2\n", false),
+                                    {"1,,5,\n1,a,1,2\n", false},
+                                    {"1,,5,10\n1,a,1,2\n", true},
+                                    {"1,,5,2\n\n", true}}) {
+    ASSERT_EQ(Read(text + rows), absl::OkStatus());
+    EXPECT_EQ(log_.find("totals") != std::string::npos, warns) << rows;
+  }
+}
+
 TEST_F(CsvTest, ReportsARowOfUnitsThatGetsAScore) {
   format_.needs_label = false;
   format_.numeric = {"x"};

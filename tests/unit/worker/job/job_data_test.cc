@@ -99,6 +99,27 @@ TEST(JobData, ReadsTheKeysOfATable) {
   EXPECT_EQ(job->patience, 1);
 }
 
+TEST(JobData, ReadsTheKeysForDirtyLogs) {
+  const auto job =
+      ParseWith({{"version", "\"3\""},
+                 {"data.numeric", "[a1, 'b*']"},
+                 {"data.dates", "{a1: day_first, b1: month_first}"},
+                 {"data.positive", "buy"},
+                 {"data.negative", "view"},
+                 {"data.max_bad_rows", "0.5%"}});
+  ASSERT_TRUE(job.ok()) << job.status();
+  const ExampleFormat& format = job->example_format;
+  EXPECT_EQ(job->version, 3);
+  EXPECT_EQ(format.dates.at("a1"), DateOrder::kDayFirst);
+  EXPECT_EQ(format.dates.at("b1"), DateOrder::kMonthFirst);
+  EXPECT_EQ(format.negative, "view");
+  EXPECT_EQ(format.max_bad_rows.percent, 0.5);
+  EXPECT_EQ(ParseWith({{"data.max_bad_rows", "7"}})
+                .value()
+                .example_format.max_bad_rows.rows,
+            7);
+}
+
 TEST(JobData, RefusesWhatCannotWork) {
   const std::pair<fuzz::JobShape, const char*> cases[] = {
       {{{"data.label", ""}}, "data.label: expected a single value"},
@@ -116,6 +137,12 @@ TEST(JobData, RefusesWhatCannotWork) {
       {{{"data.auc_group", "y"}}, "other than the label"},
       {{{"data.auc_group", "user"}, {"model.task", "regression"}},
        "remove data.auc_group"},
+      {{{"data.max_bad_rows", "0.01"}}, "such as 0.01%"},
+      {{{"data.max_bad_rows", "101%"}}, "up to 100%"},
+      {{{"data.max_bad_rows", "1"}, {"data.positive", "buy"}}, "data.negative"},
+      {{{"data.negative", "0"}}, "another label in data.positive"},
+      {{{"data.dates", "{a: day_first}"}}, "`a` is not in data.numeric"},
+      {{{"data.numeric", "x"}, {"data.dates", "{x: dotted}"}}, "25.12.2024"},
       {{{"sync", "round:1"}}, "early_stopping: does not work with sync"},
   };
   for (const auto& [changes, message] : cases) {
