@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Literal, cast, overload
 
 import torch
-from torch import nn, optim
+from torch import Tensor, nn, optim
 
 from paramo.cluster import Cluster
 from paramo.default_cluster import default_cluster
@@ -14,7 +14,7 @@ from paramo.torch import collection, ddp, foreign
 from paramo.torch.embedding import set_deferring, to_table
 from paramo.torch.external import order, table_types
 from paramo.torch.external.ranks import Ranks
-from paramo.torch.messages import invalid
+from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import find_table, positional_tensors, table_name
 from paramo.torch.optimizers.distributed import (
@@ -28,8 +28,16 @@ from paramo.torch.run import process
 from paramo.torch.run.label import label_of
 from paramo.torch.step import accelerated
 from paramo.torch.step.table_set import check_connection
-from paramo.torch.table import combined, meta, selection, translate
+from paramo.torch.table import (
+    combined,
+    first_rows,
+    meta,
+    selection,
+    torchrec_configs,
+    translate,
+)
 from paramo.torch.table import table_options as per_table
+from paramo.torch.table.meta_init import MetaInitialization, Start
 from paramo.torch.table.rows import by_handle
 from paramo.torch.table.selection import Tables
 from paramo.torch.team import uses_ddp
@@ -139,9 +147,14 @@ def distribute(
 
     By default an `nn.Embedding` or `nn.EmbeddingBag` becomes a table if it is
     sparse, or if the optimizer leaves unused rows alone. One on the meta device
-    always does, without being allocated. Other embeddings, and those with tied
-    weights, hooks or options that tables lack, stay dense parameters. Dense
-    modules on the meta device are allocated, and call `reset_parameters`.
+    does under any optimizer, without being allocated. Other embeddings, and all
+    with tied weights, hooks or options that tables lack, stay dense parameters.
+    Dense modules on the meta device are allocated, and call `reset_parameters`.
+
+    To initialize what is on the meta device, this function calls the model's
+    `reset_parameters`, `_init_weights` or `init_weights` on a copy without
+    values. Any other initialization of a meta embedding needs the option
+    "init". The start says what the rows of each new meta table start from.
 
     An optimizer that Accelerate has prepared is returned itself. It then drives
     Paramo's optimizer, and has all its attributes.
@@ -151,8 +164,8 @@ def distribute(
     allocate the embeddings.
 
     A subclass that keeps `forward` converts too, and keeps its class, methods
-    and other parameters. On the meta device, its `reset_parameters` gives the
-    initial scale. If the cluster has it as a dense parameter, it stays one.
+    and other parameters. If the cluster has it as a dense parameter, it stays
+    one.
 
     A table rejects a checkpoint of another size. Its ids may be jagged nested
     tensors wherever `torch.nn` accepts them. 16-bit storage does not change the
@@ -255,9 +268,9 @@ def distribute(
     else:
         ddp.guard(model, weights, lambda: uses_ddp(cluster))
     kept = weights | set(filter(sharded.is_sharded, model.parameters()))
-    for parameter in meta.materialize(model, kept):
-        optimizer.state.pop(parameter, None)
-    functions = meta.initializers(model)
+    is_new = resets or bound.stored is None
+    starts = _allocate(model, optimizer, kept, extras, is_new)
+    configs = torchrec_configs.by_embedding(model)
     unplaced = [weight for weight in weights if weight.is_meta]
     plain = selection.plain_names(model)
     held = {p for group in optimizer.param_groups for p in group["params"]}
@@ -274,8 +287,9 @@ def distribute(
         extra = extras[module]
         if module.weight.is_meta:
             (own or optimizer).state.pop(module.weight, None)
-            if module in functions and "init" not in extra:
-                extra["init"] = meta.as_initializer(functions[module], path)
+        if start := starts.get(module):
+            start.check(path)
+            extra["init"] = start.initializer
         # Earlier releases kept the names of wrappers and of each optimizer.
         earlier = (
             []
@@ -295,6 +309,13 @@ def distribute(
         rows = to_table(
             module, bool(defer), cluster=cluster, name=stored, **extra
         )
+        notice = None
+        if module in configs and "storage" not in extra:
+            notice = torchrec_configs.storage_notice(configs[module], path)
+        rows.target.is_init_inferred = start is not None
+        rows.target.on_first_rows = functools.partial(
+            first_rows.announce, plain[path], start, notice
+        )
         if starts_empty:
             rows.local.keep_only_padding()
         if own is not None:
@@ -311,6 +332,36 @@ def distribute(
         if dense == "allreduce":
             return HybridOptimizer(model, optimizer, cluster, **options)
         return of_converted(model, why, optimizer, cluster, **options)
+
+
+def _allocate(
+    model: nn.Module,
+    optimizer: optim.Optimizer,
+    kept: set[Tensor],
+    options: Mapping[nn.Module, Mapping[str, Any]],
+    is_new: bool,
+) -> dict[nn.Module, Start]:
+    """Allocates and initializes the meta tensors that are not in `kept`.
+
+    Returns the start of each meta table whose `options` have no "init".
+    """
+    names = selection.embedding_names(model)
+    on_meta = [x for _, x in selection.embeddings(model) if x.weight.is_meta]
+    tables = [x for x in on_meta if x in options and "init" not in options[x]]
+    dense = [x for x in on_meta if x.weight not in kept]
+    allocates = any(x.is_meta and x not in kept for x in model.parameters())
+    found = MetaInitialization(model, on_meta if allocates else tables)
+    allocated = meta.materialize(model, kept)
+    found.initialize(allocated)
+    for parameter in allocated:
+        optimizer.state.pop(parameter, None)
+    for module in dense if is_new else ():
+        if found.starts[module].has_unseen_writes:
+            warn(
+                f"{names[module]!r} stays a dense parameter, and has lost its "
+                "initialization on the meta device. Create it on a real device"
+            )
+    return {x: found.starts[x] for x in tables}
 
 
 def _stored_dense(model: BoundModel) -> list[str]:

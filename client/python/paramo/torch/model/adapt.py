@@ -25,7 +25,7 @@ from paramo.torch.names import find_table, step_count_name, table_name
 from paramo.torch.table import row_ages, selection, translate
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
-from paramo.torch.table.target import limits_of
+from paramo.torch.table.target import initializer_of, limits_of
 
 
 class Adaptation:
@@ -219,6 +219,8 @@ def _opens(rows: Rows) -> bool:
 
 def copy_rows(old: Table, rows: Rows) -> str:
     """Fills the new table of `rows`, and describes the change."""
+    if rows.target.is_init_inferred:
+        rows.target.options["init"] = initializer_of(old)
     new = rows.open()
     keeps_moments = old.rule == new.rule
     count = rows.count if rows.spec.is_bounded else None

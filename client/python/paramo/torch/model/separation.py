@@ -5,13 +5,12 @@ from __future__ import annotations
 import itertools
 
 from paramo.internal import Link
-from paramo.rules import Normal
 from paramo.torch.messages import say
 from paramo.torch.model.adapt import copy_rows
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import step_count_name, table_name
 from paramo.torch.table.rows import Rows
-from paramo.torch.table.target import ModelScale, limits_of
+from paramo.torch.table.target import ModelScale, initializer_of, limits_of
 
 
 def start_own(model: BoundModel, key: str, user: str, says: bool) -> None:
@@ -41,7 +40,7 @@ def copy_own(model: BoundModel, key: str, user: str) -> None:
     Link(model.cluster).drop_tables([own, step_count_name(own)])
     options = rows.target.options = limits_of(shared) | rows.target.options
     if isinstance(options.get("init"), ModelScale):
-        options["init"] = Normal(shared._core.info["initializer"][1])
+        options["init"] = initializer_of(shared)
     model.leave_table(key, own)
     try:
         copy_rows(shared, rows)

@@ -13,10 +13,10 @@ import torch
 from torch import Tensor
 
 from paramo.internal import Link
-from paramo.rules import Constant, Normal, Uniform, Xavier, Zeros
 from paramo.table import RowLimits, Table
 from paramo.torch.messages import invalid
 from paramo.torch.table.rows import Rows
+from paramo.torch.table.target import initializer_of
 from paramo.torch.table.translate import INITIAL_SUM, key_array
 
 
@@ -111,12 +111,10 @@ def _initial_values(rows: Rows, keys: Tensor) -> Tensor:
             rows.target.blank().pull(key_array(keys), codec="f32")
         )
     info = rows.table._core.info
-    kind, a, fan_in, fan_out = info["initializer"]
-    known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
     empty = Link(rows.cluster).create_table(
         rows.target.helper_name("probe"),
         rows.dim,
-        init=next(x for x in known if x.kind == kind),
+        init=initializer_of(rows.table),
         seed=info["seed"],
         storage=rows.table.storage,
     )

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Collection
-from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from paramo import rules
 from paramo.torch import private
 from paramo.torch.messages import invalid
-from paramo.torch.table.row_source import equivalent_initializer
-from paramo.torch.tensor.virtual import written
 
 
 def materialize(
@@ -66,93 +61,3 @@ def materialize(
         if reset is not None:
             reset()
     return [tensor for own, _ in found for tensor in own]
-
-
-def initializers(model: nn.Module) -> dict[nn.Module, Any]:
-    """Returns the function that initializes each embedding that has its own.
-
-    That is a subclass's `reset_parameters`, or an `init_fn` of TorchRec.
-    """
-    found: dict[nn.Module, Any] = {
-        module: module.reset_parameters
-        for module in model.modules()
-        for base in (nn.Embedding, nn.EmbeddingBag)
-        if isinstance(module, base)
-        and type(module).reset_parameters is not base.reset_parameters
-    }
-    for module in model.modules():
-        for configs, tables in (
-            ("embedding_bag_configs", "embedding_bags"),
-            ("embedding_configs", "embeddings"),
-        ):
-            if type(module).__module__.startswith("torchrec.") and all(
-                hasattr(module, name) for name in (configs, tables)
-            ):
-                found |= {
-                    getattr(module, tables)[config.name]: config.init_fn
-                    for config in getattr(module, configs)()
-                }
-    return found
-
-
-def as_initializer(function: Any, path: str) -> rules.Initializer:
-    """Translates one of the `initializers`.
-
-    Raises:
-        InvalidArgument: the servers have no such initializer.
-    """
-    if isinstance(module := getattr(function, "__self__", None), nn.Module):
-        writes = _Writes(module)
-        with writes:
-            function()
-        if writes.initializer is not None:
-            return writes.initializer
-    partial = (
-        function
-        if isinstance(function, functools.partial)
-        else functools.partial(function)
-    )
-    given = partial.keywords
-    if partial.func is nn.init.zeros_:
-        return rules.Zeros()
-    if partial.func is nn.init.constant_:
-        return rules.Constant(given["val"])
-    if partial.func is nn.init.normal_ and not given.get("mean"):
-        return rules.Normal(given.get("std", 1.0))
-    if partial.func is nn.init.uniform_ and given.get("a", 0) == -given.get(
-        "b", 1
-    ):
-        return rules.Uniform(given["b"])
-    raise invalid(
-        f"the servers cannot initialize {path} with {function}",
-        'pass table_options={"init": paramo.Uniform(bound)}',
-    )
-
-
-class _Writes(private.TorchDispatchMode):
-    """Finds the initializer that equals the writes to a meta embedding."""
-
-    def __init__(self, module: Any) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]
-        self._weight = module.weight
-        self._padding_idx = module.padding_idx
-        self.initializer: rules.Initializer | None = None
-
-    def __torch_dispatch__(
-        self, func: Any, types: Any, args: Any = (), kwargs: Any = None
-    ) -> Any:
-        for target in written(func, args, kwargs or {}):
-            if torch.is_tensor(target) and target.is_meta:
-                self._note(target, equivalent_initializer(func, args))
-        return func(*args, **(kwargs or {}))
-
-    def _note(self, target: Tensor, value: rules.Initializer | None) -> None:
-        dim = self._weight.shape[1]
-        if target.shape == self._weight.shape:
-            self.initializer = value
-        elif (
-            value != rules.Constant(0)
-            or target.numel() != dim
-            or target.storage_offset() / dim != self._padding_idx
-        ):
-            self.initializer = None

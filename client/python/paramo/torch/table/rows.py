@@ -29,7 +29,7 @@ from paramo.torch.table.row_source import TableRows
 from paramo.torch.table.saved_table import Part, PendingRows, SavedTable
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.spec import TableSpec, Winner
-from paramo.torch.table.target import Target, check_options
+from paramo.torch.table.target import Target, check_options, initializer_of
 from paramo.torch.table.translate import Group, array, key_array
 from paramo.torch.table.weight_writes import Result, WeightWrites
 from paramo.torch.team import team_of
@@ -137,11 +137,14 @@ class Rows:
             unscaled=False,
             is_derived=False,
         )
+        options = {**self.target.options, "seed": self.seed}
+        if self.target.is_init_inferred:
+            options["init"] = initializer_of(self.source())
         other = Rows(
             self.cluster,
             spec,
             pusher.rule if pusher.has_own_rule else None,
-            {**self.target.options, "seed": self.seed},
+            options,
         )
         other.local.staged = stored
         other.local.padding = self.local.padding
@@ -316,7 +319,8 @@ class Rows:
         backing = self._backing
         self._back(Bound(table))
         try:
-            self._note_rows(resumes)
+            if not (self._note_rows(resumes) or self.is_preloaded):
+                self.target.on_first_rows(initializer_of(table))
             has_moments = not resumes and self._load_snapshots(table, moments)
             if self.pusher.has_sparse_adam and not (resumes or has_moments):
                 self.pusher.step_count.start(moments or {}, edits)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from torch import Tensor
@@ -18,7 +18,16 @@ from paramo.errors import (
     SchemaMismatch,
 )
 from paramo.internal import Link
-from paramo.rules import Initializer, Normal, Rule, UncorrectedAdam
+from paramo.rules import (
+    Constant,
+    Initializer,
+    Normal,
+    Rule,
+    UncorrectedAdam,
+    Uniform,
+    Xavier,
+    Zeros,
+)
 from paramo.table import RowLimits, Table
 from paramo.calls.table_spec import checked_limits
 from paramo.table_batch import count_updates
@@ -41,6 +50,9 @@ class ModelScale(Normal):
 class Target:
     """Attributes:
     options: further arguments of `Cluster.table`.
+    is_init_inferred: "init" comes from the code of a meta embedding, so an
+        existing table keeps its own.
+    on_first_rows: gets the initializer when the table starts without rows.
     """
 
     def __init__(
@@ -50,6 +62,8 @@ class Target:
         self._spec = spec
         self.options = options
         self._given_init = options.get("init")
+        self.is_init_inferred = False
+        self.on_first_rows: Callable[[Initializer], None] = lambda _: None
 
     @functools.cached_property
     def declared_table(self) -> str:
@@ -102,7 +116,7 @@ class Target:
         if found:
             options = {"schedule": found.schedule} | options | limits_of(found)
             if self._is_measured():
-                options["init"] = Normal(found._core.info["initializer"][1])
+                options["init"] = initializer_of(found)
             if pusher.has_sparse_adam and found.rule == "adam":
                 pusher.rule = translate.with_row_steps(pusher.rule)
             if not pusher.has_own_rule:
@@ -186,7 +200,8 @@ class Target:
         """Another module's weight may have given the table its scale."""
         init = self.options.get("init")
         is_default = self._spec.is_bounded and init == Normal(1)
-        return is_default or isinstance(init, ModelScale)
+        is_derived = self.is_init_inferred or isinstance(init, ModelScale)
+        return is_default or is_derived
 
 
 def _avoid_new_option(pusher: Pusher, refusal: str) -> bool:
@@ -251,6 +266,12 @@ def limits_of(table: Table) -> dict[str, Any]:
     """Returns the options of the table that can change after its creation."""
     info = table._core.info
     return {key: info[key] for key in (*RowLimits._fields, "memory_budget")}
+
+
+def initializer_of(table: Table) -> Initializer:
+    kind, a, fan_in, fan_out = table._core.info["initializer"]
+    known = Zeros(), Constant(a), Uniform(a), Normal(a), Xavier(fan_in, fan_out)
+    return next(x for x in known if x.kind == kind)
 
 
 def _is_lost(key: str, before: int, after: int | None) -> bool:
