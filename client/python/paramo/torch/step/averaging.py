@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from paramo.cluster import Cluster
 from paramo.torch import private
 from paramo.torch.registry import registry
-from paramo.torch.table import gradient
+from paramo.torch.table import gradient, twins
 from paramo.torch.table.rows import Rows, all_rows
 from paramo.torch.team import team_of, uses_ddp
 
@@ -27,10 +27,7 @@ def _average(cluster: Cluster) -> None:
     if cluster not in _unaveraged:
         return
     _unaveraged.remove(cluster)
-    tables = {
-        rows.name: rows.gradient
-        for rows in all_rows()
-        if rows.cluster is cluster
-    }
+    own = (rows for rows in all_rows() if rows.cluster is cluster)
+    tables = twins.gradients_by_name(own)
     ranks = team_of(cluster).gather(gradient.by_name(tables))
     gradient.set_means(tables, ranks, [1] * len(ranks))

@@ -21,6 +21,7 @@ from paramo.torch.table.pusher import push_part
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.sparse_adam import StepCount
 from paramo.torch.table.translate import Group, key_array
+from paramo.torch.table.twins import Twins
 from paramo.torch.tensor import transfer
 
 
@@ -69,6 +70,7 @@ class PushPlan:
         self._counting = {
             i for i, x in enumerate(tables) if x.pusher.has_sparse_adam
         }
+        self._twins = Twins(optimizer, tables)
         self._options: list[list[Any]] | None = None
         self._decisions: dict[int, _Decision] = {}
         self._rates: dict[Any, Callable[[], float]] = {}
@@ -77,6 +79,8 @@ class PushPlan:
     def parts(self) -> list[Any]:
         """Returns the push's parts, after one download of all gradients."""
         self._check_options()
+        for rows in self._twins.merge():
+            rows.note_push()
         self._separate()
         groups, singles = gradient.collect(self._gradients)
         grouped = [i for _, positions in groups for i in positions]

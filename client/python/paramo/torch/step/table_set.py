@@ -14,7 +14,7 @@ from paramo.cluster import Cluster
 from paramo.rules import Rule
 from paramo.torch.messages import invalid
 from paramo.torch.step.listing import Binding, Listing
-from paramo.torch.table import binding, combined, moments, translate
+from paramo.torch.table import binding, combined, moments, translate, twins
 from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.role import Role
 from paramo.torch.table.rows import Rows, all_rows, by_handle
@@ -160,7 +160,10 @@ class TableSet:
             rows.gradient.handle.clear_gradient()
 
     def gradients(self) -> dict[str, RowGradient]:
-        return {rows.name: rows.gradient for rows in self.groups()}
+        """Also sums the gradients of the modules that share a table."""
+        groups = self.groups()
+        twins.Twins(self._optimizer, groups).merge()
+        return twins.gradients_by_name(groups)
 
     def all_gradients(self) -> list[RowGradient]:
         return [rows.gradient for rows in self.groups()]

@@ -44,9 +44,11 @@ def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
         _join(cluster, {rows: moments[rows] for rows in others})
     else:
         marks = Marks(cluster)
-        opened = _open(cluster, others, marks.tables)
+        # One request may name a shared table only once.
+        distinct = {rows.name: rows for rows in others}.values()
+        opened = _open(cluster, distinct, marks.tables)
         for rows in others:
-            rows.open(opened[rows][0] if opened else None)
+            rows.open(opened[rows][0] if rows in opened else None)
             rows.local.clear()
             rows.is_preloaded = False
             rows.write_check.note(marks, rows.name)
