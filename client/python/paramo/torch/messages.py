@@ -51,7 +51,7 @@ class DenseEmbeddingWarning(UserWarning):
 
 
 class DenseTrafficWarning(UserWarning):
-    """The dense layers of a BSP job would train faster on the workers."""
+    """Large dense layers or buffers travel whole at every step."""
 
 
 def say(notice: str) -> None:

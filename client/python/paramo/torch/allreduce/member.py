@@ -230,7 +230,8 @@ class Member:
             size = len(self.tally.extra)
             if self.tally.offered.is_void or self.tally.offered.is_replay:
                 weight = 0.0
-            flags = self.buckets.trained() + self._buffers.changed()
+            has_peers = self.group.size > 1
+            flags = self.buckets.trained() + self._buffers.changed(has_peers)
             rates = rates_of(self.replica.optimizer.param_groups)
             checksum = zlib.crc32(repr(rates).encode())
             weights = self.replica.checksum() if self._checks_weights else 0
@@ -422,6 +423,7 @@ class Member:
                 if trailer[-1]:
                     self.buckets.mark_overflow()
                 self._compare_weights(agenda)
+                self._buffers.warn_of_traffic()
 
     def _compare_weights(self, agenda: Agenda) -> None:
         sums = {agenda.headers[x].weights_checksum for x in agenda.ranks}

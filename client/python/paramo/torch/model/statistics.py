@@ -13,6 +13,15 @@ from torch import Tensor
 
 from paramo.model_state import assign, is_running_statistic
 
+# Copying so many bytes takes about 0.1 ms, a tenth of a small step.
+_COPIED_BYTES_MAX = 1 << 20
+
+
+def is_large(name: str, buffer: Tensor) -> bool:
+    """Whether a step should avoid copying the buffer. Running statistics are
+    always copied, so that an overflow can be taken back."""
+    return buffer.nbytes > _COPIED_BYTES_MAX and not is_running_statistic(name)
+
 
 def overflowed(tensors: Mapping[str, Tensor], names: Iterable[str]) -> set[str]:
     """Returns all running statistics among `names` if one is not finite.

@@ -11,12 +11,14 @@ from torch import Tensor
 from paramo.model_state import is_running_statistic
 from paramo.torch import private
 from paramo.torch.model.parts import Parts
+from paramo.torch.model.statistics import is_large
 
 
 class SteppedBuffers:
-    """Copies only buffers that training has changed, since others may be large.
+    """Copies the small buffers that training has changed.
 
-    A buffer that first changes after the last step therefore keeps that change.
+    A large buffer, or one that first changes after the last step, therefore
+    keeps the changes since that step.
     """
 
     def __init__(self, parts: Parts) -> None:
@@ -28,6 +30,9 @@ class SteppedBuffers:
         # A list is copied in one operation only if its types are equal.
         lists: dict[object, list[tuple[Tensor, Tensor]]] = {}
         for name, buffer in self._buffers():
+            if is_large(name, buffer):
+                self._copies.pop(name, None)  # it may have grown
+                continue
             mark = _mark(buffer)
             copy = self._copies.get(name)
             # The kernels of BatchNorm do not raise the version of statistics.
