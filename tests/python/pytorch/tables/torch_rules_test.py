@@ -357,3 +357,63 @@ def test_partial_rowwise_adam_refuses_what_it_cannot_do(
     with pytest.raises(paramo.InvalidArgument, match=message):
         plain = kind(model.parameters(), **options)
         remote.distribute(model, plain, cluster, name=name)
+
+
+@with_torchrec
+@pytest.mark.parametrize("in_backward", [False, True])
+@pytest.mark.parametrize(
+    "kind, options, make",
+    [
+        ("SGD", {"weight_decay": 0.0}, partial(optim.SGD, lr=0.01)),
+        (
+            "Adagrad",
+            {
+                "learning_rate": 0.1,
+                "gradient_clipping": False,
+                "max_gradient": 1,
+            },
+            partial(optim.Adagrad, lr=0.1, eps=1e-8),
+        ),
+        (
+            "Adam",
+            {"beta1": 0.5},
+            partial(optim.Adam, lr=0.01, betas=(0.5, 0.999)),
+        ),
+        (
+            "Adam",
+            {"lr": 0.1, "betas": (0.5, 0.9), "weight_decay": 0.3},
+            partial(optim.AdamW, lr=0.1, betas=(0.5, 0.9), weight_decay=0.3),
+        ),
+    ],
+)
+def test_the_placeholders_of_torchrec_have_fbgemms_rules(
+    cluster, name, kind, options, make, in_backward
+):
+    kind = getattr(pytest.importorskip("torchrec.optim"), kind)
+    from torch.distributed.optim import _apply_optimizer_in_backward
+
+    model = make_model()
+    if in_backward:
+        _apply_optimizer_in_backward(kind, model.parameters(), options)
+        model["top"] = nn.Linear(1, 1)
+        plain = optim.SGD(model.top.parameters(), lr=1)
+    else:
+        plain = kind(model.parameters(), **options)
+    with remote.distribute(
+        model, plain, cluster, name=name, tables="rows"
+    ) as optimizer:
+        assert_close(train(model, optimizer, STEPS), in_pytorch(make))
+
+
+@with_torchrec
+@pytest.mark.parametrize(
+    "kind, options, message",
+    [
+        ("LAMB", {}, "no rule for TorchRec's LAMB"),
+        ("Adagrad", {"gradient_clipping": True}, "no gradient_clipping="),
+    ],
+)
+def test_a_placeholder_without_a_rule_is_refused(start, kind, options, message):
+    kind = getattr(pytest.importorskip("torchrec.optim"), kind)
+    with pytest.raises(paramo.InvalidArgument, match=message):
+        start(partial(kind, **options))
