@@ -287,7 +287,41 @@ def test_a_huge_table_is_used_by_rows_or_refuses(client, name):
         with pytest.raises(paramo.InvalidArgument, match="gradient at once"):
             weight.grad.std()
     with pytest.raises(paramo.InvalidArgument, match="call the module"):
-        weight[last]
+        nn.functional.embedding(last, weight)
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_the_indexed_rows_of_a_huge_table_train(address, name, dense):
+    def loss(module):
+        weight = module.weight
+        picked = weight[IDS] * weight[[-1, 1]] + weight[IDS[0], 1:]
+        shared = nn.functional.embedding(IDS, weight, 3, sparse=True)
+        return (picked + shared * module(IDS + 1)).square().mean()
+
+    def train(module, optimizer):
+        for _ in range(3):
+            optimizer.zero_grad()
+            for _ in range(2):
+                loss(module).backward()
+            nn.utils.clip_grad_norm_(module.parameters(), 1)
+            optimizer.step()
+        return module.weight.detach()[keys].clone()
+
+    keys = torch.tensor([0, 1, 2, 3, 4, -1])
+    module = nn.Embedding(HUGE, 2, device="meta")
+    adagrad = optim.Adagrad(module.parameters(), 0.1)
+    with (
+        paramo.connect(address) as client,
+        remote.distribute(
+            module, adagrad, client, name=name, dense=dense
+        ) as ours,
+    ):
+        first = module.weight.detach()[keys].clone()
+        trained = train(module, ours)
+        with pytest.raises(IndexError):
+            module.weight[torch.tensor([HUGE])]
+    plain = nn.Embedding.from_pretrained(first, freeze=False)
+    close(trained, train(plain, optim.Adagrad(plain.parameters(), 0.1)))
 
 
 @pytest.mark.parametrize(

@@ -161,6 +161,7 @@ class TableRows(TableSource):
         if (
             not self.fits()
             and torch.is_grad_enabled()
+            and not _has_sparse_gradient(func, args)
             and any(
                 getattr(x, "source", None) is self and x.requires_grad
                 for x in args
@@ -169,7 +170,8 @@ class TableRows(TableSource):
             raise invalid(
                 f"a gradient through the weight of {self.name} would exceed "
                 "1 GiB",
-                "call the module, or read weight.detach()",
+                "call the module, use weight[ids] or F.embedding(ids, weight, "
+                "sparse=True), or read weight.detach()",
             )
         if not (
             getattr(args[0], "source", None) is self
@@ -214,6 +216,12 @@ class TableRows(TableSource):
         if writes:
             self.write(keys.cpu(), rows)
         return args[0] if writes else result
+
+
+def _has_sparse_gradient(func: Any, args: Any) -> bool:
+    """The last argument of `embedding` is `sparse`."""
+    is_sparse = func is aten.embedding.default and len(args) == 5 and args[4]
+    return bool(is_sparse and args[0].is_matrix())
 
 
 def equivalent_initializer(func: Any, args: Any) -> rules.Initializer | None:

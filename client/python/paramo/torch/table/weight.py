@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
@@ -30,6 +31,15 @@ def warn_of_placeholder() -> None:
         "a collective, is a placeholder that does not reach the rows; use "
         "init=, state_dict, load_state_dict, or the embedding's output"
     )
+
+
+def _row_ids(index: Any) -> Tensor | None:
+    """Returns None for an index that gives a view, and for a mask."""
+    if isinstance(index, list | np.ndarray):
+        index = torch.as_tensor(index, device="cpu")
+    if not (isinstance(index, Tensor) and index.ndim):
+        return None
+    return index.long() if index.dtype in (torch.int32, torch.int64) else None
 
 
 class TableWeight(Virtual, nn.Parameter):
@@ -110,6 +120,20 @@ class TableWeight(Virtual, nn.Parameter):
     @grad.deleter
     def grad(self) -> None:
         self.grad = None
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
+    def __getitem__(self, index: Any) -> Tensor:
+        """Gives the rows of a large table a sparse gradient. That of plain
+        indexing has the size of the table."""
+        trains = torch.is_grad_enabled() and self.requires_grad
+        first, *rest = index if isinstance(index, tuple) and index else [index]
+        ids = _row_ids(first) if trains and not self.source.fits() else None
+        if ids is None or not all(isinstance(x, int | slice) for x in rest):
+            return super().__getitem__(index)
+        ids = ids.to(self.device)
+        ids = ids.where(ids >= 0, ids + len(self))
+        rows = nn.functional.embedding(ids, self, sparse=True)
+        return rows[(..., *rest)] if rest else rows
 
     def register_hook(self, hook: Any) -> Any:
         """A group's node would call the hook of an unused table with None."""
