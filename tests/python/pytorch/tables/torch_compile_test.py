@@ -173,3 +173,23 @@ def test_a_failed_pull_raises_its_own_error_from_a_graph(client, name):
         with pytest.raises(paramo.NotFound):
             sine(output)
     assert counter.frame_count == 1
+
+
+def test_a_compiled_step_stops_compiling(client, name):
+    model, batch = Recommender(Projection), batches()[0]
+    plain = copy.deepcopy(model)
+    train(plain, sgd(plain), [batch] * 7)
+    frames, counts = torch._dynamo.utils.counters["frames"], []
+    with paramo.torch.distribute(model, sgd(model), client, name=name) as ours:
+
+        @torch.compile(backend="eager")
+        def step():
+            ours.zero_grad()
+            model(*batch).square().mean().backward()
+            ours.step()
+
+        for _ in range(7):
+            step()
+            counts.append(frames["total"])
+        torch.testing.assert_close(dict(model.state_dict()), plain.state_dict())
+    assert 0 < counts[4] == counts[6]

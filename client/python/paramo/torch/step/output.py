@@ -88,6 +88,7 @@ class _HandOver(torch.autograd.Function):
         return tuple(values)
 
     @staticmethod
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def backward(ctx: Any, *grads: Any) -> tuple[Tensor | None, ...]:
         calls: list[Call] = ctx.calls
         if len(grads) < len(calls) and grads[0] is not None:
@@ -139,6 +140,7 @@ class _Sum(torch.autograd.Function):
         return leaf.clone()
 
     @staticmethod
+    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def backward(ctx: Any, _: Any) -> None:
         ctx.has_run = True
         handed = sorted(ctx.handed.pop(private.backward_pass_id(), []))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from torch import Tensor
+from torch import Tensor, nn
 
 
 def is_in_use() -> bool:
@@ -13,6 +13,8 @@ def is_in_use() -> bool:
 
 
 def is_sharded(tensor: Any) -> bool:
+    if type(tensor) in (Tensor, nn.Parameter):  # each step asks for many
+        return False
     package = sys.modules.get("torch.distributed.tensor")
     return isinstance(tensor, getattr(package, "DTensor", ()))
 
