@@ -30,6 +30,7 @@ T = TypeVar("T")
 _FOREVER = 1e9
 # The reasons with which servers refuse a worker whose lease has expired.
 _EXPIRED = ("not_a_member", "session_expired", "session_fenced")
+_METRIC_NAMES_MAX = 16  # kRunMetricNamesMax
 
 
 class Shard(NamedTuple):
@@ -83,6 +84,7 @@ class Job:
         self._steps_trained = 0
         self._knows_examples = False  # `_examples` is more than a default
         self._run_name = ("", "")  # the model and the label, for the history
+        self._metric_names: set[str] = set()  # that the history keeps
         self._timeout = min(timeout, _FOREVER)
         self._pushed = False  # in the current step
         # The data shard being trained, and the step in which it began.
@@ -217,7 +219,7 @@ class Job:
         """
         self._joined()
         if examples is not None:
-            self._examples = examples
+            self._examples = _example_count(examples)
             self._knows_examples = True
         return self._end_step([], loss, deadline)
 
@@ -228,6 +230,7 @@ class Job:
         The default of `examples` stands for an unknown number.
         """
         self._joined()
+        examples = _example_count(examples)
         # Other policies derive a new member's first step from reported clocks.
         self._local_steps += self._spec["sync"] == "async"
         self._record_step(_loss_value(loss), 0 if examples == 1 else examples)
@@ -236,7 +239,7 @@ class Job:
         """Adds figures on held-out data to the run's history, at this step.
 
         They travel with the next heartbeat. A value that is not finite is left
-        out with a warning, and a run keeps 16 names.
+        out with a warning, and so is a name after the run's first 16.
 
         Raises:
             InvalidArgument: a name is not a text of 1 to 64 bytes, or a value
@@ -245,12 +248,22 @@ class Job:
         if not isinstance(metrics, Mapping):
             raise InvalidArgument(f"metrics is {metrics!r:.80}",
                                   hint='pass a dict, such as {"auc": 0.8}')
+        dropped = []
         for name, value in metrics.items():
             name, number = _metric(name, value)
             self._joined().report_metric(name, number)
             if not math.isfinite(number):
                 warnings.warn(f"metric {name!r} is {number}, so the history "
                               "omits it", RuntimeWarning, stacklevel=2)
+            elif len(self._metric_names) < _METRIC_NAMES_MAX:
+                self._metric_names.add(name)
+            elif name not in self._metric_names:
+                dropped.append(name)
+        if dropped:
+            warnings.warn(
+                f"a run keeps {_METRIC_NAMES_MAX} metrics, so the history "
+                f"omits {', '.join(map(repr, dropped))}", RuntimeWarning,
+                stacklevel=2)
 
     def measure(self, phase: str) -> Phase:
         """Counts a `with` block as "input", "pull", "compute", "push" or "wait".
@@ -432,6 +445,21 @@ def _loss_value(loss: Any) -> float | None:
     except (TypeError, ValueError, RuntimeError) as error:
         raise InvalidArgument(f"loss is not a single number: {error}",
                               hint="pass the mean loss of the step") from None
+
+
+def _example_count(examples: Any) -> int:
+    """Takes any single number, such as the sum of a mask, and rounds it."""
+    if type(examples) is int and 0 <= examples < 2**63:
+        return examples
+    number = math.nan
+    with contextlib.suppress(TypeError, ValueError, RuntimeError):
+        if not isinstance(examples, str | bytes):
+            number = float(examples.item() if hasattr(examples, "item")
+                           else examples)
+    if not 0 <= number < 2**63:
+        raise InvalidArgument(f"examples is {examples!r:.80}",
+                              hint="pass the number of examples in the batch")
+    return max(round(number), int(number > 0))
 
 
 def _metric(name: Any, value: Any) -> tuple[str, float]:

@@ -117,6 +117,19 @@ def test_curves_are_printed_as_csv_with_text_as_text(local, cluster):
     cluster.models.delete("shop")
 
 
+def test_a_metric_beyond_the_limit_gives_a_warning(local, cluster, name):
+    kept = {f"m{i}": 0.5 for i in range(16)}
+    with cluster.job(name) as job:
+        job.clock(32.0)
+        job.report_metrics(kept)
+        with pytest.warns(RuntimeWarning, match="omits 'x', 'y'$"):
+            job.report_metrics({"x": 1, **kept, "y": 1})
+    [shown] = cli(local, "history", name)
+    assert shown.items() >= {**kept, "examples": 32}.items()
+    assert "x" not in shown
+    cluster.delete_job(name)
+
+
 def test_unknown_figures_are_shown_as_unknown(local, cluster, name):
     with cluster.job(name) as job:
         job.clock()

@@ -26,13 +26,18 @@ class ExampleCounter:
         rest = self._total % self._size if self._total else None
         if not self._size or rest == 0:
             return self._size
-        length = _first_length(batch, _DEPTH_MAX)
+        try:
+            length = _first_length(batch, _DEPTH_MAX)
+        except Exception:  # a figure must not end the training
+            return self._size
         is_last = 0 < length < self._size and rest in (None, length)
         return length if is_last else self._size
 
 
 def _first_length(value: Any, depth: int) -> int:
     if type(value) in (Tensor, np.ndarray):
+        if getattr(value, "is_nested", False):  # it has no `shape`
+            return int(value.size(0)) if value.ndim else 0
         return len(value) if value.ndim else 0
     if isinstance(value, Mapping):
         value = list(value.values())

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import torch
 
 from paramo.errors import InvalidArgument
+from paramo.job import _example_count
 from paramo.snapshot import Location
 from paramo.torch.data import planner
 from paramo.torch.messages import invalid
@@ -94,8 +95,8 @@ class RunOptimizer(torch.optim.Optimizer):
         """Adds figures on held-out data to the run's history, at this step.
 
         One worker's call suffices, and it does not wait. A value that is not
-        finite is left out with a warning, and a run keeps 16 names. `publish`
-        reports its `metrics` too.
+        finite is left out with a warning, and so is a name after the run's
+        first 16. `publish` reports its `metrics` too.
 
         Raises:
             InvalidArgument: a name is not a text of 1 to 64 bytes, a value is
@@ -302,7 +303,8 @@ class RunOptimizer(torch.optim.Optimizer):
         request.allow_non_finite += state.guard.masks()
         publishing = run.saver.publish(state.model, request, timeout)
         for name, value in request.metrics.items():
-            with contextlib.suppress(InvalidArgument):  # a version takes more
+            # A version takes more names than the history, and longer ones.
+            with contextlib.suppress(InvalidArgument, RuntimeWarning):
                 run.report_metrics({name: value})
         if run.recorder:
             run.recorder.script.publishes = True
@@ -346,6 +348,8 @@ class RunOptimizer(torch.optim.Optimizer):
     ) -> Any:
         if closure is not None and not callable(closure):
             closure, examples = None, closure
+        if examples is not None:
+            examples = _example_count(examples)
         vars(self)[HAS_STEPPED] = True
         scaling = vars(self).get("found_inf"), vars(self).get("grad_scale")
         return self._paramo_run.step(Step(closure, examples, loss, *scaling))

@@ -8,6 +8,8 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+from paramo.torch.run import forks
+
 # Ctrl-C ends a step that waits for longer, perhaps for a peer.
 PATIENCE_SECONDS = 1.0
 
@@ -47,29 +49,27 @@ class Alarm(threading.Timer):
         signal.pthread_kill(threading.main_thread().ident or 0, self._number)
 
 
-class DeferredInterrupt:
+class DeferredInterrupt(forks.Handler):
     """Passes a Ctrl-C on when the block ends. A second one acts at once."""
 
     def __enter__(self) -> None:
         self._alarm: Alarm | None = None
-        self._previous: Any = is_main_thread() and signal.getsignal(
-            signal.SIGINT
-        )
+        self.previous = is_main_thread() and signal.getsignal(signal.SIGINT)
         self._is_ending = False
-        if callable(self._previous):
+        if callable(self.previous):
             signal.signal(signal.SIGINT, self._handle)
 
     def __exit__(self, *_: Any) -> None:
-        if not callable(self._previous):
+        if not callable(self.previous):
             return
         self._is_ending = True
         if alarm := self._alarm:
             alarm.cancel()
             alarm.join()
-        signal.signal(signal.SIGINT, self._previous)
+        signal.signal(signal.SIGINT, self.previous)
         if self._alarm:
             self._alarm.cancel()
-            self._previous(signal.SIGINT, None)
+            self.previous(signal.SIGINT, None)
 
     def _handle(self, number: int, frame: Any) -> None:
         alarm = self._alarm
@@ -81,4 +81,4 @@ class DeferredInterrupt:
         else:
             alarm.cancel()
             self._alarm = None
-            self._previous(number, frame)
+            self.previous(number, frame)

@@ -14,7 +14,7 @@ from typing import Any
 
 from paramo.torch import open_runs
 from paramo.torch.messages import invalid
-from paramo.torch.run import interrupts
+from paramo.torch.run import forks, interrupts
 
 # Kubernetes and torchrun kill a process 30 s after SIGTERM by default.
 GRACE_SECONDS = 20.0
@@ -31,7 +31,7 @@ _NOTICE = (
 )
 
 
-class _Handler:
+class _Handler(forks.Handler):
     """Defers the signal until the training loop is between two steps."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class _Handler:
         self.is_exiting = self.has_saved = False
         self._grace = _grace_seconds()
         self._timer: interrupts.Alarm | None = None
-        self._previous: Any = signal.signal(signal.SIGTERM, self)
+        self.previous = signal.signal(signal.SIGTERM, self)
 
     def __call__(self, number: int, frame: Any) -> None:
         if os.getpid() != self.pid or not watched():
@@ -62,9 +62,9 @@ class _Handler:
         """Calls the program's handler, or else exits."""
         self.clear()
         try:
-            if not callable(self._previous):
+            if not callable(self.previous):
                 raise SystemExit(EXIT_STATUS)
-            self._previous(signal.SIGTERM, frame)
+            self.previous(signal.SIGTERM, frame)
         except SystemExit:
             self.is_exiting = True
             atexit.register(self.leave)  # for a run outside a `with` block
@@ -76,7 +76,7 @@ class _Handler:
 
     @property
     def exits(self) -> bool:
-        return not callable(self._previous)
+        return not callable(self.previous)
 
     def clear(self) -> None:
         self.requested_at = None
@@ -88,12 +88,12 @@ class _Handler:
     def remove(self) -> None:
         installed: object = signal.getsignal(signal.SIGTERM)
         if installed is self:
-            signal.signal(signal.SIGTERM, self._previous)
+            signal.signal(signal.SIGTERM, self.previous)
 
     def forward(self, frame: Any) -> None:
         """Acts as if this handler had never been installed."""
-        if callable(self._previous):
-            self._previous(signal.SIGTERM, frame)
+        if callable(self.previous):
+            self.previous(signal.SIGTERM, frame)
         else:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.raise_signal(signal.SIGTERM)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import threading
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, NamedTuple, NoReturn
 
@@ -38,6 +39,7 @@ Receiver = Callable[[list[Summed]], None]
 class Call:
     """Attributes:
     number: ascends in the order of the calls.
+    thread: the identifier of the caller, which may not be the one that pulls.
     table: the one that `rows` read at the time of the call.
     shape: of the output, without the width of a row.
     kind: calls of one kind form a group.
@@ -68,6 +70,7 @@ class Call:
         receive: Receiver,
     ) -> None:
         self.number = next(_numbers)
+        self.thread = threading.get_ident()
         self.rows = rows
         self.table = rows.table or rows.source()
         self.pooling = pooling

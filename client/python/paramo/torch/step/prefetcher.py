@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import sys
+import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -164,6 +165,8 @@ class Prefetcher:
         self.predictor = KeyPredictor(keys)
         self.order = ReadOrder(loader)
         self.is_inner = False  # `batches` reads it, and not the reverse
+        self.thread = threading.get_ident()
+        self._is_outdated = False  # another thread has changed rows
         self._cluster = cluster
         self._steps = steps
         self._early = EarlyPulls(cluster)
@@ -185,9 +188,11 @@ class Prefetcher:
     def run(self) -> Iterator[Any]:
         steps = self._steps
         shared = reads(self._cluster)
-        outer = steps.lookahead, shared.source
+        outer = steps.lookahead
         shared.settle()
-        steps.lookahead = shared.source = self
+        steps.lookahead = self
+        self.thread = threading.get_ident()
+        shared.sources.add(self)
         try:
             while self._coming or self._read():
                 self._begin(self._coming.popleft())
@@ -199,9 +204,8 @@ class Prefetcher:
             # A generator that was left early may be finalized after its
             # successor has started.
             if steps.lookahead is self:
-                steps.lookahead = outer[0]
-            if shared.source is self:
-                shared.source = outer[1]
+                steps.lookahead = outer
+            shared.sources.remove(self)
             self._loader = None
             for batch in (self._current, *self._coming):
                 batch.prediction = None
@@ -215,6 +219,8 @@ class Prefetcher:
     def plan(self, step: int) -> list[Lookups]:
         """Returns the lookups to pull with `step`, for the coming batches."""
         self._current.prediction = None
+        if self._is_outdated:
+            self._drop_rows()
         if self._is_outside_batches():
             warn(
                 "prefetch does not read ahead of batches() or job.shards(), "
@@ -253,7 +259,9 @@ class Prefetcher:
 
     def serve(self, calls: Sequence[Call]) -> None:
         """Gives their rows to the calls whose ids it has predicted."""
-        prediction = self._current.prediction if self._current.step else None
+        current = self._current
+        has_rows = current.step and not self._is_outdated
+        prediction = current.prediction if has_rows else None
         found = [-1] * len(calls)
         sources = []
         predicted: set[Rows] = set()
@@ -279,14 +287,27 @@ class Prefetcher:
                 self.predictor.learn(call.rows, ids)
 
     def invalidate(self) -> None:
-        """Drops the rows that no step is going to refresh."""
+        """Drops the rows that no step is going to refresh. Another thread
+        leaves that to the loop's thread, which may be using them."""
+        self._is_outdated = True
+        if threading.get_ident() == self.thread:
+            self._drop_rows()
+
+    def trains(self, rows: Rows) -> bool:
+        pipelines = list(registry(self._cluster).pipelines)
+        own = [x.tables for x in pipelines if x.steps is self._steps]
+        return rows.owner() in own
+
+    def _drop_rows(self) -> None:
+        self._is_outdated = False
         for batch in (self._current, *self._coming):
             if batch.step:
                 batch.step = 0
                 batch.prediction = None
 
     def _begin(self, batch: _Batch) -> None:
-        self.predictor.begin(batch.value, bool(self._current.step))
+        was_prefetched = bool(self._current.step) and not self._is_outdated
+        self.predictor.begin(batch.value, was_prefetched)
         self._current = batch
         if batch.ends is not None:
             batch.ends.end_of_dataloader = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -18,20 +18,12 @@ from paramo.torch.step.calls import Call, wait_for_rows
 from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.output import Graph
 from paramo.torch.step.prepared import PreparedOutputs
+from paramo.torch.step.sources import Sources
 from paramo.torch.tensor import raw_access, transfer
 from paramo.torch.tensor.deferred import Joinable
 
 # Bounds the memory of outputs that a program never uses.
 _WAITING_MAX = 1024
-
-
-class Source(Protocol):
-    """Has lookups that were pulled ahead."""
-
-    def serve(self, calls: Sequence[Call]) -> None:
-        """Gives their rows to the calls whose ids it has pulled."""
-
-    def invalidate(self) -> None: ...
 
 
 class _Unfilled(Joinable):
@@ -91,7 +83,7 @@ class Reads:
         self.graph = Graph()
         self._waiting: list[_Unfilled] = []
         self._outputs = PreparedOutputs()
-        self.source: Source | None = None
+        self.sources = Sources()
         # Each waits for an optimizer's steps in flight, if it still exists.
         self.drains: list[weakref.WeakMethod[Callable[[], None]]] = []
         # Raises the error of a step that has returned, or completes the step.
@@ -163,16 +155,14 @@ class Reads:
         for drain in self.drains:
             if method := drain():
                 method()
-        if self.source:
-            self.source.invalidate()
+        self.sources.invalidate()
 
     def _resolve(self, calls: Sequence[Call]) -> None:
         """Gives each call its rows, or an error that concerns it alone."""
         self.raise_deferred()
         inputs.read_all(calls)
         missing = [x for x in calls if not (x.is_pulled or x.error)]
-        if missing and self.source:
-            self.source.serve(missing)
+        self.sources.serve(missing)
         while missing := [x for x in missing if not (x.is_pulled or x.error)]:
             try:
                 return _pull(missing)

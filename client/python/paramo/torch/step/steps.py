@@ -24,7 +24,8 @@ from paramo.torch.messages import warn
 from paramo.torch.registry import registry
 from paramo.torch.step.lookup import Lookups
 from paramo.torch.step.pending import PendingStep
-from paramo.torch.step.reads import Source, reads
+from paramo.torch.step.reads import reads
+from paramo.torch.step.sources import Source
 
 _NO_ACK = Ack(0, 0, 0, 0, 0, 0, 0, 0)
 _RESTART = "start the program again, which completes this step exactly once"
@@ -92,7 +93,7 @@ class Steps:
     def settle(self) -> None:
         """Waits for the lookups and the steps that a new step must follow."""
         self._reads.raise_deferred()
-        if self.lookahead is not None and self.lookahead is self._reads.source:
+        if self.lookahead and self._reads.sources.is_innermost(self.lookahead):
             self._reads.pull()
             self.catch_up()
         else:
