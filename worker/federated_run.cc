@@ -5,6 +5,7 @@
 #include "absl/strings/str_join.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/data/stop_request.h"
 #include "worker/federated/site_loop.h"
 #include "worker/step/client_status.h"
 #include "worker/worker.h"
@@ -22,6 +23,7 @@ absl::Status RunSites(const WorkerOptions& options,
     return absl::InvalidArgumentError(
         "a GPU and --save-weights require a single --site, not a range");
   }
+  DeferStops();
   Learner learner(work, model, stop);
   std::vector<std::future<absl::Status>> others;
   for (size_t i = 1; i < sites.size(); ++i) {
@@ -59,6 +61,7 @@ absl::Status RunOwner(const WorkerOptions& options,
                       const FederationOptions& target, const FlatModel& model,
                       const std::atomic<bool>& stop) {
   const FederatedSettings& settings = options.job.federated;
+  DeferStops();
   const Result<Federation> federation = Federation::Open(target);
   PARAMO_RETURN_IF_ERROR(FromClient(federation.status()));
   PARAMO_RETURN_IF_ERROR(FromClient(federation->Create(

@@ -6,6 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/tls/credentials.h"
+#include "worker/data/stop_request.h"
 #include "worker/gossip/gossip_trainer.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
@@ -57,6 +58,7 @@ absl::Status RunGossip(const WorkerOptions& options,
   }
   GossipOptions settings = GossipOptionsOf(options, stop);
   PARAMO_ASSIGN_OR_RETURN(settings.definition, DefinitionWithFingerprint(work));
+  DeferStops();
   const auto gossip = Gossip::Listen(settings, model.values().size());
   if (!gossip.ok()) return FromClient(gossip.status());
   GossipTrainer trainer({work, model, **gossip, stop, json,

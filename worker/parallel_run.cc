@@ -2,6 +2,7 @@
 #include <utility>
 
 #include "common/base/status.h"
+#include "worker/job_start.h"
 #include "worker/parallel/parallel_trainer.h"
 #include "worker/step/client_status.h"
 #include "worker/step/dense_tensors.h"
@@ -34,10 +35,12 @@ absl::Status RunParallel(const WorkerOptions& options,
     return absl::InvalidArgumentError(
         "strategies pipeline and tensor run on the CPU; omit --device");
   }
-  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(options.job));
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
   PARAMO_ASSIGN_OR_RETURN(const JobClaim claim,
-                          JobClaim::Open(*cluster, work.job, stop));
+                          JobClaim::Open(*cluster, options.job, stop));
+  PARAMO_RETURN_IF_ERROR(
+      CheckBeforeReading(*cluster, options.job, /*start_fingerprint=*/0));
+  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(options.job));
   PARAMO_ASSIGN_OR_RETURN(const bool created,
                           CreateWorkerJob(*cluster, work, claim));
   PARAMO_ASSIGN_OR_RETURN(const Checkpoint checkpoint,
@@ -56,7 +59,7 @@ absl::Status RunParallel(const WorkerOptions& options,
     ParallelTrainer trainer(common, checkpoint, tables);
     return LeaveJob(job, trainer.Run(*cluster, options.network));
   };
-  PARAMO_RETURN_IF_ERROR(RunMemberships(*cluster, work.job, stop, train));
+  PARAMO_RETURN_IF_ERROR(RunMemberships(*cluster, work, stop, train));
   return SaveIfRequested(*cluster, options, [&] {
     return PartCheckpoint::Export(tables, work.model->tensors(),
                                   options.weights_file);

@@ -15,15 +15,18 @@
 #include "absl/strings/strip.h"
 #include "client/loading/local_version.h"
 #include "common/base/log.h"
+#include "common/base/mutex.h"
 #include "common/base/status.h"
 #include "common/model/joined_rows.h"
 #include "common/model/scorer.h"
 #include "common/text/unicode.h"
 #include "worker/data/bad_rows/bad_row_guard.h"
 #include "worker/data/bad_rows/bad_row_report.h"
+#include "worker/data/files/block_prefetch.h"
+#include "worker/data/files/byte_source.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/labelled_data.h"
-#include "worker/data/read_progress.h"
+#include "worker/data/phase_progress.h"
 #include "worker/job/job_columns.h"
 #include "worker/model/device/device_models.h"
 #include "worker/replicated/checkpoint.h"
@@ -125,7 +128,10 @@ struct Prediction {
   std::vector<BlockBadRows> skipped = {};  // by block, up to the current one
   uint64_t scored = 0;
   uint64_t printed = 0;  // also counts the bad rows
-  ReadProgress progress{"scoring"};
+  PhaseProgress progress{"scoring"};
+  // The input before the current block and in it, as fractions of all input.
+  double earlier_input = 0;
+  double block_input = 0;
   // Scores in a terminal show the progress themselves.
   const bool shows_progress = ::isatty(STDOUT_FILENO) == 0;
 };
@@ -185,8 +191,10 @@ class ScoredPiece final : public ExamplePiece {
     all_.guard.Advance(batch_.size, progress);
     all_.scored += batch_.size;
     all_.printed += lines_.size();
-    if (all_.shows_progress)
-      all_.progress.Observe(all_.printed, /*fraction=*/0);
+    if (all_.shows_progress) {
+      PARAMO_RETURN_IF_ERROR(all_.progress.Advance(
+          all_.printed, all_.earlier_input + progress * all_.block_input));
+    }
     all_.numeric.Add(numeric_);
     PARAMO_RETURN_IF_ERROR(Print(outputs));
     return refusal_;
@@ -244,7 +252,12 @@ absl::Status ScoreBlocks(Prediction& all, const Threads& threads) {
   const PieceSink sink = {[&] { return std::make_unique<ScoredPiece>(all); },
                           threads, ScoredPiece::kTextBytes, /*is_prompt=*/true};
   SeparatorWarning separators(all.format);
+  double input_bytes = 0;
+  for (const DataBlock& block : all.blocks) input_bytes += block.bytes;
+  const BlockPrefetch prefetch(all.blocks);
   for (const DataBlock& block : all.blocks) {
+    all.earlier_input += all.block_input;
+    all.block_input = block.bytes / std::max(input_bytes, 1.0);
     all.guard.StartBlock(block);
     all.skipped.emplace_back();
     PARAMO_ASSIGN_OR_RETURN(const BlockRead read,
@@ -279,6 +292,7 @@ absl::Status PrintScores(const WorkerOptions& options, ModelSchema schema,
   Prediction prediction = {schema, *model, scorer, devices.get(), blocks};
   prediction.scaler.Keep(schema.statistics);
   PARAMO_RETURN_IF_ERROR(ScoreBlocks(prediction, options.job.threads));
+  if (prediction.shows_progress) prediction.progress.Finish();
   if (prediction.printed == 0) {
     return absl::InvalidArgumentError(options.predict_file +
                                       ": holds 0 examples");
@@ -351,15 +365,30 @@ absl::Status PredictFromFile(const WorkerOptions& options) {
   return PrintScores(options, *schema, *rows);
 }
 
-absl::Status PredictFromVersion(const WorkerOptions& options) {
+absl::StatusOr<serving::LocalVersion> LoadVersion(
+    const WorkerOptions& options) {
+  Mutex mu;  // guards the next two
+  PhaseProgress progress("loading the version", "blocks");
+  uint64_t blocks = 0;
   const serving::LocalVersionOptions source = {
       .store = options.store,
       .model = options.ModelToPredict(),
       .reference = options.VersionToPredict(),
       .data_dir = options.job.cache_dir,
-      .threads = options.job.threads.count()};
-  PARAMO_ASSIGN_OR_RETURN(const auto version, LoadLocalVersion(source));
-  LogInfo("predicting with version %d of %s", version.number, source.model);
+      .threads = options.job.threads.count(),
+      .proceed = [&] {
+        MutexLock lock(mu);
+        return progress.Advance(++blocks);
+      }};
+  auto version = LoadLocalVersion(source);
+  if (version.ok()) progress.Finish();
+  return version;
+}
+
+absl::Status PredictFromVersion(const WorkerOptions& options) {
+  PARAMO_ASSIGN_OR_RETURN(const auto version, LoadVersion(options));
+  LogInfo("predicting with version %d of %s", version.number,
+          options.ModelToPredict());
   PARAMO_ASSIGN_OR_RETURN(const ModelSchema schema,
                           ChooseSchema(options.job, version.model->schema()));
   return PrintScores(options, schema, version.model->MakeRows(version.rows));
@@ -425,9 +454,13 @@ absl::Status RunPrediction(const WorkerOptions& options) {
         "--predict supports the models logistic and deepfm, not " +
         options.job.model_kind);
   }
-  if (!options.store.empty()) return PredictFromVersion(options);
-  return options.load_file.empty() ? PredictFromCluster(options)
-                                   : PredictFromFile(options);
+  if (options.store.empty() && options.load_file.empty()) {
+    return PredictFromCluster(options);
+  }
+  // Loading the model may take minutes.
+  PARAMO_RETURN_IF_ERROR(FindDataFiles(options.predict_file).status());
+  return options.store.empty() ? PredictFromFile(options)
+                               : PredictFromVersion(options);
 }
 
 }  // namespace paramo

@@ -10,10 +10,13 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
+#include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "paramo/cluster.h"
 #include "paramo/job.h"
+#include "worker/data/stop_request.h"
+#include "worker/job_start.h"
 #include "worker/replicated/replicated_trainer.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
@@ -42,25 +45,6 @@ constexpr absl::Duration kJoinAgain = absl::Seconds(1);
 constexpr absl::Duration kLeavePoll = absl::Milliseconds(50);
 constexpr int kLeavePollsMax = 1200;  // a minute
 
-// Until its data is surveyed, a job has no examples and no batch.
-JobSpec SpecOf(const Workload& work) {
-  const JobFile& file = work.job;
-  JobSpec spec;
-  spec.name = file.job;
-  spec.sync = file.sync;
-  spec.lease = file.lease;
-  spec.workers = static_cast<uint32_t>(file.workers);
-  spec.epochs = static_cast<uint32_t>(file.epochs);
-  spec.batches_per_data_shard =
-      static_cast<uint32_t>(file.batches_per_data_shard);
-  if (work.train == nullptr) return spec;
-  spec.examples = work.train->examples();
-  // Workers that share a model each report a share of its batch.
-  spec.batch = static_cast<uint32_t>(
-      std::max<size_t>(1, file.worker_batch() / file.parallel.parts));
-  return spec;
-}
-
 absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
   if (absl::IsCancelled(error)) return Trainer::Ending::kStopped;
   if (!absl::IsAborted(error) && !absl::IsUnavailable(error) &&
@@ -72,13 +56,20 @@ absl::StatusOr<Trainer::Ending> EndingOf(const absl::Status& error) {
 }
 
 absl::StatusOr<Trainer::Ending> JoinAndTrain(
-    Cluster& cluster, const JobFile& file,
+    Cluster& cluster, const Workload& work, bool is_first,
     const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train) {
+  const JobFile& file = work.job;
   // A live worker of a replaced job would hold up the start of its successor.
   if (const absl::Status held = CheckClaim(cluster, file); !held.ok()) {
     return EndingOf(held);
   }
+  FaultPoint("worker.join.before");
   Result<std::unique_ptr<Job>> joined = Job::Join(cluster, file.job);
+  // A peer that was stopped could not know that this worker was coming.
+  if (is_first && joined.status().code() == Code::kNotFound) {
+    PARAMO_RETURN_IF_ERROR(RecreateJob(cluster, work));
+    joined = Job::Join(cluster, file.job);
+  }
   if (absl::Status status = FromClient(joined.status()); !status.ok()) {
     if (!absl::IsUnavailable(status)) return status;
     // A server is away, whom a running job needs to say where we begin.
@@ -184,8 +175,10 @@ absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
         model, ClusterModel::Adopt(cluster, options.load_file, stopped, file));
   }
   PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(cluster, stopped, file));
+  const uint64_t start_fingerprint = model ? model->ComputeFingerprint() : 0;
+  PARAMO_RETURN_IF_ERROR(CheckBeforeReading(cluster, file, start_fingerprint));
   auto work = ListWorkload(std::move(file), options.device);
-  if (work.ok() && model) work->start_fingerprint = model->ComputeFingerprint();
+  if (work.ok()) work->start_fingerprint = start_fingerprint;
   return work;
 }
 
@@ -257,12 +250,12 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     common.residuals = &*residuals;
   }
 
-  absl::Status status = RunMemberships(*cluster, work.job, stop, [&](Job& job) {
+  absl::Status status = RunMemberships(*cluster, work, stop, [&](Job& job) {
     if (common.step == nullptr) {
       absl::Status opened = Survey(*cluster, job, work, stop);
       if (opened.ok()) opened = open_model();
       if (opened.ok()) {  // last, so that RemoveSurvey deletes a refused job
-        const JobSpec spec = SpecOf(work);
+        const JobSpec spec = JobSpecOf(work);
         opened =
             FromClient(job.SetData(spec.examples, spec.batch, spec.epochs));
       }
@@ -338,11 +331,12 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectTrainer(
 absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
                                      const JobClaim& claim,
                                      const ClusterModel* model) {
-  JobSpec spec = SpecOf(work);
+  JobSpec spec = JobSpecOf(work);
   PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
   PARAMO_ASSIGN_OR_RETURN(const auto missing, FindMissingTables(cluster, work));
+  DeferStops();
   PARAMO_RETURN_IF_ERROR(claim.Take(spec.definition));
   if (model != nullptr) {
     PARAMO_RETURN_IF_ERROR(model->PrepareIfNewJob(work.job));
@@ -357,11 +351,13 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
 }
 
 absl::Status RunMemberships(
-    Cluster& cluster, const JobFile& file, const std::atomic<bool>& stop,
+    Cluster& cluster, const Workload& work, const std::atomic<bool>& stop,
     const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train) {
+  const JobFile& file = work.job;
   for (int membership = 1; !stop; ++membership) {
-    PARAMO_ASSIGN_OR_RETURN(const Trainer::Ending ending,
-                            JoinAndTrain(cluster, file, train));
+    PARAMO_ASSIGN_OR_RETURN(
+        const Trainer::Ending ending,
+        JoinAndTrain(cluster, work, /*is_first=*/membership == 1, train));
     if (ending == Trainer::Ending::kDone) return absl::OkStatus();
     if (stop) break;
     if (ending == Trainer::Ending::kStopped) {
@@ -377,6 +373,11 @@ absl::Status RunMemberships(
           " times; is the machine overloaded or the network slow?"));
     }
     LogWarning("joining again");
+  }
+  if (TryDeleteUntrainedJob(cluster, file)) {
+    return absl::CancelledError(
+        absl::StrCat("stopped by a signal before the first step, so job ",
+                     file.job, " was deleted"));
   }
   return absl::CancelledError(
       absl::StrCat("stopped by a signal before job ", file.job,

@@ -76,14 +76,16 @@ absl::StatusOr<std::unique_ptr<Cluster>> ConnectTrainer(
 
 // Takes the claim. Creates the job unless it exists or continues a stopped one,
 // and returns whether it did. `model` is null unless the job adopted one.
+// From here on, a signal only asks the worker to stop.
 absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
                                      const JobClaim& claim,
                                      const ClusterModel* model = nullptr);
 
 // Joins the job and calls `train`, again whenever the membership is lost.
-// `train` must end with LeaveJob. Errors: as RunWorker.
+// `train` must end with LeaveJob. If `stop` is set before the job's first step,
+// the last worker to leave deletes the job. Errors: as RunWorker.
 absl::Status RunMemberships(
-    Cluster& cluster, const JobFile& file, const std::atomic<bool>& stop,
+    Cluster& cluster, const Workload& work, const std::atomic<bool>& stop,
     const std::function<absl::StatusOr<Trainer::Ending>(Job&)>& train);
 
 // Leaves with the reason that `ending` gives, and returns `ending`.

@@ -1,5 +1,4 @@
 // paramo-worker: trains a built-in model on a job's data.
-#include <atomic>
 #include <csignal>
 #include <cstdio>
 #include <cstdlib>
@@ -15,7 +14,9 @@
 #include "common/config/paths.h"
 #include "common/tls/flags.h"
 #include "worker/data/files/s3_location.h"
+#include "worker/data/stop_request.h"
 #include "worker/job/job_columns.h"
+#include "worker/job_start.h"
 #include "worker/preflight.h"
 #include "worker/setting_warnings.h"
 #include "worker/step/stored/staged_weights.h"
@@ -23,20 +24,6 @@
 
 namespace paramo {
 namespace {
-
-// Set by SIGTERM and SIGINT: finish the step, leave the job, exit 1.
-std::atomic<bool> stop_requested{false};
-
-extern "C" void OnStopSignal(int) { stop_requested.store(true); }
-
-void CatchStopSignals() {
-  struct sigaction action = {};
-  action.sa_handler = OnStopSignal;
-  // A second signal ends the process at once.
-  action.sa_flags = SA_RESETHAND;
-  sigaction(SIGTERM, &action, nullptr);
-  sigaction(SIGINT, &action, nullptr);
-}
 
 [[noreturn]] void ExitOutOfMemory(const char* advice) {
   std::fprintf(stderr, "paramo-worker: out of memory; %s\n", advice);
@@ -277,6 +264,8 @@ int Main(int argc, char** argv) {
     return absl::OkStatus();
   });
   if (auto status = config.ParseMain(argc, argv)) return *status;
+  const bool has_job = !options.reference && options.predict_file.empty();
+  CatchStopSignals(has_job ? StopExit::kWithStatus1 : StopExit::kBySignal);
   std::set_new_handler(OutOfMemoryHandler(options));
   if (const absl::Status valid = LoadJob(job_file, cache_dir, options);
       !valid.ok()) {
@@ -293,6 +282,7 @@ int Main(int argc, char** argv) {
   absl::Status status = CheckCpu();
   status.Update(CheckFederatedFlags(options));
   status.Update(CheckOutputPaths(options, job_file));
+  if (has_job) status.Update(CheckTrainingFlags(options));
   if (status.ok()) WarnAboutSettings(options);
   StagedWeights staged(cache_dir);
   if (status.ok()) status = staged.StageInput(options.load_file);
@@ -309,12 +299,11 @@ int Main(int argc, char** argv) {
   if (status.ok() && !options.predict_file.empty()) {
     status = RunPrediction(options);
   } else if (status.ok()) {
-    if (!options.reference) CatchStopSignals();
     ParentWatch parent(
         parent_fd, options.reference ? absl::ZeroDuration() : absl::Seconds(5),
-        [] { stop_requested.store(true); });
+        [] { StopFlag() = true; });
     status = options.reference ? RunReference(options)
-                               : RunWorker(options, stop_requested);
+                               : RunWorker(options, StopFlag());
   }
   status = staged.Finish(std::move(status));
   if (status.ok() && !options.json_file.empty() && !options.reference &&

@@ -46,7 +46,7 @@ absl::StatusOr<LocalVersion> LoadLocalVersion(
       std::make_shared<VersionHolder>(std::move(registry), options);
   VersionPtr unfinished;
   const auto loaded =
-      holder->loader.Load(number, {.proceed = absl::OkStatus}, unfinished);
+      holder->loader.Load(number, {.proceed = options.proceed}, unfinished);
   PARAMO_RETURN_IF_ERROR(
       Annotate(loaded.status(), absl::StrCat("loading version ", number)));
   holder->version = *loaded;

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 
@@ -18,6 +19,8 @@ struct LocalVersionOptions {
   std::string reference;  // a number, an alias or "latest"
   std::string data_dir;   // for the rows beyond half of the memory
   size_t threads = 1;
+  // Called after each block, on any of the threads. An error ends the load.
+  std::function<absl::Status()> proceed = absl::OkStatus;
 };
 
 struct LocalVersion {

@@ -53,16 +53,21 @@ void ProgressLine::Clear() {
 }
 
 void Forecast::Observe(double done, absl::Duration now) {
-  if (!first_ || done < last_.done) first_ = {done, now};
+  if (done < last_.done) recent_.clear();
   last_ = {done, now};
+  if (recent_.empty() || now - recent_.back().at >= absl::Seconds(1)) {
+    recent_.push_back(last_);
+  }
+  while (recent_.size() > 1 && now - recent_[1].at >= kWindow) {
+    recent_.pop_front();
+  }
 }
 
 std::optional<double> Forecast::per_second() const {
-  if (!first_ || last_.done <= first_->done || last_.at <= first_->at) {
-    return std::nullopt;
-  }
-  return (last_.done - first_->done) /
-         absl::ToDoubleSeconds(last_.at - first_->at);
+  if (recent_.empty()) return std::nullopt;
+  const Point& first = recent_.front();
+  if (last_.done <= first.done || last_.at <= first.at) return std::nullopt;
+  return (last_.done - first.done) / absl::ToDoubleSeconds(last_.at - first.at);
 }
 
 std::optional<absl::Duration> Forecast::Remaining(double total) const {

@@ -2,6 +2,7 @@
 // minute in a log.
 #pragma once
 
+#include <deque>
 #include <functional>
 #include <optional>
 #include <string>
@@ -36,13 +37,17 @@ class ProgressLine {
   bool is_drawn_ = false;
 };
 
-// Extrapolates from all progress since the first observation.
+// Extrapolates from recent progress, because the pace of long work changes, as
+// when a table outgrows memory.
 class Forecast {
  public:
+  // The rate is that since the last observation that is at least this old.
+  static constexpr absl::Duration kWindow = absl::Seconds(15);
+
   // `done` is in any unit. If it falls, the forecast begins again.
   void Observe(double done, absl::Duration now);
 
-  // These are empty until there has been progress.
+  // These are empty unless there has been recent progress.
   std::optional<double> per_second() const;
   std::optional<absl::Duration> Remaining(double total) const;
 
@@ -52,7 +57,7 @@ class Forecast {
     absl::Duration at;
   };
 
-  std::optional<Point> first_;
+  std::deque<Point> recent_;  // at least a second apart
   Point last_;
 };
 

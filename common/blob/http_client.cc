@@ -43,12 +43,17 @@ size_t OnHeader(char* data, size_t /*one*/, size_t bytes, void* context) {
   return bytes;
 }
 
+bool IsCancelled(const HttpCall& call) {
+  return call.is_cancelled && call.is_cancelled();
+}
+
 // libcurl calls this at least once a second. A nonzero result ends the request.
 int OnProgress(void* context, curl_off_t /*download_total*/,
                curl_off_t downloaded, curl_off_t /*upload_total*/,
                curl_off_t uploaded) {
   Transfer& transfer = *static_cast<Transfer*>(context);
-  return transfer.stall.IsStalled(downloaded + uploaded, transfer.clock.Now());
+  return IsCancelled(transfer.call) ||
+         transfer.stall.IsStalled(downloaded + uploaded, transfer.clock.Now());
 }
 
 auto MakeHeaderList(const HttpHeaders& headers) {
@@ -98,6 +103,7 @@ absl::Status TransferStatus(CURLcode result, const Transfer& transfer) {
     return absl::OkStatus();
   }
   if (result == CURLE_ABORTED_BY_CALLBACK) {
+    if (IsCancelled(transfer.call)) return absl::CancelledError("interrupted");
     return absl::UnavailableError(
         absl::StrCat("no data was sent or received for ",
                      absl::FormatDuration(StallDetector::kTimeout)));

@@ -3,6 +3,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <string>
@@ -23,6 +24,7 @@ struct HttpCall {
   absl::string_view body{};
   size_t reply_bytes_max = size_t{512} << 20;
   bool use_proxy = true;  // the one that the usual variables name, if any
+  std::function<bool()> is_cancelled{};  // polled at least once a second
 };
 
 struct HttpReply {
@@ -62,6 +64,7 @@ class HttpClient {
   // Makes one attempt. An HTTP error status is a reply, not an error.
   // Errors: UNAVAILABLE          no complete reply
   //         FAILED_PRECONDITION  the server's certificate is not trusted
+  //         CANCELLED            call.is_cancelled has returned true
   absl::StatusOr<HttpReply> Perform(const HttpCall& call);
 
  private:

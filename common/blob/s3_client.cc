@@ -41,6 +41,17 @@ bool MayRejectCredentials(const S3Response& response) {
          response.http_code == 403;
 }
 
+absl::Status PauseBeforeRetry(const S3Request& request, absl::Duration time) {
+  constexpr absl::Duration kSlice = absl::Milliseconds(100);
+  for (; time > absl::ZeroDuration(); time -= kSlice) {
+    if (request.is_cancelled && request.is_cancelled()) {
+      return absl::CancelledError("interrupted");
+    }
+    absl::SleepFor(std::min(time, kSlice));
+  }
+  return absl::OkStatus();
+}
+
 absl::StatusCode CodeOf(int64_t http_code, absl::string_view s3_code) {
   using Code = absl::StatusCode;
   if (http_code == 507 || absl::StrContains(s3_code, "QuotaExceeded")) {
@@ -152,7 +163,8 @@ absl::StatusOr<S3Response> S3Client::Send(const S3Request& request) {
               attempt > 1 ? absl::StrCat(" after ", attempt, " attempts")
                           : ""));
     }
-    absl::SleepFor(backoff * (0.5 + jitter.Uniform() / 2));
+    PARAMO_RETURN_IF_ERROR(
+        PauseBeforeRetry(request, backoff * (0.5 + jitter.Uniform() / 2)));
     backoff = std::min(2 * backoff, kBackoffMax);
   }
 }
@@ -199,7 +211,8 @@ absl::StatusOr<S3Response> S3Client::SendSigned(
   HttpCall call = {.method = request.method,
                    .url = S3RequestUrl(settings_, bucket_, request),
                    .headers = request.headers,
-                   .body = request.body};
+                   .body = request.body,
+                   .is_cancelled = request.is_cancelled};
   call.headers["content-type"] = "application/octet-stream";
   if (request.method == "PUT") AddContentMd5(call);
   SignS3Call(credentials, settings_.region, ServiceDate(), call);

@@ -3,6 +3,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <string>
 
@@ -19,6 +20,7 @@ struct S3Request {
   std::map<std::string, std::string> query{};  // SigV4 requires sorted names
   HttpHeaders headers{};
   absl::string_view body{};
+  std::function<bool()> is_cancelled{};  // as in HttpCall; also ends retries
 };
 
 using S3Response = HttpReply;

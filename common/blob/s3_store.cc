@@ -238,9 +238,9 @@ absl::Status CheckS3Writable(S3Client& client, const std::string& object) {
   return S3Writer(client, object, {}).StartUpload();
 }
 
-absl::StatusOr<std::vector<BlobInfo>> ListS3Objects(S3Client& client,
-                                                    const std::string& root,
-                                                    const std::string& start) {
+absl::StatusOr<std::vector<BlobInfo>> ListS3Objects(
+    S3Client& client, const std::string& root, const std::string& start,
+    const std::function<absl::Status(size_t objects)>& on_page) {
   S3Request request = {.method = "GET",
                        .query = {{"list-type", "2"}, {"prefix", root + start}}};
   std::vector<BlobInfo> blobs;
@@ -248,6 +248,7 @@ absl::StatusOr<std::vector<BlobInfo>> ListS3Objects(S3Client& client,
     PARAMO_ASSIGN_OR_RETURN(const S3Response page, client.Send(request));
     PARAMO_ASSIGN_OR_RETURN(const std::string token,
                             ParseS3Listing(page.body, root, blobs));
+    if (on_page) PARAMO_RETURN_IF_ERROR(on_page(blobs.size()));
     if (token.empty()) break;
     if (std::exchange(request.query["continuation-token"], token) == token) {
       return UnexpectedResponse("ListObjectsV2");

@@ -1,14 +1,15 @@
 paramo_library(worker/data
   SOURCES
     dataset.cc example_piece.cc example_store.cc
-    indexed_dataset.cc label_set.cc labelled_data.cc read_progress.cc spill_buffer.cc
+    indexed_dataset.cc label_set.cc labelled_data.cc phase_progress.cc spill_buffer.cc
+    stop_request.cc
     bad_rows/bad_row_guard.cc bad_rows/bad_row_report.cc
     cache/cache_forecast.cc cache/example_loader.cc cache/feature_packer.cc
     cache/file_mapping.cc cache/record_file.cc
-    files/byte_source.cc files/example_files.cc files/file_kind.cc
+    files/block_prefetch.cc files/byte_source.cc files/example_files.cc files/file_kind.cc
     files/file_listing.cc files/folder_columns.cc files/gzip_file.cc
     files/input_file.cc files/lake_tables.cc files/line_reader.cc
-    files/path_pattern.cc files/run_files.cc files/s3_location.cc
+    files/path_pattern.cc files/run_files.cc files/s3_location.cc files/s3_reader.cc
     formats/csv.cc formats/csv_layout.cc
     formats/csv_row.cc formats/debgraph.cc
     formats/idx_dataset.cc formats/text_pieces.cc

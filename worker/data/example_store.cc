@@ -80,7 +80,8 @@ absl::Status ExampleStore::Append(Label label, float weight, uint64_t group,
 absl::Status ExampleStore::Scan(
     size_t first, size_t count,
     const std::function<bool(size_t place)>& needs_features,
-    const std::function<void(size_t place, StoredExample&)>& visit) const {
+    const std::function<void(size_t place, StoredExample&)>& visit,
+    const std::function<absl::Status(size_t places)>& advance) const {
   std::vector<uint64_t> rows;
   RecordFile::Records records;
   SparseFeatures sparse;
@@ -106,6 +107,7 @@ absl::Status ExampleStore::Scan(
       }
       visit(place++, example);
     }
+    if (advance) PARAMO_RETURN_IF_ERROR(advance(place));
   }
   return absl::OkStatus();
 }

@@ -45,12 +45,14 @@ class ExampleStore {
   void set_positive(uint8_t label_id) { positive_ = label_id; }
 
   // Visits `count` examples from `first` on; `place` counts them from 0. An
-  // example comes without its features unless they are needed.
-  // Errors: those of the file system.
+  // example comes without its features unless they are needed. After each
+  // batch, `advance` gets the number of examples that were visited.
+  // Errors: those of the file system and of `advance`.
   absl::Status Scan(
       size_t first, size_t count,
       const std::function<bool(size_t place)>& needs_features,
-      const std::function<void(size_t place, StoredExample&)>& visit) const;
+      const std::function<void(size_t place, StoredExample&)>& visit,
+      const std::function<absl::Status(size_t places)>& advance = {}) const;
 
   // As Dataset::Fill, for `rows` instead of batch.indices.
   absl::Status Fill(absl::Span<const uint64_t> rows, Batch& batch) const;

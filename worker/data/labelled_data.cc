@@ -8,8 +8,10 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "worker/data/cache/example_loader.h"
+#include "worker/data/files/block_prefetch.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/label_set.h"
+#include "worker/data/phase_progress.h"
 #include "worker/data/split/row_overlap.h"
 
 namespace paramo {
@@ -74,8 +76,13 @@ class WholeData {
     PARAMO_ASSIGN_OR_RETURN(
         const auto tests,
         ListTestBlocks(paths_.test_file, format_, UINT64_MAX));
+    if (!tests.empty()) {  // they are read last
+      PARAMO_RETURN_IF_ERROR(CheckFirstHeader(blocks_, format_));
+      PARAMO_RETURN_IF_ERROR(CheckFirstHeader(tests, format_));
+    }
     const size_t train_blocks = blocks_.size();
     blocks_.insert(blocks_.end(), tests.begin(), tests.end());
+    const BlockPrefetch prefetch(blocks_);
     ExampleLoader loader(
         format_, labels_, *store_,
         CacheForecast(paths_.cache_dir, blocks_, /*shares=*/1));
@@ -103,6 +110,7 @@ class WholeData {
                          " examples, too few to train on"));
       }
     }
+    loader.FinishPhase();
     PARAMO_RETURN_IF_ERROR(CountBadRows());
     PARAMO_RETURN_IF_ERROR(CheckOverlap(train_blocks, rows));
     split_ = RowSplit(format_, blocks_, train_blocks, std::move(rows));
@@ -119,6 +127,7 @@ class WholeData {
     uint64_t positives = 0;
     uint64_t test_positives = 0;
     const auto observed = [&](size_t) { return scaler_->observes_features(); };
+    PhaseProgress progress("counting");
     for (size_t block = 0, first = 0; block < blocks_.size(); ++block) {
       const auto visit = [&](size_t place, const StoredExample& example) {
         if (split_.IsTraining(block, place)) {
@@ -131,10 +140,15 @@ class WholeData {
           test_positives += example.label.id == positive;
         }
       };
+      const auto advance = [&](size_t places) {
+        const size_t done = first + places;
+        return progress.Advance(done, 1.0 * done / store_->examples());
+      };
       PARAMO_RETURN_IF_ERROR(
-          store_->Scan(first, split_.rows(block), observed, visit));
+          store_->Scan(first, split_.rows(block), observed, visit, advance));
       first += split_.rows(block);
     }
+    progress.Finish();
     if (!paths_.one_site) {
       PARAMO_RETURN_IF_ERROR(CheckSplit({train->examples(), positives},
                                         {test->examples(), test_positives},

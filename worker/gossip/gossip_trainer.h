@@ -51,7 +51,8 @@ class GossipTrainer {
   double epoch_ = 0;
   uint64_t examples_ = 0;
   StepMeter::Summary recent_;
-  TrainingProgress shown_progress_{options_.work.job.epochs, time_};
+  TrainingProgress shown_progress_{options_.work.job.epochs,
+                                   options_.work.job.workers, time_};
   double metric_ = 0;
   uint64_t metric_epoch_ = 0;
 };

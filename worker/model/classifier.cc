@@ -10,6 +10,7 @@
 #include "common/base/status.h"
 #include "common/model/scorer.h"
 #include "common/text/unicode.h"
+#include "worker/data/phase_progress.h"
 #include "worker/model/metrics.h"
 #include "worker/model/penalty.h"
 
@@ -112,12 +113,16 @@ class Classifier final : public SparseModel {
 
   absl::StatusOr<Evaluation> ScoreHeldOut(ExampleScorer& scorer) const {
     Metrics metrics(data_.format.regression);
+    PhaseProgress progress("evaluating", "examples");
+    uint64_t done = 0;
     const auto score = [&](const Batch& batch) -> absl::Status {
       PARAMO_ASSIGN_OR_RETURN(const auto outputs, scorer.Score(batch));
       metrics.Add(batch, outputs);
-      return absl::OkStatus();
+      done += batch.size;
+      return progress.Advance(done, 1.0 * done / data_.held_out.examples());
     };
     PARAMO_RETURN_IF_ERROR(ForEachBatch(data_.held_out, score));
+    progress.Finish();
     return metrics.Finish();
   }
 

@@ -112,7 +112,7 @@ absl::StatusOr<ReferenceResult> TrainRounds(
   BestEpoch best;
   Evaluation kept;
   const SteadyClock clock;
-  TrainingProgress progress(job.epochs, clock);
+  TrainingProgress progress(job.epochs, /*workers=*/1, clock);
   double examples = 0;
   for (RoundInput round; !round.is_last;) {
     PARAMO_RETURN_IF_ERROR(ranks.Advance(round));

@@ -48,13 +48,14 @@ class Checkpoint {
     bool in_spare = false;
   };
   absl::StatusOr<Record> ReadRecord() const;
+  // The same without opening. A model without a checkpoint is at step 0.
+  static absl::StatusOr<Record> FindRecord(Cluster& cluster,
+                                           const JobFile& job);
   absl::Status Commit(Membership& job, Record record) const;
   const Table& table() const { return table_; }
 
  private:
   Checkpoint(Table table, const JobFile& job);
-  static absl::StatusOr<Record> FindRecord(Cluster& cluster,
-                                           const JobFile& job);
   std::vector<float> Encode(Record record) const;
   absl::Status Write(Membership& job, LocalReplica& replica,
                      Record record) const;

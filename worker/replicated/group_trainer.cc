@@ -93,7 +93,7 @@ absl::Status GroupTrainer::MeetAt(const std::string& barrier) {
   PeerWaitLog log(file_.job, time_);
   while (true) {
     PARAMO_RETURN_IF_ERROR(CheckJob());
-    const Status met = job_.Barrier(barrier, std::chrono::seconds(2));
+    const Status met = job_.Barrier(barrier, std::chrono::seconds(1));
     absl::Status status = FromClient(met);
     if (absl::IsNotFound(status))
       return absl::FailedPreconditionError(status.message());

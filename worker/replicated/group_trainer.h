@@ -47,7 +47,7 @@ class GroupTrainer {
   std::unique_ptr<Group> group_;
   StepMeter meter_{options_.trace};
   WorkerProgress progress_;
-  TrainingProgress shown_progress_{file_.epochs, time_};
+  TrainingProgress shown_progress_{file_.epochs, file_.workers, time_};
 
  private:
   absl::Status Join(Cluster& cluster, GroupOptions options);

@@ -159,6 +159,11 @@ absl::Status ReplicatedTrainer::Lead(uint64_t epoch, bool snapshot) {
       status = options_.early_stopping->Observe(
           epoch, options_.step->held_out_loss(), step);
     }
+    // The other ranks apply this step, so this rank must complete it too.
+    if (absl::IsCancelled(status) && *options_.stop) {
+      LogWarning("skipping the evaluation after epoch %d", epoch);
+      return absl::OkStatus();
+    }
   } else if (step > 0 && step % file_.checkpoint_steps == 0) {
     status.Update(checkpoint_.Save(job_, work_.replica(), step));
   }
@@ -206,12 +211,18 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
           checkpoint_.Publish(job_, work_.replica(), *step_));
       PARAMO_RETURN_IF_ERROR(early->RestoreBest(*options_.step));
     }
+    const WorkerProgress unevaluated = progress_;
     PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
-    PARAMO_RETURN_IF_ERROR(options_.step->Conclude());
-    ReportSkippedRows(*options_.work, progress_.metric_epoch, job_);
-    if (!options_.weights_file.empty()) {
-      PARAMO_RETURN_IF_ERROR(options_.step->Save(options_.weights_file));
+    absl::Status status = options_.step->Conclude();
+    if (status.ok()) {
+      ReportSkippedRows(*options_.work, progress_.metric_epoch, job_);
     }
+    if (status.ok() && !options_.weights_file.empty()) {
+      status = options_.step->Save(options_.weights_file);
+    }
+    // The final metric would tell the next worker that nothing is left to do.
+    if (absl::IsCancelled(status)) progress_ = unevaluated;
+    PARAMO_RETURN_IF_ERROR(status);
   }
   PARAMO_RETURN_IF_ERROR(
       FromClient(group_->Broadcast(std::span(&progress_.metric, 1), 0)));

@@ -6,6 +6,7 @@
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
 #include "worker/step/read_ahead.h"
+#include "worker/step/stored/table_rows.h"
 
 namespace paramo {
 namespace {
@@ -122,14 +123,13 @@ TrainedRows ClusterTables::rows() const {
 
 absl::StatusOr<std::vector<uint64_t>> ClusterTables::FetchKeys(
     size_t table) const {
-  RowScanner scanner = std::get<Table>(tables_[table]).Scan();
+  const Table& source = std::get<Table>(tables_[table]);
   std::vector<uint64_t> keys;
-  for (RowBatch batch;;) {
-    const Result<bool> more = scanner.Next(batch);
-    PARAMO_RETURN_IF_ERROR(FromClient(more.status()));
-    if (!*more) break;
+  PhaseProgress progress("listing table " + source.name());
+  PARAMO_RETURN_IF_ERROR(ScanRows(source, {}, progress, [&](RowBatch& batch) {
     keys.insert(keys.end(), batch.keys.begin(), batch.keys.end());
-  }
+    return Status();
+  }));
   std::ranges::sort(keys);
   return keys;
 }

@@ -13,8 +13,10 @@ namespace paramo {
 namespace {
 
 constexpr uint64_t kStateKey[] = {0};
-// This row has the epoch of each complete copy.
+// This row has the epoch of each of the two complete copies. Its next column is
+// 1 once a worker has begun to restore the best copy.
 constexpr uint64_t kCopiesKey[] = {1};
+constexpr size_t kRestoringColumn = 2;
 // The row. The last step is split into two digits that are exact in f32.
 enum : size_t { kBestEpoch, kBestLoss, kEpochs, kStepLow, kStepHigh, kColumns };
 constexpr uint64_t kStepDigit = 1 << 24;
@@ -127,11 +129,15 @@ absl::Status EarlyStopping::RestoreBest(StepWork& model) {
   const float best = row_[kBestEpoch];
   const size_t copy = copies[0] == best ? 0 : 1;
   if (best == 0 || copies[copy] != best) return absl::OkStatus();
-  if (!epochs().has_value()) {  // the last epoch has not been observed
+  // The last epoch has not been observed, and its model is still whole.
+  if (!epochs().has_value() && copies[kRestoringColumn] == 0) {
     PARAMO_RETURN_IF_ERROR(model.Evaluate().status());
     if (model.held_out_loss() < row_[kBestLoss]) return absl::OkStatus();
   }
   LogInfo("keeping the model of epoch %.0f", best);
+  copies[kRestoringColumn] = 1;
+  PARAMO_RETURN_IF_ERROR(
+      FromClient(table_.Assign(kCopiesKey, copies).status()));
   for (const SparseTable& table : job_->feature_model.StoredTables()) {
     const auto restore = table.dense ? CopyTableRows : RevertTableRows;
     PARAMO_RETURN_IF_ERROR(restore(*cluster_, CopyName(copy, table),

@@ -4,6 +4,7 @@
 #include <numeric>
 
 #include "common/base/status.h"
+#include "worker/data/phase_progress.h"
 
 namespace paramo {
 
@@ -17,6 +18,7 @@ absl::StatusOr<double> Accuracy(Model& model, ConstTensors parameters,
   std::vector<int32_t> labels;
   std::vector<int32_t> predicted;
   size_t correct = 0;
+  PhaseProgress progress("evaluating", "examples");
   for (size_t begin = 0; begin < dataset.examples(); begin += kChunk) {
     const size_t size = std::min(kChunk, dataset.examples() - begin);
     indices.resize(size);
@@ -28,7 +30,10 @@ absl::StatusOr<double> Accuracy(Model& model, ConstTensors parameters,
                                         absl::MakeSpan(labels)));
     model.Predict(parameters, size, features.data(), predicted.data());
     for (size_t i = 0; i < size; ++i) correct += predicted[i] == labels[i];
+    PARAMO_RETURN_IF_ERROR(progress.Advance(
+        begin + size, 1.0 * (begin + size) / dataset.examples()));
   }
+  progress.Finish();
   return static_cast<double>(correct) / static_cast<double>(dataset.examples());
 }
 

@@ -33,6 +33,7 @@ std::vector<TableSpec> ModelSpecs(const Workload& work) {
     }
     return specs;
   }
+  if (!work.job.classifier() && work.sparse == nullptr) return specs;
   for (const SparseTable& table : work.job.classifier()
                                       ? work.job.feature_model.StoredTables()
                                       : work.sparse->tables()) {
@@ -53,16 +54,9 @@ bool IsBuiltIn(absl::string_view name) {
           name.find_first_not_of("0123456789", 1) == absl::string_view::npos);
 }
 
-// A worker that died may have trained before its first report.
-bool HasProgress(const JobReport& job) {
-  return job.phase <= JobPhase::kRunning &&
-         (job.resumes || job.examples > 0 || job.pushes > 0 ||
-          job.data_shards_finished > 0 ||
-          (job.deaths > 0 && job.spec.examples > 0));
-}
-
 bool ContinuesStoppedJob(const JobReport& job, const Workload& work) {
   if (!job.suspended) return false;
+  if (work.train == nullptr && work.shares == nullptr) return false;
   const absl::StatusOr<std::string> own = DefinitionWithFingerprint(work);
   return own.ok() && *own == job.spec.definition;
 }
@@ -137,6 +131,14 @@ absl::StatusOr<std::vector<std::string>> ListBuiltInTables(
 }
 
 }  // namespace
+
+// A worker that died may have trained before its first report.
+bool HasProgress(const JobReport& job) {
+  return job.phase <= JobPhase::kRunning &&
+         (job.resumes || job.examples > 0 || job.pushes > 0 ||
+          job.data_shards_finished > 0 ||
+          (job.deaths > 0 && job.spec.examples > 0));
+}
 
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
   const JobFile& job = work.job;

@@ -7,11 +7,16 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
+#include "paramo/job.h"
 #include "worker/step/workload.h"
 
 namespace paramo {
 
-// Call it before creating the job or its tables. It creates nothing.
+// Whether the job is unfinished, and may have trained.
+bool HasProgress(const JobReport& job);
+
+// Call it before creating the job or its tables. It creates nothing. If `work`
+// has no data yet, it checks what it can.
 // Errors: FAILED_PRECONDITION  the job has progress, but a table is missing
 //         ALREADY_EXISTS       a table has other settings
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work);

@@ -143,7 +143,7 @@ absl::Status Trainer::Step(BatchId id) {
   PARAMO_RETURN_IF_ERROR(Read(id));
   PARAMO_RETURN_IF_ERROR(Pull());
   if (stops_early()) return absl::OkStatus();
-  PARAMO_RETURN_IF_ERROR(EvaluateAtNewEpoch());
+  PARAMO_RETURN_IF_ERROR(EvaluateAtNewEpoch(id));
   PullAhead();
   PARAMO_ASSIGN_OR_RETURN(const double loss, Compute());
   PARAMO_RETURN_IF_ERROR(Push(id));
@@ -185,7 +185,11 @@ absl::Status Trainer::Pull() {
   return absl::OkStatus();
 }
 
-absl::Status Trainer::EvaluateAtNewEpoch() {
+absl::Status Trainer::EvaluateAtNewEpoch(BatchId id) {
+  // A stop may have interrupted the evaluation before this very batch.
+  if (!epoch_ && id.batch == 0 && id.data_shard >= file_.workers) {
+    epoch_ = plan_.EpochOf(id.data_shard - file_.workers);
+  }
   const uint64_t epoch = input_.batch.epoch;
   const bool is_new = epoch > epoch_.value_or(epoch);
   epoch_ = std::max(epoch, epoch_.value_or(0));  // a takeover may go back
@@ -417,7 +421,7 @@ absl::Status Trainer::MeetAt(const std::string& barrier) {
   PeerWaitLog log(file_.job, time_);
   while (!stopping()) {
     ReportProgress();
-    const Status met = job_.Barrier(barrier, std::chrono::seconds(2));
+    const Status met = job_.Barrier(barrier, std::chrono::seconds(1));
     const absl::Status status = FromClient(met);
     if (status.ok()) return status;
     if (absl::IsNotFound(status)) return absl::AbortedError(status.message());

@@ -76,7 +76,7 @@ class Trainer {
   // The stages of a step, in order.
   absl::Status Read(BatchId id);
   absl::Status Pull();
-  absl::Status EvaluateAtNewEpoch();
+  absl::Status EvaluateAtNewEpoch(BatchId id);
   void PullAhead();
   absl::StatusOr<double> Compute();
   absl::Status Push(BatchId id);
@@ -132,7 +132,7 @@ class Trainer {
   absl::Duration parked_before_;   // ClusterStats::parked, last time
   StepMeter meter_{options_.trace};
   WorkerProgress progress_;
-  TrainingProgress shown_progress_{file_.epochs, time_};
+  TrainingProgress shown_progress_{file_.epochs, file_.workers, time_};
   absl::Duration last_step_at_;
   absl::Duration last_report_at_ = -absl::InfiniteDuration();
 };

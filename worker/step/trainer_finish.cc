@@ -10,6 +10,7 @@
 #include "worker/step/client_status.h"
 #include "worker/step/progress.h"
 #include "worker/step/state_scope.h"
+#include "worker/step/stored/staged_weights.h"
 #include "worker/step/trainer.h"
 
 namespace paramo {
@@ -89,8 +90,17 @@ absl::StatusOr<bool> Trainer::TryToEnd() {
     PARAMO_RETURN_IF_ERROR(early->Refresh());
     if (early->epochs()) epochs = *early->epochs() + kLastSteps;
   }
-  if (report->metric_epoch >= epochs) return true;
-  if (LowestLive(*report) != job_.rank()) return false;
+  const bool is_lowest = LowestLive(*report) == job_.rank();
+  if (report->metric_epoch >= epochs) {
+    // As long as this worker is a member, a stop leaves the job unfinished.
+    if (is_lowest && file_.classifier() &&
+        AwaitsWeights(options_.weights_file)) {
+      const StateScope scope(job_, WorkerState::kSaving);
+      PARAMO_RETURN_IF_ERROR(work_.Save(options_.weights_file));
+    }
+    return true;
+  }
+  if (!is_lowest) return false;
   const StateScope scope(job_, WorkerState::kEvaluating);
   // At a clock that nobody holds up any more.
   if (work_.is_dense()) StartPull(input_, side_, 0);

@@ -13,8 +13,10 @@ constexpr absl::Duration kWindow = absl::Seconds(2);
 
 }  // namespace
 
-TrainingProgress::TrainingProgress(size_t epochs, const Clock& clock)
+TrainingProgress::TrainingProgress(size_t epochs, size_t workers,
+                                   const Clock& clock)
     : epochs_(epochs),
+      has_peers_(workers > 1),
       clock_(clock),
       line_(clock.Now()),
       window_began_(clock.Now()) {}
@@ -32,12 +34,14 @@ void TrainingProgress::AddStep(double epochs_done, uint64_t examples,
   const absl::Duration time = now - window_began_;
   const auto total = static_cast<double>(epochs_);
   const auto count = static_cast<double>(examples_);
+  // Both forms fit into 80 columns.
   line_.Show(
       absl::StrFormat(
-          "epoch %.0f of %d, %.0f%% in all: loss %.4f, %.0f examples/s%s",
+          "epoch %.0f of %d, %.0f%%%s: loss %.4f, %.0f examples/s%s%s",
           std::min(std::floor(epochs_done_) + 1, total), epochs_,
-          std::floor(100 * epochs_done_ / total), loss_sum_ / count,
-          count / absl::ToDoubleSeconds(time),
+          std::floor(100 * epochs_done_ / total), has_peers_ ? "" : " in all",
+          loss_sum_ / count, count / absl::ToDoubleSeconds(time),
+          has_peers_ ? " in this worker" : "",
           DescribeRemaining(forecast_.Remaining(total))),
       now);
   if (time < kWindow) return;

@@ -10,10 +10,11 @@
 namespace paramo {
 
 // Shows, for example, "epoch 2 of 5, 31% in all: loss 0.4312, 84000 examples/s,
-// 3 min left". The rate is that of this worker. Threads: one.
+// 3 min left". With several workers, the line says that the rate is this
+// worker's. Threads: one.
 class TrainingProgress {
  public:
-  TrainingProgress(size_t epochs, const Clock& clock);
+  TrainingProgress(size_t epochs, size_t workers, const Clock& clock);
 
   // Counts a step of this worker. `epochs_done` includes the fraction of the
   // current epoch that the whole job has read.
@@ -23,6 +24,7 @@ class TrainingProgress {
 
  private:
   const size_t epochs_;
+  const bool has_peers_;
   const Clock& clock_;
   ProgressLine line_;
   Forecast forecast_;

@@ -12,6 +12,7 @@
 #include "common/base/status.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
+#include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/jobs/job_spec.h"
 #include "server/coordinator/server_contact.h"
 
@@ -59,6 +60,13 @@ std::vector<const Job::Worker*> Job::Active() const {
 
 bool Job::IsFinishing() const {
   return !over() && stored_->left_cleanly() && data_.AllFinished();
+}
+
+// After its last step, paramo-worker evaluates and stores the model, which a
+// signal interrupts. A new job would train the same data again.
+bool Job::AwaitsEnding() const {
+  return stored_->keeps_progress() &&
+         !SplitDefinition(spec_->definition()).fingerprint.empty();
 }
 
 bool Job::IsSuspended() const {
@@ -114,7 +122,8 @@ void Job::Settle(absl::Duration now) {
     SetPhase(v1::JOB_PHASE_RUNNING);
   }
   if (stored_->phase() == v1::JOB_PHASE_RUNNING && live.empty() &&
-      !undecided_ && (stored_->left_cleanly() || data_.AllFinished())) {
+      !undecided_ &&
+      (stored_->left_cleanly() || (data_.AllFinished() && !AwaitsEnding()))) {
     SetPhase(v1::JOB_PHASE_DONE);
   }
   bool everybody_joined = stored_->phase() != v1::JOB_PHASE_WAITING;

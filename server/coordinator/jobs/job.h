@@ -236,6 +236,7 @@ class Job {
   // The live members whose first round is decided.
   std::vector<const Worker*> Active() const;
   void PrepareToResume();
+  bool AwaitsEnding() const;
   bool HasGathered(size_t live, absl::Duration now);
   // For messages: `ranks`, or the workers that have yet to join.
   std::string NameAwaited(const RankSample& ranks) const;

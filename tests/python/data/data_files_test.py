@@ -7,14 +7,19 @@ import os
 import pickle
 import subprocess
 import tarfile
+import threading
 import zipfile
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
 
 import numpy as np
 import pytest
-from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio
+from support.processes import PIPED, finish, started
+from support.s3_server import ACCESS_KEY, SECRET_KEY, Minio, Proxy
+from support.waiting import TIMEOUT, wait_until
+from support.worker_runs import needs_parquet
 
 from paramo.local import binary
 
@@ -41,19 +46,23 @@ def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("train.csv").write_text(CSV)
 
 
-def worker(*flags: str, status: int = 0, **keys: object) -> str:
-    """Returns the output, or the error if `status` is not 0."""
+def write_job(workers: int = 1, job: str = "files", **keys: object) -> None:
     data = {"format": "csv", "file": "train.csv", "global_batch": 50}
     spec = {
         "version": 1,
-        "job": "files",
+        "job": job,
         "epochs": 1,
-        "workers": 1,
+        "workers": workers,
         "data": data | {"label": "y", "categorical": ["user"]} | keys,
         "model": {"kind": "logistic"},
         "optimizer": {"rule": "adagrad", "lr": 0.1},
     }
     Path("job.yaml").write_text(json.dumps(spec))
+
+
+def worker(*flags: str, status: int = 0, **keys: object) -> str:
+    """Returns the output, or the error if `status` is not 0."""
+    write_job(**keys)
     done = subprocess.run(
         [binary("paramo-worker"), "--job", "job.yaml", *flags],
         capture_output=True,
@@ -152,6 +161,134 @@ def test_wrong_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     error = worker("--reference", file="s3://data/all.csv", status=1)
     assert "check the S3 credentials" in error
+
+
+class Requests:
+    """Counts the GET requests for each object, and may delay them."""
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        self.before: Callable[[str, int], object] = lambda name, count: None
+        self._lock = threading.Lock()
+
+    def __call__(self, method: str, target: str) -> object:
+        if method != "GET" or "?" in target:
+            return None
+        name = target.rpartition("/")[2]
+        with self._lock:
+            self.counts[name] += 1
+            count = self.counts[name]
+        return self.before(name, count)
+
+
+@pytest.fixture
+def requests(bucket: Minio, monkeypatch) -> Iterator[Requests]:
+    with Proxy(bucket) as proxy:
+        proxy.fault = Requests()
+        url = f"http://127.0.0.1:{proxy.server_port}"
+        monkeypatch.setenv("AWS_ENDPOINT_URL", url)
+        threading.Thread(target=proxy.serve_forever, args=[0.01]).start()
+        yield proxy.fault
+        proxy.shutdown()
+
+
+def write_parts(bucket, folder, files, rows, columns, **options) -> None:
+    """Writes the same Parquet files to the disk and to S3."""
+    random = np.random.default_rng(131)
+    Path(folder).mkdir()
+    for number in range(files):
+        values = {f"c{i}": random.random(rows) for i in range(columns)}
+        users = random.integers(50, size=rows)
+        table = pa.table({"y": users % 2, **values, "user": users})
+        path = Path(f"{folder}/{number:02}")
+        parquet.write_table(table, path, **options)
+        bucket.request("PUT", f"/data/{path}", body=path.read_bytes())
+
+
+@needs_parquet
+def test_small_parquet_files_take_two_requests_and_overlap(bucket, requests):
+    write_parts(bucket, "spark", files=24, rows=500, columns=20)
+    keys = {"format": "parquet", "numeric": [f"c{i}" for i in range(20)]}
+    local = scores("spark", file="spark", **keys)
+    beyond_the_window = []
+
+    # One request lists a file's footer, and the next reads all of the file.
+    def delay(name: str, count: int) -> None:
+        if name == "01":
+            wait_until(lambda: requests.counts["15"] >= count)
+            if count == 2:
+                beyond_the_window.append(requests.counts["17"])
+
+    requests.before = delay
+    worker(
+        "--reference", "--save-weights=s3.npz", file="s3://data/spark", **keys
+    )
+    assert list(requests.counts.values()) == [2] * 24
+    assert beyond_the_window == [1]
+
+    requests.before = lambda name, count: None
+    lines = [f"s3://data/spark/{number:02}" for number in range(24)]
+    Path("live.txt").write_text("\n".join(lines))
+    flags = "--predict=@live.txt", "--load-weights=s3.npz"
+    assert worker(*flags, **keys).split() == local
+
+
+@needs_parquet
+@pytest.mark.parametrize(
+    "workers, columns, requests_max",
+    [
+        (1, 12, 4),  # the footer twice, and 11 MB in two pieces
+        (1, 1, 8),  # the footer twice, and the ends of five row groups
+        (2, 12, 7),  # the footer for two sizes of blocks, and five row groups
+    ],
+)
+def test_a_large_parquet_file_takes_few_requests(
+    bucket, requests, workers, columns, requests_max
+):
+    options = {"row_group_size": 20_000, "use_dictionary": False}
+    write_parts(bucket, "large", files=1, rows=100_000, columns=12, **options)
+    keys = {"format": "parquet", "workers": workers, "global_batch": 5000}
+    keys["numeric"] = [f"c{i}" for i in range(columns)]
+    for file, output in ("large", "local.npz"), ("s3://data/large", "s3.npz"):
+        worker("--reference", f"--save-weights={output}", file=file, **keys)
+    assert requests.counts["00"] <= requests_max
+    local, remote = (
+        np.load(x)["weight_values"] for x in ("local.npz", "s3.npz")
+    )
+    assert np.array_equal(local, remote)
+
+
+def test_shares_of_text_in_s3_take_one_request_for_each_block(requests):
+    local = scores(workers=2)
+    assert scores(file="s3://data/all.csv", workers=2) == local
+    # Two requests read the header, and 1.5 MB are 24 blocks of 64 KiB.
+    assert requests.counts["all.csv"] <= 2 + 24
+
+
+@pytest.mark.parametrize("fault", ["silence", 503])
+def test_a_worker_that_waits_for_s3_stops(requests, address, name, fault):
+    """The workers have joined their job when they begin to read the shares."""
+    write_job(workers=2, job=name, file="s3://data/all.csv")
+    is_over = threading.Event()
+
+    def fail(_: str, count: int) -> object:
+        if count <= 4:  # the headers
+            return None
+        return is_over.wait(TIMEOUT) if fault == "silence" else fault
+
+    requests.before = fail
+    command = binary("paramo-worker"), "--job=job.yaml", f"--address={address}"
+    environment = os.environ | {"AWS_MAX_ATTEMPTS": "100"}
+    with (
+        started(command, env=environment, **PIPED) as first,
+        started(command, env=environment, **PIPED) as second,
+    ):
+        wait_until(lambda: requests.counts["all.csv"] > 4 + 12)
+        first.terminate()
+        second.terminate()
+        logs = finish(first, 1)[1] + finish(second, 1)[1]
+    is_over.set()
+    assert logs.count("CANCELLED: stopped by a signal") == 2
 
 
 def test_other_formats_are_named() -> None:

@@ -82,19 +82,23 @@ def interrupt(job):
     *({"strategy": strategy, "dense": True}
       for strategy in ("ps", "allreduce", "pipeline", "tensor")),
 ], ids=str)
-def test_a_second_job_is_refused_or_replaces_the_first(keys, make_job, local):
+@pytest.mark.leases_expire
+def test_a_second_job_is_refused_or_replaces_the_first(keys, make_job, local,
+                                                       local_faults):
     first, second = (make_job(day, workers=2, **keys) for day in (0, 1))
-    worker = first.start()
-    read_until(worker, "joined job")
-    assert f"job {first.name} {BUSY}" in second.run(status=1)
-    assert not summary(local.address, second.name)
-    worker.terminate()
-    finish(worker, 1)
+    with local_faults.hold("coordinator.lease.expiry"):
+        worker = first.start("--lease=300ms")
+        read_until(worker, "joined job")
+        assert f"job {first.name} {BUSY}" in second.run(status=1)
+        assert not summary(local.address, second.name)
+    worker.kill()  # after SIGTERM, it would delete its untrained job
+    wait_until(lambda: summary(local.address, first.name)["live"] == 0)
 
-    assert "replacing the unfinished job" in second.run(workers=2)
-    assert f"job {second.name} {REPLACED}" in first.run(status=1)
-    snapshots.cli(local, "job", "delete", first.name)
-    assert "replacing" not in first.run(workers=2)
+    with local_faults.hold("coordinator.lease.expiry"):
+        assert "replacing the unfinished job" in second.run(workers=2)
+        assert f"job {second.name} {REPLACED}" in first.run(status=1)
+        snapshots.cli(local, "job", "delete", first.name)
+        assert "replacing" not in first.run(workers=2)
 
 
 def test_a_refused_job_leaves_the_running_one_exact(make_job):

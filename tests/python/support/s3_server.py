@@ -95,6 +95,8 @@ class Proxy(http.server.ThreadingHTTPServer):
 
     It refuses uploads without Content-MD5, as S3 does under Object Lock."""
 
+    request_queue_size = 64  # a worker opens 16 connections at once
+
     def __init__(self, minio):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.minio = minio

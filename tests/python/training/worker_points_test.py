@@ -11,9 +11,11 @@ from support.waiting import wait_until
 data = strategy_test.data
 
 # Under data/, key_history_test.py covers worker.history.* and worker.best.*,
-# start_loss_test.py worker.start.*, and second_job_test.py worker.claim.*.
+# start_loss_test.py worker.start.*, second_job_test.py worker.claim.*, and
+# long_start_test.py worker.join.* and worker.phase.*.
+ELSEWHERE = "history", "best", "start", "claim", "join", "phase"
 POINTS = [name for name in point_names() if name.startswith("worker.")
-          and name.split(".")[1] not in ("history", "best", "start", "claim")]
+          and name.split(".")[1] not in ELSEWHERE]
 
 
 def kill_at(job, point):

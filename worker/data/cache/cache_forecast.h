@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <string>
 
+#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "worker/data/files/example_files.h"
 
@@ -21,13 +22,25 @@ class CacheForecast {
   // a warning if the folder has too little room.
   void Observe(double input_bytes, uint64_t cache_bytes);
 
+  // Takes the same totals, and looks at the disk whenever the cache has grown
+  // by RecordFile::kMemoryBytes.
+  // Errors: RESOURCE_EXHAUSTED if the rest needs far more than is free.
+  absl::Status CheckRoom(double input_bytes, uint64_t cache_bytes);
+
+  // For a process that turns out to read all shares itself.
+  void ExpectAllShares() { shares_ = 1; }
+
   // The input that the worker expects to read; 0 if the size is unknown.
   double input_bytes() const { return all_input_bytes_ / shares_; }
 
  private:
+  std::string Describe(double needed_bytes, double free_bytes) const;
+
   std::string cache_dir_;
   size_t shares_;
   double all_input_bytes_ = 0;
+  double uniform_bytes_ = 0;    // of the first blocks that are stored alike
+  uint64_t checked_bytes_ = 0;  // of the cache
   bool logged_ = false;
 };
 

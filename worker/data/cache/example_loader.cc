@@ -15,7 +15,7 @@ struct LoadTarget {
   LabelSet& labels;
   ExampleStore& store;
   const ExampleLoader::Visit& visit;
-  std::function<void(double progress)> on_progress;
+  std::function<absl::Status(double progress)> on_progress;
   const ExampleFormat& format;
   ColumnProfiles& profiles;
   BlockBadRows& bad_rows;
@@ -69,9 +69,8 @@ class PackedExamples final : public ExamplePiece {
     if (target_.guard != nullptr) {
       target_.guard->Advance(digests_.size(), progress);
     }
-    target_.on_progress(progress);
     profiler_.MergeInto(target_.profiles);
-    return absl::OkStatus();
+    return target_.on_progress(progress);
   }
 
  private:
@@ -87,11 +86,14 @@ class PackedExamples final : public ExamplePiece {
 
 absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit,
                                  BadRowGuard* guard) {
-  const auto on_progress = [&](double progress) {
+  if (!progress_) progress_.emplace("reading the data");
+  const auto on_progress = [&](double progress) -> absl::Status {
     const double bytes = input_bytes_ + progress * block.bytes;
     const double expected = forecast_.input_bytes();
     forecast_.Observe(bytes, store_.bytes());
-    progress_.Observe(store_.examples(), expected > 0 ? bytes / expected : 0);
+    PARAMO_RETURN_IF_ERROR(forecast_.CheckRoom(bytes, store_.bytes()));
+    return progress_->Advance(store_.examples(),
+                              expected > 0 ? bytes / expected : 0);
   };
   profiles_.clear();
   bad_rows_ = {};
@@ -109,6 +111,11 @@ absl::Status ExampleLoader::Load(const DataBlock& block, const Visit& visit,
   if (block.is_test) profiles_.clear();
   input_bytes_ += block.bytes;
   return absl::OkStatus();
+}
+
+void ExampleLoader::FinishPhase() {
+  if (progress_) progress_->Finish();
+  progress_.reset();
 }
 
 }  // namespace paramo

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <utility>
 
 #include "absl/status/status.h"
@@ -13,7 +14,7 @@
 #include "worker/data/example_store.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/label_set.h"
-#include "worker/data/read_progress.h"
+#include "worker/data/phase_progress.h"
 #include "worker/data/split/row_hashes.h"
 
 namespace paramo {
@@ -42,9 +43,15 @@ class ExampleLoader {
 
   // Appends the examples of `block` to the store, and visits them in order on
   // the calling thread. Without a `guard`, any number of rows may be skipped.
-  // Errors: those of ReadBlock, LabelSet, ExampleStore, `visit` and `guard`.
+  // Errors: those of ReadBlock, LabelSet, ExampleStore, CacheForecast,
+  //         PhaseProgress, `visit` and `guard`.
   absl::Status Load(const DataBlock& block, const Visit& visit,
                     BadRowGuard* guard = nullptr);
+
+  // Ends the progress line of the blocks that were loaded so far.
+  void FinishPhase();
+
+  CacheForecast& forecast() { return forecast_; }
 
   // Of the block that was loaded last; empty for test data.
   const ColumnProfiles& profiles() const { return profiles_; }
@@ -57,7 +64,7 @@ class ExampleLoader {
   LabelSet& labels_;
   ExampleStore& store_;
   CacheForecast forecast_;
-  ReadProgress progress_{"reading the data"};
+  std::optional<PhaseProgress> progress_;
   ColumnProfiles profiles_;
   BlockBadRows bad_rows_;
   SeparatorWarning separators_{format_};

@@ -9,10 +9,9 @@
 #include <cerrno>
 #include <utility>
 
-#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
-#include "common/blob/s3_client.h"
+#include "worker/data/files/s3_reader.h"
 
 namespace paramo {
 
@@ -77,33 +76,22 @@ absl::StatusOr<size_t> ByteSource::ReadRemote(uint64_t offset,
                                               absl::Span<char> out) {
   if (offset >= size() || out.empty()) return 0;
   const size_t bytes = std::min<uint64_t>(out.size(), size() - offset);
-  const std::string range = absl::StrCat(offset, "-", offset + bytes - 1);
-  auto response = file_.s3->Send(
-      {.method = "GET",
-       .object = path().substr(path().find('/', sizeof("s3://")) + 1),
-       .headers = {{"range", "bytes=" + range}}});
-  if (absl::IsOutOfRange(response.status())) return CheckSize(offset);
-  PARAMO_RETURN_IF_ERROR(response.status());
-  const std::string& served = response->headers["content-range"];
-  if (uint64_t total = 0;
-      absl::SimpleAtoi(served.substr(served.find('/') + 1), &total)) {
-    PARAMO_RETURN_IF_ERROR(CheckSize(total));
-  }
-  if (response->body.size() != bytes) {
-    return absl::FailedPreconditionError(
-        absl::StrCat(path(), ": S3 sent ", response->body.size(),
-                     " bytes for the range ", range));
-  }
-  return response->body.copy(out.data(), bytes);
+  PARAMO_RETURN_IF_ERROR(file_.s3->Read(
+      {path(), size(), offset, offset + bytes}, out.first(bytes)));
+  return bytes;
 }
 
 absl::Status ByteSource::CheckSize(uint64_t bytes) const {
-  if (bytes == size()) return absl::OkStatus();
-  return absl::FailedPreconditionError(
-      absl::StrCat(path(), ": the file has changed; it had ", size(),
-                   " bytes and has ", bytes < size() ? "shrunk" : "grown",
-                   ". Keep data files unchanged while "
-                   "a job reads them"));
+  return CheckFileSize(path(), size(), bytes);
+}
+
+absl::Status CheckFileSize(const std::string& path, uint64_t listed_bytes,
+                           uint64_t found_bytes) {
+  if (found_bytes == listed_bytes) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      path, ": the file has changed; it had ", listed_bytes, " bytes and has ",
+      found_bytes < listed_bytes ? "shrunk" : "grown",
+      ". Keep data files unchanged while a job reads them"));
 }
 
 }  // namespace paramo

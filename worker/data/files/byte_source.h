@@ -14,13 +14,13 @@
 
 namespace paramo {
 
-class S3Client;
+class S3Reader;
 
 struct DataFile {
   std::string path;    // local, or s3://BUCKET/KEY
   uint64_t bytes = 0;  // 0 for a pipe
   // Null for a local file. The files of a listing share its connections.
-  std::shared_ptr<S3Client> s3 = {};
+  std::shared_ptr<S3Reader> s3 = {};
 };
 
 // Returns the files that a path, folder or glob names (path_pattern.h), sorted
@@ -36,6 +36,10 @@ absl::StatusOr<std::vector<DataFile>> FindDataFiles(
 // Errors are left to FindDataFiles.
 std::vector<std::string> ReviewDataFiles(const std::string& patterns);
 
+// Errors: FAILED_PRECONDITION unless the two sizes are equal.
+absl::Status CheckFileSize(const std::string& path, uint64_t listed_bytes,
+                           uint64_t found_bytes);
+
 // One open file. Threads: any, unless it is a pipe.
 class ByteSource {
  public:
@@ -48,8 +52,8 @@ class ByteSource {
       const std::string& path);
 
   // Fills `out` unless the file ends first, and returns the number of bytes.
-  // A pipe ignores `offset`, and waits only for the first byte. Each read from
-  // S3 is one request.
+  // A pipe ignores `offset`, and waits only for the first byte. A read from S3
+  // is at most one request of its own (s3_reader.h).
   // Errors: FAILED_PRECONDITION if the size has changed; those of the file
   //         system and BlobStore.
   absl::StatusOr<size_t> Read(uint64_t offset, absl::Span<char> out);

@@ -1,20 +1,33 @@
 #include "worker/data/files/example_files.h"
 
 #include <algorithm>
+#include <iterator>
+#include <optional>
 #include <set>
 #include <utility>
 
 #include "absl/strings/ascii.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/data/files/block_prefetch.h"
 #include "worker/data/files/folder_columns.h"
+#include "worker/data/files/inspect_files.h"
 #include "worker/data/files/line_reader.h"
+#include "worker/data/files/s3_reader.h"
 #include "worker/data/formats/csv_layout.h"
 #include "worker/data/formats/parquet.h"
 #include "worker/data/formats/text_examples.h"
 
 namespace paramo {
 namespace {
+
+// A block's last row ends behind the block, and finding it takes a few rows.
+constexpr uint64_t kRowMarginBytes = uint64_t{16} << 10;
+
+bool HasRemoteFile(const std::vector<DataFile>& files) {
+  return std::ranges::any_of(
+      files, [](const DataFile& file) { return file.s3 != nullptr; });
+}
 
 absl::Status AddTextBlocks(const DataFile& file, const ExampleFormat& format,
                            uint64_t target_bytes,
@@ -31,6 +44,11 @@ absl::Status AddTextBlocks(const DataFile& file, const ExampleFormat& format,
     const uint64_t bytes = (file.bytes - begin) / count;
     blocks.push_back(
         {file.path, file.bytes, begin, begin + bytes, bytes, file.s3, text});
+    if (file.s3 != nullptr) {
+      blocks.back().requests = {
+          {begin - std::min<uint64_t>(begin, 1),
+           std::min(begin + bytes + kRowMarginBytes, file.bytes)}};
+    }
     begin += bytes;
   }
   return absl::OkStatus();
@@ -64,7 +82,14 @@ absl::Status AddParquetBlocks(const DataFile& file, const ExampleFormat& format,
     blocks.back().bytes += group_bytes[group];
   }
   // The footers of many small files would take much memory.
-  if (blocks.size() == first + 1) return absl::OkStatus();
+  const bool keeps_footer = blocks.size() > first + 1;
+  for (size_t i = first; i < blocks.size() && file.s3 != nullptr; ++i) {
+    PARAMO_ASSIGN_OR_RETURN(
+        auto chunks, opened.ListChunks(format, blocks[i].begin, blocks[i].end));
+    blocks[i].requests = PlanRequests(
+        std::move(chunks), keeps_footer ? FileRange() : opened.tail());
+  }
+  if (!keeps_footer) return absl::OkStatus();
   const auto shared = std::make_shared<const ParquetFile>(std::move(opened));
   for (size_t i = first; i < blocks.size(); ++i) blocks[i].parquet = shared;
   return absl::OkStatus();
@@ -123,6 +148,12 @@ absl::StatusOr<std::vector<std::string>> ReadHeader(const DataFile& file,
   return names;
 }
 
+ExampleFormat FormatOf(const DataBlock& block, ExampleFormat format) {
+  format.weight_is_optional |= block.is_test;
+  format.skips_group &= !block.is_test;
+  return format;
+}
+
 std::string ComparableName(const std::string& name) {
   return absl::AsciiStrToLower(StripPadding(NormalizeText(name)));
 }
@@ -144,15 +175,27 @@ absl::StatusOr<std::vector<std::string>> ReadColumnNames(
   PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
   std::vector<std::string> all;
   std::set<std::string> known;
-  for (const DataFile& file : files) {
-    if (file.bytes == 0) continue;  // a pipe would lose what is read here
-    PARAMO_ASSIGN_OR_RETURN(auto names, ReadHeader(file, format));
+  using Names = std::vector<std::string>;
+  const auto inspect = [&](size_t index) -> absl::StatusOr<Names> {
+    // A pipe would lose what is read here.
+    return files[index].bytes == 0 ? Names() : ReadHeader(files[index], format);
+  };
+  const auto accept = [&](size_t, Names names) {
     std::erase_if(names, [&](const std::string& name) {
       return known.contains(ComparableName(name));
     });
     for (const std::string& name : names) known.insert(ComparableName(name));
     all.insert(all.end(), names.begin(), names.end());
-    if (!all.empty() && !format.absent_is_missing) break;
+    return absl::OkStatus();
+  };
+  if (format.absent_is_missing) {
+    PARAMO_RETURN_IF_ERROR(
+        InspectFiles<Names>("reading the column names", files.size(),
+                            HasRemoteFile(files), inspect, accept));
+  } else {
+    for (size_t index = 0; index < files.size() && all.empty(); ++index) {
+      PARAMO_ASSIGN_OR_RETURN(all, inspect(index));
+    }
   }
   if (!all.empty()) return all;
   return absl::InvalidArgumentError(
@@ -188,6 +231,7 @@ absl::Status ReadExamples(const std::string& pattern,
                           const ExampleFormat& format, const PieceSink& sink) {
   PARAMO_ASSIGN_OR_RETURN(const auto blocks,
                           ListDataBlocks(pattern, format, UINT64_MAX));
+  const BlockPrefetch prefetch(blocks);
   for (const DataBlock& block : blocks) {
     PARAMO_RETURN_IF_ERROR(ReadBlock(block, format, sink).status());
   }
@@ -198,18 +242,29 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes) {
   PARAMO_ASSIGN_OR_RETURN(const auto files, FindDataFiles(pattern));
-  std::vector<DataBlock> blocks;
+  using Blocks = std::vector<DataBlock>;
   const auto limit = std::make_shared<ReportLimit>();
-  for (const DataFile& file : files) {
+  const auto inspect = [&](size_t index) -> absl::StatusOr<Blocks> {
+    const DataFile& file = files[index];
     PARAMO_ASSIGN_OR_RETURN(const bool parquet, IsParquet(file, format));
     // As in Spark, a part of no bytes is no error. As text, it has no rows.
     const bool empty_part = file.bytes == 0 && files.size() > 1;
+    Blocks blocks;
     PARAMO_RETURN_IF_ERROR(
         parquet && !empty_part
             ? AddParquetBlocks(file, format, target_bytes, blocks)
             : AddTextBlocks(file, format, target_bytes, limit, blocks));
-  }
-  return blocks;
+    return blocks;
+  };
+  Blocks all;
+  const auto accept = [&](size_t, Blocks blocks) {
+    std::ranges::move(blocks, std::back_inserter(all));
+    return absl::OkStatus();
+  };
+  PARAMO_RETURN_IF_ERROR(InspectFiles<Blocks>("opening the files", files.size(),
+                                              HasRemoteFile(files), inspect,
+                                              accept));
+  return all;
 }
 
 absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
@@ -224,12 +279,33 @@ absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
   return blocks;
 }
 
+absl::Status CheckFirstHeader(const std::vector<DataBlock>& blocks,
+                              const ExampleFormat& format) {
+  const auto first = std::ranges::find_if(
+      blocks, [](const DataBlock& block) { return block.file_bytes > 0; });
+  // Without a header, the first line is a row, which may be a bad one.
+  if (first == blocks.end() || first->text == nullptr || !format.csv() ||
+      !format.columns.empty()) {
+    return absl::OkStatus();
+  }
+  PARAMO_ASSIGN_OR_RETURN(
+      auto source,
+      ByteSource::Open({first->path, first->file_bytes, first->s3}));
+  PARAMO_ASSIGN_OR_RETURN(LineReader reader,
+                          LineReader::Open(std::move(source), UINT64_MAX));
+  absl::string_view line;
+  return FindCsvLayout(reader, FormatOf(*first, format), line).status();
+}
+
 absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
                                     const ExampleFormat& format,
                                     const PieceSink& sink) {
-  ExampleFormat own = format;
-  own.weight_is_optional |= block.is_test;
-  own.skips_group &= !block.is_test;
+  const ExampleFormat own = FormatOf(block, format);
+  std::optional<BlockPrefetch> prefetch;
+  if (block.s3 != nullptr && !block.s3->is_expecting()) {
+    const DataBlock* const alone[] = {&block};
+    prefetch.emplace(alone);
+  }
   if (block.text == nullptr) return ReadParquetBlock(block, own, sink);
   return block.text->Read(block.begin, block.end, own, sink);
 }

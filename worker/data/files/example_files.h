@@ -8,12 +8,13 @@
 #include "absl/status/statusor.h"
 #include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
+#include "worker/data/files/file_range.h"
 #include "worker/data/formats/other_separators.h"
 
 namespace paramo {
 
 class ParquetFile;
-class S3Client;
+class S3Reader;
 class TextExamples;
 
 // Returns the paths of FindDataFiles (byte_source.h).
@@ -43,10 +44,11 @@ struct DataBlock {
   uint64_t end = 0;    // exclusive
   uint64_t bytes = 0;  // about the bytes that reading it takes
   // The blocks of a file share its connection and its parsed header.
-  std::shared_ptr<S3Client> s3 = {};
+  std::shared_ptr<S3Reader> s3 = {};
   std::shared_ptr<TextExamples> text = {};
   std::shared_ptr<const ParquetFile> parquet = {};  // if it has several
   bool is_test = false;                             // from ListTestBlocks
+  std::vector<FileRange> requests = {};  // that read it, if it is in S3
 };
 
 // Divides the files of `pattern` into blocks of about `target_bytes`, in the
@@ -60,6 +62,11 @@ absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
 // and may lack the weight column. An empty `pattern` has no blocks.
 absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
     const std::string& pattern, ExampleFormat format, uint64_t target_bytes);
+
+// Compares the format's columns with the header of the first block, unless that
+// is a pipe. Listing has done so for Parquet. Errors: as for ReadExamples.
+absl::Status CheckFirstHeader(const std::vector<DataBlock>& blocks,
+                              const ExampleFormat& format);
 
 struct BlockRead {
   // The rows that were read span [first, last), in the unit of DataBlock.

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <filesystem>
 #include <map>
+#include <optional>
 #include <set>
 #include <utility>
 
@@ -16,10 +17,12 @@
 #include "common/blob/s3_client.h"
 #include "common/blob/s3_store.h"
 #include "worker/data/files/byte_source.h"
+#include "worker/data/files/inspect_files.h"
 #include "worker/data/files/lake_tables.h"
 #include "worker/data/files/line_reader.h"
 #include "worker/data/files/path_pattern.h"
 #include "worker/data/files/s3_location.h"
+#include "worker/data/phase_progress.h"
 
 namespace paramo {
 namespace {
@@ -37,6 +40,7 @@ struct Search {
   Warnings* lake_tables = nullptr;  // null: do not look for them
 };
 
+constexpr char kListing[] = "listing the files";
 constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
 
 absl::Status OpeningStatus(std::error_code error, const std::string& path) {
@@ -62,7 +66,8 @@ absl::Status AddLocalFile(const std::string& path, FilesByPath& files) {
 
 absl::Status WalkLocalFolder(const PathPattern& pattern,
                              const PathPattern::State& state,
-                             const std::string& folder, FilesByPath& files) {
+                             const std::string& folder, PhaseProgress& progress,
+                             FilesByPath& files) {
   std::error_code error;
   const Names names = ListLocalFolder(folder, error);
   if (error == std::errc::no_such_file_or_directory) return absl::OkStatus();
@@ -72,12 +77,14 @@ absl::Status WalkLocalFolder(const PathPattern& pattern,
     if (next.empty()) continue;
     const std::string path = folder + name;
     if (fs::is_directory(path, error)) {
-      PARAMO_RETURN_IF_ERROR(WalkLocalFolder(pattern, next, path + "/", files));
+      PARAMO_RETURN_IF_ERROR(
+          WalkLocalFolder(pattern, next, path + "/", progress, files));
     } else if (error == std::errc::too_many_symbolic_link_levels) {
       return OpeningStatus(error, path);
     } else if (pattern.Accepts(next)) {
       PARAMO_RETURN_IF_ERROR(AddLocalFile(path, files));
     }
+    PARAMO_RETURN_IF_ERROR(progress.Advance(files.size()));
   }
   return absl::OkStatus();
 }
@@ -117,7 +124,9 @@ std::string LocalPathOf(std::string path) {
 absl::Status FindLocalFiles(std::string path, const Search& search,
                             FilesByPath& files) {
   const auto walk = [&](const PathPattern& pattern) {
-    return WalkLocalFolder(pattern, pattern.Start(), pattern.root(), files);
+    PhaseProgress progress(kListing, "files");
+    return WalkLocalFolder(pattern, pattern.Start(), pattern.root(), progress,
+                           files);
   };
   std::error_code error;
   if (!fs::exists(path, error)) path = LocalPathOf(path);
@@ -165,8 +174,10 @@ Names ProbeS3Folder(S3Client& client, const std::string& folder) {
 absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
                           const Search& search, FilesByPath& files) {
   const std::string prefix = pattern.Prefix();
+  PhaseProgress progress(kListing, "files");
+  const auto advance = [&](size_t count) { return progress.Advance(count); };
   PARAMO_ASSIGN_OR_RETURN(const auto objects,
-                          ListS3Objects(*at.client, "", prefix));
+                          ListS3Objects(*at.client, "", prefix, advance));
   LakeTableCheck tables(at.origin, [&](const std::string& folder) {
     if (folder.starts_with(prefix)) return NamesBelow(objects, folder);
     return ProbeS3Folder(*at.client, folder);
@@ -177,24 +188,32 @@ absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
       tables.Check(object.key, *search.lake_tables);
     }
     const std::string url = at.origin + object.key;
-    files[url] = {url, object.bytes, at.client};
+    files[url] = {url, object.bytes, at.reader};
   }
   return absl::OkStatus();
+}
+
+// Returns nothing unless an object has exactly this name. One object can be
+// read without the permission to list its bucket.
+absl::StatusOr<std::optional<DataFile>> FindS3Object(const S3Location& at) {
+  const std::string url = at.origin + at.key;
+  if (url.ends_with('/')) return std::nullopt;
+  auto head = at.client->Send({.method = "HEAD", .object = at.key});
+  if (absl::IsUnavailable(head.status())) return head.status();
+  uint64_t bytes = 0;
+  if (head.ok() && absl::SimpleAtoi(head->headers["content-length"], &bytes)) {
+    return DataFile{url, bytes, at.reader};
+  }
+  return std::nullopt;
 }
 
 absl::Status FindS3Files(const S3Location& at, const Search& search,
                          FilesByPath& files) {
   const std::string url = at.origin + at.key;
-  // One object can be read without the permission to list its bucket.
-  if (!url.ends_with('/')) {
-    auto head = at.client->Send({.method = "HEAD", .object = at.key});
-    if (absl::IsUnavailable(head.status())) return head.status();
-    if (uint64_t bytes = 0;
-        head.ok() &&
-        absl::SimpleAtoi(head->headers["content-length"], &bytes)) {
-      files[url] = {url, bytes, at.client};
-      return absl::OkStatus();
-    }
+  PARAMO_ASSIGN_OR_RETURN(const auto object, FindS3Object(at));
+  if (object.has_value()) {
+    files[url] = *object;
+    return absl::OkStatus();
   }
   if (at.key.find_first_of("*?[{") != std::string::npos) {
     PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(at.key));
@@ -255,14 +274,7 @@ class Listing {
   absl::Status AddPattern(const std::string& pattern) {
     PARAMO_ASSIGN_OR_RETURN(FilesByPath matches, Select(pattern));
     for (auto& [path, file] : matches) {
-      std::error_code error;
-      const std::string name =
-          file.s3 ? path
-                  : fs::absolute(path, error).lexically_normal().string();
-      if (!seen_.insert(name).second) {
-        return absl::InvalidArgumentError(path + ": the file is named twice");
-      }
-      files_.push_back(std::move(file));
+      PARAMO_RETURN_IF_ERROR(AddFile(std::move(file)));
     }
     return absl::OkStatus();
   }
@@ -275,21 +287,66 @@ class Listing {
     PARAMO_ASSIGN_OR_RETURN(auto source, ByteSource::Open(own.files_[0]));
     PARAMO_ASSIGN_OR_RETURN(
         auto reader, LineReader::Open(std::move(source), kFileListBytesMax));
-    const size_t before = files_.size();
+    std::vector<ListLine> lines;
     for (absl::string_view line;;) {
       PARAMO_ASSIGN_OR_RETURN(const bool more, reader.Next(line));
       if (!more) break;
       line = absl::StripAsciiWhitespace(line);
       if (line.empty()) continue;
-      PARAMO_RETURN_IF_ERROR(Annotate(AddPattern(std::string(line)),
-                                      absl::StrCat(path, ":", reader.line())));
+      ListLine& added =
+          lines.emplace_back(ListLine{std::string(line), reader.line()});
+      if (!IsS3Url(added.pattern)) continue;
+      // AddPattern reports an error.
+      if (auto at = buckets_.Locate(added.pattern); at.ok()) added.at = *at;
     }
-    return files_.size() > before ? absl::OkStatus() : NoList(path);
+    return lines.empty() ? NoList(path) : AddListLines(path, lines);
   }
 
   std::vector<DataFile> Take() { return std::move(files_); }
 
  private:
+  struct ListLine {
+    std::string pattern;
+    size_t number = 0;
+    std::optional<S3Location> at = {};
+  };
+
+  absl::Status AddFile(DataFile file) {
+    std::error_code error;
+    const std::string name =
+        file.s3 ? file.path
+                : fs::absolute(file.path, error).lexically_normal().string();
+    if (!seen_.insert(name).second) {
+      return absl::InvalidArgumentError(file.path +
+                                        ": the file is named twice");
+    }
+    files_.push_back(std::move(file));
+    return absl::OkStatus();
+  }
+
+  // The list of a lake table names thousands of objects.
+  absl::Status AddListLines(const std::string& path,
+                            const std::vector<ListLine>& lines) {
+    using Object = std::optional<DataFile>;
+    const auto locate = [&](const absl::Status& status, size_t index) {
+      return Annotate(status, absl::StrCat(path, ":", lines[index].number));
+    };
+    const auto inspect = [&](size_t index) -> absl::StatusOr<Object> {
+      if (!lines[index].at.has_value()) return std::nullopt;
+      auto object = FindS3Object(*lines[index].at);
+      return object.ok() ? object : locate(object.status(), index);
+    };
+    const auto accept = [&](size_t index, Object object) {
+      return locate(object.has_value() ? AddFile(*std::move(object))
+                                       : AddPattern(lines[index].pattern),
+                    index);
+    };
+    const bool is_remote = std::ranges::any_of(
+        lines, [](const ListLine& line) { return line.at.has_value(); });
+    return InspectFiles<Object>(kListing, lines.size(), is_remote, inspect,
+                                accept);
+  }
+
   static absl::Status NoList(const std::string& path) {
     return absl::InvalidArgumentError(
         path + ": expected a regular file that lists at least one data file");

@@ -7,6 +7,7 @@
 #include "common/base/status.h"
 #include "common/blob/blob_store.h"
 #include "common/blob/s3_client.h"
+#include "worker/data/files/s3_reader.h"
 
 namespace paramo {
 
@@ -20,12 +21,13 @@ absl::StatusOr<S3Location> S3Buckets::Locate(const std::string& url) {
       absl::StrSplit(url.substr(url.find('/') + 2), absl::MaxSplits('/', 1)));
   PARAMO_ASSIGN_OR_RETURN(const std::string origin,
                           NormalizeStoreUrl("s3://" + bucket));
-  std::shared_ptr<S3Client>& client = clients_[bucket];
-  if (client == nullptr) {
+  S3Location& known = buckets_[bucket];
+  if (known.client == nullptr) {
     PARAMO_ASSIGN_OR_RETURN(auto settings, LoadS3Settings(ProcessVariable));
-    client = std::make_shared<S3Client>(std::move(settings), bucket);
+    known.client = std::make_shared<S3Client>(std::move(settings), bucket);
+    known.reader = std::make_shared<S3Reader>(known.client);
   }
-  return S3Location{origin + "/", key, client};
+  return S3Location{origin + "/", key, known.client, known.reader};
 }
 
 }  // namespace paramo

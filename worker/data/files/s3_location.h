@@ -10,6 +10,7 @@
 namespace paramo {
 
 class S3Client;
+class S3Reader;
 
 // Also accepts s3a://, as Spark and Hadoop write it.
 bool IsS3Url(const std::string& url);
@@ -17,7 +18,9 @@ bool IsS3Url(const std::string& url);
 struct S3Location {
   std::string origin;  // s3://BUCKET/
   std::string key;
-  std::shared_ptr<S3Client> client;  // shared by the locations of a bucket
+  // The locations of a bucket share these.
+  std::shared_ptr<S3Client> client;
+  std::shared_ptr<S3Reader> reader;
 };
 
 // Keeps one client per bucket. Threads: one.
@@ -27,7 +30,7 @@ class S3Buckets {
   absl::StatusOr<S3Location> Locate(const std::string& url);
 
  private:
-  std::map<std::string, std::shared_ptr<S3Client>> clients_;
+  std::map<std::string, S3Location> buckets_;  // without keys
 };
 
 }  // namespace paramo

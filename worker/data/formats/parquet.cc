@@ -29,9 +29,14 @@ constexpr ModuleAdvice kParquetAdvice = {
     "paramo[parquet]`, or add its directory to LD_LIBRARY_PATH"};
 
 ParquetInput InputOf(ByteSource& source) {
-  return {source.size(), [&source](uint64_t offset, absl::Span<char> out) {
-            return source.Read(offset, out);
-          }};
+  // A second request would take longer than these bytes.
+  constexpr size_t kRemoteFooterGuessBytes = size_t{64} << 10;
+  ParquetInput input = {source.size(),
+                        [&source](uint64_t offset, absl::Span<char> out) {
+                          return source.Read(offset, out);
+                        }};
+  if (source.remote()) input.footer_guess_bytes = kRemoteFooterGuessBytes;
+  return input;
 }
 
 absl::Status ExplainUnsupported(const std::string& path, absl::Status status) {
@@ -464,7 +469,7 @@ class ParquetFile::RowBuilder final : public Position {
 
 absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
   static const auto* const entry = new absl::StatusOr<void*>(FindModuleSymbol(
-      "paramo_parquet", "ParamoOpenParquetV2", kParquetAdvice));
+      "paramo_parquet", "ParamoOpenParquetV3", kParquetAdvice));
   PARAMO_RETURN_IF_ERROR(
       Annotate(entry->status(), "loading the Parquet module"));
   if (file.bytes == 0) {
@@ -478,6 +483,7 @@ absl::StatusOr<ParquetFile> ParquetFile::Open(const DataFile& file) {
 
   ParquetFile opened;
   opened.file_ = file;
+  opened.tail_bytes_ = std::min(source->bytes_read(), file.bytes);
   opened.footer_ = *std::move(footer);
   std::vector<std::string>& columns = opened.columns_;
   for (const ParquetField& field : opened.footer_->fields()) {
@@ -500,6 +506,25 @@ absl::StatusOr<std::vector<uint64_t>> ParquetFile::GroupBytes(
     }
   }
   return bytes;
+}
+
+absl::StatusOr<std::vector<FileRange>> ParquetFile::ListChunks(
+    const ExampleFormat& format, uint64_t begin, uint64_t end) const {
+  std::vector<FileRange> chunks;
+  if (begin == end) return chunks;
+  RowBuilder builder(*this, format);
+  PARAMO_RETURN_IF_ERROR(builder.Locate());
+  for (size_t group = begin; group < end; ++group) {
+    if (footer_->group_rows()[group] == 0) continue;
+    for (const ParquetRequest& request : builder.requests()) {
+      const uint64_t offset =
+          std::min(footer_->ChunkOffset(group, request.field), file_.bytes);
+      const uint64_t bytes = footer_->ChunkBytes(group, request.field);
+      chunks.push_back(
+          {offset, offset + std::min(bytes, file_.bytes - offset)});
+    }
+  }
+  return chunks;
 }
 
 ColumnProfiles ParquetFile::DescribeTypes(const ExampleFormat& format) const {

@@ -11,6 +11,7 @@
 #include "common/features/column_profile.h"
 #include "worker/data/example_piece.h"
 #include "worker/data/files/byte_source.h"
+#include "worker/data/files/file_range.h"
 #include "worker/data/formats/other_separators.h"
 
 namespace paramo {
@@ -32,6 +33,14 @@ class ParquetFile {
   absl::StatusOr<std::vector<uint64_t>> GroupBytes(
       const ExampleFormat& format) const;
 
+  // Returns what Read takes of the row groups [begin, end), which exist.
+  // Errors: as for GroupBytes.
+  absl::StatusOr<std::vector<FileRange>> ListChunks(const ExampleFormat& format,
+                                                    uint64_t begin,
+                                                    uint64_t end) const;
+  // Covers what Open has read.
+  FileRange tail() const { return {file_.bytes - tail_bytes_, file_.bytes}; }
+
   // Returns the traits that follow from the types of the feature columns.
   ColumnProfiles DescribeTypes(const ExampleFormat& format) const;
 
@@ -48,6 +57,7 @@ class ParquetFile {
   class RowBuilder;
 
   DataFile file_;
+  uint64_t tail_bytes_ = 0;
   std::shared_ptr<const ParquetFooter> footer_;  // shared by copies
   std::vector<std::string> columns_;
   std::vector<std::string> partition_values_;  // of the last columns

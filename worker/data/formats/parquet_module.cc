@@ -34,7 +34,6 @@ namespace {
 using arrow::Type;
 
 constexpr int64_t kBatchRows = 32768;
-constexpr size_t kFooterGuessBytes = 4096;
 constexpr int kRecentValueBits = 13;  // 8,192 x 16 B = 128 KiB, within L2
 
 struct Unsupported : std::runtime_error {
@@ -55,6 +54,8 @@ T Take(arrow::Result<T> result) {
 class ArrowInput final : public arrow::io::RandomAccessFile {
  public:
   explicit ArrowInput(const ParquetInput& input) : input_(input) {}
+
+  size_t footer_guess_bytes() const { return input_.footer_guess_bytes; }
 
   // Calls `work`, and tells errors of the input from damage.
   template <typename Work>
@@ -370,6 +371,20 @@ bool HasSmallDictionary(const parquet::ColumnChunkMetaData& chunk) {
          });
 }
 
+struct Chunk {
+  int64_t offset = 0;
+  int64_t bytes = 0;
+};
+
+// Some writers give a chunk without a dictionary the dictionary offset 0.
+Chunk LocateChunk(const parquet::ColumnChunkMetaData& chunk) {
+  int64_t offset = chunk.data_page_offset();
+  if (chunk.has_dictionary_page() && chunk.dictionary_page_offset() > 0) {
+    offset = std::min(offset, chunk.dictionary_page_offset());
+  }
+  return {offset, chunk.total_compressed_size()};
+}
+
 class ArrowFooter final : public ParquetFooter {
  public:
   // Throws if the file is damaged.
@@ -391,8 +406,8 @@ class ArrowFooter final : public ParquetFooter {
       if (group->num_rows() < 0) throw parquet::ParquetException("row count");
       group_rows_.push_back(group->num_rows());
       for (const int leaf : leaves_) {
-        chunk_bytes_.push_back(
-            leaf < 0 ? 0 : group->ColumnChunk(leaf)->total_compressed_size());
+        chunks_.push_back(leaf < 0 ? Chunk()
+                                   : LocateChunk(*group->ColumnChunk(leaf)));
       }
     }
   }
@@ -402,7 +417,10 @@ class ArrowFooter final : public ParquetFooter {
     return group_rows_;
   }
   uint64_t ChunkBytes(size_t group, size_t field) const override {
-    return chunk_bytes_[group * fields_.size() + field];
+    return chunks_[group * fields_.size() + field].bytes;
+  }
+  uint64_t ChunkOffset(size_t group, size_t field) const override {
+    return chunks_[group * fields_.size() + field].offset;
   }
 
   absl::Status Read(const ParquetInput& input, size_t group,
@@ -420,7 +438,7 @@ class ArrowFooter final : public ParquetFooter {
       const parquet::ArrowReaderProperties& arrow_properties) const {
     parquet::ReaderProperties properties(arrow::system_memory_pool());
     properties.set_page_checksum_verification(true);
-    properties.set_footer_read_size(kFooterGuessBytes);
+    properties.set_footer_read_size(file->footer_guess_bytes());
     return Take(parquet::arrow::FileReader::Make(
         arrow::system_memory_pool(),
         parquet::ParquetFileReader::Open(file, properties, metadata_),
@@ -472,12 +490,12 @@ class ArrowFooter final : public ParquetFooter {
   std::vector<ParquetField> fields_;
   std::vector<int> leaves_;  // the Parquet column of each field
   std::vector<uint64_t> group_rows_;
-  std::vector<uint64_t> chunk_bytes_;  // [groups, fields]
+  std::vector<Chunk> chunks_;  // [groups, fields]
 };
 
 }  // namespace
 
-extern "C" __attribute__((visibility("default"))) void ParamoOpenParquetV2(
+extern "C" __attribute__((visibility("default"))) void ParamoOpenParquetV3(
     const ParquetInput& input,
     absl::StatusOr<std::unique_ptr<ParquetFooter>>* out) {
   const auto file = std::make_shared<ArrowInput>(input);

@@ -19,6 +19,8 @@ struct ParquetInput {
   // Returns the number of bytes read, which is short only at the end.
   std::function<absl::StatusOr<size_t>(uint64_t offset, absl::Span<char> out)>
       read;
+  // The first read takes this much of the end, hoping that it is the footer.
+  size_t footer_guess_bytes = 4096;
 };
 
 struct ParquetField {
@@ -61,6 +63,8 @@ class ParquetFooter {
   virtual const std::vector<uint64_t>& group_rows() const = 0;
   // The bytes that `field` of a row group takes in the file.
   virtual uint64_t ChunkBytes(size_t group, size_t field) const = 0;
+  // Where those bytes begin. A damaged footer may give any value for either.
+  virtual uint64_t ChunkOffset(size_t group, size_t field) const = 0;
 
   // Reads the requested columns of a row group, and no others.
   // Errors: DATA_LOSS; those of `input` and `sink`.

@@ -39,6 +39,14 @@ absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block,
       "the job with `paramo job stop` and start it again"));
 }
 
+BlockPrefetch BlockCache::Prefetch(const std::vector<size_t>& blocks) const {
+  std::vector<const DataBlock*> missing;
+  for (const size_t block : blocks) {
+    if (!loaded_[block]) missing.push_back(&blocks_[block]);
+  }
+  return BlockPrefetch(absl::MakeConstSpan(missing));
+}
+
 absl::Status BlockCache::Parse(size_t block, BadRowGuard* guard) {
   Loaded loaded;
   loaded.first_row = store_.examples();

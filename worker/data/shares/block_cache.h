@@ -9,6 +9,7 @@
 #include "absl/status/statusor.h"
 #include "worker/data/cache/example_loader.h"
 #include "worker/data/example_store.h"
+#include "worker/data/files/block_prefetch.h"
 #include "worker/data/files/example_files.h"
 #include "worker/data/label_set.h"
 #include "worker/data/shares/share_layout.h"
@@ -38,6 +39,9 @@ class BlockCache {
   absl::StatusOr<const Loaded*> Load(size_t block,
                                      BadRowGuard* guard = nullptr);
 
+  // For a caller that is about to load `blocks` in this order.
+  BlockPrefetch Prefetch(const std::vector<size_t>& blocks) const;
+
   // Sets what the survey found in each block.
   void Expect(std::vector<BlockCounts> counts) {
     expected_ = std::move(counts);
@@ -45,6 +49,7 @@ class BlockCache {
 
   ExampleStore& store() { return store_; }
   LabelSet& labels() { return labels_; }
+  ExampleLoader& loader() { return loader_; }
 
  private:
   absl::Status Parse(size_t block, BadRowGuard* guard);

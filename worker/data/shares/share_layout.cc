@@ -87,6 +87,7 @@ absl::StatusOr<std::optional<ShareLayout>> DivideIntoShares(
   if (!paths.test_file.empty()) {
     PARAMO_ASSIGN_OR_RETURN(blocks,
                             ListTestBlocks(paths.test_file, format, target));
+    PARAMO_RETURN_IF_ERROR(CheckFirstHeader(blocks, format));
     Deal(blocks, layout);
   }
   Describe(layout);

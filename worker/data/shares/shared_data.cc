@@ -12,6 +12,7 @@
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "worker/data/formats/csv_layout.h"
+#include "worker/data/phase_progress.h"
 
 namespace paramo {
 namespace {
@@ -87,6 +88,7 @@ SharedData::SharedData(ShareLayout layout, DataPaths paths,
 // summaries need a round of their own.
 absl::StatusOr<LabelledData> SharedData::Survey(
     const SurveyExchange& exchange) {
+  if (exchange.is_local) cache_.loader().forecast().ExpectAllShares();
   const auto count = [&](size_t share) { return Count(share, exchange); };
   PARAMO_ASSIGN_OR_RETURN(auto records,
                           exchange.gather(SurveyTopic::kCounts, count));
@@ -141,6 +143,7 @@ absl::StatusOr<std::string> SharedData::Count(size_t share,
   ShareCounts counts;
   const bool skips_rows = format_.max_bad_rows.allows_any();
   BadRowGuard guard(format_.max_bad_rows, layout_.blocks);
+  const BlockPrefetch prefetch = cache_.Prefetch(layout_.shares[share]);
   for (const size_t block : layout_.shares[share]) {
     PARAMO_RETURN_IF_ERROR(exchange.check());
     const auto loaded = cache_.Load(block, &guard);
@@ -166,6 +169,7 @@ absl::StatusOr<std::string> SharedData::Count(size_t share,
       }
     }
   }
+  cache_.loader().FinishPhase();
   KeepFirstPlaces(counts.bad_rows);
   return EncodeRecord(counts);
 }
@@ -260,6 +264,7 @@ absl::StatusOr<std::vector<BlockRows>> SharedData::GatherRows(
   if (format_.split == SplitRule::kOrder) return all;
   const auto describe = [&](size_t share) -> absl::StatusOr<std::string> {
     std::vector<BlockRows> rows;
+    const BlockPrefetch prefetch = cache_.Prefetch(layout_.shares[share]);
     for (const size_t block : layout_.shares[share]) {
       PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
       rows.push_back(loaded->rows);
@@ -299,6 +304,10 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(
   ExampleFormat format = format_;
   if (uses == nullptr) format.count_keys = false;
   FeatureScaler scaler(format);
+  const BlockPrefetch prefetch = cache_.Prefetch(layout_.shares[share]);
+  PhaseProgress progress("counting");
+  uint64_t rows = 0;
+  double blocks = 0;
   for (const size_t block : layout_.shares[share]) {
     PARAMO_ASSIGN_OR_RETURN(const auto* loaded, cache_.Load(block));
     const auto needs_features = [&](size_t place) {
@@ -318,8 +327,15 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(
       }
     };
     PARAMO_RETURN_IF_ERROR(cache_.store().Scan(
-        loaded->first_row, loaded->counts.examples, needs_features, visit));
+        loaded->first_row, loaded->counts.examples, needs_features, visit,
+        [&](size_t places) {
+          return progress.Advance(rows + places,
+                                  blocks / layout_.shares[share].size());
+        }));
+    rows += loaded->counts.examples;
+    ++blocks;
   }
+  progress.Finish();
   summary.moments = scaler.Encode();
   if (uses != nullptr) *uses = scaler.ListUses();
   return summary;

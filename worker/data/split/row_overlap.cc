@@ -8,6 +8,7 @@
 #include "absl/container/flat_hash_map.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "worker/data/phase_progress.h"
 #include "worker/data/split/training_history.h"
 
 namespace paramo {
@@ -20,12 +21,17 @@ constexpr uint64_t kHashesPerRead = 8192;
 template <typename Visit>
 absl::Status ScanHashes(const SpillBuffer& hashes, uint64_t row, uint64_t end,
                         Visit visit) {
+  PhaseProgress progress("comparing the test data");
+  const uint64_t first = row;
   for (std::vector<uint64_t> part; row < end; row += part.size()) {
     part.resize(std::min(kHashesPerRead, end - row));
     PARAMO_RETURN_IF_ERROR(hashes.Read(
         row * sizeof(uint64_t), part.size() * sizeof(uint64_t), part.data()));
     std::ranges::for_each(part, visit);
+    const uint64_t done = row + part.size() - first;
+    PARAMO_RETURN_IF_ERROR(progress.Advance(done, 1.0 * done / (end - first)));
   }
+  progress.Finish();
   return absl::OkStatus();
 }
 

@@ -5,7 +5,7 @@
 #include "common/base/fault_point.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "worker/data/read_progress.h"
+#include "worker/data/phase_progress.h"
 #include "worker/step/client_status.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/table_rows.h"
@@ -168,10 +168,10 @@ absl::Status KeyHistory::FreezePart(const Start& start, const Table& uses,
   PARAMO_ASSIGN_OR_RETURN(bool is_frozen, IsPartFrozen(uses, part));
   if (is_frozen) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const auto counts, CountPart(start, part));
-  ReadProgress progress("reading the history for model.l2");
+  PhaseProgress progress("reading the history for model.l2");
   for (std::span<const KeyCount> rest = counts; !rest.empty();) {
     const size_t done = counts.size() - rest.size();
-    progress.Observe(done, 1.0 * done / counts.size());
+    PARAMO_RETURN_IF_ERROR(progress.Advance(done, 1.0 * done / counts.size()));
     PARAMO_RETURN_IF_ERROR(start.check());
     PARAMO_ASSIGN_OR_RETURN(is_frozen, IsPartFrozen(uses, part));
     if (is_frozen) return absl::OkStatus();
@@ -212,14 +212,12 @@ absl::StatusOr<bool> KeyHistory::Commit() const {
   const Result<Table> uses = cluster_->OpenTable(uses_name_);
   absl::Status status = FromClient(uses.status());
   if (status.ok()) {
-    ReadProgress progress("storing the history for model.l2");
-    uint64_t rows = 0;
+    PhaseProgress progress("storing the history for model.l2");
     const auto commit = [&](RowBatch& batch) {
-      progress.Observe(rows, /*fraction=*/0);
-      rows += batch.keys.size();
       return CommitKeys(*uses, batch);
     };
-    status = ScanRows(*uses, {.batch_rows = kHistoryBatchKeys}, commit);
+    status =
+        ScanRows(*uses, {.batch_rows = kHistoryBatchKeys}, progress, commit);
   }
   if (absl::IsNotFound(status)) return false;
   PARAMO_RETURN_IF_ERROR(status);

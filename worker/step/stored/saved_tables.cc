@@ -7,6 +7,7 @@
 
 #include "common/base/status.h"
 #include "common/tensor_file/tensor_file.h"
+#include "worker/data/phase_progress.h"
 #include "worker/step/stored/weights_file.h"
 
 namespace paramo {
@@ -92,8 +93,19 @@ template <typename T>
 absl::Status ReadArray(const TensorFile& file, const ArrayHeader& array,
                        std::vector<T>& out) {
   PARAMO_ASSIGN_OR_RETURN(ArrayReader reader, file.Read(array));
-  out.resize(array.elements);
-  return reader.Read(absl::MakeSpan(out));
+  constexpr size_t kPieceValues = size_t{1} << 20;
+  PhaseProgress progress("reading " + array.name, "values");
+  out.clear();
+  out.reserve(array.elements);
+  do {
+    const size_t at = out.size();
+    out.resize(std::min<uint64_t>(at + kPieceValues, array.elements));
+    PARAMO_RETURN_IF_ERROR(reader.Read(absl::MakeSpan(out).subspan(at)));
+    PARAMO_RETURN_IF_ERROR(
+        progress.Advance(out.size(), out.size() / (array.elements + 1.0)));
+  } while (out.size() < array.elements);
+  progress.Finish();
+  return absl::OkStatus();
 }
 
 absl::Status Load(const TensorFile& file, SavedTable& saved) {

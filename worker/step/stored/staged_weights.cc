@@ -6,6 +6,7 @@
 #include <cstdio>
 #include <filesystem>
 #include <fstream>
+#include <optional>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -15,6 +16,8 @@
 #include "common/blob/s3_upload.h"
 #include "worker/data/files/byte_source.h"
 #include "worker/data/files/s3_location.h"
+#include "worker/data/phase_progress.h"
+#include "worker/data/stop_request.h"
 
 namespace paramo {
 namespace {
@@ -26,17 +29,25 @@ std::string StandInFor(const std::filesystem::path& path,
                                path.extension().string());
 }
 
+// Without an `activity`, it shows no progress and ignores a request to stop.
 absl::Status StreamFile(
-    const std::string& path,
+    const std::string& path, const char* activity,
     absl::FunctionRef<absl::Status(absl::string_view)> write) {
   PARAMO_ASSIGN_OR_RETURN(const auto source, ByteSource::Open(path));
   std::string buffer(size_t{8} << 20, '\0');
+  std::optional<PhaseProgress> progress;
+  if (activity != nullptr) progress.emplace(activity, "MiB");
   while (source->bytes_read() < source->size()) {
     PARAMO_ASSIGN_OR_RETURN(
         const size_t got,
         source->Read(source->bytes_read(), absl::MakeSpan(buffer)));
     PARAMO_RETURN_IF_ERROR(write({buffer.data(), got}));
+    if (!progress) continue;
+    const uint64_t done = source->bytes_read();
+    PARAMO_RETURN_IF_ERROR(
+        progress->Advance(done >> 20, 1.0 * done / source->size()));
   }
+  if (progress) progress->Finish();
   return absl::OkStatus();
 }
 
@@ -64,13 +75,15 @@ absl::Status StagedWeights::StageInput(std::string& path) {
   if (!IsS3Url(path)) return absl::OkStatus();
   input_ = {path, StandInFor(path, cache_dir_)};
   path = input_.local;
+  RemoveOnStop(path);
   std::ofstream file(path, std::ios::binary);
-  return StreamFile(input_.given, [&](absl::string_view bytes) {
-    return file.write(bytes.data(), bytes.size()).flush()
-               ? absl::OkStatus()
-               : absl::UnavailableError(absl::StrCat(
-                     "cannot copy ", path, " to --cache-dir ", cache_dir_));
-  });
+  return StreamFile(
+      input_.given, "downloading the weights", [&](absl::string_view bytes) {
+        return file.write(bytes.data(), bytes.size()).flush()
+                   ? absl::OkStatus()
+                   : absl::UnavailableError(absl::StrCat(
+                         "cannot copy ", path, " to --cache-dir ", cache_dir_));
+      });
 }
 
 absl::Status StagedWeights::StageOutput(std::string& path) {
@@ -83,6 +96,8 @@ absl::Status StagedWeights::StageOutput(std::string& path) {
   }
   output_ = {path, StandInFor(path, folder)};
   path = output_.local;
+  RemoveOnStop(path);
+  RemoveOnStop(path + ".part");  // of WriteArrays
   return absl::OkStatus();
 }
 
@@ -91,6 +106,7 @@ absl::Status StagedWeights::Finish(absl::Status run) const {
          absl::StrReplaceAll(run.message(), {{input_.local, input_.given},
                                              {output_.local, output_.given}})};
   if (output_.given.empty()) return run;
+  DeferStops();  // an interrupted upload keeps the local file
   if (AwaitsWeights(output_.local)) {
     run.Update(absl::CancelledError(
         absl::StrCat("--save-weights: ", output_.given,
@@ -111,10 +127,12 @@ absl::Status StagedWeights::Deliver() const {
                : ErrnoStatus(errno, "renaming");
   }
   PARAMO_ASSIGN_OR_RETURN(const auto at, S3Buckets().Locate(output_.given));
+  // A gossip worker saves because it has been asked to stop.
+  const char* activity = StopFlag() ? nullptr : "uploading the weights";
   const auto upload = [&]() -> absl::Status {
     const auto writer = ReplaceS3Object(*at.client, at.key);
     const auto append = [&](auto bytes) { return writer->Append(bytes); };
-    PARAMO_RETURN_IF_ERROR(StreamFile(output_.local, append));
+    PARAMO_RETURN_IF_ERROR(StreamFile(output_.local, activity, append));
     return writer->Commit();
   };
   PARAMO_RETURN_IF_ERROR(RetryBlobConflicts(upload));

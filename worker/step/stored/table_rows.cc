@@ -33,7 +33,8 @@ void KeepRows(std::span<const size_t> kept, size_t count,
 
 // Deletes the rows of `target` that `source` lacks.
 absl::Status DeleteOtherRows(const Table& source, const Table& target) {
-  return ScanRows(target, {}, [&](RowBatch& batch) -> Status {
+  PhaseProgress progress("comparing table " + target.name());
+  return ScanRows(target, {}, progress, [&](RowBatch& batch) -> Status {
     const Result<RowBatch> found = source.Read(batch.keys);
     if (!found.ok()) return found.status();
     std::vector<uint64_t> others;
@@ -104,6 +105,23 @@ absl::Status ScanRows(const Table& table, const ScanOptions& options,
   }
 }
 
+absl::Status ScanRows(const Table& table, const ScanOptions& options,
+                      PhaseProgress& progress,
+                      absl::FunctionRef<Status(RowBatch&)> visit) {
+  RowScanner scanner = table.Scan(options);
+  uint64_t rows = 0;
+  for (RowBatch batch;;) {
+    const Result<bool> more = scanner.Next(batch);
+    PARAMO_RETURN_IF_ERROR(FromClient(more.status()));
+    if (!*more) break;
+    rows += batch.keys.size();
+    PARAMO_RETURN_IF_ERROR(FromClient(visit(batch)));
+    PARAMO_RETURN_IF_ERROR(progress.Advance(rows));
+  }
+  progress.Finish();
+  return absl::OkStatus();
+}
+
 absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
                                           const std::string& name,
                                           const std::vector<uint64_t>& keys,
@@ -111,6 +129,7 @@ absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
   const Result<Table> table = cluster.OpenTable(name);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   TableState rows;
+  PhaseProgress progress("fetching table " + name);
   for (size_t at = 0, count = 0; at < keys.size(); at += count) {
     count = std::min(RowsPerCall(*table), keys.size() - at);
     const auto part = table->Read(std::span(keys).subspan(at, count));
@@ -128,7 +147,10 @@ absl::StatusOr<TableState> FetchTableRows(Cluster& cluster,
       rows.steps.push_back(row.step);
       if (!is_dense) rows.last_uses.push_back(row.last_use);
     }
+    PARAMO_RETURN_IF_ERROR(
+        progress.Advance(at + count, 1.0 * (at + count) / keys.size()));
   }
+  progress.Finish();
   return rows;
 }
 
@@ -173,7 +195,9 @@ absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
     if (batch.keys.empty()) return {};
     return table->Delete(batch.keys).status();
   };
-  PARAMO_RETURN_IF_ERROR(ScanRows(*table, {}, delete_others));
+  PhaseProgress clearing("clearing table " + name);
+  PARAMO_RETURN_IF_ERROR(ScanRows(*table, {}, clearing, delete_others));
+  PhaseProgress progress("loading table " + name);
   for (size_t at = 0, count = 0; at < rows.keys.size(); at += count) {
     count = std::min(RowsPerCall(*table), rows.keys.size() - at);
     const auto part = [&](const auto& all) {
@@ -190,7 +214,10 @@ absl::Status ReplaceTableRows(Cluster& cluster, const std::string& name,
     const auto written = table->Assign(part(rows.keys), part(rows.values),
                                        {part(rows.slots), counters});
     PARAMO_RETURN_IF_ERROR(FromClient(written.status()));
+    PARAMO_RETURN_IF_ERROR(
+        progress.Advance(at + count, 1.0 * (at + count) / rows.keys.size()));
   }
+  progress.Finish();
   return absl::OkStatus();
 }
 
@@ -208,9 +235,11 @@ absl::Status CopyTableRows(Cluster& cluster, const std::string& source,
   }
   PARAMO_RETURN_IF_ERROR(FromClient(to.status()));
   PARAMO_RETURN_IF_ERROR(DeleteOtherRows(*from, *to));
-  return ScanRows(*from, {.with_slots = true}, [&](RowBatch& batch) -> Status {
-    return to->Assign(batch.keys, batch.values, batch.state()).status();
-  });
+  PhaseProgress progress("copying table " + source);
+  return ScanRows(
+      *from, {.with_slots = true}, progress, [&](RowBatch& batch) -> Status {
+        return to->Assign(batch.keys, batch.values, batch.state()).status();
+      });
 }
 
 absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
@@ -220,7 +249,8 @@ absl::Status RevertTableRows(Cluster& cluster, const std::string& copy,
   const Result<Table> to = cluster.OpenTable(target);
   PARAMO_RETURN_IF_ERROR(FromClient(to.status()));
   PARAMO_RETURN_IF_ERROR(DeleteOtherRows(*from, *to));
-  return ScanRows(*from, {.with_slots = true},
+  PhaseProgress progress("reverting table " + target);
+  return ScanRows(*from, {.with_slots = true}, progress,
                   [&](RowBatch& batch) { return RevertBatch(batch, *to); });
 }
 

@@ -1,5 +1,6 @@
 // Reads, writes and copies whole tables with their optimizer state. A tensor
-// counts as the table of its blocks. Errors: those of the cluster.
+// counts as the table of its blocks.
+// Errors: those of the cluster and of PhaseProgress.
 #pragma once
 
 #include <cstdint>
@@ -9,12 +10,17 @@
 #include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
+#include "worker/data/phase_progress.h"
 #include "worker/job/job_file.h"
 #include "worker/step/stored/model_state.h"
 
 namespace paramo {
 
 absl::Status ScanRows(const Table& table, const ScanOptions& options,
+                      absl::FunctionRef<Status(RowBatch&)> visit);
+// The same for a scan that is a phase of its own.
+absl::Status ScanRows(const Table& table, const ScanOptions& options,
+                      PhaseProgress& progress,
                       absl::FunctionRef<Status(RowBatch&)> visit);
 
 // Leaves out the keys that have no row, unless `is_dense`. Only the rows of a

@@ -4,9 +4,32 @@
 #include <utility>
 
 #include "common/base/check.h"
+#include "common/base/status.h"
 #include "common/tensor_file/tensor_writer.h"
+#include "worker/data/phase_progress.h"
 
 namespace paramo {
+namespace {
+
+// Makes `array` pass its bytes in pieces, with progress after each.
+void WriteInPieces(OutputArray& array, PhaseProgress& progress,
+                   uint64_t& written_bytes) {
+  constexpr size_t kPieceBytes = size_t{8} << 20;
+  array.produce = [&, whole = std::move(array.produce)](ByteSink sink) {
+    return whole([&](const void* data, size_t bytes) -> absl::Status {
+      for (size_t at = 0; at < bytes; at += kPieceBytes) {
+        const size_t piece = std::min(kPieceBytes, bytes - at);
+        PARAMO_RETURN_IF_ERROR(
+            sink(static_cast<const char*>(data) + at, piece));
+        written_bytes += piece;
+        PARAMO_RETURN_IF_ERROR(progress.Advance(written_bytes >> 20));
+      }
+      return absl::OkStatus();
+    });
+  };
+}
+
+}  // namespace
 
 absl::Status SaveWeights(const std::string& file, const Model& model,
                          ConstTensors weights) {
@@ -74,7 +97,14 @@ absl::Status SaveModelState(const std::string& file,
   if (!state.history.empty()) {
     add(kHistoryArray, "U8", {state.history.size()}, state.history);
   }
-  return WriteArrays(file, arrays);
+  PhaseProgress progress("writing the weights", "MiB");
+  uint64_t written_bytes = 0;
+  for (OutputArray& array : arrays) {
+    WriteInPieces(array, progress, written_bytes);
+  }
+  PARAMO_RETURN_IF_ERROR(WriteArrays(file, arrays));
+  progress.Finish();
+  return absl::OkStatus();
 }
 
 }  // namespace paramo

@@ -12,6 +12,7 @@
 #include "common/base/random.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/cache/example_loader.h"
+#include "worker/data/formats/text_examples.h"
 
 namespace paramo {
 namespace {
@@ -111,6 +112,19 @@ TEST(RecordFile, FindsShortAndLongRecordsWhileTheFileGrows) {
   }
   ASSERT_EQ(file.Find({7, 20'000, 3}, found), absl::OkStatus());
   EXPECT_TRUE(found.copies.empty());  // so no record took a system call
+}
+
+TEST(CacheForecast, RefusesOnlyByFilesLikeThoseThatWereRead) {
+  const auto text = std::make_shared<TextExamples>(
+      DataFile(), std::make_shared<ReportLimit>());
+  const DataBlock packed = {.path = "a.gz", .bytes = 2'000'000, .text = text};
+  const DataBlock huge = {
+      .path = "b", .bytes = uint64_t{1} << 62, .text = text};
+  CacheForecast mixed(testing::TempDir(), {packed, huge}, /*shares=*/1);
+  EXPECT_EQ(mixed.CheckRoom(1e6, 20'000'000), absl::OkStatus());
+  CacheForecast plain(testing::TempDir(), {huge, packed}, /*shares=*/1);
+  EXPECT_EQ(plain.CheckRoom(1e3, 1000), absl::OkStatus());  // still in memory
+  EXPECT_TRUE(absl::IsResourceExhausted(plain.CheckRoom(20e6, 20'000'000)));
 }
 
 TEST(CacheForecast, WarnsOnceIfAShareWillNotFit) {

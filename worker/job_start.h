@@ -1,0 +1,37 @@
+// The time before a job's first step: what a worker checks before it reads its
+// data, and what it removes if it is stopped.
+#pragma once
+
+#include <cstdint>
+
+#include "absl/status/status.h"
+#include "paramo/cluster.h"
+#include "paramo/job.h"
+#include "worker/step/workload.h"
+#include "worker/worker.h"
+
+namespace paramo {
+
+// Checks --trace-dir and --listen, which a worker uses only after reading.
+absl::Status CheckTrainingFlags(const WorkerOptions& options);
+
+// Makes the checks of CreateWorkerJob that need no data. `start_fingerprint` is
+// as in Workload.
+// Errors: those of CheckJobTables and Checkpoint::CheckReadable;
+//         ALREADY_EXISTS if the job is under way with another job file.
+absl::Status CheckBeforeReading(Cluster& cluster, const JobFile& job,
+                                uint64_t start_fingerprint);
+
+// The result has no definition. Until its data is surveyed, a job has no
+// examples and no batch.
+JobSpec JobSpecOf(const Workload& work);
+
+// Deletes the job and its survey, unless the job has live workers or may have
+// trained. Returns whether it did. The model's tables stay.
+bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job);
+
+// For a worker that has called CreateWorkerJob, and whose peer has deleted the
+// job since. Errors: those of the cluster and the data set.
+absl::Status RecreateJob(Cluster& cluster, const Workload& work);
+
+}  // namespace paramo
