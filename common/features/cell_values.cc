@@ -47,10 +47,11 @@ std::vector<uint64_t> ComputeColumnKeys(const ExampleFormat& format) {
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value,
                      DateOrder order) {
   if (cell.empty()) return false;
-  if (decimal_comma
-          ? ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}),
-                       value)
-          : ParseFloat(cell, value)) {
+  if (order == DateOrder::kUnknown &&
+      (decimal_comma
+           ? ParseFloat(absl::StrReplaceAll(cell, {{",", "."}, {".", ","}}),
+                        value)
+           : ParseFloat(cell, value))) {
     return true;
   }
   const std::optional<double> seconds = ParseDateCell(cell, order);

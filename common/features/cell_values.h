@@ -25,8 +25,9 @@ inline bool ParseCount(absl::string_view text, float& value) {
   return true;
 }
 
-// Reads a finite number, true, false, or a date as seconds since 1970.
-// `cell` has no padding.
+// Reads a finite number, true, false, or a date as seconds since 1970. With an
+// `order`, only a date is valid, because a number could be a torn date or a
+// spreadsheet's count of days. `cell` has no padding.
 bool ParseNumberCell(absl::string_view cell, bool decimal_comma, float& value,
                      DateOrder order = DateOrder::kUnknown);
 

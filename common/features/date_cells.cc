@@ -149,8 +149,8 @@ std::vector<DateOrder> ListDateOrders(const ExampleFormat& format) {
   return orders;
 }
 
-bool LooksLikeDate(absl::string_view cell) {
-  return SplitDate(cell).has_value();
+bool IsMeantAsDate(absl::string_view cell, DateOrder order) {
+  return order != DateOrder::kUnknown || SplitDate(cell).has_value();
 }
 
 }  // namespace paramo

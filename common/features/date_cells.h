@@ -21,14 +21,15 @@ inline constexpr std::array kDateOrderNames = {"", "day_first", "month_first"};
 // `order` also end in AM or PM. `cell` has no padding.
 std::optional<double> ParseDateCell(absl::string_view cell, DateOrder order);
 
-// Returns what follows the subject of an error about a cell that only
-// LooksLikeDate.
+// Returns what follows the subject of an error about a cell that
+// IsMeantAsDate.
 std::string ExplainUnreadableDate(DateOrder order);
 
 // Returns the order of each numeric field.
 std::vector<DateOrder> ListDateOrders(const ExampleFormat& format);
 
-// Whether `cell` starts with a day, a month and a year in any usual order.
-bool LooksLikeDate(absl::string_view cell);
+// Whether the column has an `order`, or `cell` starts with a day, a month and a
+// year in any usual order.
+bool IsMeantAsDate(absl::string_view cell, DateOrder order);
 
 }  // namespace paramo

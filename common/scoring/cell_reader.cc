@@ -142,7 +142,7 @@ absl::Status CellReader::ReadNumber(const Element& cell,
     return absl::OkStatus();
   }
   const absl::string_view text = TextOf(cell);
-  if (LooksLikeDate(text)) {
+  if (IsMeantAsDate(text, order)) {
     return BadCell(Quoted(text), ExplainUnreadableDate(order));
   }
   return BadCell(Quoted(text),

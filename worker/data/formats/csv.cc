@@ -257,14 +257,14 @@ class RowParser final : public LinesParser {
 
   bool ParseNumber(absl::string_view cell, DateOrder order,
                    float& value) const {
-    return ParseCount(cell, value) ||
+    return (order == DateOrder::kUnknown && ParseCount(cell, value)) ||
            ParseNumberCell(cell, format_.decimal_comma, value, order);
   }
 
   std::string ExplainNumber(size_t field, absl::string_view cell) const {
     const std::string subject = absl::StrCat(Quoted(cell), " in column ",
                                              Quoted(format_.numeric[field]));
-    if (LooksLikeDate(cell)) {
+    if (IsMeantAsDate(cell, date_orders_[field])) {
       return subject + ExplainUnreadableDate(date_orders_[field]);
     }
     return absl::StrCat(

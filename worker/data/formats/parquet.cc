@@ -444,7 +444,7 @@ class ParquetFile::RowBuilder final : public Position {
       return {BadCause::kWeight,
               subject + " is not a finite weight of at least 0"};
     }
-    if (LooksLikeDate(StripPadding(cell))) {
+    if (text && IsMeantAsDate(StripPadding(cell), column.date_order)) {
       return {BadCause::kNumber,
               subject + ExplainUnreadableDate(column.date_order)};
     }

@@ -2,6 +2,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <fstream>
 #include <map>
 #include <random>
 #include <string>
@@ -11,6 +12,7 @@
 #include "common/base/status.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/files/example_files.h"
+#include "worker/data/shares/partition.h"
 #include "worker/data/shares/shared_data.h"
 
 namespace paramo {
@@ -58,13 +60,27 @@ class BadRowsTest : public testing::Test {
   }
 
   // Reads the file in shares unless there is one worker, and sets log_.
-  absl::StatusOr<LabelledData> Load(const TextFile& file, size_t workers) {
+  // As in a cluster, a survey reuses the records of earlier ones if `resume`.
+  absl::StatusOr<LabelledData> Load(const TextFile& file, size_t workers,
+                                    bool resume = false) {
+    if (!resume) records_.clear();
+    SurveyExchange exchange = LocalExchange(workers);
+    exchange.gather =
+        [&](SurveyTopic topic,
+            const auto& compute) -> absl::StatusOr<std::vector<std::string>> {
+      if (!records_.contains(topic)) {
+        PARAMO_ASSIGN_OR_RETURN(auto records,
+                                LocalExchange(workers).gather(topic, compute));
+        records_[topic] = std::move(records);
+      }
+      return records_[topic];
+    };
     const DataPaths paths = {file.path(), "", testing::TempDir()};
     const auto layout = DivideIntoShares(paths, format_, workers).value();
     EXPECT_EQ(layout.has_value(), workers > 1);
     testing::internal::CaptureStderr();
     auto data = layout ? std::make_shared<SharedData>(*layout, paths, format_)
-                             ->Survey(LocalExchange(workers))
+                             ->Survey(exchange)
                        : LoadLabelledData(paths, format_);
     log_ = testing::internal::GetCapturedStderr();
     return data;
@@ -88,6 +104,7 @@ class BadRowsTest : public testing::Test {
 
   ExampleFormat format_;
   std::string log_;
+  std::map<SurveyTopic, std::vector<std::string>> records_;
 };
 
 TEST_F(BadRowsTest, ExactlyTheDamagedRowsAreSkipped) {
@@ -194,6 +211,23 @@ TEST_F(BadRowsTest, SharesReportTheRowsAndPlacesOfOneReader) {
                             Not(HasSubstr(":1500: ")),
                             HasSubstr(":10001: expected 4 columns")));
   }
+}
+
+TEST_F(BadRowsTest, ARestartedWorkerSkipsTheSameRows) {
+  const TextFile file(MakeLog({{300, "1,5,1,\"a"}, {7000, "1,inf,1,a"}}));
+  const auto first = Load(file, 3).value();
+  const auto again = Load(file, 3, /*resume=*/true).value();
+  EXPECT_THAT(log_, HasSubstr(":7000: `inf`"));
+  EXPECT_THAT(again.bad_rows.by_cause, ElementsAre(0, 1, 1, 0, 0, 0));
+  EXPECT_EQ(LabelsOf(*again.train).value(), LabelsOf(*first.train).value());
+}
+
+TEST_F(BadRowsTest, ACorrectedRowIsNotRefusedForItsOldRecord) {
+  format_.max_bad_rows = {};
+  const TextFile file(MakeLog({{7000, "1,inf,1,a"}}));
+  EXPECT_THAT(Refusal(file, 3), HasSubstr(":7000: "));
+  std::ofstream(file.path()) << MakeLog({{7000, "1,0.0,1,a"}});
+  EXPECT_EQ(Load(file, 3, /*resume=*/true).status(), absl::OkStatus());
 }
 
 TEST_F(BadRowsTest, TheLimitIsExactForAnyNumberOfWorkers) {

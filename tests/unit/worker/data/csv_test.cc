@@ -184,8 +184,10 @@ TEST_F(CsvTest, AnOrderGivesADateOneReading) {
   format_.dates = {{"z", DateOrder::kDayFirst}};
   EXPECT_EQ(Read("y,c,x,z\n1,a,1,25.12.2024\n"), absl::OkStatus());
   EXPECT_THAT(Refusal("y,c,x,z\n1,a,25.12.2024,1\n"), HasSubstr("data.dates"));
-  EXPECT_THAT(Refusal("y,c,x,z\n1,a,1,12/25/2024\n"),
-              HasSubstr("not a valid date in the order day_first"));
+  for (const char* cell : {"12/25/2024", "45296", "25.12"}) {
+    EXPECT_THAT(Refusal(absl::StrCat("y,c,x,z\n1,a,1,", cell)),
+                HasSubstr("not a valid date in the order day_first"));
+  }
 }
 
 TEST_F(CsvTest, ACountThatEqualsTheSumAboveItIsNoTotal) {
