@@ -24,8 +24,8 @@ namespace {
 // The buffers of one table, each [keys of a step, dim].
 struct RowBuffers {
   // By side, in the order of the table's KeyPlan.
-  std::vector<float> pulled[2];
-  std::vector<float> pushed[2];
+  std::vector<float> pulled[kSidesMax];
+  std::vector<float> pushed[kSidesMax];
   // In the model's order. A tensor has only one order, and does not use these.
   std::vector<float> rows;
   std::vector<float> gradients;

@@ -11,6 +11,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
+#include "worker/step/sides.h"
 #include "worker/step/step_input.h"
 #include "worker/step/workload.h"
 
@@ -19,8 +20,8 @@ namespace paramo {
 // Owns what pulls write and pushes read. Both may go on after a failure, so it
 // must outlive the Cluster that it is opened on.
 //
-// Steps alternate between two sides. While a step is computed on one side, the
-// other side holds the push of the step before and the pull of the step after:
+// Steps take the sides in turn. While a step is computed on one side, the other
+// sides hold the pushes of earlier steps and the pulls of later steps:
 //
 //   Prepare(input)                -> pull PullParts(input, side)
 //   Gradients(input, clock, side) -> push PushParts(input, side)

@@ -8,7 +8,7 @@ TwoRates::TwoRates(const JobFile& job, const std::vector<SparseTable>& tables)
     : tables_(tables),
       shares_keys_(job.classifier()),
       recent_(tables.size(), RecentKeys(job.workers)) {
-  for (const int side : {0, 1}) {
+  for (int side = 0; side < kSidesMax; ++side) {
     frequent_[side].resize(tables.size());
     rare_[side].resize(tables.size());
   }

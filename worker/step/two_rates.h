@@ -13,10 +13,11 @@
 #include "worker/job/job_file.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/recent_keys.h"
+#include "worker/step/sides.h"
 
 namespace paramo {
 
-// Owns the gradients of a model's sparse tables while they are pushed. Has two
+// Owns the gradients of a model's sparse tables while they are pushed. Has
 // sides, as StepWork has. Borrows `tables`. Threads: one.
 class TwoRates {
  public:
@@ -42,7 +43,7 @@ class TwoRates {
                 std::span<const uint64_t> all_keys,
                 std::span<const float> all_gradients, size_t dim);
   };
-  using Sides = std::array<std::vector<Rows>, 2>;  // each by table
+  using Sides = std::array<std::vector<Rows>, kSidesMax>;  // each by table
 
   static void AddParts(const ClusterTables& cluster,
                        const std::vector<Rows>& tables,
