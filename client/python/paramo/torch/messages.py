@@ -39,7 +39,6 @@ KEEP_DENSE = (
     'other embeddings as tables=[...], and existing="adapt" if the cluster '
     "already has the model"
 )
-_ROWS = "; the tables hold the rows that any worker wrote last"
 
 
 class DifferenceWarning(UserWarning):
@@ -121,35 +120,6 @@ def warn_resumed(name: str) -> None:
         f"the cluster already has weights for {name!r}, and this run resumes "
         'from them. Pass existing="resume" to confirm, or existing="reset" '
         "to start from the model's weights"
-    )
-
-
-def changes_overtaken(has_tables: bool) -> str:
-    return (
-        "close() has not stored the weights that this worker loaded or wrote "
-        "after its last step, because a peer has trained or written since. The "
-        "cluster holds the peer's dense layers"
-        + _ROWS * has_tables
-        + ". Change the weights only once all workers have finished training"
-    )
-
-
-def load_overtaken() -> str:
-    return (
-        "a peer has loaded other weights than this worker, or has trained or "
-        "written since. A load that includes tables reaches the cluster at "
-        "once, so the tables and the dense layers may have parts of each "
-        "worker's state. Load the same state on all workers, once they have "
-        "all finished training"
-    )
-
-
-def changes_conflict(winner: int, has_tables: bool) -> str:
-    return (
-        "the workers have loaded or written different weights after their "
-        f"last step. The cluster holds the dense layers of worker {winner}"
-        + _ROWS * has_tables
-        + ". Load the same state on all workers"
     )
 
 

@@ -20,7 +20,8 @@ class Reason(enum.Enum):
     FINISH = enum.auto()  # the program has called `close`
     STOP = enum.auto()  # SIGTERM or `paramo job stop`, between two steps
     ERROR = enum.auto()  # an exception has ended the loop
-    OUTAGE = enum.auto()  # that exception shows that the cluster is unreachable
+    RERUN = enum.auto()  # a run without a label begins again in this thread
+    OUTAGE = enum.auto()  # an exception shows that the cluster is unreachable
     LEAVE = enum.auto()  # the start has failed, or the program calls `leave`
     DISCONNECT = enum.auto()  # the connection closes before the run
 
@@ -30,6 +31,7 @@ class _Entry:
     connection: object
     place: object
     held: object  # the run itself, if it must outlive the program's references
+    is_recent: bool = False  # only `note_training` holds the run
     pid: int = field(default_factory=os.getpid)
     # For each thread that trains the run, the order in which it began.
     turns: dict[threading.Thread, int] = field(default_factory=dict)
@@ -49,12 +51,29 @@ def add(run: Any, connection: object, place: object, holds: bool) -> None:
     _runs[run] = _Entry(connection, place, run if holds else None)
 
 
-def note_training(run: Any) -> None:
-    """Records that this thread takes the run's steps or batches."""
+def note_training(run: Any, holds: bool = False) -> None:
+    """Records that this thread takes the run's steps or batches.
+
+    Args:
+        holds: keeps the run alive until `release_recent`, because a notebook
+            may drop its optimizer before it starts the run again.
+    """
     entry = _runs.get(run)
     thread = threading.current_thread()
     if entry and thread not in entry.turns:
         entry.turns[thread] = next(_turns)
+    if entry and holds and entry.held is None:
+        entry.held = run
+        entry.is_recent = True
+
+
+def release_recent(run: Any) -> bool:
+    """Returns whether `note_training` was holding the run."""
+    if not ((entry := _runs.get(run)) and entry.is_recent):
+        return False
+    entry.held = None
+    entry.is_recent = False
+    return True
 
 
 def note_disconnected(run: Any) -> None:

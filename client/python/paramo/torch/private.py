@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import functools
 import importlib
-from collections.abc import Callable, Sequence
+import operator
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import torch
@@ -193,6 +194,14 @@ def version(tensor: Tensor) -> int:
     return 0 if tensor.is_inference() else tensor._version
 
 
+def versions(tensors: Collection[Tensor]) -> list[int]:
+    """Returns `version` of each tensor, usually without a call for each."""
+    try:
+        return list(map(operator.attrgetter("_version"), tensors))
+    except RuntimeError:  # an inference tensor has none
+        return list(map(version, tensors))
+
+
 def base_of(tensor: Tensor) -> Tensor:
     return tensor if tensor._base is None else tensor._base
 
@@ -281,6 +290,18 @@ def saved_tensors(module: nn.Module) -> list[tuple[Any, str]]:
         for key in held.keys()  # a scripted module's are not iterable
         if key not in module._non_persistent_buffers_set
     ]
+
+
+def member_dicts(module: nn.Module) -> list[Any]:
+    """Returns the dicts of a module's own parameters, buffers and children.
+    Those of a scripted module have fixed keys, and lack some methods."""
+    return [module._parameters, module._buffers, module._modules]
+
+
+def local_shard(tensor: Tensor) -> Tensor:
+    """Returns a `DTensor`'s own values without running an operator, and any
+    other tensor itself."""
+    return getattr(tensor, "_local_tensor", tensor)
 
 
 def fsdp_groups(module: Any) -> list[Any]:

@@ -38,6 +38,8 @@ class Registry:
         pipelines, models: those of the open runs that have tables.
         pushes: adds the data position to every step, once a run takes batches.
         team: that of a hybrid run, whose workers meet through their group.
+        reruns: the runs that `make_room` has ended, until their next start.
+        kept_job: the job of such a run, which counts as one more user.
         converted: the model that `distribute` is building an optimizer for.
         lone_assigners: the number of workers that took an empty step without
             their training peers, until this one next meets them or steps.
@@ -45,6 +47,8 @@ class Registry:
 
     def __init__(self) -> None:
         self.names: set[str] = set()
+        self.reruns: set[str] = set()
+        self.kept_job: Job | None = None
         self.pipelines = WeakList()
         self.models = WeakList()
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -74,6 +78,12 @@ class Registry:
             name = f"{stem}-{number}"
         self.names.add(name)
         return name
+
+    def leave_job(self, job: Job, *error: Any) -> None:
+        """Takes the arguments of `__exit__`. The last user leaves the job."""
+        self.job_users[job] -= 1
+        if not self.job_users[job]:
+            job.__exit__(*error)
 
     def before_close(self) -> None:
         """Saves the open runs, at the latest when the process exits."""

@@ -161,6 +161,11 @@ class Team:
         """Orders a change of weights. Returns False if it must be left out."""
         return True
 
+    def prepare_usual(self) -> bool:
+        """As `prepare_assign`, for a write that follows every step. A peer that
+        sits out the step, or is closing, does not make that write."""
+        return self.prepare_assign()
+
     def prepare_load(self, has_read: bool) -> tuple[bool, bool]:
         """Returns the result of `prepare_assign`, and whether a loading worker
         is known to have taken a batch. `has_read` says so for this worker."""
@@ -292,7 +297,10 @@ class JobTeam(Team):
         # A crashed worker may have left a message of an earlier step.
         return [value for step, value in loaded if step == job.step]
 
-    def prepare_assign(self) -> bool:
+    def prepare_usual(self) -> bool:
+        return self.prepare_assign(is_usual=True)
+
+    def prepare_assign(self, is_usual: bool = False) -> bool:
         """Ends an empty step, which the following assign waits for.
 
         Otherwise a slow peer could pull the assigned weights and modify them
@@ -321,12 +329,13 @@ class JobTeam(Team):
             return False
         if self._member.policy == "bsp" and self._has_training_peer(count):
             shared.lone_assigners = count
-            warn(
-                f"only {count} of {workers} workers load or change weights in "
-                "this step. The change reaches all of them, and overwrites the "
-                "steps that the others take meanwhile; make it on every "
-                "worker, or on rank 0 before distribute"
-            )
+            if not is_usual:
+                warn(
+                    f"only {count} of {workers} workers load or change weights "
+                    "in this step. The change reaches all of them, and "
+                    "overwrites the steps that the others take meanwhile; make "
+                    "it on every worker, or on rank 0 before distribute"
+                )
         return True
 
     def prepare_load(self, has_read: bool) -> tuple[bool, bool]:
@@ -355,9 +364,10 @@ class JobTeam(Team):
         because it did so before an empty step that they have not taken."""
         self._write_mark(self.size + self.rank, self._job.step + 1)
 
-    def step_of_waiting_peer(self) -> int | None:
+    def step_of_waiting_peer(self, lead: int = 1) -> int | None:
         """Returns the step that a peer has reached through a change of weights,
-        if it lies ahead. Under BSP that peer waits for this worker's step."""
+        if it lies at least `lead` steps ahead. Under BSP that peer waits for
+        this worker's step."""
         if self._member.policy != "bsp":
             return None
         sessions = self._member.sessions(fetch=False)[1]
@@ -370,7 +380,7 @@ class JobTeam(Team):
         ):
             table = self._cluster.table(f"{self._job.name}.exchange")
             for step, _, session in _read_marks(table, 2 * self.size):
-                if step > self._job.step and session in live:
+                if step >= self._job.step + lead and session in live:
                     return step
         return None
 

@@ -5,6 +5,7 @@ import copy
 import functools
 import os
 import signal
+import sys
 import warnings
 from unittest import mock
 
@@ -12,6 +13,7 @@ import paramo
 import paramo.torch as remote
 import torch
 from paramo.torch.servers import closing_peers
+from pytorch.fixtures.export_steps import EXPORTS
 from support.waiting import TIMEOUT
 from torch import distributed, nn
 
@@ -67,7 +69,10 @@ class Script:
 
     def play(self, actions):
         for action in actions.split():
-            getattr(self, action)()
+            if action in EXPORTS:
+                EXPORTS[action](self.model, "body", "norm")
+            else:
+                getattr(self, action)()
         return self
 
     def step(self):
@@ -97,6 +102,40 @@ class Script:
     @torch.no_grad()
     def shrink(self):
         self.model.body.weight.mul_(0.9)
+
+    @torch.no_grad()
+    def clamp(self):
+        self.model.head.weight.clamp_(-0.1, 0.1)
+
+    def clamp_data(self):
+        weight = self.model.head.weight
+        weight.data = weight.data.clamp(min=0)
+
+    def cast_data(self):
+        for dtype in torch.half, torch.float, torch.half:
+            for parameter in self.model.parameters():
+                parameter.data = parameter.data.to(dtype)
+
+    def reparametrize(self):
+        nn.utils.parametrizations.orthogonal(self.model.body)
+
+    def remove_norm(self):
+        self.model.norm = nn.Identity()
+
+    def merge_frozen(self):
+        """As an adapter is merged into its base layer."""
+        self.model.frozen.data += 1
+
+    def replace_data(self):
+        self.model.body.weight.data = 2 * self.model.body.weight.data
+
+    def epoch(self):
+        """Rank 0 has two batches fewer than rank 1."""
+        for _ in self.optimizer.batches(range(2 + 2 * self.optimizer.rank)):
+            self.play("step clamp")
+
+    def exit(self):
+        sys.exit()
 
     def write_data(self):
         for own, other in zip(self.model.dense(), Net(5).dense(), strict=True):

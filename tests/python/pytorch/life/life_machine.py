@@ -20,6 +20,7 @@ from life_model import (
     build,
     optimizer_of,
 )
+from life_notebook import NotebookActions
 from life_runs import RunActions
 from life_sharing import SharingActions
 from life_versions import VersionActions
@@ -62,6 +63,7 @@ class Machine:
         self.versions, self.runs = VersionActions(self), RunActions(self)
         self.sharing, self.rows_store = SharingActions(self), None
         self.changes = ChangeActions(self, reader)
+        self.notebook = NotebookActions(self)
 
     def run(self, actions, first=(), labels=(None, "first")):
         """Takes the actions named in `first`, and then random ones. The first
@@ -72,6 +74,7 @@ class Machine:
                 own = self.open_actions if self.name else self.idle_actions
                 choices = own() + self.versions.choices() + self.runs.choices()
                 choices += self.sharing.choices() + self.changes.choices()
+                choices += self.notebook.choices()
                 action = self.random.choice(
                     [x for x in choices if wanted in (None, x.__name__)]
                 )
@@ -160,7 +163,8 @@ class Machine:
     def start(self, name, oracle, seed, change=None, **options):
         self.log.append(f"({name} {oracle.placement} {options})")
         is_new_run = options.get("run") != oracle.label
-        self.workers = [Worker(self.address, rank) for rank in range(self.size)]
+        if not self.name:  # otherwise the workers run their cell again
+            self.workers = [Worker(self.address, x) for x in range(self.size)]
         options |= {"name": name, "workers": self.size, "timeout": WAIT}
         options |= {"checkpoint_steps": self.every}
         if oracle.placement == "servers":

@@ -20,6 +20,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import released_models  # noqa: E402
 from life_machine import PLACEMENTS, Machine  # noqa: E402
+from support.combinations import covering  # noqa: E402
 from support.replicas import await_save  # noqa: E402
 from torch import nn, optim  # noqa: E402
 
@@ -135,6 +136,20 @@ def test_shared_tables_and_checkpoints_match_pytorch(
     """
     machine = make_machine(300 + workers, placement, False, workers)
     machine.run(0, actions.split(), labels=["first"])
+
+
+@EXPECTED_WARNINGS
+@covering(placement=PLACEMENTS, workers=[1, 2], label=[None, "first"])
+def test_exports_interrupts_and_reruns_match_pytorch(
+    make_machine, placement, workers, label
+):
+    actions = """
+        train rerun interrupt_loop export_and_fail resume rerun_with_reset
+        interrupt_loop rerun export_and_close resume export_and_save
+    """
+    seed = 400 + 10 * PLACEMENTS.index(placement) + 2 * workers + bool(label)
+    machine = make_machine(seed, placement, False, workers)
+    machine.run(0, actions.split(), labels=[label])
 
 
 @EXPECTED_WARNINGS

@@ -413,6 +413,40 @@ def test_a_tensor_counts_writes_through_its_views():
         assert private.version(torch.zeros(1).add_(1)) == 0
 
 
+def test_versions_are_read_together():
+    with torch.inference_mode():
+        inferred = torch.zeros(1)
+    written = torch.zeros(1).add_(1)
+    assert private.versions([written]) == [1]
+    assert private.versions([written, inferred]) == [1, 0]
+
+
+def test_a_module_keeps_its_members_in_dicts():
+    module = nn.BatchNorm1d(1)
+    module.child = nn.Identity()
+    parameters, buffers, children = private.member_dicts(module)
+    assert parameters == dict(module.named_parameters())
+    assert buffers == dict(module.named_buffers())
+    children["child"] = other = nn.ReLU()
+    assert module.child is other
+
+
+def test_a_sharded_tensor_shows_its_local_values():
+    package = pytest.importorskip("torch.distributed.tensor")
+    if not hasattr(package, "DTensor"):
+        pytest.skip("this release has no public DTensor")
+    values = torch.zeros(2)
+    store = distributed.HashStore()
+    distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
+    try:
+        mesh = distributed.init_device_mesh("cpu", (1,))
+        whole = package.DTensor.from_local(values, mesh)
+        assert private.local_shard(whole).data_ptr() == values.data_ptr()
+    finally:
+        distributed.destroy_process_group()
+    assert private.local_shard(values) is values
+
+
 def test_a_sparse_tensor_shows_its_values_as_stored():
     sparse = torch.sparse_coo_tensor(
         [[0, 0]], [1.0, 2.0], check_invariants=True

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from paramo.torch.run.changes import Change
+from paramo.torch.run.save_facts import Change
 
 
 class Kind(enum.IntEnum):

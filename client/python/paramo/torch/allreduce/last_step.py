@@ -9,7 +9,8 @@ import torch
 from torch import Tensor, nn
 
 from paramo.model_state import assign
-from paramo.torch.run.changes import Change, ChangeWatch
+from paramo.torch.run.changes import ChangeWatch
+from paramo.torch.run.save_facts import Change, Changes
 from paramo.torch.step.table_set import TableSet
 
 
@@ -25,7 +26,7 @@ class LastStep:
         self._tables = tables
         self._replaced: dict[Tensor, Tensor] = {}
         self._is_lost = False  # a write preceded the first load
-        self._has_stepped = False
+        self.has_stepped = False
         self._saved = Change.NONE  # by a request, since the last step
 
     def before_step(self) -> None:
@@ -33,7 +34,7 @@ class LastStep:
         self._forget()
 
     def after_step(self) -> None:
-        self._has_stepped = True
+        self.has_stepped = True
         self.note_state()
 
     def note_state(self) -> None:
@@ -48,7 +49,7 @@ class LastStep:
         self._saved = change
 
     def before_load(self, tensors: Iterable[Tensor]) -> None:
-        if self._has_stepped:
+        if self.has_stepped:
             if not self._replaced:
                 self._is_lost = self._watch.is_unusual()
             for tensor in set(tensors) - self._replaced.keys():
@@ -62,30 +63,33 @@ class LastStep:
     def differs(self) -> bool:
         """Returns whether the program has replaced the last step's values."""
         if not self._replaced:
-            return self._has_stepped and self._watch.is_unusual()
+            return self.has_stepped and self._watch.is_unusual()
         pairs = self._replaced.items()
         return self._is_lost or not all(old.equal(x.cpu()) for x, old in pairs)
 
-    def is_withheld(self) -> bool:
-        """Returns whether automatic saves lack a change. They have the dense
-        layers that belong to loaded rows, because the tables have those."""
-        return not self._has_loaded_rows() and self.differs()
+    def describe(self, names: Mapping[Tensor, str]) -> Changes:
+        """Takes the names of the parameters."""
+        return Changes(
+            self.change(),
+            self.differs(),
+            self._watch.written(names),
+            self.has_loaded_rows(),
+            is_lost=self._is_lost or not self._replaced,
+        )
 
-    def keeps_load(self) -> bool:
-        """Returns whether automatic saves have a load that no save has yet."""
-        return bool(self._replaced) and self._has_loaded_rows()
+    def has_loaded_rows(self) -> bool:
+        """Returns whether a load that no save has yet has included tables."""
+        has_rows = any(rows.was_loaded for rows in self._tables.groups())
+        return bool(self._replaced) and has_rows
 
-    def has_loaded_buffers(self) -> bool:
-        """Returns whether automatic saves must take the module's buffers,
-        because they have the parameters of a load."""
-        return self.keeps_load() or self._saved is Change.LOAD
+    def has_saved_load(self) -> bool:
+        """Returns whether a saved load has replaced the last step."""
+        return self._saved is Change.LOAD
 
-    def values(self) -> Mapping[Tensor, Tensor] | None:
-        """Returns the values that an automatic save has in place of the
-        replica's, or None if they are lost."""
-        if not self.is_withheld():
-            return {}
-        return self._replaced if self._replaced and not self._is_lost else None
+    def values(self) -> Mapping[Tensor, Tensor]:
+        """Returns the last step's values of the tensors that a load has
+        replaced."""
+        return self._replaced
 
     @contextlib.contextmanager
     def restored(self, tensors: Iterable[Tensor]) -> Iterator[None]:
@@ -101,9 +105,6 @@ class LastStep:
             for tensor, values in own.items():
                 assign(tensor, values)
             self._saved = change
-
-    def _has_loaded_rows(self) -> bool:
-        return any(rows.was_loaded for rows in self._tables.groups())
 
     def _forget(self) -> None:
         self._replaced = {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,16 +25,21 @@ from paramo.torch.allreduce.saves import Saves
 from paramo.torch.allreduce.startup import Startup
 from paramo.torch.allreduce.team import GroupTeam, join_group, own_rank
 from paramo.torch.allreduce.update import Update
-from paramo.torch.messages import changes_conflict, changes_overtaken, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
-from paramo.torch.run.changes import Change
-from paramo.torch.run.ending import Purpose
 from paramo.torch.run.module_hooks import WeakHook
 from paramo.torch.run.placement import Placement
+from paramo.torch.run.save_facts import (
+    Change,
+    Outcome,
+    Peers,
+    Purpose,
+    SaveFacts,
+)
+from paramo.torch.run.save_plan import REQUESTS, SavePlan
 from paramo.torch.run.state import RunState
 
 
@@ -135,12 +140,6 @@ class OnWorkers(Placement):
     def note_load(self, tensors: Collection[Tensor]) -> None:
         self.replica.last_step.before_load(tensors)
 
-    def withholds_changes(self) -> bool:
-        return self.replica.last_step.is_withheld()
-
-    def keeps_load(self) -> bool:
-        return self.replica.last_step.keeps_load()
-
     def agrees_to_stop(self, is_idle: bool) -> bool:
         if self._member.tally.stops or self._member.group.size == 1:
             return True
@@ -151,49 +150,58 @@ class OnWorkers(Placement):
     def stop_clock(self) -> int | None:
         return self._state.progress.steps
 
-    def can_save(self, purpose: Purpose) -> bool:
-        return True
-
-    @contextlib.contextmanager
-    def saving(self, purpose: Purpose) -> Iterator[bool]:
-        """Chooses the lowest rank that calls, while the others wait."""
+    def describe(self, facts: SaveFacts) -> SaveFacts:
         last_step = self.replica.last_step
-        change = last_step.change()
-        if purpose is Purpose.CLOSE:
-            self._finish(change)
-            yield False
-        elif outcome := self._team.perform(Request(Kind.MEET, weight=change)):
-            agenda = outcome.agenda
-            is_root = agenda.rank == agenda.root
-            is_asked = purpose in (Purpose.CHECKPOINT, Purpose.PUBLISH)
-            self._saves.residuals.save()
-            if is_root and not is_asked:
-                self._saves.save_without_changes()
-            yield is_root and is_asked
-            self._team.perform(Request(Kind.MEET))
-            if is_asked and change <= agenda.headers[agenda.root].weight:
-                last_step.note_saved()
-            elif is_asked and last_step.differs():
-                warn(
-                    f"the save has the dense layers of worker {agenda.root}, "
-                    "and not those that this worker has loaded or written"
-                )
-        else:
-            yield False
+        return facts._replace(
+            has_trained=last_step.has_stepped,
+            has_peers=self._team.size > 1,
+            changes=last_step.describe(self._model.parts.names),
+        )
+
+    def inspect(self, facts: SaveFacts) -> SaveFacts:
+        return facts
+
+    def elect(
+        self, plan: SavePlan, write: Callable[[], None]
+    ) -> Outcome | None:
+        """Chooses the lowest rank that calls, while the others wait."""
+        facts = plan.facts
+        change = facts.changes.kind
+        if facts.purpose is Purpose.CLOSE:
+            return self._finish(change)
+        if not (met := self._team.perform(Request(Kind.MEET, weight=change))):
+            return None
+        agenda = met.agenda
+        self._saves.residuals.save()
+        if is_root := agenda.rank == agenda.root:
+            write()
+        self._team.perform(Request(Kind.MEET))
+        stored = agenda.headers[agenda.root].weight
+        if facts.purpose in REQUESTS and change <= stored:
+            self.replica.last_step.note_saved()
+        elif facts.purpose in REQUESTS and facts.changes.differ:
+            return Outcome(Peers.OUTVOTED, agenda.root, stored)
+        return Outcome(is_chosen=is_root)
 
     def save(self) -> None:
         self._saves.save()
 
-    def save_last(self) -> None:
+    def save_last_step(self) -> None:
+        self._saves.save_without_changes()
+
+    def save_last(self) -> Outcome | None:
+        plan = self.last_plan
         member = self._member
         local = self._local
         is_whole = member.is_current and not (local and local.is_torn)
-        if is_whole and not self._state.cluster.closed:
-            if self._team.backward.is_first:
-                self._saves.save_last_residuals()
-            # Ctrl-C reaches all workers, and the leader may lack the last step.
-            saves = member.is_leader or self._is_interrupted
-            self._saves.save_last_step(saves, not local)
+        if not (is_whole and plan.facts.is_connected):
+            return None
+        if self._team.backward.is_first:
+            self._saves.save_last_residuals()
+        # Ctrl-C reaches all workers, and the leader may lack the last step.
+        saves = member.is_leader or self._is_interrupted
+        was_due = self._saves.save_last(plan.content, saves, not local)
+        return Outcome(is_chosen=was_due)
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
@@ -234,7 +242,7 @@ class OnWorkers(Placement):
         self._saves.iteration.reopen_epoch()
         yield
 
-    def _finish(self, change: Change) -> None:
+    def _finish(self, change: Change) -> Outcome | None:
         """Takes part in the round in which one member saves."""
         member = self._member
         checksum = self.replica.exact_checksum() if self._team.size > 1 else 0
@@ -245,15 +253,15 @@ class OnWorkers(Placement):
         agenda = outcome.agenda
         own = agenda.headers[agenda.rank]
         root = agenda.headers[agenda.root]
-        has_tables = self._state.policy.has_tables
         if not (own.weight and own.is_current) or own.steps < root.steps:
-            if change > Change.NONE:
-                warn(changes_overtaken(has_tables))
-        elif agenda.rank not in agenda.behind and own.checksum != root.checksum:
-            # A write through `data` may show only in the checksums.
-            is_news = root.checksum and not member.has_reported_divergence
-            if change > Change.NONE or (is_news and root.weight):
-                warn(changes_conflict(agenda.root, has_tables))
+            return Outcome(Peers.OVERTAKEN, agenda.root)
+        if agenda.rank in agenda.behind or own.checksum == root.checksum:
+            return None
+        # A write through `data` may show only in the checksums.
+        is_news = root.checksum and not member.has_reported_divergence
+        if change > Change.NONE or (is_news and root.weight):
+            return Outcome(Peers.OUTVOTED, agenda.root, root.weight)
+        return None
 
     def _can_draft(self) -> bool:
         return self._member.is_leader and self._saves.iteration.is_complete()

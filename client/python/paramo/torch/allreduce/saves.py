@@ -15,7 +15,7 @@ from paramo.torch.allreduce.residuals import Residuals
 from paramo.torch.allreduce.status import RunStatus
 from paramo.torch.data.position import Position
 from paramo.torch.data.stored import RECORD
-from paramo.torch.messages import say, warn, warn_while_failing
+from paramo.torch.messages import say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Check, Phase
 from paramo.torch.model.values import copy_state, decode, encode
@@ -23,6 +23,7 @@ from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.ending import OUTAGES
 from paramo.torch.run.periodic import StateBeforeStep
+from paramo.torch.run.save_plan import Content
 from paramo.torch.run.state import RunState
 
 _RETRY_SECONDS = 1.0
@@ -149,11 +150,10 @@ class Saves:
 
     @interrupts.protected()
     def save_without_changes(self) -> None:
-        """Makes a save that the program has not asked for."""
         self._writer.wait()
-        if parts := self._parts_of_last_step(in_step=False):
-            self._write(parts, self.clock())
-            self._periodic.note_saved()
+        instead = self._replica.last_step.values()
+        self._write(self._replica.parts(False, instead), self.clock())
+        self._periodic.note_saved()
 
     def save_last_residuals(self) -> None:
         """Saves the residuals of a worker that leaves between two steps."""
@@ -163,40 +163,48 @@ class Saves:
             warn(f"the residuals were not saved: {error}")
 
     @interrupts.protected()
-    def save_last_step(self, is_leader: bool, shares_buffers: bool) -> None:
+    def save_last(
+        self, content: Content, is_leader: bool, shares_buffers: bool
+    ) -> bool:
         """Saves before leaving, while the peers cannot begin another save.
 
         Args:
             shares_buffers: the workers have agreed on them in the last step.
+
+        Returns:
+            Whether the cluster's last save was outdated.
         """
         replica = self._replica
         self._writer.wait()
         if not (is_leader or preemption.is_exiting()):
-            return
+            return False
         # The tables have the step, so an older save would fit even less.
         if not self.iteration.complete(needs_extras=not self._has_tables):
             say(
                 f"step {self._progress.steps} was not saved, because the run "
                 "has ended within an iteration. The cluster keeps its last save"
             )
-            return
+            return False
         if not self._guard.allows():
-            return
+            return False
         replica.buffers.update(replica.earlier_buffers)
         try:
             stored = self._store.run().get("clock", 0)
             is_old = stored < self._step_clock or stored == self._epoch_clock
-            has_load = replica.last_step.keeps_load()
-            if is_old or (has_load and stored == self._step_clock):
+            is_old |= content is Content.MODULE and stored == self._step_clock
+            if is_old and content is Content.NOTHING:
+                return True
+            if is_old:
                 is_spare = not (preemption.is_exiting() or self._is_expected())
-                if not (parts := self._parts_of_last_step(shares_buffers)):
-                    return
+                parts = self._last_parts(content, shares_buffers)
                 self._write(parts, self._step_clock, is_spare)
                 self._periodic.note_saved()
             if self._has_tables and self._label:  # the next run deletes the job
                 self._store.write(run={"left_at": self._progress.steps})
         except Exception as error:  # also a state that cannot be pickled
             warn(f"step {self._progress.steps} was not saved: {error}")
+            return False
+        return bool(is_old)
 
     def finish(self) -> None:
         """Saves and marks the run, on one member when all have finished."""
@@ -227,18 +235,12 @@ class Saves:
         if phase is Phase.FINISHED and steps > self._progress.steps:
             raise self.status.refusal()
 
-    def _parts_of_last_step(self, in_step: bool) -> list[Any] | None:
-        """Warns if the program has overwritten them."""
+    def _last_parts(self, content: Content, shares_buffers: bool) -> list[Any]:
         last_step = self._replica.last_step
-        if (values := last_step.values()) is not None:
-            in_step = in_step and not last_step.has_loaded_buffers()
-            return self._replica.parts(in_step, values)
-        warn_while_failing(
-            f"step {self._progress.steps} was not saved, because the program "
-            "has since written other weights, which may be temporary. The "
-            "cluster keeps its last save; checkpoint() would store them"
-        )
-        return None
+        if content is Content.MODULE:
+            return self._replica.parts(in_step=False)
+        in_step = shares_buffers and not last_step.has_saved_load()
+        return self._replica.parts(in_step, last_step.values())
 
     def _is_expected(self) -> bool:
         """Returns whether the program has asked for saves."""

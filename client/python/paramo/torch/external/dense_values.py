@@ -12,8 +12,8 @@ from paramo.torch.external.team import RankTeam
 from paramo.torch.messages import invalid
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.parts import Parts
-from paramo.torch.run.changes import Change
+from paramo.torch.model.parts import Parts, fits
+from paramo.torch.run.save_facts import Change, Outcome, Peers
 from paramo.torch.tensor import samples, sharded
 
 
@@ -32,22 +32,31 @@ class DenseValues:
         return int(self._team.ranks.reduce([own * is_first])[0])
 
     @torch.no_grad()
-    def load(self) -> None:
-        """Reads one tensor at a time, so that a rank needs no room for all."""
+    def load(self) -> tuple[str, ...]:
+        """Reads one tensor at a time, so that a rank needs no room for all.
+
+        Returns the names of the tensors that the cluster lacks.
+        """
+        missing = []
         for name, tensor in self._tensors().items():
-            for whole in values.read(self._model.store, {}, [name]).values():
-                if sharded.is_sharded(tensor) and whole.shape == tensor.shape:
-                    tensor.copy_(sharded.like(whole, tensor))
-                else:
-                    values.put(name, tensor, whole)
+            whole = values.read(self._model.store, {}, [name]).get(name)
+            if whole is None or not fits(whole.shape, tensor):
+                missing.append(name)
+            if whole is None:
+                continue
+            if sharded.is_sharded(tensor) and whole.shape == tensor.shape:
+                tensor.copy_(sharded.like(whole, tensor))
+            else:
+                values.put(name, tensor, whole)
+        return tuple(missing)
 
     @torch.no_grad()
-    def save(self, step: int, change: Change) -> int | None:
+    def save(self, step: int, change: Change) -> Outcome | None:
         """Stores the values of the first worker with the highest `change`. All
         ranks call it, and one of each stage writes.
 
         Returns:
-            That worker if its values conflict with this rank's, or else None.
+            None unless that worker's values differ from this rank's.
 
         Raises:
             FailedPrecondition: a parameter is not finite.
@@ -55,7 +64,7 @@ class DenseValues:
         """
         ranks = self._team.ranks
         layout = self._team.layout
-        changes = ranks.gather(int(change))
+        changes = ranks.gather(float(change))
         by_worker = [max(changes[x] for x in own) for own in layout.workers]
         index = by_worker.index(max(by_worker))
         chosen = layout.workers[index]
@@ -74,8 +83,9 @@ class DenseValues:
         for writer in writers:
             done = step if writer == writers[-1] else None
             ranks.run_on(writer, functools.partial(write, run={"step": done}))
-        is_replaced = change is Change.NONE and by_worker[index] > change
-        return None if is_replaced or sums.items() <= stored.items() else index
+        if sums.items() <= stored.items():
+            return None
+        return Outcome(Peers.OUTVOTED, index, by_worker[index])
 
     def _tensors(self) -> dict[str, Tensor]:
         found = Parts(self._model.module).dense()

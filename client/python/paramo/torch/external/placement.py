@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,17 +32,24 @@ from paramo.torch.external.snapshots import Snapshots
 from paramo.torch.external.stopped_state import StoppedState
 from paramo.torch.external.team import RankTeam
 from paramo.torch.external.update import Update
-from paramo.torch.messages import changes_conflict, invalid, say, warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.model import runs
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import launch
 from paramo.torch.run.changes import ChangeWatch
-from paramo.torch.run.ending import Purpose
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.plan import Source, StartPlan
+from paramo.torch.run.save_facts import (
+    Changes,
+    Obstacle,
+    Outcome,
+    Purpose,
+    SaveFacts,
+)
+from paramo.torch.run.save_plan import SavePlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.table_role import RunRole
@@ -96,7 +103,6 @@ class External(Placement):
         self._dense = DenseValues(state.model, self._team)
         self._changes = ChangeWatch(state.model.parts.names)
         self._stopped = StoppedState(state, state.model, self._team)
-        self._is_stopping = False
         # The program may catch `RunStopped` to save a checkpoint of its own.
         state.stop.is_voted = state.stop.stays_open = True
         self.update = Update(state, state.model, self._team)
@@ -209,7 +215,7 @@ class External(Placement):
         saved = self._stopped.find() if self._has_dense else Saved(False, False)
         plan = state.decision.learn(saved=saved, keeps_tables=team.keeps_rows)
         if plan.weights.dense is Source.CLUSTER:
-            self._dense.load()
+            state.decision.learn(missing=self._dense.load())
         if plan.moments.dense is Source.CLUSTER:
             self._stopped.load()
             self._needs_checkpoint = not self._stopped.has_all_moments()
@@ -275,45 +281,45 @@ class External(Placement):
     def note_load(self, tensors: Collection[Tensor]) -> None:
         self._changes.note_load()
 
-    def can_save(self, purpose: Purpose) -> bool:
-        """Refuses a snapshot, because that is not a call of all ranks."""
-        if purpose is Purpose.SNAPSHOT:
-            return False
-        if not self._team.ranks.are_connected:
-            self._report_unsaved("the process group is gone")
-            return False
-        self.settle()
-        if purpose is Purpose.CLOSE:
-            self.snapshots.keep_promises()
-            has_changed = self._state.pipeline.steps.count > 0
-            if not has_changed:  # another stage may have loaded weights
-                has_loaded = self._has_loaded_weights()
-                has_changed = bool(self._team.ranks.reduce([has_loaded])[0])
-            if has_changed and self._dense.size() > CLOSE_BYTES_MAX:
-                self._report_unsaved("above 1 GiB, they need checkpoint()")
-                return False
-            return has_changed
-        return True
+    def describe(self, facts: SaveFacts) -> SaveFacts:
+        watch = self._changes
+        written = watch.written(self._model.parts.names)
+        return facts._replace(
+            is_leader=self._team.is_leader,
+            has_peers=self._team.ranks.size > 1,
+            changes=Changes(watch.change(), watch.is_unusual(), written),
+        )
 
-    @contextlib.contextmanager
-    def saving(self, purpose: Purpose) -> Iterator[bool]:
-        is_stopping = self._is_stopping
-        self._is_stopping = False
+    def inspect(self, facts: SaveFacts) -> SaveFacts:
+        ranks = self._team.ranks
+        if not ranks.are_connected:
+            return facts._replace(obstacle=Obstacle.NO_GROUP)
+        self.settle()
+        if facts.purpose is not Purpose.CLOSE:
+            return facts
+        self.snapshots.keep_promises()
+        if not facts.has_stepped:  # another stage may have loaded weights
+            if not ranks.reduce([self._has_loaded_weights()])[0]:
+                return facts._replace(has_loaded=False)
+        is_large = self._dense.size() > CLOSE_BYTES_MAX
+        return facts._replace(obstacle=Obstacle.TOO_LARGE if is_large else None)
+
+    def elect(
+        self, plan: SavePlan, write: Callable[[], None]
+    ) -> Outcome | None:
+        """Stores the dense layers itself, because that needs all ranks."""
+        is_stopping = plan.facts.purpose is Purpose.STOP
         if not (is_stopping or self._state.stop.has_saved):
             self._stopped.discard()
-        change = self._changes.change()
-        winner = self._dense.save(self._state.progress.steps, change)
+        change = plan.facts.changes.kind
+        outcome = self._dense.save(self._state.progress.steps, change)
         if is_stopping:
             self._stopped.save()
-        yield self._team.is_leader
-        if winner is not None:
-            warn(changes_conflict(winner, has_tables=False))
+        super().elect(plan, write)
+        return outcome
 
     def save(self) -> None:
         pass
-
-    def flush(self, is_stopping: bool) -> None:
-        self._is_stopping = is_stopping
 
     def stops_at_forward(self) -> bool:
         """Returns False in a pipeline, where a later stage would wait for the
@@ -351,11 +357,6 @@ class External(Placement):
         self._pace.cursor.clear()
         self._state.progress.steps = steps
         self._state.progress.epoch = epoch
-
-    def _report_unsaved(self, cause: str) -> None:
-        if self._team.is_leader:
-            name = self._state.name
-            say(f"the dense layers of {name!r} were not stored: {cause}")
 
     def _has_loaded_weights(self) -> bool:
         weights = self._state.decision.plan.weights

@@ -17,7 +17,8 @@ class DenseTensors(Mapping[str, Tensor]):
     """A model's parameters and persistent buffers, without its tables.
 
     It avoids `state_dict`, which would download the tables. Each access looks
-    the tensor up again, because modules reassign buffers.
+    the tensor up again, because modules reassign buffers. A parameter keeps its
+    name if pruning or a parametrization has moved it.
     """
 
     def __init__(self, model: nn.Module) -> None:
@@ -28,10 +29,18 @@ class DenseTensors(Mapping[str, Tensor]):
             for held, key in private.saved_tensors(module)
             if held[key] is not None and id(held[key]) not in by_handle
         }
+        self._parameters = {
+            name: held[key]
+            for name, (held, key) in self.places.items()
+            if isinstance(held[key], nn.Parameter)
+        }
 
     def __getitem__(self, name: str) -> Any:
         held, key = self.places[name]
-        return held[key]
+        try:
+            return held[key]
+        except KeyError:
+            return self._parameters[name]
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.places)

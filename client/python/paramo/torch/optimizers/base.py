@@ -123,7 +123,8 @@ class RunOptimizer(torch.optim.Optimizer):
             loader: a DataLoader whose `batch_sampler` is a `Sampler`, or a
                 `Stream`; the workers divide these among themselves, and `break`
                 keeps the position. Any other loader is this worker's own, and
-                `break` ends its epoch. `prefetch` goes inside `batches`.
+                `break` ends its epoch, whereas an exception keeps the position.
+                `prefetch` goes inside `batches`.
             accumulate: yields lists of at most so many batches, each for one
                 step. A list is shorter where the worker's data ends.
 

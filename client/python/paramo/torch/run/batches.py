@@ -17,6 +17,7 @@ from paramo.torch.data.sampler import DatasetSource, Sampler
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import NEW_RUN, say, warn
 from paramo.torch.run import preemption, stopping
+from paramo.torch.run.loop_exit import LoopExit
 from paramo.torch.run.state import RunState
 from paramo.torch.run.stop_request import RunStopped
 from paramo.torch.step.prefetcher import PrefetchedLoader
@@ -35,6 +36,7 @@ class Batches:
         self.feed = Feed(pace, adapts, state.timing.waiting)
         self._has_epoch = state.policy.owns_epoch
         self.has_looped = False
+        self._exit: LoopExit | None = None  # of the latest loop
 
     @property
     def epoch(self) -> int:
@@ -83,6 +85,7 @@ class Batches:
         batches = pace.around(loop, batches)
         pace.is_in_loop = True
         steps = None
+        loop_exit = self._exit = LoopExit()
         try:
             with (
                 stopping.stopping_on_error(self._watched),
@@ -94,11 +97,14 @@ class Batches:
                     yield batch
                     pace.after_batch()
         except GeneratorExit:
-            if loop.source.break_ends_epoch:
-                pace.end_epoch(epoch, is_complete=False)
+            # A traceback may have kept this loop alive until after the next.
+            if loop.source.break_ends_epoch and self._exit is loop_exit:
+                if not loop_exit.was_interrupted():
+                    pace.end_epoch(epoch, is_complete=False)
             raise
         finally:
-            pace.is_in_loop = False
+            if self._exit is loop_exit:
+                pace.is_in_loop = False
         decision = self._state.decision
         if steps is None and decision.is_open and decision.plan.keeps:
             say(

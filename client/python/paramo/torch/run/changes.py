@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
-import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from torch import Tensor, nn
 
 from paramo.torch import private
+from paramo.torch.run.save_facts import Change
 from paramo.torch.tensor import samples, sharded
-
-
-class Change(enum.IntEnum):
-    """Of several workers that close, the one with the highest value counts."""
-
-    NONE = 1  # the weight that earlier releases send when they finish
-    WRITE = 2
-    LOAD = 3
 
 
 class ChangeWatch:
@@ -41,12 +33,17 @@ class ChangeWatch:
         # samples from before and after its last chance to do so.
         self._usual: set[Tensor] | None = None
         self._usual_samples: tuple[Tensor, Tensor] | None = None
+        self._last_written: set[Tensor] = set()  # before the last step
 
     def before_step(self) -> None:
         """Makes the changes so far a part of training."""
         if self._versions is not None:
-            self._usual = (self._usual or set()) | self._written()
-            if self._probe is not None and self._sample is not None:
+            self._last_written = set() if self._has_load else self._written()
+            self._usual = (self._usual or set()) | self._last_written
+            self._usual_samples = None
+            if not (
+                self._has_load or self._probe is None or self._sample is None
+            ):
                 self._usual_samples = self._sample, samples.take(self._probe)
         self._versions = None
         self._has_load = False
@@ -66,8 +63,18 @@ class ChangeWatch:
     def change(self) -> Change:
         if self._has_load:
             return Change.LOAD
-        is_written = self._written() or self._has_probe_changed()
-        return Change.WRITE if is_written else Change.NONE
+        written = self._written()
+        if not (written or self._has_probe_changed()):
+            return Change.NONE
+        is_usual = written <= self._last_written and not self.is_unusual()
+        return Change.USUAL if is_usual else Change.WRITE
+
+    def written(self, names: Mapping[Tensor, str]) -> tuple[str, ...]:
+        """Names the parameters whose writes it has noticed."""
+        written = self._written()
+        if self._probe is not None and self._has_probe_changed():
+            written.add(self._probe)
+        return tuple(name for x, name in names.items() if x in written)
 
     def is_unusual(self) -> bool:
         """Returns whether there is a change that the loop does not make after

@@ -1,32 +1,16 @@
-"""Lists what a run saves and releases for each reason to end."""
+"""Lists what a run does for each reason to end. run/save_plan.py decides what
+its last save stores."""
 
 from __future__ import annotations
 
 import enum
 from typing import NamedTuple
 
-from paramo.errors import DeadlineExceeded, Unavailable
+from paramo.errors import Cancelled, DeadlineExceeded, Unavailable
 from paramo.torch.open_runs import Reason
+from paramo.torch.run.save_facts import Purpose
 
 OUTAGES = DeadlineExceeded, Unavailable
-
-
-class Purpose(enum.Enum):
-    """Names the cause of a save, for all saves except the periodic ones."""
-
-    CHECKPOINT = enum.auto()
-    PUBLISH = enum.auto()
-    CLOSE = enum.auto()
-    AUTOMATIC = enum.auto()  # for a stop, an exit or `attach`
-    SNAPSHOT = enum.auto()  # the peers may not know of the snapshot
-
-
-class Save(enum.Enum):
-    """Says how the state after the last step is saved."""
-
-    TOGETHER = enum.auto()  # as by `checkpoint`, which may wait for the peers
-    ALONE = enum.auto()  # if the save needs no peer: see `Saver.save_alone`
-    NOTHING = enum.auto()
 
 
 class Release(enum.Enum):
@@ -46,27 +30,37 @@ class Ending(NamedTuple):
             finished. If a stop has cut the loop short, ERROR applies instead.
         goes_back: the worker abandons the steps that are under way. After an
             error, the worker returns to the state of its last step.
+        ends_job: despite an error, the worker does not return to its job.
     """
 
-    save: Save
-    purpose: Purpose = Purpose.CLOSE
+    purpose: Purpose
     release: Release = Release.EVERYTHING
     finishes: bool = False
     goes_back: bool = False
+    ends_job: bool = False
 
 
 # A STOP that ends the program is followed by an ERROR, with the exception that
 # the program then gets.
-ENDINGS = {
-    Reason.FINISH: Ending(Save.TOGETHER, finishes=True),
-    Reason.STOP: Ending(Save.TOGETHER, Purpose.AUTOMATIC, Release.NOTHING),
-    Reason.ERROR: Ending(Save.ALONE, goes_back=True),
-    Reason.OUTAGE: Ending(Save.NOTHING, goes_back=True),
-    Reason.LEAVE: Ending(Save.NOTHING),
-    Reason.DISCONNECT: Ending(
-        Save.ALONE, Purpose.AUTOMATIC, Release.PROCESS, goes_back=True
-    ),
+_ENDINGS = {
+    Reason.FINISH: Ending(Purpose.CLOSE, finishes=True),
+    Reason.STOP: Ending(Purpose.STOP, Release.NOTHING),
+    Reason.ERROR: Ending(Purpose.EXIT, goes_back=True),
+    Reason.RERUN: Ending(Purpose.EXIT, goes_back=True, ends_job=True),
+    Reason.OUTAGE: Ending(Purpose.OUTAGE, goes_back=True),
+    Reason.LEAVE: Ending(Purpose.LEAVE),
+    Reason.DISCONNECT: Ending(Purpose.EXIT, Release.PROCESS, goes_back=True),
 }
+
+
+def ending_of(reason: Reason, error: BaseException | None) -> Ending:
+    ending = _ENDINGS[reason]
+    has_failed = isinstance(error, Exception) and not isinstance(
+        error, Cancelled
+    )
+    if ending.purpose is Purpose.EXIT and has_failed:
+        return ending._replace(purpose=Purpose.ERROR)
+    return ending
 
 
 def reason_of(error: BaseException | None) -> Reason:

@@ -131,6 +131,7 @@ class Facts(NamedTuple):
 
     Attributes:
         tables, parameters: the module's numbers of tables and dense parameters.
+        is_rerun: this thread has just ended its earlier run of the model.
         is_listed: an earlier start has listed the label, and took no step.
         is_trained: the stored model has taken a step. The start checks this
             only if the answer changes the action.
@@ -141,6 +142,7 @@ class Facts(NamedTuple):
         separate: the tables that do not follow the model, because they are
             shared or empty, or their modules have an `existing=` of their own.
         dropped: the parameters whose tables the trained model has lost.
+        missing: the dense tensors that a resumed model has never stored.
         keeps_tables: `keep_tables=True` applies.
         checkpoint: the origin of the weights that the script has loaded last.
         loaded_tables, loaded_parameters: the numbers of tables and dense
@@ -158,6 +160,7 @@ class Facts(NamedTuple):
     tables: int
     parameters: int
     early: Early
+    is_rerun: bool = False
     occasion: Occasion = Occasion.UNKNOWN
     is_listed: bool = False
     survey: Survey = Survey(is_stored=False)
@@ -167,6 +170,7 @@ class Facts(NamedTuple):
     data: str = ""
     separate: tuple[str, ...] = ()
     dropped: tuple[str, ...] = ()
+    missing: tuple[str, ...] = ()
     keeps_tables: bool = False
     checkpoint: Checkpoint | None = None
     loaded_tables: int = 0

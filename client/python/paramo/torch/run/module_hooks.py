@@ -48,7 +48,7 @@ class ModuleHooks:
             if keys := {
                 x: prefix + x for x in saved if prefix + x in self._tensors
             }:
-                hook = WeakHook(self._note_tensors, keys)
+                hook = WeakHook(self._note_tensors, weakref.ref(module), keys)
                 cleanup.enter_context(private.add_load_hook(module, hook))
         if state.records_origin:
             hook = WeakHook(self._after_save)
@@ -83,11 +83,21 @@ class ModuleHooks:
             self._state.decision.learn(loaded_parameters=len(self._loaded))
 
     def _note_tensors(
-        self, keys: dict[str, str], state: Any, prefix: str, *_: Any
+        self,
+        module: weakref.ref[nn.Module],
+        keys: dict[str, str],
+        state: Any,
+        prefix: str,
+        metadata: Any,
+        *_: Any,
     ) -> None:
-        found = (self._tensors[keys[x]] for x in keys if prefix + x in state)
-        if tensors := [x for x in found if x is not None]:
-            self._placement.note_load(tensors)
+        loaded = {x: state[prefix + x] for x in keys if prefix + x in state}
+        assigns = bool(metadata.get("assign_to_params_buffers"))
+        if loaded and (owner := module()) is not None:
+            with self._state.exports.before_load(owner, loaded, assigns):
+                found = (self._tensors[keys[x]] for x in loaded)
+                if tensors := [x for x in found if x is not None]:
+                    self._placement.note_load(tensors)
 
 
 class WeakHook:

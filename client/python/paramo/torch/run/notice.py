@@ -76,6 +76,8 @@ def describe(plan: StartPlan, steps: int, rates: Sequence[float]) -> str:
             f"The learning rate is {rate}.{hint}"
         )
     loaded = {Source.CHECKPOINT: f"from a checkpoint{_origin(facts)}"}
+    if _lacks_layers(plan):
+        loaded[Source.CLUSTER] = "partly from the cluster"
     weights = _parts(facts, plan.weights, _WEIGHTS | loaded)
     if facts.survey.is_stored and plan.action is Action.RESET:
         weights += "; they replace the stored model"
@@ -117,6 +119,9 @@ def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
     if facts.dropped:
         names = ", ".join(facts.dropped)
         yield f"as an exception, {names} is new, because its table is gone"
+    if _lacks_layers(plan):
+        names = ", ".join(facts.missing)
+        yield f"the cluster lacks {names}, so the module keeps its own values"
     has_early = facts.early.has_state or facts.early.tables
     if has_early and Source.CLUSTER in _used(facts, plan.weights):
         part = "weights" if plan.weights.dense is Source.CLUSTER else "rows"
@@ -135,6 +140,10 @@ def _notes(plan: StartPlan, steps: int) -> Iterator[str]:
     yield from _position_notes(plan, steps)
     if checkpoint and checkpoint.steps != steps:
         yield "the count of steps is the model's, and not the checkpoint's"
+
+
+def _lacks_layers(plan: StartPlan) -> bool:
+    return bool(plan.facts.missing) and plan.weights.dense is Source.CLUSTER
 
 
 def _position_notes(plan: StartPlan, steps: int) -> Iterator[str]:

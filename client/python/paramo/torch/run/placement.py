@@ -14,15 +14,17 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.internal import Link
+from paramo.job import Job
 from paramo.rules import Rule
 from paramo.torch.data.pace import Pace
 from paramo.torch.data.stored import StoredKeeper
 from paramo.torch.messages import invalid
 from paramo.torch.model import finite
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.run.ending import Purpose
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.plan import StartPlan
+from paramo.torch.run.save_facts import Outcome, SaveFacts
+from paramo.torch.run.save_plan import SavePlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict, rejection
 from paramo.torch.step.pending import PendingStep
@@ -48,6 +50,10 @@ class StartPlacement(_Part):
 
     def blocks(self, cluster: Cluster) -> bool:
         """Returns whether it keeps a run of its name out of that connection."""
+        return False
+
+    def fits_job(self, job: Job) -> bool:
+        """Returns whether it can go on in the job of an earlier run."""
         return False
 
     def join(self, cleanup: contextlib.ExitStack) -> None:
@@ -162,38 +168,45 @@ class StepPlacement(_Part):
 
 
 class SavePlacement(_Part):
-    """Saves and loads the state that the workers hold, and times a stop."""
+    """Saves and loads the state that the workers hold, and times a stop.
+
+    `decide_save` chooses what a save stores. `Saver` calls the methods from
+    `describe` to `elect` in the order given here, if the plan needs them.
+
+    Attributes:
+        last_plan: is set when the worker leaves.
+    """
+
+    last_plan: SavePlan
+
+    def describe(self, facts: SaveFacts) -> SaveFacts:
+        """Adds the changes since the last step, without asking a peer."""
+        return facts
+
+    def inspect(self, facts: SaveFacts) -> SaveFacts:
+        """Adds the facts that need the cluster or the peers."""
+        self._state.pipeline.steps.drain()
+        return facts
+
+    def upload(self, plan: SavePlan) -> Outcome | None:
+        """Sends the changed dense parameters to the servers."""
+        return None
+
+    def elect(
+        self, plan: SavePlan, write: Callable[[], None]
+    ) -> Outcome | None:
+        """Calls `write` on the worker that saves."""
+        if self.team.is_leader:
+            write()
+        return None
 
     def save(self) -> None:
         """Writes the state, and returns once it is stored."""
         raise NotImplementedError
 
-    def store_changes(self, purpose: Purpose) -> str | None:
-        """Precedes a save that the program has asked for. Stores the loads and
-        writes since the last step, unless the save itself does so.
-
-        Returns a warning if it leaves them out.
-        """
-        return None
-
-    def withholds_changes(self) -> bool:
-        """Returns whether an automatic save would lack a load or a write."""
-        return False
-
-    def keeps_load(self) -> bool:
-        """Returns whether an automatic save has a load in place of the last
-        step, because the tables have taken that load."""
-        return False
-
-    def can_save(self, purpose: Purpose) -> bool:
-        """Returns whether this worker's state fits the cluster's values."""
-        self._state.pipeline.steps.drain()
-        return True
-
-    @contextlib.contextmanager
-    def saving(self, purpose: Purpose) -> Iterator[bool]:
-        """Yields whether this worker is the one that saves."""
-        yield self.team.is_leader
+    def save_last_step(self) -> None:
+        """As `save`, but without the loads and writes since the last step."""
+        self.save()
 
     def paused(self) -> contextlib.AbstractContextManager[None]:
         """Lets snapshots proceed while this worker waits between two steps."""
@@ -207,8 +220,9 @@ class SavePlacement(_Part):
         """Shows the state of the last step to the block, which saves it."""
         yield
 
-    def save_last(self) -> None:
-        """Saves the last whole step without the peers, if saves need them."""
+    def save_last(self) -> Outcome | None:
+        """Carries out `last_plan` without the peers, which other saves need."""
+        return None
 
     def agrees_to_stop(self, is_idle: bool) -> bool:
         """Returns whether SIGTERM can take effect between these steps."""

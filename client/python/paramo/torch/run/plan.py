@@ -187,13 +187,15 @@ def _from_script(facts: Facts) -> StartPlan:
 
 def _choose_action(facts: Facts, existing: str | None) -> Action:
     """A restarted worker has the arguments of its first start, so a reset never
-    discards a run that is known to be unfinished."""
+    discards a run that is known to be unfinished. A notebook that runs a cell
+    without a label again is no such worker."""
     survey = facts.survey
     phase = facts.survey.phase
     if survey.peers_train:
         return Action.REJOIN
     is_new = facts.occasion is Occasion.NEW
-    if phase is Phase.RESET or (is_new and existing == "reset"):
+    is_rerun = facts.is_rerun and facts.occasion is Occasion.UNKNOWN
+    if phase is Phase.RESET or ((is_new or is_rerun) and existing == "reset"):
         return Action.RESET
     if survey.is_stored and facts.occasion in _RESTARTS:
         return Action.RESUME

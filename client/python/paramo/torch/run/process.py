@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import sys
 import threading
+from collections.abc import Callable
+from contextlib import ExitStack
 
 from torch import Tensor
 from torch.optim import Optimizer
@@ -12,8 +15,12 @@ from torch.optim import Optimizer
 from paramo.cluster import Cluster
 from paramo.errors import Cancelled
 from paramo.internal import Link
+from paramo.job import Job
 from paramo.torch import open_runs
 from paramo.torch.messages import invalid
+from paramo.torch.open_runs import Reason
+from paramo.torch.registry import registry
+from paramo.torch.run.state import RunState
 from paramo.torch.table import placeholder
 
 
@@ -43,36 +50,80 @@ def prepare(
 def make_room(
     cluster: Cluster, name: str | None, label: str | None, optimizer: Optimizer
 ) -> None:
-    """Ends this thread's earlier run of a name, if the next would wait for it.
+    """Saves this thread's earlier run of a name, which stays unfinished.
 
-    The earlier run saves, and stays unfinished.
+    That run also ends, unless it may be another worker of the same run: one
+    without a label, on another connection, that the next would not wait for.
 
     Raises:
         InvalidArgument: `optimizer` trains another part of that run's module.
     """
     for run in reversed(open_runs.started_at(place_of(cluster))):
         state = run.state
-        has_lost = run.state.cluster.closed
-        if (
-            state.name == name
-            and (state.policy.saves_together or not has_lost)
-            and (
-                label
-                or state.label
-                or has_lost
-                or run.placement.blocks(cluster)
-            )
-        ):
-            given, held = map(parameters_of, (optimizer, state.optimizer))
-            module = set(state.model.module.parameters() if state.model else ())
-            if given.isdisjoint(held) and not given.isdisjoint(module):
+        has_lost = state.cluster.closed
+        is_group = state.policy.saves_together
+        if has_lost and not is_group:
+            continue
+        if state.name != name:
+            if open_runs.release_recent(run):  # a sweep must not pile up runs
+                run.saver.yield_to_next_run(is_same_model=False)
+            continue
+        is_labelled = bool(label or state.label)
+        must_end = is_labelled or has_lost or run.placement.blocks(cluster)
+        if _trains_other_part(state, optimizer):
+            if must_end:
                 raise invalid(
                     f"model {name!r} already has an open optimizer",
                     "give the module's next optimizer another name=. With "
                     "dense layers on the workers, pass it in state= instead",
                 )
-            error = Cancelled("the process has started the run again")
-            run.end(open_runs.Reason.ERROR, error)
+        elif must_end or (state.model and state.cluster is cluster):
+            reason = Reason.ERROR if state.label or is_group else Reason.RERUN
+            if reason is Reason.RERUN and not must_end:
+                _keep_job(cluster)
+            run.end(reason, Cancelled("the process has started the run again"))
+            registry(cluster).reruns.add(state.name)
+        elif state.model and not Link(state.cluster).shared:
+            open_runs.release_recent(run)
+            run.saver.yield_to_next_run(is_same_model=True)
+
+
+def hand_over_job(
+    cluster: Cluster, fits: Callable[[Job], bool], cleanup: ExitStack
+) -> None:
+    """Gives a starting run the job that `make_room` has kept, or leaves it."""
+    shared = registry(cluster)
+    job = shared.kept_job
+    shared.kept_job = None
+    if job and fits(job):
+        cleanup.push(functools.partial(shared.leave_job, job))
+    elif job:
+        shared.leave_job(job, None, None, None)
+
+
+def is_rerun(cluster: Cluster, name: str) -> bool:
+    """Returns whether `make_room` has ended the last run of this name."""
+    return name in registry(cluster).reruns
+
+
+def note_start(cluster: Cluster, name: str) -> None:
+    registry(cluster).reruns.discard(name)
+
+
+def _keep_job(cluster: Cluster) -> None:
+    """A worker that left and joined again could find its peers still in the
+    job, and would then take them for workers that train on."""
+    shared = registry(cluster)
+    member = Link(cluster).shared
+    if member and member.job in shared.job_users and not shared.kept_job:
+        shared.job_users[member.job] += 1
+        shared.kept_job = member.job
+
+
+def _trains_other_part(state: RunState, optimizer: Optimizer) -> bool:
+    given, held = map(parameters_of, (optimizer, state.optimizer))
+    module = set(state.model.module.parameters() if state.model else ())
+    return given.isdisjoint(held) and not given.isdisjoint(module)
 
 
 def parameters_of(optimizer: Optimizer) -> set[Tensor]:

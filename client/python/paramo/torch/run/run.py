@@ -22,7 +22,7 @@ from paramo.torch.data.position import (
     Position,
     without_position,
 )
-from paramo.torch.messages import invalid, say, warn, warn_while_failing
+from paramo.torch.messages import invalid, say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.finite import SaveGuard
 from paramo.torch.model.parts import Parts
@@ -34,14 +34,14 @@ from paramo.torch.run.decision import Decision
 from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.durability import asks_for_synced
 from paramo.torch.run.ending import (
-    ENDINGS,
     OUTAGES,
     Ending,
     Release,
-    Save,
+    ending_of,
     reason_of,
 )
 from paramo.torch.run.epochs import EpochSchedule
+from paramo.torch.run.exports import Exports
 from paramo.torch.run.interrupts import DeferredInterrupt, protected
 from paramo.torch.run.job_listing import JobListing
 from paramo.torch.run.loads import PlainState, load_state
@@ -49,6 +49,7 @@ from paramo.torch.run.module_hooks import ModuleHooks
 from paramo.torch.run.periodic import PeriodicSaves
 from paramo.torch.run.placement import Placement
 from paramo.torch.run.recorder import RunRecorder
+from paramo.torch.run.save_facts import Purpose
 from paramo.torch.run.saver import Saver
 from paramo.torch.run.state import Policy, RunState
 from paramo.torch.run.step import Step
@@ -116,13 +117,14 @@ class Run(Generic[P]):
         )
         facts = start.own_facts(
             name, label, existing, policy, model, optimizer, progress
-        )
+        )._replace(is_rerun=process.is_rerun(cluster, name))
         self.state = RunState(
             policy, cluster, name, optimizer, model, extras, self.pipeline,
             timing, progress, periodic, guard, label,
             JobListing(cluster, name, policy.has_tables),
             StopRequest(), Decision(facts, optimizer, progress),
             EpochSchedule(optimizer, extras), RateDrift(optimizer, extras),
+            Exports(model, optimizer),
         )  # fmt: skip
         self.recorder = RunRecorder(self.state, model) if model else None
         self.role: RunRole | None = None
@@ -180,7 +182,7 @@ class Run(Generic[P]):
         result = None
         if step.closure and not policy.repeats_closure:
             step, result = _evaluate(step, step.closure)
-        open_runs.note_training(self)
+        open_runs.note_training(self, holds=state.model is not None)
         state.timing.use(self.job)
         self.pipeline.steps.catch_up()
         state.drift.observe(state.progress.steps)
@@ -191,7 +193,10 @@ class Run(Generic[P]):
             self.recorder.before_step(lambda: self.placement.team)
         step = step._replace(counted=state.timing.take_examples(step.examples))
         with self._naming_errors(), DeferredInterrupt():
-            outcome = self._stepper.take(step)
+            try:
+                outcome = self._stepper.take(step)
+            finally:
+                state.exports.after_step()
         loss = outcome.result if step.loss is None else step.loss
         state.timing.after_step(loss, step.counted)
         if outcome.warning:
@@ -217,7 +222,7 @@ class Run(Generic[P]):
         job.report_metrics(metrics)
 
     def end(self, reason: Reason, error: BaseException | None = None) -> None:
-        """Saves and releases what `ENDINGS` lists for the reason.
+        """Saves and releases what run/ending.py lists for the reason.
 
         Args:
             error: the exception that ends the run, which then stays unfinished.
@@ -226,21 +231,21 @@ class Run(Generic[P]):
             return
         if isinstance(error, KeyboardInterrupt) or preemption.is_exiting():
             Link(self.state.cluster).await_coordinator(0)
-        ending = ENDINGS[reason]
         if reason is Reason.DISCONNECT:  # the program may have failed
             error = self._error_at_disconnect()
+        ending = ending_of(reason, error)
         if ending.finishes:
             self._await_last_step()
         try:
             if ending.finishes and stopping.was_cut_short(self):
-                ending = ENDINGS[Reason.ERROR]
                 error = RunStopped()
+                ending = ending_of(Reason.ERROR, error)
             if ending.finishes and self.recorder:
                 self.recorder.before_finish(self.batches)
-            if ending.save is Save.TOGETHER:
-                self._save_together(ending)
             if ending.goes_back:
                 self._save_alone(ending, error)
+            elif ending.purpose is not Purpose.LEAVE:
+                self._save_together(ending)
             if ending.finishes:
                 self._finish()
         except BaseException as failed:
@@ -248,9 +253,9 @@ class Run(Generic[P]):
             raise
         finally:
             if ending.release is Release.EVERYTHING:
-                self._release(error)
+                self._release(ending, error)
             elif ending.release is Release.PROCESS:
-                self._disconnect()
+                self._disconnect(ending)
 
     def defer_hook_error(self, error: Exception) -> bool:
         """Leaves an error after a whole step to the next call, if it may."""
@@ -292,6 +297,7 @@ class Run(Generic[P]):
         feed = None
         recorder = self.recorder
         existing = self._existing
+        process.hand_over_job(state.cluster, placement.fits_job, cleanup)
         if asks_for_synced(state):
             cleanup.enter_context(Link(state.cluster).syncing())
         if recorder:
@@ -343,6 +349,8 @@ class Run(Generic[P]):
         if recorder and state.epochs.start:
             state.epochs.catch_up(self.batches.epoch, recorder.steps)
         state.decision.note_start(state.extras.get("scheduler"))
+        state.exports.begin()
+        process.note_start(state.cluster, state.name)
         holds = bool(state.label) or state.policy.saves_together
         open_runs.add(self, shared, process.place_of(state.cluster), holds)
 
@@ -365,40 +373,31 @@ class Run(Generic[P]):
     def _save_together(self, ending: Ending) -> None:
         if self.state.policy.has_tables and not self.state.cluster.closed:
             Link(self.state.cluster).settle()
-        self.placement.flush(is_stopping=ending.release is Release.NOTHING)
-        if ending.finishes:
-            self.saver.close()
-        else:
-            self.saver.save_trained(ending.purpose)
+        with self.state.exports.undone():
+            self.placement.flush(is_stopping=ending.purpose is Purpose.STOP)
+            self.saver.save(ending.purpose)
 
     def _save_alone(self, ending: Ending, error: BaseException | None) -> None:
         """Goes back to the last step after an error, even if nothing is saved
-        here, because `save_last` follows."""
+        here, because `_save_last` follows."""
         self.pipeline.steps.abandon()
-        with self.placement.after_error(error) if error else _AS_IS:
-            if ending.save is not Save.ALONE:
-                return
+        with (
+            self.state.exports.undone(),
+            self.placement.after_error(error) if error else _AS_IS,
+        ):
             try:
-                self.saver.save_alone(ending.purpose)
+                if not self.state.policy.saves_together:
+                    self.saver.save(ending.purpose)
             except ParamoError as failed:
                 if ending.release is not Release.EVERYTHING:
                     raise
                 # The program must get the first error.
                 say(f"step {self.state.progress.steps} was not saved: {failed}")
-        if self.state.cluster.closed:
-            return
-        if self.placement.keeps_load():
-            warn_while_failing(
-                "the run ends without close(), but the cluster holds the "
-                "weights that were loaded after the last step, and not that "
-                "step's, because a load that includes tables takes effect at "
-                "once"
-            )
-        elif self.placement.withholds_changes():
-            warn_while_failing(
-                "the run ends without close(), so the cluster does not get the "
-                "weights that this worker loaded or wrote after its last step"
-            )
+
+    def _save_last(self, ending: Ending) -> None:
+        if self.state.policy.saves_together:
+            purpose = ending.purpose if ending.goes_back else Purpose.LEAVE
+            self.saver.save_last(purpose)
 
     def _finish(self) -> None:
         """Marks the run as finished, if this is the model's last optimizer."""
@@ -406,7 +405,7 @@ class Run(Generic[P]):
         if self.recorder and is_last and not self.state.cluster.closed:
             self.recorder.finish(self.batches.has_looped)
 
-    def _release(self, error: BaseException | None) -> None:
+    def _release(self, ending: Ending, error: BaseException | None) -> None:
         self.is_open = False
         if isinstance(error, ParamoError):
             self.state.decision.speaks = False
@@ -414,12 +413,12 @@ class Run(Generic[P]):
         try:
             self._await_saves()
             if self._is_started:
-                self.cleanup.callback(self.placement.save_last)
+                self.cleanup.callback(self._save_last, ending)
             if self._is_started and self.recorder:
                 is_alone = error is None or self.placement.team.size == 1
                 self.recorder.leave(is_alone and not isinstance(error, OUTAGES))
             idle = self.recorder.left_unfinished if self.recorder else None
-            left = error or idle
+            left = None if ending.ends_job else error or idle
             trace = None if left is None else left.__traceback__
             self.cleanup.__exit__(type(left) if left else None, left, trace)
             if error is None and self.state.model:
@@ -434,10 +433,10 @@ class Run(Generic[P]):
                 "open, only its step() applies them"
             )
 
-    def _disconnect(self) -> None:
+    def _disconnect(self, ending: Ending) -> None:
         try:
             self._await_saves()
-            self.placement.save_last()
+            self._save_last(ending)
         finally:
             if self.recorder:
                 self.recorder.leave(self.placement.team.size == 1)

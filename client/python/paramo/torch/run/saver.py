@@ -1,4 +1,4 @@
-"""Makes the saves and the versions that a program asks for."""
+"""Collects the facts of a save, and carries out the plan for them."""
 
 from __future__ import annotations
 
@@ -6,24 +6,30 @@ import contextlib
 import threading
 from collections.abc import Iterator
 
-from paramo.errors import FailedPrecondition
+from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.torch.data.feed import Feed
-from paramo.torch.messages import warn
+from paramo.torch.messages import say, warn, warn_while_failing
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.publisher import Publishing, left_to_peer
 from paramo.torch.model.statistics import overflowed
 from paramo.torch.registry import registry
 from paramo.torch.run import interrupts
-from paramo.torch.run.ending import Purpose
 from paramo.torch.run.label import Label
 from paramo.torch.run.placement import SavePlacement
+from paramo.torch.run.save_facts import Outcome, Purpose, SaveFacts
+from paramo.torch.run.save_plan import (
+    REQUESTS,
+    Content,
+    SavePlan,
+    decide_save,
+)
 from paramo.torch.run.state import RunState
 from paramo.versions import PublishRequest
 
 
 class Saver:
-    """Saves through the placement, which chooses the worker that writes."""
+    """Makes all saves of a run, except the periodic ones."""
 
     def __init__(
         self,
@@ -37,36 +43,52 @@ class Saver:
         self.placement = placement
         self._feed = feed
         self._thread = threading.get_ident()
+        self._yielded_at = 0  # the count of steps; of `yield_to_next_run`
+
+    def save(self, purpose: Purpose) -> None:
+        with self._state.exports.undone(), self._state.timing.saving():
+            plan = self._prepare(purpose)
+            if plan.takes_part and self._state.model:
+                outcome = self.placement.elect(plan, lambda: self._write(plan))
+                plan = _with_outcome(plan, outcome)
+        _report(plan)
 
     def checkpoint(self) -> None:
         """Stores the changes to the parameters of all the model's optimizers,
         because the buffers belong to all of them."""
         is_open = self in registry(self._state.cluster).savers
-        savers = self._savers() if is_open else []
-        warnings = [x._store_changes(Purpose.CHECKPOINT) for x in savers]
-        self._save(Purpose.CHECKPOINT)
-        for warning in filter(None, warnings):
-            warn(warning)
+        others = [x for x in self._savers() if is_open and x is not self]
+        with self._state.exports.undone():
+            plans = [x._prepare(Purpose.CHECKPOINT) for x in others]
+            self.save(Purpose.CHECKPOINT)
+        for plan in plans:
+            _report(plan)
 
-    def close(self) -> None:
-        """Makes the last save of a run that the program has closed."""
-        is_connected = not self._state.cluster.closed
-        warning = self._store_changes(Purpose.CLOSE) if is_connected else None
-        self.save_trained(Purpose.CLOSE)
-        if warning:
-            warn(warning)
+    def save_last(self, purpose: Purpose) -> None:
+        """Saves without the peers, in a run whose other saves need them."""
+        with self._state.exports.undone():
+            plan = self.placement.last_plan = decide_save(self._facts(purpose))
+            plan = _with_outcome(plan, self.placement.save_last())
+        _report(plan)
 
-    def save_trained(self, purpose: Purpose) -> None:
-        """Saves, unless this process has only predicted."""
-        state = self._state
-        has_trained = state.pipeline.steps.count and not state.cluster.closed
-        if state.model and (has_trained or state.policy.saves_together):
-            self._save(purpose)
+    def save_for_reader(self) -> None:
+        self.save(Purpose.READER)
 
-    def save_alone(self, purpose: Purpose = Purpose.AUTOMATIC) -> None:
-        """Saves if that needs no peer, as with dense layers on the servers."""
-        if not self._state.policy.saves_together and self._state.guard.allows():
-            self.save_trained(purpose)
+    def yield_to_next_run(self, is_same_model: bool) -> None:
+        """Saves before this thread starts another run. If that run trains the
+        same model, no automatic save follows before this run's next step."""
+        try:
+            self.save_for_reader()
+        except ParamoError as error:  # it must not stop the other run
+            say(f"step {self._state.progress.steps} was not saved: {error}")
+        if is_same_model:
+            self._yielded_at = self._state.pipeline.steps.count
+
+    def withholds_changes(self) -> bool:
+        """Returns whether a stop's save would lack a load or a write."""
+        with self._state.exports.undone():
+            plan = decide_save(self._facts(Purpose.STOP))
+        return plan.facts.changes.differ and plan.content is not Content.MODULE
 
     @contextlib.contextmanager
     def around_snapshot(self) -> Iterator[None]:
@@ -75,7 +97,7 @@ class Saver:
         if threading.get_ident() != self._thread:
             yield
             return
-        self.save_trained(Purpose.SNAPSHOT)
+        self.save(Purpose.SNAPSHOT)
         with self._state.timing.saving(), self.placement.paused():
             yield
 
@@ -84,10 +106,11 @@ class Saver:
     ) -> Publishing:
         """Saves all optimizers of the model, and waits for the cut."""
         tensors = model.parts.tensors
-        with self._state.timing.saving():
+        with self._state.exports.undone(), self._state.timing.saving():
             had_overflowed = overflowed(tensors, tensors)
             publishing = self._publish(model, request, timeout)
-        if had_overflowed and not overflowed(tensors, tensors):
+            is_repaired = had_overflowed and not overflowed(tensors, tensors)
+        if is_repaired:
             warn(
                 f"the running statistics of {model.name} held a NaN or an "
                 "infinity, so the module and its new version have the last "
@@ -101,24 +124,23 @@ class Saver:
         Link(model.cluster).settle()
         if self._state.records_origin:
             self._state.pipeline.tables.role.list_start()
-        savers = self._savers()
-        is_refused = any(x._store_changes(Purpose.PUBLISH) for x in savers)
-        if is_refused or not all(x._prepare(Purpose.PUBLISH) for x in savers):
-            raise FailedPrecondition(
-                "this worker's parameters are not the cluster's: they were "
-                "changed after the last step, or the model was replaced",
-                action=f"publish model {model.name}",
-                hint="call publish() directly after step()",
-            )
-        with self.placement.saving(Purpose.PUBLISH) as is_chosen:
-            if not is_chosen:
-                return left_to_peer()
-            for saver in savers:
-                saver.placement.save()
+        plans = {x: x._prepare(Purpose.PUBLISH) for x in self._savers()}
+        publishing = left_to_peer()
+
+        def cut() -> None:
+            nonlocal publishing
+            for saver, plan in plans.items():
+                saver._write(plan)
                 if saver._label:
                     saver._label.await_version(saver._state.progress.steps)
             with self.placement.paused():
-                return model.publisher.start(request, timeout)
+                publishing = model.publisher.start(request, timeout)
+
+        own = plans.get(self) or self._prepare(Purpose.PUBLISH)
+        plans[self] = _with_outcome(own, self.placement.elect(own, cut))
+        for plan in plans.values():
+            _report(plan)
+        return publishing
 
     def _savers(self) -> list[Saver]:
         """Returns those of all the model's optimizers."""
@@ -126,29 +148,64 @@ class Saver:
         others = registry(self._state.cluster).savers if model else ()
         return [x for x in others if x._state.model is model] or [self]
 
-    def _store_changes(self, purpose: Purpose) -> str | None:
-        with self._state.timing.saving():
-            self._await_writer()
-            return self.placement.store_changes(purpose)
+    def _facts(self, purpose: Purpose) -> SaveFacts:
+        """Returns the facts that a worker knows without its peers."""
+        state = self._state
+        start = state.decision.plan.facts
+        steps = state.pipeline.steps.count
+        has_stepped = steps > (0 if purpose in REQUESTS else self._yielded_at)
+        with state.exports.undone() as export:
+            facts = SaveFacts(
+                state.name,
+                start.kind,
+                purpose,
+                has_tables=bool(state.pipeline.tables.names),
+                has_stepped=has_stepped,
+                has_trained=has_stepped,
+                is_periodic=bool(state.periodic.every),
+                is_open=any(x.state is state for x in state.model_runs()),
+                is_connected=not state.cluster.closed,
+                export=export,
+            )
+            facts = self.placement.describe(facts)
+        return facts._replace(steps=state.progress.steps)
 
-    def _save(self, purpose: Purpose) -> None:
-        with self._state.timing.saving():
-            if self._prepare(purpose) and self._state.model:
-                with self.placement.saving(purpose) as is_chosen:
-                    if is_chosen:
-                        with interrupts.protected():
-                            self.placement.save()
-
-    def _await_writer(self) -> None:
-        if model := self._state.model:
-            with interrupts.protected():
-                model.writer.finish()
-
-    def _prepare(self, purpose: Purpose) -> bool:
-        self._await_writer()
-        if self._state.periodic.every or purpose is not Purpose.CLOSE:
-            if error := self._state.guard.error():
-                raise error
-        if (can_save := self.placement.can_save(purpose)) and self._feed:
+    def _prepare(self, purpose: Purpose) -> SavePlan:
+        """Returns the plan, once the servers have the changed parameters."""
+        state = self._state
+        plan = decide_save(self._facts(purpose))
+        if plan.takes_part:
+            if state.model:
+                with interrupts.protected():
+                    state.model.writer.finish()
+            plan = decide_save(plan.facts._replace(refusal=state.guard.error()))
+        if plan.stores:
+            plan = decide_save(self.placement.inspect(plan.facts))
+        if plan.error:
+            raise plan.error
+        if plan.uploads:
+            plan = _with_outcome(plan, self.placement.upload(plan))
+        if plan.takes_part and self._feed:
             self._feed.record()
-        return can_save
+        return plan
+
+    def _write(self, plan: SavePlan) -> None:
+        with interrupts.protected():
+            if plan.content is Content.MODULE:
+                self.placement.save()
+            elif plan.content is Content.LAST_STEP:
+                self.placement.save_last_step()
+
+
+def _with_outcome(plan: SavePlan, outcome: Outcome | None) -> SavePlan:
+    if outcome is None:
+        return plan
+    return decide_save(plan.facts._replace(outcome=outcome))
+
+
+def _report(plan: SavePlan) -> None:
+    if plan.notice:
+        say(plan.notice)
+    is_failing = plan.facts.purpose not in REQUESTS
+    for warning in plan.warnings:
+        (warn_while_failing if is_failing else warn)(warning)

@@ -79,6 +79,7 @@ def begin(
         _check_shared_tables(state, model)
         _fit_stored_model(state, placement, model, plan)
         if is_first and plan.keeps and not plan.adapts:
+            state.decision.learn(missing=_find_missing(model))
             _report_dropped(state, placement, model)
         model.take_shared_seeds()
     if plan.renews and team.has_lost_worker():
@@ -281,6 +282,15 @@ def _fit_stored_model(
         team.once(adapt)
         placement.reload()
     model.resume_tables()
+
+
+def _find_missing(model: BoundModel) -> tuple[str, ...]:
+    """Lists the dense tensors that the manifest lacks. Early releases did not
+    list all of them."""
+    if not model.stored or model.stored.released:
+        return ()
+    known = model.stored.used()
+    return tuple(name for name, _ in model.parts.dense() if name not in known)
 
 
 def _report_dropped(

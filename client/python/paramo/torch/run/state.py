@@ -15,6 +15,7 @@ from paramo.torch.registry import registry
 from paramo.torch.run.decision import Decision
 from paramo.torch.run.drift import RateDrift
 from paramo.torch.run.epochs import EpochSchedule
+from paramo.torch.run.exports import Exports
 from paramo.torch.run.job_listing import JobListing
 from paramo.torch.run.periodic import PeriodicSaves
 from paramo.torch.run.stop_request import StopRequest
@@ -84,6 +85,7 @@ class RunState:
     decision: Decision
     epochs: EpochSchedule
     drift: RateDrift
+    exports: Exports
 
     def model_runs(self) -> list[Any]:
         """Returns the model's open runs, one for each optimizer."""

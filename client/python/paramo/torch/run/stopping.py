@@ -159,7 +159,7 @@ def _stop_at_next_forward(run: Run[Any]) -> None:
         # also evaluate an average of the weights, which must not be saved.
         if request.cause and (
             torch.is_grad_enabled()
-            or not (request.is_voted or run.placement.withholds_changes())
+            or not (request.is_voted or run.saver.withholds_changes())
         ):
             open_runs.note_training(run)
             stop(request.cause)

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from paramo.torch.model.store import ModelStore
 from paramo.torch.model.writer import Superseded
+from paramo.torch.run.save_facts import Change
 
 _WRITE_SECONDS_MAX = 60.0  # after that, the writer counts as dead
 _POLL_SECONDS = 0.02
@@ -19,19 +20,25 @@ class Claim(NamedTuple):
 
     Attributes:
         change: a `Change`.
-        checksum: of the worker's dense parameters.
+        checksum: of the worker's dense parameters. For a usual write, they are
+            those from before the write.
         result: the same of the servers' tensors, once the worker has written.
     """
 
-    change: int
+    change: float
     rank: int
     checksum: int
     result: int | None = None
     token: str = ""
 
     @property
-    def priority(self) -> tuple[int, int]:
+    def priority(self) -> tuple[float, int]:
         return self.change, -self.rank
+
+    @property
+    def is_usual(self) -> bool:
+        """Whether the worker has stored nothing but its usual write."""
+        return self.change <= Change.USUAL
 
 
 class ChangeClaims:
@@ -86,7 +93,8 @@ class ChangeClaims:
 
     def check(self, run: Mapping[str, Any]) -> None:
         """Is the `Check` of a save that must not overwrite a peer's claim."""
-        self._refuse_other(run)
+        if not ((claim := self._find(run)) and claim.is_usual):
+            self._refuse_other(run)
         if self._store and self._store.check_run:
             self._store.check_run(run)
 

@@ -7,6 +7,7 @@ import time
 
 from paramo.cluster import Cluster
 from paramo.internal import Link, Membership
+from paramo.torch.team import JobTeam
 
 # A peer that neither steps nor closes for so long may wait for this worker.
 PATIENCE_SECONDS = 10.0
@@ -19,7 +20,8 @@ class ClosingPeers:
     """A worker with changes posts their priority in the job's mailbox. One
     without changes just leaves the job. It serves one call of `close`."""
 
-    def __init__(self, cluster: Cluster, priority: tuple[int, int]) -> None:
+    def __init__(self, cluster: Cluster, priority: tuple[float, int]) -> None:
+        self._cluster = cluster
         self._link = Link(cluster)
         self._member = self._link.shared
         self._priority = priority
@@ -54,15 +56,18 @@ class ClosingPeers:
 
     def wait(self) -> None:
         """Pauses. The first call ends an empty step, because a peer that still
-        trains may wait for this worker's part of a round."""
+        trains may wait for this worker's part of a round. If the peer has used
+        that step for a change of its own, it needs one more."""
         member = self._member
-        if member and member.policy != "async" and not self._has_ended_step:
-            self._has_ended_step = True
-            member.skip_to(member.job.step + 1)
+        if member and member.policy != "async":
+            team = JobTeam(self._cluster, member)
+            if not self._has_ended_step or team.step_of_waiting_peer(lead=0):
+                self._has_ended_step = True
+                member.skip_to(member.job.step + 1)
         time.sleep(self._pause)
         self._pause = min(2 * self._pause, _PAUSE_SECONDS_MAX)
 
-    def _post(self, priority: tuple[int, ...]) -> None:
+    def _post(self, priority: tuple[float, ...]) -> None:
         if member := self._member:
             rank = member.job.rank
             post = json.dumps([self._sessions(member).get(rank), priority])

@@ -40,6 +40,8 @@ class DenseSet:
 
     Attributes:
         remotes: of the parameters that are or were trainable.
+        usual: the parameters that the loop writes between its steps.
+        uploaded: the modified ones that `upload_changes` has last found.
         after_upload: each is called once, after the next upload.
     """
 
@@ -58,6 +60,8 @@ class DenseSet:
         self._pulls = DensePulls()
         self.write_check = WriteCheck(state.cluster)
         self.was_loaded = False  # the model, since the last upload
+        self.usual: set[RemoteParameter] = set()
+        self.uploaded: set[RemoteParameter] = set()
         self.after_upload: list[Callable[[], None]] = []
 
     def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
@@ -284,7 +288,7 @@ class DenseSet:
             for remote, values in self.pull(new):
                 remote.base = values
         changed = []
-        modified = self.modified()
+        modified = self.uploaded = self.modified()
         for parameter, remote in self.remotes.items():
             state = self._optimizer.state.pop(parameter, None)
             if not state or not translate.is_started(state, remote.rule):
@@ -295,16 +299,19 @@ class DenseSet:
         self.was_loaded = False
         if changed:
             self._steps.drain()
-            if not team_of(self._cluster).prepare_assign():
+            team = team_of(self._cluster)
+            is_usual = modified and modified <= self.usual and not is_load
+            prepare = team.prepare_usual if is_usual else team.prepare_assign
+            if not prepare():
                 self.refresh()
-                self._report_upload()
+                self.report_upload()
                 return False
         if is_load and self.remotes:
             self._upload_load(changed, LOAD_SEED)
         else:
             _assign_changed(changed)
         if self.after_upload:
-            self._report_upload()
+            self.report_upload()
         return True
 
     def upload_moments(self, loaded: Changed) -> None:
@@ -312,7 +319,7 @@ class DenseSet:
         has_weights = self.was_loaded
         self.was_loaded = False
         self._upload_load(loaded, LOAD_SEED if has_weights else MOMENTS_SEED)
-        self._report_upload()
+        self.report_upload()
 
     def overwrite(
         self, remotes: Iterable[RemoteParameter], is_load: bool
@@ -324,7 +331,7 @@ class DenseSet:
             self._upload_load(changed, LOAD_SEED)
         else:
             _assign_changed(changed)
-        self._report_upload()
+        self.report_upload()
 
     def _upload_load(self, changed: Changed, seed: int) -> None:
         """The mark of one tensor stands for all dense layers."""
@@ -334,7 +341,7 @@ class DenseSet:
                 mark.begin()
             _assign_changed(changed)
 
-    def _report_upload(self) -> None:
+    def report_upload(self) -> None:
         waiting = self.after_upload
         self.after_upload = []
         for callback in waiting:

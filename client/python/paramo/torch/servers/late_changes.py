@@ -5,25 +5,24 @@
     waits, while it watches the tensors        leaves, posts, or takes a step
     claims, uploads, saves, ends the claim
                                                skips its own last save
+
+A write that follows every step needs no wait, because a peer that trains on
+makes that write again.
 """
 
 from __future__ import annotations
 
 import zlib
+from collections import Counter
 from collections.abc import Callable, Iterable
 
 from torch import Tensor
 
-from paramo.errors import FailedPrecondition
 from paramo.internal import Link
-from paramo.torch.messages import (
-    changes_conflict,
-    changes_overtaken,
-    load_overtaken,
-)
+from paramo.torch import private
 from paramo.torch.model.store import Check
 from paramo.torch.model.writer import Superseded
-from paramo.torch.run.changes import Change
+from paramo.torch.run.save_facts import Change, Changes, Outcome, Peers
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.change_claims import ChangeClaims, Claim
 from paramo.torch.servers.closing_peers import ClosingPeers
@@ -50,65 +49,82 @@ class LateChanges:
         store = state.model.store if state.model else None
         name = "first" if dense.naming.is_first else state.name
         self._claims = ChangeClaims(store, name)
-        self.has_load = False
-        self.has_sent_load = False  # with its tables
-        self._is_declined = False  # `store_at_close` has left them out
+        self._has_load = False
+        self._has_rows = False  # the load has reached the servers with tables
         self._seen: Checksums = {}
         self._for_load: Checksums = {}  # of the tensors that it has yet to load
+        self._steps = 0  # the model's, after this worker's last step
+        self._versions: dict[RemoteParameter, int] = {}  # at that step
+        self._writes = Counter[RemoteParameter]()  # the steps that found one
 
     def begin(self) -> None:
         self._claims.begin()
 
-    def forget(self) -> None:
-        """Follows the upload with which a step begins."""
-        self.has_load = False
-        self.has_sent_load = False
-        self._seen = {}
-        self._for_load = {}
+    def after_upload_of_step(self) -> None:
+        """Learns the usual writes. A clamp through `data` keeps the version,
+        and changes values only in some steps."""
+        dense = self._dense
+        before = self._versions
+        versions = private.versions(dense.remotes)
+        self._versions = dict(
+            zip(dense.remotes.values(), versions, strict=True)
+        )
+        has_news = dense.uploaded or dense.usual or before != self._versions
+        if before and has_news and not self._has_load:
+            self._writes.update(dense.uploaded)
+            dense.usual = dense.uploaded.union(
+                (x for x, old in before.items() if old != self._versions[x]),
+                (x for x, count in self._writes.items() if count > 1),
+            )
+        self._forget()
+
+    def after_step(self) -> None:
+        self._steps = self._state.progress.steps
 
     def before_load(self, tensors: Iterable[Tensor]) -> None:
         """Is called for each module of a load, which needs only one pull."""
-        self.has_load = True
+        self._has_load = True
         for remote in filter(None, map(self._dense.remotes.get, tensors)):
             if remote not in self._for_load and self._may_lag():
                 self._for_load = self._read()
             if remote in self._for_load:
                 self._seen[remote] = self._for_load.pop(remote)
 
-    def upload(self) -> None:
-        """Uploads the changes of a worker without peers."""
-        self._dense.was_loaded |= self.has_load
-        self._dense.upload_changes()
-        self.forget()
-        self.after_upload()
+    def after_load_of_tables(self) -> None:
+        """Follows the upload of the dense layers that belong to that load."""
+        self._has_rows = True
+        self._after_upload()
 
-    def after_upload(self) -> None:
-        if self._may_lag():
-            self._seen = self._read()
-
-    def are_withheld(self) -> bool:
-        """Returns whether the module has weights that the servers lack."""
+    def describe(self) -> Changes:
+        modified = self._dense.modified()
         # `modified` also lists a NaN that the servers have.
-        return self._is_declined or any(
-            exact_checksum(x.local()) != exact_checksum(x.base)
-            for x in self._dense.modified()
+        names = {
+            x: self._dense.naming.key(x.parameter) or x.name
+            for x in self._dense.remotes.values()
+            if x in modified
+            and exact_checksum(x.local()) != exact_checksum(x.base)
+        }
+        kind = Change.LOAD if self._has_load else Change.NONE
+        if names and not self._has_load:
+            is_usual = names.keys() <= self._dense.usual
+            kind = Change.USUAL if is_usual else Change.WRITE
+        refused = (names[x] for x in names if not x.local().isfinite().all())
+        return Changes(
+            kind,
+            bool(names),
+            tuple(names.values()),
+            self._has_rows,
+            non_finite=next(refused, ""),
         )
 
-    def exist(self) -> bool:
-        return self.has_load or self.are_withheld()
-
-    def error(self) -> FailedPrecondition | None:
-        """Returns an error if the servers would refuse a changed parameter."""
-        for remote in self._dense.modified():
-            if not remote.local().isfinite().all():
-                name = self._dense.naming.key(remote.parameter) or remote.name
-                return FailedPrecondition(
-                    f"{name} holds a NaN or an infinity, so the cluster keeps "
-                    "the weights of the last step",
-                    action="save the model",
-                    hint="load a checkpoint",
-                )
-        return None
+    def upload(self) -> None:
+        """Uploads the changes of a worker without peers."""
+        self._dense.was_loaded |= self._has_load
+        self._dense.upload_changes()
+        if self._has_load:  # the next step must not take it for a write
+            self._versions = {}
+        self._forget()
+        self._after_upload()
 
     def check_of_save(self) -> Check:
         """Returns the check for a save that is not periodic.
@@ -117,38 +133,55 @@ class LateChanges:
             Superseded: the cluster holds the changes of a peer that has closed.
         """
         claim = self._claims.of_peer()
-        if claim and claim.result == _combine(self._read()):
-            raise Superseded
+        if claim and not claim.is_usual:
+            if claim.result == _combine(self._read()):
+                raise Superseded
         return self._claims.check
 
-    def describe_later_steps(self) -> str | None:
-        """Returns a warning if training has gone on from a peer's changes."""
+    def find_later_steps(self) -> Outcome:
+        """Finds out whether training has gone on from a peer's changes."""
         claim = self._claims.of_peer()
-        if claim is None or claim.result == _combine(self._read()):
-            return None
+        if (
+            not claim
+            or claim.is_usual
+            or claim.result == _combine(self._read())
+        ):
+            return Outcome()
         if not self._claims.is_unchanged():
-            return self.describe_later_steps()
-        return (
-            f"worker {claim.rank} stored the weights that it had loaded or "
-            "written when it closed, but training went on. The cluster holds "
-            "those weights with the later steps applied to them"
-        )
+            return self.find_later_steps()
+        return Outcome(Peers.TRAINED_ON, claim.rank, claim.change)
 
-    def store_at_close(self, save: Callable[[], None]) -> str | None:
+    def store_usual(self) -> None:
+        """Uploads a usual write at once, unless a peer has stepped or written
+        since this worker's last step."""
+        if self._steps != self._state.progress.steps:  # it has sat out steps
+            return
+        seen = self._checksums_seen()
+        rank = team_of(self._state.cluster).own_rank
+        offer = Claim(Change.USUAL, rank, _combine(seen))
+        claim = self._claims.of_peer()
+        held = self._read()
+        is_taken = claim and claim.result == _combine(held)
+        if is_taken or not (self._is_alone() or held == seen):
+            return
+        if self._claims.take(offer):
+            self._write([], lambda: None)
+            self._claims.take(offer._replace(result=_combine(self._read())))
+
+    def store_at_close(self, save: Callable[[], None]) -> Outcome:
         """Stores the module as a whole, unless a peer's steps or changes take
-        precedence. Returns a warning, if there is one.
+        precedence.
 
         Args:
             save: stores the parts of the module that are not on the servers.
         """
-        remotes = self._dense.remotes.values()
-        own = {x: exact_checksum(x.local()) for x in remotes}
-        seen = {x: exact_checksum(x.base) for x in remotes} | self._seen
-        change = Change.LOAD if self.has_load else Change.WRITE
+        own = {
+            x: exact_checksum(x.local()) for x in self._dense.remotes.values()
+        }
+        seen = self._checksums_seen()
+        change = Change.LOAD if self._has_load else Change.WRITE
         rank = team_of(self._state.cluster).own_rank
         offer = Claim(change, rank, _combine(own))
-        is_alone = self._link.member is not None and not self._link.shared
-        self._is_declined = True
         with ClosingPeers(self._state.cluster, offer.priority) as peers:
             while True:
                 is_turn = peers.have_yielded()
@@ -156,22 +189,29 @@ class LateChanges:
                 held = self._read()
                 if not self._claims.is_unchanged():
                     continue
-                if claim and claim.result == _combine(held):
+                if claim and self._replaces_step(claim, held):
                     if claim.priority >= offer.priority:
-                        return self._describe_conflict(offer, claim, claim)
-                elif not is_alone and any(
+                        return _conflict(Peers.OUTVOTED, offer, claim)
+                elif not self._is_alone() and any(
                     held[x] not in (seen[x], own[x]) for x in held
                 ):
-                    if self.has_sent_load:
-                        return load_overtaken()
-                    return changes_overtaken(self._has_tables())
+                    return Outcome(Peers.OVERTAKEN)
                 if not is_turn:
                     peers.wait()
                 elif self._claims.take(offer):
                     self._write([x for x in own if own[x] != held[x]], save)
                     result = _combine(self._read())
                     self._claims.take(offer._replace(result=result))
-                    return self._describe_conflict(offer, claim, offer)
+                    return _conflict(Peers.PREVAILED, offer, claim)
+
+    def _replaces_step(self, claim: Claim, held: Checksums) -> bool:
+        """Returns whether the servers hold a peer's changes, and not its later
+        steps with their usual write."""
+        if claim.result != _combine(held):
+            return False
+        bases = {x: exact_checksum(x.base) for x in held}
+        known = _combine(bases), _combine(bases | self._seen)
+        return not claim.is_usual or claim.checksum in known
 
     def _write(
         self, differing: list[RemoteParameter], save: Callable[[], None]
@@ -180,19 +220,25 @@ class LateChanges:
         remotes = self._dense.modified().union(differing)
         with ModelLoad():
             with self._link.outside_job():
-                self._dense.overwrite(remotes, self.has_load)
-            self._is_declined = False
+                self._dense.overwrite(remotes, self._has_load)
             save()
 
-    def _describe_conflict(
-        self, own: Claim, peer: Claim | None, winner: Claim
-    ) -> str | None:
-        if peer is None or peer.checksum == own.checksum:
-            return None
-        return changes_conflict(winner.rank, self._has_tables())
+    def _forget(self) -> None:
+        self._has_load = False
+        self._has_rows = False
+        self._seen = {}
+        self._for_load = {}
 
-    def _has_tables(self) -> bool:
-        return bool(self._state.pipeline.tables.names)
+    def _after_upload(self) -> None:
+        if self._may_lag():
+            self._seen = self._read()
+
+    def _checksums_seen(self) -> Checksums:
+        remotes = self._dense.remotes.values()
+        return {x: exact_checksum(x.base) for x in remotes} | self._seen
+
+    def _is_alone(self) -> bool:
+        return self._link.member is not None and not self._link.shared
 
     def _may_lag(self) -> bool:
         """Returns whether a peer may have stepped since this worker's last
@@ -208,6 +254,13 @@ class LateChanges:
         with self._link.outside_job():  # a round may be open
             pull = self._dense.pull()
         return {remote: exact_checksum(values) for remote, values in pull}
+
+
+def _conflict(peers: Peers, own: Claim, peer: Claim | None) -> Outcome:
+    if peer is None or peer.checksum == own.checksum:
+        return Outcome()
+    winner = own if peers is Peers.PREVAILED else peer
+    return Outcome(peers, winner.rank, peer.change)
 
 
 def _combine(checksums: Checksums) -> int:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -14,17 +15,24 @@ from paramo.cluster import Cluster
 from paramo.internal import Link, Membership
 from paramo.job import Job
 from paramo.rules import Rule, Sync
-from paramo.torch.messages import invalid, say, warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Phase
 from paramo.torch.model.writer import Superseded
 from paramo.torch.names import table_name
 from paramo.torch.registry import registry
 from paramo.torch.run import preemption
-from paramo.torch.run.ending import Purpose
 from paramo.torch.run.facts import Saved, Survey
 from paramo.torch.run.placement import Placement, weighted_mean
 from paramo.torch.run.plan import Action, StartPlan
+from paramo.torch.run.save_facts import (
+    Change,
+    Obstacle,
+    Outcome,
+    Purpose,
+    SaveFacts,
+)
+from paramo.torch.run.save_plan import MID_RUN_REQUESTS, SavePlan
 from paramo.torch.run.state import RunState
 from paramo.torch.run.step import PROCEED, Step, Verdict
 from paramo.torch.run.stop_request import RunStopped
@@ -43,16 +51,6 @@ from paramo.torch.table.model_load import ModelLoad
 from paramo.torch.team import JobTeam, await_process_group, labelled_jobs
 from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual
-
-_NEEDS_ONE_WORKER = (
-    "with several workers, checkpoint() does not store the weights that were "
-    "loaded or written after the last step. The cluster holds that step, until "
-    "the next step or close() stores them"
-)
-_UNTRAINED = (
-    "this worker has taken no step, so close() does not store the weights that "
-    "it has loaded"
-)
 
 
 class OnServers(Placement):
@@ -98,8 +96,8 @@ class OnServers(Placement):
                     "add sync=paramo.BSP(), or omit workers=",
                 )
             return
-        job = member.job if member and member.workers == workers else None
-        if job is None or job not in users or job.sync != sync:
+        job = member.job if member else None
+        if job is None or job not in users or not self.fits_job(job):
             name = table_name(f"{self._state.name}-job")
             if self._state.label:
                 await_process_group(cluster, name, workers)
@@ -109,14 +107,12 @@ class OnServers(Placement):
                 labelled_jobs.add(job)
         users[job] = users.get(job, 0) + 1
         self._job = job
-
-        @cleanup.push
-        def leave(*error: Any) -> None:
-            users[job] -= 1
-            if not users[job]:
-                job.__exit__(*error)
-
+        cleanup.push(functools.partial(self._shared.leave_job, job))
         Membership(job).join()
+
+    def fits_job(self, job: Job) -> bool:
+        (sync, workers, _) = self._job_options
+        return bool(job.sync == sync and Membership(job).workers == workers)
 
     def make_pace(self, model: BoundModel) -> JobPace:
         def all_saves() -> list[Saves]:
@@ -222,7 +218,7 @@ class OnServers(Placement):
         is_valid = self.dense.upload_changes()
         if self._shared.lone_assigners:
             is_valid &= self._step_after_peers()
-        self._changes.forget()
+        self._changes.after_upload_of_step()
         self.dense.write_check.check_step()
         self._checks.before_step(tables, is_first)
         if is_first and self._residuals:
@@ -241,65 +237,72 @@ class OnServers(Placement):
         if self._state.model:
             self._state.model.has_stepped = True
         self._saves.after_step()
+        self._changes.after_step()
         if self._pace:
             self._pace.after_step()
 
-    def store_changes(self, purpose: Purpose) -> str | None:
-        changes = self._changes
-        self._state.pipeline.steps.drain()
-        if purpose is Purpose.CLOSE:
-            return self._store_at_close()
-        if self.team.rank is not None:
-            return _NEEDS_ONE_WORKER if changes.are_withheld() else None
-        exist = changes.exist()
-        if exist and (error := changes.error() or self._state.guard.error()):
-            raise error
-        if (exist or purpose is Purpose.PUBLISH) and self._has_own_tables():
+    def describe(self, facts: SaveFacts) -> SaveFacts:
+        model = self._state.model
+        if facts.is_connected and facts.purpose is not Purpose.OUTAGE:
+            self._state.pipeline.steps.drain()
+        return facts._replace(
+            has_trained=facts.has_stepped or bool(model and model.has_stepped),
+            has_peers=self.team.rank is not None,
+            changes=self._changes.describe(),
+        )
+
+    def inspect(self, facts: SaveFacts) -> SaveFacts:
+        if not self._has_own_tables():
+            return facts._replace(obstacle=Obstacle.REPLACED)
+        if (
+            facts.purpose is Purpose.CLOSE
+            and facts.changes.kind <= Change.USUAL
+        ):
+            return facts._replace(outcome=self._changes.find_later_steps())
+        return facts
+
+    def upload(self, plan: SavePlan) -> Outcome | None:
+        facts = plan.facts
+        is_last = facts.purpose not in MID_RUN_REQUESTS
+        if is_last and facts.changes.kind is Change.USUAL:
+            self._changes.store_usual()
+        elif is_last and self.dense.remotes:
+            return self._changes.store_at_close(self._save_whole)
+        elif not is_last:
             self._startup.settle()
             self._state.pipeline.tables.bind()
-            changes.upload()
+            self._changes.upload()
         return None
 
-    def withholds_changes(self) -> bool:
-        return self._has_trained() and self._changes.are_withheld()
-
-    def keeps_load(self) -> bool:
-        return self._has_trained() and self._changes.has_sent_load
-
-    def can_save(self, purpose: Purpose) -> bool:
-        self._state.pipeline.steps.drain()
-        if not self._has_own_tables():
-            if purpose not in (Purpose.PUBLISH, Purpose.SNAPSHOT):
-                say(
-                    f"step {self._state.progress.steps} was not saved, because "
-                    f"{self._state.name!r} was renamed, restored or deleted"
-                )
-            return False
-        has_last_step = purpose is not Purpose.PUBLISH and self._has_trained()
-        return has_last_step or not self._changes.are_withheld()
-
-    @contextlib.contextmanager
-    def saving(self, purpose: Purpose) -> Iterator[bool]:
+    def elect(
+        self, plan: SavePlan, write: Callable[[], None]
+    ) -> Outcome | None:
         assert self._claim and self._residuals
+        purpose = plan.facts.purpose
         if purpose is Purpose.PUBLISH:
-            yield self._claim.take(self._state.progress.steps)
+            is_chosen = self._claim.take(self._state.progress.steps)
         else:
-            yield self._saves.is_chosen()
-        if purpose is Purpose.CLOSE:
+            is_chosen = self._saves.is_chosen()
+        if is_chosen:
+            write()
+        if purpose in (Purpose.CLOSE, Purpose.ERROR, Purpose.EXIT):
             self._residuals.store()
+        return None
 
     def save(self) -> None:
         """Saves what belongs to the dense parameters on the servers."""
-        buffers = self._saves.buffers
-        assert buffers is not None
+        assert self._saves.buffers is not None
         with contextlib.suppress(Superseded):
             check = self._changes.check_of_save()
-            if self._changes.are_withheld():
-                with buffers.at_last_step():
-                    self._saves.save(check, buffers.others())
-            else:
-                buffers.remember()
-                self._saves.save(check)
+            self._saves.buffers.remember()
+            self._saves.save(check)
+        self.dense.report_upload()  # a cast hides that a load is complete
+
+    def save_last_step(self) -> None:
+        buffers = self._saves.buffers
+        assert buffers is not None
+        with contextlib.suppress(Superseded), buffers.at_last_step():
+            self._saves.save(self._changes.check_of_save(), buffers.others())
 
     def blocks(self, cluster: Cluster) -> bool:
         is_alone = self._job is not None and self.team.size == 1
@@ -349,11 +352,11 @@ class OnServers(Placement):
         if any(rows.was_loaded for rows in tables):
             self._startup.settle()
         if sum(rows.take_load() for rows in tables):
-            if self.dense.upload_changes():
-                self._changes.has_sent_load = True
-                self._changes.after_upload()
-                if self._saves.is_chosen():
-                    self.save()
+            with self._state.exports.undone():
+                if self.dense.upload_changes():
+                    self._changes.after_load_of_tables()
+                    if self._saves.is_chosen():
+                        self.save()
 
     def average_gradients(self, examples: int) -> None:
         dense = self.dense.parameters()
@@ -434,22 +437,6 @@ class OnServers(Placement):
             team.post_step()
         return not (checks.averaged and self._averaged_workers > assigners)
 
-    def _store_at_close(self) -> str | None:
-        changes = self._changes
-        if not self._has_trained():
-            if changes.has_load and changes.are_withheld():
-                say(_UNTRAINED)
-            return None
-        if not changes.exist():
-            return changes.describe_later_steps()
-        if not (self.dense.remotes and self._has_own_tables()):
-            return None
-        if error := changes.error():
-            return error.message
-        if self._state.guard.error():  # the save reports it
-            return None
-        return changes.store_at_close(self._save_whole)
-
     def _save_whole(self) -> None:
         if model := self._state.model:
             parts = model.parts
@@ -458,11 +445,6 @@ class OnServers(Placement):
                 parts.tensors if has_peers else parts.buffers
             )
             self.save()
-
-    def _has_trained(self) -> bool:
-        model = self._state.model
-        has_stepped = model is not None and model.has_stepped
-        return has_stepped or self._state.pipeline.steps.count > 0
 
     def _has_own_tables(self) -> bool:
         """Returns False once the model was renamed, restored or deleted."""

@@ -402,7 +402,7 @@ def _open_live(
         cluster = restore_locally(name, *snapshot)
     cluster = cluster or default_cluster()
     for saver in registry(cluster).savers:
-        saver.save_alone()
+        saver.save_for_reader()
     name = _with_default(name, cluster)
     return LiveSource(cluster, name, is_fixed=snapshot is not None)
 

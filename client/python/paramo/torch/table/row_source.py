@@ -123,6 +123,10 @@ class TableRows(TableSource):
         with torch.inference_mode(False), torch.no_grad():
             before = self.read(keys, for_write=True)
             after = before.clone().copy_(value)
+            if value.dtype != tensor.dtype and value.is_floating_point():
+                cast = before.to(tensor.dtype).to(value.dtype).to(after)
+                if after.equal(cast):  # as `Module.to` leaves the rows alone
+                    return tensor.move(value.dtype, value.device)
         self.write_changes("data", keys, after, (after != before).any(1))
         tensor.source = new
         new._copy = None

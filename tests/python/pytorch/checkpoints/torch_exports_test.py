@@ -1,0 +1,362 @@
+"""Exports and the writes that follow every step, in every placement."""
+
+import copy
+import warnings
+
+import paramo
+import pytest
+from support import young_cluster
+from support.combinations import covering
+from support.rank_pool import RankPool
+
+torch = pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
+from closing_script import Net, Script, expected, stored, work  # noqa: E402
+from pytorch.fixtures.export_steps import EXPORTS  # noqa: E402
+
+young_clusters, address, cluster = young_cluster.FIXTURES
+
+TRAIN = "step step step"
+HAS_EXTERNAL = torch.__version__ >= "2.5"
+# A placement, and whether the model has a table.
+SERVERS = [("no job", True), ("bsp", False)]
+GROUPS = [("hybrid", True), ("replicate", False)]
+SETTINGS = [*SERVERS, *GROUPS, *[("external", True)] * HAS_EXTERNAL]
+
+
+@pytest.fixture(scope="module")
+def ranks(tmp_path_factory):
+    pool = RankPool(tmp_path_factory.mktemp("ranks"), "closing_script")
+    yield pool
+    pool.close()
+
+
+@pytest.fixture
+def play(ranks, address, name):
+    """Plays one script on each worker. Returns the stored values, and the
+    warnings of all workers."""
+
+    def play(setting, *scripts, **options):
+        call = work, address, name, *setting, scripts
+        told = ranks.run(len(scripts), *call, **options)
+        return stored(address, name), [x for own in told for x in own]
+
+    return play
+
+
+def assert_holds(values, actions):
+    """The tolerance is far below the rounding of 16 bits."""
+    torch.testing.assert_close(values, expected(actions), rtol=2e-5, atol=2e-6)
+
+
+def assert_told(told, text):
+    assert [text in x for x in told] == [True], told
+
+
+@covering(
+    setting=SETTINGS,
+    export=list(EXPORTS),
+    ending=["close", "checkpoint die", "fail"],
+)
+def test_an_export_leaves_the_trained_weights(play, setting, export, ending):
+    if setting[0] == "external" and ending == "fail":  # which saves nothing
+        ending = "close"
+    values, told = play(setting, f"{TRAIN} {export} {ending}")
+    assert not told
+    assert_holds(values, TRAIN)
+
+
+@pytest.mark.parametrize("setting", SETTINGS[::2], ids=str)
+@pytest.mark.parametrize("export", ["reparametrize", "cast_data"])
+def test_an_export_by_hand_leaves_the_trained_weights(play, setting, export):
+    values, told = play(setting, f"{TRAIN} {export}")
+    assert not told
+    assert_holds(values, TRAIN)
+
+
+@pytest.mark.parametrize("setting", SETTINGS[::2], ids=str)
+def test_pruning_is_an_export_after_an_earlier_write_too(play, setting):
+    script = f"step replace_data {TRAIN}"
+    values, told = play(setting, f"{script} prune_for_good")
+    assert not told
+    assert_holds(values, script)
+
+
+@covering(setting=SETTINGS[1:], exporter=[0, 1])
+def test_the_export_of_one_worker_is_no_conflict(play, setting, exporter):
+    scripts = [f"{TRAIN} {'fuse cast' * (x == exporter)}" for x in range(2)]
+    values, told = play(setting, *scripts)
+    assert not told
+    assert_holds(values, TRAIN)
+
+
+@covering(
+    setting=SETTINGS,
+    script=["load cast", "cast load", "shrink cast", "load_head quantize"],
+)
+def test_a_change_beside_an_export_keeps_its_precision(play, setting, script):
+    values, told = play(setting, f"{TRAIN} {script}")
+    assert not told
+    changes = " ".join(x for x in script.split() if x not in EXPORTS)
+    assert_holds(values, f"{TRAIN} {changes}")
+
+
+@covering(setting=SETTINGS[:4], export=["cast", "cast_and_back"])
+def test_an_exception_keeps_the_step_before_an_export_and_a_load(
+    play, setting, export
+):
+    values, told = play(setting, f"{TRAIN} {export} load_head fail")
+    assert_told(told, "ends without close()")
+    assert_holds(values, TRAIN)
+
+
+@covering(setting=SETTINGS, script=["cast shrink", "replace_data remove_norm"])
+def test_a_write_to_an_export_is_named_and_left_out(play, setting, script):
+    values, told = play(setting, f"{TRAIN} {script}")
+    assert_told(told, "both written and exported body.weight after")
+    assert_holds(values, TRAIN)
+
+
+@covering(setting=SETTINGS, write=["shrink", "merge_frozen"])
+def test_fusing_in_place_is_left_out_or_named(play, setting, write):
+    values, told = play(setting, f"{TRAIN} {write} remove_norm")
+    name = "body.weight" if write == "shrink" else "frozen"
+    assert_told(told, f"has written {name} in place")
+    is_kept = setting in SERVERS
+    assert ("keeps the trained values" in told[0]) == is_kept
+    assert_holds(values, TRAIN if is_kept else f"{TRAIN} {write}")
+
+
+@pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)
+def test_a_step_makes_an_export_a_part_of_training(play, setting):
+    script = f"{TRAIN} cast_and_back prune_for_good checkpoint step"
+    values, told = play(setting, script)
+    assert not told
+    torch.testing.assert_close(values, expected(script), rtol=2e-3, atol=1e-4)
+
+
+@pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)
+def test_a_masked_layer_trains_and_saves(play, setting):
+    values, told = play(setting, f"step mask {TRAIN}", checkpoint_steps=1)
+    assert not told
+    plain = expected(f"step mask {TRAIN}")
+    plain["body.weight"] = plain.pop("body.weight_orig")
+    del plain["body.weight_mask"]
+    torch.testing.assert_close(values, plain)
+
+
+def test_the_last_outer_step_takes_the_trained_weights(play):
+    setting = "replicate", False
+    options = {"local_steps": 4, "outer": outer_step_of_one}
+    values, told = play(setting, f"{TRAIN} cast", **options)
+    assert not told
+    assert_holds(values, TRAIN)
+
+
+def outer_step_of_one(anchors):
+    return torch.optim.SGD(anchors, 1.0)
+
+
+def train_shards_and_cast(address, name):
+    from torch.distributed.fsdp import fully_shard
+
+    model = Net()
+    fully_shard(model.body)
+    fully_shard(model.head)
+    with paramo.connect(address) as cluster:
+        start(cluster, name, model, dense="external").play(
+            f"{TRAIN} cast close"
+        )
+
+
+@pytest.mark.skipif(torch.__version__ < "2.9", reason="FSDP2 over Gloo")
+def test_a_cast_of_sharded_layers_is_an_export(ranks, address, name):
+    ranks.run(1, train_shards_and_cast, address, name)
+    assert_holds(stored(address, name), TRAIN)
+
+
+def start(cluster, name, model=None, **options):
+    model = model or Net()
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    optimizer = remote.distribute(model, plain, cluster, name=name, **options)
+    return Script(model, optimizer)
+
+
+@covering(dense=["servers", "allreduce"], export=list(EXPORTS)[:4])
+def test_a_save_leaves_the_export_in_the_module(cluster, name, dense, export):
+    def parts():
+        found = *model.named_modules(), *model.named_parameters()
+        kinds = [(x.dtype, x.data_ptr()) for x in model.head.buffers()]
+        return [(k, id(x), getattr(x, "dtype", 0)) for k, x in found], kinds
+
+    script = start(cluster, name, dense=dense).play(f"{TRAIN} {export}")
+    model = script.model
+    before = parts(), copy.deepcopy(model.norm.state_dict())
+    script.play("checkpoint close")
+    assert parts() == before[0]
+    torch.testing.assert_close(
+        model.norm.state_dict(), before[1], rtol=0, atol=0
+    )
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_a_version_has_the_trained_weights(cluster, name, tmp_path, dense):
+    script = start(cluster, name, dense=dense).play(f"{TRAIN} fuse cast")
+    with script.optimizer as optimizer:
+        version = optimizer.publish(tmp_path).result()
+    with remote.attach(model := Net(9), name, version=version, store=tmp_path):
+        assert_holds(model.values(), TRAIN)
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+def test_a_run_resumes_from_a_load_into_a_cast_model(cluster, name, dense):
+    script = start(cluster, name, dense=dense, run="a")
+    with (
+        pytest.warns(
+            remote.DifferenceWarning, match="weights that were loaded"
+        ),
+        pytest.raises(ZeroDivisionError),
+        script.optimizer,
+    ):
+        script.play(f"{TRAIN} cast load fail")
+    script = start(cluster, name, dense=dense, run="a").play("step close")
+    assert_holds(script.model.values(), "load step")
+
+
+def test_a_later_optimizers_table_is_no_export(cluster, address, name):
+    model = Net()
+    dense = torch.optim.SGD(model.dense(), 0.1)
+    options = {"cluster": cluster, "name": name, "tables": []}
+    with remote.distribute(model, dense, **options):
+        rows = torch.optim.SGD(model.words.parameters(), 0.1)
+        options |= {"name": f"{name}-rows", "tables": ["words"]}
+        with remote.distribute(model, rows, **options) as optimizer:
+            trained = Script(model, optimizer).play("step").model.values()
+        model.zero_grad()
+    assert not trained["words.weight"].equal(Net().words.weight)
+    assert stored(address, name)["words.weight"].equal(trained["words.weight"])
+
+
+class Averaging(Net):
+    """Reassigns a buffer in each forward pass."""
+
+    def forward(self, ids):
+        self.norm.running_var = 0.99 * self.norm.running_var
+        return super().forward(ids)
+
+
+def scripted():
+    model = Net()
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # of TorchScript's deprecation
+        model.norm = torch.jit.script(model.norm)
+    return model
+
+
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+@pytest.mark.parametrize("build", [Averaging, scripted])
+def test_a_cast_rounds_no_stored_buffer(cluster, address, name, dense, build):
+    script = start(cluster, name, build(), dense=dense).play(TRAIN)
+    trained = script.model.values()
+    script.play("cast close")
+    torch.testing.assert_close(stored(address, name), trained, rtol=0, atol=0)
+
+
+def test_a_process_that_only_exports_changes_nothing(cluster, address, name):
+    start(cluster, name, dense="allreduce").play(f"{TRAIN} close")
+    remote.continue_run(name, cluster)
+    start(cluster, name, Net(9), dense="allreduce").play("cast close")
+    assert_holds(stored(address, name), TRAIN)
+
+
+def test_an_optimizer_without_a_model_ignores_a_cast(cluster, name):
+    def wrap(model):
+        plain = torch.optim.SGD(model.dense(), 0.1)
+        options = {"name": name, "existing": "resume"}
+        return remote.DistributedOptimizer(plain, cluster, **options)
+
+    script = Script(model := Net(), wrap(model)).play(TRAIN)
+    trained = copy.deepcopy(model.dense())
+    script.play("cast close")
+    wrap(model := Net(9)).close()
+    torch.testing.assert_close(model.dense(), trained, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("dense", ["servers", *["external"] * HAS_EXTERNAL])
+def test_a_start_names_the_layers_that_the_cluster_lacks(
+    cluster, name, capsys, dense
+):
+    smaller = Net()
+    smaller.norm = torch.nn.Identity()
+    start(cluster, name, smaller, dense=dense).play(f"{TRAIN} close")
+    capsys.readouterr()
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "the cluster already has weights")
+        start(cluster, name, dense=dense).play("step close")
+    notice = capsys.readouterr().err
+    assert "weights: partly from the cluster" in notice
+    assert "the cluster lacks norm.weight, norm.bias, norm.running" in notice
+
+
+@covering(
+    setting=[("bsp", False), ("bsp", True), *GROUPS],
+    write=["clamp", "clamp_data", "shrink"],
+    steps=[(3, 3), (3, 6), (6, 3)],
+)
+def test_a_usual_write_neither_warns_nor_stalls(play, setting, write, steps):
+    """`work` gives a closing worker more patience than a rank has time."""
+    values, told = play(setting, *(f"step {write} " * x for x in steps))
+    assert not told
+    plain = expected(f"step {write} " * max(steps))
+    if setting[0] == "bsp" and steps[0] != steps[1]:  # either worker's buffers
+        values = {k: x for k, x in values.items() if "running" not in k}
+        del values["norm.num_batches_tracked"]
+    torch.testing.assert_close(values, {k: plain[k] for k in values})
+
+
+@pytest.mark.parametrize("placement", ["async", "no job", "bsp"])
+def test_a_usual_write_waits_for_no_idle_peer(play, placement):
+    loop = "step shrink " * 3
+    _, told = play((placement, False), f"{loop} close meet", f"{loop} meet")
+    assert not told
+
+
+@pytest.mark.parametrize("placement", ["async", "no job"])
+def test_a_usual_write_never_undoes_the_steps_of_a_peer(play, placement):
+    loop = "step shrink " * 3
+    scripts = f"{loop} meet meet", f"meet {loop} close meet"
+    values, told = play((placement, False), *scripts)
+    assert not told
+    assert values["body.weight"].norm() < 0.7 * Net().body.weight.norm()
+
+
+@covering(setting=SETTINGS[1:], loader=[0, 1])
+def test_a_load_replaces_the_usual_write_of_a_peer(play, setting, loader):
+    loop = "step clamp " * 3
+    scripts = [f"{loop} {'load_head' * (x == loader)}" for x in range(2)]
+    values, told = play(setting, *scripts)
+    assert not told
+    assert_holds(values, f"{loop} load_head")
+
+
+def test_a_first_write_stalls_no_peer_that_makes_it_too(play):
+    scripts = "step shrink", "step shrink " * 3
+    values, _ = play(("bsp", False), *scripts)
+    plain = expected(scripts[1])
+    torch.testing.assert_close(values["body.weight"], plain["body.weight"])
+
+
+@pytest.mark.parametrize("setting", SETTINGS[1:4], ids=str)
+def test_a_usual_write_does_not_warn_while_a_peer_sits_out(play, setting):
+    values, told = play(setting, "epoch checkpoint", "epoch checkpoint")
+    assert not told
+    plain = expected("step clamp " * 4)
+    torch.testing.assert_close(values["head.weight"], plain["head.weight"])
+
+
+@pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)
+def test_an_exit_stores_a_usual_write(play, setting):
+    loop = "step shrink " * 3
+    values, told = play(setting, f"{loop} exit")
+    assert not told
+    assert_holds(values, loop)

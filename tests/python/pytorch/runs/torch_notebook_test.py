@@ -1,0 +1,232 @@
+"""Cells that run again, and loops that an exception interrupts."""
+
+import contextlib
+import functools
+import gc
+import itertools
+import sys
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+
+import paramo
+import pytest
+from paramo.internal import Link
+from support.combinations import covering
+from support.waiting import TIMEOUT
+
+pytest.importorskip("torch")
+from paramo.torch.servers.naming import Naming  # noqa: E402
+from pytorch.fixtures.placed_model import (  # noqa: E402
+    BATCHES,
+    PLACEMENTS,
+    Trainer,
+    assert_weights,
+    attached,
+    released,
+    saved_step,
+)
+
+pytest_plugins = ["pytorch.fixtures.placed_fixtures"]
+
+RELEASED = ["servers", "job", "hybrid", "replicate"]
+
+
+@released
+@pytest.mark.parametrize("label", [None, "monday"])
+def test_a_rerun_cell_continues_its_earlier_run(start, client, name, label):
+    earlier = start(label).train(BATCHES[:3])
+    with (run := start(label, seed=1)).optimizer:
+        run.assert_has(BATCHES[:3])
+        run.train(BATCHES[3:]).assert_has(BATCHES)
+    assert Link(client).member is None
+    earlier.optimizer.close()
+    assert saved_step(client, name) == len(BATCHES)
+    assert_weights(attached(client, name), BATCHES)
+
+
+@released
+def test_a_rerun_cell_without_a_label_resets_on_request(start):
+    runs = []
+    for seed in range(3):
+        runs.append(run := start(None, "reset", seed))
+        assert run.optimizer.param_groups[0]["lr"] == 0.1
+        run.train(BATCHES[:3]).assert_has(BATCHES[:3], seed=seed)
+        run.optimizer.param_groups[0]["lr"] = 0.01
+    run.optimizer.close()
+
+
+@pytest.mark.parametrize("placement", ["servers", "job"])
+def test_a_cell_that_connects_again_continues_its_earlier_run(
+    start, address, client, name
+):
+    with paramo.connect(address) as other:
+        earlier = start(None, cluster=other).train(BATCHES[:3])
+        with (run := start(None, seed=1)).optimizer:
+            run.train(BATCHES[3:]).assert_has(BATCHES)
+    del earlier
+    assert saved_step(client, name) == len(BATCHES)
+    assert_weights(attached(client, name), BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["servers"])
+def test_a_cell_may_drop_its_optimizers(start, name):
+    def cell(batches):
+        runs = [start(None, name=f"{name}-{x}") for x in range(2)]
+        for run in runs:
+            run.train(batches)
+        return runs
+
+    first = weakref.ref(cell(BATCHES[:3])[1].optimizer._paramo_run)
+    gc.collect()
+    start(None, name=f"{name}-other").optimizer.close()
+    gc.collect()
+    assert first() is None
+    cell(BATCHES[3:5])
+    gc.collect()
+    for run in cell(BATCHES[5:]):
+        with run.optimizer:
+            run.assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["job"])
+def test_a_hybrid_follows_a_rerun_job(start, client, name):
+    earlier = [start(None).train(BATCHES[:2]) for _ in range(2)]
+    earlier[-1].optimizer.close()
+    options = {"cluster": client, "name": f"{name}-hybrid"}
+    run = Trainer(functools.partial(PLACEMENTS["hybrid"], **options))
+    with run.optimizer:
+        run.train(BATCHES).assert_has(BATCHES)
+
+
+@pytest.mark.parametrize("placement", ["job"])
+@pytest.mark.parametrize("existing", ["resume", "reset"])
+def test_one_worker_may_rerun_its_cell_before_its_peer(
+    start, address, monkeypatch, existing
+):
+    def note_join(*arguments):
+        has_joined.set()
+        return join(*arguments)
+
+    def work(rank):
+        with paramo.connect(address, timeout=TIMEOUT) as own:
+            options = {"cluster": own, "workers": 2, "timeout": TIMEOUT}
+            start(None, **options).train(BATCHES[:3])
+            if trained.wait(TIMEOUT) == 0:
+                monkeypatch.setattr(Naming, "load", note_join)
+            trained.wait(TIMEOUT)
+            assert rank == 0 or has_joined.wait(TIMEOUT)
+            with (run := start(None, existing, **options)).optimizer:
+                run.train(BATCHES[3:])
+                run.assert_has(BATCHES[3 * (existing == "reset") :])
+            assert Link(own).member is None
+
+    join = Naming.load
+    trained = threading.Barrier(2)
+    has_joined = threading.Event()
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(work, range(2)))
+
+
+def progress_bar(batches):
+    """Iterates as tqdm does."""
+    for batch in batches:  # noqa: UP028
+        yield batch
+
+
+WRAPPERS = {
+    "plain": lambda batches: batches,
+    "enumerated": lambda batches: (x for _, x in enumerate(batches)),
+    "sliced": lambda batches: itertools.islice(batches, 100),
+    "bar": progress_bar,
+}
+
+
+@covering(
+    placement=RELEASED,
+    wrapper=list(WRAPPERS),
+    error=[KeyboardInterrupt, ZeroDivisionError],
+)
+def test_an_interrupted_loop_continues_at_its_position(start, wrapper, error):
+    def cell(interrupted_at=None):
+        while optimizer.epoch < 2:
+            for ids in WRAPPERS[wrapper](optimizer.batches(BATCHES)):
+                if optimizer.steps == interrupted_at:
+                    run.model.eval()(ids).backward()
+                    raise error
+                run.model.train()
+                run.train([ids])
+
+    with (optimizer := (run := start(None)).optimizer):
+        with pytest.raises(error):
+            cell(interrupted_at=3)
+        assert optimizer.position() == {"epoch": 0, "batches": {0: 3}}
+        cell()
+        run.assert_has(BATCHES.repeat(2, 1))
+
+
+@released
+@pytest.mark.parametrize("is_dropped_first", [True, False])
+def test_a_loop_continues_if_a_variable_has_kept_its_batches(
+    start, monkeypatch, is_dropped_first
+):
+    with (optimizer := (run := start(None)).optimizer):
+        kept = optimizer.batches(BATCHES)
+        try:
+            for ids in kept:
+                if run.train([ids]).optimizer.steps == 3:
+                    raise KeyboardInterrupt
+        except KeyboardInterrupt as error:  # as a notebook reports it
+            trace = error.__traceback__
+            monkeypatch.setattr(sys, "last_traceback", trace, raising=False)
+        kept = None if is_dropped_first else kept
+        run.train(optimizer.batches(BATCHES))
+        run.train(optimizer.batches(BATCHES))
+        del kept
+        assert optimizer.epoch == 2
+        run.assert_has(BATCHES.repeat(2, 1))
+
+
+def leave_by_break(run, wrapper=WRAPPERS["plain"]):
+    for ids in wrapper(run.optimizer.batches(BATCHES)):
+        run.train([ids])
+        break
+
+
+def leave_a_bar(run):
+    leave_by_break(run, progress_bar)
+
+
+def leave_by_return(run):
+    batches = run.optimizer.batches(BATCHES)
+    for ids in batches:
+        return run.train([ids])
+
+
+def leave_a_slice(run):
+    run.train(itertools.islice(run.optimizer.batches(BATCHES), 1))
+
+
+def leave_by_close(run):
+    with contextlib.closing(run.optimizer.batches(BATCHES)) as batches:
+        run.train([next(batches)])
+
+
+def leave_while_handling_an_error(run):
+    for ids in run.optimizer.batches(BATCHES):
+        try:
+            run.train([ids])
+            raise ZeroDivisionError
+        except ZeroDivisionError:
+            break
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid"])
+def test_leaving_a_loop_without_an_exception_ends_the_epoch(start):
+    ways = [leave_by_break, leave_a_bar, leave_by_return, leave_a_slice]
+    ways += [leave_by_close, leave_while_handling_an_error]
+    with (run := start(None)).optimizer:
+        for epoch, leave in enumerate(ways, 1):
+            leave(run)
+            assert run.optimizer.epoch == epoch, leave
+        run.assert_has(BATCHES[:1].repeat(len(ways), 1))
