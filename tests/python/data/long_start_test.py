@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from support.fault_points import FaultPoints
-from support.jobs import summary
+from support.jobs import cli, summary
 from support.processes import finish
 from support.snapshots import table_names
 from support.waiting import TIMEOUT, wait_until
@@ -256,6 +256,21 @@ def test_only_the_last_waiting_worker_deletes_the_job(name, address, start):
     assert summary(address, name)
     assert DELETED in stop(workers[1])
     assert not summary(address, name)
+
+
+@pytest.mark.parametrize("keys", [{}, HYBRID], ids=["ps", "hybrid"])
+def test_a_continued_job_is_kept_although_its_counters_are_zero(
+    name, address, start, keys
+):
+    write(name, workers=2, epochs=100_000, **keys)
+    workers = start(JOB), start(JOB)
+    wait_until(lambda: any("after epoch" in x.log.read_text() for x in workers))
+    cli(address, "job", "stop", name)
+    assert [x.wait(TIMEOUT) for x in workers] == [0, 0]
+    worker = start(JOB)
+    await_join(worker)
+    assert RESUMES in stop(worker)
+    assert summary(address, name)
 
 
 def test_a_worker_on_its_way_to_a_deleted_job_creates_it_again(
