@@ -24,6 +24,7 @@
 #include "worker/step/membership.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
+#include "worker/step/stored/job_history.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/staged_weights.h"
 #include "worker/step/stored/start_loss.h"
@@ -126,11 +127,10 @@ absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
 absl::Status StartModel(ClusterModel& model, const Workload& work, Job& job,
                         const std::atomic<bool>& stop, StepWork& step) {
   PARAMO_RETURN_IF_ERROR(model.LoadFile(work.job));
-  const auto uses = model.FreezeHistory(work, job, stop);
-  if (uses.ok() && uses->has_value()) step.SetUsesTable(**uses);
+  const absl::Status started = step.Start(job, stop);
   // The servers refuse a worker that was given up, which can join again.
-  if (!uses.ok()) PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
-  return Annotate(uses.status(), "model.l2");
+  if (!started.ok()) PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
+  return Annotate(started, "model.l2");
 }
 
 absl::Status SetStartLoss(Cluster& cluster, Job& job, Workload& work,
@@ -277,7 +277,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       return FetchAndSave(*cluster, *step, options.weights_file);
     });
   }
-  if (model) model->CleanUp(work.job).IgnoreError();
+  if (model) DropCountsIfDone(*cluster, work.job).IgnoreError();
   if (work.shares != nullptr) RemoveSurvey(*cluster, work.job.job);
   return status;
 }

@@ -21,7 +21,8 @@ void AddWorkerJob(const Catalog& catalog, const StoredModel& model,
   if (job.empty() || model.manifest.origin != name) return;
   if (job != JobName(name)) found.jobs.push_back(job);
   std::vector<std::string> tables = {job + ".survey", name + ".stopping",
-                                     name + ".residuals", name + ".uses"};
+                                     name + ".residuals", name + ".uses",
+                                     name + ".use_lists"};
   for (const ModelEntry& entry : model.info.entries) {
     for (const char* copy : {".best0.", ".best1."}) {
       tables.push_back(absl::StrCat(name, copy, entry.name));

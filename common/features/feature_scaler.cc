@@ -27,7 +27,6 @@ FeatureScaler::FeatureScaler(const ExampleFormat& format)
     : scaling_(format.scaling),
       numeric_fields_(format.numeric_fields()),
       center_(format.csv()),
-      count_keys_(format.count_keys),
       logarithms_(scaling_ == Scaling::kLog ? kTabulatedCounts : 0) {
   for (size_t i = 0; i < logarithms_.size(); ++i) logarithms_[i] = SignedLog(i);
 }
@@ -41,13 +40,11 @@ void FeatureScaler::Moments::Add(double x, bool center) {
 }
 
 void FeatureScaler::Observe(absl::Span<const Feature> features) {
-  const bool standard = scaling_ == Scaling::kStandard;
   if (!observes_features()) return;
   for (const Feature& feature : features) {
-    if (standard && feature.field < numeric_fields_) {
+    if (feature.field < numeric_fields_) {
       moments_[feature.key].Add(feature.value, center_);
     }
-    if (count_keys_) ++uses_[feature.key];
   }
 }
 
@@ -111,23 +108,6 @@ Standardizer FeatureScaler::label() const {
 double FeatureScaler::count(uint64_t key) const {
   const auto found = moments_.find(key);
   return found == moments_.end() ? 0 : found->second.count;
-}
-
-double FeatureScaler::uses(uint64_t key) const {
-  const auto found = uses_.find(key);
-  return found == uses_.end() ? 0 : found->second;
-}
-
-std::vector<KeyCount> FeatureScaler::ListUses() const {
-  std::vector<KeyCount> counts;
-  counts.reserve(uses_.size());
-  for (const auto& [key, uses] : uses_) counts.push_back({key, uses});
-  std::ranges::sort(counts, {}, &KeyCount::key);
-  return counts;
-}
-
-void FeatureScaler::AddUses(absl::Span<const KeyCount> counts) {
-  for (const auto& [key, uses] : counts) uses_[key] += uses;
 }
 
 std::optional<Standardizer> FeatureScaler::Observed(uint64_t key) const {

@@ -39,21 +39,13 @@ struct ScalingStatistics {
   ColumnProfiles columns = {};  // of all runs that recorded them
 };
 
-// How many training examples use a key.
-struct KeyCount {
-  uint64_t key = 0;
-  double uses = 0;
-};
-
 // Threads: const methods from any, once the statistics are complete.
 class FeatureScaler {
  public:
   explicit FeatureScaler(const ExampleFormat& format);
 
   // Whether Observe has any effect.
-  bool observes_features() const {
-    return scaling_ == Scaling::kStandard || count_keys_;
-  }
+  bool observes_features() const { return scaling_ == Scaling::kStandard; }
 
   // Add a training example, and the label of a regression, to the statistics.
   void Observe(absl::Span<const Feature> features);
@@ -83,11 +75,6 @@ class FeatureScaler {
   // How many values of a standardized feature were observed.
   double count(uint64_t key) const;
 
-  // Observe counts the uses of all keys if ExampleFormat::count_keys is set.
-  double uses(uint64_t key) const;
-  std::vector<KeyCount> ListUses() const;  // ascending
-  void AddUses(absl::Span<const KeyCount> counts);
-
   // What was observed, whatever is kept, unless there are too few values to
   // judge. The deviation may be 0.
   std::optional<Standardizer> Observed(uint64_t key) const;
@@ -115,10 +102,8 @@ class FeatureScaler {
   // LIBSVM omits zeros, so shifting the other values would change their
   // meaning.
   const bool center_;
-  const bool count_keys_;
   std::vector<float> logarithms_;  // of small counts, for Scaling::kLog
   absl::flat_hash_map<uint64_t, Moments> moments_;
-  absl::flat_hash_map<uint64_t, double> uses_;
   ColumnProfiles columns_;
   std::optional<ScalingStatistics> kept_;
 };

@@ -14,8 +14,6 @@ PARAMO_FUZZ_TARGET(survey, const uint8_t* data, size_t size) {
   PARAMO_CHECK(!summary.ok() || EncodeRecord(*summary) == record);
   const auto rows = DecodeRows(record);
   PARAMO_CHECK(!rows.ok() || EncodeRecord(*rows) == record);
-  const auto uses = DecodeUses(record);
-  PARAMO_CHECK(!uses.ok() || EncodeRecord(*uses) == record);
   if (ColumnProfiles profiles; MergeEncodedProfiles(record, profiles).ok()) {
     ColumnProfiles twice = profiles;
     const std::string encoded = EncodeProfiles(profiles);

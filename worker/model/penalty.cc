@@ -22,8 +22,9 @@ const TrainingHistory& PriorOf(const ClassifierData& data) {
 
 KeyUses FindUses(const ClassifierData& data, uint64_t key) {
   const TrainingHistory::Key earlier = PriorOf(data).Find(key);
-  return {static_cast<float>(data.scaler->uses(key)), earlier.uses,
-          earlier.weight};
+  const auto now = data.totals->find(key);
+  return {now == data.totals->end() ? 0 : static_cast<float>(now->second),
+          earlier.uses, earlier.weight};
 }
 
 // Adds the gradient of stiffness / 2 * offset^2. A long history and a small run
@@ -158,10 +159,12 @@ absl::StatusOr<std::vector<TrainingHistory::Key>> ExtendKeyHistory(
   const TrainingHistory& prior = PriorOf(data);
   if (data.files.mode == RunFiles::Mode::kRepeat) return prior.keys;
   std::vector<uint64_t> keys;
+  for (const auto& [key, uses] : *data.totals) keys.push_back(key);
+  std::ranges::sort(keys);
   std::vector<Key> trained;
-  for (const auto& [key, uses] : data.scaler->ListUses()) {
-    keys.push_back(key);
-    trained.push_back({key, prior.Find(key).uses + static_cast<float>(uses)});
+  for (const uint64_t key : keys) {
+    const KeyUses uses = FindUses(data, key);
+    trained.push_back({key, uses.earlier + uses.now});
   }
   PARAMO_ASSIGN_OR_RETURN(const auto weights, rows(kWeightTable, keys));
   for (size_t k = 0; k < keys.size(); ++k) trained[k].weight = weights[k];

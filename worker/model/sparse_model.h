@@ -15,16 +15,10 @@
 #include "common/model/sparse_tables.h"
 #include "worker/data/dataset.h"
 #include "worker/data/formats/debgraph.h"
+#include "worker/data/uses/key_uses.h"
 #include "worker/model/evaluation.h"
 
 namespace paramo {
-
-// What model.l2 needs to know about a key.
-struct KeyUses {
-  float now = 0;      // by the training examples of this run
-  float earlier = 0;  // by those of earlier runs
-  float weight = 0;   // at the start of this run
-};
 
 // Threads: one at a time. Borrows the data it was made of.
 class SparseModel {

@@ -203,6 +203,7 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
   PARAMO_RETURN_IF_ERROR(work_.Flush(*step_));
   const std::span<float> barrier;
   PARAMO_RETURN_IF_ERROR(FromClient(group_->AllGather(barrier, barrier)));
+  options_.step->EndTraining();
   if (group_->rank() == 0) {
     const StateScope scope(job_, WorkerState::kSaving);
     if (EarlyStopping* early = options_.early_stopping) {

@@ -7,8 +7,10 @@ paramo_library(worker/step
     stored/cluster_model.cc stored/continuation.cc stored/released_survey.cc
     stored/residual_store.cc stored/saved_tables.cc stored/schema_table.cc
     stored/staged_weights.cc stored/start_loss.cc stored/survey_table.cc stored/table_rows.cc
-    stored/weights_file.cc stored/job_claim.cc stored/key_history.cc pulled_uses.cc
-    stored/row_layout.cc stored/worker_manifest.cc
+    stored/weights_file.cc stored/job_claim.cc stored/key_history.cc
+    stored/job_history.cc stored/row_layout.cc stored/shared_tasks.cc stored/worker_manifest.cc
+    uses/count_uses.cc uses/released_uses.cc uses/share_uses.cc uses/step_uses.cc
+    uses/tag_writer.cc uses/undo_tags.cc uses/use_lists.cc
   ALONE stored/staged_weights.cc
   DEPS paramo::client_include paramo::common_base paramo::common_clock
        paramo::worker_compute paramo::worker_data paramo::worker_job

@@ -41,10 +41,8 @@ void ReadAhead::Expect(size_t index, BatchId id) {
   reading_.Run([this, entry] {
     const absl::Status status = reader_.Read(entry->id, entry->input.batch);
     if (!status.ok() || !prepare_) return entry->done.set_value(status);
-    preparing_.Run([this, entry] {
-      prepare_(entry->input);
-      entry->done.set_value(absl::OkStatus());
-    });
+    preparing_.Run(
+        [this, entry] { entry->done.set_value(prepare_(entry->input)); });
   });
 }
 

@@ -22,7 +22,7 @@ namespace paramo {
 class ReadAhead {
  public:
   // Completes an input whose batch has been read. Several calls run at once.
-  using Prepare = std::function<void(StepInput&)>;
+  using Prepare = std::function<absl::Status(StepInput&)>;
 
   ReadAhead(const Dataset& dataset, const BatchPlan& plan,
             const Threads& threads = {}, Prepare prepare = {});
@@ -32,7 +32,8 @@ class ReadAhead {
   static constexpr size_t kDepthMax = 6;
 
   // Puts batch `id` into `out`, whose buffers are reused, and starts on the
-  // batches that are expected to follow. Errors: those of the data set.
+  // batches that are expected to follow. Errors: those of the data set and of
+  // `prepare`.
   absl::Status Read(BatchId id, std::span<const BatchId> upcoming,
                     StepInput& out);
 

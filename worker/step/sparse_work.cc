@@ -5,18 +5,20 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/mem/prefetch.h"
+#include "worker/data/stop_request.h"
 #include "worker/job/loss_warning.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/cluster_tables.h"
-#include "worker/step/pulled_uses.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/job_claim.h"
+#include "worker/step/stored/job_history.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/table_rows.h"
 #include "worker/step/stored/weights_file.h"
 #include "worker/step/two_rates.h"
+#include "worker/step/uses/step_uses.h"
 
 namespace paramo {
 namespace {
@@ -78,21 +80,21 @@ class SparseWork final : public StepWork {
     });
   }
 
-  // A request of an earlier membership may still use the buffers.
-  void SetUsesTable(const Table& table) override {
-    const bool has_earlier = work_.files.mode == RunFiles::Mode::kIncrement;
-    if (!uses_ && (has_earlier || work_.divides_uses())) {
-      uses_.emplace(table, has_earlier);
+  // A request of an earlier membership may still use the buffers of `uses_`.
+  absl::Status Start(Job& job, const std::atomic<bool>& stop) override {
+    if (uses_ == nullptr) {
+      PARAMO_ASSIGN_OR_RETURN(uses_, StartHistory(*cluster_, work_, job, stop));
     }
+    return uses_ != nullptr ? uses_->Preload(job.rank()) : absl::OkStatus();
   }
 
   bool is_dense() const override { return false; }
 
-  void Prepare(StepInput& input) const override {
+  absl::Status Prepare(StepInput& input) const override {
     model_.Prepare(input.batch, input.keys);
     tables_.Announce(*cluster_, input.keys);
     input.plans = tables_.Plan(input.keys);
-    if (uses_) uses_->Prepare(input);
+    return uses_ != nullptr ? uses_->Prepare(input) : absl::OkStatus();
   }
 
   std::vector<PullPart> PullParts(const StepInput& input, int side) override {
@@ -116,7 +118,7 @@ class SparseWork final : public StepWork {
       gradients.push_back(
           Fit(input, t, input.plans[t] ? own.gradients : own.pushed[side]));
     }
-    if (uses_) model_.SetKeyUses(uses_->Collect(input, side));
+    if (uses_) model_.SetKeyUses(uses_->Collect(input, clock, side));
     const double loss =
         model_.Gradients(input.batch, input.keys, rows, gradients);
     ScaleGradients(gradient_factor_, gradients);
@@ -144,6 +146,11 @@ class SparseWork final : public StepWork {
     return parts;
   }
 
+  // After a failure, Conclude writes the remaining tags.
+  void EndTraining() override {
+    if (uses_) uses_->Flush(CheckStopRequest).IgnoreError();
+  }
+
   absl::StatusOr<double> Evaluate() override { return EvaluateTables(tables_); }
   absl::StatusOr<double> EvaluateCopy(const std::string& prefix) override {
     JobFile renamed = job_;
@@ -161,7 +168,7 @@ class SparseWork final : public StepWork {
     PARAMO_ASSIGN_OR_RETURN(const std::string history,
                             ComputeHistory(work_, tables_.rows().fetch,
                                            evaluation_, HistoryKeys::kInRows));
-    PARAMO_RETURN_IF_ERROR(StoreFinalHistory(*cluster_, work_, history));
+    PARAMO_RETURN_IF_ERROR(StoreFinalHistory(*cluster_, work_, uses_.get(), history));
     return StoreFinalFigures(*cluster_, work_, evaluation_);
   }
 
@@ -257,7 +264,7 @@ class SparseWork final : public StepWork {
   std::optional<TwoRates> two_rates_;
   Cluster* cluster_ = nullptr;
   ClusterTables tables_;
-  std::optional<PulledUses> uses_;   // unless the scaler has all that l2 needs
+  std::unique_ptr<StepUses> uses_;   // with model.l2
   Evaluation evaluation_;            // the latest
   std::vector<RowBuffers> buffers_;  // by table
 };

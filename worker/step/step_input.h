@@ -15,6 +15,7 @@ struct StepInput {
   // Only sparse models use the other fields.
   SparseStep keys;
   std::vector<std::optional<KeyPlan>> plans;  // by table; none for a tensor
+  std::vector<KeyUses> uses;  // with model.l2, of the first table's keys
 };
 
 }  // namespace paramo

@@ -2,6 +2,7 @@
 // and push whole tensors, sparse ones the rows that the batch needs.
 #pragma once
 
+#include <atomic>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -11,6 +12,7 @@
 #include "absl/status/status.h"
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
+#include "paramo/job.h"
 #include "worker/step/sides.h"
 #include "worker/step/step_input.h"
 #include "worker/step/workload.h"
@@ -37,15 +39,20 @@ class StepWork {
   // Errors: of Cluster::CreateTable.
   virtual absl::Status Open(Cluster& cluster) = 0;
 
-  // Takes the table of KeyHistory::Freeze, before the first step.
-  virtual void SetUsesTable(const Table& /*table*/) {}
+  // Prepares model.l2 together with the other members of `job`. Call it in each
+  // membership, before the first step. Errors: those of StartHistory.
+  virtual absl::Status Start(Job& /*job*/, const std::atomic<bool>& /*stop*/) {
+    return absl::OkStatus();
+  }
 
   // Whether a step pulls the same whatever its batch is, so that the pull can
   // be made before the batch is there.
   virtual bool is_dense() const = 0;
 
-  // Finds and routes the keys of input.batch.
-  virtual void Prepare(StepInput& /*input*/) const {}
+  // Finds and routes the keys of input.batch. Errors: those of StepUses.
+  virtual absl::Status Prepare(StepInput& /*input*/) const {
+    return absl::OkStatus();
+  }
   virtual std::vector<PullPart> PullParts(const StepInput& input, int side) = 0;
   // Starts to copy the batch to the GPUs, which can overlap with the pull.
   virtual void Upload(const StepInput& /*input*/) {}
@@ -56,6 +63,9 @@ class StepWork {
   // In a job with rounds, it may also be called before Gradients, which fills
   // the parts.
   virtual std::vector<PushPart> PushParts(const StepInput& input, int side) = 0;
+
+  // Call this when all steps of all workers are applied, before any evaluation.
+  virtual void EndTraining() {}
 
   // The tensors of the whole parts, in their order. Valid after Open.
   virtual std::vector<Tensor> tensors() const { return {}; }

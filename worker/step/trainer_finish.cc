@@ -62,6 +62,7 @@ absl::Status Trainer::Finish() {
   PARAMO_RETURN_IF_ERROR(MeetAt("finished"));
   // A pull that followed a batch gets its answer now.
   PARAMO_RETURN_IF_ERROR(AwaitPull());
+  work_.EndTraining();
   job_.SetState(WorkerState::kAwaitsWorkers);
   while (!stopping()) {
     ReportProgress();

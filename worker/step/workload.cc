@@ -53,7 +53,7 @@ ClassifierData ClassifierDataOf(const Workload& work) {
   for (size_t t = 0; t < seeds.size(); ++t) seeds[t] = job.TensorSeed(t);
   return {*work.train,       *work.test,      job.example_format,
           work.scaler.get(), job.l2,          !job.test_file.empty(),
-          work.files,        std::move(seeds)};
+          work.files,        std::move(seeds), work.totals.get()};
 }
 
 absl::Status AddClassifier(LabelledData data, Workload& work) {
@@ -136,6 +136,9 @@ absl::StatusOr<Workload> OpenWorkload(JobFile job, const DeviceChoice& device) {
   if (work.shares != nullptr) {
     PARAMO_RETURN_IF_ERROR(
         SurveyWorkload(work, LocalExchange(work.job.workers)));
+  }
+  if (work.job.l2 > 0) {
+    PARAMO_ASSIGN_OR_RETURN(*work.totals, CountKeyTotals(*work.train));
   }
   return work;
 }

@@ -15,6 +15,7 @@
 #include "worker/data/label_set.h"
 #include "worker/data/shares/shared_data.h"
 #include "worker/job/job_file.h"
+#include "worker/model/key_totals.h"
 #include "worker/model/model.h"
 #include "worker/model/sparse_model.h"
 
@@ -46,13 +47,13 @@ struct Workload {
   RunFiles files;
   std::vector<std::pair<std::string, double>> bad_rows;  // by output key
   std::shared_ptr<FeatureScaler> scaler;  // fitted on `train`
+  // Only OpenWorkload fills this. On the heap, because `sparse` borrows it.
+  std::unique_ptr<KeyTotals> totals = std::make_unique<KeyTotals>();
   std::unique_ptr<const PackageGraph> graph;
   std::unique_ptr<SparseModel> sparse;
 
   // Set if each worker reads only its share of the data.
   std::shared_ptr<SharedData> shares;
-  // Whether `scaler` lacks the uses of keys, which `shares` then provides.
-  bool divides_uses() const { return shares && shares->divides_uses(); }
 };
 
 // Reads the job's data, and logs what it found.

@@ -85,7 +85,8 @@ std::vector<std::string> FindWorkerJobTables(Cluster& cluster,
   if (std::ranges::none_of(kKeyTableSuffixes, matches)) return names;
   const std::string prefix = table.substr(0, table.rfind('.'));
   const std::string suffix = table.substr(prefix.size());
-  names = {prefix + ".uses", absl::StrCat(prefix, ".best0", suffix),
+  names = {prefix + ".uses", prefix + ".use_lists",
+           absl::StrCat(prefix, ".best0", suffix),
            absl::StrCat(prefix, ".best1", suffix)};
   std::erase_if(names, [&](const std::string& name) {
     return !cluster.OpenTable(name).ok();
@@ -154,8 +155,11 @@ int ShowErasure(const Erasure& erasure, const ClusterFlags& flags,
   for (const std::string& table : result.job_tables) {
     std::fprintf(stderr,
                  "paramo: table %s of an unfinished job may still hold the "
-                 "keys; erase them there too\n",
-                 Printable(table).c_str());
+                 "keys; %s\n",
+                 Printable(table).c_str(),
+                 table.ends_with(".use_lists")
+                     ? "finish the job, or drop that table"
+                     : "erase them there too");
   }
   if (!result.advice.empty()) {
     std::fprintf(stderr, "paramo: %s\n", result.advice.c_str());

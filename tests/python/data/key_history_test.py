@@ -56,7 +56,7 @@ def uses(file):
     """Returns the uses in a file's history by key."""
     rest = np.load(file)["history"][16:].view(np.uint64)
     for _ in "files", "sample":
-        rest = rest[1 + int(rest[0]):]
+        rest = rest[1 + int(rest[0]) :]
     return {key: count for key, count, _ in rest[1:].view("u8,f4,f4").tolist()}
 
 
@@ -70,8 +70,11 @@ def delete_fan_from_file():
 
 def assert_like_reference():
     assert uses("cluster.npz") == uses("m.npz")
-    np.testing.assert_allclose(np.load("cluster.npz")["weight_values"],
-                               np.load("m.npz")["weight_values"], atol=1e-5)
+    np.testing.assert_allclose(
+        np.load("cluster.npz")["weight_values"],
+        np.load("m.npz")["weight_values"],
+        atol=1e-5,
+    )
 
 
 def fan_has_row(table):
@@ -102,8 +105,9 @@ def kill_at(hold, local, name):
 
 
 @pytest.mark.parametrize("during_run", [False, True])
-def test_an_erased_key_returns_as_a_new_one(during_run, local, cluster, name,
-                                            faults):
+def test_an_erased_key_returns_as_a_new_one(
+    during_run, local, cluster, name, faults
+):
     def erase():
         cli(local, "table", "erase", f"{name}.weight", f"--key={FAN}")
 
@@ -113,8 +117,10 @@ def test_an_erased_key_returns_as_a_new_one(during_run, local, cluster, name,
     write_day(name, 1)
     if not during_run:
         erase()
-    with (faults.hold("worker.pull.before") as hold,
-          started(JOB, SAVE) as worker):
+    with (
+        faults.hold("worker.pull.before") as hold,
+        started(JOB, SAVE) as worker,
+    ):
         hold.wait()
         if during_run:
             erase()
@@ -124,7 +130,7 @@ def test_an_erased_key_returns_as_a_new_one(during_run, local, cluster, name,
     train(LOAD)
     assert_like_reference()
     assert uses("cluster.npz")[FAN] <= 200
-    assert f"{name}.uses" not in table_names(cluster)
+    assert f"{name}.use_lists" not in table_names(cluster)
 
 
 @pytest.mark.parametrize("limit", [{"expire_after": "16s"}, {"max_rows": 64}])
@@ -176,8 +182,9 @@ def test_a_short_run_does_not_save_an_expired_row_again(name):
     saved = np.load("cluster.npz")
     kept = expected["weight_keys"] != np.uint64(FAN)
     for part in "keys", "values", "slots", "last_use":
-        np.testing.assert_equal(saved[f"weight_{part}"],
-                                expected[f"weight_{part}"][kept])
+        np.testing.assert_equal(
+            saved[f"weight_{part}"], expected[f"weight_{part}"][kept]
+        )
 
 
 def test_a_key_that_is_not_admitted_gets_no_history(name):
@@ -190,17 +197,22 @@ def test_a_key_that_is_not_admitted_gets_no_history(name):
     assert list(uses("cluster.npz")) == keys
     np.testing.assert_allclose(
         worker_runs.predict("day.csv", "--model", name),
-        worker_runs.predict("day.csv", "--load-weights=cluster.npz"), atol=1e-6)
+        worker_runs.predict("day.csv", "--load-weights=cluster.npz"),
+        atol=1e-6,
+    )
     write_day(name, 1, columns=1, model=model)  # the tables keep the limit
     run(JOB, SAVE)
     assert len(uses("cluster.npz")) <= 201
 
 
-@pytest.mark.parametrize("keys", [
-    {"early_stopping": {"patience": 1, "keep": "best"}, "epochs": 6},
-    {"strategy": "hybrid", "model": {"kind": "deepfm", "l2": 1}},
-    {"sync": "async"},
-])
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"early_stopping": {"patience": 1, "keep": "best"}, "epochs": 6},
+        {"strategy": "hybrid", "model": {"kind": "deepfm", "l2": 1}},
+        {"sync": "async"},
+    ],
+)
 def test_shares_add_up_their_uses(keys, name):
     for day in range(2):
         write_day(name, day, note="x" * 1100, workers=2, **keys)
@@ -229,8 +241,10 @@ def test_a_delta_snapshot_forgets_a_recreated_row(cluster, name, tmp_path):
 
 
 @pytest.mark.leases_expire
-@pytest.mark.parametrize("point, resumes", [
-    ("frozen", True), ("committed", True), ("committed", False)])
+@pytest.mark.parametrize(
+    "point, resumes",
+    [("frozen", True), ("committed", True), ("committed", False)],
+)
 def test_a_killed_run_counts_once(point, resumes, local, name, faults):
     write_day(name, 0, WIDE)
     run(JOB, "--lease=1m", "--save-weights=m.npz")
@@ -251,8 +265,11 @@ def test_a_peer_completes_a_commit(name, faults):
     train()
     write_day(name, 1, WIDE, workers=2)
     flags = JOB, "--lease=2s", LOAD, SAVE
-    with (faults.hold("worker.history.committed") as hold,
-          started(*flags) as first, started(*flags) as second):
+    with (
+        faults.hold("worker.history.committed") as hold,
+        started(*flags) as first,
+        started(*flags) as second,
+    ):
         survivor = second if hold.kill() == first.pid else first
         hold.release()
         finish(survivor)
@@ -301,8 +318,9 @@ def advance_to_best_copy(hold, cluster, name):
 
 
 @pytest.mark.parametrize("is_trained", [False, True])
-def test_the_best_epoch_lacks_an_erased_row(is_trained, local, cluster, name,
-                                            faults):
+def test_the_best_epoch_lacks_an_erased_row(
+    is_trained, local, cluster, name, faults
+):
     write_day(name, 0, model={"kind": "logistic"}, epochs=4)
     run(JOB)
     table = cluster.table(f"{name}.weight")
@@ -323,8 +341,9 @@ def test_the_best_epoch_lacks_an_erased_row(is_trained, local, cluster, name,
 
 
 @pytest.mark.parametrize("admit_after", [0, 3])
-def test_a_row_is_erased_while_it_is_reverted(admit_after, cluster, name,
-                                              faults):
+def test_a_row_is_erased_while_it_is_reverted(
+    admit_after, cluster, name, faults
+):
     write_day(name, 0)
     write_overfitting_day(name, tables={"admit_after": admit_after})
     with faults.hold("worker.best.reverting") as hold, started(JOB) as worker:
@@ -345,8 +364,11 @@ def test_the_tables_of_an_abandoned_job(local, cluster, name, faults):
         return done.stderr
 
     write_day(name, 0)
-    write_overfitting_day(name, model={"kind": "logistic", "l2": 1},
-                          tables={"expire_after": "1h", "max_rows": 10_000})
+    write_overfitting_day(
+        name,
+        model={"kind": "logistic", "l2": 1},
+        tables={"expire_after": "1h", "max_rows": 10_000},
+    )
     with faults.hold("worker.best.reverting") as hold:
         kill_at(hold, local, name)
     cli(local, "job", "delete", name)
@@ -354,7 +376,8 @@ def test_the_tables_of_an_abandoned_job(local, cluster, name, faults):
     (copy,) = cli(local, "table", "describe", f"{name}.best1.weight")
     assert (copy["max_rows"], copy["expire_after"]) == (0, "never")
     warnings = erase()
-    assert f"{name}.uses" in warnings and f"{name}.best1.weight" in warnings
+    assert f"{name}.use_lists" in warnings
+    assert f"{name}.best1.weight" in warnings
     write_day(name, 1, model={"kind": "logistic"})
     run(JOB)
     assert "unfinished job" not in erase()
@@ -395,18 +418,17 @@ def test_loading_a_version_warns_if_its_rows_expire(expiry, local, name):
         done = snapshots.run(local, "model", command, name, "latest", last)
         assert done.returncode == 0, done.stderr
         assert ("older than the expire_after" in done.stderr) == (
-            expiry == "1s")
+            expiry == "1s"
+        )
 
 
-def test_a_copy_of_an_unfinished_commit_warns(cluster, name, faults):
+def test_a_copy_of_an_unfinished_commit_warns(cluster, name):
     write_day(name, 0)
-    with (faults.hold("worker.history.committed") as hold,
-          started(JOB) as worker):
-        hold.wait()
-        cluster.models.copy(name, f"{name}-copy")
-        hold.release()
-        assert "model.l2:" not in finish(worker)[1]
+    run(JOB)
     assert "model.l2:" not in run(JOB)[1]  # has no new data to commit
+    # A worker of release 0.9.0 has this record while it sets the tags.
+    Records(cluster, f"{name}.model").commit({"worker/committing": b"1"})
+    cluster.models.copy(name, f"{name}-copy")
     write_day(f"{name}-copy", 1)
     assert "lack that job's history" in run(JOB)[1]
 

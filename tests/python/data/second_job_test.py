@@ -44,6 +44,7 @@ class Job:
 @pytest.fixture
 def make_job(name, data, processes):
     """Makes the job of a day. That of day 0 has the name of the model."""
+
     def make(day, *, dense=False, **keys):
         job = f"{name}-{day}" if day else name
         history.write_day(job, day, **{"tables": {"prefix": name}} | keys)
@@ -51,8 +52,11 @@ def make_job(name, data, processes):
         Path(f"{job}.csv").write_bytes(Path("day.csv").read_bytes())
         settings["data"]["file"] = f"{job}.csv"
         if dense:
-            settings["data"] = {"format": "idx", "dir": str(data),
-                                "global_batch": 500}
+            settings["data"] = {
+                "format": "idx",
+                "dir": str(data),
+                "global_batch": 500,
+            }
             settings["model"] = {"kind": "mlp", "layers": [16, 6, 4, 3]}
         return Job(job, settings, processes)
 
@@ -76,15 +80,25 @@ def interrupt(job):
     finish(worker, 1)
 
 
-@pytest.mark.parametrize("keys", [
-    {},
-    {"strategy": "hybrid", "model": {"kind": "deepfm", "hidden": [4], "l2": 1}},
-    *({"strategy": strategy, "dense": True}
-      for strategy in ("ps", "allreduce", "pipeline", "tensor")),
-], ids=str)
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {},
+        {
+            "strategy": "hybrid",
+            "model": {"kind": "deepfm", "hidden": [4], "l2": 1},
+        },
+        *(
+            {"strategy": strategy, "dense": True}
+            for strategy in ("ps", "allreduce", "pipeline", "tensor")
+        ),
+    ],
+    ids=str,
+)
 @pytest.mark.leases_expire
-def test_a_second_job_is_refused_or_replaces_the_first(keys, make_job, local,
-                                                       local_faults):
+def test_a_second_job_is_refused_or_replaces_the_first(
+    keys, make_job, local, local_faults
+):
     first, second = (make_job(day, workers=2, **keys) for day in (0, 1))
     with local_faults.hold("coordinator.lease.expiry"):
         worker = first.start("--lease=300ms")
@@ -137,8 +151,9 @@ def test_a_stopped_job_stays_replaced_after_further_jobs(make_job, local):
     first.run()
 
 
-def test_a_job_stays_replaced_when_its_training_is_undone(make_job, local,
-                                                          name):
+def test_a_job_stays_replaced_when_its_training_is_undone(
+    make_job, local, name
+):
     make_job(0).run()
     snapshots.cli(local, "model", "publish", name, f"--store={os.getcwd()}/v")
     first = make_job(1)
@@ -149,8 +164,9 @@ def test_a_job_stays_replaced_when_its_training_is_undone(make_job, local,
 
 
 @pytest.mark.leases_expire
-def test_a_paused_worker_of_a_replaced_job_changes_nothing(make_job, local,
-                                                           cluster, name):
+def test_a_paused_worker_of_a_replaced_job_changes_nothing(
+    make_job, local, cluster, name
+):
     first, second = make_job(0), make_job(1)
     with first.faults.hold("worker.push.before", allowed=1) as hold:
         worker = first.start("--lease=3s")
@@ -169,8 +185,10 @@ def test_a_paused_worker_of_a_replaced_job_changes_nothing(make_job, local,
 @pytest.mark.parametrize("dense", [False, True])
 def test_one_of_two_simultaneous_jobs_gets_the_model(dense, make_job, local):
     jobs = [make_job(day, dense=dense) for day in (1, 2)]
-    with (jobs[0].faults.hold("worker.claim.before") as first,
-          jobs[1].faults.hold("worker.claim.before") as second):
+    with (
+        jobs[0].faults.hold("worker.claim.before") as first,
+        jobs[1].faults.hold("worker.claim.before") as second,
+    ):
         workers = [job.start() for job in jobs]
         first.wait()
         second.wait()
@@ -194,8 +212,9 @@ def test_a_job_waits_for_one_that_is_starting(make_job):
     finish(worker)
 
 
-def test_a_claim_yields_to_a_worker_that_has_just_joined(make_job, cluster,
-                                                         name):
+def test_a_claim_yields_to_a_worker_that_has_just_joined(
+    make_job, cluster, name
+):
     first, second = (make_job(day, dense=True, workers=2) for day in (0, 1))
     with second.faults.hold("worker.claim.before") as hold:
         late = second.start()
@@ -230,20 +249,35 @@ def test_a_copy_can_train_beside_the_job_of_its_source(make_job, cluster, name):
     finish(worker)
 
 
-def test_the_manifest_has_the_bytes_that_release_0_8_compares(make_job, cluster,
-                                                              name):
+def test_the_manifest_has_the_bytes_that_release_0_8_compares(
+    make_job, cluster, name
+):
     make_job(0).run()
     entries = {
-        entry: {"kind": kind, "shape": [None, dim], "dtype": "float32",
-                "placement": "table", "table": f"{name}.{entry}"}
-        for entry, kind, dim in [("weight", "parameter", 1),
-                                 ("bias", "parameter", 1),
-                                 ("schema", "buffer", 1024)]}
-    expected = {"format": 1, "origin": name, "dense": "servers",
-                "worker_job": name, "entries": entries}
+        entry: {
+            "kind": kind,
+            "shape": [None, dim],
+            "dtype": "float32",
+            "placement": "table",
+            "table": f"{name}.{entry}",
+        }
+        for entry, kind, dim in [
+            ("weight", "parameter", 1),
+            ("bias", "parameter", 1),
+            ("schema", "buffer", 1024),
+        ]
+    }
+    expected = {
+        "format": 1,
+        "origin": name,
+        "dense": "servers",
+        "worker_job": name,
+        "entries": entries,
+    }
     records = Records(cluster, f"{name}.model")
     assert records.get(["manifest"])["manifest"].value.decode() == json.dumps(
-        expected)
+        expected
+    )
 
     del expected["worker_job"]
     expected["note"] = "worker_job"

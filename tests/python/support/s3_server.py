@@ -27,13 +27,27 @@ class Minio:
 
     def start(self):
         self.process = spawn(
-            ["minio", "server", "--quiet", "--address", self.address,
-             "--console-address", "127.0.0.1:0", self._folder / "data"],
-            env={"PATH": os.environ["PATH"], "HOME": str(self._folder),
-                 "MINIO_ROOT_USER": ACCESS_KEY,
-                 "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_UPDATE": "off",
-                 "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off",
-                 **THRIFTY_GO})
+            [
+                "minio",
+                "server",
+                "--quiet",
+                "--address",
+                self.address,
+                "--console-address",
+                "127.0.0.1:0",
+                self._folder / "data",
+            ],
+            env={
+                "PATH": os.environ["PATH"],
+                "HOME": str(self._folder),
+                "MINIO_ROOT_USER": ACCESS_KEY,
+                "MINIO_ROOT_PASSWORD": SECRET_KEY,
+                "MINIO_UPDATE": "off",
+                "MINIO_BROWSER": "off",
+                "MINIO_CALLHOME_ENABLE": "off",
+                **THRIFTY_GO,
+            },
+        )
         wait_until(self._is_ready)
 
     def kill(self):
@@ -49,28 +63,47 @@ class Minio:
             response = connection.getresponse()
             return response.status, response.getheaders(), response.read()
 
-    def request(self, method, path, query="", body=b"", service="s3",
-                extra_headers=()):
+    def request(
+        self, method, path, query="", body=b"", service="s3", extra_headers=()
+    ):
         """Sends a request with Signature Version 4 and returns the body."""
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         scope = f"{now[:8]}/us-east-1/{service}/aws4_request"
         digest = hashlib.sha256(body).hexdigest()
-        headers = {"content-type": "application/x-www-form-urlencoded",
-                   "host": self.address, "x-amz-content-sha256": digest,
-                   "x-amz-date": now}
+        headers = {
+            "content-type": "application/x-www-form-urlencoded",
+            "host": self.address,
+            "x-amz-content-sha256": digest,
+            "x-amz-date": now,
+        }
         headers = dict(sorted([*headers.items(), *extra_headers]))
         signed = ";".join(headers)
-        canonical = "\n".join([method, path, query,
-                               *map(":".join, headers.items()), "", signed,
-                               digest])
-        text = "\n".join(["AWS4-HMAC-SHA256", now, scope,
-                          hashlib.sha256(canonical.encode()).hexdigest()])
+        canonical = "\n".join(
+            [
+                method,
+                path,
+                query,
+                *map(":".join, headers.items()),
+                "",
+                signed,
+                digest,
+            ]
+        )
+        text = "\n".join(
+            [
+                "AWS4-HMAC-SHA256",
+                now,
+                scope,
+                hashlib.sha256(canonical.encode()).hexdigest(),
+            ]
+        )
         key = f"AWS4{SECRET_KEY}".encode()
         for part in [*scope.split("/"), text]:
             key = hmac.digest(key, part.encode(), "sha256")
         headers["authorization"] = (
             f"AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, "
-            f"SignedHeaders={signed}, Signature={key.hex()}")
+            f"SignedHeaders={signed}, Signature={key.hex()}"
+        )
         status, _, answer = self.send(method, f"{path}?{query}", headers, body)
         if status >= 300:
             raise OSError(answer)
@@ -78,9 +111,17 @@ class Minio:
 
     def assume_role(self):
         """Returns the fields of new temporary credentials."""
-        return dict(re.findall(r"<(\w+)>([^<]+)</", self.request(
-            "POST", "/", body=b"Action=AssumeRole&Version=2011-06-15",
-            service="sts")))
+        return dict(
+            re.findall(
+                r"<(\w+)>([^<]+)</",
+                self.request(
+                    "POST",
+                    "/",
+                    body=b"Action=AssumeRole&Version=2011-06-15",
+                    service="sts",
+                ),
+            )
+        )
 
     def _is_ready(self):
         assert self.process.poll() is None, "MinIO exited"
@@ -123,7 +164,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             status, headers, answer = 200, [], fault
         else:
             status, headers, answer = self.server.minio.send(
-                self.command, self.path, self.headers, body)
+                self.command, self.path, self.headers, body
+            )
         self.close_connection = True
         if fault == "lose":
             return

@@ -14,8 +14,11 @@ data = strategy_test.data
 # start_loss_test.py worker.start.*, second_job_test.py worker.claim.*, and
 # long_start_test.py worker.join.* and worker.phase.*.
 ELSEWHERE = "history", "best", "start", "claim", "join", "phase"
-POINTS = [name for name in point_names() if name.startswith("worker.")
-          and name.split(".")[1] not in ELSEWHERE]
+POINTS = [
+    name
+    for name in point_names()
+    if name.startswith("worker.") and name.split(".")[1] not in ELSEWHERE
+]
 
 
 def kill_at(job, point):

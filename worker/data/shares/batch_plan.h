@@ -15,6 +15,11 @@ namespace paramo {
 
 // Names one batch of the job: batch `batch` of data shard `data_shard`.
 struct BatchId {
+  // Requires that a BatchReader has read `batch`.
+  static BatchId Of(const Batch& batch) {
+    return {batch.number >> 32, static_cast<uint32_t>(batch.number)};
+  }
+
   uint64_t data_shard = 0;
   uint32_t batch = 0;
 };

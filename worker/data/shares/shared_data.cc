@@ -104,15 +104,8 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   ListPieces();
   const auto summarize = [&](size_t share) -> absl::StatusOr<std::string> {
     std::string held_out;
-    std::vector<KeyCount> uses;
-    PARAMO_ASSIGN_OR_RETURN(auto summary, Summarize(share, held_out, &uses));
-    if (exchange.is_local) {
-      scaler_->AddUses(uses);
-    } else if (format_.count_keys) {
-      PARAMO_RETURN_IF_ERROR(
-          exchange.put(SurveyTopic::kUses, share, EncodeRecord(uses)));
-      summary.moments += kLacksUses;
-    }
+    PARAMO_ASSIGN_OR_RETURN(auto summary, Summarize(share, held_out));
+    if (format_.count_keys) summary.moments += kLacksUses;
     PARAMO_RETURN_IF_ERROR(
         exchange.put(SurveyTopic::kHeldOut, share, held_out));
     PARAMO_RETURN_IF_ERROR(PublishProfiles(share, exchange));
@@ -122,20 +115,7 @@ absl::StatusOr<LabelledData> SharedData::Survey(
                           exchange.gather(SurveyTopic::kSummary, summarize));
   PARAMO_RETURN_IF_ERROR(FetchProfiles(exchange));
   get_ = exchange.get;
-  put_ = exchange.put;
-  divides_uses_ = !exchange.is_local;
   return MergeSummaries(records);
-}
-
-absl::StatusOr<std::vector<KeyCount>> SharedData::FetchUses(size_t share) {
-  const std::lock_guard lock(mutex_);
-  PARAMO_ASSIGN_OR_RETURN(const auto record, get_(SurveyTopic::kUses, share));
-  if (record.has_value()) return DecodeUses(*record);
-  std::string held_out;
-  std::vector<KeyCount> uses;
-  PARAMO_RETURN_IF_ERROR(Summarize(share, held_out, &uses).status());
-  PARAMO_RETURN_IF_ERROR(put_(SurveyTopic::kUses, share, EncodeRecord(uses)));
-  return uses;
 }
 
 absl::StatusOr<std::string> SharedData::Count(size_t share,
@@ -298,12 +278,10 @@ void SharedData::ListPieces() {
   }
 }
 
-absl::StatusOr<ShareSummary> SharedData::Summarize(
-    size_t share, std::string& held_out, std::vector<KeyCount>* uses) {
+absl::StatusOr<ShareSummary> SharedData::Summarize(size_t share,
+                                                   std::string& held_out) {
   ShareSummary summary;
-  ExampleFormat format = format_;
-  if (uses == nullptr) format.count_keys = false;
-  FeatureScaler scaler(format);
+  FeatureScaler scaler(format_);
   const BlockPrefetch prefetch = cache_.Prefetch(layout_.shares[share]);
   PhaseProgress progress("counting");
   uint64_t rows = 0;
@@ -337,7 +315,6 @@ absl::StatusOr<ShareSummary> SharedData::Summarize(
   }
   progress.Finish();
   summary.moments = scaler.Encode();
-  if (uses != nullptr) *uses = scaler.ListUses();
   return summary;
 }
 

@@ -30,13 +30,6 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   // Errors: those of LoadLabelledData, BlockCache and `exchange`.
   absl::StatusOr<LabelledData> Survey(const SurveyExchange& exchange);
 
-  // Whether the survey has left the uses of keys out of the scaler, so that no
-  // worker holds those of all shares.
-  bool divides_uses() const { return divides_uses_; }
-  // Returns the uses in one share, ascending. Requires divides_uses().
-  // Errors: as Survey.
-  absl::StatusOr<std::vector<KeyCount>> FetchUses(size_t share);
-
  private:
   class View;
   // The training examples of one block.
@@ -58,9 +51,7 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   absl::StatusOr<std::vector<BlockRows>> GatherRows(
       const SurveyExchange& exchange);
   void ListPieces();
-  // Counts the uses of keys unless `uses` is null.
-  absl::StatusOr<ShareSummary> Summarize(size_t share, std::string& held_out,
-                                         std::vector<KeyCount>* uses = nullptr);
+  absl::StatusOr<ShareSummary> Summarize(size_t share, std::string& held_out);
   absl::Status PublishProfiles(size_t share, const SurveyExchange& exchange);
   absl::Status FetchProfiles(const SurveyExchange& exchange);
   absl::StatusOr<LabelledData> MergeSummaries(
@@ -84,8 +75,6 @@ class SharedData : public std::enable_shared_from_this<SharedData> {
   BadRowCounts bad_rows_;
   RowSplit split_;
   decltype(SurveyExchange::get) get_;
-  decltype(SurveyExchange::put) put_;
-  bool divides_uses_ = false;
 
   std::mutex mutex_;  // guards the rest after the survey
   BlockCache cache_;

@@ -69,13 +69,6 @@ std::string EncodeRecord(const std::vector<BlockRows>& blocks) {
   return record;
 }
 
-std::string EncodeRecord(const std::vector<KeyCount>& uses) {
-  std::string record;
-  record.reserve(sizeof(uint64_t) + uses.size() * sizeof(KeyCount));
-  PutList(uses, record);
-  return record;
-}
-
 void AppendToRecord(const StoredExample& example, std::string& record) {
   Label label = example.label;
   if (example.group != 0) label.id += kHasGroup;
@@ -126,12 +119,6 @@ absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record) {
     }
   }
   return blocks;
-}
-
-absl::StatusOr<std::vector<KeyCount>> DecodeUses(absl::string_view record) {
-  std::vector<KeyCount> uses;
-  if (!TakeList(record, uses) || !record.empty()) return Malformed();
-  return uses;
 }
 
 absl::Status DecodeExamples(

@@ -22,7 +22,7 @@ enum class SurveyTopic {
   kHeldOut = 2,
   kWhole = 3,
   kRows = 4,
-  kUses = 5,
+  // Workers of releases 0.8.0 and 0.9.0 use 5.
   kProfiles = 6
 };
 
@@ -73,7 +73,6 @@ struct ShareSummary {
 std::string EncodeRecord(const ShareCounts& counts);
 std::string EncodeRecord(const ShareSummary& summary);
 std::string EncodeRecord(const std::vector<BlockRows>& blocks);
-std::string EncodeRecord(const std::vector<KeyCount>& uses);
 // Adds to a record of SurveyTopic::kHeldOut.
 void AppendToRecord(const StoredExample& example, std::string& record);
 
@@ -81,7 +80,6 @@ void AppendToRecord(const StoredExample& example, std::string& record);
 absl::StatusOr<ShareCounts> DecodeCounts(absl::string_view record);
 absl::StatusOr<ShareSummary> DecodeSummary(absl::string_view record);
 absl::StatusOr<std::vector<BlockRows>> DecodeRows(absl::string_view record);
-absl::StatusOr<std::vector<KeyCount>> DecodeUses(absl::string_view record);
 absl::Status DecodeExamples(
     absl::string_view record,
     const std::function<absl::Status(const StoredExample&)>& visit);

@@ -18,11 +18,10 @@
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/stored/continuation.h"
-#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/job_history.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/start_loss.h"
-#include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/table_rows.h"
 #include "worker/step/stored/worker_manifest.h"
 
@@ -31,73 +30,8 @@ namespace {
 
 using model::RunPhase;
 
-constexpr char kHistoryRecord[] = "worker/history";
-constexpr char kFinalHistoryRecord[] = "worker/final-history";
-constexpr char kCommittingRecord[] = "worker/committing";
 constexpr char kLoadedRecord[] = "worker/loaded";
 constexpr char kReplaceableRecord[] = "worker/replaceable";
-
-Records RecordsOf(Cluster& cluster, const JobFile& job) {
-  return {cluster, job.table_prefix + ".model"};
-}
-
-// An absent record is empty, and has version 0.
-absl::StatusOr<Record> FetchRecord(const Records& records, const char* name) {
-  auto found = records.Get({name});
-  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
-  return std::move((*found)[name]);
-}
-
-// Gives the tags the uses of a job whose final history is stored.
-absl::Status FinishCommit(Cluster& cluster, const JobFile& job) {
-  const Records records = RecordsOf(cluster, job);
-  PARAMO_ASSIGN_OR_RETURN(const Record mark,
-                          FetchRecord(records, kCommittingRecord));
-  if (mark.version == 0) return absl::OkStatus();
-  const auto history = KeyHistory::Open(cluster, job);
-  if (!absl::IsNotFound(history.status())) {
-    PARAMO_RETURN_IF_ERROR(history.status());
-    PARAMO_ASSIGN_OR_RETURN(const bool has_uses, history->Commit());
-    // A peer removes the mark before it drops the table.
-    PARAMO_ASSIGN_OR_RETURN(const Record later,
-                            FetchRecord(records, kCommittingRecord));
-    if (!has_uses && later.version == mark.version) {
-      LogWarning(
-          "model.l2: model %s was copied, or lost its table of uses, while a "
-          "job was ending, so some keys lack that job's history and this run "
-          "may shrink their weights; copy the finished model, or train once on "
-          "all of the data",
-          job.table_prefix);
-    }
-  }
-  const std::string run = model::FormatRun(RunPhase::kFinished);
-  const RecordChanges changes = {{kCommittingRecord, std::nullopt},
-                                 {"run", run}};
-  return FromClient(
-      records.Commit(changes, {{kCommittingRecord, mark.version}}).status());
-}
-
-// Compares the tags with the history `record` that a new job starts from.
-absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
-                              const std::string& record) {
-  PARAMO_ASSIGN_OR_RETURN(const auto history, DecodeHistory(record));
-  if (record.empty() || !history.keys.empty()) return absl::OkStatus();
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
-  PARAMO_ASSIGN_OR_RETURN(const bool is_empty, stored.IsEmpty());
-  // A run without model.l2 ends the history, but leaves the tags.
-  if (history.totals.examples == 0) {
-    return is_empty ? absl::OkStatus() : stored.Clear();
-  }
-  if (is_empty) {
-    LogWarning(
-        "model.l2: the rows of model %s have lost their history, so this run "
-        "may shrink their weights; an import does that, and so does a restore "
-        "by a release before 0.8.0. Restore the model with this release, or "
-        "train once on all of the data",
-        job.table_prefix);
-  }
-  return absl::OkStatus();
-}
 
 void WarnOfMissingRecords(const JobFile& job) {
   LogWarning(
@@ -105,21 +39,6 @@ void WarnOfMissingRecords(const JobFile& job) {
       "shrink its weights; if table %s.model was dropped, restore the model, "
       "or train once on all of the data",
       job.table_prefix, job.table_prefix);
-}
-
-// Sets the tags of all loaded rows, and returns the rest of the file's history.
-absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
-                                           const ModelState& file) {
-  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(file.history));
-  if (job.l2 == 0 && history.keys.empty()) return file.history;
-  const std::vector<uint64_t>& rows = file.tables[kWeightTable].keys;
-  std::vector<TrainingHistory::Key> keys(rows.size());
-  std::ranges::transform(rows, keys.begin(),
-                         [&](uint64_t key) { return history.Find(key); });
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
-  PARAMO_RETURN_IF_ERROR(stored.Store(keys));
-  history.keys.clear();
-  return EncodeHistory(history);
 }
 
 // The servers hold the keys' history, so a worker need not keep a list of it.
@@ -207,8 +126,7 @@ absl::Status ClusterModel::PrepareIfNewJob(const JobFile& job) const {
         " finished while this worker was reading its data; to continue that "
         "model in a new job, start the worker again"));
   }
-  PARAMO_RETURN_IF_ERROR(FinishCommit(*cluster_, job));
-  PARAMO_RETURN_IF_ERROR(DropUsesTable(*cluster_, job));
+  PARAMO_RETURN_IF_ERROR(SettleLastJob(*cluster_, job));
   const bool continues_history = job.l2 > 0 && has_rows_ && !from_file_;
   if (!has_records) {
     if (continues_history) WarnOfMissingRecords(job);
@@ -328,89 +246,6 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
   trained_->tables.clear();
   std::string().swap(trained_->history);
   return absl::OkStatus();
-}
-
-absl::StatusOr<std::optional<Table>> ClusterModel::FreezeHistory(
-    const Workload& work, Job& job, const std::atomic<bool>& stop) const {
-  if (work.job.l2 == 0) return std::nullopt;
-  // Until it has joined, a peer may still drop the table of the previous job.
-  PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
-  // A table that is frozen after a part of the commit would count twice.
-  PARAMO_RETURN_IF_ERROR(FinishCommit(*cluster_, work.job));
-  PARAMO_ASSIGN_OR_RETURN(const auto keys,
-                          KeyHistory::Open(*cluster_, work.job));
-  PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records_, kHistoryRecord));
-  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history,
-                          DecodeHistory(std::exchange(record.value, {})));
-  const bool migrates = !history.keys.empty();
-  if (migrates) {
-    LogInfo("moving the history of %d keys into their rows",
-            history.keys.size());
-    PARAMO_RETURN_IF_ERROR(keys.Store(history.keys));
-  }
-  std::optional<Table> uses;
-  if (work.files.mode != RunFiles::Mode::kRepeat) {
-    const auto check = [&] { return CheckMember(job, stop); };
-    PARAMO_ASSIGN_OR_RETURN(uses,
-                            keys.Freeze({work, job.rank(), history, check}));
-  }
-  if (!migrates) return uses;
-  history.keys.clear();
-  const std::string rest = EncodeHistory(history);
-  // If the expectation fails, a peer has done the same.
-  const auto stored = records_.Commit({{kHistoryRecord, rest}},
-                                      {{kHistoryRecord, record.version}});
-  PARAMO_RETURN_IF_ERROR(FromClient(stored.status()));
-  return uses;
-}
-
-absl::Status ClusterModel::CleanUp(const JobFile& job) const {
-  if (job.l2 == 0) return absl::OkStatus();
-  const Result<JobReport> report = Job::Find(*cluster_, job.job);
-  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-  const auto found = records_.List("worker/");
-  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
-  const bool is_done = report->phase > JobPhase::kRunning &&
-                       found->contains(kFinalHistoryRecord) &&
-                       !found->contains(kCommittingRecord);
-  return is_done ? DropUsesTable(*cluster_, job) : absl::OkStatus();
-}
-
-absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
-                               const std::string& history) {
-  const JobFile& job = work.job;
-  if (job.l2 > 0 && !history.empty() &&
-      work.files.mode != RunFiles::Mode::kRepeat) {
-    // Only the job's first commit counts. Whoever finds its mark completes it.
-    const auto begun =
-        RecordsOf(cluster, job)
-            .Commit({{kFinalHistoryRecord, history}, {kCommittingRecord, "1"}},
-                    {{kFinalHistoryRecord, 0}});
-    PARAMO_RETURN_IF_ERROR(FromClient(begun.status()));
-    return FinishCommit(cluster, job);
-  }
-  const std::string run = model::FormatRun(RunPhase::kFinished);
-  const RecordChanges changes = {{kFinalHistoryRecord, history}, {"run", run}};
-  return FromClient(RecordsOf(cluster, job).Commit(changes).status());
-}
-
-absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
-                                              const JobFile& job,
-                                              const TableState& weights) {
-  PARAMO_RETURN_IF_ERROR(FinishCommit(cluster, job));
-  PARAMO_ASSIGN_OR_RETURN(
-      Record record, FetchRecord(RecordsOf(cluster, job), kFinalHistoryRecord));
-  if (record.version == 0) {  // the job was stopped
-    PARAMO_ASSIGN_OR_RETURN(
-        record, FetchRecord(RecordsOf(cluster, job), kHistoryRecord));
-  }
-  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(record.value));
-  if (history.totals.examples == 0 || !history.keys.empty()) {
-    return std::move(record.value);
-  }
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
-  PARAMO_ASSIGN_OR_RETURN(history.keys, stored.Fetch(weights));
-  return EncodeHistory(history);
 }
 
 absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,

@@ -2,7 +2,6 @@
 // manifest and records in PREFIX.model (docs/formats/model.md).
 #pragma once
 
-#include <atomic>
 #include <optional>
 #include <string>
 
@@ -43,15 +42,6 @@ class ClusterModel {
   // Call it as a member of the job, before its first barrier.
   absl::Status LoadFile(const JobFile& job);
 
-  // With model.l2, migrates the history of an earlier release, and returns the
-  // table of KeyHistory::Freeze unless the job has nothing new to learn.
-  // Errors: also those of AwaitJobStart.
-  absl::StatusOr<std::optional<Table>> FreezeHistory(
-      const Workload& work, Job& job, const std::atomic<bool>& stop) const;
-
-  // Drops that table if the job is over and has committed its history.
-  absl::Status CleanUp(const JobFile& job) const;
-
  private:
   ClusterModel(Cluster& cluster, const JobFile& job);
   absl::Status CheckMayReplaceOrContinue(const JobFile& job) const;
@@ -66,14 +56,6 @@ class ClusterModel {
   uint64_t final_version_ = 0;  // of the last job's final history, if adopted
   std::optional<ModelState> trained_;  // has tables only until LoadFile
 };
-
-// The history after the job, which takes effect when the next job starts.
-absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
-                               const std::string& history);
-// Returns the history for a file, with the keys of `weights`.
-absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
-                                              const JobFile& job,
-                                              const TableState& weights);
 
 // Follows StoreFinalHistory. A version that is published before the next job
 // starts gets the figures as its metrics.

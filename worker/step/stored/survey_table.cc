@@ -7,7 +7,6 @@
 
 #include "absl/time/clock.h"
 #include "common/base/limits.h"
-#include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/record_table.h"
@@ -21,7 +20,6 @@ namespace {
 
 constexpr size_t kJobNameBytes = 120;
 constexpr absl::Duration kPoll = absl::Milliseconds(50);
-constexpr int kPollsPerMessage = 200;
 
 std::string TableNameOf(const std::string& job) {
   return job.substr(0, kJobNameBytes) + ".survey";
@@ -105,65 +103,27 @@ class SurveyRecords {
   std::optional<Table> released_;  // read instead of the mailbox
 };
 
-// Returns the first rank from `share` on that still takes part in the survey.
-// A worker that trains has left it.
-absl::StatusOr<size_t> FindSurveyor(Job& job, size_t share) {
-  const Result<JobReport> report = job.Describe();
-  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-  std::vector<bool> present(job.spec().workers);
-  for (const WorkerReport& worker : report->workers) {
-    if (worker.live && worker.progress.examples == 0 &&
-        worker.worker < present.size()) {
-      present[worker.worker] = true;
-    }
-  }
-  while (!present[share] && share != job.rank()) {
-    share = (share + 1) % present.size();
-  }
-  return share;
-}
-
 absl::StatusOr<std::vector<std::string>> Gather(
     const SurveyRecords& records, Job& job, const std::atomic<bool>& stop,
     SurveyTopic topic, const SurveyExchange::Compute& compute) {
-  const size_t shares = job.spec().workers;
-  std::vector<std::string> all(shares);
-  // Counting down, a worker reaches the shares that it takes over before it
-  // waits for any other.
-  for (size_t step = 0; step < shares; ++step) {
-    const size_t share = (job.rank() + shares - step) % shares;
-    for (int poll = 1;; ++poll) {
-      PARAMO_RETURN_IF_ERROR(CheckMember(job, stop));
-      // In this order: a worker publishes before it starts to train.
-      PARAMO_ASSIGN_OR_RETURN(const size_t rank, FindSurveyor(job, share));
-      PARAMO_ASSIGN_OR_RETURN(auto lookup, records.Find(topic, share));
-      if (lookup.record.has_value()) {
-        all[share] = *std::move(lookup.record);
-        break;
-      }
-      if (!lookup.shared || rank == job.rank()) {
-        PARAMO_ASSIGN_OR_RETURN(all[share], compute(share));
-        PARAMO_RETURN_IF_ERROR(records.Put(topic, share, all[share]));
-        break;
-      }
-      if (poll % kPollsPerMessage == 0) {
-        LogInfo("waiting for rank %d to read share %d", rank, share);
-      }
-      absl::SleepFor(kPoll);
+  std::vector<std::string> all(job.spec().workers);
+  const auto find = [&](size_t share) -> absl::StatusOr<TaskState> {
+    PARAMO_ASSIGN_OR_RETURN(auto lookup, records.Find(topic, share));
+    if (!lookup.record.has_value()) {
+      return lookup.shared ? TaskState::kOpen : TaskState::kUnshared;
     }
-  }
+    all[share] = *std::move(lookup.record);
+    return TaskState::kDone;
+  };
+  const auto run = [&](size_t share) -> absl::Status {
+    PARAMO_ASSIGN_OR_RETURN(all[share], compute(share));
+    return records.Put(topic, share, all[share]);
+  };
+  PARAMO_RETURN_IF_ERROR(RunSharedTasks(job, stop, {"read share", find, run}));
   return all;
 }
 
 }  // namespace
-
-absl::Status CheckMember(const Job& job, const std::atomic<bool>& stop) {
-  if (stop || job.phase() == JobPhase::kStopped) {
-    return absl::CancelledError("asked to stop");
-  }
-  return job.member() ? absl::OkStatus()
-                      : absl::AbortedError("the lease has expired");
-}
 
 absl::Status AwaitJobStart(Job& job, const std::atomic<bool>& stop) {
   const SteadyClock clock;

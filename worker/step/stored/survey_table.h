@@ -8,12 +8,9 @@
 #include "absl/status/statusor.h"
 #include "paramo/job.h"
 #include "worker/data/shares/survey_records.h"
+#include "worker/step/stored/shared_tasks.h"
 
 namespace paramo {
-
-// Errors: CANCELLED if the worker or the job is stopped; ABORTED if the
-//         membership is lost.
-absl::Status CheckMember(const Job& job, const std::atomic<bool>& stop);
 
 // Waits until the job's workers have joined.
 // Errors: those of CheckMember and of the cluster.

@@ -44,8 +44,9 @@ class FakeWork final : public StepWork {
 
   absl::Status Open(Cluster&) override { return absl::OkStatus(); }
   bool is_dense() const override { return dense; }
-  void Prepare(StepInput& input) const override {
+  absl::Status Prepare(StepInput& input) const override {
     if (on_prepare) on_prepare(input.batch.number);
+    return absl::OkStatus();
   }
   std::vector<PullPart> PullParts(const StepInput& input, int side) override {
     pulled_for_[side] = input.batch.number;

@@ -1,0 +1,292 @@
+#include "worker/step/stored/job_history.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+#include <vector>
+
+#include "client/model/manifest_writer.h"
+#include "common/base/fault_point.h"
+#include "common/base/log.h"
+#include "common/base/status.h"
+#include "worker/step/client_status.h"
+#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/survey_table.h"
+#include "worker/step/uses/count_uses.h"
+#include "worker/step/uses/released_uses.h"
+#include "worker/step/uses/undo_tags.h"
+
+namespace paramo {
+namespace {
+
+// Exists from the first step of a job with model.l2 until its end.
+constexpr char kTaggingRecord[] = "worker/tagging";
+// Exists while a worker of release 0.8.0 or 0.9.0 sets the tags.
+constexpr char kCommittingRecord[] = "worker/committing";
+
+// A peer removes a mark before it drops the table that belongs to the mark.
+absl::StatusOr<bool> IsStillSet(const Records& records, const char* name,
+                                const Record& mark) {
+  PARAMO_ASSIGN_OR_RETURN(const Record later, FetchRecord(records, name));
+  return later.version == mark.version;
+}
+
+// Completes the last job, if a worker of an earlier release died at its end.
+absl::Status FinishReleasedCommit(Cluster& cluster, const JobFile& job) {
+  const Records records = RecordsOf(cluster, job);
+  PARAMO_ASSIGN_OR_RETURN(const Record mark,
+                          FetchRecord(records, kCommittingRecord));
+  if (mark.version == 0) return absl::OkStatus();
+  const auto history = KeyHistory::Open(cluster, job);
+  if (!absl::IsNotFound(history.status())) {
+    PARAMO_RETURN_IF_ERROR(history.status());
+    PARAMO_ASSIGN_OR_RETURN(const bool has_uses,
+                            ReleasedUses(cluster, job).Commit(*history));
+    PARAMO_ASSIGN_OR_RETURN(const bool is_set,
+                            IsStillSet(records, kCommittingRecord, mark));
+    if (!has_uses && is_set) {
+      LogWarning(
+          "model.l2: model %s was copied, or lost its table of uses, while a "
+          "job was ending, so some keys lack that job's history and this run "
+          "may shrink their weights; copy the finished model, or train once on "
+          "all of the data",
+          job.table_prefix);
+    }
+  }
+  const std::string run = model::FormatRun(model::RunPhase::kFinished);
+  const RecordChanges changes = {{kCommittingRecord, std::nullopt},
+                                 {"run", run}};
+  return FromClient(
+      records.Commit(changes, {{kCommittingRecord, mark.version}}).status());
+}
+
+void WarnOfUnfinishedUses(const JobFile& job) {
+  LogWarning(
+      "model.l2: model %s was copied, or lost its table of uses, during a job. "
+      "The keys that the job had trained keep its uses, so later runs move "
+      "their weights a little less; for the exact history, continue from a "
+      "finished model, or train once on all of the data",
+      job.table_prefix);
+}
+
+absl::Status UndoAbandonedJob(Cluster& cluster, const JobFile& job) {
+  const Records records = RecordsOf(cluster, job);
+  auto found = records.Get({kTaggingRecord, kFinalHistoryRecord});
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  const Record mark = (*found)[kTaggingRecord];
+  if (mark.version == 0) return absl::OkStatus();
+  // A peer of an earlier release ends a job without removing the mark.
+  const absl::Status undone = found->contains(kFinalHistoryRecord)
+                                  ? absl::OkStatus()
+                                  : UndoStoredTags(cluster, job);
+  if (absl::IsNotFound(undone)) {
+    PARAMO_ASSIGN_OR_RETURN(const bool is_set,
+                            IsStillSet(records, kTaggingRecord, mark));
+    if (is_set && job.l2 > 0 && KeyHistory::Open(cluster, job).ok()) {
+      WarnOfUnfinishedUses(job);
+    }
+  } else {
+    PARAMO_RETURN_IF_ERROR(undone);
+  }
+  const RecordChanges changes = {{kTaggingRecord, std::nullopt}};
+  return FromClient(
+      records.Commit(changes, {{kTaggingRecord, mark.version}}).status());
+}
+
+absl::Status DropCounts(Cluster& cluster, const JobFile& job) {
+  PARAMO_RETURN_IF_ERROR(ReleasedUses(cluster, job).Drop());
+  return UseLists::Drop(cluster, job);
+}
+
+// An old server must fail the job now, with one clear error.
+absl::Status CheckServersHaveTags(Cluster& cluster, const Table& table) {
+  const std::vector<uint64_t> keys = table.KeyPerShard();
+  const std::vector<float> zeros(keys.size());
+  PushPart part(table, keys, zeros);
+  return FromClient(cluster.Push({&part.AsTags(), 1}).status());
+}
+
+absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
+    Cluster& cluster, const Workload& work, Job& job,
+    const std::atomic<bool>& stop, const KeyHistory& keys,
+    const TrainingHistory& history) {
+  const Records records = RecordsOf(cluster, work.job);
+  const auto found = records.List("worker/");
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  const bool has_begun = found->contains(kTaggingRecord);
+  if (has_begun &&
+      absl::IsNotFound(UseLists::Open(cluster, work.job).status())) {
+    WarnOfUnfinishedUses(work.job);
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto lists,
+                          UseLists::Create(cluster, work.job));
+  PARAMO_RETURN_IF_ERROR(CheckServersHaveTags(cluster, lists.table()));
+  const ReleasedUses released(cluster, work.job, history.keys);
+  const bool has_tags = history.totals.examples > 0;
+  PARAMO_ASSIGN_OR_RETURN(
+      const UsePlan plan,
+      CountUses({work, job, stop, lists, keys, released, has_tags}));
+  if (!has_begun) {
+    // If an expectation fails, a peer has set the mark or ended the job.
+    const auto marked =
+        records.Commit({{kTaggingRecord, "1"}},
+                       {{kTaggingRecord, 0}, {kFinalHistoryRecord, 0}});
+    PARAMO_RETURN_IF_ERROR(FromClient(marked.status()));
+  }
+  auto uses =
+      std::make_unique<StepUses>(cluster, work, keys.weights(), lists, plan);
+  // The tags already have the uses of a finished job.
+  if (found->contains(kFinalHistoryRecord)) uses->LeaveTags();
+  return uses;
+}
+
+}  // namespace
+
+Records RecordsOf(Cluster& cluster, const JobFile& job) {
+  return {cluster, job.table_prefix + ".model"};
+}
+
+absl::StatusOr<Record> FetchRecord(const Records& records, const char* name) {
+  auto found = records.Get({name});
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  return std::move((*found)[name]);
+}
+
+absl::Status SettleLastJob(Cluster& cluster, const JobFile& job) {
+  PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, job));
+  PARAMO_RETURN_IF_ERROR(UndoAbandonedJob(cluster, job));
+  return DropCounts(cluster, job);
+}
+
+absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
+                              const std::string& record) {
+  PARAMO_ASSIGN_OR_RETURN(const auto history, DecodeHistory(record));
+  if (record.empty() || !history.keys.empty()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const bool is_empty, stored.IsEmpty());
+  // A run without model.l2 ends the history, but leaves the tags.
+  if (history.totals.examples == 0) {
+    return is_empty ? absl::OkStatus() : stored.Clear();
+  }
+  if (is_empty) {
+    LogWarning(
+        "model.l2: the rows of model %s have lost their history, so this run "
+        "may shrink their weights; an import does that, and so does a restore "
+        "by a release before 0.8.0. Restore the model with this release, or "
+        "train once on all of the data",
+        job.table_prefix);
+  }
+  return absl::OkStatus();
+}
+
+absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
+                                           const ModelState& file) {
+  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(file.history));
+  if (job.l2 == 0 && history.keys.empty()) return file.history;
+  const std::vector<uint64_t>& rows = file.tables[kWeightTable].keys;
+  std::vector<TrainingHistory::Key> keys(rows.size());
+  std::ranges::transform(rows, keys.begin(),
+                         [&](uint64_t key) { return history.Find(key); });
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+  PARAMO_RETURN_IF_ERROR(stored.Store(keys));
+  history.keys.clear();
+  return EncodeHistory(history);
+}
+
+absl::StatusOr<std::unique_ptr<StepUses>> StartHistory(
+    Cluster& cluster, const Workload& work, Job& job,
+    const std::atomic<bool>& stop) {
+  if (work.job.l2 == 0) return nullptr;
+  // Until it has joined, a peer may still drop the counts of the previous job.
+  PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
+  PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, work.job));
+  const Records records = RecordsOf(cluster, work.job);
+  PARAMO_ASSIGN_OR_RETURN(const auto keys, KeyHistory::Open(cluster, work.job));
+  PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records, kHistoryRecord));
+  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history,
+                          DecodeHistory(std::exchange(record.value, {})));
+  const bool migrates = !history.keys.empty();
+  if (migrates) {
+    LogInfo("moving the history of %d keys into their rows",
+            history.keys.size());
+    PARAMO_RETURN_IF_ERROR(keys.Store(history.keys));
+  }
+  std::unique_ptr<StepUses> uses;
+  if (work.files.mode != RunFiles::Mode::kRepeat) {
+    PARAMO_ASSIGN_OR_RETURN(
+        uses, CountAndBeginTagging(cluster, work, job, stop, keys, history));
+  }
+  if (!migrates) return uses;
+  history.keys.clear();
+  const std::string rest = EncodeHistory(history);
+  // If the expectation fails, a peer has done the same.
+  const auto stored = records.Commit({{kHistoryRecord, rest}},
+                                     {{kHistoryRecord, record.version}});
+  PARAMO_RETURN_IF_ERROR(FromClient(stored.status()));
+  return uses;
+}
+
+absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
+                               StepUses* uses, const std::string& history) {
+  const JobFile& job = work.job;
+  const Records records = RecordsOf(cluster, job);
+  const std::string run = model::FormatRun(model::RunPhase::kFinished);
+  RecordChanges changes = {{kFinalHistoryRecord, history}, {"run", run}};
+  if (job.l2 == 0 || work.files.mode == RunFiles::Mode::kRepeat) {
+    return FromClient(records.Commit(changes).status());
+  }
+  PARAMO_ASSIGN_OR_RETURN(const Record mark,
+                          FetchRecord(records, kTaggingRecord));
+  if (uses != nullptr && mark.version != 0) {
+    const absl::Status tagged = uses->TagRemainingBatches();
+    PARAMO_ASSIGN_OR_RETURN(const bool is_set,
+                            IsStillSet(records, kTaggingRecord, mark));
+    if (is_set) PARAMO_RETURN_IF_ERROR(tagged);
+  }
+  // Only the job's first commit counts.
+  changes[kTaggingRecord] = std::nullopt;
+  PARAMO_RETURN_IF_ERROR(
+      FromClient(records.Commit(changes, {{kFinalHistoryRecord, 0}}).status()));
+  FaultPoint("worker.history.committed");
+  return FinishReleasedCommit(cluster, job);
+}
+
+absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
+                                              const JobFile& job,
+                                              const TableState& weights) {
+  PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, job));
+  auto found = RecordsOf(cluster, job)
+                   .Get({kFinalHistoryRecord, kHistoryRecord, kTaggingRecord});
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  const bool was_stopped = !found->contains(kFinalHistoryRecord);
+  Record& record = (*found)[was_stopped ? kHistoryRecord : kFinalHistoryRecord];
+  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(record.value));
+  if (history.totals.examples == 0 || !history.keys.empty()) {
+    return std::move(record.value);
+  }
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(history.keys, stored.Fetch(weights));
+  if (was_stopped && found->contains(kTaggingRecord)) {
+    const absl::Status undone = UndoFetchedTags(cluster, job, history.keys);
+    if (!absl::IsNotFound(undone)) PARAMO_RETURN_IF_ERROR(undone);
+  }
+  // TagRule may change the last bits of a count.
+  for (TrainingHistory::Key& key : history.keys)
+    key.uses = std::round(key.uses);
+  std::erase_if(history.keys, [](const auto& key) { return key.uses == 0; });
+  return EncodeHistory(history);
+}
+
+absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job) {
+  if (job.l2 == 0) return absl::OkStatus();
+  const Result<JobReport> report = Job::Find(cluster, job.job);
+  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
+  const auto found = RecordsOf(cluster, job).List("worker/");
+  PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
+  const bool is_done = report->phase > JobPhase::kRunning &&
+                       found->contains(kFinalHistoryRecord) &&
+                       !found->contains(kCommittingRecord);
+  return is_done ? DropCounts(cluster, job) : absl::OkStatus();
+}
+
+}  // namespace paramo

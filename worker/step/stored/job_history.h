@@ -1,0 +1,60 @@
+// The history of a model's data in a cluster, from the start of a job to its
+// end (docs/formats/model.md).
+// Errors: those of the cluster.
+#pragma once
+
+#include <atomic>
+#include <memory>
+#include <string>
+
+#include "absl/status/statusor.h"
+#include "paramo/cluster.h"
+#include "paramo/job.h"
+#include "paramo/records.h"
+#include "worker/step/stored/model_state.h"
+#include "worker/step/uses/step_uses.h"
+#include "worker/step/workload.h"
+
+namespace paramo {
+
+inline constexpr char kHistoryRecord[] = "worker/history";
+inline constexpr char kFinalHistoryRecord[] = "worker/final-history";
+
+// The records in PREFIX.model.
+Records RecordsOf(Cluster& cluster, const JobFile& job);
+// An absent record is empty, and has version 0.
+absl::StatusOr<Record> FetchRecord(const Records& records, const char* name);
+
+// Before a new job: gives the tags the uses of exactly the finished jobs, and
+// drops what the last job stored for model.l2.
+absl::Status SettleLastJob(Cluster& cluster, const JobFile& job);
+
+// Compares the tags with the history `record` that a new job starts from.
+absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
+                              const std::string& record);
+
+// Sets the tags of all loaded rows, and returns the rest of the file's history.
+absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
+                                           const ModelState& file);
+
+// With model.l2, migrates the history of an earlier release, and counts the
+// uses of the keys. Returns null if the job has nothing to learn with model.l2.
+// Errors: also those of AwaitJobStart and CountUses.
+absl::StatusOr<std::unique_ptr<StepUses>> StartHistory(
+    Cluster& cluster, const Workload& work, Job& job,
+    const std::atomic<bool>& stop);
+
+// Stores the history after the job, which takes effect when the next job
+// starts. `uses` is the result of StartHistory.
+absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
+                               StepUses* uses, const std::string& history);
+
+// Returns the history for a file, with the keys of `weights`.
+absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
+                                              const JobFile& job,
+                                              const TableState& weights);
+
+// Drops the counts if the job is over and has stored its history.
+absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job);
+
+}  // namespace paramo
