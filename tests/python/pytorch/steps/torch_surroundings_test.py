@@ -16,6 +16,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 remote = pytest.importorskip("paramo.torch")
 from paramo.torch.data.counting import ExampleCounter  # noqa: E402
 from paramo.torch.run.interrupts import DeferredInterrupt  # noqa: E402
+from paramo.torch.step import reads  # noqa: E402
 
 nn, close = torch.nn, torch.testing.assert_close
 
@@ -61,10 +62,23 @@ def trained_plainly(model):
     return dict(plain.state_dict())
 
 
-@pytest.mark.parametrize("prefetching", [(True, True), (True, False)])
-def test_runs_on_two_threads_read_only_their_own_rows(
-    client, name, prefetching
-):
+@pytest.fixture
+def misses(monkeypatch):
+    """Lists the lookups that pull their own rows."""
+    found, pull = [], reads._pull
+    monkeypatch.setattr(reads, "_pull", lambda x: (found.extend(x), pull(x))[1])
+    return found
+
+
+def prefetch(model, optimizer):
+    def keys(ids):
+        return {model.films: ids, model.places: torch.arange(3)}
+
+    return optimizer.prefetch(BATCHES, keys=keys)
+
+
+@pytest.mark.parametrize("loops", [1, 2])
+def test_runs_on_two_threads_read_their_own_rows(client, name, misses, loops):
     barrier = threading.Barrier(2, timeout=TIMEOUT)
 
     def trial(number):
@@ -73,43 +87,41 @@ def test_runs_on_two_threads_read_only_their_own_rows(
         with remote.distribute(
             model, sgd(model), client, name=f"{name}-{number}"
         ) as optimizer:
-            loader = (
-                optimizer.prefetch(BATCHES) if prefetching[number] else BATCHES
-            )
+            barrier.wait()
+            loader = prefetch(model, optimizer) if number < loops else BATCHES
             train(model, optimizer, loader, barrier.wait)
             return dict(model.state_dict()), expected
 
     with ThreadPoolExecutor(2) as pool:
         for trained, expected in pool.map(trial, range(2)):
             close(trained, expected)
+    # Each loop pulls the two lookups of its first batch.
+    assert len(misses) == 4 if loops == 2 else len(misses) >= 2 * len(BATCHES)
 
 
-def test_a_helper_thread_gets_the_loops_rows_and_may_write(client, name):
+def test_a_helper_thread_gets_the_loops_rows_and_may_write(
+    client, name, misses
+):
     model = Sequence()
     plain = copy.deepcopy(model)
-    pulls = []
 
     def forward(module, ids):
         if ids is BATCHES[4]:
             module.films.weight.data.mul_(2)
-        before = client.stats["calls"]
-        loss = module(ids)
-        pulls.append(client.stats["calls"] - before)
-        return loss
+        return module(ids)
 
     train(lambda ids: forward(plain, ids), sgd(plain), BATCHES)
     with (
         remote.distribute(model, sgd(model), client, name=name) as optimizer,
         ThreadPoolExecutor(1) as pool,
     ):
-        keys = lambda ids: {model.films: ids, model.places: torch.arange(3)}  # noqa: E731
         train(
             lambda ids: pool.submit(forward, model, ids).result(),
             optimizer,
-            optimizer.prefetch(BATCHES, keys=keys),
+            prefetch(model, optimizer),
         )
         close(dict(model.state_dict()), dict(plain.state_dict()))
-    assert pulls[-4:] == [0] * 4
+    assert len(misses) == 4  # in the first batch, and after the write
 
 
 def status_of_child(act):
