@@ -74,6 +74,18 @@ def test_one_worker_only_saves_a_large_buffer(address, name, options):
     assert stored.sums.equal(stored.counts / 2)
 
 
+def test_an_error_after_a_write_saves_the_large_buffers(address, name):
+    with paramo.connect(address) as client:
+        model, optimizer = start(client, name)
+        with pytest.raises(KeyError), optimizer:
+            train(model, optimizer, [0, 1, 1])
+            nn.init.zeros_(model.top.weight)  # the save leaves this out
+            raise KeyError
+        remote.attach(stored := Counting(), name, client).close()
+    assert stored.counts[:3].tolist() == [1, 2, 0]
+    assert stored.sums.equal(stored.counts / 2)
+
+
 def test_a_joiner_shares_the_large_buffers_of_a_lone_worker(address, name):
     is_running = threading.Event()
 

@@ -25,15 +25,17 @@ class SteppedBuffers:
         self._parts = parts
         self._marks = {name: _mark(x) for name, x in self._buffers()}
         self._copies: dict[str, Tensor] = {}
+        self._large: dict[str, tuple[int, int]] = {}  # their marks
 
     def remember(self) -> None:
         # A list is copied in one operation only if its types are equal.
         lists: dict[object, list[tuple[Tensor, Tensor]]] = {}
         for name, buffer in self._buffers():
+            mark = _mark(buffer)
             if is_large(name, buffer):
                 self._copies.pop(name, None)  # it may have grown
+                self._large[name] = mark
                 continue
-            mark = _mark(buffer)
             copy = self._copies.get(name)
             # The kernels of BatchNorm do not raise the version of statistics.
             if mark != self._marks.get(name) or is_running_statistic(name):
@@ -46,8 +48,11 @@ class SteppedBuffers:
             private.foreach_copy(*map(list, zip(*pairs, strict=True)))
 
     def others(self) -> list[Tensor]:
-        """Returns the model's dense tensors of which it has no copy."""
-        return [x for k, x in self._parts.dense() if k not in self._copies]
+        """Returns the dense tensors whose values of that time it lacks."""
+        known = self._copies.keys() | {
+            k for k, x in self._buffers() if self._large.get(k) == _mark(x)
+        }
+        return [x for k, x in self._parts.dense() if k not in known]
 
     @contextlib.contextmanager
     def at_last_step(self) -> Iterator[None]:
