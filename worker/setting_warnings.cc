@@ -36,6 +36,18 @@ void WarnAboutVersion(const WorkerOptions& options) {
   }
 }
 
+// docs/internals/gpu.md has the counts behind this advice.
+void WarnAboutGpus(const WorkerOptions& options) {
+  const size_t gpus = options.device.ordinals.size();
+  if (gpus < 2 || options.job.dense() || options.reference) return;
+  LogWarning(
+      "--device: each of the %d GPUs receives all rows of a step, and one "
+      "thread launches their kernels in turn, which can be slower than one "
+      "GPU; for a sparse model, start a worker for each GPU, as with `--device "
+      "cuda:0` and `--device cuda:1`, and raise `workers` in the job file",
+      gpus);
+}
+
 }  // namespace
 
 void WarnAboutSettings(const WorkerOptions& options) {
@@ -50,6 +62,7 @@ void WarnAboutSettings(const WorkerOptions& options) {
     return;
   }
   if (!options.record_schema) WarnAboutVersion(options);
+  WarnAboutGpus(options);
   WarnAboutFiles("data.file", options.job.data_file);
   WarnAboutFiles("data.test_file", options.job.test_file);
   const TableChanges& limits = options.job.row_limits;

@@ -10,6 +10,7 @@
 #include "common/model/dense_layers.h"
 #include "common/model/interactions.h"
 #include "common/model/sparse_math.h"
+#include "common/model/strided_rows.h"
 
 namespace paramo {
 namespace {
@@ -65,7 +66,9 @@ class CpuFeatureModel final : public FeatureModel {
  public:
   CpuFeatureModel(const FeatureModelOptions& options, const Threads& threads,
                   std::unique_ptr<Compute> compute)
-      : tables_(options.Tables()), threads_(threads) {
+      : tables_(options.Tables()),
+        dim_(options.kind->has_embeddings ? options.dim : 0),
+        threads_(threads) {
     if (options.kind->has_embeddings) {
       interactions_ =
           std::make_unique<Interactions>(options, threads, std::move(compute));
@@ -81,8 +84,9 @@ class CpuFeatureModel final : public FeatureModel {
     if (interactions_ != nullptr) {
       interactions_->AddDeepPart(batch, step, rows, absl::MakeSpan(slopes_));
     }
-    const absl::Span<float> weights = gradients[kWeightTable];
-    std::fill(weights.begin(), weights.end(), 0.0f);
+    const StridedRows<float> weights = WeightsOf(gradients, dim_);
+    const size_t keys = step.parts[kWeightTable].keys.size();
+    for (size_t key = 0; key < keys; ++key) *weights[key] = 0;
     gradients[kBiasTable][0] = 0;
     const float share = 1.0f / static_cast<float>(batch.size());
     double loss = 0;
@@ -94,7 +98,7 @@ class CpuFeatureModel final : public FeatureModel {
       loss += term.loss * weight;
       const float slope = slopes_[e] = term.slope * weight * share;
       for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
-        weights[step.terms[i]] += slope * batch.values[i];
+        *weights[step.terms[i]] += slope * batch.values[i];
       }
       gradients[kBiasTable][0] += slope;
     }
@@ -126,11 +130,12 @@ class CpuFeatureModel final : public FeatureModel {
   void ShallowScores(const FeatureBatch& batch, const SparseStep& step,
                      ConstRows rows, absl::Span<float> scores) {
     PARAMO_CHECK(step.terms.size() == batch.keys.size());
+    const StridedRows<const float> weights = WeightsOf(rows, dim_);
     const auto score_range = [&](size_t begin, size_t end) {
       for (size_t e = begin; e < end; ++e) {
         float score = rows[kBiasTable][0];
         for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
-          score += rows[kWeightTable][step.terms[i]] * batch.values[i];
+          score += *weights[step.terms[i]] * batch.values[i];
         }
         scores[e] = score;
       }
@@ -142,6 +147,7 @@ class CpuFeatureModel final : public FeatureModel {
   }
 
   const std::vector<SparseTable> tables_;
+  const size_t dim_;
   const Threads threads_;
   std::unique_ptr<Interactions> interactions_;
   GradientListener listener_;

@@ -38,7 +38,7 @@ Interactions::Interactions(const FeatureModelOptions& options,
 void Interactions::AddPairs(const FeatureBatch& batch, const SparseStep& step,
                             ConstRows rows, absl::Span<float> scores) {
   sums_.Resize(batch.size() * dim_);
-  const float* embeddings = rows[kEmbeddingTable].data();
+  const StridedRows<const float> embeddings = EmbeddingsOf(rows, dim_);
   threads_.ForRanges(batch.size(), kPieceExamples, [&](size_t e, size_t end) {
     for (; e < end; ++e) scores[e] += SumPairs(batch, step, embeddings, e);
   });
@@ -47,7 +47,8 @@ void Interactions::AddPairs(const FeatureBatch& batch, const SparseStep& step,
 // This takes linear time, because each feature is multiplied by the sum of the
 // features before it.
 float Interactions::SumPairs(const FeatureBatch& batch, const SparseStep& step,
-                             const float* embeddings, size_t example) {
+                             StridedRows<const float> embeddings,
+                             size_t example) {
   const size_t end = batch.offsets[example + 1];
   float result = 0;
   ForVectorGroups<2>(0, dim_, [&]<class Group>(size_t d) {
@@ -55,7 +56,7 @@ float Interactions::SumPairs(const FeatureBatch& batch, const SparseStep& step,
     Group pairs = Group::Zero();
     for (size_t i = batch.offsets[example]; i < end; ++i) {
       const Group term =
-          Group::Load(embeddings + step.terms[i] * dim_ + d) * batch.values[i];
+          Group::Load(embeddings[step.terms[i]] + d) * batch.values[i];
       pairs.AddProduct(term, sum);
       sum = sum + term;
     }
@@ -67,7 +68,7 @@ float Interactions::SumPairs(const FeatureBatch& batch, const SparseStep& step,
 
 // Shapes: out [fields, dim].
 void Interactions::Pool(const FeatureBatch& batch, const SparseStep& step,
-                        const float* embeddings, size_t example,
+                        StridedRows<const float> embeddings, size_t example,
                         float* out) const {
   const size_t dim = dim_;
   std::fill_n(out, fields_ * dim, 0.0f);
@@ -81,7 +82,7 @@ void Interactions::Pool(const FeatureBatch& batch, const SparseStep& step,
       const size_t field = fields != nullptr ? fields[i] : 0;
       PARAMO_CHECK(field < fields_);
       float* to = out + field * dim + d;
-      const Group row = Group::Load(embeddings + terms[i] * dim + d);
+      const Group row = Group::Load(embeddings[terms[i]] + d);
       (Group::Load(to) + row * values[i]).Store(to);
     }
   });
@@ -100,7 +101,7 @@ void Interactions::AddDeepPart(const FeatureBatch& batch,
     pooled_.Resize(batch.size() * width);
     threads_.ForRanges(batch.size(), kPieceExamples, [&](size_t e, size_t end) {
       for (; e < end; ++e) {
-        Pool(batch, step, rows[kEmbeddingTable].data(), e,
+        Pool(batch, step, EmbeddingsOf(rows, dim_), e,
              pooled_.data() + e * width);
       }
     });
@@ -121,7 +122,7 @@ void Interactions::AddDeepPartByExample(const FeatureBatch& batch,
       const size_t count = std::min(kBlockExamples, end - e);
       out.resize(count * width);
       for (size_t i = 0; i < count; ++i) {
-        Pool(batch, step, rows[kEmbeddingTable].data(), e + i, &out[i * width]);
+        Pool(batch, step, EmbeddingsOf(rows, dim_), e + i, &out[i * width]);
       }
       for (size_t t = kFirstLayerTable; t < rows.size(); t += 2) {
         in.swap(out);
@@ -171,11 +172,12 @@ void Interactions::LayerGradients(const FeatureBatch& batch,
 void Interactions::EmbeddingGradients(ConstRows rows,
                                       absl::Span<const float> slopes,
                                       MutableRows gradients) const {
+  const StridedRows<const float> embeddings = EmbeddingsOf(rows, dim_);
+  const StridedRows<float> out = EmbeddingsOf(gradients, dim_);
   threads_.ForRanges(uses_.size(), kPieceUses, [&](size_t begin, size_t end) {
     const size_t end_key = uses_.FindKeyAfter(end);
     for (size_t key = uses_.FindKeyAfter(begin); key < end_key; ++key) {
-      SumUses(key, &rows[kEmbeddingTable][key * dim_], slopes.data(),
-              &gradients[kEmbeddingTable][key * dim_]);
+      SumUses(key, embeddings[key], slopes.data(), out[key]);
     }
   });
 }

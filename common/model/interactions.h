@@ -11,6 +11,7 @@
 #include "common/model/dense_layers.h"
 #include "common/model/feature_model.h"
 #include "common/model/keyed_layer.h"
+#include "common/model/strided_rows.h"
 #include "common/model/uses_by_key.h"
 #include "common/threads/threads.h"
 
@@ -46,9 +47,10 @@ class Interactions {
 
  private:
   float SumPairs(const FeatureBatch& batch, const SparseStep& step,
-                 const float* embeddings, size_t example);
+                 StridedRows<const float> embeddings, size_t example);
   void Pool(const FeatureBatch& batch, const SparseStep& step,
-            const float* embeddings, size_t example, float* out) const;
+            StridedRows<const float> embeddings, size_t example,
+            float* out) const;
   void SumUses(size_t key, const float* row, const float* slopes,
                float* out) const;
 

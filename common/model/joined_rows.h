@@ -1,6 +1,6 @@
 // The layout of DeepFM with one stored row for each key: the key's embedding,
-// followed by its weight (docs/adr/0036-one-row-for-each-key.md). The model
-// computes with two separate tables in either layout.
+// followed by its weight (docs/adr/0036-one-row-for-each-key.md). A step
+// computes with joined rows in place (common/model/strided_rows.h).
 #pragma once
 
 #include <cstddef>

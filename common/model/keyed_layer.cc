@@ -5,6 +5,7 @@
 
 #include "common/base/check.h"
 #include "common/model/small_product.h"
+#include "common/model/strided_rows.h"
 #include "common/model/vector_loops.h"
 
 namespace paramo {
@@ -43,10 +44,7 @@ bool KeyedLayer::TryPlan(const FeatureBatch& batch, const SparseStep& step) {
   const size_t keys = step.parts[kEmbeddingTable].keys.size();
   const size_t cost = keys * (dim_ + 8) + 2 * step.terms.size();
   if (cost >= batch.size() * fields_ * dim_) return false;
-  field_of_.assign(keys, 0);
-  for (size_t i = 0; i < batch.fields.size(); ++i) {
-    field_of_[step.terms[i]] = batch.fields[i];
-  }
+  ListKeys(batch, step);
   uint32_t differs = 0;
   for (size_t i = 0; i < batch.fields.size(); ++i) {
     differs |= field_of_[step.terms[i]] ^ batch.fields[i];
@@ -56,7 +54,23 @@ bool KeyedLayer::TryPlan(const FeatureBatch& batch, const SparseStep& step) {
   return true;
 }
 
-// A counting sort, as in UsesByKey::Group.
+// Whether a key is new is unpredictable, so the loop has no branch for that.
+void KeyedLayer::ListKeys(const FeatureBatch& batch, const SparseStep& step) {
+  constexpr uint32_t kUnused = UINT32_MAX;
+  field_of_.assign(step.parts[kEmbeddingTable].keys.size(), kUnused);
+  by_first_use_.resize(field_of_.size() + 1);
+  const uint32_t* fields = batch.fields.empty() ? nullptr : batch.fields.data();
+  uint32_t* next = by_first_use_.data();
+  for (size_t i = 0; i < step.terms.size(); ++i) {
+    const uint32_t key = *next = step.terms[i];
+    next += field_of_[key] == kUnused;
+    field_of_[key] = fields != nullptr ? fields[i] : 0;
+  }
+  by_first_use_.pop_back();
+}
+
+// A counting sort, as in UsesByKey::Group. The keys of a field are summed in
+// the order of their first use, so the order of the step changes no rounding.
 void KeyedLayer::SortKeysByField() {
   field_starts_.assign(fields_ + 2, 0);
   for (const uint32_t field : field_of_) {
@@ -67,7 +81,7 @@ void KeyedLayer::SortKeysByField() {
                    field_starts_.begin());
   sorted_.resize(field_of_.size());
   places_.resize(field_of_.size());
-  for (uint32_t key = 0; key < field_of_.size(); ++key) {
+  for (const uint32_t key : by_first_use_) {
     places_[key] = field_starts_[field_of_[key] + 1]++;
     sorted_[places_[key]] = key;
   }
@@ -106,9 +120,9 @@ void KeyedLayer::Project(size_t field, ConstRows rows, size_t column,
   const size_t first = field_starts_[field];
   const size_t count = field_starts_[field + 1] - first;
   float* embeddings = embeddings_.data() + first * dim_;
+  const StridedRows<const float> by_key = EmbeddingsOf(rows, dim_);
   for (size_t i = 0; column == 0 && i < count; ++i) {
-    CopyFloats(&rows[kEmbeddingTable][sorted_[first + i] * dim_], dim_,
-               embeddings + i * dim_);
+    CopyFloats(by_key[sorted_[first + i]], dim_, embeddings + i * dim_);
   }
   const float* weights = &rows[kFirstLayerTable][field * dim_ * width_];
   MultiplySmall({count, columns, dim_}, {embeddings, dim_},
@@ -157,6 +171,7 @@ void KeyedLayer::BackwardOfField(size_t field, const UsesByKey& uses,
   AlignedFloats memory;
   float* sums = memory.Resize(kBlockKeys * width_);
   std::vector<float> of_keys(kBlockKeys * padded);
+  const StridedRows<float> of_embeddings = EmbeddingsOf(gradients, dim_);
   const size_t end = field_starts_[field + 1];
   for (size_t first = field_starts_[field]; first < end; first += kBlockKeys) {
     const size_t count = std::min(kBlockKeys, end - first);
@@ -171,8 +186,7 @@ void KeyedLayer::BackwardOfField(size_t field, const UsesByKey& uses,
     MultiplySmall({count, padded, width_}, {sums, width_},
                   {transposed.data(), padded}, /*start=*/{}, of_keys.data());
     for (size_t i = 0; i < count; ++i) {
-      CopyFloats(&of_keys[i * padded], dim_,
-                 &gradients[kEmbeddingTable][keys[i] * dim_]);
+      CopyFloats(&of_keys[i * padded], dim_, of_embeddings[keys[i]]);
     }
   }
 }

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from paramo.check_gpu import __main__ as command
-from paramo.check_gpu import collectives, outcome, pytorch, training
+from paramo.check_gpu import collectives, outcome, pytorch, timing, training
 
 PROGRAMS = Path(os.environ["PARAMO_BIN"])
 
@@ -35,9 +35,14 @@ def test_every_check_passes_whatever_the_users_settings(cuda):
         pytorch.count_gpus()
     except outcome.Skipped:
         skipped += len(pytorch.PLACEMENTS)
-    assert f"\n{14 - skipped} passed, 0 failed, {skipped} skipped." in report
+    assert f"\n{16 - skipped} passed, 0 failed, {skipped} skipped." in report
     assert ("emulated" in report) == hasattr(cuda, "EmulatorFailCall")
     assert status == 0
+    shares = re.search(
+        r"examples\n +device .* (\d+)%\n +host .* (\d+)%\n +waiting .* (\d+)%",
+        report,
+    )
+    assert 99 <= sum(map(int, shares.groups())) <= 101
 
 
 def test_emulated_gpu_errors_fail_their_checks():
@@ -46,7 +51,7 @@ def test_emulated_gpu_errors_fail_their_checks():
         assert re.search(
             f"{name} +FAILED .*\n(    .*\n)*?.*emulated error", report
         )
-    assert " passed, 10 failed, " in report
+    assert " passed, 12 failed, " in report
     assert status == 1
 
 
@@ -98,6 +103,18 @@ def test_hostonly_pytorch_is_checked_without_the_modules(monkeypatch, capsys):
     assert command.main() == 0
     report = capsys.readouterr().out
     assert "2 ranks" in report and "4 passed, 0 failed, 1 skipped" in report
+
+
+def test_hostonly_step_is_divided_by_medians():
+    events = [{"name": "process_name"}]
+    for step, compute in (900, 500), (10, 4), (8, 3):
+        events.append({"name": "step", "dur": 1000 * step})
+        events.append({"name": "pull", "dur": 1000})
+        events.append({"name": "compute", "dur": 1000 * compute})
+    assert timing.divide_step(events, 1.5) == timing.StepParts(1.5, 2.5, 6)
+    assert timing.divide_step(events, 5) == timing.StepParts(4, 0, 6)
+    with pytest.raises(outcome.Failed, match="no steps"):
+        timing.divide_step(events[:1], 1)
 
 
 def test_hostonly_crash_and_hang_are_reported(monkeypatch):

@@ -4,6 +4,7 @@
 #include <cstdlib>
 #include <cstring>
 #include <deque>
+#include <fstream>
 #include <list>
 #include <map>
 #include <utility>
@@ -40,7 +41,7 @@ struct cublasContext {
 namespace paramo::emulator {
 namespace {
 
-constexpr int kGpus = 4;
+constexpr int kGpus = 8;
 constexpr int kPinned = -1;
 constexpr int kPageable = -2;
 
@@ -60,6 +61,26 @@ int calls_to_failure = [] {
   const char* call = std::getenv("EMULATOR_FAIL_CALL");
   return call == nullptr ? 0 : std::atoi(call);
 }();
+
+[[gnu::destructor]] void WriteCounts() {
+  const char* path = std::getenv("EMULATOR_COUNTS_FILE");
+  if (path == nullptr) return;
+  constexpr std::pair<const char*, size_t GpuWork::*> kCounts[] = {
+      {"uploads", &GpuWork::uploads},
+      {"uploaded_bytes", &GpuWork::uploaded_bytes},
+      {"downloads", &GpuWork::downloads},
+      {"downloaded_bytes", &GpuWork::downloaded_bytes},
+      {"launches", &GpuWork::launches},
+      {"waits", &GpuWork::waits}};
+  std::ofstream file(path);
+  char separator = '{';
+  for (const auto& [name, count] : kCounts) {
+    size_t sum = 0;
+    for (const GpuWork& work : work_by_gpu) sum += work.*count;
+    file << std::exchange(separator, ',') << '"' << name << "\":" << sum;
+  }
+  file << '}';
+}
 
 int PlaceOf(const void* address, size_t bytes) {
   const auto found = allocations.lower_bound(address);
@@ -89,7 +110,9 @@ cudaError_t Require(bool valid) {
 cudaError_t Allocate(int place, void** out, size_t bytes) {
   const auto lock = Lock();
   if (InjectFailure()) return cudaErrorMemoryAllocation;
-  Allocation allocation{place, std::vector<uint8_t>(bytes, 0xff)};
+  // A skipped download leaves these bytes, which make a float of 0.0007.
+  const uint8_t filler = SkipsWork() ? 0x3a : 0xff;
+  Allocation allocation{place, std::vector<uint8_t>(bytes, filler)};
   *out = allocation.bytes.data();
   allocations.emplace(*out, std::move(allocation));
   ++total_allocations;
@@ -111,6 +134,11 @@ cublasStatus_t ToCublas(cudaError_t error) {
 
 std::unique_lock<std::mutex> Lock() { return std::unique_lock(mu); }
 
+bool SkipsWork() {
+  static const bool skips = std::getenv("EMULATOR_SKIP_WORK") != nullptr;
+  return skips;
+}
+
 bool InjectFailure() { return calls_to_failure > 0 && --calls_to_failure == 0; }
 
 bool OnCurrentGpu(const void* address, size_t bytes) {
@@ -125,7 +153,7 @@ cudaError_t Enqueue(cudaStream_t stream, std::function<bool()> work) {
   if (stream == nullptr || stream->gpu != current_gpu) {
     return cudaErrorInvalidResourceHandle;
   }
-  stream->queue.push_back(std::move(work));
+  if (!SkipsWork()) stream->queue.push_back(std::move(work));
   return cudaSuccess;
 }
 
@@ -205,7 +233,14 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t bytes,
     if (PlaceOf(from, bytes) != source || PlaceOf(to, bytes) != target) {
       return cudaErrorInvalidValue;
     }
-    if (source == kPinned) WorkOfCurrentGpu().uploaded_bytes += bytes;
+    GpuWork& work = WorkOfCurrentGpu();
+    if (source == kPinned) {
+      ++work.uploads;
+      work.uploaded_bytes += bytes;
+    } else if (target == kPinned) {
+      ++work.downloads;
+      work.downloaded_bytes += bytes;
+    }
     return Enqueue(stream, [=] {
       std::memcpy(to, from, bytes);
       return true;
@@ -226,7 +261,10 @@ cudaError_t cudaStreamDestroy(cudaStream_t stream) {
 }
 // Blocking on NCCL is an error here, because it could not be aborted.
 cudaError_t cudaStreamSynchronize(cudaStream_t stream) {
-  return Call([&] { return Require(stream->RunUpTo()); });
+  return Call([&] {
+    ++WorkOfCurrentGpu().waits;
+    return Require(stream->RunUpTo());
+  });
 }
 cudaError_t cudaStreamQuery(cudaStream_t stream) {
   const auto lock = Lock();
@@ -248,7 +286,10 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
   });
 }
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
-  return Call([&] { return Require(event->Reach()); });
+  return Call([&] {
+    ++WorkOfCurrentGpu().waits;
+    return Require(event->Reach());
+  });
 }
 cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event,
                                 unsigned) {
@@ -280,6 +321,7 @@ cublasStatus_t cublasSgemm(cublasHandle_t handle, cublasOperation_t op_a,
         !OnCurrentGpu(c, sizeof(float) * m * n)) {
       return cudaErrorInvalidValue;
     }
+    ++WorkOfCurrentGpu().launches;
     return Enqueue(handle->stream, [=, alpha = *alpha, beta = *beta] {
       cblas_sgemm(CblasColMajor,
                   op_a == CUBLAS_OP_N ? CblasNoTrans : CblasTrans,

@@ -49,6 +49,7 @@ cudaError_t Launch(cudaStream_t stream, size_t items, const Any& kernel,
   }
   const auto lock = emulator::Lock();
   if (emulator::InjectFailure()) return cudaErrorUnknown;
+  ++emulator::WorkOfCurrentGpu().launches;
   return emulator::Enqueue(stream, [=, &work = emulator::WorkOfCurrentGpu()] {
     // A sparse step has one such kernel, between its two passes.
     if (std::holds_alternative<ScoreLoss>(kernel)) WaitForTest();

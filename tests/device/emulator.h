@@ -1,9 +1,12 @@
 // The calls of CUDA, cuBLAS and NCCL that Paramo makes, emulated on the CPU for
-// four GPUs and compiled against NVIDIA's headers.
+// eight GPUs and compiled against NVIDIA's headers.
 //
 // Work runs as late as CUDA's ordering rules allow, and new memory holds NaNs,
 // so a missing wait gives a wrong result. Copies and products are checked
 // against the kind, size and GPU of their memory.
+//
+// At exit, the sums of all GPUs' GpuWork go to the file EMULATOR_COUNTS_FILE as
+// JSON, if that variable is set.
 #pragma once
 
 #include <cuda_runtime_api.h>
@@ -18,6 +21,10 @@ namespace paramo::emulator {
 
 // Guards all state. The functions below require it.
 std::unique_lock<std::mutex> Lock();
+
+// Whether EMULATOR_SKIP_WORK is set. Kernels, products, copies and collectives
+// then do nothing, which leaves the host's own time.
+bool SkipsWork();
 
 // Counts a call, and returns whether it is the one chosen to fail.
 bool InjectFailure();

@@ -147,12 +147,14 @@ TEST_P(KernelTest, SumsAndGathersByKey) {
       device.Reset();
       KeyIndex index(device, places);
       const DeviceFloats out = device.Allocate(sums.size());
-      index.SumByKey(device.Upload<float>(terms), kColumns, rows, out);
+      device.Launch(sums.size(), kernel::Zero{out});
+      index.SumByKey(device.Upload<float>(terms), kColumns, out, kColumns);
       ASSERT_EQ(Fetch(device, out, sums.size()), sums);
 
       for (size_t i = 0; i < terms.size(); ++i) terms[i] = sums[element(i)];
-      ASSERT_EQ(Fetch(device, index.Gather(sums, kColumns), terms.size()),
-                terms);
+      ASSERT_EQ(
+          Fetch(device, index.Gather(out, kColumns, kColumns), terms.size()),
+          terms);
     }
   }
 }

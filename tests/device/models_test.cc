@@ -1,12 +1,15 @@
+#include <algorithm>
 #include <cmath>
 #include <map>
 #include <tuple>
+#include <utility>
 #include <vector>
 
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "tests/device/device_fixture.h"
 #include "tests/device/gpu_work.h"
+#include "worker/compute/tensor_buffer.h"
 #include "worker/model/device/device_models.h"
 
 namespace paramo {
@@ -48,6 +51,20 @@ class Buffers {
     gradients.emplace_back(storage_.emplace_back(keys.size() * dim, NAN));
   }
 
+  // Moves the rows and the gradients to pinned memory, as a worker has them.
+  void Pin(DeviceGroup* devices) {
+    std::vector<size_t> sizes;
+    for (const auto table : rows) sizes.push_back(table.size());
+    pinned_.assign(2, TensorBuffer(devices));
+    for (TensorBuffer& buffer : pinned_) buffer.Resize(sizes);
+    for (size_t t = 0; t < rows.size(); ++t) {
+      std::ranges::copy(rows[t], pinned_[0].tensors()[t].begin());
+      rows[t] = pinned_[0].tensors()[t];
+      gradients[t] = pinned_[1].tensors()[t];
+      std::ranges::fill(gradients[t], NAN);
+    }
+  }
+
   Values NamedGradients() const {
     Values named;
     auto name = names_.begin();
@@ -64,6 +81,7 @@ class Buffers {
   Values& values_;
   std::vector<Values::key_type> names_;
   std::vector<std::vector<float>> storage_;
+  std::vector<TensorBuffer> pinned_;
 };
 
 // One step on seeded examples. With `interrupt`, the model works on another
@@ -74,6 +92,7 @@ struct Step {
   size_t examples = 7;
   bool interrupt = false;
   bool predict = true;
+  bool pinned = false;
 };
 
 Outcome RunMlp(const Step& s) {
@@ -90,6 +109,7 @@ Outcome RunMlp(const Step& s) {
   for (int32_t& label : batch.labels) label = random.Below(3);
   Buffers b(s.values);
   for (const TensorInfo& t : model->tensors()) b.AddTable({0}, t.elements());
+  if (s.pinned) b.Pin(s.devices);
   Outcome out;
   model->SetGradientListener([&](size_t t) {
     EXPECT_FALSE(std::isnan(b.gradients[t].back()));
@@ -114,7 +134,7 @@ std::unique_ptr<FeatureModel> MakeOn(DeviceGroup* devices,
 
 // Example e has e % 6 features, so the first has none. Keys repeat.
 template <size_t kDim, size_t kFields, bool kWeighted = false,
-          bool kRegression = false>
+          bool kRegression = false, bool kJoined = false>
 Outcome RunFeatures(const Step& s) {
   const ModelKind* kind = kDim > 0 ? &kDeepFm : &kLogistic;
   const auto model = MakeOn(s.devices, {kind, kDim, kFields, {6, 4}});
@@ -141,7 +161,12 @@ Outcome RunFeatures(const Step& s) {
   SparseStep step, other;
   model->Prepare(batch, step);
   if (s.interrupt) model->Prepare({{0, 1}, {5}, {2.0f}, {}, {}}, other);
-  Buffers b(s.values, model->tables(), step);
+  std::vector<SparseTable> tables = model->tables();
+  if (kJoined) {
+    tables[kWeightTable].dim += std::exchange(tables[kEmbeddingTable].dim, 0);
+  }
+  Buffers b(s.values, tables, step);
+  if (s.pinned) b.Pin(s.devices);
   Outcome out;
   model->SetGradientListener([&](size_t t) { out.reported.push_back(t); });
   out.loss = model->Gradients(batch, step, b.rows, b.gradients);
@@ -170,6 +195,7 @@ Outcome RunLink(const Step& s) {
   model->Prepare(batch, step);
   if (s.interrupt) model->Prepare(next, other);
   Buffers b(s.values, model->tables(), step);
+  if (s.pinned) b.Pin(s.devices);
   const double loss = model->Gradients(batch, step, b.rows, b.gradients);
   return {loss, b.NamedGradients(), {}, {}};
 }
@@ -178,6 +204,7 @@ constexpr std::pair<const char*, Outcome (*)(const Step&)> kModels[] = {
     {"mlp", RunMlp},
     {"logistic", RunFeatures<0, 1>},
     {"deepfm", RunFeatures<4, 3>},
+    {"joined deepfm", RunFeatures<4, 3, false, false, true>},
     {"deepfm without fields", RunFeatures<2, 1>},
     {"weighted deepfm", RunFeatures<2, 2, true>},
     {"weighted regression", RunFeatures<0, 1, true, true>},
@@ -276,6 +303,21 @@ TEST_P(DeviceModelTest, RepeatsAStepBitForBit) {
   }
 }
 
+TEST_P(DeviceModelTest, PinnedBuffersGiveTheSameBits) {
+  for (const auto& [model, run] : kModels) {
+    for (const size_t examples : {301, 1}) {
+      Values values;
+      Step step{devices_.get(), values, examples};
+      const Outcome staged = run(step);
+      step.pinned = true;
+      const Outcome pinned = run(step);
+      EXPECT_EQ(pinned.loss, staged.loss) << model;
+      EXPECT_TRUE(pinned.gradients == staged.gradients) << model;
+      EXPECT_EQ(pinned.predictions, staged.predictions) << model;
+    }
+  }
+}
+
 TEST_P(DeviceModelTest, RoundsGradientsToTheCodec) {
   for (const auto& [codec, error] :
        {std::pair{"f16", 0x1p-11}, {"bf16", 0x1p-8}}) {
@@ -359,6 +401,30 @@ TEST_P(EmulatorTest, EachGpuUploadsAndVisitsOnlyItsOwnExamples) {
   }
 }
 
+TEST_P(EmulatorTest, AStepWaitsForAGpuAtMostThreeTimes) {
+  for (const auto& [model, run] : kModels) {
+    Values values;
+    for (const int gpu : Gpus()) TakeWork(gpu);
+    run({.devices = devices_.get(), .values = values, .predict = false});
+    for (const int gpu : Gpus()) {
+      const emulator::GpuWork work = TakeWork(gpu);
+      EXPECT_GE(work.waits, 1u) << model;
+      EXPECT_LE(work.waits, 3u) << model;
+      EXPECT_LE(work.downloads, 3u) << model;
+    }
+  }
+}
+
+TEST_P(EmulatorTest, AGrowingBufferFreesItsPinnedMemory) {
+  const auto live = Find<size_t()>("EmulatorLiveAllocations");
+  const size_t before = live();
+  TensorBuffer buffer(devices_.get());
+  for (size_t floats = 100; floats < 100000; floats *= 2) {
+    buffer.Resize({floats, 1});
+    EXPECT_EQ(live(), before + 1);
+  }
+}
+
 TEST_P(EmulatorTest, RepeatedStepsDoNotAllocate) {
   const auto allocations = Find<size_t()>("EmulatorTotalAllocations");
   for (const auto& [model, run] : kModels) {
@@ -375,7 +441,12 @@ TEST_P(EmulatorTest, EveryFailedCallBecomesAStatusAndLeaksNoMemory) {
   SetLog(LogLevel::kWarning, "test");
   const auto fail_call = Find<bool(int)>("EmulatorFailCall");
   const auto live = Find<size_t()>("EmulatorLiveAllocations");
-  for (const auto run : {RunMlp, RunFeatures<4, 3>, RunLink}) {
+  constexpr std::pair<Outcome (*)(const Step&), bool> kCases[] = {
+      {RunMlp, false},
+      {RunFeatures<4, 3>, false},
+      {RunFeatures<4, 3, false, false, true>, true},
+      {RunLink, false}};
+  for (const auto& [run, pinned] : kCases) {
     Values values;
     const Outcome expected = run({nullptr, values});
     int call = 1;
@@ -384,7 +455,9 @@ TEST_P(EmulatorTest, EveryFailedCallBecomesAStatusAndLeaksNoMemory) {
       SCOPED_TRACE(call);
       fail_call(call);
       const auto devices = Open();
-      const Outcome out = devices.ok() ? run({devices->get(), values})
+      const Outcome out = devices.ok() ? run({.devices = devices->get(),
+                                              .values = values,
+                                              .pinned = pinned})
                                        : Outcome{NAN, {}, {}, {}};
       const absl::Status status =
           devices.ok() ? (*devices)->status() : devices.status();

@@ -1,5 +1,5 @@
 paramo_library(worker/compute
-  SOURCES cpu_compute.cc device_group.cc
+  SOURCES cpu_compute.cc device_group.cc tensor_buffer.cc tensor_transfers.cc
   DEPS paramo::common_base paramo::common_cuda paramo::common_threads
   PRIVATE_DEPS paramo::common_codec PkgConfig::OPENBLAS)
 

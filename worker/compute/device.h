@@ -2,9 +2,11 @@
 #pragma once
 
 #include <algorithm>
+#include <chrono>
 #include <cstddef>
 #include <functional>
 #include <memory>
+#include <utility>
 
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
@@ -17,9 +19,9 @@ namespace paramo {
 
 // Methods queue work and return. Three streams overlap copies with kernels:
 //
-//   upload    | x w0 | w1    |
-//   compute          | fwd 0 | fwd 1 | bwd 1 | bwd 0 |
-//   download                                 | dw1   | dw0 |
+//   upload    | rows | layers |
+//   compute          | pool   | layers, both passes | sums by key |
+//   download                                        | layers      | rows |
 //
 // A kernel sees all earlier uploads, and a download all earlier kernels.
 //
@@ -39,19 +41,45 @@ class Device {
     return {AllocateBytes(count * sizeof(T))};
   }
 
-  // Returns a copy that is valid until Reset. `values` may be reused at once.
-  template <typename T>
-  DevicePtr<T> Upload(absl::Span<const T> values) {
-    return {UploadBytes(values.data(), values.size() * sizeof(T))};
+  // Returns host memory that every GPU can transfer without a further copy. The
+  // memory must outlive those transfers, and may outlive the device.
+  virtual std::shared_ptr<void> AllocatePinned(size_t bytes) = 0;
+
+  // Returns pinned memory that is valid until Reset; null for no bytes.
+  template <typename T = float>
+  T* Stage(size_t count) {
+    return static_cast<T*>(StageBytes(count * sizeof(T)));
   }
 
-  // Finish calls `consume(absl::Span<const T>)` with a temporary copy of the
-  // values. Kernels that are queued before then must not write to `from`.
+  // Returns a copy that is valid until Reset. The values at `pinned` must not
+  // change before Finish.
+  template <typename T>
+  DevicePtr<T> UploadPinned(const T* pinned, size_t count) {
+    return {UploadBytes(pinned, count * sizeof(T))};
+  }
+
+  // The same from any memory. `values` may be reused at once.
+  template <typename T>
+  DevicePtr<T> Upload(absl::Span<const T> values) {
+    T* staged = Stage<T>(values.size());
+    if (staged != nullptr) std::copy(values.begin(), values.end(), staged);
+    return UploadPinned(staged, values.size());
+  }
+
+  // Finish calls `then` once the values are at `pinned`. Kernels that are
+  // queued before then must not write to `from`.
+  template <typename T>
+  void DownloadPinned(DevicePtr<T> from, size_t count, T* pinned,
+                      std::function<void()> then) {
+    DownloadBytes(from.address, count * sizeof(T), pinned, std::move(then));
+  }
+
+  // The same, but calls `consume(absl::Span<const T>)` with a temporary copy.
   template <typename T, typename Consume>
   void Download(DevicePtr<T> from, size_t count, Consume consume) {
-    DownloadBytes(from.address, count * sizeof(T), [=](const void* data) {
-      consume(absl::MakeConstSpan(static_cast<const T*>(data), count));
-    });
+    T* staged = Stage<T>(count);
+    DownloadPinned(from, count, staged,
+                   [=] { consume(absl::MakeConstSpan(staged, count)); });
   }
 
   // Downloads into `to` and finishes.
@@ -85,8 +113,11 @@ class Device {
   }
 
   // Delivers the downloads in order, each as it arrives, and waits for all
-  // work.
+  // work. Cost: a wait for each download, and one for any work after the last.
   virtual void Finish() = 0;
+
+  // The time that Finish has spent in waits so far.
+  virtual std::chrono::nanoseconds waited() const = 0;
 
   // Finishes, and recycles all memory. Steps that repeat the same sequence of
   // allocations get the same blocks, without calls to the driver.
@@ -94,19 +125,20 @@ class Device {
 
  private:
   virtual void* AllocateBytes(size_t bytes) = 0;
-  virtual void* UploadBytes(const void* from, size_t bytes) = 0;
-  virtual void DownloadBytes(const void* from, size_t bytes,
-                             std::function<void(const void*)> consume) = 0;
+  virtual void* StageBytes(size_t bytes) = 0;
+  virtual void* UploadBytes(const void* pinned, size_t bytes) = 0;
+  virtual void DownloadBytes(const void* from, size_t bytes, void* pinned,
+                             std::function<void()> then) = 0;
 };
 
 // The number changes with Device and kernel::Any, so that a module of another
 // release is refused.
-extern "C" ModuleEntry<Device> ParamoOpenDeviceV2;
+extern "C" ModuleEntry<Device> ParamoOpenDeviceV3;
 
 // Errors: FAILED_PRECONDITION  the module, the driver or the GPU is missing
 //         and those of Device::status
 inline absl::StatusOr<std::unique_ptr<Device>> OpenDevice(int ordinal) {
-  return OpenFromModule<Device>("paramo_cuda", "ParamoOpenDeviceV2", ordinal);
+  return OpenFromModule<Device>("paramo_cuda", "ParamoOpenDeviceV3", ordinal);
 }
 
 }  // namespace paramo

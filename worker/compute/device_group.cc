@@ -14,13 +14,10 @@
 #include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/codec/codec.h"
 
 namespace paramo {
 namespace {
 
-// 64 floats are 256 bytes, the alignment of cudaMalloc.
-constexpr size_t kAlignFloats = 64;
 constexpr std::chrono::minutes kNcclTimeout{5};
 
 // Runs `work` on a thread per rank. The first error aborts the other ranks.
@@ -45,16 +42,6 @@ absl::Status OnAllRanks(
   for (std::thread& thread : threads) thread.join();
   // The trainer would take ABORTED for a lost membership, and join again.
   return absl::IsAborted(first) ? absl::InternalError(first.message()) : first;
-}
-
-// The offsets of the tensors in one buffer, followed by its size.
-std::vector<size_t> PackedOffsets(absl::Span<const absl::Span<float>> tensors) {
-  std::vector<size_t> offsets = {0};
-  for (const absl::Span<float> tensor : tensors) {
-    const size_t units = (tensor.size() + kAlignFloats - 1) / kAlignFloats;
-    offsets.push_back(offsets.back() + units * kAlignFloats);
-  }
-  return offsets;
 }
 
 }  // namespace
@@ -90,8 +77,7 @@ absl::StatusOr<std::unique_ptr<DeviceGroup>> DeviceGroup::Open(
     LogInfo("computing on the CPU: no NVIDIA driver is installed");
     return nullptr;
   }
-  auto group = std::make_unique<DeviceGroup>();
-  group->codec_ = codec;
+  auto group = std::make_unique<DeviceGroup>(codec);
   const std::string name = "cuda:" + absl::StrJoin(choice.ordinals, ",");
   if (absl::Status status = group->Connect(choice.ordinals); !status.ok()) {
     if (!choice.optional) return Annotate(status, "cannot use device " + name);
@@ -100,6 +86,17 @@ absl::StatusOr<std::unique_ptr<DeviceGroup>> DeviceGroup::Open(
   }
   LogInfo("computing on %s", name);
   return group;
+}
+
+// paramo.check_gpu reads this line.
+DeviceGroup::~DeviceGroup() {
+  if (costs_.steps == 0 || !status().ok()) return;
+  const std::chrono::duration<double, std::milli> waited = costs_.waited;
+  LogInfo(
+      "a step waited %.3f ms for the GPU, and copied %d bytes of parameters "
+      "and gradients for its transfers (means of %d steps)",
+      waited.count() / static_cast<double>(costs_.steps),
+      costs_.copied_bytes / costs_.steps, costs_.steps);
 }
 
 absl::Status DeviceGroup::status() const {
@@ -118,17 +115,43 @@ bool DeviceGroup::Redeem(uint32_t ticket) {
   return ticket == ticket_ && !std::exchange(redeemed_, true);
 }
 
+// A device that has failed may still have queued transfers.
+std::shared_ptr<float> DeviceGroup::AllocatePinned(size_t floats) {
+  return status().ok() ? transfers_.AllocatePinned(device(0), floats) : nullptr;
+}
+
 double DeviceGroup::Gradients(
     size_t examples, absl::Span<const absl::Span<float>> gradients,
     const std::function<void(size_t)>& listener,
-    absl::FunctionRef<void(const DeviceSlice&)> compute) {
+    absl::FunctionRef<DeviceLosses(const DeviceSlice&)> compute) {
   if (!status().ok()) return NAN;
+  const std::chrono::nanoseconds waited = SumWaits();
+  const size_t copied_bytes = transfers_.copied_bytes();
+  const double loss = ComputeSlices(examples, gradients, listener, compute);
+  ++costs_.steps;
+  costs_.waited += SumWaits() - waited;
+  costs_.copied_bytes += transfers_.copied_bytes() - copied_bytes;
+  return status().ok() ? loss / static_cast<double>(examples) : NAN;
+}
+
+// Returns the sum of the losses.
+double DeviceGroup::ComputeSlices(
+    size_t examples, Tensors gradients,
+    const std::function<void(size_t)>& listener,
+    absl::FunctionRef<DeviceLosses(const DeviceSlice&)> compute) {
   const std::vector<size_t> offsets = PackedOffsets(gradients);
   std::vector<DeviceFloats> buffers;
-  const auto download = [&](size_t t) {
-    Download(buffers[0] + offsets[t], gradients[t], [&listener, t] {
-      if (listener) listener(t);
-    });
+  size_t pending = gradients.size();  // the later tensors are on their way
+  const auto download = [&](size_t first) {
+    const size_t end = std::exchange(pending, first);
+    if (first == end) return;
+    transfers_.Download(device(0), buffers[0] + offsets[first],
+                        gradients.subspan(first, end - first),
+                        [&listener, first, end] {
+                          for (size_t t = end; listener && t > first; --t) {
+                            listener(t - 1);
+                          }
+                        });
   };
   double loss = 0;
   for (size_t d = 0; d < size(); ++d) {
@@ -139,35 +162,29 @@ double DeviceGroup::Gradients(
                       .end = SliceBegin(examples, d + 1),
                       .scale = 1.0f / static_cast<float>(examples),
                       .gradients = {},
-                      .done =
-                          [&](size_t t) {
-                            if (size() == 1) download(t);
-                          },
-                      .add_losses =
-                          [&](DeviceFloats losses, size_t count) {
-                            device(d).Download(losses, count,
-                                               [&loss](auto terms) {
-                                                 for (const float term : terms)
-                                                   loss += term;
-                                               });
-                          }};
+                      .done = [&](size_t first) {
+                        if (size() == 1) download(first);
+                      }};
     for (size_t t = 0; t < gradients.size(); ++t) {
       slice.gradients.push_back(buffers[d] + offsets[t]);
     }
-    if (slice.size() > 0) {
-      compute(slice);
-    } else {
+    if (slice.size() == 0) {
       device(d).Launch(offsets.back(), kernel::Zero{buffers[d]});
+      continue;
     }
+    const DeviceLosses losses = compute(slice);
+    device(d).Download(losses.terms, losses.count, [&loss](auto terms) {
+      for (const float term : terms) loss += term;
+    });
   }
-  for (const auto& device : devices_) device->Finish();
-  if (size() > 1 && status().ok()) {
-    nccl_status_ = Sum(buffers, offsets.back());
-    if (!nccl_status_.ok()) return NAN;
-    for (size_t t = gradients.size(); t-- > 0;) download(t);
-    device(0).Finish();
+  if (size() > 1) {
+    for (const auto& device : devices_) device->Finish();
+    if (status().ok()) nccl_status_ = Sum(buffers, offsets.back());
+    if (!status().ok()) return NAN;
   }
-  return status().ok() ? loss / static_cast<double>(examples) : NAN;
+  download(0);
+  device(0).Finish();
+  return loss;
 }
 
 absl::Status DeviceGroup::Connect(const std::vector<int>& ordinals) {
@@ -202,26 +219,10 @@ absl::Status DeviceGroup::Sum(const std::vector<DeviceFloats>& buffers,
   return ranks_[0]->Commit(call(0));
 }
 
-// The client takes floats, so halves are widened as they leave pinned memory.
-// Encoding those floats for the wire gives the device's bits again.
-void DeviceGroup::Download(DeviceFloats from, absl::Span<float> to,
-                           const std::function<void()>& then) {
-  if (codec_ != "f16" && codec_ != "bf16") {
-    device(0).Download(from, to.size(), [=](auto values) {
-      std::copy(values.begin(), values.end(), to.begin());
-      then();
-    });
-    return;
-  }
-  const Codec* codec = *FindCodec(absl::string_view(codec_));
-  const auto halves = device(0).Allocate<uint16_t>(to.size());
-  device(0).Launch(to.size(),
-                   kernel::EncodeHalves{codec_ == "bf16", from, halves});
-  device(0).Download(halves, to.size(), [=](auto values) {
-    codec->decode(reinterpret_cast<const uint8_t*>(values.data()), to.size(),
-                  to.data());
-    then();
-  });
+std::chrono::nanoseconds DeviceGroup::SumWaits() const {
+  std::chrono::nanoseconds sum{0};
+  for (const auto& device : devices_) sum += device->waited();
+  return sum;
 }
 
 }  // namespace paramo

@@ -2,6 +2,7 @@
 // NCCL, so that the worker pushes once.
 #pragma once
 
+#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -13,7 +14,9 @@
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
 #include "common/cuda/communicator.h"
+#include "common/model/tensors.h"
 #include "worker/compute/device.h"
+#include "worker/compute/tensor_transfers.h"
 
 namespace paramo {
 
@@ -36,10 +39,15 @@ struct DeviceSlice {
   size_t begin, end;                    // of its examples
   float scale;                          // 1 / examples of the whole batch
   std::vector<DeviceFloats> gradients;  // for the model to overwrite
-  // The model calls this after queueing the last write to gradients[tensor].
-  std::function<void(size_t tensor)> done;
-  // The model calls this with the unscaled terms of its loss.
-  std::function<void(DeviceFloats losses, size_t count)> add_losses;
+  // The model may call this once gradients[first] and all later ones have their
+  // last write queued. Their download then overlaps with the remaining kernels.
+  std::function<void(size_t first)> done;
+};
+
+// The unscaled terms of a slice's loss.
+struct DeviceLosses {
+  DeviceFloats terms;
+  size_t count;
 };
 
 // Threads: one at a time.
@@ -50,6 +58,10 @@ class DeviceGroup {
   // Errors: of OpenDevice and Communicator.
   static absl::StatusOr<std::unique_ptr<DeviceGroup>> Open(
       const DeviceChoice& choice, const std::string& codec = "f32");
+
+  explicit DeviceGroup(const std::string& codec) : transfers_(codec) {}
+  // Logs what the calls of Gradients have cost the host.
+  ~DeviceGroup();
 
   size_t size() const { return devices_.size(); }
   Device& device(size_t index) { return *devices_[index]; }
@@ -67,22 +79,39 @@ class DeviceGroup {
   // Whether those uploads are still there. A ticket can be redeemed once.
   bool Redeem(uint32_t ticket);
 
+  // As in TensorTransfers. Only TensorBuffer needs pinned memory.
+  std::shared_ptr<float> AllocatePinned(size_t floats);
+  std::vector<DeviceFloats> Upload(Device& device, ConstTensors tensors) {
+    return transfers_.Upload(device, tensors);
+  }
+
   // Calls `compute` for each slice of a batch, and writes the sums over the
   // slices to `gradients`. Calls `listener`, unless null, as each one arrives.
   // Returns the mean loss, or NaN after an error.
   double Gradients(size_t examples,
                    absl::Span<const absl::Span<float>> gradients,
                    const std::function<void(size_t)>& listener,
-                   absl::FunctionRef<void(const DeviceSlice&)> compute);
+                   absl::FunctionRef<DeviceLosses(const DeviceSlice&)> compute);
 
  private:
+  double ComputeSlices(
+      size_t examples, Tensors gradients,
+      const std::function<void(size_t)>& listener,
+      absl::FunctionRef<DeviceLosses(const DeviceSlice&)> compute);
   absl::Status Connect(const std::vector<int>& ordinals);
   // Leaves the sum in buffers[0].
   absl::Status Sum(const std::vector<DeviceFloats>& buffers, size_t count);
-  void Download(DeviceFloats from, absl::Span<float> to,
-                const std::function<void()>& then);
+  std::chrono::nanoseconds SumWaits() const;
 
-  std::string codec_;
+  // What all calls of Gradients have cost.
+  struct Costs {
+    size_t steps = 0;
+    std::chrono::nanoseconds waited{0};
+    size_t copied_bytes = 0;
+  };
+
+  Costs costs_;
+  TensorTransfers transfers_;
   std::vector<std::unique_ptr<Device>> devices_;
   std::vector<std::unique_ptr<Communicator>> ranks_;  // none for one device
   absl::Status nccl_status_;

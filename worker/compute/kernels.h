@@ -87,6 +87,7 @@ struct Gather {
   size_t dim;
   DevicePtr<uint32_t> places;
   DeviceFloats rows, out;
+  size_t row_floats;  // from one row of `rows` to the next
 };
 
 // One level of the sums of the terms that have the same place. The levels have
@@ -107,6 +108,7 @@ struct SumByKey {
   DevicePtr<uint32_t> sorted, order;  // [count] from SortPlaces
   DeviceFloats terms;                 // [count, dim] in the original order
   DeviceFloats out;
+  size_t row_floats;  // from one row of `out` to the next
 };
 
 // Examples as in FeatureBatch, with their gathered rows.

@@ -33,6 +33,16 @@ class Classifier final : public SparseModel {
     model_->Prepare(FeatureBatchOf(batch), step);
   }
 
+  void Reorder(FindPlaces find_places, SparseStep& step) const override {
+    const bool has_embeddings = tables_.size() > kEmbeddingTable;
+    const auto places =
+        find_places(has_embeddings ? kEmbeddingTable : kWeightTable);
+    std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
+    MoveToPlaces(places, keys);
+    if (has_embeddings) step.parts[kEmbeddingTable].keys = keys;
+    for (uint32_t& term : step.terms) term = places[term];
+  }
+
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
                    MutableRows gradients) override {
     double loss = model_->Gradients(ViewOf(batch), step, rows, gradients);

@@ -8,11 +8,11 @@
 namespace paramo {
 namespace {
 
-// Returns the buffers of the model's tables, given those of the stored tables.
+// Returns the buffers of the stored tables with the model's indices, in the
+// joined layout of common/model/strided_rows.h.
 template <typename Span>
-std::vector<Span> ListSplitBuffers(absl::Span<const Span> stored, Span weights,
-                                   Span embeddings) {
-  std::vector<Span> buffers = {weights, stored[kBiasTable], embeddings};
+std::vector<Span> ListModelBuffers(absl::Span<const Span> stored) {
+  std::vector<Span> buffers = {stored[kWeightTable], stored[kBiasTable], {}};
   for (size_t t = kFirstLayerTable; t <= stored.size(); ++t) {
     buffers.push_back(stored[JoinedIndexOf(t)]);
   }
@@ -36,20 +36,18 @@ class JoinedModel final : public SparseModel {
     }
   }
 
+  void Reorder(FindPlaces find_places, SparseStep& step) const override {
+    SparseStep& split = step.wrapped.front();
+    deepfm_->Reorder(
+        [&](size_t table) { return find_places(JoinedIndexOf(table)); }, split);
+    step.parts[kWeightTable] = split.parts[kWeightTable];
+  }
+
   double Gradients(const Batch& batch, const SparseStep& step, ConstRows rows,
                    MutableRows gradients) override {
-    SplitRows(rows[kWeightTable], deepfm_->tables()[kEmbeddingTable].dim,
-              weights_, embeddings_);
-    weight_gradients_.resize(weights_.size());
-    embedding_gradients_.resize(embeddings_.size());
-    const double loss = deepfm_->Gradients(
-        batch, step.wrapped.front(),
-        ListSplitBuffers(rows, absl::MakeConstSpan(weights_),
-                         absl::MakeConstSpan(embeddings_)),
-        ListSplitBuffers(gradients, absl::MakeSpan(weight_gradients_),
-                         absl::MakeSpan(embedding_gradients_)));
-    JoinRows(weight_gradients_, embedding_gradients_, gradients[kWeightTable]);
-    return loss;
+    return deepfm_->Gradients(batch, step.wrapped.front(),
+                              ListModelBuffers(rows),
+                              ListModelBuffers(gradients));
   }
 
   void SetKeyUses(absl::Span<const KeyUses> uses) override {
@@ -74,11 +72,6 @@ class JoinedModel final : public SparseModel {
  private:
   const std::unique_ptr<SparseModel> deepfm_;
   const std::vector<SparseTable> tables_;
-  // Of the keys of the latest step.
-  std::vector<float> weights_;
-  std::vector<float> embeddings_;
-  std::vector<float> weight_gradients_;
-  std::vector<float> embedding_gradients_;
 };
 
 }  // namespace

@@ -129,6 +129,20 @@ void LinkModel::Prepare(const Batch& batch, SparseStep& step) const {
   }
 }
 
+void LinkModel::Reorder(FindPlaces find_places, SparseStep& step) const {
+  absl::Span<const uint32_t> places[2];
+  for (const size_t t : {kSource, kTarget}) {
+    places[t] = find_places(t);
+    MoveToPlaces(places[t], step.parts[t].keys);
+    MoveToPlaces(places[t], step.parts[t].rows);
+  }
+  for (size_t i = 0; i < step.terms.size();) {
+    for (size_t n = 0; n < 2 + negatives_; ++n, ++i) {
+      step.terms[i] = places[n == 0 ? kSource : kTarget][step.terms[i]];
+    }
+  }
+}
+
 // Training must not know the held-out edges: it may draw them.
 uint32_t LinkModel::DrawNonTarget(BitGen& random, uint32_t source,
                                   bool held_out_too) const {

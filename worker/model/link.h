@@ -20,6 +20,7 @@ class LinkModel : public SparseModel {
   // step.terms: for each edge the place of its source among the source rows,
   // then those of its target and its negatives among the target rows.
   void Prepare(const Batch& batch, SparseStep& step) const final;
+  void Reorder(FindPlaces find_places, SparseStep& step) const final;
   absl::StatusOr<Evaluation> Evaluate(const TrainedRows& trained) final;
 
  protected:

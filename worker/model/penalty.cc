@@ -4,6 +4,7 @@
 #include <cmath>
 
 #include "common/base/status.h"
+#include "common/model/strided_rows.h"
 #include "worker/model/initial_weights.h"
 
 namespace paramo {
@@ -51,8 +52,8 @@ struct RowPenalty {
 void AddRowPenalties(const SparseTable& table, uint64_t seed, uint64_t epoch,
                      absl::Span<const uint64_t> keys,
                      absl::Span<const RowPenalty> penalties,
-                     absl::Span<const float> rows,
-                     absl::Span<float> gradients) {
+                     StridedRows<const float> rows,
+                     StridedRows<float> gradients) {
   std::vector<float> centre(table.dim);
   for (size_t k = 0; k < keys.size(); ++k) {
     const auto [factor, share] = penalties[k];
@@ -62,9 +63,11 @@ void AddRowPenalties(const SparseTable& table, uint64_t seed, uint64_t epoch,
       std::ranges::fill(centre, 0.0f);
     }
     const float scale = epoch == 0 ? 1 : share;
-    for (size_t d = 0, i = k * table.dim; d < table.dim; ++d, ++i) {
-      const float penalty = factor * (rows[i] - centre[d]);
-      gradients[i] = scale * (gradients[i] + share * penalty);
+    const float* row = rows[k];
+    float* gradient = gradients[k];
+    for (size_t d = 0; d < table.dim; ++d) {
+      const float penalty = factor * (row[d] - centre[d]);
+      gradient[d] = scale * (gradient[d] + share * penalty);
     }
   }
 }
@@ -96,6 +99,10 @@ void AddPenalty(const ClassifierData& data,
   const TrainingHistory& prior = PriorOf(data);
   const auto [examples, curvature, bias] = prior.totals;
   const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
+  const KeyRowLayout layout(
+      rows, tables.size() > kEmbeddingTable ? tables[kEmbeddingTable].dim : 0);
+  const StridedRows<const float> weights(rows, layout.weights);
+  const StridedRows<float> of_weights(gradients, layout.weights);
   std::vector<RowPenalty> penalties(keys.size());
   for (size_t k = 0; k < keys.size(); ++k) {
     const Use use = uses[k];
@@ -104,15 +111,15 @@ void AddPenalty(const ClassifierData& data,
     auto& [factor, share] = penalties[k];
     factor = data.l2 * use.count / (count + all.earlier) / batch.size;
     share = count / (count + all.earlier);
-    const float weight = rows[kWeightTable][k];
+    const float weight = *weights[k];
     if (all.earlier == 0) {
-      gradients[kWeightTable][k] += factor * weight;
+      *of_weights[k] += factor * weight;
       continue;
     }
     const double stiffness =
         data.l2 * use.count + use.squares * curvature * all.earlier;
     PullBack(stiffness / count / batch.size, weight - all.weight,
-             gradients[kWeightTable][k]);
+             *of_weights[k]);
   }
   PullBack(curvature * examples / data.train.examples(),
            rows[kBiasTable][0] - bias, gradients[kBiasTable][0]);
@@ -125,8 +132,10 @@ void AddPenalty(const ClassifierData& data,
     if (table.dense) {
       penalties.assign(table.keys.size(), {dense_factor, dense_share});
     }
+    const RowLayout own =
+        t == kEmbeddingTable ? layout.embeddings : RowLayout{t, 0, table.dim};
     AddRowPenalties(table, data.seeds[t], batch.epoch, step.parts[t].keys,
-                    penalties, rows[t], gradients[t]);
+                    penalties, {rows, own}, {gradients, own});
   }
 }
 

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include <functional>
+#include "absl/functional/function_ref.h"
 #include "absl/status/statusor.h"
 #include "absl/types/span.h"
 #include "common/model/gradient_listener.h"
@@ -32,6 +33,15 @@ class SparseModel {
   // Threads: any, also during Gradients and Evaluate. Uses no device.
   virtual void Prepare(const Batch& batch, SparseStep& step) const = 0;
 
+  // Returns the new index of each of the step's keys in a table.
+  using FindPlaces =
+      absl::FunctionRef<absl::Span<const uint32_t>(size_t table)>;
+
+  // Moves the keys of a prepared step to other places, which changes no result.
+  // Of tables that have the same keys, the widest decides the order of all.
+  // Threads: as Prepare.
+  virtual void Reorder(FindPlaces find_places, SparseStep& step) const = 0;
+
   // Mean loss over the batch, and its gradient for every row of the step.
   // Gradients are overwritten.
   virtual double Gradients(const Batch& batch, const SparseStep& step,
@@ -53,6 +63,13 @@ class SparseModel {
   // A model may ignore the listener; all gradients are final on return.
   virtual void SetGradientListener(GradientListener) {}
 };
+
+// Moves values[i] to the index places[i].
+template <typename T>
+void MoveToPlaces(absl::Span<const uint32_t> places, std::vector<T>& values) {
+  const std::vector<T> before = values;
+  for (size_t i = 0; i < before.size(); ++i) values[places[i]] = before[i];
+}
 
 // Predicts the edges of a graph. A node has a row as the source of edges and
 // one as a target, in tables `source` and `target`, by its key; an edge's score

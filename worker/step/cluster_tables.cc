@@ -94,12 +94,14 @@ std::vector<Tensor> ClusterTables::Tensors(size_t count) const {
 }
 
 std::vector<std::optional<KeyPlan>> ClusterTables::Plan(
-    const SparseStep& step) const {
+    const SparseModel& model, SparseStep& step) const {
   std::vector<std::optional<KeyPlan>> plans(tables_.size());
+  const auto plan = [&](size_t t) -> absl::Span<const uint32_t> {
+    return plans[t].emplace(table(t), step.parts[t].keys).inverse();
+  };
+  model.Reorder(plan, step);
   for (size_t t = 0; t < tables_.size(); ++t) {
-    if (const auto* table = std::get_if<Table>(&tables_[t])) {
-      plans[t].emplace(*table, step.parts[t].keys);
-    }
+    if (!plans[t] && std::holds_alternative<Table>(tables_[t])) plan(t);
   }
   return plans;
 }

@@ -42,8 +42,10 @@ class ClusterTables {
     return std::get<Table>(tables_[index]);
   }
 
-  // Routes the step's keys for each table that is not a tensor.
-  std::vector<std::optional<KeyPlan>> Plan(const SparseStep& step) const;
+  // Routes the step's keys for each table that is not a tensor, and lets
+  // `model` put its keys into the order of those plans.
+  std::vector<std::optional<KeyPlan>> Plan(const SparseModel& model,
+                                           SparseStep& step) const;
 
   // Appends the table's PullPart or PushPart, unless `values` is empty.
   template <typename Part>

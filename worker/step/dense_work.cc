@@ -1,6 +1,7 @@
 #include <utility>
 
 #include "common/base/status.h"
+#include "worker/compute/tensor_buffer.h"
 #include "worker/job/step_scale.h"
 #include "worker/model/local_steps.h"
 #include "worker/step/client_status.h"
@@ -19,11 +20,15 @@ class DenseWork final : public StepWork {
       : work_(work),
         steps_(*work.model, work.job.step_examples()),
         scale_(work.job, work.job.sync, work.train->examples()),
-        values_(AllowsPullAhead(work.job) ? 2 : 1) {
+        values_(AllowsPullAhead(work.job) ? 2 : 1,
+                TensorBuffer(work.devices.get())),
+        gradients_(2, TensorBuffer(work.devices.get())) {
+    std::vector<size_t> sizes;
     for (const TensorInfo& tensor : work.model->tensors()) {
-      for (Buffers& side : values_) side.emplace_back(tensor.elements());
-      for (Buffers& side : gradients_) side.emplace_back(tensor.elements());
+      sizes.push_back(tensor.elements());
     }
+    for (TensorBuffer& side : values_) side.Resize(sizes);
+    for (TensorBuffer& side : gradients_) side.Resize(sizes);
   }
 
   absl::Status Open(Cluster& cluster) override {
@@ -33,13 +38,13 @@ class DenseWork final : public StepWork {
       if (!tensor.ok()) return tensor.status();
       tensors_.push_back(*tensor);
       for (int side = 0; side < 2; ++side) {
-        std::vector<float>& values = values_[side % values_.size()][t];
+        const auto values = values_[side % values_.size()].tensors()[t];
         pull_parts_[side].emplace_back(*tensor, std::span<float>(values));
         parameters_[side].emplace_back(values);
-        std::vector<float>& gradient = gradients_[side][t];
+        const absl::Span<float> gradient = gradients_[side].tensors()[t];
         push_parts_[side].emplace_back(*tensor,
                                        std::span<const float>(gradient));
-        gradient_spans_[side].push_back(absl::MakeSpan(gradient));
+        gradient_spans_[side].push_back(gradient);
       }
     }
     return absl::OkStatus();
@@ -83,15 +88,13 @@ class DenseWork final : public StepWork {
   }
 
  private:
-  using Buffers = std::vector<std::vector<float>>;  // as Model::tensors()
-
   Workload& work_;
   LocalSteps steps_;
   StepScale scale_;
   std::vector<Tensor> tensors_;
   // By side. The sides share their values unless a pull overlaps with a step.
-  std::vector<Buffers> values_;
-  Buffers gradients_[2];
+  std::vector<TensorBuffer> values_;
+  std::vector<TensorBuffer> gradients_;
   int pulled_side_ = 0;
   std::vector<absl::Span<const float>> parameters_[2];
   std::vector<absl::Span<float>> gradient_spans_[2];

@@ -4,11 +4,11 @@
 
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/mem/prefetch.h"
 #include "worker/data/stop_request.h"
 #include "worker/job/loss_warning.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/cluster_tables.h"
+#include "worker/step/step_rows.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/job_claim.h"
@@ -23,37 +23,6 @@
 namespace paramo {
 namespace {
 
-// The buffers of one table, each [keys of a step, dim].
-struct RowBuffers {
-  // By side, in the order of the table's KeyPlan.
-  std::vector<float> pulled[kSidesMax];
-  std::vector<float> pushed[kSidesMax];
-  // In the model's order. A tensor has only one order, and does not use these.
-  std::vector<float> rows;
-  std::vector<float> gradients;
-};
-
-// Calls `copy(in_model, in_plan, floats)` with the two offsets of each row.
-template <typename Copy>
-void ForEachPlannedRow(const KeyPlan& plan, size_t dim, const float* planned,
-                       const Threads& threads, Copy copy) {
-  constexpr size_t kRowsAhead = 16;
-  constexpr size_t kPieceFloats = size_t{1} << 16;  // about 50 us
-  const std::span<const uint32_t> places = plan.inverse();
-  const auto copy_range = [&](size_t begin, size_t end) {
-    if (dim == 1) {  // a constant size saves a call of memcpy
-      for (size_t k = begin; k < end; ++k) copy(k, places[k], 1);
-    } else {
-      for (size_t k = begin; k < end; ++k) {
-        const size_t ahead = places[std::min(k + kRowsAhead, end - 1)];
-        Prefetch(planned + ahead * dim, dim * sizeof(float));
-        copy(k * dim, places[k] * dim, dim);
-      }
-    }
-  };
-  threads.ForRanges(places.size(), 1 + kPieceFloats / dim, copy_range);
-}
-
 class SparseWork final : public StepWork {
  public:
   explicit SparseWork(Workload& work)
@@ -61,7 +30,7 @@ class SparseWork final : public StepWork {
         model_(*work.sparse),
         job_(work.job),
         count_(model_.tables().size()),
-        buffers_(count_) {
+        sides_(kSidesMax, StepRows(model_.tables(), work.devices.get())) {
     if (scale_.SparesRareRows()) two_rates_.emplace(job_, model_.tables());
   }
 
@@ -93,15 +62,15 @@ class SparseWork final : public StepWork {
   absl::Status Prepare(StepInput& input) const override {
     model_.Prepare(input.batch, input.keys);
     tables_.Announce(*cluster_, input.keys);
-    input.plans = tables_.Plan(input.keys);
+    input.plans = tables_.Plan(model_, input.keys);
     return uses_ != nullptr ? uses_->Prepare(input) : absl::OkStatus();
   }
 
   std::vector<PullPart> PullParts(const StepInput& input, int side) override {
+    const auto rows = sides_[side].FitPull(input);
     std::vector<PullPart> parts;
     for (size_t t = 0; t < count_; ++t) {
-      tables_.AddPart(t, input.plans[t],
-                      Fit(input, t, buffers_[t].pulled[side]), parts);
+      tables_.AddPart(t, input.plans[t], rows[t], parts);
     }
     if (uses_) uses_->AddParts(input, side, parts);
     return parts;
@@ -110,21 +79,16 @@ class SparseWork final : public StepWork {
   double Gradients(const StepInput& input, uint64_t clock, int side) override {
     rate_factor_ = scale_.ComputeRateFactor(clock);
     gradient_factor_ = scale_.ComputeGradientFactor(input.batch);
-    std::vector<absl::Span<const float>> rows;
-    std::vector<absl::Span<float>> gradients;
-    for (size_t t = 0; t < count_; ++t) {
-      RowBuffers& own = buffers_[t];
-      rows.push_back(RowsInModelOrder(input, t, side));
-      gradients.push_back(
-          Fit(input, t, input.plans[t] ? own.gradients : own.pushed[side]));
-    }
+    const ConstRows rows = sides_[side].TakePulled(input);
+    const MutableRows gradients = sides_[side].FitGradients(input);
     if (uses_) model_.SetKeyUses(uses_->Collect(input, clock, side));
     const double loss =
         model_.Gradients(input.batch, input.keys, rows, gradients);
     ScaleGradients(gradient_factor_, gradients);
-    if (two_rates_) two_rates_->Split(input.keys, gradients, side);
-    for (size_t t = 0; t < count_; ++t) {
-      if (HasOneRate(t)) PutInPlanOrder(input, t, side);
+    if (two_rates_) {
+      two_rates_->Split(input.keys, gradients, side);
+    } else {
+      sides_[side].CompletePush(input);
     }
     return loss;
   }
@@ -132,11 +96,11 @@ class SparseWork final : public StepWork {
   std::vector<PushPart> PushParts(const StepInput& input, int side) override {
     // Even a gradient of zero would change moments, ages and counts.
     if (work_.files.mode == RunFiles::Mode::kRepeat) return {};
+    const auto gradients = sides_[side].FitPush(input);
     std::vector<PushPart> parts;
     for (size_t t = 0; t < count_; ++t) {
       if (!HasOneRate(t)) continue;
-      tables_.AddPart(t, input.plans[t],
-                      Fit(input, t, buffers_[t].pushed[side]), parts);
+      tables_.AddPart(t, input.plans[t], gradients[t], parts);
     }
     if (two_rates_) two_rates_->AddFrequentParts(tables_, side, parts);
     for (PushPart& part : parts) part.WithLrScale(rate_factor_);
@@ -201,36 +165,6 @@ class SparseWork final : public StepWork {
     return !two_rates_ || model_.tables()[t].dense;
   }
 
-  // Gives `buffer` the size of the input's rows of table `t`.
-  absl::Span<float> Fit(const StepInput& input, size_t t,
-                        std::vector<float>& buffer) const {
-    buffer.resize(input.keys.parts[t].keys.size() * model_.tables()[t].dim);
-    return absl::MakeSpan(buffer);
-  }
-
-  absl::Span<const float> RowsInModelOrder(const StepInput& input, size_t t,
-                                           int side) {
-    if (!input.plans[t]) return buffers_[t].pulled[side];
-    const float* from = buffers_[t].pulled[side].data();
-    float* to = Fit(input, t, buffers_[t].rows).data();
-    ForEachPlannedRow(*input.plans[t], model_.tables()[t].dim, from,
-                      job_.threads,
-                      [=](size_t in_model, size_t in_plan, size_t floats) {
-                        std::copy_n(from + in_plan, floats, to + in_model);
-                      });
-    return buffers_[t].rows;
-  }
-
-  void PutInPlanOrder(const StepInput& input, size_t t, int side) {
-    if (!input.plans[t]) return;
-    const float* from = buffers_[t].gradients.data();
-    float* to = Fit(input, t, buffers_[t].pushed[side]).data();
-    ForEachPlannedRow(*input.plans[t], model_.tables()[t].dim, to, job_.threads,
-                      [=](size_t in_model, size_t in_plan, size_t floats) {
-                        std::copy_n(from + in_model, floats, to + in_plan);
-                      });
-  }
-
   absl::Status SaveClassifier(const std::string& file) const {
     ModelState state;
     PARAMO_ASSIGN_OR_RETURN(state.schema,
@@ -264,9 +198,9 @@ class SparseWork final : public StepWork {
   std::optional<TwoRates> two_rates_;
   Cluster* cluster_ = nullptr;
   ClusterTables tables_;
-  std::unique_ptr<StepUses> uses_;   // with model.l2
-  Evaluation evaluation_;            // the latest
-  std::vector<RowBuffers> buffers_;  // by table
+  std::unique_ptr<StepUses> uses_;  // with model.l2
+  Evaluation evaluation_;           // the latest
+  std::vector<StepRows> sides_;
 };
 
 }  // namespace

@@ -1,7 +1,10 @@
 // A batch, and what a step derives from the batch before it has parameters.
 #pragma once
 
+#include <algorithm>
+#include <cstdint>
 #include <optional>
+#include <span>
 #include <vector>
 
 #include "paramo/key_plan.h"
@@ -11,6 +14,16 @@
 namespace paramo {
 
 struct StepInput {
+  // Returns the index in the table's plan of each of the model's keys. The
+  // result is empty if both have the same order.
+  std::span<const uint32_t> FindPlaces(size_t table) const {
+    const std::optional<KeyPlan>& plan = plans[table];
+    if (!plan || std::ranges::equal(plan->keys(), keys.parts[table].keys)) {
+      return {};
+    }
+    return plan->inverse();
+  }
+
   Batch batch;
   // Only sparse models use the other fields.
   SparseStep keys;

@@ -64,7 +64,7 @@ absl::Status Run() {
     Time(device, name, [&] { device.Launch(items, k); });
   };
   time("gather", kFloats,
-       kernel::Gather{kDim, device.Upload<uint32_t>(places), in, out});
+       kernel::Gather{kDim, device.Upload<uint32_t>(places), in, out, kDim});
   constexpr size_t kPooled = kExamples * kDim;
   time("pool", kPooled,
        kernel::Pool{{kDim, 1, device.Upload<uint64_t>(offsets), {}, in, in, in},
@@ -73,7 +73,7 @@ absl::Status Run() {
                     out + 2 * kPooled});
   time("encode f16", kFloats,
        kernel::EncodeHalves{false, in, device.Allocate<uint16_t>(kFloats)});
-  Time(device, "sum by key", [&] { index.SumByKey(in, kDim, kRows, out); });
+  Time(device, "sum by key", [&] { index.SumByKey(in, kDim, out, kDim); });
   Time(device, "product 4096 x 512 x 256", [&] {
     device.Gemm(Transpose::kNo, Transpose::kNo, kExamples, 256, kFields * kDim,
                 in, in, out);

@@ -1,8 +1,9 @@
 // The module paramo_cuda: Device on the CUDA runtime and cuBLAS.
 #include <cublas_v2.h>
 
-#include <cstring>
+#include <chrono>
 #include <deque>
+#include <memory>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -61,8 +62,20 @@ class CudaDevice final : public Device {
 
   absl::Status status() const override { return status_; }
 
+  // With unified addressing, pinned memory serves every GPU of the process.
+  std::shared_ptr<void> AllocatePinned(size_t bytes) override {
+    void* data = nullptr;
+    Try([&] {
+      return CudaStatus(cudaMallocHost(&data, bytes),
+                        absl::StrCat("pinning ", bytes, " bytes"));
+    });
+    if (!status_.ok()) return nullptr;
+    return {data, cudaFreeHost};
+  }
+
   void Launch(size_t items, const kernel::Any& kernel) override {
     if (items == 0) return;
+    needs_own_wait_ = true;
     Try([&] {
       absl::StatusOr<void*> scratch = nullptr;
       const cudaError_t error =
@@ -83,6 +96,7 @@ class CudaDevice final : public Device {
     const bool tb = transpose_b == Transpose::kYes;
     const float one = 1;
     const float zero = 0;
+    needs_own_wait_ = true;
     Try([&] {
       PARAMO_CUBLAS_RETURN(
           cublasSgemm(cublas_, tb ? CUBLAS_OP_T : CUBLAS_OP_N,
@@ -97,15 +111,21 @@ class CudaDevice final : public Device {
   void Finish() override {
     Try([this] {
       for (size_t i = 0; i < deliveries_.size(); ++i) {
-        PARAMO_CUDA_RETURN(cudaEventSynchronize(arrived_[i]));
+        PARAMO_RETURN_IF_ERROR(Wait("cudaEventSynchronize", [&] {
+          return cudaEventSynchronize(arrived_[i]);
+        }));
         deliveries_[i]();
       }
+      if (!needs_own_wait_) return absl::OkStatus();
       // This covers the uploads too, because compute_ waits for each.
-      PARAMO_CUDA_RETURN(cudaStreamSynchronize(compute_));
-      return absl::OkStatus();
+      return Wait("cudaStreamSynchronize",
+                  [this] { return cudaStreamSynchronize(compute_); });
     });
     deliveries_.clear();
+    needs_own_wait_ = false;
   }
+
+  std::chrono::nanoseconds waited() const override { return waited_; }
 
   void Reset() override {
     Finish();
@@ -123,12 +143,20 @@ class CudaDevice final : public Device {
     return data;
   }
 
-  void* UploadBytes(const void* from, size_t bytes) override {
+  void* StageBytes(size_t bytes) override {
+    void* data = nullptr;
+    Try([&]() -> absl::Status {
+      PARAMO_ASSIGN_OR_RETURN(data, pinned_.Allocate(bytes));
+      return absl::OkStatus();
+    });
+    return data;
+  }
+
+  void* UploadBytes(const void* pinned, size_t bytes) override {
     void* to = AllocateBytes(bytes);
     if (bytes == 0) return to;
+    needs_own_wait_ = true;
     Try([&]() -> absl::Status {
-      PARAMO_ASSIGN_OR_RETURN(void* pinned, pinned_.Allocate(bytes));
-      std::memcpy(pinned, from, bytes);
       PARAMO_CUDA_RETURN(
           cudaMemcpyAsync(to, pinned, bytes, cudaMemcpyHostToDevice, upload_));
       return Order(upload_, compute_);
@@ -136,14 +164,14 @@ class CudaDevice final : public Device {
     return to;
   }
 
-  void DownloadBytes(const void* from, size_t bytes,
-                     std::function<void(const void*)> consume) override {
+  void DownloadBytes(const void* from, size_t bytes, void* pinned,
+                     std::function<void()> then) override {
+    needs_own_wait_ = false;  // the download follows all earlier work
     Try([&]() -> absl::Status {
       if (deliveries_.size() == arrived_.size()) {
         PARAMO_ASSIGN_OR_RETURN(cudaEvent_t event, CreateEvent());
         arrived_.push_back(event);
       }
-      PARAMO_ASSIGN_OR_RETURN(void* pinned, pinned_.Allocate(bytes));
       PARAMO_RETURN_IF_ERROR(Order(compute_, download_));
       if (bytes > 0) {
         PARAMO_CUDA_RETURN(cudaMemcpyAsync(pinned, from, bytes,
@@ -151,9 +179,17 @@ class CudaDevice final : public Device {
       }
       PARAMO_CUDA_RETURN(
           cudaEventRecord(arrived_[deliveries_.size()], download_));
-      deliveries_.emplace_back(std::bind_front(std::move(consume), pinned));
+      deliveries_.push_back(std::move(then));
       return absl::OkStatus();
     });
+  }
+
+  absl::Status Wait(absl::string_view name,
+                    absl::FunctionRef<cudaError_t()> call) {
+    const auto began = std::chrono::steady_clock::now();
+    const cudaError_t error = call();
+    waited_ += std::chrono::steady_clock::now() - began;
+    return CudaStatus(error, name);
   }
 
   // One thread may drive several GPUs, so every operation selects its own.
@@ -202,6 +238,8 @@ class CudaDevice final : public Device {
   Arena<PinnedBlock> pinned_;
   std::vector<std::function<void()>> deliveries_;  // of pending downloads
   std::vector<cudaEvent_t> arrived_;               // at least one for each
+  bool needs_own_wait_ = false;  // whether work follows the last download
+  std::chrono::nanoseconds waited_{0};
 };
 
 absl::StatusOr<std::unique_ptr<Device>> Open(int ordinal) {
@@ -213,7 +251,7 @@ absl::StatusOr<std::unique_ptr<Device>> Open(int ordinal) {
 
 }  // namespace
 
-void ParamoOpenDeviceV2(int ordinal,
+void ParamoOpenDeviceV3(int ordinal,
                         absl::StatusOr<std::unique_ptr<Device>>* out) {
   *out = Open(ordinal);
 }

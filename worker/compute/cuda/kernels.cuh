@@ -108,7 +108,8 @@ void Sort(const Policy& policy, const SortPlaces& k, size_t items) {
 }
 
 inline __host__ __device__ void Run(const Gather& k, size_t i) {
-  Data(k.out)[i] = Data(k.rows)[Data(k.places)[i / k.dim] * k.dim + i % k.dim];
+  const size_t place = Data(k.places)[i / k.dim];
+  Data(k.out)[i] = Data(k.rows)[place * k.row_floats + i % k.dim];
 }
 
 // No thread reads a term that another thread writes: each place has one active
@@ -131,7 +132,7 @@ inline __host__ __device__ void Run(const SumByKey& k, size_t item) {
   if (piece < k.count) {
     term = sum;
   } else {
-    Data(k.out)[place * k.dim + d] = sum;
+    Data(k.out)[place * k.row_floats + d] = sum;
   }
 }
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "common/model/strided_rows.h"
 #include "worker/model/device/device_layers.h"
 #include "worker/model/device/device_models.h"
 #include "worker/model/device/key_index.h"
@@ -38,10 +39,10 @@ class DeviceFeatureModel final : public FeatureModel {
           if (listener_ && tables_[table].dense) listener_(table);
         },
         [&](const DeviceSlice& slice) {
-          Backward(
+          return Backward(
               slice, batch,
               Forward(slice.device, batch, step, slice.begin, slice.end, rows),
-              step.parts[kWeightTable].keys.size());
+              rows);
         });
   }
 
@@ -98,24 +99,33 @@ class DeviceFeatureModel final : public FeatureModel {
               .sums = device.Allocate(m * dim_),
               .scores = device.Allocate(m)};
     kernel::Features& features = pass.features;
-    features.weights = pass.keys.Gather(rows[kWeightTable], 1);
+    const KeyRowLayout layout(rows, dim_);
+    const std::vector<DeviceFloats> tables =
+        devices_.Upload(device, rows.subspan(0, kFirstLayerTable));
+    const auto gather = [&](RowLayout from, size_t dim) {
+      return pass.keys.Gather(tables[from.table] + from.first, from.stride,
+                              dim);
+    };
+    features.weights = gather(layout.weights, 1);
     const DeviceFloats pairs = device.Allocate(m * dim_);
     DeviceFloats deep;
     if (dim_ > 0) {
-      features.embeddings = pass.keys.Gather(rows[kEmbeddingTable], dim_);
+      features.embeddings = gather(layout.embeddings, dim_);
       const DeviceFloats pooled = device.Allocate(m * widths_[0]);
       device.Launch(m * dim_, kernel::Pool{features, pooled, pass.sums, pairs});
-      deep = pass.layers.Forward(device, rows.subspan(kFirstLayerTable), m,
-                                 pooled);
+      // The layers are uploaded while the kernels above run.
+      deep = pass.layers.Forward(
+          device, devices_.Upload(device, rows.subspan(kFirstLayerTable)), m,
+          pooled);
     }
-    const DeviceFloats bias = device.Upload(rows[kBiasTable]);
+    const DeviceFloats bias = tables[kBiasTable];
     device.Launch(
         m, kernel::FeatureScores{features, bias, pairs, deep, pass.scores});
     return pass;
   }
 
-  void Backward(const DeviceSlice& slice, const FeatureBatch& batch, Pass pass,
-                size_t distinct) const {
+  DeviceLosses Backward(const DeviceSlice& slice, const FeatureBatch& batch,
+                        Pass pass, ConstRows rows) const {
     Device& device = slice.device;
     const auto upload = [&](auto by_example) {
       return UploadRange(device, by_example, slice.begin, slice.end);
@@ -126,27 +136,33 @@ class DeviceFeatureModel final : public FeatureModel {
     device.Launch(
         m, kernel::ScoreLoss{slice.scale, upload(batch.labels), slopes, losses,
                              upload(batch.targets), upload(batch.weights)});
-    slice.add_losses(losses, m);
     const DeviceFloats pooled_gradient = device.Allocate(m * widths_[0]);
     if (dim_ > 0) {
       pass.layers.Backward(slice, kFirstLayerTable, slopes, pooled_gradient);
+      slice.done(kFirstLayerTable);
     }
     device.SumRows(m, 1, slopes, slice.gradients[kBiasTable]);
-    slice.done(kBiasTable);
 
-    const auto sum_by_key = [&](size_t table, DeviceFloats terms) {
-      pass.keys.SumByKey(terms, tables_[table].dim, distinct,
-                         slice.gradients[table]);
-      slice.done(table);
+    // A slice need not use all rows of the step.
+    const KeyRowLayout layout(rows, dim_);
+    const auto clear = [&](size_t table) {
+      device.Launch(rows[table].size(), kernel::Zero{slice.gradients[table]});
     };
+    const auto sum_by_key = [&](DeviceFloats terms, size_t dim, RowLayout to) {
+      pass.keys.SumByKey(terms, dim, slice.gradients[to.table] + to.first,
+                         to.stride);
+    };
+    clear(kWeightTable);
     if (dim_ > 0) {
       device.Launch(m * dim_,
                     kernel::EmbeddingGradients{pass.features, slopes, pass.sums,
                                                pooled_gradient});
-      sum_by_key(kEmbeddingTable, pass.features.embeddings);
+      clear(kEmbeddingTable);
+      sum_by_key(pass.features.embeddings, dim_, layout.embeddings);
     }
     device.Launch(m, kernel::WeightGradients{pass.features, slopes});
-    sum_by_key(kWeightTable, pass.features.weights);
+    sum_by_key(pass.features.weights, 1, layout.weights);
+    return {losses, m};
   }
 
   const size_t dim_;

@@ -14,15 +14,15 @@ class DeviceLayers {
  public:
   explicit DeviceLayers(absl::Span<const size_t> widths) : widths_(widths) {}
 
-  // Returns the output for `m` examples. Each layer's parameters are uploaded
-  // while the previous layer computes.
-  DeviceFloats Forward(Device& device, ConstTensors parameters, size_t m,
+  // Returns the output for `m` examples.
+  DeviceFloats Forward(Device& device,
+                       absl::Span<const DeviceFloats> parameters, size_t m,
                        DeviceFloats input) {
     for (size_t i = 0; i + 1 < widths_.size(); ++i) {
       const size_t out = widths_[i + 1];
       inputs_.push_back(input);
-      weights_.push_back(device.Upload(parameters[2 * i]));
-      const DeviceFloats bias = device.Upload(parameters[2 * i + 1]);
+      weights_.push_back(parameters[2 * i]);
+      const DeviceFloats bias = parameters[2 * i + 1];
       const DeviceFloats z = device.Allocate(m * out);
       device.Gemm(Transpose::kNo, Transpose::kNo, m, out, widths_[i], input,
                   weights_[i], z);
@@ -44,10 +44,8 @@ class DeviceLayers {
       const size_t out = widths_[i + 1];
       const size_t t = first_tensor + 2 * i;
       device.SumRows(m, out, delta, slice.gradients[t + 1]);
-      slice.done(t + 1);
       device.Gemm(Transpose::kYes, Transpose::kNo, in, out, m, inputs_[i],
                   delta, slice.gradients[t]);
-      slice.done(t);
       const DeviceFloats next =
           i > 0 ? device.Allocate(m * in) : input_gradient;
       if (next.address == nullptr) break;

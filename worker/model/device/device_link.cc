@@ -21,14 +21,14 @@ class DeviceLink final : public LinkModel {
     }
     return devices_.Gradients(
         batch.size, gradients, /*listener=*/nullptr,
-        [&](const DeviceSlice& slice) { Compute(slice, step, rows); });
+        [&](const DeviceSlice& slice) { return Compute(slice, step, rows); });
   }
 
  private:
   size_t fanout() const { return 1 + negatives_; }
 
-  void Compute(const DeviceSlice& slice, const SparseStep& step,
-               ConstRows rows) const {
+  DeviceLosses Compute(const DeviceSlice& slice, const SparseStep& step,
+                       ConstRows rows) const {
     Device& device = slice.device;
     std::vector<uint32_t> sources, targets;
     for (size_t e = slice.begin; e < slice.end; ++e) {
@@ -37,9 +37,10 @@ class DeviceLink final : public LinkModel {
       targets.insert(targets.end(), terms + 1, terms + 1 + fanout());
     }
     KeyIndex index[] = {{device, sources}, {device, targets}};
+    const std::vector<DeviceFloats> uploaded = devices_.Upload(device, rows);
     DeviceFloats gathered[2];
     for (const size_t t : {kSource, kTarget}) {
-      gathered[t] = index[t].Gather(rows[t], dim_);
+      gathered[t] = index[t].Gather(uploaded[t], dim_, dim_);
     }
     const size_t pairs = slice.size() * fanout();
     const kernel::Edges edges{.dim = dim_,
@@ -52,13 +53,12 @@ class DeviceLink final : public LinkModel {
     const DeviceFloats losses = device.Allocate(pairs);
     device.Launch(pairs,
                   kernel::ScoreLoss{slice.scale, labels, edges.scores, losses});
-    slice.add_losses(losses, pairs);
     device.Launch(slice.size() * dim_, kernel::EdgeGradients{edges});
     for (const size_t t : {kSource, kTarget}) {
-      index[t].SumByKey(gathered[t], dim_, rows[t].size() / dim_,
-                        slice.gradients[t]);
-      slice.done(t);
+      device.Launch(rows[t].size(), kernel::Zero{slice.gradients[t]});
+      index[t].SumByKey(gathered[t], dim_, slice.gradients[t], dim_);
     }
+    return {losses, pairs};
   }
 
   DeviceGroup& devices_;

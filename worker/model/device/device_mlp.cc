@@ -36,7 +36,7 @@ class DeviceMlp final : public Model {
     prefetched_ = nullptr;
     return devices_.Gradients(
         batch.size, gradients, listener_,
-        [&](const DeviceSlice& slice) { Compute(slice, parameters); });
+        [&](const DeviceSlice& slice) { return Compute(slice, parameters); });
   }
 
   void Predict(ConstTensors parameters, size_t count, const float* features,
@@ -45,7 +45,7 @@ class DeviceMlp final : public Model {
     devices_.Reset();
     Device& device = devices_.device(0);
     const DeviceFloats logits = DeviceLayers(widths_).Forward(
-        device, parameters, count,
+        device, devices_.Upload(device, parameters), count,
         device.Upload(absl::MakeSpan(features, count * widths_[0])));
     const auto best = device.Allocate<int32_t>(count);
     device.Launch(count, kernel::ArgMax{widths_.back(), logits, best});
@@ -62,17 +62,19 @@ class DeviceMlp final : public Model {
     DevicePtr<int32_t> labels;
   };
 
-  void Compute(const DeviceSlice& slice, ConstTensors parameters) const {
+  DeviceLosses Compute(const DeviceSlice& slice,
+                       ConstTensors parameters) const {
     const Input& input = inputs_[slice.index];
     const size_t m = slice.size();
     DeviceLayers layers(widths_);
     const DeviceFloats logits =
-        layers.Forward(slice.device, parameters, m, input.features);
+        layers.Forward(slice.device, devices_.Upload(slice.device, parameters),
+                       m, input.features);
     const DeviceFloats losses = slice.device.Allocate(m);
     slice.device.Launch(m, kernel::SoftmaxLoss{widths_.back(), slice.scale,
                                                input.labels, logits, losses});
-    slice.add_losses(losses, m);
     layers.Backward(slice, /*first_tensor=*/0, logits, /*input_gradient=*/{});
+    return {losses, m};
   }
 
   const std::vector<size_t> widths_;

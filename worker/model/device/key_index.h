@@ -17,29 +17,29 @@ class KeyIndex {
         count_(places.size()),
         places_(device.Upload(places)) {}
 
-  // Uploads `rows` [u, dim]. Returns [n, dim] with each key's row.
-  DeviceFloats Gather(absl::Span<const float> rows, size_t dim) const {
+  // Returns [n, dim] with each key's row. `rows` has u rows of `dim` values,
+  // which are `row_floats` apart.
+  DeviceFloats Gather(DeviceFloats rows, size_t row_floats, size_t dim) const {
     const DeviceFloats out = device_.Allocate(count_ * dim);
     device_.Launch(count_ * dim,
-                   kernel::Gather{dim, places_, device_.Upload(rows), out});
+                   kernel::Gather{dim, places_, rows, out, row_floats});
     return out;
   }
 
-  // Sums `terms` [n, dim] by key into `out` [distinct, dim], where unused rows
-  // get zeros. Overwrites `terms` with partial sums.
-  void SumByKey(DeviceFloats terms, size_t dim, size_t distinct,
-                DeviceFloats out) {
+  // Sums `terms` [n, dim] by key into rows of `out`, which are `row_floats`
+  // apart. Leaves unused rows unchanged. Overwrites `terms` with partial sums.
+  void SumByKey(DeviceFloats terms, size_t dim, DeviceFloats out,
+                size_t row_floats) {
     if (order_.address == nullptr) {
       sorted_ = device_.Allocate<uint32_t>(count_);
       order_ = device_.Allocate<uint32_t>(count_);
       device_.Launch(count_, kernel::SortPlaces{places_, sorted_, order_});
     }
-    device_.Launch(distinct * dim, kernel::Zero{out});
     size_t stride = 1;
     do {
-      device_.Launch(
-          count_ * dim,
-          kernel::SumByKey{dim, count_, stride, sorted_, order_, terms, out});
+      device_.Launch(count_ * dim,
+                     kernel::SumByKey{dim, count_, stride, sorted_, order_,
+                                      terms, out, row_floats});
       stride *= kernel::kPieceTerms;
     } while (stride < count_);
   }

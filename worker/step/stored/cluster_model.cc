@@ -13,6 +13,7 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/write_mark.h"
+#include "worker/data/split/training_history.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"

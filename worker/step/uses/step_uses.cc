@@ -37,12 +37,12 @@ void StepUses::AddParts(const StepInput& input, int side,
 const std::vector<KeyUses>& StepUses::Collect(const StepInput& input,
                                               uint64_t clock, int side) {
   const std::vector<uint64_t>& keys = input.keys.parts[kWeightTable].keys;
-  const std::span<const uint32_t> places = input.plans[kWeightTable]->inverse();
+  const std::span<const uint32_t> places = input.FindPlaces(kWeightTable);
   std::vector<UsedKey> untagged;
   collected_ = input.uses;
   for (size_t k = 0; k < keys.size(); ++k) {
     KeyUses& uses = collected_[k];
-    const float tag = tags_[side][places[k]];
+    const float tag = tags_[side][places.empty() ? k : places[k]];
     if (tag != rule_.Apply(uses, tag)) untagged.push_back({keys[k], uses});
     // A deletion ends the earlier uses at once.
     if (!rule_.adds || !rule_.HasKeptRow(uses, tag)) uses.earlier = 0;

@@ -1,6 +1,7 @@
 """Compares Paramo's GPU kernels, its NCCL calls and paramo.torch with the CPU,
-and prints a report. It uses the first three visible GPUs, and a cluster that it
-starts itself. The exit status is 1 if a check fails or none can run.
+times a short job, and prints a report. It uses the first three visible GPUs,
+and a cluster that it starts itself. The exit status is 1 if a check fails or
+none can run.
 """
 
 import argparse
@@ -21,7 +22,12 @@ from paramo.check_gpu.jobs import MODELS, write_data
 from paramo.check_gpu.machine import describe_machine
 from paramo.check_gpu.outcome import Failed, Skipped
 from paramo.check_gpu.runtime import count_gpus, load_cuda, load_nccl
-from paramo.check_gpu.training import check_codec, check_model
+from paramo.check_gpu.timing import measure_step
+from paramo.check_gpu.training import (
+    check_codec,
+    check_large_batches,
+    check_model,
+)
 
 _GPUS_MAX = 3
 # A name, and a function that returns what it has measured.
@@ -90,9 +96,13 @@ def _find_gpus() -> int:
         for name, value in describe_machine():
             print(f"{name:<9}{value}")
         print(flush=True)
-    if hasattr(cuda, "EmulatorFailCall"):
+    if _is_emulated():
         print("These GPUs are emulated on the CPU.\n")
     return min(gpus, _GPUS_MAX)
+
+
+def _is_emulated() -> bool:
+    return hasattr(load_cuda(), "EmulatorFailCall")
 
 
 def _list_checks(folder: Path, address: str, gpus: int) -> Iterator[Check]:
@@ -109,11 +119,16 @@ def _list_checks(folder: Path, address: str, gpus: int) -> Iterator[Check]:
 
     for model in MODELS:
         yield f"kernels of {model}", partial(check_model, folder, model, "cuda")
+    yield "large batches", partial(check_large_batches, folder)
     for codec in "f16", "bf16":
         yield f"{codec} gradients", partial(check_codec, folder, codec, address)
     for model in "mlp", "deepfm":
         yield f"NCCL sums of {model}", partial(on_several_gpus, model)
     yield f"NCCL on {gpus} GPU{'s' * (gpus > 1)}", collectives
+    yield (
+        "a step of deepfm",
+        lambda: measure_step(folder, address, _is_emulated()),
+    )
 
 
 def _list_torch_checks(

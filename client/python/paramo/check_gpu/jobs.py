@@ -3,6 +3,7 @@
 import json
 import struct
 import uuid
+from collections.abc import Mapping
 from pathlib import Path
 
 import numpy as np
@@ -21,6 +22,9 @@ MODELS = {
     ),
     "link": ("Packages", "format: debgraph, file: {}", "dim: 4"),
 }
+
+# Such a batch has 80,000 features. A GPU sorts up to about 5,000 in one block.
+CLICK_BATCH = 2048
 
 
 def write_data(folder: Path) -> None:
@@ -63,4 +67,44 @@ def write_job(
         f"model: {{kind: {model}, {options}}}\n"
         f"optimizer: {{rule: sgd, lr: 0.3}}\n{extra}\n"
     )
+    return path
+
+
+def write_clicks(folder: Path, rows: int) -> None:
+    """Writes `rows` training rows with the 39 columns of Criteo's click log."""
+    random = np.random.default_rng(2)
+    vocabularies = np.geomspace(4, 2e6, 26)
+    line = "\t".join(["%d"] * 14 + ["%08x"] * 26) + "\n"
+    for name, count in ("train.tsv", rows), ("test.tsv", 50):
+        ids = (vocabularies ** random.random((count, 26))).astype(int)  # Zipf
+        numbers = random.exponential(10, (count, 13)).astype(int)
+        labels = ids[:, 0] + random.logistic(size=count) > 2
+        cells = np.column_stack([labels, numbers, ids]).tolist()
+        (folder / name).write_text("".join(line % tuple(row) for row in cells))
+
+
+def write_click_job(
+    folder: Path,
+    model: Mapping[str, object],
+    batch: int = CLICK_BATCH,
+    **options: object,
+) -> Path:
+    """Writes job.yaml for those rows. `options` replace the job's own keys."""
+    job = {
+        "version": 3,
+        "job": f"j{uuid.uuid4().hex}",
+        "workers": 1,
+        "epochs": 1,
+        "sync": "async",
+        "data": {
+            "format": "criteo",
+            "file": str(folder / "train.tsv"),
+            "test_file": str(folder / "test.tsv"),
+            "global_batch": batch,
+        },
+        "model": model,
+        "optimizer": {"rule": "adagrad", "lr": 0.05},
+    }
+    path = folder / "job.yaml"
+    path.write_text(json.dumps(job | options, ensure_ascii=False))
     return path

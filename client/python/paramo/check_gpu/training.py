@@ -6,7 +6,12 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from paramo.check_gpu.jobs import write_job
+from paramo.check_gpu.jobs import (
+    CLICK_BATCH,
+    write_click_job,
+    write_clicks,
+    write_job,
+)
 from paramo.check_gpu.outcome import Failed, run_program
 from paramo.local import binary
 
@@ -16,7 +21,23 @@ DIFFERENCE_MAX = 2e-5
 
 def check_model(folder: Path, model: str, device: str) -> str:
     """Trains without a cluster, on the data of `write_data` in `folder`."""
-    job = write_job(folder, model)
+    return _compare_with_cpu(write_job(folder, model), device)
+
+
+def check_large_batches(folder: Path) -> str:
+    """The GPU sorts these batches in many blocks, and sums in four levels."""
+    write_clicks(folder, 2 * CLICK_BATCH)
+    job = write_click_job(
+        folder,
+        {"kind": "deepfm", "dim": 4, "hidden": [8]},
+        sync="bsp",
+        # A key that occurs once moves by more than DIFFERENCE_MAX.
+        optimizer={"rule": "sgd", "lr": 0.3},
+    )
+    return _compare_with_cpu(job, "cuda")
+
+
+def _compare_with_cpu(job: Path, device: str) -> str:
     actual = train(job, device, "--reference")
     difference = _subtract(actual, train(job, "cpu", "--reference")).max()
     return judge("largest difference", difference, DIFFERENCE_MAX)

@@ -155,6 +155,34 @@ TEST(DeepFm, GradientsByKeyDoNotDependOnTheThreads) {
   EXPECT_EQ(alone.gradients, shared.gradients);
 }
 
+// The keys are reversed, and each key's embedding and weight share a row.
+TEST(DeepFm, NeitherOrderNorLayoutOfRowsChangesABit) {
+  constexpr size_t kDim = 19;
+  for (const size_t values : {150, 100000}) {
+    const Batch examples = DrawExamples(600, values);
+    DeepFmStep plain(DeepFmOf(kDim, {70, 9}), examples);
+    DeepFmStep other(DeepFmOf(kDim, {70, 9}), examples);
+    ASSERT_EQ(plain.is_keyed, values == 150);
+    const size_t keys = plain.rows[kWeightTable].size();
+    const auto convert = [&](TableFloats tables) {
+      std::vector<float> joined;
+      for (size_t k = keys; k-- > 0;) {
+        const float* embedding = &tables[kEmbeddingTable][k * kDim];
+        joined.insert(joined.end(), embedding, embedding + kDim);
+        joined.push_back(tables[kWeightTable][k]);
+      }
+      tables[kWeightTable] = joined;
+      tables[kEmbeddingTable].clear();
+      return tables;
+    };
+    for (uint32_t& term : other.step.terms) term = keys - 1 - term;
+    other.rows = convert(other.rows);
+    other.gradients = convert(other.gradients);
+    EXPECT_EQ(other.Run(), plain.Run());
+    EXPECT_EQ(other.gradients, convert(plain.gradients));
+  }
+}
+
 TEST(DeepFm, AFieldWithoutKeysGetsAZeroGradient) {
   const Batch examples = DrawExamples(10, /*values=*/2);
   FeatureModelOptions options = DeepFmOf(11, {5});
