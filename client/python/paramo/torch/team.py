@@ -329,7 +329,8 @@ class JobTeam(Team):
             return False
         if self._member.policy == "bsp" and self._has_training_peer(count):
             shared.lone_assigners = count
-            if not is_usual:
+            dense = (x.dense for x in shared.pipelines)
+            if not is_usual or any(x.moved(ignores_own=True) for x in dense):
                 warn(
                     f"only {count} of {workers} workers load or change weights "
                     "in this step. The change reaches all of them, and "

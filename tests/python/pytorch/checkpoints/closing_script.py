@@ -130,9 +130,25 @@ class Script:
         self.model.body.weight.data = 2 * self.model.body.weight.data
 
     def epoch(self):
-        """Rank 0 has two batches fewer than rank 1."""
+        """Rank 0 sits out the last two of four steps."""
         for _ in self.optimizer.batches(range(2 + 2 * self.optimizer.rank)):
-            self.play("step clamp")
+            self.steps = self.optimizer.steps
+            self.play("step shrink")
+
+    def stream(self):
+        """One worker's partition pauses from step 2 to step 6."""
+
+        def read(partition, offset):
+            while offset < (40 if partition else 4):
+                if partition or offset < 2 or self.optimizer.steps >= 6:
+                    offset += 1
+                    yield offset, offset
+                else:
+                    yield None
+
+        stream = remote.Stream([0, 1], read, follow=False)
+        for _ in self.optimizer.batches(stream):
+            self.play("step shrink")
 
     def exit(self):
         sys.exit()

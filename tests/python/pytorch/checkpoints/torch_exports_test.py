@@ -246,6 +246,8 @@ class Averaging(Net):
 
 
 def scripted():
+    if not hasattr(torch.jit, "script"):
+        pytest.skip("this release has no TorchScript")
     model = Net()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # of TorchScript's deprecation
@@ -347,11 +349,17 @@ def test_a_first_write_stalls_no_peer_that_makes_it_too(play):
 
 
 @pytest.mark.parametrize("setting", SETTINGS[1:4], ids=str)
-def test_a_usual_write_does_not_warn_while_a_peer_sits_out(play, setting):
-    values, told = play(setting, "epoch checkpoint", "epoch checkpoint")
+def test_a_worker_that_sits_out_undoes_no_step_with_its_write(play, setting):
+    values, told = play(setting, *["epoch checkpoint epoch"] * 2)
     assert not told
-    plain = expected("step clamp " * 4)
-    torch.testing.assert_close(values["head.weight"], plain["head.weight"])
+    plain = expected("step shrink " * 8)
+    torch.testing.assert_close(values["body.weight"], plain["body.weight"])
+
+
+def test_a_worker_that_returns_within_an_epoch_stays_in_step(play):
+    """A worker warns if its write overwrites a step of its peer."""
+    _, told = play(("bsp", False), "stream", "stream")
+    assert not told
 
 
 @pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)

@@ -319,7 +319,11 @@ class RunOptimizer(torch.optim.Optimizer):
         loaded or written since the last step, as a whole. One worker's load
         suffices. If a peer has stepped since or still trains, or if the
         workers' changes conflict, it warns and says what the cluster holds. In
-        a job, a worker with such changes waits up to 10 s for its peers.
+        a job, a worker with such changes waits up to 10 s for its peers, unless
+        it makes the same write after every step.
+
+        A cast, quantization, pruning or fusing since the last step is not
+        stored, and stays in the module.
 
         With dense layers on the workers, it waits until all have finished, and
         ends the run. All then have the final state. Later workers are refused.

@@ -41,7 +41,7 @@ class DenseSet:
     Attributes:
         remotes: of the parameters that are or were trainable.
         usual: the parameters that the loop writes between its steps.
-        uploaded: the modified ones that `upload_changes` has last found.
+        uploaded: the modified ones of the last upload.
         after_upload: each is called once, after the next upload.
     """
 
@@ -62,6 +62,7 @@ class DenseSet:
         self.was_loaded = False  # the model, since the last upload
         self.usual: set[RemoteParameter] = set()
         self.uploaded: set[RemoteParameter] = set()
+        self._owes_empty_step = False
         self.after_upload: list[Callable[[], None]] = []
 
     def listed(self) -> Iterator[tuple[str, Tensor, Group]]:
@@ -268,15 +269,39 @@ class DenseSet:
     def modified(self) -> set[RemoteParameter]:
         return find_modified(self.remotes.values())
 
-    def moved(self) -> bool:
-        """Whether the smallest tensor has changed since the last step."""
+    def moved(self, ignores_own: bool = False) -> bool:
+        """Whether the smallest tensor has changed since the last step.
+
+        Args:
+            ignores_own: a peer may have uploaded the values of this worker.
+        """
         smallest = sorted(self.remotes, key=Tensor.numel)[:1]
         return any(
             remote.differs_from_base(values)
+            and not (ignores_own and remote.local().cpu().equal(values))
             for remote, values in self.pull(
                 map(self.remotes.__getitem__, smallest)
             )
         )
+
+    def upload_usual(self) -> None:
+        """Uploads a usual write before this worker sits out a round under BSP.
+        At its next step, that write would undo the steps of its peers."""
+        modified = self.modified() if self.usual else set()
+        if modified and modified <= self.usual and not self.was_loaded:
+            _assign_changed([(remote, None) for remote in modified])
+            self.uploaded = modified
+
+    def follow_peers(self, have_stepped: bool) -> None:
+        """Follows a round that this worker has sat out. After a step, the peers
+        take an empty one for their usual write, and this worker must too."""
+        is_usual = bool(self.uploaded) and self.uploaded <= self.usual
+        self._owes_empty_step = have_stepped and is_usual
+
+    def discard_usual(self) -> None:
+        """Lets the next pull replace a usual write, which is outdated."""
+        for remote in self.usual:
+            remote.base = remote.local().clone()
 
     def upload_changes(self) -> bool:
         """Uploads modified weights and the wrapped optimizer's state.
@@ -297,10 +322,12 @@ class DenseSet:
                 changed.append((remote, state))
         is_load = self.was_loaded
         self.was_loaded = False
-        if changed:
+        is_owed = self._owes_empty_step
+        self._owes_empty_step = False
+        if changed or is_owed:
             self._steps.drain()
             team = team_of(self._cluster)
-            is_usual = modified and modified <= self.usual and not is_load
+            is_usual = self.usual and modified <= self.usual and not is_load
             prepare = team.prepare_usual if is_usual else team.prepare_assign
             if not prepare():
                 self.refresh()

@@ -20,6 +20,7 @@ from paramo.torch.messages import warn_of_read_ahead
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
+from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.servers.meeting import Meeting
 from paramo.torch.servers.saves import Saves
 from paramo.torch.team import team_of
@@ -120,9 +121,12 @@ class JobPace(Pace):
             self._is_behind = False
             for saves in self._all_saves():
                 saves.catch_up()
-            for pipeline in registry(self._cluster).pipelines:
-                if pipeline.dense:
-                    pipeline.dense.pull().accept(may_be_modified=True)
+            for dense in self._dense_sets():
+                dense.discard_usual()
+                dense.pull().accept(may_be_modified=True)
+
+    def _dense_sets(self) -> list[DenseSet]:
+        return [x.dense for x in registry(self._cluster).pipelines if x.dense]
 
     def _work(self) -> list[object]:
         """Changes in a backward pass or a step. Empty without dense layers."""
@@ -139,6 +143,8 @@ class JobPace(Pace):
         self, member: Membership, epoch: int, is_unfinished: bool
     ) -> Waited:
         self._meeting.excuse()
+        for dense in self._dense_sets():
+            dense.upload_usual()
         last = self._last_round(member)
         if self.averages or any(_Flag.AVERAGES in x for _, x in last):
             self.averages = True
@@ -163,6 +169,8 @@ class JobPace(Pace):
             _Flag.UNFINISHED in flags and (epoch - of) % _EPOCHS < _EPOCHS // 2
             for of, flags in notes
         )
+        for dense in self._dense_sets():
+            dense.follow_peers(has_stepped)
         return Waited(goes_on, has_stepped or not is_unfinished)
 
     def _leads(self) -> bool:
