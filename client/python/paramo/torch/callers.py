@@ -16,13 +16,16 @@ PyTorch has no hook for these cases:
 - A compiled graph and its guards read the same attribute of a deferred output.
 - A framework's trainer resumes before it puts the model in training mode.
 - A warning shows the program's own line.
+- A generator cannot tell an exception from a `break` in its loop.
 """
 
+import dis
+import gc
 import inspect
 import sys
 import traceback
 from collections.abc import Iterator
-from types import FrameType
+from types import FrameType, TracebackType
 from typing import Any
 
 import torch
@@ -53,6 +56,7 @@ _TRAINING_CALLS = {
     "transformers.trainer": "train",
 }
 _LISTINGS = ("parameters", "named_parameters")
+_POPS = "POP_TOP", "POP_ITER"  # with which `break` drops the loop's iterator
 _NOT_THE_PROGRAM = {"paramo", "torch", *sys.stdlib_module_names}
 
 
@@ -67,6 +71,23 @@ def program_lists_parameters() -> bool:
         frame.f_code is nn.Module.requires_grad_.__code__
         or _module(frame) in (_CLIPPING, "torch.optim.swa_utils.")
         or not _module(frame).startswith(_LIBRARIES)
+    )
+
+
+def is_unwinding() -> bool:
+    """Whether an exception is ending the loop whose generator is being closed.
+
+    A function that this generator has called must make the call. Python adds a
+    frame to the traceback before it ends the loops of that frame.
+    """
+    frame: FrameType | None = sys._getframe(2)
+    while frame and frame.f_code.co_flags & inspect.CO_GENERATOR:  # as of tqdm
+        frame = frame.f_back
+    if not frame or dis.opname[frame.f_code.co_code[frame.f_lasti]] in _POPS:
+        return False  # which spares the search through all objects
+    return any(
+        isinstance(x, TracebackType) and x.tb_lasti == frame.f_lasti
+        for x in gc.get_referrers(frame)
     )
 
 
