@@ -84,9 +84,10 @@ class CpuFeatureModel final : public FeatureModel {
     if (interactions_ != nullptr) {
       interactions_->AddDeepPart(batch, step, rows, absl::MakeSpan(slopes_));
     }
-    const StridedRows<float> weights = WeightsOf(gradients, dim_);
-    const size_t keys = step.parts[kWeightTable].keys.size();
-    for (size_t key = 0; key < keys; ++key) *weights[key] = 0;
+    const KeyRowLayout layout(gradients, dim_);
+    absl::Span<float> weights = gradients[kWeightTable];
+    if (layout.is_joined) weights = absl::MakeSpan(adjacent_);
+    std::fill(weights.begin(), weights.end(), 0.0f);
     gradients[kBiasTable][0] = 0;
     const float share = 1.0f / static_cast<float>(batch.size());
     double loss = 0;
@@ -98,7 +99,7 @@ class CpuFeatureModel final : public FeatureModel {
       loss += term.loss * weight;
       const float slope = slopes_[e] = term.slope * weight * share;
       for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
-        *weights[step.terms[i]] += slope * batch.values[i];
+        weights[step.terms[i]] += slope * batch.values[i];
       }
       gradients[kBiasTable][0] += slope;
     }
@@ -109,6 +110,10 @@ class CpuFeatureModel final : public FeatureModel {
     if (listener_) listener_(kBiasTable);
     if (interactions_ != nullptr) {
       interactions_->EmbeddingGradients(rows, slopes_, gradients);
+    }
+    if (layout.is_joined) {
+      const StridedRows<float> joined(gradients, layout.weights);
+      for (size_t k = 0; k < weights.size(); ++k) *joined[k] = weights[k];
     }
     return loss / static_cast<double>(batch.size());
   }
@@ -126,16 +131,27 @@ class CpuFeatureModel final : public FeatureModel {
   }
 
  private:
+  // Within joined rows, each weight has a cache line of its own, which makes
+  // the loops over features several times slower.
+  const float* CollectWeights(const SparseStep& step, ConstRows rows) {
+    const KeyRowLayout layout(rows, dim_);
+    if (!layout.is_joined) return rows[kWeightTable].data();
+    const StridedRows<const float> joined(rows, layout.weights);
+    adjacent_.resize(step.parts[kWeightTable].keys.size());
+    for (size_t k = 0; k < adjacent_.size(); ++k) adjacent_[k] = *joined[k];
+    return adjacent_.data();
+  }
+
   // Everything but the MLP.
   void ShallowScores(const FeatureBatch& batch, const SparseStep& step,
                      ConstRows rows, absl::Span<float> scores) {
     PARAMO_CHECK(step.terms.size() == batch.keys.size());
-    const StridedRows<const float> weights = WeightsOf(rows, dim_);
+    const float* weights = CollectWeights(step, rows);
     const auto score_range = [&](size_t begin, size_t end) {
       for (size_t e = begin; e < end; ++e) {
         float score = rows[kBiasTable][0];
         for (size_t i = batch.offsets[e]; i < batch.offsets[e + 1]; ++i) {
-          score += *weights[step.terms[i]] * batch.values[i];
+          score += weights[step.terms[i]] * batch.values[i];
         }
         scores[e] = score;
       }
@@ -152,6 +168,7 @@ class CpuFeatureModel final : public FeatureModel {
   std::unique_ptr<Interactions> interactions_;
   GradientListener listener_;
   std::vector<float> slopes_;
+  std::vector<float> adjacent_;  // joined rows' weights, then their gradients
 };
 
 }  // namespace

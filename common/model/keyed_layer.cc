@@ -44,7 +44,10 @@ bool KeyedLayer::TryPlan(const FeatureBatch& batch, const SparseStep& step) {
   const size_t keys = step.parts[kEmbeddingTable].keys.size();
   const size_t cost = keys * (dim_ + 8) + 2 * step.terms.size();
   if (cost >= batch.size() * fields_ * dim_) return false;
-  ListKeys(batch, step);
+  field_of_.assign(keys, 0);
+  for (size_t i = 0; i < batch.fields.size(); ++i) {
+    field_of_[step.terms[i]] = batch.fields[i];
+  }
   uint32_t differs = 0;
   for (size_t i = 0; i < batch.fields.size(); ++i) {
     differs |= field_of_[step.terms[i]] ^ batch.fields[i];
@@ -54,23 +57,7 @@ bool KeyedLayer::TryPlan(const FeatureBatch& batch, const SparseStep& step) {
   return true;
 }
 
-// Whether a key is new is unpredictable, so the loop has no branch for that.
-void KeyedLayer::ListKeys(const FeatureBatch& batch, const SparseStep& step) {
-  constexpr uint32_t kUnused = UINT32_MAX;
-  field_of_.assign(step.parts[kEmbeddingTable].keys.size(), kUnused);
-  by_first_use_.resize(field_of_.size() + 1);
-  const uint32_t* fields = batch.fields.empty() ? nullptr : batch.fields.data();
-  uint32_t* next = by_first_use_.data();
-  for (size_t i = 0; i < step.terms.size(); ++i) {
-    const uint32_t key = *next = step.terms[i];
-    next += field_of_[key] == kUnused;
-    field_of_[key] = fields != nullptr ? fields[i] : 0;
-  }
-  by_first_use_.pop_back();
-}
-
-// A counting sort, as in UsesByKey::Group. The keys of a field are summed in
-// the order of their first use, so the order of the step changes no rounding.
+// A counting sort, as in UsesByKey::Group.
 void KeyedLayer::SortKeysByField() {
   field_starts_.assign(fields_ + 2, 0);
   for (const uint32_t field : field_of_) {
@@ -81,7 +68,7 @@ void KeyedLayer::SortKeysByField() {
                    field_starts_.begin());
   sorted_.resize(field_of_.size());
   places_.resize(field_of_.size());
-  for (const uint32_t key : by_first_use_) {
+  for (uint32_t key = 0; key < field_of_.size(); ++key) {
     places_[key] = field_starts_[field_of_[key] + 1]++;
     sorted_[places_[key]] = key;
   }

@@ -43,7 +43,6 @@ class KeyedLayer {
                 MutableRows gradients) const;
 
  private:
-  void ListKeys(const FeatureBatch& batch, const SparseStep& step);
   void SortKeysByField();
   void ForEachField(absl::FunctionRef<void(size_t field)> work) const;
   void Project(size_t field, ConstRows rows, size_t column, size_t columns);
@@ -62,7 +61,6 @@ class KeyedLayer {
 
   // Keys go by their index in the step.
   std::vector<uint32_t> field_of_;      // by key
-  std::vector<uint32_t> by_first_use_;  // the keys
   std::vector<uint32_t> sorted_;        // the keys, by field
   std::vector<uint32_t> field_starts_;  // [fields + 1], in sorted_
   std::vector<uint32_t> places_;        // by key, in sorted_

@@ -57,12 +57,6 @@ class StridedRows {
 };
 
 template <typename Float>
-StridedRows<Float> WeightsOf(absl::Span<const absl::Span<Float>> tables,
-                             size_t dim) {
-  return {tables, KeyRowLayout(tables, dim).weights};
-}
-
-template <typename Float>
 StridedRows<Float> EmbeddingsOf(absl::Span<const absl::Span<Float>> tables,
                                 size_t dim) {
   return {tables, KeyRowLayout(tables, dim).embeddings};

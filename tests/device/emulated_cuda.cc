@@ -188,6 +188,7 @@ cudaError_t cudaSetDevice(int gpu) {
 }
 cudaError_t cudaDeviceSynchronize() {
   return Call([] {
+    ++WorkOfCurrentGpu().waits;
     for (CUstream_st& stream : streams) {
       if (stream.gpu == current_gpu) stream.RunUpTo();
     }

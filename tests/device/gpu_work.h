@@ -14,7 +14,7 @@ struct GpuWork {
   size_t downloads = 0;
   size_t downloaded_bytes = 0;
   size_t launches = 0;  // of kernels and products; a whole sort counts as one
-  size_t waits = 0;     // of the host, for a stream or an event
+  size_t waits = 0;     // of the host, for a stream, an event or the GPU
   size_t blocks = 0;
   size_t thread_blocks_max = 0;
 };

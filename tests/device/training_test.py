@@ -77,6 +77,32 @@ def test_one_row_for_each_key_matches_the_cpu_reference(cuda, local):
     np.testing.assert_allclose(actual, expected, atol=training.DIFFERENCE_MAX)
 
 
+@pytest.mark.parametrize("version", [2, 3])
+def test_second_day_with_l2_matches_the_cpu(cuda, local, version):
+    """The rows' tags and the model's keys must have the same order."""
+    days = [Path.cwd() / "first", Path.cwd() / "second"]
+    for folder, rows in zip(days, [300, 200], strict=True):
+        folder.mkdir()
+        jobs.write_clicks(folder, rows)
+
+    def train_on(device):
+        for folder in days:
+            job = jobs.write_click_job(
+                folder,
+                {"kind": "deepfm", "dim": 4, "hidden": [8], "l2": 3},
+                batch=100,
+                version=version,
+                optimizer={"rule": "sgd", "lr": 0.3},
+                tables={"prefix": f"days{version}{device}"},
+            )
+            weights = training.train(job, device, "--address", local.address)
+        return weights
+
+    np.testing.assert_allclose(
+        train_on("cuda"), train_on("cpu"), atol=training.DIFFERENCE_MAX
+    )
+
+
 def test_a_missing_gpu_is_named(cuda):
     write_job("mlp")
     done = run("cuda:99", "--reference")

@@ -201,13 +201,15 @@ absl::Status DeviceGroup::Connect(const std::vector<int>& ordinals) {
   });
 }
 
+// Requires that all devices have finished.
 absl::Status DeviceGroup::Sum(const std::vector<DeviceFloats>& buffers,
                               size_t count) {
   const auto call = [&](size_t rank) {
     return NcclCall{.count = count,
                     .input = buffers[rank].address,
                     .output = buffers[rank].address,
-                    .output_bytes = count * sizeof(float)};
+                    .output_bytes = count * sizeof(float),
+                    .synchronize = false};
   };
   for (size_t rank = 0; rank < size(); ++rank) {
     PARAMO_RETURN_IF_ERROR(ranks_[rank]->Prepare(call(rank)));

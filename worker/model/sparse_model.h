@@ -37,7 +37,7 @@ class SparseModel {
   using FindPlaces =
       absl::FunctionRef<absl::Span<const uint32_t>(size_t table)>;
 
-  // Moves the keys of a prepared step to other places, which changes no result.
+  // Moves the keys of a prepared step to other places; only rounding changes.
   // Of tables that have the same keys, the widest decides the order of all.
   // Threads: as Prepare.
   virtual void Reorder(FindPlaces find_places, SparseStep& step) const = 0;

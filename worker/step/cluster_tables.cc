@@ -94,12 +94,12 @@ std::vector<Tensor> ClusterTables::Tensors(size_t count) const {
 }
 
 std::vector<std::optional<KeyPlan>> ClusterTables::Plan(
-    const SparseModel& model, SparseStep& step) const {
+    const SparseModel* model, SparseStep& step) const {
   std::vector<std::optional<KeyPlan>> plans(tables_.size());
   const auto plan = [&](size_t t) -> absl::Span<const uint32_t> {
     return plans[t].emplace(table(t), step.parts[t].keys).inverse();
   };
-  model.Reorder(plan, step);
+  if (model != nullptr) model->Reorder(plan, step);
   for (size_t t = 0; t < tables_.size(); ++t) {
     if (!plans[t] && std::holds_alternative<Table>(tables_[t])) plan(t);
   }

@@ -42,9 +42,9 @@ class ClusterTables {
     return std::get<Table>(tables_[index]);
   }
 
-  // Routes the step's keys for each table that is not a tensor, and lets
-  // `model` put its keys into the order of those plans.
-  std::vector<std::optional<KeyPlan>> Plan(const SparseModel& model,
+  // Routes the step's keys for each table that is not a tensor. Unless `model`
+  // is null, the model puts its keys into the order of those plans.
+  std::vector<std::optional<KeyPlan>> Plan(const SparseModel* model,
                                            SparseStep& step) const;
 
   // Appends the table's PullPart or PushPart, unless `values` is empty.

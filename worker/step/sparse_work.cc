@@ -30,7 +30,8 @@ class SparseWork final : public StepWork {
         model_(*work.sparse),
         job_(work.job),
         count_(model_.tables().size()),
-        sides_(kSidesMax, StepRows(model_.tables(), work.devices.get())) {
+        sides_(kSidesMax,
+               StepRows(model_.tables(), job_.threads, work.devices.get())) {
     if (scale_.SparesRareRows()) two_rates_.emplace(job_, model_.tables());
   }
 
@@ -62,7 +63,10 @@ class SparseWork final : public StepWork {
   absl::Status Prepare(StepInput& input) const override {
     model_.Prepare(input.batch, input.keys);
     tables_.Announce(*cluster_, input.keys);
-    input.plans = tables_.Plan(model_, input.keys);
+    // On the CPU, rows in the order of their first use save more cache misses
+    // than their copy costs.
+    const bool reorders = work_.devices != nullptr;
+    input.plans = tables_.Plan(reorders ? &model_ : nullptr, input.keys);
     return uses_ != nullptr ? uses_->Prepare(input) : absl::OkStatus();
   }
 

@@ -1,14 +1,42 @@
 #include "worker/step/step_rows.h"
 
+#include <algorithm>
 #include <cstdint>
 #include <span>
 
-#include "common/base/check.h"
+#include "common/mem/prefetch.h"
 
 namespace paramo {
+namespace {
 
-StepRows::StepRows(const std::vector<SparseTable>& tables, DeviceGroup* devices)
+// Calls `copy(in_model, in_plan, floats)` with the two offsets of each row.
+template <typename Copy>
+void ForEachPlannedRow(std::span<const uint32_t> places, size_t dim,
+                       const float* planned, const Threads& threads,
+                       Copy copy) {
+  constexpr size_t kRowsAhead = 16;
+  constexpr size_t kPieceFloats = size_t{1} << 16;  // about 50 us
+  if (places.empty()) return;
+  const auto copy_range = [&](size_t begin, size_t end) {
+    if (dim == 1) {  // a constant size saves a call of memcpy
+      for (size_t k = begin; k < end; ++k) copy(k, places[k], 1);
+    } else {
+      for (size_t k = begin; k < end; ++k) {
+        const size_t ahead = places[std::min(k + kRowsAhead, end - 1)];
+        Prefetch(planned + ahead * dim, dim * sizeof(float));
+        copy(k * dim, places[k] * dim, dim);
+      }
+    }
+  };
+  threads.ForRanges(places.size(), 1 + kPieceFloats / dim, copy_range);
+}
+
+}  // namespace
+
+StepRows::StepRows(const std::vector<SparseTable>& tables,
+                   const Threads& threads, DeviceGroup* devices)
     : tables_(tables),
+      threads_(threads),
       rows_{TensorBuffer(devices), {}},
       gradients_{TensorBuffer(devices), {}} {}
 
@@ -22,10 +50,12 @@ std::vector<absl::Span<float>> StepRows::FitPush(const StepInput& input) {
 
 ConstRows StepRows::TakePulled(const StepInput& input) {
   for (size_t t = 0; t < tables_.size(); ++t) {
-    const std::span<const uint32_t> places = input.FindPlaces(t);
     const float* from = rows_.in_plan_order[t].data();
     float* to = rows_.in_model_order.tensors()[t].data();
-    for (size_t k = 0; k < places.size(); ++k) to[k] = from[places[k]];
+    ForEachPlannedRow(input.FindPlaces(t), tables_[t].dim, from, threads_,
+                      [=](size_t in_model, size_t in_plan, size_t floats) {
+                        std::copy_n(from + in_plan, floats, to + in_model);
+                      });
   }
   return rows_.in_model_order.const_tensors();
 }
@@ -37,10 +67,12 @@ MutableRows StepRows::FitGradients(const StepInput& input) {
 
 void StepRows::CompletePush(const StepInput& input) {
   for (size_t t = 0; t < tables_.size(); ++t) {
-    const std::span<const uint32_t> places = input.FindPlaces(t);
     const float* from = gradients_.in_model_order.tensors()[t].data();
     float* to = gradients_.in_plan_order[t].data();
-    for (size_t k = 0; k < places.size(); ++k) to[places[k]] = from[k];
+    ForEachPlannedRow(input.FindPlaces(t), tables_[t].dim, to, threads_,
+                      [=](size_t in_model, size_t in_plan, size_t floats) {
+                        std::copy_n(from + in_model, floats, to + in_plan);
+                      });
   }
 }
 
@@ -56,7 +88,6 @@ std::vector<absl::Span<float>> StepRows::Fit(const StepInput& input,
   std::vector<absl::Span<float>> planned(tensors.begin(), tensors.end());
   for (size_t t = 0; t < tables_.size(); ++t) {
     if (input.FindPlaces(t).empty()) continue;
-    PARAMO_CHECK(tables_[t].dim == 1);
     buffers.in_plan_order[t].resize(sizes[t]);
     planned[t] = absl::MakeSpan(buffers.in_plan_order[t]);
   }

@@ -6,19 +6,20 @@
 
 #include "absl/types/span.h"
 #include "common/model/sparse_tables.h"
+#include "common/threads/threads.h"
 #include "worker/compute/tensor_buffer.h"
 #include "worker/step/step_input.h"
 
 namespace paramo {
 
-// One side of a StepWork. The model computes with the buffers of the requests.
-// Only a table whose keys are not in the order of their plan is copied, which
-// happens to the weights of a DeepFM with two tables.
+// One side of a StepWork. The model computes in the buffers of the requests if
+// a table's keys have the order of their plan. Other rows are copied once.
 //
 // Borrows `tables` and `devices`, which is null for the CPU. Threads: one.
 class StepRows {
  public:
-  StepRows(const std::vector<SparseTable>& tables, DeviceGroup* devices);
+  StepRows(const std::vector<SparseTable>& tables, const Threads& threads,
+           DeviceGroup* devices);
 
   // Return the buffers of the requests, by table and in the order of its plan.
   // For the same input, the buffers keep their addresses and values.
@@ -35,13 +36,14 @@ class StepRows {
  private:
   struct Buffers {
     TensorBuffer in_model_order;
-    std::vector<std::vector<float>> in_plan_order;  // by table; mostly empty
+    std::vector<std::vector<float>> in_plan_order;  // by table, if different
   };
 
   std::vector<absl::Span<float>> Fit(const StepInput& input,
                                      Buffers& buffers) const;
 
   const std::vector<SparseTable>& tables_;
+  const Threads threads_;
   Buffers rows_;
   Buffers gradients_;
 };

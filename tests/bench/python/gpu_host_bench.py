@@ -36,6 +36,7 @@ SETTINGS = [
     "wide/2048/cuda",
     "wide/16384/cuda",
 ]
+EPOCHS = 4  # that the long run adds
 Figures = dict[str, float]
 
 
@@ -82,15 +83,13 @@ def read_cpu_ms(pid: int) -> float:
     return 1e3 * (user + system) / os.sysconf("SC_CLK_TCK")
 
 
-def measure(
-    folder: Path, setting: str, rows: int, epochs: int = 3, **options: object
-) -> Figures:
+def measure(folder: Path, setting: str, rows: int) -> Figures:
     """Returns the figures of one step. `folder` has `rows` rows of clicks."""
     model, batch, device = setting.split("/")
     runs = []
-    for length in 1, 1 + epochs:
+    for length in 1, 1 + EPOCHS:
         job = jobs.write_click_job(
-            folder, MODELS[model], int(batch), epochs=length, **options
+            folder, MODELS[model], int(batch), epochs=length
         )
         with paramo.LocalCluster(servers=1, shards=64) as local:
             totals, log = run_worker(job, device, local.address)
@@ -99,7 +98,7 @@ def measure(
             )
         runs.append(totals)
     short, long = runs
-    steps = epochs * rows / int(batch)
+    steps = EPOCHS * rows / int(batch)
     figures = {name: (long[name] - short[name]) / steps for name in long}
     if device != "cpu":
         figures["copied_bytes"] = timing.read_costs(log)[1]
@@ -112,7 +111,7 @@ def main() -> None:
     )
     parser.add_argument("settings", nargs="*", default=SETTINGS)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--rows", type=int, default=10 * 16384)
+    parser.add_argument("--rows", type=int, default=4 * 16384)
     args = parser.parse_args()
     trials: dict[str, list[Figures]] = {name: [] for name in args.settings}
     with tempfile.TemporaryDirectory() as folder:

@@ -72,7 +72,7 @@ def write_job(
 
 def write_clicks(folder: Path, rows: int) -> None:
     """Writes `rows` training rows with the 39 columns of Criteo's click log."""
-    random = np.random.default_rng(2)
+    random = np.random.default_rng(rows)
     vocabularies = np.geomspace(4, 2e6, 26)
     line = "\t".join(["%d"] * 14 + ["%08x"] * 26) + "\n"
     for name, count in ("train.tsv", rows), ("test.tsv", 50):

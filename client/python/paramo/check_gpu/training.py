@@ -29,7 +29,8 @@ def check_large_batches(folder: Path) -> str:
     write_clicks(folder, 2 * CLICK_BATCH)
     job = write_click_job(
         folder,
-        {"kind": "deepfm", "dim": 4, "hidden": [8]},
+        # Among so many examples, rounding could switch a hidden ReLU.
+        {"kind": "deepfm", "dim": 4, "hidden": []},
         sync="bsp",
         # A key that occurs once moves by more than DIFFERENCE_MAX.
         optimizer={"rule": "sgd", "lr": 0.3},
