@@ -10,6 +10,7 @@
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/stored/job_claim.h"
+#include "worker/step/stored/job_history.h"
 #include "worker/step/stored/survey_table.h"
 
 namespace paramo {
@@ -112,6 +113,7 @@ bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job) {
   // The coordinator refuses if a worker has joined meanwhile.
   if (!Job::Delete(cluster, job.job).ok()) return false;
   DropSurveyTable(cluster, job.job).IgnoreError();
+  if (job.l2 > 0) DropCountsIfUnused(cluster, job).IgnoreError();
   // Otherwise the model's next job would wait for this one to start.
   ConfirmClaim(cluster, job).IgnoreError();
   return true;

@@ -250,6 +250,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     common.residuals = &*residuals;
   }
 
+  bool has_failed_to_start = false;
   absl::Status status = RunMemberships(*cluster, work, stop, [&](Job& job) {
     if (common.step == nullptr) {
       absl::Status opened = Survey(*cluster, job, work, stop);
@@ -265,7 +266,11 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     absl::Status loaded =
         model ? StartModel(*model, work, job, stop, *step) : absl::OkStatus();
     if (loaded.ok() && model) loaded = SetStartLoss(*cluster, job, work, stop);
-    if (!loaded.ok()) return LeaveJob(job, EndingOf(loaded));
+    if (!loaded.ok()) {
+      const auto ending = EndingOf(loaded);
+      has_failed_to_start = !ending.ok();
+      return LeaveJob(job, ending);
+    }
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
     common.trace = trace->get();
@@ -277,6 +282,8 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       return FetchAndSave(*cluster, *step, options.weights_file);
     });
   }
+  // Otherwise the job would refuse smaller data or other settings.
+  if (has_failed_to_start) TryDeleteUntrainedJob(*cluster, work.job);
   if (model) DropCountsIfDone(*cluster, work.job).IgnoreError();
   if (work.shares != nullptr) RemoveSurvey(*cluster, work.job.job);
   return status;

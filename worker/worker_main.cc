@@ -284,6 +284,11 @@ int Main(int argc, char** argv) {
   status.Update(CheckOutputPaths(options, job_file));
   if (has_job) status.Update(CheckTrainingFlags(options));
   if (status.ok()) WarnAboutSettings(options);
+  // Small data needs no cache, so this is no error.
+  if (const auto usable = CheckCanWriteDirectory("--cache-dir", cache_dir);
+      status.ok() && !usable.ok()) {
+    LogWarning("%s; larger data will fail", usable.message());
+  }
   StagedWeights staged(cache_dir);
   if (status.ok()) status = staged.StageInput(options.load_file);
   // A gossip worker also saves while it trains.

@@ -83,9 +83,9 @@ class WholeData {
     const size_t train_blocks = blocks_.size();
     blocks_.insert(blocks_.end(), tests.begin(), tests.end());
     const BlockPrefetch prefetch(blocks_);
-    ExampleLoader loader(
-        format_, labels_, *store_,
-        CacheForecast(paths_.cache_dir, blocks_, /*shares=*/1));
+    ExampleLoader loader(format_, labels_, *store_,
+                         CacheForecast(paths_.cache_dir, blocks_, /*shares=*/1,
+                                       format_.count_keys));
     std::vector<BlockRows> rows;
     const auto add = [&](const ExampleDigest& example,
                          Label label) -> absl::Status {

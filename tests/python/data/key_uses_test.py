@@ -187,12 +187,45 @@ def test_lists_that_lost_rows_name_the_remedy(local, cluster, name, faults):
     write_day(name, 0)
     kill_at_point(faults, "frozen", local, name)
     lists = cluster.table(f"{name}.use_lists")
-    lists.delete([2 << 60])  # the first row of the counts
+    for keys, rows, _ in lists.scan():
+        lists.delete(keys[rows[:, -1] > 0])  # the full rows of the counts
     log = run(JOB, status=1)[1]
-    cli(local, *re.search("`paramo (table drop .*?)`", log)[1].split(), "--yes")
+    assert f"`paramo table drop {lists.name}`" in log
+    cluster.drop(lists.name)
     run(JOB, SAVE)
     train()
     assert_like_reference()
+
+
+@pytest.mark.leases_expire
+def test_a_job_ignores_the_lists_of_another_job(local, cluster, name, faults):
+    train_first_day(name)
+    write_day(name, 100)
+    with faults.hold("worker.pull.before") as hold:
+        kill_at(hold, local, name)
+    cli(local, "job", "delete", name)
+    lists = cluster.table(f"{name}.use_lists")
+    left_over = list(lists.scan())
+    write_day(name, 1)
+    # A worker of release 0.9.0 creates a job without dropping these rows.
+    kill_at_point(faults, "counted", local, name)
+    cluster.drop(lists.name)
+    lists = cluster.table(lists.name, dim=1024, seed=0x6C69737473)
+    for keys, rows, _ in left_over:
+        lists.assign(keys, rows)
+    run(JOB, SAVE)
+    train(LOAD)
+    assert_like_reference()
+
+
+def test_a_stop_while_counting_leaves_no_lists(cluster, name, faults):
+    write_day(name, 0)
+    with faults.hold("worker.history.counted") as hold, started(JOB) as worker:
+        hold.wait()
+        worker.terminate()
+        hold.release()
+        assert "was deleted" in finish(worker, 1)[1]
+    assert f"{name}.use_lists" not in table_names(cluster)
 
 
 def store_uses_as_release_9(cluster, name):

@@ -14,7 +14,14 @@ from support.jobs import cli, summary
 from support.processes import finish
 from support.snapshots import table_names
 from support.waiting import TIMEOUT, wait_until
-from support.worker_runs import JOB, run, train, write_job
+from support.worker_runs import (
+    JOB,
+    needs_parquet,
+    run,
+    train,
+    write_job,
+    write_part,
+)
 
 from paramo.local import binary
 
@@ -327,3 +334,14 @@ def test_a_run_without_a_cluster_ends_at_once_and_leaves_no_file(
         {"counting", "evaluating", "writing"} if JOB in flags else {"scoring"}
     )
     assert {"opening", "reading"} | last <= tour.phases
+
+
+@needs_parquet
+def test_slips_that_small_data_survives_give_warnings():
+    rows = {"y": [0, 1] * 50, "user": list(range(100))}
+    write_part("day/a.parquet", rows)
+    Path("day/b.parquet").touch()
+    write_job({"file": "day"})
+    log = train("--cache-dir=absent")
+    assert re.search("--cache-dir.*larger data will fail", log)
+    assert "skipping day/b.parquet, which has no bytes" in log

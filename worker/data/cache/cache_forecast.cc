@@ -15,6 +15,12 @@ namespace {
 // Later rows may be longer as text, so only a clear shortage is an error.
 constexpr double kShortageFactor = 1.5;
 
+// A counted key takes 16 bytes, and a cached feature about 6.
+constexpr double kCountsFactor = 3;
+constexpr char kCountsNote[] =
+    "; model.l2 needs a fifth as much again, or twice as much if most keys are "
+    "rare";
+
 constexpr char kCacheAdvice[] = "; --cache-dir selects another folder";
 
 // Blocks with different results expand by very different factors.
@@ -41,8 +47,11 @@ std::string DescribeRoom(double bytes) {
 }  // namespace
 
 CacheForecast::CacheForecast(std::string cache_dir,
-                             absl::Span<const DataBlock> blocks, size_t shares)
-    : cache_dir_(std::move(cache_dir)), shares_(shares) {
+                             absl::Span<const DataBlock> blocks, size_t shares,
+                             bool counts_keys)
+    : cache_dir_(std::move(cache_dir)),
+      shares_(shares),
+      counts_keys_(counts_keys) {
   bool is_uniform = true;
   for (const DataBlock& block : blocks) {
     all_input_bytes_ += block.bytes;
@@ -60,10 +69,11 @@ void CacheForecast::Observe(double input_bytes, uint64_t cache_bytes) {
   const std::optional<double> room = FindFreeBytes(cache_dir_);
   if (input_bytes == 0 || !room) return;
   const double needed = all_input_bytes_ / shares_ / input_bytes * cache_bytes;
-  if (needed > *room + cache_bytes) {
-    LogWarning("%s%s", Describe(needed, *room), kCacheAdvice);
+  const char* counts = counts_keys_ ? kCountsNote : "";
+  if (needed * (counts_keys_ ? kCountsFactor : 1) > *room + cache_bytes) {
+    LogWarning("%s%s%s", Describe(needed, *room), counts, kCacheAdvice);
   } else {
-    LogInfo("%s", Describe(needed, *room));
+    LogInfo("%s%s", Describe(needed, *room), counts);
   }
 }
 

@@ -15,8 +15,9 @@ namespace paramo {
 class CacheForecast {
  public:
   // The worker expects to read one of `shares` equal parts of `blocks`.
+  // With `counts_keys`, model.l2 later writes its counts to the same folder.
   CacheForecast(std::string cache_dir, absl::Span<const DataBlock> blocks,
-                size_t shares);
+                size_t shares, bool counts_keys = false);
 
   // Takes the totals so far. Logs once, when the cache outgrows memory, and as
   // a warning if the folder has too little room.
@@ -38,6 +39,7 @@ class CacheForecast {
 
   std::string cache_dir_;
   size_t shares_;
+  bool counts_keys_;
   double all_input_bytes_ = 0;
   double uniform_bytes_ = 0;    // of the first blocks that are stored alike
   uint64_t checked_bytes_ = 0;  // of the cache

@@ -103,8 +103,13 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
         format.earlier != nullptr &&
         std::ranges::binary_search(format.earlier->history.files, file);
     run.repeated.resize(end, repeated);
-    if (file == 0) continue;  // it has no rows
     const std::string& path = blocks[first].path;
+    // Even a Parquet file without rows has a footer.
+    if (file == 0 && blocks[first].file_bytes == 0 &&
+        path.ends_with(".parquet")) {
+      LogWarning("skipping %s, which has no bytes; did its upload fail?", path);
+    }
+    if (file == 0) continue;  // it has no rows
     if (first < train_blocks) {
       if (const auto [first_copy, is_new] = training.emplace(file, path);
           !is_new) {

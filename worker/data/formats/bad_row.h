@@ -25,6 +25,7 @@ struct BadRow {
 
 // Follows the error about a bad row if the job allows none.
 inline constexpr char kBadRowAdvice[] =
-    ". To skip such rows, set data.max_bad_rows in the job file";
+    ". If few rows are like this, set data.max_bad_rows in the job file to "
+    "skip them";
 
 }  // namespace paramo

@@ -18,7 +18,8 @@ BlockCache::BlockCache(const ShareLayout& layout, const ExampleFormat& format,
       labels_(format),
       store_(paths.cache_dir, format, std::move(scaler), paths.threads),
       loader_(format, labels_, store_,
-              CacheForecast(paths.cache_dir, blocks_, layout.shares.size())),
+              CacheForecast(paths.cache_dir, blocks_, layout.shares.size(),
+                            format.count_keys)),
       loaded_(blocks_.size()) {}
 
 absl::StatusOr<const BlockCache::Loaded*> BlockCache::Load(size_t block,

@@ -5,10 +5,13 @@
 #include <utility>
 #include <vector>
 
+#include "absl/strings/numbers.h"
+#include "absl/strings/str_cat.h"
 #include "client/model/manifest_writer.h"
 #include "common/base/fault_point.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/hash/hash128.h"
 #include "worker/step/client_status.h"
 #include "worker/step/stored/key_history.h"
 #include "worker/step/stored/survey_table.h"
@@ -19,10 +22,25 @@
 namespace paramo {
 namespace {
 
-// Exists from the first step of a job with model.l2 until its end.
+// Exists from the first step of a job with model.l2 until its end, and has
+// the salt of its lists.
 constexpr char kTaggingRecord[] = "worker/tagging";
 // Exists while a worker of release 0.8.0 or 0.9.0 sets the tags.
 constexpr char kCommittingRecord[] = "worker/committing";
+
+// The same for all workers and restarts of a job.
+uint64_t ComputeSalt(const Job& job, const TrainingHistory& history) {
+  const std::string text =
+      job.spec().definition +
+      EncodeHistory({history.files, history.sample, history.totals, {}});
+  return HashBytes64(text.data(), text.size());
+}
+
+// A damaged record gives a salt without lists.
+uint64_t SaltOf(const Record& mark) {
+  uint64_t salt = 0;
+  return absl::SimpleAtoi(mark.value, &salt) ? salt : 0;
+}
 
 // A peer removes a mark before it drops the table that belongs to the mark.
 absl::StatusOr<bool> IsStillSet(const Records& records, const char* name,
@@ -62,10 +80,11 @@ absl::Status FinishReleasedCommit(Cluster& cluster, const JobFile& job) {
 
 void WarnOfUnfinishedUses(const JobFile& job) {
   LogWarning(
-      "model.l2: model %s was copied, or lost its table of uses, during a job. "
-      "The keys that the job had trained keep its uses, so later runs move "
-      "their weights a little less; for the exact history, continue from a "
-      "finished model, or train once on all of the data",
+      "model.l2: model %s was copied or published during a job, or has lost "
+      "that job's table of uses. The keys that the job had trained keep its "
+      "uses, and count twice if the same data is trained again; for the exact "
+      "history, continue from a finished model, or train once on all of the "
+      "data",
       job.table_prefix);
 }
 
@@ -78,7 +97,7 @@ absl::Status UndoAbandonedJob(Cluster& cluster, const JobFile& job) {
   // A peer of an earlier release ends a job without removing the mark.
   const absl::Status undone = found->contains(kFinalHistoryRecord)
                                   ? absl::OkStatus()
-                                  : UndoStoredTags(cluster, job);
+                                  : UndoStoredTags(cluster, job, SaltOf(mark));
   if (absl::IsNotFound(undone)) {
     PARAMO_ASSIGN_OR_RETURN(const bool is_set,
                             IsStillSet(records, kTaggingRecord, mark));
@@ -113,13 +132,15 @@ absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
   const Records records = RecordsOf(cluster, work.job);
   const auto found = records.List("worker/");
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
-  const bool has_begun = found->contains(kTaggingRecord);
-  if (has_begun &&
-      absl::IsNotFound(UseLists::Open(cluster, work.job).status())) {
+  const uint64_t salt = ComputeSalt(job, history);
+  PARAMO_ASSIGN_OR_RETURN(const Record mark,
+                          FetchRecord(records, kTaggingRecord));
+  const bool has_begun = mark.version != 0 && SaltOf(mark) == salt;
+  PARAMO_ASSIGN_OR_RETURN(const auto lists,
+                          UseLists::Create(cluster, work.job, salt));
+  if (has_begun && absl::IsNotFound(lists.FetchPlan().status())) {
     WarnOfUnfinishedUses(work.job);
   }
-  PARAMO_ASSIGN_OR_RETURN(const auto lists,
-                          UseLists::Create(cluster, work.job));
   PARAMO_RETURN_IF_ERROR(CheckServersHaveTags(cluster, lists.table()));
   const ReleasedUses released(cluster, work.job, history.keys);
   const bool has_tags = history.totals.examples > 0;
@@ -128,9 +149,9 @@ absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
       CountUses({work, job, stop, lists, keys, released, has_tags}));
   if (!has_begun) {
     // If an expectation fails, a peer has set the mark or ended the job.
-    const auto marked =
-        records.Commit({{kTaggingRecord, "1"}},
-                       {{kTaggingRecord, 0}, {kFinalHistoryRecord, 0}});
+    const auto marked = records.Commit(
+        {{kTaggingRecord, absl::StrCat(salt)}},
+        {{kTaggingRecord, mark.version}, {kFinalHistoryRecord, 0}});
     PARAMO_RETURN_IF_ERROR(FromClient(marked.status()));
   }
   auto uses =
@@ -267,7 +288,8 @@ absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
   PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
   PARAMO_ASSIGN_OR_RETURN(history.keys, stored.Fetch(weights));
   if (was_stopped && found->contains(kTaggingRecord)) {
-    const absl::Status undone = UndoFetchedTags(cluster, job, history.keys);
+    const absl::Status undone = UndoFetchedTags(
+        cluster, job, SaltOf(found->at(kTaggingRecord)), history.keys);
     if (!absl::IsNotFound(undone)) PARAMO_RETURN_IF_ERROR(undone);
   }
   // TagRule may change the last bits of a count.
@@ -275,6 +297,12 @@ absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
     key.uses = std::round(key.uses);
   std::erase_if(history.keys, [](const auto& key) { return key.uses == 0; });
   return EncodeHistory(history);
+}
+
+absl::Status DropCountsIfUnused(Cluster& cluster, const JobFile& job) {
+  PARAMO_ASSIGN_OR_RETURN(const Record mark,
+                          FetchRecord(RecordsOf(cluster, job), kTaggingRecord));
+  return mark.version == 0 ? UseLists::Drop(cluster, job) : absl::OkStatus();
 }
 
 absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job) {

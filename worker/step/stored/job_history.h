@@ -54,6 +54,10 @@ absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
                                               const JobFile& job,
                                               const TableState& weights);
 
+// Drops the counts of a deleted job, unless the next job needs them to undo
+// its tags.
+absl::Status DropCountsIfUnused(Cluster& cluster, const JobFile& job);
+
 // Drops the counts if the job is over and has stored its history.
 absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job);
 

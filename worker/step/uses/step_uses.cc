@@ -20,7 +20,8 @@ StepUses::StepUses(Cluster& cluster, const Workload& work, Table weights,
       lists_(lists),
       rule_(plan.rule),
       shares_(lists, plan, FindShareEnds(work), work.job.cache_dir),
-      writer_(cluster, std::move(weights), lists, plan.rule) {}
+      writer_(cluster, std::move(weights), lists, plan.rule),
+      released_(cluster, work.job) {}
 
 absl::Status StepUses::Prepare(StepInput& input) {
   return shares_.Find(input.batch.indices, input.keys.parts[kWeightTable].keys,
@@ -52,7 +53,10 @@ const std::vector<KeyUses>& StepUses::Collect(const StepInput& input,
     const auto [data_shard, batch] = BatchId::Of(input.batch);
     number = data_shard * batches_.batches_per_data_shard + batch;
   }
-  if (writes_tags_) writer_.Add(clock, number, std::move(untagged));
+  // A peer of an earlier release takes every tag for the earlier uses. It has
+  // created its table before the first step, and the job's end sets the tags.
+  if (!writes_tags_.has_value()) writes_tags_ = !released_.HasTable();
+  if (*writes_tags_) writer_.Add(clock, number, std::move(untagged));
   writer_.Advance(clock);
   return collected_;
 }

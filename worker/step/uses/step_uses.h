@@ -3,12 +3,14 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "paramo/cluster.h"
 #include "worker/step/step_input.h"
+#include "worker/step/uses/released_uses.h"
 #include "worker/step/uses/share_uses.h"
 #include "worker/step/uses/tag_writer.h"
 #include "worker/step/workload.h"
@@ -58,8 +60,9 @@ class StepUses {
   const TagRule rule_;
   ShareUses shares_;
   TagWriter writer_;
-  bool writes_tags_ = true;
-  std::vector<float> tags_[2];  // by side, in the order of the step's plan
+  const ReleasedUses released_;
+  std::optional<bool> writes_tags_;  // decided at the first step
+  std::vector<float> tags_[2];       // by side, in the order of the step's plan
   std::vector<KeyUses> collected_;
 };
 

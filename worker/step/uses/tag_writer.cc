@@ -33,7 +33,7 @@ TagWriter::TagWriter(Cluster& cluster, Table weights, const UseLists& lists,
                      TagRule rule)
     : cluster_(cluster),
       weights_(std::move(weights)),
-      marks_table_(lists.table()),
+      lists_(lists),
       rule_(rule),
       keys_per_request_(
           std::min(kTaggedKeysMax, kTaggedFloats / weights_.dim())) {}
@@ -125,12 +125,11 @@ void TagWriter::StartPush() {
   }
   keys_.resize(changed);
   tags_.resize(changed);
-  marks_ = {};
-  for (const uint64_t batch : std::exchange(unmarked_, {})) marks_.Add(batch);
+  marks_ = lists_.MarkBatches(std::exchange(unmarked_, {}));
 
   std::vector<PushPart> parts;
   if (!marks_.keys.empty()) {
-    parts.emplace_back(marks_table_, marks_.keys, marks_.gradients);
+    parts.emplace_back(lists_.table(), marks_.keys, marks_.gradients);
   }
   if (!keys_.empty()) parts.emplace_back(weights_, keys_, tags_).AsTags();
   if (parts.empty()) {

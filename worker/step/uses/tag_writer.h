@@ -62,7 +62,7 @@ class TagWriter {
 
   Cluster& cluster_;
   const Table weights_;
-  const Table marks_table_;
+  const UseLists lists_;
   const TagRule rule_;
   const size_t keys_per_request_;
 

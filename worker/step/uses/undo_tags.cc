@@ -47,8 +47,10 @@ absl::Status UndoTags(const KeyHistory& history, TagRule rule,
 
 }  // namespace
 
-absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job) {
-  PARAMO_ASSIGN_OR_RETURN(const UseLists lists, UseLists::Open(cluster, job));
+absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job,
+                            uint64_t salt) {
+  PARAMO_ASSIGN_OR_RETURN(const UseLists lists,
+                          UseLists::Open(cluster, job, salt));
   PARAMO_ASSIGN_OR_RETURN(const UsePlan plan, lists.FetchPlan());
   PARAMO_ASSIGN_OR_RETURN(const auto history, KeyHistory::Open(cluster, job));
   PhaseProgress progress("undoing the counts of an unfinished job", "keys");
@@ -76,8 +78,10 @@ absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job) {
 }
 
 absl::Status UndoFetchedTags(Cluster& cluster, const JobFile& job,
+                             uint64_t salt,
                              std::span<TrainingHistory::Key> keys) {
-  PARAMO_ASSIGN_OR_RETURN(const UseLists lists, UseLists::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const UseLists lists,
+                          UseLists::Open(cluster, job, salt));
   PARAMO_ASSIGN_OR_RETURN(const UsePlan plan, lists.FetchPlan());
   for (uint32_t part = 0; part < plan.parts; ++part) {
     PARAMO_ASSIGN_OR_RETURN(const auto used, ReadWholePart(lists, plan, part));

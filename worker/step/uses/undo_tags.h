@@ -1,7 +1,9 @@
 // Takes the uses of an unfinished job out of the tags that it has written.
+// `salt` is that of UseLists.
 // Errors: NOT_FOUND without the job's lists; those of the cluster.
 #pragma once
 
+#include <cstdint>
 #include <span>
 
 #include "absl/status/status.h"
@@ -13,10 +15,12 @@ namespace paramo {
 
 // Changes the rows. Several workers may call this at once, and mostly take
 // different parts. Cost: a read of each row that the job's data uses.
-absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job);
+absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job,
+                            uint64_t salt);
 
 // Changes only `keys`, an ascending copy of the tags.
 absl::Status UndoFetchedTags(Cluster& cluster, const JobFile& job,
+                             uint64_t salt,
                              std::span<TrainingHistory::Key> keys);
 
 }  // namespace paramo

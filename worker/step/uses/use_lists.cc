@@ -73,28 +73,29 @@ std::string UseListsName(const JobFile& job) {
 
 }  // namespace
 
-absl::StatusOr<UseLists> UseLists::Create(Cluster& cluster,
-                                          const JobFile& job) {
+absl::StatusOr<UseLists> UseLists::Create(Cluster& cluster, const JobFile& job,
+                                          uint64_t salt) {
   TableSpec spec;
   spec.name = UseListsName(job);
   spec.dim = kListRowFloats;
   spec.seed = kUseListsSeed;
   Result<Table> table = CreateMetadataTable(cluster, job, spec);
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
-  return UseLists(cluster, *std::move(table));
+  return UseLists(cluster, *std::move(table), salt);
 }
 
-absl::StatusOr<UseLists> UseLists::Open(Cluster& cluster, const JobFile& job) {
+absl::StatusOr<UseLists> UseLists::Open(Cluster& cluster, const JobFile& job,
+                                        uint64_t salt) {
   Result<Table> table = cluster.OpenTable(UseListsName(job));
   PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
   if (table->info().spec.seed != kUseListsSeed) {
     return absl::NotFoundError(table->name() + " has no lists of uses");
   }
-  return UseLists(cluster, *std::move(table));
+  return UseLists(cluster, *std::move(table), salt);
 }
 
 absl::Status UseLists::Drop(Cluster& cluster, const JobFile& job) {
-  const absl::Status opened = Open(cluster, job).status();
+  const absl::Status opened = Open(cluster, job, /*salt=*/0).status();
   if (absl::IsNotFound(opened)) return absl::OkStatus();
   PARAMO_RETURN_IF_ERROR(opened);
   return DropIfPresent(cluster, UseListsName(job));
@@ -186,14 +187,21 @@ absl::StatusOr<bool> UseLists::HasReached(Milestone milestone,
 }
 
 // Unlike an assign, a gradient leaves the marks of other workers in the row.
-void UseLists::BatchMarks::Add(uint64_t batch) {
-  const uint64_t key = FirstKeyOf(ListArea::kBatches) + batch / kListRowFloats;
-  const size_t row = std::ranges::find(keys, key) - keys.begin();
-  if (row == keys.size()) {
-    keys.push_back(key);
-    gradients.resize(keys.size() * kListRowFloats);
+UseLists::BatchMarks UseLists::MarkBatches(
+    std::span<const uint64_t> batches) const {
+  BatchMarks marks;
+  auto& [keys, gradients] = marks;
+  for (const uint64_t batch : batches) {
+    const uint64_t key =
+        FirstKeyOf(ListArea::kBatches) + salt_ + batch / kListRowFloats;
+    const size_t row = std::ranges::find(keys, key) - keys.begin();
+    if (row == keys.size()) {
+      keys.push_back(key);
+      gradients.resize(keys.size() * kListRowFloats);
+    }
+    gradients[row * kListRowFloats + batch % kListRowFloats] = -1;
   }
-  gradients[row * kListRowFloats + batch % kListRowFloats] = -1;
+  return marks;
 }
 
 absl::StatusOr<std::vector<uint64_t>> UseLists::FindUnmarkedBatches(
@@ -209,7 +217,7 @@ absl::StatusOr<std::vector<uint64_t>> UseLists::FindUnmarkedBatches(
 
 absl::Status UseLists::Write(uint64_t first_key,
                              std::vector<float> values) const {
-  const std::vector<uint64_t> keys = RowKeys(first_key, values.size());
+  const std::vector<uint64_t> keys = RowKeys(first_key + salt_, values.size());
   values.resize(keys.size() * kListRowFloats);
   for (size_t at = 0, count = 0; at < keys.size(); at += count) {
     count = std::min(kListRowsPerCall, keys.size() - at);
@@ -224,7 +232,7 @@ absl::Status UseLists::Write(uint64_t first_key,
 
 absl::StatusOr<std::vector<float>> UseLists::Read(uint64_t first_key,
                                                   size_t floats) const {
-  const std::vector<uint64_t> keys = RowKeys(first_key, floats);
+  const std::vector<uint64_t> keys = RowKeys(first_key + salt_, floats);
   std::vector<float> values(keys.size() * kListRowFloats);
   for (size_t at = 0, count = 0; at < keys.size(); at += count) {
     count = std::min(kListRowsPerCall, keys.size() - at);

@@ -43,9 +43,13 @@ class UseLists {
     kUndone = 6    // of a part: its keys have their tags from before the job
   };
 
-  static absl::StatusOr<UseLists> Create(Cluster& cluster, const JobFile& job);
+  // `salt` identifies the job, and is part of every row's key. A worker of an
+  // earlier release can create a job without dropping the last job's rows.
+  static absl::StatusOr<UseLists> Create(Cluster& cluster, const JobFile& job,
+                                         uint64_t salt);
   // Errors: also NOT_FOUND.
-  static absl::StatusOr<UseLists> Open(Cluster& cluster, const JobFile& job);
+  static absl::StatusOr<UseLists> Open(Cluster& cluster, const JobFile& job,
+                                       uint64_t salt);
   // Drops the table if it exists.
   static absl::Status Drop(Cluster& cluster, const JobFile& job);
 
@@ -70,18 +74,17 @@ class UseLists {
 
   // The gradients that mark batches of the first epoch whose keys are tagged.
   struct BatchMarks {
-    void Add(uint64_t batch);
-
     std::vector<uint64_t> keys;
     std::vector<float> gradients;
   };
+  BatchMarks MarkBatches(std::span<const uint64_t> batches) const;
   // Returns the unmarked ones of the first `count` batches, ascending.
   absl::StatusOr<std::vector<uint64_t>> FindUnmarkedBatches(
       uint64_t count) const;
 
  private:
-  UseLists(Cluster& cluster, Table table)
-      : cluster_(&cluster), table_(std::move(table)) {}
+  UseLists(Cluster& cluster, Table table, uint64_t salt)
+      : cluster_(&cluster), table_(std::move(table)), salt_(salt) {}
 
   // Both use consecutive rows, of which the last one may be incomplete.
   absl::Status Write(uint64_t first_key, std::vector<float> values) const;
@@ -91,6 +94,7 @@ class UseLists {
 
   Cluster* cluster_;
   Table table_;
+  uint64_t salt_;
 };
 
 }  // namespace paramo
