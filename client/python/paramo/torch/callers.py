@@ -17,6 +17,7 @@ PyTorch has no hook for these cases:
 - A framework's trainer resumes before it puts the model in training mode.
 - A warning shows the program's own line.
 - A generator cannot tell an exception from a `break` in its loop.
+- Some functions of `nn.init` consist of several operators.
 """
 
 import dis
@@ -24,7 +25,7 @@ import gc
 import inspect
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from types import FrameType, TracebackType
 from typing import Any
 
@@ -179,6 +180,17 @@ def _consumer() -> FrameType | None:
             listing = True
         elif listing and name != "<genexpr>":
             return frame
+    return None
+
+
+def running_initializer(
+    names: Container[str],
+) -> tuple[str, dict[str, Any]] | None:
+    """Returns the name and the arguments of such a function of `nn.init`."""
+    for frame in _stack():
+        name = frame.f_code.co_name
+        if name in names and frame.f_globals is vars(torch.nn.init):
+            return name, frame.f_locals
     return None
 
 

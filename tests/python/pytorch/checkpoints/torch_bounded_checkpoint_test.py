@@ -92,9 +92,11 @@ def test_a_rollback_stores_the_saved_rows(
             state["last_use"] -= 3600  # ages have a resolution of one second
             run.table.assign(keys, values, state)
         trained = run.train()
+        run.background.finish("trimming")
         keys, moments = run.keys(), run.table.read(IDS).state["square_sum"]
         saved = run.save()
         run.train(IDS + 250)
+        run.background.finish("trimming")
         targets = [run.model, run.optimizer]
         for target, state in list(zip(targets, saved, strict=True))[::step]:
             target.load_state_dict(state)

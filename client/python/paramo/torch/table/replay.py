@@ -6,7 +6,6 @@ learn its distribution is to watch the initializing code run again.
 
 from __future__ import annotations
 
-import inspect
 import math
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
@@ -16,7 +15,7 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
 from paramo.rules import Constant, Initializer, Normal
-from paramo.torch import private
+from paramo.torch import callers, private
 from paramo.torch.table.row_source import equivalent_initializer
 from paramo.torch.tensor.virtual import BYTES_MAX, aten, written
 
@@ -166,7 +165,7 @@ class _Calls(TorchFunctionMode):
     def __torch_function__(
         self, func: Any, types: Any, args: Any = (), kwargs: Any = None
     ) -> Any:
-        if call := _running_composite():
+        if call := callers.running_initializer(_COMPOSITES):
             name, given = call
             for probe in self._probes:
                 if probe.holds(given["tensor"]):
@@ -198,7 +197,9 @@ class _Operators(private.TorchDispatchMode):
             ):
                 return target
             for probe in self._probes:
-                if probe.holds(target) and not _running_composite():
+                if probe.holds(target) and not callers.running_initializer(
+                    _COMPOSITES
+                ):
                     probe.note(target, _describe_operator(func, args))
         return func(*args, **(kwargs or {}))
 
@@ -215,17 +216,6 @@ class _NoLargeTensors(private.TorchDispatchMode):
             if probe.nbytes > BYTES_MAX:
                 raise MemoryError("it creates a tensor of more than 1 GiB")
         return func(*args, **kwargs)
-
-
-def _running_composite() -> tuple[str, dict[str, Any]] | None:
-    """Returns the name and the arguments of a call of `_COMPOSITES`."""
-    frame = inspect.currentframe()
-    while frame is not None:
-        name = frame.f_code.co_name
-        if name in _COMPOSITES and frame.f_globals is vars(nn.init):
-            return name, frame.f_locals
-        frame = frame.f_back
-    return None
 
 
 def _describe_call(name: str, given: dict[str, Any]) -> Write:
