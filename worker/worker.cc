@@ -19,6 +19,7 @@
 #include "worker/job_start.h"
 #include "worker/replicated/replicated_trainer.h"
 #include "worker/step/client_status.h"
+#include "worker/step/idle_gpu_warning.h"
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/membership.h"
@@ -250,6 +251,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     common.residuals = &*residuals;
   }
 
+  IdleGpuWarning idle_gpu(work.job);
   bool has_failed_to_start = false;
   absl::Status status = RunMemberships(*cluster, work, stop, [&](Job& job) {
     if (common.step == nullptr) {
@@ -274,6 +276,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     const auto trace = Trace::Open(options.trace_dir, work.job.job, job.rank());
     if (!trace.ok()) return LeaveJob(job, trace.status());
     common.trace = trace->get();
+    if (work.devices != nullptr) common.idle_gpu = &idle_gpu;
     return TrainAsMember(*cluster, job, common, checkpoint, options.network);
   });
   if (status.ok() && early_stopping) early_stopping->DropCopies().IgnoreError();

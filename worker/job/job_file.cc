@@ -11,6 +11,7 @@
 #include "common/config/yaml.h"
 #include "worker/job/job_data.h"
 #include "worker/job/job_optimizer.h"
+#include "worker/job/job_prefetch.h"
 #include "worker/job/job_strategy.h"
 #include "worker/job/schedule_factor.h"
 
@@ -272,6 +273,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   ReadEarlyStopping(map, job);
   ReadStrategySettings(map, job);
   ReadCompress(map, job);
+  ReadPrefetch(map, job);
   PARAMO_RETURN_IF_ERROR(map.Finish());
 
   Result<Sync> parsed = Sync::Parse(sync);
@@ -290,6 +292,7 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
   PARAMO_RETURN_IF_ERROR(CheckClassifier(root, job));
   PARAMO_RETURN_IF_ERROR(CheckAveraging(root, job));
   PARAMO_RETURN_IF_ERROR(CheckCompress(root, job));
+  PARAMO_RETURN_IF_ERROR(CheckPrefetch(root, job));
   if (job.table_prefix.empty()) {
     job.table_prefix = job.job;
     if (job.table_prefix.size() > kPrefixBytesMax) {

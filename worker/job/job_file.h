@@ -46,6 +46,8 @@ struct JobFile {
   int version = 1;  // selects the arithmetic; see worker/job/step_scale.h
   std::string job;
   Sync sync;
+  // How many of its own latest steps a worker's parameters may lack.
+  size_t prefetch_staleness = 0;
   Strategy strategy = Strategy::kPs;
   uint64_t checkpoint_steps = 200;  // unused by ps
   FederatedSettings federated;
@@ -78,7 +80,7 @@ struct JobFile {
   bool keep_is_default = false;  // early_stopping has no `keep`
   std::string cache_dir = "/var/tmp";  // from --cache-dir
   std::chrono::milliseconds lease{0};  // from --lease; 0: the job's
-  Threads threads;                                    // from --threads
+  Threads threads;                     // from --threads
 
   std::string rule;
   std::map<std::string, double> rule_params;  // what the file sets

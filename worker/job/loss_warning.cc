@@ -12,7 +12,9 @@ namespace {
 
 std::string AdviseLowerRate(const JobFile& job, const Sync& sync) {
   std::string advice = "lower optimizer.lr";
-  if (!sync.has_rounds() && job.workers > 1) {
+  if (!sync.has_rounds() && job.prefetch_staleness > 0) {
+    absl::StrAppend(&advice, " or prefetch.staleness");
+  } else if (!sync.has_rounds() && job.workers > 1) {
     absl::StrAppend(&advice, ", or set ",
                     job.version < 2 ? "`version: 3` or " : "", "`sync: bsp`");
   }

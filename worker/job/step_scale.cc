@@ -32,6 +32,7 @@ bool HasCoupledDecay(const JobFile& job) {
 StepScale::StepScale(const JobFile& job, const Sync& sync, size_t examples)
     : job_(job),
       has_rounds_(sync.has_rounds()),
+      steps_in_flight_(has_rounds_ ? 1 : 1.0 + job.prefetch_staleness),
       lanes_(job.Plan(examples), job.replicas()) {}
 
 float StepScale::ComputeGradientFactor(const Batch& batch) {
@@ -58,7 +59,7 @@ float StepScale::ComputeGradientFactor(const Batch& batch) {
 double StepScale::ComputeRateFactor(uint64_t clock) const {
   if (job_.version < 2 || has_rounds_) return 1;
   const double share = 1 / static_cast<double>(job_.workers);
-  if (IsLinearRule(job_)) return share;
+  if (IsLinearRule(job_)) return share / steps_in_flight_;
   if (FindRule(job_.rule)->step_size == StepSize::kFixed) {
     return std::pow(share, kShareExponent);
   }
@@ -67,9 +68,16 @@ double StepScale::ComputeRateFactor(uint64_t clock) const {
   const double steps =
       share *
       static_cast<double>(lanes_.plan().batches_per_epoch() * job_.epochs);
-  const double warmup = std::min(kWarmupSteps, steps / 3);
-  return std::lerp(share, 1.0,
+  const double warmup = std::min(kWarmupSteps * steps_in_flight_, steps / 3);
+  return std::lerp(share / steps_in_flight_, 1.0,
                    std::min(1.0, static_cast<double>(clock) / warmup));
+}
+
+// Every step moves all weights of a layer, so late gradients make a layer
+// oscillate first. Rows would only learn more slowly at this rate.
+double StepScale::ComputeTensorRateFactor(uint64_t clock) const {
+  const double factor = ComputeRateFactor(clock);
+  return IsLinearRule(job_) ? factor : factor / steps_in_flight_;
 }
 
 // A row that few workers update at once takes as many steps as with one worker.

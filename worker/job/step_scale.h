@@ -24,15 +24,18 @@ class StepScale {
   // same weight, however many others share its update.
   float ComputeGradientFactor(const Batch& batch);
 
-  // Returns the factor of the learning rate for a push at `clock`.
+  // Return the factor of the learning rate for a push at `clock`: for the rows
+  // of tables, and for tensors. The two differ only with prefetch.staleness.
   double ComputeRateFactor(uint64_t clock) const;
+  double ComputeTensorRateFactor(uint64_t clock) const;
 
-  // Whether the rare rows of sparse tables are exempt from that factor.
+  // Whether the rare rows of sparse tables are exempt from their factor.
   bool SparesRareRows() const;
 
  private:
   const JobFile& job_;
   const bool has_rounds_;
+  const double steps_in_flight_;  // of one worker
   Lanes lanes_;
 };
 

@@ -74,8 +74,10 @@ absl::Status ReplicatedTrainer::RunGeneration() {
     shown_progress_.AddStep(work_.EpochsBefore(progress_.clock),
                             outcome.examples, outcome.loss);
     const absl::Duration now = time_.Now();
-    if (outcome.examples > 0)
+    if (outcome.examples > 0) {
+      options_.WarnIfGpuIsIdle(outcome.times);
       meter_.Add(now, outcome.loss, now - began, outcome.times);
+    }
     ReportIfDue();
   }
   return Finish(file_.epochs);

@@ -2,6 +2,7 @@ paramo_library(worker/step
   SOURCES
     client_status.cc cluster_tables.cc dense_tensors.cc dense_work.cc early_stopping.cc
     evaluate.cc job_identity.cc job_tables.cc membership.cc push_compression.cc
+    idle_gpu_warning.cc push_queue.cc
     peer_wait_log.cc sparse_work.cc step_rows.cc step_meter.cc trace.cc trainer.cc trainer_finish.cc
     training_progress.cc read_ahead.cc recent_keys.cc step_pull.cc two_rates.cc whole_step.cc workload.cc
     stored/cluster_model.cc stored/continuation.cc stored/released_survey.cc

@@ -61,6 +61,7 @@ TableSpec TableSpecOf(const JobFile& job, const SparseTable& table,
 
 absl::Status ClusterTables::Create(Cluster& cluster, const JobFile& job,
                                    const std::vector<SparseTable>& tables) {
+  staleness_ = static_cast<uint32_t>(job.prefetch_staleness);
   for (size_t t = 0; t < tables.size(); ++t) {
     const TableSpec spec = TableSpecOf(job, tables[t], t);
     const TableChanges limits =
@@ -114,7 +115,8 @@ void ClusterTables::Announce(Cluster& cluster, const SparseStep& step) const {
     }
   }
   // The coming steps, this one, and two that a backup may still have to apply.
-  cluster.Announce(parts, /*keep=*/ReadAhead::kDepthMax + 3);
+  // Each stale step adds a batch that is read ahead, and a push in flight.
+  cluster.Announce(parts, /*keep=*/ReadAhead::kDepthMax + 3 + 2 * staleness_);
 }
 
 TrainedRows ClusterTables::rows() const {

@@ -75,6 +75,7 @@ class ClusterTables {
       const std::vector<uint64_t>& keys) const;
 
   std::vector<std::variant<Table, Tensor>> tables_;
+  uint32_t staleness_ = 0;  // prefetch.staleness
 };
 
 }  // namespace paramo

@@ -20,9 +20,10 @@ class DenseWork final : public StepWork {
       : work_(work),
         steps_(*work.model, work.job.step_examples()),
         scale_(work.job, work.job.sync, work.train->examples()),
-        values_(AllowsPullAhead(work.job) ? 2 : 1,
+        sides_(CountSides(work.job)),
+        values_(CountStepsPulledAhead(work.job) > 0 ? sides_ : 1,
                 TensorBuffer(work.devices.get())),
-        gradients_(2, TensorBuffer(work.devices.get())) {
+        gradients_(sides_, TensorBuffer(work.devices.get())) {
     std::vector<size_t> sizes;
     for (const TensorInfo& tensor : work.model->tensors()) {
       sizes.push_back(tensor.elements());
@@ -37,7 +38,7 @@ class DenseWork final : public StepWork {
       const auto tensor = CreateModelTensor(cluster, work_.job, infos[t], t);
       if (!tensor.ok()) return tensor.status();
       tensors_.push_back(*tensor);
-      for (int side = 0; side < 2; ++side) {
+      for (int side = 0; side < sides_; ++side) {
         const auto values = values_[side % values_.size()].tensors()[t];
         pull_parts_[side].emplace_back(*tensor, std::span<float>(values));
         parameters_[side].emplace_back(values);
@@ -66,7 +67,7 @@ class DenseWork final : public StepWork {
     ScaleGradients(scale_.ComputeGradientFactor(input.batch),
                    gradient_spans_[side]);
     for (PushPart& part : push_parts_[side]) {
-      part.WithLrScale(scale_.ComputeRateFactor(clock));
+      part.WithLrScale(scale_.ComputeTensorRateFactor(clock));
     }
     return loss;
   }
@@ -80,6 +81,7 @@ class DenseWork final : public StepWork {
     work_.model->SetGradientListener(std::move(listener));
   }
 
+  void SelectForEvaluation(int side) override { pulled_side_ = side; }
   absl::StatusOr<double> Evaluate() override {
     return Accuracy(*work_.model, parameters_[pulled_side_], *work_.test);
   }
@@ -91,15 +93,16 @@ class DenseWork final : public StepWork {
   Workload& work_;
   LocalSteps steps_;
   StepScale scale_;
+  const int sides_;
   std::vector<Tensor> tensors_;
   // By side. The sides share their values unless a pull overlaps with a step.
   std::vector<TensorBuffer> values_;
   std::vector<TensorBuffer> gradients_;
   int pulled_side_ = 0;
-  std::vector<absl::Span<const float>> parameters_[2];
-  std::vector<absl::Span<float>> gradient_spans_[2];
-  std::vector<PullPart> pull_parts_[2];
-  std::vector<PushPart> push_parts_[2];
+  std::vector<absl::Span<const float>> parameters_[kSidesMax];
+  std::vector<absl::Span<float>> gradient_spans_[kSidesMax];
+  std::vector<PullPart> pull_parts_[kSidesMax];
+  std::vector<PushPart> push_parts_[kSidesMax];
 };
 
 }  // namespace

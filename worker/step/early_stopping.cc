@@ -6,6 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
+#include "worker/step/sides.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/table_rows.h"
 
@@ -44,7 +45,7 @@ EarlyStopping::EarlyStopping(Cluster& cluster, Table table, const JobFile& job)
       table_(std::move(table)),
       job_(&job),
       row_(kColumns),
-      pulled_(kColumns) {}
+      pulled_(CountSides(job), row_) {}
 
 absl::StatusOr<EarlyStopping> EarlyStopping::Open(Cluster& cluster,
                                                   const JobFile& job,
@@ -104,7 +105,9 @@ absl::Status EarlyStopping::Observe(uint64_t epochs_done, double held_out_loss,
   return Store();
 }
 
-PullPart EarlyStopping::part() { return {table_, kStateKey, pulled_}; }
+PullPart EarlyStopping::part(int side) {
+  return {table_, kStateKey, pulled_[side]};
+}
 
 absl::Status EarlyStopping::Refresh() {
   return FromClient(table_.Pull(kStateKey, row_));

@@ -58,8 +58,8 @@ class EarlyStopping {
   absl::Status Refresh();
   // The same within another pull: add part() to the pull, and call TakePulled
   // when the pull has succeeded.
-  PullPart part();
-  void TakePulled() { row_ = pulled_; }
+  PullPart part(int side);
+  void TakePulled(int side) { row_ = pulled_[side]; }
 
   // The epochs that were trained, if it has been decided to stop.
   std::optional<uint64_t> epochs() const;
@@ -84,8 +84,8 @@ class EarlyStopping {
   Table table_;
   const JobFile* job_;
   std::vector<float> row_;
-  std::vector<float> pulled_;        // written by a pull in flight
-  std::optional<size_t> candidate_;  // the copy that is being evaluated
+  std::vector<std::vector<float>> pulled_;  // by side; written by its pull
+  std::optional<size_t> candidate_;         // the copy that is being evaluated
 };
 
 }  // namespace paramo

@@ -37,10 +37,12 @@ class PushCompression {
     return snapshots_ != nullptr && snapshots_->snapshot_pending();
   }
 
+  // Returns the parts of step `clock`, with the tensors marked as compressed.
+  // In a job with rounds, no push may be in flight.
+  std::vector<PushPart> Compress(std::vector<PushPart> parts, uint64_t clock);
+
   // The following require that no push is in flight.
 
-  // Returns the parts of step `clock`, with the tensors marked as compressed.
-  std::vector<PushPart> Compress(std::vector<PushPart> parts, uint64_t clock);
   // Saves the residuals and waits until the snapshot's contents are fixed.
   absl::Status JoinSnapshot();
   // Saves the residuals for the next worker with this rank.

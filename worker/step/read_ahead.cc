@@ -6,11 +6,12 @@
 namespace paramo {
 
 ReadAhead::ReadAhead(const Dataset& dataset, const BatchPlan& plan,
-                     const Threads& threads, Prepare prepare)
-    : depth_(std::min(threads.count() + 1, kDepthMax)),
+                     const Threads& threads, Prepare prepare,
+                     size_t extra_depth)
+    : depth_(std::min(threads.count() + 1, kDepthMax) + extra_depth),
       prepare_(std::move(prepare)),
       reader_(dataset, plan),
-      preparing_("prepare", depth_ - 1) {}
+      preparing_("prepare", depth_ - extra_depth - 1) {}
 
 absl::Status ReadAhead::Read(BatchId id, std::span<const BatchId> upcoming,
                              StepInput& out) {
@@ -24,9 +25,10 @@ absl::Status ReadAhead::Read(BatchId id, std::span<const BatchId> upcoming,
   return status;
 }
 
-const StepInput* ReadAhead::Peek() {
-  if (queue_.empty() || !queue_.front()->status.get().ok()) return nullptr;
-  return &queue_.front()->input;
+const StepInput* ReadAhead::Peek(size_t index) {
+  if (index >= queue_.size() || !queue_[index]->status.get().ok())
+    return nullptr;
+  return &queue_[index]->input;
 }
 
 void ReadAhead::Expect(size_t index, BatchId id) {

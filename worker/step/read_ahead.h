@@ -24,12 +24,14 @@ class ReadAhead {
   // Completes an input whose batch has been read. Several calls run at once.
   using Prepare = std::function<absl::Status(StepInput&)>;
 
+  // The caller uses Peek for `extra_depth` batches beyond the first.
   ReadAhead(const Dataset& dataset, const BatchPlan& plan,
-            const Threads& threads = {}, Prepare prepare = {});
+            const Threads& threads = {}, Prepare prepare = {},
+            size_t extra_depth = 0);
 
   // How many upcoming batches keep all threads busy.
   size_t depth() const { return depth_; }
-  static constexpr size_t kDepthMax = 6;
+  static constexpr size_t kDepthMax = 6;  // without the extra depth
 
   // Puts batch `id` into `out`, whose buffers are reused, and starts on the
   // batches that are expected to follow. Errors: those of the data set and of
@@ -37,9 +39,9 @@ class ReadAhead {
   absl::Status Read(BatchId id, std::span<const BatchId> upcoming,
                     StepInput& out);
 
-  // Waits for the first upcoming batch. The result is valid until Read. It is
-  // null if there is no such batch, or if reading the batch has failed.
-  const StepInput* Peek();
+  // Waits for the upcoming batch at `index`. The result is valid until Read. It
+  // is null if there is no such batch, or if reading the batch has failed.
+  const StepInput* Peek(size_t index = 0);
 
  private:
   // `input` belongs to the other threads until `status` is ready.

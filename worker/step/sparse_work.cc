@@ -82,6 +82,7 @@ class SparseWork final : public StepWork {
 
   double Gradients(const StepInput& input, uint64_t clock, int side) override {
     rate_factor_ = scale_.ComputeRateFactor(clock);
+    tensor_rate_factor_ = scale_.ComputeTensorRateFactor(clock);
     gradient_factor_ = scale_.ComputeGradientFactor(input.batch);
     const ConstRows rows = sides_[side].TakePulled(input);
     const MutableRows gradients = sides_[side].FitGradients(input);
@@ -107,7 +108,9 @@ class SparseWork final : public StepWork {
       tables_.AddPart(t, input.plans[t], gradients[t], parts);
     }
     if (two_rates_) two_rates_->AddFrequentParts(tables_, side, parts);
-    for (PushPart& part : parts) part.WithLrScale(rate_factor_);
+    for (PushPart& part : parts) {
+      part.WithLrScale(part.whole ? tensor_rate_factor_ : rate_factor_);
+    }
     // A table's second part begins a new section, so these parts come last and
     // share one.
     if (two_rates_) two_rates_->AddRareParts(tables_, side, parts);
@@ -198,6 +201,7 @@ class SparseWork final : public StepWork {
   const size_t count_;  // of tables
   StepScale scale_{job_, job_.sync, work_.train->examples()};
   double rate_factor_ = 1;     // of the latest call of Gradients
+  double tensor_rate_factor_ = 1;  // likewise
   float gradient_factor_ = 1;  // likewise
   std::optional<TwoRates> two_rates_;
   Cluster* cluster_ = nullptr;

@@ -1,7 +1,8 @@
-// The pull of a step's parameters, which may start during the step before.
+// The pull of a step's parameters, which may start during an earlier step.
 #pragma once
 
 #include <chrono>
+#include <cstddef>
 #include <cstdint>
 #include <optional>
 #include <span>
@@ -21,15 +22,26 @@ inline bool LetsPullsOvertake(const Sync& sync) {
          (sync.kind == Sync::kSsp && sync.staleness > 0);
 }
 
-// Whether a step may use parameters that lack the worker's own previous step.
-// Version 2 forbids that, because it doubles the staleness of every gradient.
-inline bool AllowsPullAhead(const JobFile& job) {
-  return job.version < 2 && LetsPullsOvertake(job.sync);
+// Returns how many of the following steps may have their pull under way while a
+// step is computed. Their parameters lack that step.
+inline size_t CountStepsPulledAhead(const JobFile& job) {
+  if (!LetsPullsOvertake(job.sync)) return 0;
+  return job.version < 2 ? 1 : job.prefetch_staleness;
 }
 
-// Whether the worker itself must keep each pull behind its previous push.
+// Whether the worker itself must keep the pull of step t behind the push of
+// step t - 1 - prefetch.staleness.
 inline bool MustOrderPulls(const JobFile& job) {
   return job.version >= 2 && LetsPullsOvertake(job.sync);
+}
+
+// Whether such a pull can travel with that push. A call has one codec, and a
+// lossy one would also round the pulled rows. The pull also gets the clock
+// after the push's, which is too low for the bound of ssp if it serves a later
+// step.
+inline bool CarriesPulls(const JobFile& job) {
+  return MustOrderPulls(job) && job.push_codec == "f32" &&
+         (job.prefetch_staleness == 0 || job.sync.kind == Sync::kAsync);
 }
 
 // Has at most one request in flight. Borrows the job. Threads: one.
@@ -41,7 +53,7 @@ class StepPull {
   // the same parts, only the rows that have changed are transferred again.
   void Start(std::vector<PullPart> parts, uint64_t clock);
 
-  // The same for the step after `step`, in the requests that push `step`. The
+  // The same for a step after `step`, in the requests that push `step`. The
   // pull sees that push, and ends no sooner. Returns the result of the push.
   Future<Result<PushAck>> StartWithPush(std::vector<PullPart> parts,
                                         std::span<const PushPart> pushes,

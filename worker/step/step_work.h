@@ -73,6 +73,8 @@ class StepWork {
   // tensor `first` and all later ones are final in PushParts.
   virtual void set_gradient_listener(std::function<void(size_t first)>) {}
 
+  // Makes `side` count as pulled last, although later pulls have started.
+  virtual void SelectForEvaluation(int /*side*/) {}
   // The job's metric on held-out data. Dense models take the parameters pulled
   // last; sparse ones fetch all rows.
   // Errors: of the data set, of the cluster.

@@ -37,6 +37,11 @@ BatchId IdOf(BatchFeed::BatchRef ref) { return {ref.data_shard, ref.batch}; }
 
 }  // namespace
 
+void TrainerOptions::WarnIfGpuIsIdle(const StepTimes& step) const {
+  if (idle_gpu == nullptr) return;
+  if (const auto warning = idle_gpu->AddStep(step)) LogWarning("%s", *warning);
+}
+
 Trainer::Trainer(const TrainerOptions& options)
     : options_(options),
       file_(options.work->job),
@@ -45,13 +50,19 @@ Trainer::Trainer(const TrainerOptions& options)
       stats_at_start_(options.job->stats()),
       clock_(options.job->first_clock()),
       reader_(*options.work->train, plan_, file_.threads,
-              std::bind_front(&StepWork::Prepare, options.step)),
-      last_step_at_(time_.Now()) {}
+              std::bind_front(&StepWork::Prepare, options.step), staleness_),
+      last_step_at_(time_.Now()) {
+  for (int side = 0; side < CountSides(file_); ++side)
+    pulls_.emplace_back(job_);
+}
 
-// The next membership reuses the buffers of both requests.
+// The next membership reuses the buffers of all requests.
 Trainer::~Trainer() {
-  while ((push_.valid() && !push_.wait_for(kStopGrace)) ||
-         (pull_.is_pending() && !pull_.WaitFor(kStopGrace))) {
+  const auto has_ended = [](const StepPull& pull) {
+    return !pull.is_pending() || pull.WaitFor(kStopGrace);
+  };
+  while (!pushes_.WaitForAll(kStopGrace) ||
+         !std::ranges::all_of(pulls_, has_ended)) {
     if (has_failed_ || stopping()) return;
   }
 }
@@ -71,7 +82,7 @@ absl::StatusOr<Trainer::Ending> Trainer::Run() {
   last_report_at_ = -absl::InfiniteDuration();  // the last steps count too
   ReportProgress();
   if (status.ok()) return Ending::kDone;
-  SettleLastPush();
+  SettleLastPushes();
   if (stopping() || absl::IsCancelled(status)) {
     SaveResiduals();
     return Ending::kStopped;
@@ -121,7 +132,7 @@ absl::Status Trainer::Loop() {
         PARAMO_RETURN_IF_ERROR(Step(IdOf(item->batch)));
         break;
       case BatchFeed::State::kUnfinished:
-        PARAMO_RETURN_IF_ERROR(SettlePush());
+        PARAMO_RETURN_IF_ERROR(SettlePushes());
         break;
       case BatchFeed::State::kSkip:
         PARAMO_RETURN_IF_ERROR(SkipTo(item->skip_to));
@@ -135,7 +146,7 @@ absl::Status Trainer::Loop() {
         return Finish();
     }
   }
-  PARAMO_RETURN_IF_ERROR(SettlePush());
+  PARAMO_RETURN_IF_ERROR(SettlePushes());
   return absl::CancelledError("asked to stop");
 }
 
@@ -144,7 +155,8 @@ absl::Status Trainer::Step(BatchId id) {
   PARAMO_RETURN_IF_ERROR(Pull());
   if (stops_early()) return absl::OkStatus();
   PARAMO_RETURN_IF_ERROR(EvaluateAtNewEpoch(id));
-  PullAhead();
+  if (steps_ahead_ == 0) PullEarly();
+  PARAMO_RETURN_IF_ERROR(PullAhead());
   PARAMO_ASSIGN_OR_RETURN(const double loss, Compute());
   PARAMO_RETURN_IF_ERROR(Push(id));
 
@@ -152,10 +164,11 @@ absl::Status Trainer::Step(BatchId id) {
   progress_.steps = clock_;
   shown_progress_.AddStep(plan_.EpochsBefore(id), input_.batch.size, loss);
   const absl::Duration now = time_.Now();
+  options_.WarnIfGpuIsIdle(times_);
   meter_.Add(now, loss, now - last_step_at_, std::exchange(times_, {}));
   last_step_at_ = now;
-  side_ = 1 - side_;
-  if (work_.is_dense() && !orders_pulls_ && !pull_.is_pending()) {
+  side_ = SideOf(1);
+  if (work_.is_dense() && !orders_pulls_ && !pulls_[side_].is_pending()) {
     StartPull(input_, side_, clock_);
   }
   return absl::OkStatus();
@@ -173,15 +186,18 @@ absl::Status Trainer::Read(BatchId id) {
 }
 
 absl::Status Trainer::Pull() {
-  if (pull_.is_early()) PARAMO_RETURN_IF_ERROR(AwaitPull());
-  if (!pull_.is_pending()) {
-    if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePush());
+  if (pulls_[side_].is_early()) PARAMO_RETURN_IF_ERROR(AwaitPull(side_));
+  if (!pulls_[side_].is_pending()) {
+    if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePushes(staleness_));
     StartPull(input_, side_, clock_);
   }
-  PARAMO_RETURN_IF_ERROR(AwaitPull());
+  // The pulls that can start now share this wait.
+  if (orders_pulls_) PARAMO_RETURN_IF_ERROR(PullAhead());
+  PARAMO_RETURN_IF_ERROR(AwaitPull(side_));
   FaultPoint("worker.pull.after");
-  pulled_ahead_ = ahead_clock_ == clock_;
-  if (options_.early_stopping != nullptr) options_.early_stopping->TakePulled();
+  if (options_.early_stopping != nullptr) {
+    options_.early_stopping->TakePulled(side_);
+  }
   return absl::OkStatus();
 }
 
@@ -196,19 +212,30 @@ absl::Status Trainer::EvaluateAtNewEpoch(BatchId id) {
   return is_new ? EvaluateIfLowest(epoch) : absl::OkStatus();
 }
 
-void Trainer::PullAhead() {
-  const bool may_be_stale = AllowsPullAhead(file_);
-  if (work_.is_dense() && !may_be_stale) return;
-  const StepInput* next = PeekNext();
-  if (next == nullptr) return;
-  if (may_be_stale) {
-    ahead_clock_ = clock_ + 1;
-    StartPull(*next, 1 - side_, clock_ + 1);
-  } else {
-    const absl::Duration sending = time_.Now();
-    pull_.StartEarly(work_.PullParts(*next, 1 - side_), clock_);
-    times_.Add(StepPhase::kPull, sending, time_.Now());
+// Each pull has the clock of its own step, so the servers enforce ssp's bound.
+absl::Status Trainer::PullAhead() {
+  for (size_t ahead = 1; ahead <= steps_ahead_; ++ahead) {
+    const int side = SideOf(ahead);
+    if (pulls_[side].is_pending()) continue;
+    if (orders_pulls_) {
+      PARAMO_RETURN_IF_ERROR(TakeAcks());
+      // The step would lack the pushes in flight, and the steps up to itself.
+      if (pushes_.size() + ahead > staleness_) break;
+    }
+    const StepInput* input = Peek(ahead);
+    if (input == nullptr) break;
+    is_pulled_ahead_.set(side);
+    StartPull(*input, side, clock_ + ahead);
   }
+  return absl::OkStatus();
+}
+
+void Trainer::PullEarly() {
+  const StepInput* next = work_.is_dense() ? nullptr : Peek(1);
+  if (next == nullptr) return;
+  const absl::Duration sending = time_.Now();
+  pulls_[SideOf(1)].StartEarly(work_.PullParts(*next, SideOf(1)), clock_);
+  times_.Add(StepPhase::kPull, sending, time_.Now());
 }
 
 absl::StatusOr<double> Trainer::Compute() {
@@ -228,34 +255,37 @@ absl::StatusOr<double> Trainer::Compute() {
 }
 
 absl::Status Trainer::Push(BatchId id) {
-  PARAMO_RETURN_IF_ERROR(SettlePush());
-  // A call has one codec, and a lossy one would also round the pulled rows.
-  const bool adds_pull =
-      orders_pulls_ && file_.push_codec == "f32" && !stopping();
-  const StepInput* next = adds_pull ? PeekNext() : nullptr;
-  if (next != nullptr) PARAMO_RETURN_IF_ERROR(AwaitPull());  // the early one
+  PARAMO_RETURN_IF_ERROR(SettlePushes(staleness_));
+  const bool adds_pull = CarriesPulls(file_) && !stopping();
+  const StepInput* next = adds_pull ? Peek(staleness_ + 1) : nullptr;
+  if (next != nullptr) {  // an early pull may be pending
+    PARAMO_RETURN_IF_ERROR(AwaitPull(SideOf(staleness_ + 1)));
+  }
   std::vector<PushPart> parts = work_.PushParts(input_, side_);
   PARAMO_RETURN_IF_ERROR(AdmitStep(parts));
   StartPush(std::move(parts), static_cast<uint32_t>(input_.batch.size),
             MakeDataPosition(id.data_shard, id.batch + 1), next);
-  push_has_batch_ = true;
   return absl::OkStatus();
 }
 
 // Other workers hold all remaining data. One empty step ends every step below
 // `clock`, so that they do not wait for this worker.
 absl::Status Trainer::SkipTo(uint64_t clock) {
-  PARAMO_RETURN_IF_ERROR(AwaitPull());
+  PARAMO_RETURN_IF_ERROR(AwaitPull(side_));
   clock_ = clock - 1;
   StartPush({}, /*examples=*/0, /*data_position=*/0);
-  return SettlePush();
+  return SettlePushes();
+}
+
+int Trainer::SideOf(size_t ahead) const {
+  return static_cast<int>((side_ + ahead) % pulls_.size());
 }
 
 // The feed hands out leased batches in order, so the result is certain to be
-// the input of this trainer's next step, unless it is null.
-const StepInput* Trainer::PeekNext() {
+// the input of that step of this trainer, unless it is null.
+const StepInput* Trainer::Peek(size_t ahead) {
   const absl::Duration reading = time_.Now();
-  const StepInput* next = reader_.Peek();
+  const StepInput* next = reader_.Peek(ahead - 1);
   times_.Add(StepPhase::kInput, reading, time_.Now());
   return next;
 }
@@ -264,41 +294,42 @@ std::vector<PullPart> Trainer::PreparePull(const StepInput& input, int side) {
   FaultPoint("worker.pull.before");
   std::vector<PullPart> parts = work_.PullParts(input, side);
   if (options_.early_stopping != nullptr) {
-    parts.push_back(options_.early_stopping->part());
+    parts.push_back(options_.early_stopping->part(side));
   }
   return parts;
 }
 
 void Trainer::StartPull(const StepInput& input, int side, uint64_t clock) {
   const absl::Duration sending = time_.Now();
-  pull_.Start(PreparePull(input, side), clock);
+  pulls_[side].Start(PreparePull(input, side), clock);
   times_.Add(StepPhase::kPull, sending, time_.Now());
 }
 
 // What was pulled is in the buffers after this. A pull that fails for the
 // moment, because a server or a slow member is away, is made again.
-absl::Status Trainer::AwaitPull() {
+absl::Status Trainer::AwaitPull(int side) {
+  StepPull& pull = pulls_[side];
   const StateScope scope(job_, WorkerState::kAwaitsServers);
   for (;;) {
-    if (!pull_.is_pending()) return absl::OkStatus();
+    if (!pull.is_pending()) return absl::OkStatus();
     const absl::Duration waiting = time_.Now();
-    while (!pull_.WaitFor(kSlice)) {
+    while (!pull.WaitFor(kSlice)) {
       if (stopping()) return absl::CancelledError("asked to stop");
       // If the push has failed, the round that this pull awaits stays open.
-      if (push_.valid() && push_.ready()) PARAMO_RETURN_IF_ERROR(TakeAck());
+      PARAMO_RETURN_IF_ERROR(TakeAcks());
       PARAMO_RETURN_IF_ERROR(JoinSnapshot());  // a peer may be pausing for it
     }
     CountPull(time_.Now() - waiting);
     // The rows are valid only if the push that they follow has succeeded.
-    if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePush());
-    const absl::Status status = pull_.TakeStatus();
+    if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePushes(staleness_));
+    const absl::Status status = pull.TakeStatus();
     if (status.ok()) return absl::OkStatus();
     const bool may_pass =
         absl::IsUnavailable(status) || absl::IsDeadlineExceeded(status);
     if (!may_pass || !job_.member() || stopping()) return status;
-    LogWarning("pulling at clock %d: %s; trying again", pull_.clock(),
+    LogWarning("pulling at clock %d: %s; trying again", pull.clock(),
                ToString(status));
-    pull_.Retry();
+    pull.Retry();
   }
 }
 
@@ -327,72 +358,69 @@ absl::Status Trainer::AdmitStep(const std::vector<PushPart>& parts) {
 }
 
 // Sends step clock_ and goes on to the next. The same requests pull for `next`,
-// if it is given.
+// if it is given, which is the input of the first step that must see this one.
 void Trainer::StartPush(std::vector<PushPart> parts, uint32_t examples,
                         uint64_t data_position, const StepInput* next) {
-  PARAMO_CHECK(!push_.valid());
+  PARAMO_CHECK(pushes_.size() <= staleness_);
   FaultPoint("worker.push.before");
-  pushed_ = WholeStep(clock_, examples);
-  pushed_.codec = file_.push_codec;
-  pushed_.data_position = data_position;
-  pushed_.pulled_ahead = std::exchange(pulled_ahead_, false);
+  StepOptions step = WholeStep(clock_, examples);
+  step.codec = file_.push_codec;
+  step.data_position = data_position;
+  step.pulled_ahead = examples > 0 && is_pulled_ahead_[side_];
+  is_pulled_ahead_.reset(side_);
   const absl::Duration sending = time_.Now();
   if (options_.compression != nullptr && !parts.empty()) {
     parts = options_.compression->Compress(std::move(parts), clock_);
   }
-  push_ = next == nullptr ? job_.Push(parts, pushed_)
-                          : pull_.StartWithPush(PreparePull(*next, 1 - side_),
-                                                parts, pushed_);
+  if (next == nullptr) {
+    pushes_.Add(job_.Push(parts, step), step);
+  } else {
+    const int side = SideOf(staleness_ + 1);
+    is_pulled_ahead_[side] = staleness_ > 0;
+    pushes_.Add(
+        pulls_[side].StartWithPush(PreparePull(*next, side), parts, step),
+        step);
+  }
   times_.Add(StepPhase::kPush, sending, time_.Now());
   FaultPoint("worker.push.sent");
-  push_has_batch_ = false;
   progress_.clock = clock_;
   ++clock_;
 }
 
-// Waits for the answer of the push in flight, if there is one.
-absl::Status Trainer::SettlePush() {
-  if (!push_.valid()) return absl::OkStatus();
-  const StateScope scope(job_, WorkerState::kAwaitsServers);
-  const absl::Duration waiting = time_.Now();
-  while (!push_.wait_for(kSlice)) {
-    if (stopping()) return absl::CancelledError("asked to stop");
+// Waits for the responses to all pushes but the latest `keep`.
+absl::Status Trainer::SettlePushes(size_t keep) {
+  while (pushes_.size() > keep) {
+    const StateScope scope(job_, WorkerState::kAwaitsServers);
+    const absl::Duration waiting = time_.Now();
+    while (!pushes_.WaitForOldest(kSlice)) {
+      if (stopping()) return absl::CancelledError("asked to stop");
+    }
+    times_.Add(StepPhase::kPush, waiting, time_.Now());
+    PARAMO_RETURN_IF_ERROR(TakeAck());
   }
-  times_.Add(StepPhase::kPush, waiting, time_.Now());
-  return TakeAck();
+  return absl::OkStatus();
 }
 
 // A batch whose push succeeds must be reported as trained however the loop has
 // ended, or the next worker would train it again.
-void Trainer::SettleLastPush() {
-  if (!push_.valid()) return;
+void Trainer::SettleLastPushes() {
   const auto stop_grace = orders_pulls_ ? kHeldStopGrace : kStopGrace;
-  if (push_.wait_for(stopping() ? stop_grace : kErrorGrace)) {
-    if (const absl::Status status = TakeAck(); !status.ok()) {
-      LogWarning("the last push: %s", ToString(status));
-    }
-  } else if (push_has_batch_) {
-    LogWarning("%s", DescribeTornStep(pushed_, file_.sync));
-  }
+  pushes_.Drain(stopping() ? stop_grace : kErrorGrace);
 }
 
-// Requires that the push in flight has its response.
+// Takes the responses that have arrived.
+absl::Status Trainer::TakeAcks() {
+  while (pushes_.is_oldest_answered()) PARAMO_RETURN_IF_ERROR(TakeAck());
+  return absl::OkStatus();
+}
+
+// Requires that the oldest push has its response.
 absl::Status Trainer::TakeAck() {
-  const Result<PushAck> ack = push_.get();
-  if (!ack.ok()) {
-    // All tables but the dropped one have the batch.
-    if (push_has_batch_ && ack.status().code() == Code::kNotFound &&
-        ack.status().applied() == Applied::kPartly) {
-      job_.feed().FinishBatch();
-    }
-    return ExplainPush(ack.status(), pushed_, file_.sync);
-  }
-  FaultPoint("worker.round.ended");
-  if (push_has_batch_) job_.feed().FinishBatch();
-  if (ack->dropped > 0 && ack->clock > clock_) {
+  PARAMO_ASSIGN_OR_RETURN(const PushAck ack, pushes_.TakeOldest());
+  if (ack.dropped > 0 && ack.clock > clock_) {
     LogWarning("step %d came after its round had closed; going on at %d",
-               clock_ - 1, ack->clock);
-    clock_ = ack->clock;
+               clock_ - 1, ack.clock);
+    clock_ = ack.clock;
   }
   return absl::OkStatus();
 }
@@ -400,7 +428,7 @@ absl::Status Trainer::TakeAck() {
 absl::Status Trainer::JoinSnapshot() {
   PushCompression* compression = options_.compression;
   if (compression == nullptr || !compression->snapshot_pending() ||
-      (push_.valid() && !push_.wait_for(kStopGrace))) {
+      !pushes_.WaitForAll(kStopGrace)) {
     return absl::OkStatus();
   }
   const StateScope scope(job_, WorkerState::kSaving);
@@ -410,7 +438,7 @@ absl::Status Trainer::JoinSnapshot() {
 void Trainer::SaveResiduals() {
   if (options_.compression == nullptr || !job_.member()) return;
   const absl::Status status =
-      push_.valid() && !push_.wait_for(kStopGrace)
+      !pushes_.WaitForAll(kStopGrace)
           ? absl::DeadlineExceededError("the last push has no response")
           : options_.compression->SaveForSuccessor();
   if (!status.ok()) LogWarning("cannot save residuals: %s", ToString(status));

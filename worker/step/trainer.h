@@ -4,16 +4,20 @@
 //   this thread   | await pull t | compute t              | push t  |
 //   network       |              | push t-1, and pull t+1 |         |
 //
-// Under async and ssp in a job file of version 1, that pull is the pull of step
-// t+1. Otherwise step t+1 must see step t. The pull is then an early one, and
-// step t+1 fetches the rows again that have changed (StepPull). Where the
-// servers would not hold that request for step t, it travels with push t.
+// Under async and ssp, a worker may pull ahead: the pulls of steps t+1 to t+k
+// are then under way, where k is prefetch.staleness, or 1 in a job file of
+// version 1. Otherwise step t+1 must see step t. The pull is then an early one,
+// and step t+1 fetches the rows again that have changed (StepPull). Where the
+// servers would not hold a pull for the push that it must see, it travels with
+// that push or waits for the response (docs/internals/worker.md).
 //
 // Under bsp a worker without data contributes empty steps, so that nobody
 // waits for it and it is there to take over the data of one that dies.
 #pragma once
 
 #include <atomic>
+#include <bitset>
+#include <deque>
 #include <memory>
 #include <optional>
 #include <string>
@@ -25,9 +29,12 @@
 #include "common/clock/clock.h"
 #include "paramo/job.h"
 #include "worker/step/early_stopping.h"
+#include "worker/step/idle_gpu_warning.h"
 #include "worker/step/membership.h"
 #include "worker/step/push_compression.h"
+#include "worker/step/push_queue.h"
 #include "worker/step/read_ahead.h"
+#include "worker/step/sides.h"
 #include "worker/step/slowdown.h"
 #include "worker/step/step_meter.h"
 #include "worker/step/step_pull.h"
@@ -49,6 +56,10 @@ struct TrainerOptions {
   const ResidualStore* residuals = nullptr;
   PushCompression* compression = nullptr;
   EarlyStopping* early_stopping = nullptr;  // if the job has it
+  IdleGpuWarning* idle_gpu = nullptr;       // if the worker has a GPU
+
+  // Logs the warning of `idle_gpu` when it is due.
+  void WarnIfGpuIsIdle(const StepTimes& step) const;
 };
 
 // Life: made for a membership, Run once. Threads: one; borrows all it is given.
@@ -77,21 +88,25 @@ class Trainer {
   absl::Status Read(BatchId id);
   absl::Status Pull();
   absl::Status EvaluateAtNewEpoch(BatchId id);
-  void PullAhead();
+  absl::Status PullAhead();
+  void PullEarly();
   absl::StatusOr<double> Compute();
   absl::Status Push(BatchId id);
 
-  const StepInput* PeekNext();
+  // `ahead` counts steps from the one being worked on.
+  int SideOf(size_t ahead) const;
+  const StepInput* Peek(size_t ahead);
   std::vector<PullPart> PreparePull(const StepInput& input, int side);
   void StartPull(const StepInput& input, int side, uint64_t clock);
-  absl::Status AwaitPull();
+  absl::Status AwaitPull(int side);
   void CountPull(absl::Duration stood);
   void StartPush(std::vector<PushPart> parts, uint32_t examples,
                  uint64_t data_position, const StepInput* next = nullptr);
   absl::Status AdmitStep(const std::vector<PushPart>& parts);
-  absl::Status SettlePush();
+  absl::Status SettlePushes(size_t keep = 0);
+  absl::Status TakeAcks();
   absl::Status TakeAck();
-  void SettleLastPush();
+  void SettleLastPushes();
   absl::Status JoinSnapshot();
   void SaveResiduals();
   absl::Status MeetAt(const std::string& barrier);
@@ -110,19 +125,18 @@ class Trainer {
   StepWork& work_;
   Membership& job_;
   const bool orders_pulls_ = MustOrderPulls(file_);
+  const size_t steps_ahead_ = CountStepsPulledAhead(file_);
+  const size_t staleness_ = file_.prefetch_staleness;
   const BatchPlan plan_ = file_.Plan(options_.work->train->examples());
   const SteadyClock time_;
   Slowdown slowdown_{options_.slow_factor};
   const ClusterStats stats_at_start_;
 
   uint64_t clock_;       // of the step being worked on
-  int side_ = 0;         // its buffers: the other ones are being pushed
-  StepPull pull_{job_};
-  std::optional<uint64_t> ahead_clock_;  // of the last step that was pulled ahead
-  bool pulled_ahead_ = false;            // whether this step was
-  Future<Result<PushAck>> push_;  // of the step before
-  StepOptions pushed_;            // the options of push_
-  bool push_has_batch_ = false;
+  int side_ = 0;         // its buffers
+  std::deque<StepPull> pulls_;              // by side
+  std::bitset<kSidesMax> is_pulled_ahead_;  // by side, until its push
+  PushQueue pushes_{job_, file_.sync};      // at most staleness_ + 1
   bool has_failed_ = false;  // Run has returned an error
   ReadAhead reader_;
   StepInput input_;

@@ -45,7 +45,7 @@ absl::Status CheckNotStopped(const JobReport& report) {
 // every live worker has ended step C - 1 at least: one more step by each ends
 // step C for all, and the barrier tells when that has happened.
 absl::Status Trainer::Finish() {
-  PARAMO_RETURN_IF_ERROR(SettlePush());
+  PARAMO_RETURN_IF_ERROR(SettlePushes());
   if (options_.compression != nullptr) options_.compression->Finish();
   // A stopped job has no more data for anybody either.
   const Result<JobReport> report = job_.Describe();
@@ -57,11 +57,13 @@ absl::Status Trainer::Finish() {
     const uint64_t last_step = progress_.clock;
     StartPush({}, /*examples=*/0, /*data_position=*/0);
     progress_.clock = last_step;
-    PARAMO_RETURN_IF_ERROR(SettlePush());
+    PARAMO_RETURN_IF_ERROR(SettlePushes());
   }
   PARAMO_RETURN_IF_ERROR(MeetAt("finished"));
-  // A pull that followed a batch gets its answer now.
-  PARAMO_RETURN_IF_ERROR(AwaitPull());
+  // The pulls that followed a batch get their answers now.
+  for (int side = 0; side < CountSides(file_); ++side) {
+    PARAMO_RETURN_IF_ERROR(AwaitPull(side));
+  }
   work_.EndTraining();
   job_.SetState(WorkerState::kAwaitsWorkers);
   while (!stopping()) {
@@ -105,7 +107,7 @@ absl::StatusOr<bool> Trainer::TryToEnd() {
   const StateScope scope(job_, WorkerState::kEvaluating);
   // At a clock that nobody holds up any more.
   if (work_.is_dense()) StartPull(input_, side_, 0);
-  PARAMO_RETURN_IF_ERROR(AwaitPull());
+  PARAMO_RETURN_IF_ERROR(AwaitPull(side_));
   if (options_.early_stopping != nullptr) {
     PARAMO_RETURN_IF_ERROR(options_.early_stopping->RestoreBest(work_));
   }
@@ -124,7 +126,11 @@ absl::Status Trainer::EvaluateIfLowest(uint64_t epochs_done) {
   if (!report.ok() || LowestLive(*report) != job_.rank()) {
     return absl::OkStatus();
   }
+  // The tables must have all steps of this worker, and must not get one while
+  // they are copied.
+  if (orders_pulls_) PARAMO_RETURN_IF_ERROR(SettlePushes());
   const StateScope scope(job_, WorkerState::kEvaluating);
+  work_.SelectForEvaluation(side_);
   PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
   if (options_.early_stopping == nullptr) return absl::OkStatus();
   return options_.early_stopping->Observe(epochs_done, work_.held_out_loss(),

@@ -92,6 +92,8 @@ def write_job(data: Split, name: str, case: dict[str, Any]) -> Path:
     job = data.job(2048, kind="deepfm", l2=1) | {"job": name, "epochs": EPOCHS}
     job["optimizer"] = {"rule": case["rule"], "lr": RATES[case["rule"]]}
     job |= {key: case[key] for key in ("version", "sync", "workers", "seed")}
+    if case["staleness"]:
+        job["prefetch"] = {"staleness": case["staleness"]}
     job["data"]["partition"] = ORDERS[case["order"]]
     if case["order"] != "shuffled":
         job["data"]["file"] = data.path("sorted")
@@ -147,6 +149,7 @@ def parse_options() -> dict[str, Any]:
     add("--rule", choices=RATES, default=["adam", "adagrad", "sgd"])
     add("--sync", default=["bsp", "ssp:4", "async"])
     add("--workers", type=int, default=[1, 4, 16, 32])
+    add("--staleness", type=int, default=[0], help="of the key `prefetch`")
     add("--version", type=int, default=[3])
     add(
         "--order",

@@ -11,6 +11,10 @@ The systems are:
                   TCP, with `reference`, or with `predict`
     delayed+SYNC  DeepFM on a host whose round trip to the server is as long as
                   a step's computation; needs root
+    far+SYNC      DeepFM's mean step with a round trip of 10 ms, and without a
+                  delay; needs root
+
+A policy such as `async/2` selects version 3 and that prefetch.staleness.
 
 Prints one JSON line for each run. The systems take turns in each of --rounds,
 and the last line has the ratios of their seconds to the first system's.
@@ -28,6 +32,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
@@ -44,6 +49,7 @@ SHAPES = {"logistic": {}, "deepfm": {"dim": 16, "hidden": [64, 32]}}
 MODES = ["bsp", "async", "reference", "predict"]
 SYSTEMS = ["vw", "fbgemm", *(f"{x}+{mode}" for x in SHAPES for mode in MODES)]
 SERVER_HOST, WORKER_HOST = "192.0.2.1", "192.0.2.2"
+ADDRESS = f"{SERVER_HOST}:7700"
 
 Figures = dict[str, float]
 draw = functools.cache(Clicks.draw)
@@ -89,8 +95,12 @@ def write_job(
 ) -> str:
     """Returns the worker's flag for the job file."""
     train, test = map(os.path.abspath, files)
+    sync, _, staleness = sync.partition("/")
+    head = "version: 1"
+    if staleness:
+        head = f"version: 3\nprefetch: {{staleness: {staleness}}}"
     Path("job.yaml").write_text(
-        f"version: 1\njob: clicks\nworkers: 1\nepochs: 1\nsync: {sync}\n"
+        f"{head}\njob: clicks\nworkers: 1\nepochs: 1\nsync: {sync}\n"
         f"data: {{format: criteo, file: {train}, "
         f"test_file: {test}, global_batch: {batch}}}\n"
         f"model: {json.dumps({'kind': model} | SHAPES[model])}\n"
@@ -117,39 +127,72 @@ def run_worker(worker: str, model: str, mode: str) -> Figures:
     return figures | {"auc": float(found[-1])}
 
 
-def run_delayed(worker: str, sync: str) -> Figures:
-    """The worker sleeps for most of its computation, as it would with a GPU.
-    The batches are small, so that a request takes little more than the delay.
-    """
-    files = "few.tsv", "few_test.tsv"
-    draw(48 * 128, seed=1).write_criteo(Path(files[0]))
-    draw(128, seed=2).write_criteo(Path(files[1]))
-    job = write_job("deepfm", sync, files, batch=128)
+@contextlib.contextmanager
+def distant_cluster() -> Iterator[DelayedNetwork]:
+    """Runs a coordinator and a server on SERVER_HOST."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         network = DelayedNetwork(folder, stack, [SERVER_HOST, WORKER_HOST])
-        address = f"{SERVER_HOST}:7700"
         for role, *flags in (
-            ("coordinator", f"--listen={address}", "--servers=1"),
-            ("server", f"--listen={SERVER_HOST}:0", f"--coordinator={address}"),
+            ("coordinator", f"--listen={ADDRESS}", "--servers=1"),
+            ("server", f"--listen={SERVER_HOST}:0", f"--coordinator={ADDRESS}"),
         ):
             network.hosts[SERVER_HOST].serve(
                 role, *flags, "--log-level=error", stdout=subprocess.DEVNULL
             )
+        yield network
+
+
+def trace_worker(
+    network: DelayedNetwork, *command: str
+) -> dict[str, list[float]]:
+    """Returns the milliseconds of the trace's events by name."""
+    with tempfile.TemporaryDirectory() as traces:
+        flags = f"--address={ADDRESS}", f"--trace-dir={traces}"
+        network.hosts[WORKER_HOST].run(*command, *flags).check_returncode()
+        events = json.loads(next(Path(traces).iterdir()).read_text())
+    return {
+        name: [x["dur"] / 1000 for x in events if x["name"] == name]
+        for name in ("compute", "step")
+    }
+
+
+def write_short_job(sync: str, steps: int, batch: int) -> str:
+    files = "few.tsv", "few_test.tsv"
+    draw(steps * batch, seed=1).write_criteo(Path(files[0]))
+    draw(128, seed=2).write_criteo(Path(files[1]))
+    return write_job("deepfm", sync, files, batch)
+
+
+def run_delayed(worker: str, sync: str) -> Figures:
+    """The worker sleeps for most of its computation, as it would with a GPU.
+    The batches are small, so that a request takes little more than the delay.
+    """
+    job = write_short_job(sync, steps=48, batch=128)
+    with distant_cluster() as network:
         figures = {"compute_ms": 0.0}
         # Without a delay, the server's work slows the computation. The last
         # run therefore takes its round trip from a run with a delay.
-        for traces in folder / "near", folder / "far", folder / "measured":
+        for _ in range(3):
             network.rtt = figures["compute_ms"] / 1000
-            flags = f"--address={address}", f"--trace-dir={traces}"
-            network.hosts[WORKER_HOST].run(
-                worker, job, *flags, "--slow-factor=30"
-            ).check_returncode()
-            events = json.loads(next(traces.iterdir()).read_text())
-            for name in "compute", "step":
-                times = [x["dur"] for x in events if x["name"] == name]
-                figures[f"{name}_ms"] = statistics.median(times) / 1000
+            events = trace_worker(network, worker, job, "--slow-factor=30")
+            for name, times in events.items():
+                figures[f"{name}_ms"] = statistics.median(times)
         return figures | {"round_trip_ms": network.rtt * 1000}
+
+
+def run_far(worker: str, sync: str) -> Figures:
+    """The first run creates the rows, and the first steps of each run open the
+    connections' windows, so neither counts."""
+    job = write_short_job(sync, steps=100, batch=BATCH)
+    means = collections.defaultdict(list)
+    with distant_cluster() as network:
+        for rtt_ms in 0, 0, 10, 10, 0:
+            network.rtt = rtt_ms / 1000
+            steps = trace_worker(network, worker, job)["step"]
+            means[rtt_ms].append(statistics.mean(steps[20:]))
+    near, far = statistics.mean(means[0][1:]), statistics.mean(means[10])
+    return {"near_step_ms": near, "far_step_ms": far, "ratio": far / near}
 
 
 class Report:
@@ -198,6 +241,8 @@ def main() -> None:
             for build, worker in workers.items():
                 if model == "delayed":
                     figures = run_delayed(worker, mode)
+                elif model == "far":
+                    figures = run_far(worker, mode)
                 else:
                     figures = run_worker(worker, model, mode)
                 report.add(figures, system=system, build=build)

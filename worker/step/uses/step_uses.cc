@@ -20,7 +20,8 @@ StepUses::StepUses(Cluster& cluster, const Workload& work, Table weights,
       lists_(lists),
       rule_(plan.rule),
       shares_(lists, plan, FindShareEnds(work), work.job.cache_dir),
-      writer_(cluster, std::move(weights), lists, plan.rule),
+      writer_(cluster, std::move(weights), lists, plan.rule,
+              work.job.prefetch_staleness),
       released_(cluster, work.job) {}
 
 absl::Status StepUses::Prepare(StepInput& input) {

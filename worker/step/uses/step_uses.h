@@ -9,6 +9,7 @@
 #include "absl/functional/function_ref.h"
 #include "absl/status/status.h"
 #include "paramo/cluster.h"
+#include "worker/step/sides.h"
 #include "worker/step/step_input.h"
 #include "worker/step/uses/released_uses.h"
 #include "worker/step/uses/share_uses.h"
@@ -17,7 +18,7 @@
 
 namespace paramo {
 
-// Has two sides, and must outlive the cluster, as StepWork does. Borrows
+// Has sides, and must outlive the cluster, as StepWork does. Borrows
 // `work`. Errors: those of the cluster, the data and the cache. Threads:
 // Prepare from any; otherwise one.
 class StepUses {
@@ -62,7 +63,8 @@ class StepUses {
   TagWriter writer_;
   const ReleasedUses released_;
   std::optional<bool> writes_tags_;  // decided at the first step
-  std::vector<float> tags_[2];       // by side, in the order of the step's plan
+  // By side, in the order of the step's plan.
+  std::vector<float> tags_[kSidesMax];
   std::vector<KeyUses> collected_;
 };
 

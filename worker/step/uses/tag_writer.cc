@@ -16,6 +16,7 @@ namespace {
 
 // When step s + 2 has its rows, every worker has sent step s + 1, and so has
 // the response to step s. The new rows of step s then exist on all shards.
+// With prefetch.staleness, that many more pushes may lack their response.
 constexpr uint64_t kStepsUntilApplied = 2;
 
 // A request costs something on every shard, so it should have many keys. But
@@ -30,13 +31,14 @@ constexpr std::chrono::milliseconds kFlushPoll{50};
 }  // namespace
 
 TagWriter::TagWriter(Cluster& cluster, Table weights, const UseLists& lists,
-                     TagRule rule)
+                     TagRule rule, size_t prefetch_staleness)
     : cluster_(cluster),
       weights_(std::move(weights)),
       lists_(lists),
       rule_(rule),
       keys_per_request_(
-          std::min(kTaggedKeysMax, kTaggedFloats / weights_.dim())) {}
+          std::min(kTaggedKeysMax, kTaggedFloats / weights_.dim())),
+      steps_until_applied_(kStepsUntilApplied + prefetch_staleness) {}
 
 void TagWriter::Add(uint64_t clock, std::optional<uint64_t> batch,
                     std::vector<UsedKey> keys) {
@@ -49,8 +51,8 @@ void TagWriter::Advance(uint64_t clock) {
     LogDebug("writing the history for model.l2: %s", ToString(status));
   }
   if (!is_idle()) return;
-  const auto is_recent = [clock](const Step& step) {
-    return step.clock + kStepsUntilApplied > clock;
+  const auto is_recent = [&](const Step& step) {
+    return step.clock + steps_until_applied_ > clock;
   };
   const size_t applied =
       std::ranges::find_if(waiting_, is_recent) - waiting_.begin();

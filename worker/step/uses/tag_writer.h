@@ -6,6 +6,8 @@
 //   step s + 2    Advance: pulls the tags again, if a key has a history
 //   a later step  Advance: pushes the new tags
 //   a later step  Advance: marks the batch, along with the next tags
+//
+// The second line comes prefetch.staleness steps later.
 #pragma once
 
 #include <cstdint>
@@ -30,7 +32,7 @@ namespace paramo {
 class TagWriter {
  public:
   TagWriter(Cluster& cluster, Table weights, const UseLists& lists,
-            TagRule rule);
+            TagRule rule, size_t prefetch_staleness);
 
   // `batch` is the batch's number if it belongs to the first epoch.
   void Add(uint64_t clock, std::optional<uint64_t> batch,
@@ -65,6 +67,7 @@ class TagWriter {
   const UseLists lists_;
   const TagRule rule_;
   const size_t keys_per_request_;
+  const uint64_t steps_until_applied_;
 
   std::deque<Step> waiting_;
   std::vector<uint64_t> unmarked_;  // batches whose tags are written

@@ -54,6 +54,27 @@ std::string ErrorOf(const std::string& text) {
   return std::string(job.status().message());
 }
 
+TEST(JobFile, PrefetchNeedsAPolicyAndAVersionThatAllowIt) {
+  const auto text = [](int version, const char* sync, int staleness) {
+    return With("version: 1\njob: fashion\nsync: bsp",
+                absl::StrCat("version: ", version, "\njob: fashion\nsync: ",
+                             sync, "\nprefetch: {staleness: ", staleness, "}"));
+  };
+  const auto staleness_of = [](const std::string& file) {
+    return ParseJobFile(file, "job.yaml").value().prefetch_staleness;
+  };
+  EXPECT_EQ(staleness_of(kGood), 0u);
+  EXPECT_EQ(staleness_of(text(1, "bsp", 0)), 0u);
+  EXPECT_EQ(staleness_of(text(2, "ssp:3", 3)), 3u);
+  EXPECT_EQ(staleness_of(text(3, "async", 8)), 8u);
+  EXPECT_THAT(ErrorOf(text(3, "async", 9)), HasSubstr("prefetch.staleness"));
+  EXPECT_THAT(ErrorOf(text(3, "bsp", 2)), HasSubstr("async or ssp:2"));
+  EXPECT_THAT(ErrorOf(text(3, "ssp:2", 3)), HasSubstr("set sync to ssp:3"));
+  EXPECT_THAT(ErrorOf(text(1, "async", 1)), HasSubstr("`version: 3`"));
+  EXPECT_THAT(ErrorOf(text(3, "bsp", 1) + "strategy: allreduce\n"),
+              HasSubstr("requires strategy ps"));
+}
+
 TEST(JobFile, ReadsEveryKey) {
   auto job = ParseJobFile(kGood, "job.yaml");
   ASSERT_TRUE(job.ok()) << job.status();

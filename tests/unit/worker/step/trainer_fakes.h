@@ -7,6 +7,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <deque>
 #include <functional>
 #include <map>
 #include <memory>
@@ -58,6 +59,9 @@ class FakeWork final : public StepWork {
     return loss ? loss(clock) : 0.5;
   }
   std::vector<PushPart> PushParts(const StepInput&, int) override { return {}; }
+  void SelectForEvaluation(int side) override {
+    evaluated_sides.push_back(side);
+  }
   absl::StatusOr<double> Evaluate() override {
     events_.push_back("evaluate");
     return metric;
@@ -71,10 +75,11 @@ class FakeWork final : public StepWork {
   std::function<void(uint64_t batch_number)> on_prepare;
   std::function<double(uint64_t clock)> loss;
   absl::StatusOr<double> metric = 0.9;
+  std::vector<int> evaluated_sides;
 
  private:
   Events& events_;
-  uint64_t pulled_for_[2] = {};  // the batch of each side
+  uint64_t pulled_for_[kSidesMax] = {};  // the batch of each side
 };
 
 // Rank 0 of 1. Answers at once and well, but for what a test sets.
@@ -97,9 +102,14 @@ class FakeJob final : public Membership {
   std::atomic<bool> is_member{true};
   std::atomic<JobPhase> phase_now{JobPhase::kRunning};
 
-  void AnswerPush() {
-    if (push_.has_value()) push_->Set(PushAck{.accumulated = 1});
-    push_.reset();
+  // Answers the oldest push that has no answer.
+  void AnswerPush(const Result<PushAck>& answer = PushAck{.accumulated = 1}) {
+    if (pushes_.empty()) return;
+    pushes_.front().Set(answer);
+    pushes_.pop_front();
+  }
+  void AnswerPushes() {
+    while (!pushes_.empty()) AnswerPush();
   }
   // As the coordinator knows them: batches of each data shard.
   std::map<uint64_t, uint32_t> positions() {
@@ -140,7 +150,7 @@ class FakeJob final : public Membership {
     if (answer.has_value()) {
       promise.Set(*answer);
     } else {
-      push_ = promise;
+      pushes_.push_back(promise);
     }
     return promise.future();
   }
@@ -219,7 +229,7 @@ class FakeJob final : public Membership {
   }
 
   Events& events_;
-  std::optional<Promise<Result<PushAck>>> push_;
+  std::deque<Promise<Result<PushAck>>> pushes_;
   WorkerProgress reported_;
   int barrier_calls_ = 0;
   mutable std::atomic<int> asked_since_event_{0};
