@@ -12,6 +12,7 @@ from unittest import mock
 import paramo
 import paramo.torch as remote
 import torch
+from paramo.torch.run import originals
 from paramo.torch.servers import closing_peers
 from pytorch.fixtures.export_steps import EXPORTS
 from support.waiting import TIMEOUT
@@ -126,6 +127,25 @@ class Script:
         """As an adapter is merged into its base layer."""
         self.model.frozen.data += 1
 
+    def fuse_in_place(self):
+        """No parameter's version or address shows this write."""
+        norm = self.model.norm
+        scale = norm.weight * (norm.running_var + norm.eps).rsqrt()
+        self.model.body.weight.data.mul_(scale.detach()[:, None])
+        self.remove_norm()
+
+    def assign(self):
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", ".* replaces the dense param")
+            self.model.load_state_dict(Net(1).state_dict(), assign=True)
+
+    def assign_head(self):
+        state = Net(3).head.state_dict()
+        self.model.head.load_state_dict(state, assign=True)
+
+    def cast_thrice(self):
+        self.model.half().float().bfloat16()
+
     def replace_data(self):
         self.model.body.weight.data = 2 * self.model.body.weight.data
 
@@ -216,6 +236,7 @@ def work(address, name, placement, has_table, scripts, **options):
     """Plays this rank's script in a `RankPool`, and returns its warnings."""
     rank = distributed.get_rank()
     closing_peers.PATIENCE_SECONDS = TIMEOUT
+    copy_bytes = options.pop("copy_bytes", originals.COPY_BYTES_MAX)
     if placement != "no job":
         options["workers"] = len(scripts)
     if placement != "replicate":
@@ -225,6 +246,7 @@ def work(address, name, placement, has_table, scripts, **options):
     plain = torch.optim.SGD(model.parameters(), 0.1)
     with (
         mock.patch.dict(os.environ, variables),
+        mock.patch.object(originals, "COPY_BYTES_MAX", copy_bytes),
         warnings.catch_warnings(record=True) as caught,
         contextlib.suppress(ZeroDivisionError, SystemExit),
         paramo.connect(address) as cluster,

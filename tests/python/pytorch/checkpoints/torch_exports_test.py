@@ -67,7 +67,9 @@ def test_an_export_leaves_the_trained_weights(play, setting, export, ending):
 
 
 @pytest.mark.parametrize("setting", SETTINGS[::2], ids=str)
-@pytest.mark.parametrize("export", ["reparametrize", "cast_data"])
+@pytest.mark.parametrize(
+    "export", ["reparametrize", "cast_data", "cast_thrice"]
+)
 def test_an_export_by_hand_leaves_the_trained_weights(play, setting, export):
     values, told = play(setting, f"{TRAIN} {export}")
     assert not told
@@ -117,14 +119,64 @@ def test_a_write_to_an_export_is_named_and_left_out(play, setting, script):
     assert_holds(values, TRAIN)
 
 
-@covering(setting=SETTINGS, write=["shrink", "merge_frozen"])
-def test_fusing_in_place_is_left_out_or_named(play, setting, write):
-    values, told = play(setting, f"{TRAIN} {write} remove_norm")
-    name = "body.weight" if write == "shrink" else "frozen"
+FUSIONS = ["fuse_in_place", "shrink remove_norm", "merge_frozen remove_norm"]
+
+
+@covering(setting=SETTINGS, fusion=FUSIONS, then=["", "cast"])
+def test_fusing_in_place_is_left_out_and_named(play, setting, fusion, then):
+    values, told = play(setting, f"{TRAIN} {fusion} {then}")
+    name = "frozen" if "frozen" in fusion else "body.weight"
     assert_told(told, f"has written {name} in place")
-    is_kept = setting in SERVERS
-    assert ("keeps the trained values" in told[0]) == is_kept
-    assert_holds(values, TRAIN if is_kept else f"{TRAIN} {write}")
+    assert_told(told, "keeps the trained values")
+    assert_holds(values, TRAIN)
+
+
+@covering(setting=SETTINGS, load=["load", "load_head", "assign"])
+def test_fusing_in_place_keeps_an_earlier_load(play, setting, load):
+    values, told = play(setting, f"{TRAIN} {load} fuse_in_place")
+    assert_told(told, "has written body.weight in place")
+    assert_holds(values, f"{TRAIN} {load}")
+
+
+@covering(setting=GROUPS, fusion=FUSIONS[:2])
+def test_an_exception_keeps_the_step_before_fusing(play, setting, fusion):
+    values, _ = play(setting, f"{TRAIN} {fusion} fail")
+    assert_holds(values, TRAIN)
+
+
+@covering(setting=SETTINGS[2:], fusion=FUSIONS)
+def test_a_fused_model_without_a_copy_is_not_stored(play, setting, fusion):
+    script = f"step checkpoint {TRAIN} {fusion}"
+    values, told = play(setting, script, copy_bytes=0)
+    assert sum("does not store the dense layers" in x for x in told) == 1
+    saved = expected("step")
+    for key in "body.weight", "frozen", "norm.running_var", "head.weight":
+        torch.testing.assert_close(values[key], saved[key])
+
+
+@covering(setting=SETTINGS[2:], fuser=[0, 1], copy_bytes=[0, 1000])
+def test_a_peer_stores_what_one_worker_has_fused(
+    play, setting, fuser, copy_bytes
+):
+    scripts = [f"{TRAIN} {'fuse_in_place' * (x == fuser)}" for x in range(2)]
+    values, told = play(setting, *scripts, copy_bytes=copy_bytes)
+    assert_told(told, "has written body.weight in place")
+    assert_holds(values, TRAIN)
+
+
+@pytest.mark.parametrize("setting", SETTINGS, ids=str)
+def test_a_usual_write_before_an_export_is_no_fusing(play, setting):
+    loop = "step shrink " * 3
+    values, told = play(setting, f"{loop} quantize")
+    assert not told
+    assert_holds(values, loop)
+
+
+@covering(setting=SETTINGS, load=["assign", "assign_head"], then=["", "cast"])
+def test_a_load_that_assigns_is_stored(play, setting, load, then):
+    values, told = play(setting, f"{TRAIN} {load} {then}")
+    assert not told
+    assert_holds(values, f"{TRAIN} {load}")
 
 
 @pytest.mark.parametrize("setting", SETTINGS[:4], ids=str)

@@ -16,6 +16,7 @@ from support.combinations import covering
 from support.waiting import TIMEOUT
 
 pytest.importorskip("torch")
+import paramo.torch as remote  # noqa: E402
 from paramo.torch.servers.naming import Naming  # noqa: E402
 from pytorch.fixtures.placed_model import (  # noqa: E402
     BATCHES,
@@ -163,6 +164,30 @@ def test_an_interrupted_loop_continues_at_its_position(start, wrapper, error):
         assert optimizer.position() == {"epoch": 0, "batches": {0: 3}}
         cell()
         run.assert_has(BATCHES.repeat(2, 1))
+
+
+@covering(placement=RELEASED, how=["break", "raise"], zeroes=[True, False])
+def test_a_batch_without_its_step_is_trained_once(start, how, zeroes):
+    sampler = remote.Sampler(BATCHES.numel(), 4, shuffle=False)
+    with (optimizer := (run := start("monday")).optimizer):
+        with contextlib.suppress(KeyboardInterrupt):
+            for ids in optimizer.batches(sampler):
+                if optimizer.steps < 3:
+                    run.train([ids])
+                    continue
+                run.model.eval()(ids).backward()
+                if how == "break":
+                    break
+                raise KeyboardInterrupt
+        assert optimizer.position() == {"epoch": 0, "examples": 12}
+        for ids in optimizer.batches(sampler):
+            if zeroes:
+                optimizer.zero_grad()
+            run.model.train()(ids).backward()
+            optimizer.step()
+            run.scheduler.step()
+            optimizer.zero_grad()
+        run.assert_has(BATCHES)
 
 
 @released

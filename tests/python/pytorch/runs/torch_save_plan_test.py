@@ -33,6 +33,7 @@ EXPORTS = [
     Export(),
     FUSED,
     FUSED._replace(merged=("merged",)),
+    FUSED._replace(unfused=WRITTEN),
     Export(rewritten=("rewritten",)),
 ]
 
@@ -227,8 +228,11 @@ def test_an_export_without_a_write_changes_no_plan(plans):
 def test_a_request_names_each_written_part_of_an_export(plans):
     def names(facts):
         is_write = facts.changes.kind is Change.WRITE and facts.changes.differ
-        is_fused = is_write and facts.export.has_removed_layers
-        return facts.export.rewritten + facts.changes.written * is_fused
+        export = facts.export
+        is_fused = is_write and export.has_removed_layers
+        is_fused &= facts.kind is Kind.SERVERS
+        own = export.rewritten + export.merged + export.unfused
+        return own + facts.changes.written * is_fused
 
     check(
         plans,
@@ -249,6 +253,14 @@ def test_the_servers_never_get_fused_weights(plans):
             and x.changes.kind is Change.WRITE
         ),
         lambda x: x.content is not Content.MODULE and not x.uploads,
+    )
+
+
+def test_no_worker_stores_fused_weights_as_trained_ones(plans):
+    check(
+        plans,
+        lambda x: x.kind is not Kind.SERVERS and x.export.merged,
+        lambda x: not x.stores,
     )
 
 

@@ -81,6 +81,10 @@ class GroupKeeper(Keeper):
         for lane in lanes:
             lane.advance(offsets.get(lane.claim, 0))
 
+    def fold_steps(self, ledger: Ledger, lanes: Sequence[Lane]) -> None:
+        for lane in lanes:
+            lane.advance(self._member.progress.marks.get(lane.claim, 0))
+
     def _gather(self, **note: Any) -> list[dict[str, Any]]:
         """Returns the round's notes, or none if this member is behind."""
         request = Request(Kind.ROWS, data=json.dumps(note).encode())

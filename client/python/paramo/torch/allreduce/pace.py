@@ -143,6 +143,10 @@ class GroupPace(Pace):
         self._token = self._job and self._job.token
         return has_lost or before is not self._token
 
+    def abandon_step(self) -> None:
+        self._backward.is_reduced = False
+        self._tally.abandon_step()
+
     def discard_gradients(self) -> None:
         if not self._backward.is_reduced:
             self._backward.cancel()

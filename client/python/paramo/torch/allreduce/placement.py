@@ -39,7 +39,7 @@ from paramo.torch.run.save_facts import (
     Purpose,
     SaveFacts,
 )
-from paramo.torch.run.save_plan import REQUESTS, SavePlan
+from paramo.torch.run.save_plan import NO_LAYERS, REQUESTS, SavePlan
 from paramo.torch.run.state import RunState
 
 
@@ -166,8 +166,9 @@ class OnWorkers(Placement):
     ) -> Outcome | None:
         """Chooses the lowest rank that calls, while the others wait."""
         facts = plan.facts
-        change = facts.changes.kind
+        change = plan.priority
         if facts.purpose is Purpose.CLOSE:
+            self._saves.has_layers = change != NO_LAYERS
             return self._finish(change)
         if not (met := self._team.perform(Request(Kind.MEET, weight=change))):
             return None
@@ -242,7 +243,7 @@ class OnWorkers(Placement):
         self._saves.iteration.reopen_epoch()
         yield
 
-    def _finish(self, change: Change) -> Outcome | None:
+    def _finish(self, change: float) -> Outcome | None:
         """Takes part in the round in which one member saves."""
         member = self._member
         checksum = self.replica.exact_checksum() if self._team.size > 1 else 0

@@ -53,6 +53,7 @@ class Replica:
         self.extras = list(run.extras.values())
         self.epochs = run.epochs
         self.drift = run.drift
+        self.exports = run.exports
         self._given = len(self.extras)  # the placement may add its own
         self.buckets: Buckets | None = None
         self.anchors: list[Tensor] = []  # with local steps, only these agree
@@ -195,6 +196,7 @@ class Replica:
             self.buckets.load_factors(training["factors"])
         self.progress.assign(Position(**training["progress"]))
         self.last_step.note_state()
+        self.exports.accept_writes()
 
     def renewed(self, training: Any) -> Any:
         """Returns a save's training state as a new run takes it.

@@ -47,6 +47,7 @@ class Saves:
     Attributes:
         clock: returns the job's clock; without a job, the steps.
         owner: the incarnation of this worker's group.
+        has_layers: False if the plan of `close` leaves `finish` nothing to save.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class Saves:
         self.residuals = Residuals(store, model.writer, replica)
         self.clock: Callable[[], int] = lambda: replica.progress.steps
         self.owner = ""
+        self.has_layers = True
         self._step_clock = 0  # before this step's pushes
         self._epoch_clock = -1  # at the end of the last epoch
 
@@ -211,7 +213,7 @@ class Saves:
         store = self._store
         steps = self._progress.steps
         try:
-            if self._guard.allows():
+            if self.has_layers and self._guard.allows():
                 self.save()
         except Exception as error:
             if self._is_expected() or store.versions():

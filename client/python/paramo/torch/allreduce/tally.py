@@ -104,6 +104,10 @@ class Tally:
         self._replica.progress.marks |= self._pending
         self._pending = {}
 
+    def abandon_step(self) -> None:
+        """Forgets the batches of gradients that no step will apply."""
+        self._pending = {}
+
     def keep(self, ledger: Ledger) -> None:
         """Forgets the claims that the newest ledger no longer has."""
         claims = {lane.claim for lane in ledger.lanes}

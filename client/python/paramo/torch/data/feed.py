@@ -84,7 +84,7 @@ class Feed:
             self._keeper.settle()
         ledger = self._keeper.read()
         held = self._cursor.held
-        self._keeper.fold(ledger, [x for x in ledger.lanes if x.owner])
+        self._keeper.fold_steps(ledger, [x for x in ledger.lanes if x.owner])
         if isinstance(self._source, LoaderSource):
             for lane in ledger.lanes:
                 if lane.claim in held:
@@ -159,6 +159,8 @@ class Feed:
     def _go_back(self, to_ledger: bool) -> None:
         discards = self._cursor.go_back(to_ledger)
         self._rewind()
+        if discards and not to_ledger:
+            self._pace.abandon_step()
         if discards:
             self._pace.discard_gradients()
 

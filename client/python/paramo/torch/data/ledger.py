@@ -183,6 +183,10 @@ class Keeper(Protocol):
         It also sets the states that their owners have stored.
         """
 
+    def fold_steps(self, ledger: Ledger, lanes: Sequence[Lane]) -> None:
+        """As `fold`, but without the batches whose step is still to come."""
+        self.fold(ledger, lanes)
+
     def store_state(self, lane: Lane, state: list[Any]) -> bool:
         """Stores a loader's state without a commit. Returns whether it has."""
 

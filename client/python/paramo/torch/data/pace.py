@@ -104,6 +104,9 @@ class Pace:
         call."""
         return False
 
+    def abandon_step(self) -> None:
+        """Notes that a new loop repeats the batches since the last step."""
+
     def discard_gradients(self) -> None:
         self._pipeline.zero_grad()
 

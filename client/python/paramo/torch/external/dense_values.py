@@ -13,7 +13,8 @@ from paramo.torch.messages import invalid
 from paramo.torch.model import values
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.parts import Parts, fits
-from paramo.torch.run.save_facts import Change, Outcome, Peers
+from paramo.torch.run.save_facts import Outcome, Peers
+from paramo.torch.run.save_plan import NO_LAYERS
 from paramo.torch.tensor import samples, sharded
 
 
@@ -51,7 +52,7 @@ class DenseValues:
         return tuple(missing)
 
     @torch.no_grad()
-    def save(self, step: int, change: Change) -> Outcome | None:
+    def save(self, step: int, change: float) -> Outcome | None:
         """Stores the values of the first worker with the highest `change`. All
         ranks call it, and one of each stage writes.
 
@@ -65,7 +66,10 @@ class DenseValues:
         ranks = self._team.ranks
         layout = self._team.layout
         changes = ranks.gather(float(change))
-        by_worker = [max(changes[x] for x in own) for own in layout.workers]
+        parts = ([changes[x] for x in own] for own in layout.workers)
+        by_worker = [NO_LAYERS if NO_LAYERS in x else max(x) for x in parts]
+        if max(by_worker) == NO_LAYERS:
+            return None
         index = by_worker.index(max(by_worker))
         chosen = layout.workers[index]
         writers = [min(set(stage) & set(chosen)) for stage in layout.stages]

@@ -311,8 +311,7 @@ class External(Placement):
         is_stopping = plan.facts.purpose is Purpose.STOP
         if not (is_stopping or self._state.stop.has_saved):
             self._stopped.discard()
-        change = plan.facts.changes.kind
-        outcome = self._dense.save(self._state.progress.steps, change)
+        outcome = self._dense.save(self._state.progress.steps, plan.priority)
         if is_stopping:
             self._stopped.save()
         super().elect(plan, write)

@@ -2,7 +2,7 @@
 
 These exports replace modules, tensors or a tensor's memory, and do not write to
 that memory. References from the last step therefore keep the trained model,
-without a copy.
+without a copy. Only fusing in place needs the copies of `Originals`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import operator
 from collections.abc import Callable, Iterator, Mapping
-from itertools import chain, compress, count
+from itertools import chain, compress, count, product
 from typing import Any
 
 import torch
@@ -19,6 +19,7 @@ from torch.optim import Optimizer
 
 from paramo.torch import private
 from paramo.torch.model.bound import BoundModel
+from paramo.torch.run.originals import Originals
 from paramo.torch.run.save_facts import Export
 from paramo.torch.tensor import samples, sharded
 
@@ -46,15 +47,29 @@ class Exports:
         self._address: Callable[[Tensor], int] = _address
         self._addresses: list[int] | None = None  # None makes a step record
         self._moving: set[Tensor] = set()  # the last step found new memory
+        self._assigned: set[Tensor] = set()  # a load has replaced them
         self._frozen: dict[Tensor, Tensor] = {}  # samples of the values
         self._verdicts: dict[
             tuple[Tensor, bool], bool
         ] = {}  # of `_is_exported`
         self._undone: Export | None = None
+        self._originals = Originals()
+        # The servers keep the last step of the dense layers that they train.
+        self._is_only_copy = model is not None and model.dense != "servers"
 
     def begin(self) -> None:
         self._record()
+        self._originals.take(self._trained)
         self._addresses = None
+
+    def before_step(self) -> None:
+        self._originals.before_step()
+
+    def accept_writes(self) -> None:
+        """Takes the present values as trained ones, such as those of a peer."""
+        if self._undone is None and not self._has_removed_layers():
+            if not any(map(_is_freed, self._trained.values())):
+                self._originals.take(self._trained)
 
     def after_step(self) -> None:
         if not self._has_stepped:
@@ -62,6 +77,7 @@ class Exports:
         self._moving = set()
         if not (self._is_intact() or self._follow_buffers()):
             self._record()
+        self._originals.take(self._trained)
         self._has_stepped = True
 
     @contextlib.contextmanager
@@ -71,8 +87,12 @@ class Exports:
             yield self._undone or Export()
             return
         self._verdicts = {}
-        export = self._describe()
-        with self._restored(export):
+        export, unfused = self._describe()
+        with self._restored(export), contextlib.ExitStack() as redo:
+            for x in unfused:
+                redo.enter_context(
+                    self._originals.restored(x, self._trained[x])
+                )
             yield export
 
     @contextlib.contextmanager
@@ -84,13 +104,15 @@ class Exports:
 
         Args:
             state: the values for the module's own tensors, by their keys.
-            assigns: the load replaces the tensors.
+            assigns: the load replaces the tensors, which a save then undoes.
         """
         if self._has_stepped and not (self._undone or self._is_intact()):
             with self._restored(Export()):
                 yield
         else:
             yield
+        if self._has_stepped and not self._is_only_copy:
+            self._keep_own_parameters()
         own = private.member_dicts(module)
         for held, copy in zip(self._dicts, self._copies, strict=True):
             keys = copy.keys() & held.keys() if _is_among(held, own) else set()
@@ -104,12 +126,29 @@ class Exports:
             return
         if self._frozen.pop(old, None) is not None:
             self._addresses = None
-        if assigns:
-            del self._trained[old]
-        elif not _shares_memory(now, trained) and _has_values(loaded):
-            if _form(loaded) == _form(trained):
-                self._trained[old] = loaded.detach().to(trained, copy=True)
-                self._addresses = None
+        fits = _has_values(loaded) and _form(loaded) == _form(trained)
+        if type(old) is nn.Parameter:
+            copy = None
+            if fits and self._keeps_load(old):
+                copy = loaded.detach().to("cpu", trained.dtype, copy=True)
+            self._originals.note_load(old, copy)
+        if fits and (assigns or not _shares_memory(now, trained)):
+            self._trained[old] = loaded.detach().to(trained, copy=not assigns)
+            self._moving.discard(old)
+            self._assigned.update([old] * assigns)
+            self._addresses = None
+
+    def _keep_own_parameters(self) -> None:
+        """After a load, the servers no longer have the values to keep."""
+        for x in self._copies[-1].values():  # the optimizer's
+            trained = self._trained.get(x)
+            if trained is not None and x not in self._originals:
+                self._originals.note_load(x, trained.to("cpu", copy=True))
+
+    def _keeps_load(self, parameter: Tensor) -> bool:
+        """A load before the first step is no reason to copy a large model."""
+        has_copy = self._originals.copy_of(parameter) is not None
+        return has_copy or (self._is_only_copy and self._has_stepped)
 
     def _is_intact(self) -> bool:
         """Is called in every step, so its loops run in C."""
@@ -149,6 +188,7 @@ class Exports:
         self._copies = [dict(x.items()) for x in self._dicts]
         self._members = [x for held in self._dicts for x in held.values()]
         self._places = [(copy, key) for copy in self._copies for key in copy]
+        self._assigned = set()
         before = self._trained
         tensors = list(filter(_has_values, self._members))
         self._moving = {
@@ -166,27 +206,51 @@ class Exports:
             for x in tensors
             if type(x) is nn.Parameter and not x.requires_grad
         }
+        self._originals.watch(self._parameters() if self._is_only_copy else ())
 
-    def _describe(self) -> Export:
+    def _parameters(self) -> dict[Tensor, Tensor]:
+        """Returns the memory of each plain parameter."""
+        return {
+            x: trained
+            for x, trained in self._trained.items()
+            if type(x) is nn.Parameter and not _is_freed(trained)
+        }
+
+    def _has_removed_layers(self) -> bool:
         modules = set(self._model.module.modules() if self._model else ())
-        has_removed = any(
+        return any(
             isinstance(x, nn.Module) and x not in modules for x in self._members
         )
+
+    def _describe(self) -> tuple[Export, list[Tensor]]:
+        """Also returns the parameters that need their originals."""
+        has_removed = self._has_removed_layers()
         names = self._model.parts.names if self._model else {}
         rewritten = [
             names.get(x, "a parameter")
             for x, trained in self._trained.items()
             if type(x) is nn.Parameter and x not in self._moving
+            if x not in self._assigned
             if self._is_exported(x, x, has_removed)
             if _is_alike(x, trained) and not _derives(x, trained, True)
         ]
-        merged = [
-            names.get(x, "a parameter")
+        originals = self._originals
+        written = originals.written(self._parameters()) if has_removed else []
+        unfused = [x for x in written if originals.copy_of(x) is not None]
+        merged = [x for x in written if originals.copy_of(x) is None]
+        merged += [
+            x
             for x, sample in (self._frozen.items() if has_removed else ())
-            if x in self._trained and not x.requires_grad
+            if x in self._trained and not (x.requires_grad or x in originals)
             if not sample.equal(samples.take(self._trained[x]))
         ]
-        return Export(has_removed, tuple(merged), tuple(rewritten))
+        export = Export(
+            has_removed,
+            tuple(names.get(x, "a parameter") for x in merged),
+            tuple(rewritten),
+            tuple(names.get(x, "a parameter") for x in unfused),
+        )
+        return export, unfused
 
     @contextlib.contextmanager
     def _restored(self, export: Export) -> Iterator[None]:
@@ -277,10 +341,12 @@ def _derives(now: Tensor, trained: Tensor, may_be_pruned: bool) -> bool:
         return False
     values = now.detach().to(trained)
     is_pruned = (values == 0) & may_be_pruned
-    return any(
-        bool((is_pruned | (values == trained.to(dtype).to(trained))).all())
-        for dtype in (now.dtype, torch.float16, torch.bfloat16)
+    types = dict.fromkeys((now.dtype, torch.float16, torch.bfloat16))
+    casts = (
+        trained.to(first).to(second).to(trained)
+        for first, second in product(types, repeat=2)
     )
+    return any(bool((is_pruned | (values == x)).all()) for x in casts)
 
 
 def _has_values(member: Any) -> bool:

@@ -186,6 +186,7 @@ class Run(Generic[P]):
         state.timing.use(self.job)
         self.pipeline.steps.catch_up()
         state.drift.observe(state.progress.steps)
+        state.exports.before_step()
         self.placement.before_step()
         if state.decision.is_open:
             state.decision.close()

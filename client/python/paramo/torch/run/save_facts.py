@@ -61,14 +61,17 @@ class Export(NamedTuple):
 
     Attributes:
         has_removed_layers: writes may have folded these layers into others.
-        merged: the frozen parameters that were written, if layers are gone.
+        merged: the written parameters of which the worker has no copy, if
+            layers are gone.
         rewritten: the exported parameters whose values do not follow from the
             trained ones, so that the program has also written them.
+        unfused: the written parameters that have their earlier values again.
     """
 
     has_removed_layers: bool = False
     merged: tuple[str, ...] = ()
     rewritten: tuple[str, ...] = ()
+    unfused: tuple[str, ...] = ()
 
 
 class Obstacle(enum.Enum):

@@ -86,10 +86,11 @@ def fusion_left_out(names: Sequence[str]) -> str:
     )
 
 
-def fusion_stored(names: Sequence[str]) -> str:
+def fusion_not_stored(names: Sequence[str], steps: int) -> str:
     return (
-        f"{_fusion(names)} The trained values are overwritten, so the cluster "
-        f"holds the written ones beside the removed layers. {_EXPORT_LATER}"
+        f"{_fusion(names)} This worker has no copy of the trained values, so "
+        f"it does not store the dense layers of step {steps}. The cluster "
+        f"keeps their last save, if there is one. {_EXPORT_LATER}"
     )
 
 

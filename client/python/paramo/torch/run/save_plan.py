@@ -14,6 +14,7 @@ from paramo.torch.run import save_messages as texts
 from paramo.torch.run.facts import Kind
 from paramo.torch.run.save_facts import (
     Change,
+    Changes,
     Obstacle,
     Peers,
     Purpose,
@@ -25,6 +26,7 @@ REQUESTS = *MID_RUN_REQUESTS, Purpose.CLOSE
 # No peer takes part in these saves, and they must not raise a new error.
 DEPARTURES = Purpose.EXIT, Purpose.ERROR, Purpose.OUTAGE, Purpose.LEAVE
 _GROUPS = Kind.HYBRID, Kind.REPLICATE
+NO_LAYERS = 0.5  # a priority below each `Change`
 
 
 class Content(enum.Enum):
@@ -40,6 +42,7 @@ class SavePlan:
     Attributes:
         uploads: the servers first get the changed dense parameters.
         error: the call raises this error, and stores nothing.
+        abstains: the worker attends the save, so that a peer can make it.
     """
 
     facts: SaveFacts
@@ -48,6 +51,7 @@ class SavePlan:
     warnings: tuple[str, ...] = ()
     notice: str = ""
     error: FailedPrecondition | None = None
+    abstains: bool = False
 
     @property
     def stores(self) -> bool:
@@ -58,7 +62,13 @@ class SavePlan:
         """Whether the placement is called. A group's member attends a save even
         if it has nothing to store, because its peers wait for it."""
         is_group = self.facts.kind in _GROUPS
-        return self.stores or (is_group and _is_due(self.facts))
+        is_awaited = self.abstains or (is_group and _is_due(self.facts))
+        return self.stores or is_awaited
+
+    @property
+    def priority(self) -> float:
+        """Ranks this worker's dense layers among those of its peers."""
+        return NO_LAYERS if self.abstains else self.facts.changes.kind
 
     def warning(self, text: str) -> SavePlan:
         return replace(self, warnings=(*self.warnings, text))
@@ -66,7 +76,7 @@ class SavePlan:
 
 def decide_save(facts: SaveFacts) -> SavePlan:
     """Returns the plan. Further facts never make it store more."""
-    facts = _with_merged_layers(facts)
+    facts = _with_merged_layers(_without_undone_writes(facts))
     if not _is_due(facts):
         plan = _without_save(facts)
     elif facts.purpose not in REQUESTS:
@@ -74,22 +84,35 @@ def decide_save(facts: SaveFacts) -> SavePlan:
     elif facts.kind is Kind.SERVERS:
         plan = _requested_on_servers(facts)
     else:
-        plan = _requested_on_workers(facts)
+        plan = SavePlan(facts, Content.MODULE)
     if plan.stores and facts.refusal:
         plan = _with_refusal(plan, facts.refusal)
     if plan.stores and facts.obstacle:
         plan = _with_obstacle(plan, facts.obstacle)
+    if plan.stores and facts.export.merged and facts.kind is not Kind.SERVERS:
+        plan = _without_fused_layers(facts)
     if plan.stores and facts.purpose in REQUESTS:
         plan = _with_peers(plan)
         if facts.export.rewritten:
             plan = plan.warning(texts.written_in_export(facts.export.rewritten))
+        if facts.export.unfused:
+            plan = plan.warning(texts.fusion_left_out(facts.export.unfused))
     return _with_ending(plan)
 
 
-def _with_merged_layers(facts: SaveFacts) -> SaveFacts:
-    """Counts a write to frozen parameters, which only the export has seen."""
+def _without_undone_writes(facts: SaveFacts) -> SaveFacts:
+    """A parameter's version still shows a write that `Exports` has undone."""
     changes = facts.changes
-    if not facts.export.merged or changes.kind is Change.LOAD:
+    is_undone = set(changes.written) <= set(facts.export.unfused)
+    if changes.kind is Change.WRITE and facts.export.unfused and is_undone:
+        return facts._replace(changes=Changes())
+    return facts
+
+
+def _with_merged_layers(facts: SaveFacts) -> SaveFacts:
+    """Counts the writes that only the export may have seen."""
+    changes = facts.changes
+    if not facts.export.merged:
         return facts
     written = dict.fromkeys(changes.written + facts.export.merged)
     changes = changes._replace(
@@ -169,12 +192,13 @@ def _requested_on_servers(facts: SaveFacts) -> SavePlan:
     return _last_step(facts).warning(texts.NEEDS_ONE_WORKER)
 
 
-def _requested_on_workers(facts: SaveFacts) -> SavePlan:
-    """The last step is gone after a write, and the last save may be old."""
-    plan = SavePlan(facts, Content.MODULE)
-    if _may_be_fused(facts):
-        return plan.warning(texts.fusion_stored(facts.changes.written))
-    return plan
+def _without_fused_layers(facts: SaveFacts) -> SavePlan:
+    """Fused weights beside the removed layers would be no trained model."""
+    plan = SavePlan(facts, Content.NOTHING, abstains=True)
+    if facts.purpose is Purpose.PUBLISH:
+        return replace(plan, error=texts.not_publishable(facts.name))
+    merged = facts.export.merged
+    return plan.warning(texts.fusion_not_stored(merged, facts.steps))
 
 
 def _may_be_fused(facts: SaveFacts) -> bool:

@@ -61,6 +61,8 @@ class Saver:
         with self._state.exports.undone():
             plans = [x._prepare(Purpose.CHECKPOINT) for x in others]
             self.save(Purpose.CHECKPOINT)
+        if self._state.model and self._state.model.dense != "servers":
+            self._state.exports.accept_writes()
         for plan in plans:
             _report(plan)
 
@@ -179,7 +181,7 @@ class Saver:
                 with interrupts.protected():
                     state.model.writer.finish()
             plan = decide_save(plan.facts._replace(refusal=state.guard.error()))
-        if plan.stores:
+        if plan.takes_part:
             plan = decide_save(self.placement.inspect(plan.facts))
         if plan.error:
             raise plan.error
