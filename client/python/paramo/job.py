@@ -30,6 +30,7 @@ T = TypeVar("T")
 _FOREVER = 1e9
 # The reasons with which servers refuse a worker whose lease has expired.
 _EXPIRED = ("not_a_member", "session_expired", "session_fenced")
+_METRIC_NAME_BYTES_MAX = 64
 _METRIC_NAMES_MAX = 16  # kRunMetricNamesMax
 
 
@@ -466,6 +467,10 @@ def _metric(name: Any, value: Any) -> tuple[str, float]:
     if not (isinstance(name, str) and name.isprintable()):
         raise InvalidArgument(f"a metric's name is {name!r:.80}",
                               hint="pass a printable string")
+    if not 1 <= (size := len(name.encode())) <= _METRIC_NAME_BYTES_MAX:
+        raise InvalidArgument(
+            f"the name of metric {name!r:.80} has {size} bytes",
+            hint=f"use a name of 1 to {_METRIC_NAME_BYTES_MAX} bytes")
     with contextlib.suppress(TypeError, ValueError, RuntimeError):
         if not isinstance(value, str | bytes):
             return name, float(value.item() if hasattr(value, "item") else value)

@@ -70,7 +70,9 @@ def test_runs_and_events_outlast_the_coordinator(tmp_path):
             nodes.start()
             wait_until(lambda: (0.75,) in summaries(nodes, "shop", "auc"))
         assert summaries(nodes, "shop-job", *keys) == [
-            monday, ("tuesday", "finished", 2, 20, 0.25, 0.75)]
+            monday,
+            ("tuesday", "finished", 2, 20, 0.25, 0.75),
+        ]
         events = list_events(nodes)
         assert events.count("A coordinator began to lead") >= 2
         assert any(x.startswith("Failover from server") for x in events)
@@ -93,7 +95,8 @@ def test_runs_follow_a_rename_but_not_a_copy(local, cluster):
     assert summaries(local, "shop", "label", "job") == [("tuesday", "shop-job")]
     cluster.models.delete("shop")
     assert summaries(local, "market", "label", "job", "steps") == [
-        ("monday", "market-job", 3)]
+        ("monday", "market-job", 3)
+    ]
     cluster.models.delete("market")
     assert "no run of a model" in cli_error(local, "history", "market")
 
@@ -105,14 +108,19 @@ def test_curves_are_printed_as_csv_with_text_as_text(local, cluster):
 
     def curves(which):
         text = run(local, "history", "shop", "--run", which, "-o", "csv").stdout
-        return [(x["label"], x["step"], x["name"], x["value"])
-                for x in csv.DictReader(io.StringIO(text))]
+        return [
+            (x["label"], x["step"], x["name"], x["value"])
+            for x in csv.DictReader(io.StringIO(text))
+        ]
 
-    assert curves("all")[0][0] == "'=1+1, \"é\""
+    assert curves("all")[0][0] == '\'=1+1, "é"'
     assert ' =1+1, "é" ' in run(local, "history", "shop").stdout
     assert curves("latest") == curves("second")
-    assert {("second", "4", "examples", "40"), ("second", "4", "loss", "0.5"),
-            ("second", "4", "held_out/auc", "0.4")} <= set(curves("second"))
+    assert {
+        ("second", "4", "examples", "40"),
+        ("second", "4", "loss", "0.5"),
+        ("second", "4", "held_out/auc", "0.4"),
+    } <= set(curves("second"))
     assert "has no run x" in cli_error(local, "history", "shop", "--run=x")
     cluster.models.delete("shop")
 
@@ -130,6 +138,15 @@ def test_a_metric_beyond_the_limit_gives_a_warning(local, cluster, name):
     cluster.delete_job(name)
 
 
+@pytest.mark.parametrize("metric", ["", "x" * 65, "é" * 33])
+def test_a_metric_name_of_a_wrong_size_gets_its_remedy(cluster, name, metric):
+    with cluster.job(name) as job:
+        job.report_metrics({"x" * 64: 1})
+        with pytest.raises(paramo.InvalidArgument) as caught:
+            job.report_metrics({metric: 1})
+    assert caught.value.hint == "use a name of 1 to 64 bytes"
+
+
 def test_unknown_figures_are_shown_as_unknown(local, cluster, name):
     with cluster.job(name) as job:
         job.clock()
@@ -141,7 +158,8 @@ def test_unknown_figures_are_shown_as_unknown(local, cluster, name):
     [worker] = cli(local, "job", "describe", name)["workers"]
     assert (worker["loss"], worker["examples"]) == (None, None)
     assert summaries(local, name, "steps", "loss", "examples") == [
-        (1, None, None)]
+        (1, None, None)
+    ]
     cluster.delete_job(name)
     assert "no run of a model" in cli_error(local, "history", name)
 
@@ -150,8 +168,11 @@ def worker_command(local, folder, file, epochs):
     rows = (f"u{i % 7},{i % 7 % 2}\n" for i in range(1000))
     (folder / file).write_text("user,clicked\n" + "".join(rows))
     (folder / "job.yaml").write_text(JOB % (epochs, file))
-    return [binary("paramo-worker"), "--job=job.yaml",
-            f"--address={local.address}"]
+    return [
+        binary("paramo-worker"),
+        "--job=job.yaml",
+        f"--address={local.address}",
+    ]
 
 
 def test_the_worker_records_each_epoch_of_each_day(local, tmp_path):
@@ -160,7 +181,9 @@ def test_the_worker_records_each_epoch_of_each_day(local, tmp_path):
         subprocess.run(command, cwd=tmp_path, check=True)
     runs = cli(local, "history", "clicks")
     assert [os.path.basename(x["label"]) for x in runs] == [
-        "monday.csv", "tuesday.csv"]
+        "monday.csv",
+        "tuesday.csv",
+    ]
     for one in runs:
         assert one["steps"] == 3 * -(-one["examples"] // 3 // 50)
         assert one["held_out_auc"] == 1
@@ -174,10 +197,15 @@ def test_the_worker_shows_its_progress_on_one_line(local, tmp_path):
     job = tmp_path / "job.yaml"
     job.write_text(job.read_text().replace("job: clicks", "job: long"))
     reader, terminal = pty.openpty()
-    line = (rb"\r\x1b\[Kepoch \d+ of 100000, \d+% in all: loss [\d.]+, "
-            rb"\d+ examples/s, [\d.]+ (s|min|h) left\r\x1b\[K[IW] ")
+    line = (
+        rb"\r\x1b\[Kepoch \d+ of 100000, \d+% in all: loss [\d.]+, "
+        rb"\d+ examples/s, [\d.]+ (s|min|h) left\r\x1b\[K[IW] "
+    )
     with subprocess.Popen(
-        command, cwd=tmp_path, stderr=terminal, start_new_session=True,
+        command,
+        cwd=tmp_path,
+        stderr=terminal,
+        start_new_session=True,
         env=os.environ | {"TERM": "xterm"},
         preexec_fn=lambda: fcntl.ioctl(2, termios.TIOCSCTTY, 0),
     ) as worker:

@@ -38,6 +38,7 @@ from paramo.torch.table import (
 )
 from paramo.torch.table import table_options as per_table
 from paramo.torch.table.meta_init import MetaInitialization, Start
+from paramo.torch.table.target import initializer_of
 from paramo.torch.table.rows import by_handle
 from paramo.torch.table.selection import Tables
 from paramo.torch.team import uses_ddp
@@ -236,7 +237,7 @@ def distribute(
         )
     foreign.check_model(model, dense)
     cluster = cluster or default_cluster()
-    process.prepare(cluster, name, options["run"], optimizer, timeout)
+    process.prepare(cluster, name, options["run"], optimizer, timeout, existing)
     name = name or default_model_name(cluster)
     optimizer = combined.unwrap(optimizer, dense)
     order.check_not_loaded(optimizer)
@@ -290,6 +291,8 @@ def distribute(
         if start := starts.get(module):
             start.check(path)
             extra["init"] = start.initializer
+            if not resets:
+                _check_growth(bound, plain[path], module, start)
         # Earlier releases kept the names of wrappers and of each optimizer.
         earlier = (
             []
@@ -362,6 +365,19 @@ def _allocate(
                 "initialization on the meta device. Create it on a real device"
             )
     return {x: found.starts[x] for x in tables}
+
+
+def _check_growth(
+    model: BoundModel, path: str, module: Any, start: Start
+) -> None:
+    """Describes the rows that a meta embedding adds to its stored table."""
+    entry = model.entries.get(f"{path}.weight".lstrip("."))
+    if not (entry and entry.placement == "table" and entry.table):
+        return
+    count, dim = entry.shape
+    if count and count < module.num_embeddings and dim == module.embedding_dim:
+        if table := find_table(model.cluster, entry.table):
+            first_rows.announce_growth(path, start, initializer_of(table))
 
 
 def _stored_dense(model: BoundModel) -> list[str]:

@@ -12,6 +12,7 @@ from paramo.cluster import Cluster
 from paramo.internal import Link
 from paramo.job import Job
 from paramo.torch import open_runs
+from paramo.torch.job_sharing import JobSharing
 
 
 class WeakList:
@@ -53,6 +54,7 @@ class Registry:
         self.models = WeakList()
         self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users = weakref.WeakKeyDictionary[Job, int]()
+        self.job_sharing = JobSharing()
         self.pushes: Any = None
         self.team: Any = None
         self.converted: Any = None

@@ -47,6 +47,52 @@ def test_a_rerun_cell_continues_its_earlier_run(start, client, name, label):
 
 
 @released
+@pytest.mark.parametrize("label", [None, "monday"])
+def test_the_optimizer_of_an_earlier_cell_refuses_to_step(
+    start, client, name, label
+):
+    earlier = start(label).train(BATCHES[:3])
+    with (run := start(label, seed=1)).optimizer:
+        run.train(BATCHES[3:])
+    with pytest.raises(paramo.FailedPrecondition, match="that run again"):
+        earlier.train(BATCHES[:1])
+    assert_weights(attached(client, name), BATCHES)
+
+
+@released
+def test_a_rerun_cell_that_resets_continues_no_job(start, capfd):
+    start(None, "reset").train(BATCHES[:3])
+    with (run := start(None, "reset", seed=1)).optimizer:
+        run.train(BATCHES).assert_has(BATCHES, seed=1)
+    assert "continues" not in capfd.readouterr().err
+
+
+@covering(placement=["job", "hybrid"], other=["servers", "job", "hybrid"])
+def test_trials_with_a_job_need_a_connection_for_each_thread(
+    address, client, name, placement, other
+):
+    def trial(kind, number, cluster):
+        options = {"cluster": cluster, "name": f"{name}-{number}"}
+        meeting.wait()
+        try:
+            run = Trainer(functools.partial(PLACEMENTS[kind], **options))
+        except paramo.FailedPrecondition as error:
+            return error.hint
+        finally:
+            meeting.wait()
+        with run.optimizer:
+            return run.train(BATCHES).assert_has(BATCHES)
+
+    meeting = threading.Barrier(2, timeout=TIMEOUT)
+    kinds = placement, other
+    with ThreadPoolExecutor(2) as threads, paramo.connect(address) as own:
+        shared = threads.map(trial, kinds, (0, 1), (client, client))
+        [hint] = filter(None, shared)
+        assert "its own connection" in hint
+        assert not any(list(threads.map(trial, kinds, (2, 3), (client, own))))
+
+
+@released
 def test_a_rerun_cell_without_a_label_resets_on_request(start):
     runs = []
     for seed in range(3):

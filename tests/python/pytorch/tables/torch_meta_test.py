@@ -227,6 +227,31 @@ def test_a_stored_table_keeps_its_initializer(start, capsys, dense, existing):
     assert "the rows of" not in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("dense", ["servers", "allreduce"])
+@pytest.mark.parametrize("existing", ["resume", "adapt"])
+@pytest.mark.parametrize("kind", [Resets, Plain])
+def test_a_growing_table_names_its_initializer(start, dense, existing, kind):
+    def grown(device):
+        model = kind(device, small)
+        model.items = nn.Embedding(2 * ROWS, DIM, padding_idx=1, device=device)
+        model.prepare()
+        return model
+
+    def train(model, run, **options):
+        with start(model, dense=dense, run=run, **options) as optimizer:
+            model.top(model.items(torch.tensor([3]))).sum().backward()
+            optimizer.step()
+            return model.items.weight.detach().clone()
+
+    first = train(Plain("cpu"), "first")
+    with pytest.warns(remote.DifferenceWarning, match='new rows.*"adapt"'):
+        train(grown("meta"), "second", existing=existing)
+    option = {"init": paramo.Normal(0.02)}
+    rows = train(grown("meta"), "third", existing="adapt", table_options=option)
+    assert rows[4:ROWS].equal(first[4:])
+    assert_alike(rows[ROWS:], grown("cpu").items.weight)
+
+
 def test_the_dense_layers_of_a_meta_model_follow_its_method(start):
     with torch.device("meta"):
         model = Resets(None, small)

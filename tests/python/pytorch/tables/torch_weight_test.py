@@ -320,6 +320,9 @@ def test_the_indexed_rows_of_a_huge_table_train(address, name, dense):
         trained = train(module, ours)
         with pytest.raises(IndexError):
             module.weight[torch.tensor([HUGE])]
+        for view in 5, slice(1, 4):
+            with pytest.raises(paramo.InvalidArgument, match="list or tensor"):
+                module.weight[view].sum().backward()
     plain = nn.Embedding.from_pretrained(first, freeze=False)
     close(trained, train(plain, optim.Adagrad(plain.parameters(), 0.1)))
 

@@ -79,6 +79,9 @@ class OnWorkers(Placement):
     def team(self) -> GroupTeam:
         return self._team
 
+    def needs_job(self) -> bool:
+        return True
+
     def join(self, cleanup: contextlib.ExitStack) -> None:
         state = self._state
         replica = self.replica

@@ -121,6 +121,9 @@ class External(Placement):
         assert isinstance(role, RunRole)
         return role
 
+    def needs_job(self) -> bool:
+        return True
+
     def join(self, cleanup: contextlib.ExitStack) -> None:
         team = self._team
         shared = registry(self._state.cluster)

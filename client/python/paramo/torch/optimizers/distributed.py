@@ -147,7 +147,7 @@ class DistributedOptimizer(RunOptimizer):
         if model is not None:
             is_alone = workers == team_of(cluster).size == 1
             foreign.check_batch_norm(model, "servers", is_alone)
-        process.prepare(cluster, name, label, optimizer, timeout)
+        process.prepare(cluster, name, label, optimizer, timeout, existing)
         self.name = name or default_model_name(cluster)
         self._reasons: dict[Tensor, str] = {}  # why embeddings are dense
         loaded = Position.found_in(self.param_groups)

@@ -148,7 +148,7 @@ class ReplicatedOptimizer(RunOptimizer):
         foreign.check_batch_norm(model, "allreduce", is_alone)
         if label and checkpoint_steps is None:
             checkpoint_steps = 200
-        process.prepare(cluster, name, label, optimizer, timeout)
+        process.prepare(cluster, name, label, optimizer, timeout, existing)
         network.update(
             min_size=min_workers, max_size=max_workers, timeout=timeout
         )

@@ -52,6 +52,10 @@ class StartPlacement(_Part):
         """Returns whether it keeps a run of its name out of that connection."""
         return False
 
+    def needs_job(self) -> bool:
+        """Returns whether `join` or `begin` enters a job for the tables."""
+        return False
+
     def fits_job(self, job: Job) -> bool:
         """Returns whether it can go on in the job of an earlier run."""
         return False

@@ -41,14 +41,19 @@ def prepare(
     label: str | None,
     optimizer: Optimizer,
     timeout: float,
+    existing: str | None,
 ) -> None:
     """Makes room for a run, and sets how long it waits for the cluster."""
-    make_room(cluster, name, label, optimizer)
+    make_room(cluster, name, label, optimizer, existing == "reset")
     Link(cluster).await_coordinator(timeout)
 
 
 def make_room(
-    cluster: Cluster, name: str | None, label: str | None, optimizer: Optimizer
+    cluster: Cluster,
+    name: str | None,
+    label: str | None,
+    optimizer: Optimizer,
+    resets: bool = False,
 ) -> None:
     """Saves this thread's earlier run of a name, which stays unfinished.
 
@@ -78,10 +83,14 @@ def make_room(
                     "dense layers on the workers, pass it in state= instead",
                 )
         elif must_end or (state.model and state.cluster is cluster):
-            reason = Reason.ERROR if state.label or is_group else Reason.RERUN
+            # A group's job has the clock of its saves, so only a reset ends it.
+            is_last = resets and not has_lost and run.placement.team.size == 1
+            continues = state.label or (is_group and not is_last)
+            reason = Reason.ERROR if continues else Reason.RERUN
             if reason is Reason.RERUN and not must_end:
                 _keep_job(cluster)
             run.end(reason, Cancelled("the process has started the run again"))
+            run.was_replaced = True
             registry(cluster).reruns.add(state.name)
         elif state.model and not Link(state.cluster).shared:
             open_runs.release_recent(run)

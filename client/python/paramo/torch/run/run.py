@@ -77,6 +77,7 @@ class Run(Generic[P]):
     Attributes:
         cleanup: runs when the worker leaves.
         recorder, role: None without a model.
+        was_replaced: a later start of the same run has ended this one.
     """
 
     def __init__(
@@ -133,6 +134,7 @@ class Run(Generic[P]):
         self.pipeline.tables.take_role(self.role or Role(cluster, name))
         self.cleanup = contextlib.ExitStack()
         self.is_open = True
+        self.was_replaced = False
         self._batches: Batches | None = None
         self._is_started = False
         try:
@@ -180,6 +182,13 @@ class Run(Generic[P]):
         state = self.state
         policy = self.state.policy
         result = None
+        if self.was_replaced:
+            raise FailedPrecondition(
+                f"this worker has left run {state.name!r}, because the program "
+                "has started that run again",
+                action="train with PyTorch",
+                hint="use the optimizer of the latest start",
+            )
         if step.closure and not policy.repeats_closure:
             step, result = _evaluate(step, step.closure)
         open_runs.note_training(self, holds=state.model is not None)
@@ -298,6 +307,8 @@ class Run(Generic[P]):
         feed = None
         recorder = self.recorder
         existing = self._existing
+        if state.policy.has_tables:
+            shared.job_sharing.admit(self, placement.needs_job())
         process.hand_over_job(state.cluster, placement.fits_job, cleanup)
         if asks_for_synced(state):
             cleanup.enter_context(Link(state.cluster).syncing())

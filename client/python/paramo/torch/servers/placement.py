@@ -110,6 +110,9 @@ class OnServers(Placement):
         cleanup.push(functools.partial(self._shared.leave_job, job))
         Membership(job).join()
 
+    def needs_job(self) -> bool:
+        return self._job_options[0] is not None
+
     def fits_job(self, job: Job) -> bool:
         (sync, workers, _) = self._job_options
         return bool(job.sync == sync and Membership(job).workers == workers)

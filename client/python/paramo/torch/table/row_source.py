@@ -174,8 +174,9 @@ class TableRows(TableSource):
             raise invalid(
                 f"a gradient through the weight of {self.name} would exceed "
                 "1 GiB",
-                "call the module, use weight[ids] or F.embedding(ids, weight, "
-                "sparse=True), or read weight.detach()",
+                "call the module, use F.embedding(ids, weight, sparse=True), "
+                "index with a list or tensor of ids, as in weight[[5]], or "
+                "read weight.detach()",
             )
         if not (
             getattr(args[0], "source", None) is self
