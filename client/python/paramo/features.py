@@ -26,7 +26,7 @@ def feature_key(column: str, value: Any = _NUMERIC, *, version: int = 2,
         value: one value of a categorical or multi-valued column: text, bytes, a
             number, a bool, a date or a datetime. None and NaN are the missing
             value. Leave it out for a numeric column.
-        version: 1 for a model trained by Paramo 0.2.0.
+        version: 1 for a federated model, or one trained by Paramo 0.2.0.
         typed: whether the value comes from Parquet, in a model that began
             after release 0.3.0. The string "NA" is then not missing, and the
             decimal 12.50 is 12.5.
@@ -66,7 +66,7 @@ def _shortest(number: float | decimal.Decimal) -> float | decimal.Decimal:
 
 
 def _hash(word: bytes) -> int:
-    """Returns Mix64 of the XXH3-64 hash, as docs/train/data.md specifies."""
+    """Returns Mix64 of the XXH3-64 hash (docs/formats/model.md)."""
     x = (_core.column_key(word, 1) + 0x9E3779B97F4A7C15) % 2**64
     x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9 % 2**64
     x = (x ^ x >> 27) * 0x94D049BB133111EB % 2**64

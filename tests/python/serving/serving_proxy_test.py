@@ -167,7 +167,7 @@ def is_listening(address):
 @contextlib.contextmanager
 def nginx_of_the_guide(root, certs, upstreams):
     """Runs the guide's configuration, and yields a channel to it."""
-    guide = read("docs/serve/serving.md")
+    guide = read("docs/operate/deployment.md")
     block = re.search(r"^    upstream .*?\n(?=\n\S)", guide, re.M | re.S)[0]
     # The socket reserves a port on which nginx may still listen.
     with socket.socket() as reserved:

@@ -47,7 +47,7 @@ def test_the_steps_bring_back_models_jobs_quotas_and_schedules(tmp_path):
         rows, settings = contents(table), list_settings(old)
 
     page = read("docs/operate/recovery.md")
-    steps = page.split("## The loss of a whole cluster")[1].split("\n## ")[0]
+    steps = page.split("## A lost cluster")[1].split("\n## ")[0]
     steps = steps.replace("hourly-20260301-120000", name)
     with (
         PatientCluster(shards=4) as local,

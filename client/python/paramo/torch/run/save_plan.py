@@ -1,7 +1,7 @@
 """Decides what a save or the end of a run stores, and what the run then says.
 
 `decide_save` is pure, and run/saver.py carries out its plan.
-docs/train/models.md has the same rules as a table.
+docs/reference/run_details.md has the same rules as a table.
 """
 
 from __future__ import annotations
