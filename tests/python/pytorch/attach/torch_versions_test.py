@@ -15,6 +15,8 @@ from torch import nn  # noqa: E402
 from torch.utils.data import DataLoader  # noqa: E402
 
 from paramo.torch import Sampler, attach, distribute, replicate  # noqa: E402
+from paramo.torch.model.store import VALUE, ModelStore  # noqa: E402
+from paramo.torch.model.values import encode  # noqa: E402
 from paramo.torch.servers import publishing  # noqa: E402
 
 PLACEMENTS = "servers", "hybrid", "replicate"
@@ -98,6 +100,22 @@ def test_any_or_all_workers_publish_one_step(
     for version in versions:
         step = version.metrics["step"]
         assert counts_of(client, name, version) == [2 * step, step, step]
+
+
+def test_a_save_restores_a_value_that_a_peer_has_replaced(
+    client, name, tmp_path
+):
+    """A peer that lags publishes its step after the leader's later save."""
+    model = Counter()
+    with join(model, client, name, "servers") as optimizer:
+        for ids in EXAMPLES[:3].split(1):
+            model.step(optimizer, ids)
+        optimizer.checkpoint()
+        with paramo.connect(client.address) as peer:
+            older = {VALUE + "calls": encode(torch.tensor(1))}
+            ModelStore(peer, name).write(older)
+        version = optimizer.publish(tmp_path).result(WAIT)
+    assert counts_of(client, name, version) == [3, 3, 3]
 
 
 @pytest.mark.parametrize("placement", PLACEMENTS)

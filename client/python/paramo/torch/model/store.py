@@ -80,6 +80,7 @@ class ModelStore:
         self._pinned: int | None = None
         self._is_running = self._is_adopted = False  # see `begin_run`
         self._held: dict[int, _Write] = {}  # by the thread that is combining
+        self._known: dict[str, int] = {}  # versions of values read or written
         self.check_run: Check | None = None
 
     def identity(self) -> int | None:
@@ -147,7 +148,14 @@ class ModelStore:
 
     def values(self, names: Iterable[str]) -> dict[str, bytes]:
         found = self.records.get([VALUE + name for name in names])
+        self._known |= {k: x.version for k, x in found.items()}
         return {k.removeprefix(VALUE): x.value for k, x in found.items()}
+
+    def replaced_values(self) -> set[str]:
+        """Names the values that a peer has written since this store last read
+        or wrote them."""
+        listed = self.versions().items()
+        return {k for k, x in listed if x != self._known.get(VALUE + k)}
 
     def names(self, prefix: str) -> list[str]:
         return list(self.records.list(prefix))
@@ -311,6 +319,8 @@ class ModelStore:
             if not changes:
                 break
             if version := self.records.commit(changes, expect):
+                values = [x for x in changes if x.startswith(VALUE)]
+                self._known |= dict.fromkeys(values, version)
                 if entries is not None and "manifest" in changes:
                     self._shown = dataclasses.replace(new, version=version)
                 break

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import io
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -184,9 +185,14 @@ class Values:
     ) -> dict[str, tuple[bytes, tuple[int, int]]]:
         """Returns those that do differ, encoded and with their versions."""
         changed = {}
+        replaced = functools.cache(self._store.replaced_values)
         for name, (plain, version) in copies:
             checksum, _ = self._saved.get(name, (None, None))
-            if zlib.crc32(data := encode(plain)) != checksum:
+            is_stored = zlib.crc32(data := encode(plain)) == checksum
+            # A peer may since have saved the value of an earlier step.
+            if is_stored and name in replaced():
+                is_stored = self._store.values([name]).get(name) == data
+            if not is_stored:
                 changed[name] = data, version
         return changed
 
