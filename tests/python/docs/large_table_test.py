@@ -1,6 +1,5 @@
 """Follows docs/start/large_table.md in one shell, with fewer examples."""
 
-import gzip
 import os
 import random
 import re
@@ -62,7 +61,7 @@ def test_the_changed_job_file_trains_on_criteos_format(tmp_path):
     [job] = [step for step in steps if "cat > clicks.yaml" in step.code]
     [diff] = [step for step in steps if step.language == "diff"]
     rng = random.Random(1)
-    with gzip.open(tmp_path / "day_0.gz", "wt", compresslevel=1) as file:
+    with open(tmp_path / "day_0", "w") as file:
         file.writelines(criteo_line(rng) for _ in range(10_000))
     train = "paramo-worker --job clicks.yaml --reference"
 
