@@ -10,7 +10,7 @@
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/stored/job_claim.h"
-#include "worker/step/stored/job_history.h"
+#include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/survey_table.h"
 
 namespace paramo {

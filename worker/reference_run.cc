@@ -121,7 +121,7 @@ absl::Status SaveClassifier(const std::string& file, const Workload& work,
     std::ranges::replace(state.tables[t].last_uses, uint64_t{0}, now);
   }
   SplitModelState(work.job.feature_model, state);
-  // The history needs only rows of one value, which start at zero.
+  // The summary needs only rows of one value, which start at zero.
   const auto fetch = [&](size_t t, const std::vector<uint64_t>& keys) {
     const TableState& rows = state.tables[t];
     std::vector<float> values(keys.size());
@@ -132,9 +132,9 @@ absl::Status SaveClassifier(const std::string& file, const Workload& work,
     });
     return values;
   };
-  PARAMO_ASSIGN_OR_RETURN(
-      state.history,
-      ComputeHistory(work, fetch, result.held_out, HistoryKeys::kListed));
+  PARAMO_ASSIGN_OR_RETURN(state.training_summary,
+                          ComputeTrainingSummary(work, fetch, result.held_out,
+                                                 SummaryKeys::kListed));
   // A trained model without a schema gets none, because it would be a guess.
   if (!work.job.example_format.earlier || work.split != SplitRule::kOrder) {
     state.schema = SchemaOf(work, result.held_out.unseen);

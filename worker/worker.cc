@@ -25,7 +25,7 @@
 #include "worker/step/membership.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
-#include "worker/step/stored/job_history.h"
+#include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/staged_weights.h"
 #include "worker/step/stored/start_loss.h"
@@ -124,7 +124,7 @@ absl::Status Survey(Cluster& cluster, Job& job, Workload& work,
   return SurveyWorkload(work, exchange);
 }
 
-// Gives the servers the rows and the history that the job starts from.
+// Gives the servers the rows and the summary that the job starts from.
 absl::Status StartModel(ClusterModel& model, const Workload& work, Job& job,
                         const std::atomic<bool>& stop, StepWork& step) {
   PARAMO_RETURN_IF_ERROR(model.LoadFile(work.job));

@@ -1,9 +1,9 @@
-// A record of a data survey, or a training history.
+// A record of a data survey, or a training summary.
 // Oracle: what is accepted encodes to the input.
 #include "common/features/column_profile.h"
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/data/shares/survey_records.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 
 PARAMO_FUZZ_TARGET(survey, const uint8_t* data, size_t size) {
   using namespace paramo;
@@ -20,8 +20,9 @@ PARAMO_FUZZ_TARGET(survey, const uint8_t* data, size_t size) {
     PARAMO_CHECK(MergeEncodedProfiles(encoded, twice).ok() &&
                  EncodeProfiles(twice) == encoded);
   }
-  if (const auto history = DecodeHistory(record); history.ok() && size > 0) {
-    const std::string encoded = EncodeHistory(*history);
+  if (const auto summary = DecodeTrainingSummary(record);
+      summary.ok() && size > 0) {
+    const std::string encoded = EncodeTrainingSummary(*summary);
     PARAMO_CHECK(record.substr(0, encoded.size()) == encoded);
   }
   std::string again;

@@ -14,7 +14,7 @@ set(world checker.cc client.cc coordinator.cc disk.cc faults.cc
           late_replica.cc older_disks.cc silent_servers.cc world.cc)
 set(deps paramo::server_log paramo::common_hash paramo::common_wire)
 
-paramo_binary(paramo-sim SOURCES sim_main.cc disk_fleet.cc repair_history.cc ${world} ${protocol}
+paramo_binary(paramo-sim SOURCES sim_main.cc disk_fleet.cc repair_scenario.cc ${world} ${protocol}
   DEPS ${deps})
 # It runs for much less time than it takes to compile.
 add_executable(paramo-sim-bugs bugs_main.cc controls.cc ${world} ${protocol})

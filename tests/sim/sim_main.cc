@@ -13,7 +13,7 @@
 #include <cstring>
 #include <ctime>
 
-#include "tests/sim/repair_history.h"
+#include "tests/sim/repair_scenario.h"
 #include "tests/sim/sim.h"
 
 namespace paramo::sim {
@@ -93,7 +93,7 @@ int Main(int argc, char** argv) {
     options.older_disks = flags.older_disks;
     options.late_replica = flags.late_replica;
     const Result result = flags.repairs
-                              ? RunRepairHistory(options, flags.admission_bug)
+                              ? RunRepairScenario(options, flags.admission_bug)
                               : Run(options);
     for (const auto& [name, n] : result.faults) all.faults[name] += n;
     for (const auto& [name, n] : result.progress) all.progress[name] += n;

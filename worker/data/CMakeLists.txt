@@ -20,7 +20,7 @@ paramo_library(worker/data
     shares/partition.cc shares/share_layout.cc shares/shared_data.cc
     shares/survey_records.cc
     split/row_census.cc split/row_hashes.cc split/row_overlap.cc split/row_split.cc
-    split/training_history.cc
+    split/training_summary.cc
     uses/key_counter.cc uses/uses_index.cc
   DEPS paramo::common_base paramo::common_text paramo::common_clock absl::status
        absl::statusor absl::span absl::flat_hash_map absl::cleanup paramo::common_threads

@@ -9,7 +9,7 @@
 #include "worker/data/files/line_reader.h"
 #include "worker/data/formats/bad_row.h"
 #include "worker/data/formats/label_check.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 
 namespace paramo {
 

@@ -13,24 +13,24 @@ namespace {
 // The largest second derivative of the logistic loss.
 constexpr double kCurvatureMax = 0.25;
 
-// Returns the history that stands for data that this run does not train on.
-const TrainingHistory& PriorOf(const ClassifierData& data) {
-  static const auto* const kNone = new TrainingHistory();
+// Returns the summary that stands for data that this run does not train on.
+const TrainingSummary& PriorOf(const ClassifierData& data) {
+  static const auto* const kNone = new TrainingSummary();
   return data.files.mode == RunFiles::Mode::kWhole
              ? *kNone
-             : data.format.earlier->history;
+             : data.format.earlier->summary;
 }
 
 KeyUses FindUses(const ClassifierData& data, uint64_t key) {
-  const TrainingHistory::Key earlier = PriorOf(data).Find(key);
+  const TrainingSummary::Key earlier = PriorOf(data).Find(key);
   const auto now = data.totals->find(key);
   return {now == data.totals->end() ? 0 : static_cast<float>(now->second),
           earlier.uses, earlier.weight};
 }
 
-// Adds the gradient of stiffness / 2 * offset^2. A long history and a small run
-// make that too steep for the learning rate. The whole gradient is then scaled
-// down, which keeps its zero.
+// Adds the gradient of stiffness / 2 * offset^2. Many earlier uses and a small
+// run make that too steep for the learning rate. The whole gradient is then
+// scaled down, which keeps its zero.
 void PullBack(double stiffness, double offset, float& gradient) {
   gradient = (gradient + stiffness * offset) /
              std::max(1.0, stiffness / kCurvatureMax);
@@ -96,7 +96,7 @@ void AddPenalty(const ClassifierData& data,
     ++use.count;
     use.squares += double{batch.sparse.values[i]} * batch.sparse.values[i];
   }
-  const TrainingHistory& prior = PriorOf(data);
+  const TrainingSummary& prior = PriorOf(data);
   const auto [examples, curvature, bias] = prior.totals;
   const std::vector<uint64_t>& keys = step.parts[kWeightTable].keys;
   const KeyRowLayout layout(
@@ -139,14 +139,14 @@ void AddPenalty(const ClassifierData& data,
   }
 }
 
-absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
+absl::StatusOr<TrainingSummary> ExtendSummary(const ClassifierData& data,
                                               const RowSource& rows,
                                               const Evaluation& evaluation) {
-  const TrainingHistory& prior = PriorOf(data);
+  const TrainingSummary& prior = PriorOf(data);
   if (data.files.mode == RunFiles::Mode::kRepeat) {
-    return TrainingHistory{prior.files, prior.sample, prior.totals, {}};
+    return TrainingSummary{prior.files, prior.sample, prior.totals, {}};
   }
-  TrainingHistory next;
+  TrainingSummary next;
   next.files = data.files.files;
   next.sample = data.files.sample.smallest;
   if (data.l2 == 0) return next;
@@ -162,10 +162,10 @@ absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
   return next;
 }
 
-absl::StatusOr<std::vector<TrainingHistory::Key>> ExtendKeyHistory(
+absl::StatusOr<std::vector<TrainingSummary::Key>> ExtendSummaryKeys(
     const ClassifierData& data, const RowSource& rows) {
-  using Key = TrainingHistory::Key;
-  const TrainingHistory& prior = PriorOf(data);
+  using Key = TrainingSummary::Key;
+  const TrainingSummary& prior = PriorOf(data);
   if (data.files.mode == RunFiles::Mode::kRepeat) return prior.keys;
   std::vector<uint64_t> keys;
   for (const auto& [key, uses] : *data.totals) keys.push_back(key);

@@ -5,7 +5,7 @@
 #include <vector>
 
 #include "absl/status/statusor.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 #include "worker/model/classifier.h"
 
 namespace paramo {
@@ -18,16 +18,16 @@ void AddPenalty(const ClassifierData& data,
                 const SparseStep& step, absl::Span<const KeyUses> stored,
                 ConstRows rows, MutableRows gradients);
 
-// Returns the history after a run that ends with `rows` and `evaluation`,
+// Returns the summary after a run that ends with `rows` and `evaluation`,
 // without its keys.
 // Errors: those of `rows`.
-absl::StatusOr<TrainingHistory> ExtendHistory(const ClassifierData& data,
+absl::StatusOr<TrainingSummary> ExtendSummary(const ClassifierData& data,
                                               const RowSource& rows,
                                               const Evaluation& evaluation);
 
 // Returns those keys. Requires that `data` has the uses of all keys.
 // Errors: those of `rows`.
-absl::StatusOr<std::vector<TrainingHistory::Key>> ExtendKeyHistory(
+absl::StatusOr<std::vector<TrainingSummary::Key>> ExtendSummaryKeys(
     const ClassifierData& data, const RowSource& rows);
 
 }  // namespace paramo

@@ -12,7 +12,7 @@
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
 #include "worker/step/stored/job_claim.h"
-#include "worker/step/stored/job_history.h"
+#include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/table_rows.h"
@@ -53,7 +53,7 @@ class SparseWork final : public StepWork {
   // A request of an earlier membership may still use the buffers of `uses_`.
   absl::Status Start(Job& job, const std::atomic<bool>& stop) override {
     if (uses_ == nullptr) {
-      PARAMO_ASSIGN_OR_RETURN(uses_, StartHistory(*cluster_, work_, job, stop));
+      PARAMO_ASSIGN_OR_RETURN(uses_, StartUses(*cluster_, work_, job, stop));
     }
     return uses_ != nullptr ? uses_->Preload(job.rank()) : absl::OkStatus();
   }
@@ -136,10 +136,12 @@ class SparseWork final : public StepWork {
     WarnIfWorseThanConstant(job_, job_.sync, evaluation_);
     CompareWithStart(job_, job_.sync, work_.start_loss, evaluation_);
     if (!job_.classifier()) return absl::OkStatus();
-    PARAMO_ASSIGN_OR_RETURN(const std::string history,
-                            ComputeHistory(work_, tables_.rows().fetch,
-                                           evaluation_, HistoryKeys::kInRows));
-    PARAMO_RETURN_IF_ERROR(StoreFinalHistory(*cluster_, work_, uses_.get(), history));
+    PARAMO_ASSIGN_OR_RETURN(
+        const std::string summary,
+        ComputeTrainingSummary(work_, tables_.rows().fetch, evaluation_,
+                               SummaryKeys::kInRows));
+    PARAMO_RETURN_IF_ERROR(
+        StoreFinalSummary(*cluster_, work_, uses_.get(), summary));
     return StoreFinalFigures(*cluster_, work_, evaluation_);
   }
 
@@ -188,8 +190,8 @@ class SparseWork final : public StepWork {
     }
     SplitModelState(job_.feature_model, state);
     PARAMO_ASSIGN_OR_RETURN(
-        state.history,
-        FetchFinalHistory(*cluster_, job_, state.tables[kWeightTable]));
+        state.training_summary,
+        FetchFinalSummary(*cluster_, job_, state.tables[kWeightTable]));
     PARAMO_RETURN_IF_ERROR(SaveModelState(file, job_.feature_model.Tables(),
                                           job_.rule, std::move(state)));
     return MarkModelSaved(*cluster_, job_);

@@ -40,7 +40,7 @@ class StepWork {
   virtual absl::Status Open(Cluster& cluster) = 0;
 
   // Prepares model.l2 together with the other members of `job`. Call it in each
-  // membership, before the first step. Errors: those of StartHistory.
+  // membership, before the first step. Errors: those of StartUses.
   virtual absl::Status Start(Job& /*job*/, const std::atomic<bool>& /*stop*/) {
     return absl::OkStatus();
   }

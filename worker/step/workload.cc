@@ -171,19 +171,18 @@ absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device) {
   return work;
 }
 
-absl::StatusOr<std::string> ComputeHistory(const Workload& work,
-                                           const RowSource& rows,
-                                           const Evaluation& evaluation,
-                                           HistoryKeys keys) {
+absl::StatusOr<std::string> ComputeTrainingSummary(
+    const Workload& work, const RowSource& rows,
+    const Evaluation& evaluation, SummaryKeys keys) {
   if (work.split == SplitRule::kOrder) return "";
   PARAMO_ASSIGN_OR_RETURN(
-      TrainingHistory history,
-      ExtendHistory(ClassifierDataOf(work), rows, evaluation));
-  if (keys == HistoryKeys::kListed) {
-    PARAMO_ASSIGN_OR_RETURN(history.keys,
-                            ExtendKeyHistory(ClassifierDataOf(work), rows));
+      TrainingSummary summary,
+      ExtendSummary(ClassifierDataOf(work), rows, evaluation));
+  if (keys == SummaryKeys::kListed) {
+    PARAMO_ASSIGN_OR_RETURN(summary.keys,
+                            ExtendSummaryKeys(ClassifierDataOf(work), rows));
   }
-  return EncodeHistory(history);
+  return EncodeTrainingSummary(summary);
 }
 
 }  // namespace paramo

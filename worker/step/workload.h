@@ -69,13 +69,12 @@ absl::StatusOr<Workload> ListWorkload(JobFile job, const DeviceChoice& device);
 absl::Status SurveyWorkload(Workload& work, const SurveyExchange& exchange);
 
 // A file lists the uses of its keys, and a cluster stores them with its rows.
-enum class HistoryKeys { kListed, kInRows };
+enum class SummaryKeys { kListed, kInRows };
 
-// Returns the encoded history of a classifier that ends with `rows`.
+// Returns the encoded summary of a classifier that ends with `rows`.
 // Errors: those of `rows`.
-absl::StatusOr<std::string> ComputeHistory(const Workload& work,
-                                           const RowSource& rows,
-                                           const Evaluation& evaluation,
-                                           HistoryKeys keys);
+absl::StatusOr<std::string> ComputeTrainingSummary(
+    const Workload& work, const RowSource& rows,
+    const Evaluation& evaluation, SummaryKeys keys);
 
 }  // namespace paramo

@@ -4,7 +4,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "client/cli/commands.h"
-#include "client/cli/commands/import_history.h"
+#include "client/cli/commands/import_origin.h"
 #include "client/cli/commands/import_source.h"
 #include "client/cli/commands/table_rows.h"
 #include "client/cli/commands/table_spec.h"
@@ -138,9 +138,9 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
   Imported imported;
   Result<Table> table = cluster->OpenTable(name);
   const bool missing = table.status().code() == Code::kNotFound;
-  ImportHistory history(flags, name, source.origin);
+  ImportOrigin origin(flags, name, source.origin);
   if (!any_base && (table.ok() || missing)) {
-    PARAMO_RETURN_IF_ERROR(history.CheckBase(missing ? nullptr : &*table));
+    PARAMO_RETURN_IF_ERROR(origin.CheckBase(missing ? nullptr : &*table));
   }
   if (missing) {
     const std::string of_file = file.storage().empty() ? "f32" : file.storage();
@@ -159,12 +159,12 @@ absl::StatusOr<Imported> Import(const ClusterFlags& flags,
   PARAMO_RETURN_IF_ERROR(CheckFits(spec, source));
   if (!missing && source.keys) {
     PARAMO_RETURN_IF_ERROR(
-        history.NoteOtherRows(*cluster, *table, *source.keys));
+        origin.NoteOtherRows(*cluster, *table, *source.keys));
   }
-  PARAMO_RETURN_IF_ERROR(history.RecordStart());
+  PARAMO_RETURN_IF_ERROR(origin.RecordStart());
   absl::Status status =
       AssignRowsUnderMark(*cluster, *table, file, source, imported);
-  if (status.ok()) status = history.RecordEnd();
+  if (status.ok()) status = origin.RecordEnd();
   if (status.ok()) return imported;
   return Annotate(status, absl::StrCat("stopped after ", imported.rows,
                                        " rows; it is safe to repeat"));

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import released_curves
 import released_external
-import released_history
+import released_days
 import released_key_rows
 import released_limits
 import released_marks
@@ -40,7 +40,7 @@ def main(commit):
         "runs": released_runs.write,
         "scores": released_scores.write,
         "external": released_external.write,
-        "history": released_history.write,
+        "history": released_days.write,
         "limits": released_limits.write,
         "marks": released_marks.write,
         "members": released_members.write,

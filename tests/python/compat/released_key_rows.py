@@ -8,7 +8,7 @@ version in `store` have the same model, and `scores.txt` has its scores of
 import contextlib
 
 from archives import remove_scratch_files
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support import worker_runs
 from support.storage_cluster import StorageCluster
 from support.waiting import TIMEOUT
@@ -29,7 +29,7 @@ def cluster_in(directory):
 
 
 def train_day(nodes, day, *flags):
-    history.write_day(MODEL, day, **JOB)
+    use_tags.write_day(MODEL, day, **JOB)
     worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
 
 

@@ -8,7 +8,7 @@ server then stopped, and its shards wait for it. `m.npz` is the same model from
 import contextlib
 
 from archives import remove_scratch_files
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support import worker_runs
 from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.waiting import TIMEOUT, wait_until
@@ -33,7 +33,7 @@ def is_awaited(nodes):
 
 
 def train_day(nodes, day, *flags):
-    history.write_day("daily", day)
+    use_tags.write_day("daily", day)
     worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
 
 

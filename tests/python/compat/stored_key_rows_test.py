@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import released_key_rows as key_rows
 from archives import unpacked_cluster
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support import worker_runs
 from support.waiting import TIMEOUT
 
@@ -25,7 +25,7 @@ def root(request, tmp_path, monkeypatch):
 def test_the_file_and_the_version_keep_their_scores(root):
     wanted = (root / "scores.txt").read_text().split()
     assert len(set(wanted)) > len(key_rows.USERS) / 2
-    assert key_rows.score(history.LOAD) == wanted
+    assert key_rows.score(use_tags.LOAD) == wanted
     version = f"--model={key_rows.MODEL}", "--store=store", "--model-version=1"
     assert key_rows.score(*version) == wanted
 
@@ -38,9 +38,9 @@ def test_the_rows_open_and_train_like_the_reference(root):
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             table = client.table(f"{key_rows.MODEL}.key_rows")
             np.testing.assert_equal(table.pull(saved["weight_keys"]), rows)
-        key_rows.train_day(nodes, 1, history.SAVE)
-    worker_runs.train(history.LOAD)
-    history.assert_like_reference()
+        key_rows.train_day(nodes, 1, use_tags.SAVE)
+    worker_runs.train(use_tags.LOAD)
+    use_tags.assert_like_reference()
     np.testing.assert_allclose(
         np.load("cluster.npz")["embedding_values"],
         np.load("m.npz")["embedding_values"],

@@ -12,7 +12,7 @@ import paramo
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import released_external as external  # noqa: E402
-import released_history as history  # noqa: E402
+import released_days as daily  # noqa: E402
 import released_marks as marks  # noqa: E402
 import released_runs as runs  # noqa: E402
 from released_runs import RUN_STEPS, STORED_STEPS  # noqa: E402
@@ -20,7 +20,7 @@ from released_runs import RUN_STEPS, STORED_STEPS  # noqa: E402
 from paramo.torch import RunFinished, attach  # noqa: E402
 
 RELEASES = ["c5e0233e", "236a64cd", "eea50de8", "5ddf7912", "57b2a58d"]
-HISTORY_RELEASES = RELEASES[1:]
+DAILY_RELEASES = RELEASES[1:]
 MARKS_RELEASES = RELEASES[2:]
 REMAINING_STEPS = RUN_STEPS - STORED_STEPS
 
@@ -164,29 +164,29 @@ def test_a_stopped_run_continues_without_a_checkpoint(ranks, restored, files):
         assert_trained(weights, external.Net(0), RUN_STEPS)
 
 
-@pytest.mark.parametrize("since", HISTORY_RELEASES)
+@pytest.mark.parametrize("since", DAILY_RELEASES)
 def test_archived_runs_and_versions_stay_in_use(since, tmp_path):
     store = unpack(since, "history", tmp_path) / "versions"
-    days = list(range(1, history.DAYS + 2))
+    days = list(range(1, daily.DAYS + 2))
     with new_cluster() as cluster:
         cluster.restore("history", tmp_path / "snapshots")
         with pytest.raises(RunFinished):
-            history.train_day(cluster, store, 1)
-        assert history.train_day(cluster, store, days[-1]).number == days[-1]
-        assert listed_runs(cluster, history.NAME) == [
-            (history.label(day), day - 1, day) for day in days
+            daily.train_day(cluster, store, 1)
+        assert daily.train_day(cluster, store, days[-1]).number == days[-1]
+        assert listed_runs(cluster, daily.NAME) == [
+            (daily.label(day), day - 1, day) for day in days
         ]
-    versions = paramo.Versions(history.NAME, store)
+    versions = paramo.Versions(daily.NAME, store)
     assert [(x.number, x.step) for x in versions.list()] == [
         (day, day) for day in days
     ]
     assert [x.version for x in versions.history()] == days[:-1]
-    assert versions.promote(2).previous == history.DAYS
+    assert versions.promote(2).previous == daily.DAYS
     assert versions.prune(keep=1) == [1, *days[2:-2]]
     for version, day in ("production", 2), ("latest", days[-1]):
-        model = history.build()
-        with attach(model, history.NAME, store=store, version=version):
-            assert (model(history.IDS) == day).all()
+        model = daily.build()
+        with attach(model, daily.NAME, store=store, version=version):
+            assert (model(daily.IDS) == day).all()
 
 
 @pytest.mark.parametrize("since", MARKS_RELEASES)

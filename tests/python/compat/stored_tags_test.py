@@ -3,7 +3,7 @@
 import pytest
 import released_tags as tags
 from archives import unpack, unpacked_cluster
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support import worker_runs
 from support.storage_cluster import CLI_PERIOD, StorageCluster
 from support.waiting import TIMEOUT, wait_until
@@ -17,9 +17,9 @@ RELEASES = ["5ddf7912", "57b2a58d"]
 
 def check_next_day(nodes):
     """The penalty of the second day depends on the tags of the first."""
-    tags.train_day(nodes, 1, history.SAVE)
-    worker_runs.train(history.LOAD)
-    history.assert_like_reference()
+    tags.train_day(nodes, 1, use_tags.SAVE)
+    worker_runs.train(use_tags.LOAD)
+    use_tags.assert_like_reference()
 
 
 @pytest.mark.parametrize("release", RELEASES)

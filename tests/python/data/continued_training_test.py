@@ -36,8 +36,9 @@ def days(tmp_path, monkeypatch):
         frame.to_csv(name, index=False)
 
 
-@pytest.mark.parametrize("rule", ["sgd", "rowwise_adagrad", "adam", "ftrl",
-                                  "partial_rowwise_adam"])
+@pytest.mark.parametrize(
+    "rule", ["sgd", "rowwise_adagrad", "adam", "ftrl", "partial_rowwise_adam"]
+)
 def test_a_file_continues_as_if_training_had_not_ended(rule, address, name):
     data = PRICE | {"file": "a", "partition": "contiguous"}
     keys = {"job": name, "model": DEEP, "optimizer": {"rule": rule, "lr": 0.05}}
@@ -215,7 +216,7 @@ def test_a_file_that_does_not_fit_is_refused():
     schema = json.loads(arrays["schema"].tobytes()) | {"reading_version": 3}
     later = np.frombuffer(json.dumps(schema).encode(), np.uint8)
     for change, message in [
-        ({"history": arrays["history"][:-3]}, "history is damaged"),
+        ({"history": arrays["history"][:-3]}, "summary is damaged"),
         ({"weight_slots": arrays["weight_slots"][1:]}, "optimizer state"),
         ({"bias_keys": arrays["bias_keys"] + 1}, "does not match"),
         ({"schema": later}, "later release"),

@@ -3,14 +3,13 @@
 import contextlib
 import json
 import random
-import re
 import shutil
 from pathlib import Path
 
 import numpy as np
 import pytest
-from data import key_history_test as history
-from data.key_history_test import (
+from data import use_tags_test as use_tags
+from data.use_tags_test import (
     FAN,
     LOAD,
     SAVE,
@@ -25,14 +24,14 @@ from support.worker_runs import JOB, finish, run, started, train
 
 from paramo.records import Records
 
-faults = history.faults
+faults = use_tags.faults
 
 NOTE = "x" * 1100  # makes a day large enough for shares
 
 
 def write_day(name, day, columns=1, batch=12, **keys):
     """Writes a job whose tags are written several times during an epoch."""
-    history.write_day(name, day, columns, **keys)
+    use_tags.write_day(name, day, columns, **keys)
     job = json.loads(Path("job.yaml").read_text())
     job["data"] |= {"global_batch": batch, "batches_per_data_shard": 2}
     Path("job.yaml").write_text(json.dumps(job))
@@ -44,7 +43,7 @@ def train_first_day(name, **keys):
 
 
 def kill_at_point(faults, point, local, name):
-    with faults.hold(f"worker.history.{point}") as hold:
+    with faults.hold(f"worker.uses.{point}") as hold:
         kill_at(hold, local, name)
 
 
@@ -54,7 +53,7 @@ def test_an_undisturbed_job_leaves_no_tag_for_its_end(sync, name):
         write_day(name, day, sync=sync, version=3, epochs=day + 1)
         train(*[LOAD] * day)
         log = run(JOB, SAVE, "--log-level=debug")[1]
-        assert "storing the history for model.l2: 0 batches" in log
+        assert "storing the keys' uses for model.l2: 0 batches" in log
         assert_like_reference()
 
 
@@ -85,7 +84,7 @@ def test_a_peer_replaces_a_killed_worker(point, name, faults):
     write_day(name, 1, note=NOTE, workers=2)
     flags = JOB, "--lease=2s", LOAD, SAVE
     with (
-        faults.hold(f"worker.history.{point}") as hold,
+        faults.hold(f"worker.uses.{point}") as hold,
         started(*flags) as first,
         started(*flags) as second,
     ):
@@ -115,7 +114,7 @@ def test_only_finished_days_count_in_any_sequence(local, cluster, name, faults):
         elif action == "restart":
             kill_at_point(faults, "tagged", local, name)
         elif action == "kill the undo":  # which precedes the new job
-            with faults.hold("worker.history.undone") as hold, started(JOB):
+            with faults.hold("worker.uses.undone") as hold, started(JOB):
                 hold.kill()
         assert "model.l2:" not in run(JOB, SAVE)[1]
         train(LOAD)
@@ -142,7 +141,7 @@ def test_a_key_that_is_erased_after_its_tag_starts_anew(local, name, faults):
     train_first_day(name)
     write_day(name, 1)
     with (
-        faults.hold("worker.history.tagged") as hold,
+        faults.hold("worker.uses.tagged") as hold,
         started(JOB, SAVE) as worker,
     ):
         hold.wait()
@@ -158,7 +157,7 @@ def test_the_file_of_a_stopped_job_lacks_its_uses(local, name, faults):
     train_first_day(name)
     write_day(name, 1)
     with (
-        faults.hold("worker.history.tagged") as hold,
+        faults.hold("worker.uses.tagged") as hold,
         started(JOB, SAVE) as worker,
     ):
         hold.wait()
@@ -171,7 +170,7 @@ def test_the_file_of_a_stopped_job_lacks_its_uses(local, name, faults):
 def test_a_copy_of_a_model_in_training_warns(cluster, name, faults):
     train_first_day(name)
     write_day(name, 1)
-    with faults.hold("worker.history.tagged") as hold, started(JOB) as worker:
+    with faults.hold("worker.uses.tagged") as hold, started(JOB) as worker:
         hold.wait()
         cluster.models.copy(name, f"{name}-copy")
         hold.release()
@@ -220,7 +219,7 @@ def test_a_job_ignores_the_lists_of_another_job(local, cluster, name, faults):
 
 def test_a_stop_while_counting_leaves_no_lists(cluster, name, faults):
     write_day(name, 0)
-    with faults.hold("worker.history.counted") as hold, started(JOB) as worker:
+    with faults.hold("worker.uses.counted") as hold, started(JOB) as worker:
         hold.wait()
         worker.terminate()
         hold.release()
@@ -235,6 +234,7 @@ def store_uses_as_release_9(cluster, name):
         zip(
             before["weight_keys"].tolist(),
             before["weight_values"].ravel().tolist(),
+            strict=True,
         )
     )
     earlier = uses("before.npz")

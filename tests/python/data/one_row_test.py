@@ -5,8 +5,8 @@ import json
 import numpy as np
 import pandas as pd
 import pytest
-from data import key_history_test as history
-from data.key_history_test import FAN, LOAD, SAVE, fan_has_row
+from data import use_tags_test as use_tags
+from data.use_tags_test import FAN, LOAD, SAVE, fan_has_row
 from support.snapshots import cli, table_names
 from support.storage_cluster import StorageCluster
 from support.worker_runs import JOB, finish, predict, run, started, train
@@ -15,7 +15,7 @@ import paramo
 
 pytestmark = pytest.mark.two_servers
 
-faults = history.faults
+faults = use_tags.faults
 
 DIM = 5
 DEEPFM = {"kind": "deepfm", "dim": DIM, "hidden": [4], "l2": 1}
@@ -26,7 +26,7 @@ BEST = {"early_stopping": {"patience": 1, "keep": "best"}, "epochs": 4}
 
 def write_day(name, day, **keys):
     job = {"version": 3, "model": DEEPFM, "optimizer": ADAM}
-    history.write_day(name, day, **job | keys)
+    use_tags.write_day(name, day, **job | keys)
 
 
 def layout(cluster, name):
@@ -109,7 +109,7 @@ def test_both_layouts_train_the_same_digits(cluster, name, keys):
     assert layout(cluster, f"{name}-two") == TWO_TABLES
     one = read_parameters("one.npz")
     np.testing.assert_equal(one, read_parameters("two.npz"))
-    assert history.uses("one.npz") == history.uses("two.npz")
+    assert use_tags.uses("one.npz") == use_tags.uses("two.npz")
     assert (one["weight_values"] != np.load("m.npz")["weight_values"]).any()
 
 
@@ -130,7 +130,7 @@ def test_daily_runs_with_an_erasure_equal_the_reference(local, cluster, name):
     write_day(name, 1)
     run(JOB, SAVE)
     train(LOAD)
-    history.assert_like_reference()
+    use_tags.assert_like_reference()
 
 
 @pytest.mark.parametrize("tables", [{}, {"admit_after": 3}])
@@ -161,7 +161,7 @@ def test_neighbours_compare_only_the_embeddings(local, cluster, name):
 def test_a_file_that_cannot_be_joined_is_refused(cluster, name):
     write_day(name, 0)
     run(JOB, "--save-weights=m.npz")
-    history.delete_fan_from_file()
+    use_tags.delete_fan_from_file()
     assert "have the same keys" in run(JOB, LOAD, status=1)[1]
     assert fan_has_row(cluster.table(f"{name}.key_rows"))
 
@@ -177,7 +177,7 @@ def test_a_step_pulls_and_pushes_each_key_once(tmp_path, monkeypatch):
     data |= {"categorical": names, "global_batch": batch}
     model = {"kind": "deepfm", "dim": DIM, "hidden": []}
     job = {"version": 3, "epochs": 1, "sync": "async", "model": model}
-    history.worker_runs.write_job(data, **job)
+    use_tags.worker_runs.write_job(data, **job)
     monkeypatch.setenv("PARAMO_SHM", "off")
     with StorageCluster(tmp_path / "cluster") as servers:
         servers.start()

@@ -5,15 +5,19 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from data import key_history_test as history
-from data.key_history_test import FAN, LOAD, write_day
+from data import use_tags_test as use_tags
+from data.use_tags_test import FAN, LOAD, write_day
 from support.worker_runs import JOB, finish, run, started, train
 
-faults = history.faults
+faults = use_tags.faults
 
 DEEPFM = {"kind": "deepfm", "dim": 2, "hidden": [4], "l2": 1}
-ADAM = {"version": 2, "model": DEEPFM, "epochs": 3,
-        "optimizer": {"rule": "adam", "lr": 0.01}}
+ADAM = {
+    "version": 2,
+    "model": DEEPFM,
+    "epochs": 3,
+    "optimizer": {"rule": "adam", "lr": 0.01},
+}
 BEST = {"early_stopping": {"patience": 1, "keep": "best"}}
 
 
@@ -29,7 +33,8 @@ def read_model(cluster, name):
         if entry["kind"] != "parameter":
             continue
         for keys, values, state in cluster.table(entry["table"]).scan(
-                state=True):
+            state=True
+        ):
             for i, key in enumerate(keys.tolist()):
                 row = {part: state[part][i].tolist() for part in state}
                 row["values"] = values[i].tolist()
@@ -37,14 +42,18 @@ def read_model(cluster, name):
     return model
 
 
-@pytest.mark.parametrize("keys", [
-    {"sync": "bsp"} | BEST,
-    {"sync": "async", "version": 3},
-    {"sync": "ssp:2"} | BEST,
-    {"sync": "round:1"},
-    {"compress": "topk:0.1"},
-    {"strategy": "hybrid", "checkpoint_steps": 2} | BEST,
-], ids=str)
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"sync": "bsp"} | BEST,
+        {"sync": "async", "version": 3},
+        {"sync": "ssp:2"} | BEST,
+        {"sync": "round:1"},
+        {"compress": "topk:0.1"},
+        {"strategy": "hybrid", "checkpoint_steps": 2} | BEST,
+    ],
+    ids=str,
+)
 def test_a_repeated_day_changes_nothing_in_a_cluster(keys, cluster, name):
     for day in range(2):
         write_day(name, day, **ADAM)
@@ -63,9 +72,9 @@ def test_a_repeated_day_changes_nothing_in_a_file(name):
     run(JOB, "--save-weights=m.npz")  # only a cluster gives rows their ages
     write_day(name, 1, **ADAM)
     train(LOAD)
-    history.delete_fan_from_file()
+    use_tags.delete_fan_from_file()
     before = dict(np.load("m.npz"))
-    before["weight_last_use"] -= np.uint64(history.DAY)
+    before["weight_last_use"] -= np.uint64(use_tags.DAY)
     np.savez("m.npz", **before)
     log = train(LOAD)
     assert "learns nothing" in log and "epoch 3/3" in log

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from collectives import strategy_test
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support import snapshots
 from support.fault_points import FaultPoints
 from support.jobs import summary
@@ -17,7 +17,7 @@ from support.worker_runs import train
 from paramo.local import binary
 from paramo.records import Records
 
-data, faults = strategy_test.data, history.faults
+data, faults = strategy_test.data, use_tags.faults
 
 BUSY, REPLACED = "is training model", "has taken over model"
 
@@ -47,7 +47,7 @@ def make_job(name, data, processes):
 
     def make(day, *, dense=False, **keys):
         job = f"{name}-{day}" if day else name
-        history.write_day(job, day, **{"tables": {"prefix": name}} | keys)
+        use_tags.write_day(job, day, **{"tables": {"prefix": name}} | keys)
         settings = json.loads(Path("job.yaml").read_text())
         Path(f"{job}.csv").write_bytes(Path("day.csv").read_bytes())
         settings["data"]["file"] = f"{job}.csv"
@@ -118,24 +118,24 @@ def test_a_second_job_is_refused_or_replaces_the_first(
 def test_a_refused_job_leaves_the_running_one_exact(make_job):
     make_job(0).run("--save-weights=m.npz")
     second, first = make_job(2), make_job(1)
-    train(history.LOAD)
+    train(use_tags.LOAD)
     with first.faults.hold("worker.push.before", allowed=1) as hold:
-        worker = first.start(history.SAVE)
+        worker = first.start(use_tags.SAVE)
         hold.wait()
         assert BUSY in second.run(status=1)
     finish(worker)
-    history.assert_like_reference()
+    use_tags.assert_like_reference()
 
 
 def test_a_job_with_bad_data_replaces_nothing(make_job):
     make_job(0).run("--save-weights=m.npz")
     second, first = make_job(2), make_job(1)
-    train(history.LOAD)
+    train(use_tags.LOAD)
     interrupt(first)
     Path(f"{second.name}.csv").write_text("other,columns\n1,2\n")
     second.run(status=1)
-    first.run(history.SAVE)
-    history.assert_like_reference()
+    first.run(use_tags.SAVE)
+    use_tags.assert_like_reference()
 
 
 def test_a_stopped_job_stays_replaced_after_further_jobs(make_job, local):
@@ -146,7 +146,7 @@ def test_a_stopped_job_stays_replaced_after_further_jobs(make_job, local):
     assert "replacing" not in make_job(2).run()
     assert REPLACED in first.run(status=1)
     # With other data, the name stands for a new job.
-    history.write_day(first.name, 3)
+    use_tags.write_day(first.name, 3)
     Path("day.csv").replace(f"{first.name}.csv")
     first.run()
 

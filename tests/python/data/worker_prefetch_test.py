@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from collectives import strategy_test
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support.fault_points import FaultPoints
 from support.local_cluster import PatientCluster
 from support.snapshots import cli
@@ -20,7 +20,7 @@ import paramo
 
 pytestmark = pytest.mark.two_servers
 
-faults = history.faults
+faults = use_tags.faults
 data, job = strategy_test.data, strategy_test.job  # fixtures
 
 USERS, BATCH, STALENESS, SHARD = 1600, 4, 3, 4
@@ -248,11 +248,11 @@ def test_a_dense_model_learns_as_without_staleness(job, sync):
 def test_l2_counts_the_same_uses(name):
     keys = {"sync": "async", "version": 3, "prefetch": {"staleness": 8}}
     for day in range(2):
-        history.write_day(name, day, columns=1, **keys)
+        use_tags.write_day(name, day, columns=1, **keys)
         job = json.loads(Path("job.yaml").read_text())
         job["data"]["global_batch"] = 12
         Path("job.yaml").write_text(json.dumps(job))
-        history.train(*[history.LOAD] * day)
-        log = run(JOB, history.SAVE, "--log-level=debug")[1]
-        assert "storing the history for model.l2: 0 batches" in log
-        assert history.uses("cluster.npz") == history.uses("m.npz")
+        use_tags.train(*[use_tags.LOAD] * day)
+        log = run(JOB, use_tags.SAVE, "--log-level=debug")[1]
+        assert "storing the keys' uses for model.l2: 0 batches" in log
+        assert use_tags.uses("cluster.npz") == use_tags.uses("m.npz")

@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from collectives import strategy_test
-from data import key_history_test as history
+from data import use_tags_test as use_tags
 from support import worker_runs
 from support.quotas import await_refusal, is_refused
 from support.recovery_cluster import RecoveryCluster
@@ -28,8 +28,11 @@ data = strategy_test.data
 RELEASED = Path(os.environ["PARAMO_RELEASED_BUILD"])
 BIN = {"released": str(RELEASED / "bin"), "current": os.environ["PARAMO_BIN"]}
 SERVERS = ["server-1", "server-2", "server-3"]
-COORDINATOR_FLAGS = ["--failure-timeout=60s", "--heartbeat-interval=200ms",
-                     "--restart-grace=5m"]
+COORDINATOR_FLAGS = [
+    "--failure-timeout=60s",
+    "--heartbeat-interval=200ms",
+    "--restart-grace=5m",
+]
 KEYS = np.arange(600)
 DIM = 5
 TABLES = {
@@ -87,10 +90,16 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
     versions.promote(client.models.publish("shop", sys.argv[2]))
     print([x.number for x in versions.list()])
 """
-KEY_ROWS = {"version": 3, "optimizer": {"rule": "adam", "lr": 0.01},
-            "model": {"kind": "deepfm", "dim": 5, "hidden": [4], "l2": 1}}
-RULES = [paramo.SGD(weight_decay=0.1), paramo.PartialRowwiseAdam(),
-         paramo.RowwiseAdagrad(initial_accumulator_value=0.1)]
+KEY_ROWS = {
+    "version": 3,
+    "optimizer": {"rule": "adam", "lr": 0.01},
+    "model": {"kind": "deepfm", "dim": 5, "hidden": [4], "l2": 1},
+}
+RULES = [
+    paramo.SGD(weight_decay=0.1),
+    paramo.PartialRowwiseAdam(),
+    paramo.RowwiseAdagrad(initial_accumulator_value=0.1),
+]
 
 
 class MixedCluster(RecoveryCluster):
@@ -103,8 +112,13 @@ class MixedCluster(RecoveryCluster):
                 self.start_servers(name)
 
     def create_as(self, coordinator, servers, replicas):
-        self.start_as(coordinator, "coordinator", f"--servers={len(servers)}",
-                      f"--shards={self.shards}", f"--replicas={replicas}")
+        self.start_as(
+            coordinator,
+            "coordinator",
+            f"--servers={len(servers)}",
+            f"--shards={self.shards}",
+            f"--replicas={replicas}",
+        )
         for name, version in zip(SERVERS, servers, strict=False):
             self.start_as(version, name)
         self.settle()
@@ -137,8 +151,9 @@ def contents(client):
         arrays[name] = values.tobytes()
         for slot in *table.slots, "count":
             arrays[name, slot] = state[slot].tobytes()
-        arrays[name, "topk"] = table.topk(np.ones(DIM, np.float32),
-                                          k=5)[0].tolist()
+        arrays[name, "topk"] = table.topk(np.ones(DIM, np.float32), k=5)[
+            0
+        ].tolist()
     return arrays
 
 
@@ -170,13 +185,16 @@ def train_with_decay(version, nodes, *names):
     return subprocess.check_output(
         [sys.executable, "-c", TRAINER, nodes.address, *names],
         env=os.environ | (old if version == "released" else {}),
-        text=True).splitlines()
+        text=True,
+    ).splitlines()
 
 
 @pytest.mark.parametrize("old", ["coordinator", "server-1"])
 def test_weight_decay_passes_through_an_upgrade(tmp_path, old):
-    coordinator, server = ("released" if name == old else "current"
-                           for name in ("coordinator", "server-1"))
+    coordinator, server = (
+        "released" if name == old else "current"
+        for name in ("coordinator", "server-1")
+    )
     with MixedCluster(tmp_path) as nodes:
         nodes.create_as(coordinator, [server, "current"], replicas=2)
         _, first, second = train_with_decay("released", nodes, "a", "b", "b")
@@ -196,8 +214,9 @@ def test_rules_have_equal_mixed_replicas_after_a_kill(tmp_path):
         nodes.create_as("current", ["released", "current"], replicas=2)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             for rule in RULES * 3:
-                table = client.table(rule.name, dim=DIM, rule=rule,
-                                     init=paramo.Normal(1))
+                table = client.table(
+                    rule.name, dim=DIM, rule=rule, init=paramo.Normal(1)
+                )
                 table.push(KEYS, table.pull(KEYS) ** 2)
             before = read(client)
             nodes.kill(*nodes.servers)
@@ -224,25 +243,30 @@ def test_a_released_server_applies_a_filter(tmp_path):
 def test_a_model_is_copied_in_a_mixed_cluster(tmp_path, old):
     entries = {name: {"placement": "table", "table": name} for name in TABLES}
     manifest = {"format": 1, "origin": "m", "entries": entries}
-    coordinator, server = ("released" if name == old else "current"
-                           for name in ("coordinator", "server-1"))
+    coordinator, server = (
+        "released" if name == old else "current"
+        for name in ("coordinator", "server-1")
+    )
     with MixedCluster(tmp_path) as nodes:
         nodes.create_as(coordinator, [server, "current"], replicas=2)
         with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
             train(client, seed=1)
             paramo.Records(client, "m.model").commit(
-                {"manifest": json.dumps(manifest).encode()})
+                {"manifest": json.dumps(manifest).encode()}
+            )
             client.models.copy("m", "n")
             nodes.upgrade(old)
             client.models.rename("n", "o")
             for name in TABLES:
                 np.testing.assert_array_equal(
                     client.table(f"o.{name}").pull(KEYS),
-                    client.table(name).pull(KEYS))
+                    client.table(name).pull(KEYS),
+                )
 
 
-@pytest.mark.parametrize("source, target", [("released", "current"),
-                                            ("current", "released")])
+@pytest.mark.parametrize(
+    "source, target", [("released", "current"), ("current", "released")]
+)
 def test_shards_move_between_versions(tmp_path, source, target):
     with MixedCluster(tmp_path) as nodes:
         nodes.create_as("current", [source], replicas=1)
@@ -256,16 +280,21 @@ def test_shards_move_between_versions(tmp_path, source, target):
             assert contents(client) == before
 
 
-@pytest.mark.parametrize("order", [["coordinator", *SERVERS],
-                                   [*SERVERS, "coordinator"]],
-                         ids=["coordinator_first", "servers_first"])
+@pytest.mark.parametrize(
+    "order",
+    [["coordinator", *SERVERS], [*SERVERS, "coordinator"]],
+    ids=["coordinator_first", "servers_first"],
+)
 def test_a_rolling_upgrade_fails_and_loses_no_push(tmp_path, order):
     with MixedCluster(tmp_path, servers=len(SERVERS)) as nodes:
         nodes.create_as("released", ["released"] * len(SERVERS), replicas=2)
         worker = subprocess.Popen(
             [sys.executable, "-c", WORKER, nodes.address],
             env={**os.environ, "PYTHONPATH": str(RELEASED / "python")},
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
         try:
             for name in order:
                 print(file=worker.stdin, flush=True)
@@ -282,14 +311,27 @@ def test_a_rolling_upgrade_fails_and_loses_no_push(tmp_path, order):
 
 # --evict requires a rebuilt replica. Faults last up to 2 s, and only one that
 # outlasts the failure timeout makes the coordinator drop a replica.
-@pytest.mark.parametrize("flags", [["--evict", "--failure-timeout=1s"],
-                                   ["--rule=adam", "--failure-timeout=3s"]],
-                         ids=["evict", "adam"])
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ["--evict", "--failure-timeout=1s"],
+        ["--rule=adam", "--failure-timeout=3s"],
+    ],
+    ids=["evict", "adam"],
+)
 def test_a_mixed_cluster_survives_faults(flags):
     subprocess.run(
-        [binary("paramo-chaos"), f"--old-server={RELEASED}/bin/paramo-server",
-         "--replicas=2", "--faults=16", "--seed=1", "--kinds=kill9,stop",
-         *flags], check=True)
+        [
+            binary("paramo-chaos"),
+            f"--old-server={RELEASED}/bin/paramo-server",
+            "--replicas=2",
+            "--faults=16",
+            "--seed=1",
+            "--kinds=kill9,stop",
+            *flags,
+        ],
+        check=True,
+    )
 
 
 @pytest.mark.parametrize("coordinator", BIN)
@@ -305,21 +347,31 @@ def test_mixed_servers_release_ended_sessions(tmp_path, coordinator):
 
     environment = os.environ | {"PYTHONPATH": str(RELEASED / "python")}
     with MixedCluster(tmp_path) as nodes:
-        nodes.start_as(coordinator, "coordinator", "--servers=2", "--shards=4",
-                       "--session-lease=6s")
+        nodes.start_as(
+            coordinator,
+            "coordinator",
+            "--servers=2",
+            "--shards=4",
+            "--session-lease=6s",
+        )
         for name in SERVERS[:2]:
             nodes.start_as("released", name)
         nodes.settle()
-        with subprocess.Popen([sys.executable, "-c", WORKER, nodes.address],
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                              env=environment, text=True) as worker:
+        with subprocess.Popen(
+            [sys.executable, "-c", WORKER, nodes.address],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env=environment,
+            text=True,
+        ) as worker:
             for _ in range(50):
                 visit()
             nodes.upgrade("server-1")
             nodes.settle()
             # Only the worker's session stays, with 1.2 KB on each shard.
-            wait_until(lambda: 0 < min(session_bytes())
-                       and max(session_bytes()) < 7000)
+            wait_until(
+                lambda: 0 < min(session_bytes()) and max(session_bytes()) < 7000
+            )
             nodes.upgrade("server-2")
             assert int(worker.communicate("")[0]) > 0
         assert worker.returncode == 0
@@ -342,21 +394,27 @@ def test_a_quota_applies_in_a_mixed_cluster(tmp_path, coordinator):
             assert [x["name"] for x in client.models.list()] == ["ads.shop"]
             await_refusal(rows)
             nodes.cli("quota", "remove", "ads.")
-            wait_until(lambda: not any(is_refused(rows, 1000 + key)
-                                       for key in range(32)))
+            wait_until(
+                lambda: (
+                    not any(is_refused(rows, 1000 + key) for key in range(32))
+                )
+            )
 
 
 def test_a_released_publisher_keeps_the_archived_versions(tmp_path):
     store = tmp_path / "versions"
-    with (paramo.LocalCluster(shards=2) as local,
-          paramo.connect(local) as client):
+    with (
+        paramo.LocalCluster(shards=2) as local,
+        paramo.connect(local) as client,
+    ):
         make_model(client, "shop")
         versions = paramo.Versions("shop", store)
         for _ in range(34):
             versions.promote(client.models.publish("shop", store))
         seen = subprocess.check_output(
             [sys.executable, "-c", PUBLISHER, local.address, store],
-            env=os.environ | {"PYTHONPATH": str(RELEASED / "python")})
+            env=os.environ | {"PYTHONPATH": str(RELEASED / "python")},
+        )
         assert json.loads(seen) == list(range(1, 36))
         client.models.publish("shop")
         assert [x.number for x in versions.list()] == list(range(1, 37))
@@ -393,7 +451,7 @@ def test_a_worker_resumes_the_job_of_a_released_worker(tmp_path, data):
 
 def train_day(version, nodes, day, job, *flags):
     """Trains the model `daily` with l2."""
-    history.write_day("daily", day, **job)
+    use_tags.write_day("daily", day, **job)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
         worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
@@ -408,13 +466,13 @@ def test_l2_passes_through_an_upgrade(tmp_path, monkeypatch, coordinator, job):
         train_day("released", nodes, 0, job)
         worker_runs.train()
         train_day("current", nodes, 1, job)
-        worker_runs.train(history.LOAD)
+        worker_runs.train(use_tags.LOAD)
         for name in "server-1", "coordinator":
             nodes.upgrade(name)
             nodes.settle()
-        train_day("released", nodes, 2, job, history.SAVE)
-        worker_runs.train(history.LOAD)
-        history.assert_like_reference()
+        train_day("released", nodes, 2, job, use_tags.SAVE)
+        worker_runs.train(use_tags.LOAD)
+        use_tags.assert_like_reference()
 
 
 @pytest.mark.parametrize("coordinator", BIN)
@@ -429,8 +487,9 @@ def test_rows_expire_in_a_mixed_cluster(tmp_path, coordinator, server):
 
 
 @pytest.mark.parametrize("coordinator", BIN)
-def test_a_crash_of_released_servers_loses_no_logged_push(tmp_path,
-                                                          coordinator):
+def test_a_crash_of_released_servers_loses_no_logged_push(
+    tmp_path, coordinator
+):
     with MixedCluster(tmp_path) as nodes:
         nodes.create_as(coordinator, ["released", "released"], replicas=2)
         for _ in range(3):
@@ -440,5 +499,6 @@ def test_a_crash_of_released_servers_loses_no_logged_push(tmp_path,
             nodes.start_as("current", name)
         nodes.settle()
         assert nodes.counts() == {"logged": {3}}
-        assert "losses" not in [x["check"]
-                                for x in nodes.cli("status")["problems"]]
+        assert "losses" not in [
+            x["check"] for x in nodes.cli("status")["problems"]
+        ]

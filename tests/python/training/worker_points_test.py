@@ -10,10 +10,10 @@ from support.waiting import wait_until
 
 data = strategy_test.data
 
-# Under data/, key_history_test.py covers worker.history.* and worker.best.*,
+# Under data/, use_tags_test.py covers worker.uses.* and worker.best.*,
 # start_loss_test.py worker.start.*, second_job_test.py worker.claim.*, and
 # long_start_test.py worker.join.* and worker.phase.*.
-ELSEWHERE = "history", "best", "start", "claim", "join", "phase"
+ELSEWHERE = "uses", "best", "start", "claim", "join", "phase"
 POINTS = [
     name
     for name in point_names()

@@ -6,14 +6,14 @@
 
 #include "common/base/log.h"
 #include "worker/data/split/row_overlap.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 
 namespace paramo {
 namespace {
 
-// Whether the data has the rows of `history`, though perhaps in other files.
-bool HasRowsOf(const TrainingHistory& history, const DistinctHashes& data) {
-  return CompareSamples({history.sample}, data).share() > 0.99;
+// Whether the data has the rows of `summary`, though perhaps in other files.
+bool HasRowsOf(const TrainingSummary& summary, const DistinctHashes& data) {
+  return CompareSamples({summary.sample}, data).share() > 0.99;
 }
 
 void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
@@ -23,7 +23,7 @@ void CheckTestRows(const ExampleFormat& format, const RunFiles& run,
     WarnOfOverlap(now, "the training data");
   } else if (format.earlier != nullptr) {
     const RowOverlap before =
-        CompareSamples(test, {format.earlier->history.sample});
+        CompareSamples(test, {format.earlier->summary.sample});
     if (before.Exceeds(EstimateEarlierChance(run.sample, format))) {
       WarnOfOverlap(before, "the data of earlier runs");
     }
@@ -40,7 +40,7 @@ void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
     if (run.repeated[block]) known += rows[block].totals.rows;
   }
   const RowOverlap old =
-      CompareSamples(run.sample, {format.earlier->history.sample});
+      CompareSamples(run.sample, {format.earlier->summary.sample});
   if (all > 0 &&
       old.Exceeds(known / all + EstimateEarlierChance(run.sample, format))) {
     LogWarning(
@@ -50,21 +50,22 @@ void CheckRewrittenFiles(const ExampleFormat& format, const RunFiles& run,
   }
 }
 
-void AddHistory(const ExampleFormat& format, absl::Span<const BlockRows> rows,
-                bool distinct, RunFiles& run) {
-  const TrainingHistory& history = format.earlier->history;
-  // A model of an earlier release has no history.
-  const bool unknown = history.files.empty() && format.reading_version == 1;
-  if (!unknown && (std::ranges::includes(run.files, history.files) ||
-                   (distinct && HasRowsOf(history, run.sample)))) {
-    if (!history.files.empty()) {
+void AddEarlierRuns(const ExampleFormat& format,
+                    absl::Span<const BlockRows> rows, bool distinct,
+                    RunFiles& run) {
+  const TrainingSummary& summary = format.earlier->summary;
+  // A model of an earlier release has no summary.
+  const bool unknown = summary.files.empty() && format.reading_version == 1;
+  if (!unknown && (std::ranges::includes(run.files, summary.files) ||
+                   (distinct && HasRowsOf(summary, run.sample)))) {
+    if (!summary.files.empty()) {
       LogInfo(
           "the data includes all data of the model's earlier runs, so this run "
           "trains on all of it again");
     }
     return;
   }
-  if (format.count_keys && history.totals.examples == 0) {
+  if (format.count_keys && summary.totals.examples == 0) {
     LogWarning(
         "the model has no counts of its earlier data, so model.l2 is weighed "
         "against this run's rows alone and shrinks what was learned; train "
@@ -76,10 +77,10 @@ void AddHistory(const ExampleFormat& format, absl::Span<const BlockRows> rows,
     CheckRewrittenFiles(format, run, rows);
   }
   std::vector<uint64_t> all;
-  std::ranges::set_union(run.files, history.files, std::back_inserter(all));
+  std::ranges::set_union(run.files, summary.files, std::back_inserter(all));
   run.files.swap(all);
   DistinctHashes both;  // a row that stays in the window is not a second copy
-  std::ranges::set_union(run.sample.smallest, history.sample,
+  std::ranges::set_union(run.sample.smallest, summary.sample,
                          std::back_inserter(both.smallest));
   run.sample = {};
   run.sample.Merge(both);
@@ -101,7 +102,7 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
     } while (end < blocks.size() && blocks[end].begin != 0);
     const bool repeated =
         format.earlier != nullptr &&
-        std::ranges::binary_search(format.earlier->history.files, file);
+        std::ranges::binary_search(format.earlier->summary.files, file);
     run.repeated.resize(end, repeated);
     const std::string& path = blocks[first].path;
     // Even a Parquet file without rows has a footer.
@@ -133,7 +134,7 @@ RunFiles IdentifyFiles(const ExampleFormat& format,
   CheckTestRows(format, run, test);
   for (const auto& [file, path] : training) run.files.push_back(file);
   if (format.earlier != nullptr) {
-    AddHistory(format, rows.first(train_blocks), distinct, run);
+    AddEarlierRuns(format, rows.first(train_blocks), distinct, run);
   }
   return run;
 }

@@ -15,12 +15,12 @@ struct RunFiles {
   enum class Mode {
     kWhole,  // trains on all files, and model.l2 ignores earlier runs
     // With model.l2, if the data lacks rows of earlier runs:
-    kIncrement,  // trains on the new files; the history stands for the others
+    kIncrement,  // trains on the new files; the summary stands for the others
     kRepeat,     // nothing is new, so nothing is learned
   };
   Mode mode = Mode::kWhole;
   std::vector<bool> repeated;  // by block: an earlier run trained on its file
-  // For the TrainingHistory after this run.
+  // For the TrainingSummary after this run.
   std::vector<uint64_t> files;
   DistinctHashes sample;
 };

@@ -9,7 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/data/phase_progress.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 
 namespace paramo {
 namespace {
@@ -51,9 +51,9 @@ double EstimateFromSample(const std::vector<uint64_t>& sample,
 
 // A day of a timetable has no equal rows, although it shares most of its rows
 // with any other day. Only the data of earlier runs shows that.
-double EstimateFromHistory(const ExampleFormat& format) {
+double EstimateFromSummary(const ExampleFormat& format) {
   if (format.earlier == nullptr) return 0;
-  const std::vector<uint64_t>& sample = format.earlier->history.sample;
+  const std::vector<uint64_t>& sample = format.earlier->summary.sample;
   return sample.empty() ? 0 : EstimateFromSample(sample, format);
 }
 
@@ -77,18 +77,18 @@ RowOverlap CompareSamples(const DistinctHashes& rows,
 
 double EstimateChance(const DistinctHashes& rows, const ExampleFormat& format) {
   return std::max(EstimateFromSample(rows.smallest, format),
-                  EstimateFromHistory(format));
+                  EstimateFromSummary(format));
 }
 
-// The history keeps one copy of a row that several runs had, so it can
+// The summary keeps one copy of a row that several runs had, so it can
 // understate the chance.
 double EstimateEarlierChance(const DistinctHashes& rows,
                              const ExampleFormat& format) {
-  const DistinctHashes earlier = {format.earlier->history.sample};
+  const DistinctHashes earlier = {format.earlier->summary.sample};
   const double times_larger =
       std::max(1.0, earlier.Estimate() / (rows.Estimate() + 1));
   return std::max(EstimateFromSample(rows.smallest, format) * times_larger,
-                  EstimateFromHistory(format));
+                  EstimateFromSummary(format));
 }
 
 absl::StatusOr<RowOverlap> CompareTestRows(const SpillBuffer& hashes,

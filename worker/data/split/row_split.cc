@@ -7,7 +7,7 @@
 #include "common/text/unicode.h"
 #include "worker/data/indexed_dataset.h"
 #include "worker/data/split/row_census.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 
 namespace paramo {
 
@@ -107,7 +107,7 @@ void RowSplit::LogWarnings(const ExampleFormat& format) const {
         "the model's last run had a test file or was of an earlier release; "
         "held-out figures are inflated as long as the data has rows of it");
   } else if (rule_ == SplitRule::kPlaceInFile && !repeats &&
-             !format.earlier->history.files.empty()) {
+             !format.earlier->summary.files.empty()) {
     LogWarning(
         "many rows have equal features, so they are held out by their place in "
         "their file; if these files repeat rows of earlier runs, held-out "

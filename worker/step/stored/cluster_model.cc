@@ -13,16 +13,16 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/write_mark.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/client_status.h"
 #include "worker/step/job_identity.h"
 #include "worker/step/job_tables.h"
 #include "worker/step/stored/continuation.h"
-#include "worker/step/stored/job_history.h"
 #include "worker/step/stored/row_layout.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/start_loss.h"
+#include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/table_rows.h"
 #include "worker/step/stored/worker_manifest.h"
 
@@ -42,12 +42,12 @@ void WarnOfMissingRecords(const JobFile& job) {
       job.table_prefix, job.table_prefix);
 }
 
-// The servers hold the keys' history, so a worker need not keep a list of it.
+// The servers hold the keys' uses, so a worker need not keep a list of them.
 void ForgetListedKeys(ExampleFormat& format) {
   if (format.earlier == nullptr) return;
-  const auto& [labels, history] = *format.earlier;
+  const auto& [labels, summary] = *format.earlier;
   format.earlier = std::make_shared<EarlierTraining>(EarlierTraining{
-      labels, {history.files, history.sample, history.totals, {}}});
+      labels, {summary.files, summary.sample, summary.totals, {}}});
 }
 
 }  // namespace
@@ -67,19 +67,19 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
   PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
                           FindUnfinishedJob(cluster, stopped, job));
   // In one read, because a peer may be moving the second record to the first.
-  auto histories = model.records_.Get({kHistoryRecord, kFinalHistoryRecord});
-  PARAMO_RETURN_IF_ERROR(FromClient(histories.status()));
+  auto summaries = model.records_.Get({kSummaryRecord, kFinalSummaryRecord});
+  PARAMO_RETURN_IF_ERROR(FromClient(summaries.status()));
   if (unfinished == UnfinishedJob::kNone) {
     PARAMO_RETURN_IF_ERROR(model.CheckMayReplaceOrContinue(job));
-    model.final_version_ = (*histories)[kFinalHistoryRecord].version;
+    model.final_version_ = (*summaries)[kFinalSummaryRecord].version;
   }
   if (model.from_file_) {
     PARAMO_ASSIGN_OR_RETURN(model.trained_, AdoptSavedModel(file, job));
   } else {
     const char* newest =
-        model.final_version_ != 0 ? kFinalHistoryRecord : kHistoryRecord;
+        model.final_version_ != 0 ? kFinalSummaryRecord : kSummaryRecord;
     PARAMO_RETURN_IF_ERROR(
-        model.AdoptStored(job, std::move((*histories)[newest].value)));
+        model.AdoptStored(job, std::move((*summaries)[newest].value)));
   }
   PARAMO_ASSIGN_OR_RETURN(const auto layout, FindStoredLayout(cluster, job));
   ModelState* saved = model.from_file_ ? &*model.trained_ : nullptr;
@@ -117,10 +117,10 @@ absl::Status ClusterModel::PrepareIfNewJob(const JobFile& job) const {
                           FindUnfinishedJob(*cluster_, stopped_, job));
   if (unfinished != UnfinishedJob::kNone) return absl::OkStatus();
   auto found =
-      records_.Get({"manifest", kFinalHistoryRecord, kReplaceableRecord});
+      records_.Get({"manifest", kFinalSummaryRecord, kReplaceableRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   const bool has_records = !found->empty();
-  const Record& last = (*found)[kFinalHistoryRecord];
+  const Record& last = (*found)[kFinalSummaryRecord];
   if (last.version != 0 && last.version != final_version_) {
     return absl::FailedPreconditionError(absl::StrCat(
         "a job of model ", job.table_prefix,
@@ -128,31 +128,31 @@ absl::Status ClusterModel::PrepareIfNewJob(const JobFile& job) const {
         "model in a new job, start the worker again"));
   }
   PARAMO_RETURN_IF_ERROR(SettleLastJob(*cluster_, job));
-  const bool continues_history = job.l2 > 0 && has_rows_ && !from_file_;
+  const bool continues_uses = job.l2 > 0 && has_rows_ && !from_file_;
   if (!has_records) {
-    if (continues_history) WarnOfMissingRecords(job);
+    if (continues_uses) WarnOfMissingRecords(job);
     return absl::OkStatus();
   }
-  if (continues_history) {
+  if (continues_uses) {
     Record earlier;
     if (last.version == 0) {
-      PARAMO_ASSIGN_OR_RETURN(earlier, FetchRecord(records_, kHistoryRecord));
+      PARAMO_ASSIGN_OR_RETURN(earlier, FetchRecord(records_, kSummaryRecord));
     }
-    const Record& history = last.version == 0 ? earlier : last;
+    const Record& summary = last.version == 0 ? earlier : last;
     PARAMO_RETURN_IF_ERROR(
-        Annotate(ReviewKeyHistory(*cluster_, job, history.value), "model.l2"));
+        Annotate(ReviewUseTags(*cluster_, job, summary.value), "model.l2"));
   }
   RecordChanges changes = {{kLoadedRecord, std::nullopt},
                            {kStartLossRecord, std::nullopt},
-                           {kFinalHistoryRecord, std::nullopt}};
-  if (last.version != 0) changes[kHistoryRecord] = last.value;
-  if (!has_rows_) changes[kHistoryRecord] = std::nullopt;
+                           {kFinalSummaryRecord, std::nullopt}};
+  if (last.version != 0) changes[kSummaryRecord] = last.value;
+  if (!has_rows_) changes[kSummaryRecord] = std::nullopt;
   // If the expectation fails, a peer has done the same.
   return FromClient(
-      records_.Commit(changes, {{kFinalHistoryRecord, last.version}}).status());
+      records_.Commit(changes, {{kFinalSummaryRecord, last.version}}).status());
 }
 
-absl::Status ClusterModel::AdoptStored(JobFile& job, std::string history) {
+absl::Status ClusterModel::AdoptStored(JobFile& job, std::string summary) {
   if (!has_rows_) return AdoptModel(nullptr, job);
   ModelState& state = trained_.emplace();
   auto schema = FetchSchema(*cluster_, job.table_prefix);
@@ -162,8 +162,8 @@ absl::Status ClusterModel::AdoptStored(JobFile& job, std::string history) {
     PARAMO_RETURN_IF_ERROR(
         AddAdvice(CheckVersionChange(state.schema->job_version, job), job));
   }
-  const ModelState with_history = {state.schema, {}, std::move(history)};
-  return AddAdvice(AdoptModel(&with_history, job), job);
+  const ModelState with_summary = {state.schema, {}, std::move(summary)};
+  return AddAdvice(AdoptModel(&with_summary, job), job);
 }
 
 absl::Status ClusterModel::AddAdvice(absl::Status status,
@@ -209,7 +209,7 @@ absl::Status ClusterModel::Publish(const Workload& work) const {
   if (stored.value != manifest) changes["manifest"] = manifest;
   // A worker that arrives after the final evaluation changes nothing.
   return FromClient(
-      records_.Commit(changes, {{kFinalHistoryRecord, 0}}).status());
+      records_.Commit(changes, {{kFinalSummaryRecord, 0}}).status());
 }
 
 absl::Status ClusterModel::LoadFile(const JobFile& job) {
@@ -234,10 +234,10 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
     const std::string checkpoint = job.table_prefix + ".checkpoint";
     const absl::Status cleared = ReplaceTableRows(*cluster_, checkpoint, {});
     if (!absl::IsNotFound(cleared)) PARAMO_RETURN_IF_ERROR(cleared);
-    PARAMO_ASSIGN_OR_RETURN(const std::string history,
-                            LoadKeyHistory(*cluster_, job, *trained_));
+    PARAMO_ASSIGN_OR_RETURN(const std::string summary,
+                            LoadUseTags(*cluster_, job, *trained_));
     const RecordChanges changes = {{kLoadedRecord, "1"},
-                                   {kHistoryRecord, history}};
+                                   {kSummaryRecord, summary}};
     PARAMO_RETURN_IF_ERROR(
         FromClient(records_.Commit(changes, {{kLoadedRecord, 0}}).status()));
   }
@@ -245,7 +245,7 @@ absl::Status ClusterModel::LoadFile(const JobFile& job) {
   if (loaded.version != 0) marks.resize(1);
   PARAMO_RETURN_IF_ERROR(FromClient(cluster_->DropTables(marks)));
   trained_->tables.clear();
-  std::string().swap(trained_->history);
+  std::string().swap(trained_->training_summary);
   return absl::OkStatus();
 }
 

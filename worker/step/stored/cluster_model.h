@@ -45,7 +45,7 @@ class ClusterModel {
  private:
   ClusterModel(Cluster& cluster, const JobFile& job);
   absl::Status CheckMayReplaceOrContinue(const JobFile& job) const;
-  absl::Status AdoptStored(JobFile& job, std::string history);
+  absl::Status AdoptStored(JobFile& job, std::string summary);
   absl::Status AddAdvice(absl::Status status, const JobFile& job) const;
 
   Cluster* cluster_;
@@ -53,11 +53,11 @@ class ClusterModel {
   bool from_file_ = false;
   bool has_rows_ = false;
   StoppedJob stopped_ = StoppedJob::kContinue;
-  uint64_t final_version_ = 0;  // of the last job's final history, if adopted
+  uint64_t final_version_ = 0;  // of the last job's final summary, if adopted
   std::optional<ModelState> trained_;  // has tables only until LoadFile
 };
 
-// Follows StoreFinalHistory. A version that is published before the next job
+// Follows StoreFinalSummary. A version that is published before the next job
 // starts gets the figures as its metrics.
 absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
                                const Evaluation& held_out);

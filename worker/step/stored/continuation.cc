@@ -10,7 +10,7 @@
 #include "common/model/unseen_values.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 #include "worker/job/job_columns.h"
 #include "worker/job/step_scale.h"
 #include "worker/model/reference_rule.h"
@@ -93,7 +93,7 @@ absl::Status FitOptimizerState(const JobFile& job, ModelState& state) {
 // A file from before release 0.8.0 may list keys whose rows were deleted.
 void ForgetKeysWithoutRows(const TableState& weights, JobFile& job) {
   auto earlier = std::make_shared<EarlierTraining>(*job.example_format.earlier);
-  std::erase_if(earlier->history.keys, [&](const TrainingHistory::Key& key) {
+  std::erase_if(earlier->summary.keys, [&](const TrainingSummary::Key& key) {
     return !std::ranges::binary_search(weights.keys, key.key);
   });
   job.example_format.earlier = std::move(earlier);
@@ -102,7 +102,7 @@ void ForgetKeysWithoutRows(const TableState& weights, JobFile& job) {
 absl::Status ReadAndAdopt(const std::string& file, JobFile& job,
                           ModelState& state) {
   PARAMO_ASSIGN_OR_RETURN(state.schema, LoadSavedSchema(file));
-  PARAMO_ASSIGN_OR_RETURN(state.history, LoadSavedHistory(file));
+  PARAMO_ASSIGN_OR_RETURN(state.training_summary, LoadTrainingSummary(file));
   PARAMO_RETURN_IF_ERROR(AdoptModel(&state, job));
   PARAMO_ASSIGN_OR_RETURN(state.tables,
                           LoadSavedState(file, job.feature_model));
@@ -140,7 +140,8 @@ absl::Status AdoptModel(const ModelState* trained, JobFile& job) {
     return ExpandColumnPatterns(job);
   }
   const auto earlier = std::make_shared<EarlierTraining>();
-  PARAMO_ASSIGN_OR_RETURN(earlier->history, DecodeHistory(trained->history));
+  PARAMO_ASSIGN_OR_RETURN(earlier->summary,
+                          DecodeTrainingSummary(trained->training_summary));
   format.earlier = earlier;
   if (const auto& schema = trained->schema) {
     earlier->labels = {schema->positive_label, schema->negative_label};

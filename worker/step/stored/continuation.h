@@ -13,7 +13,7 @@ namespace paramo {
 // reads and splits data, or the current ones if `trained` is null. Call it
 // before reading the data.
 // Errors: those of ExpandColumnPatterns, CheckSameModel, AssumeEarlierRelease
-//         and DecodeHistory.
+//         and DecodeTrainingSummary.
 absl::Status AdoptModel(const ModelState* trained, JobFile& job);
 
 // Reads a saved model and adopts it. The optimizer state fits the job's rule.

@@ -22,7 +22,7 @@ struct TableState {
 struct ModelState {
   std::optional<ModelSchema> schema;  // absent up to release 0.2.0
   std::vector<TableState> tables;     // as Tables() or StoredTables()
-  std::string history;                // of EncodeHistory, or empty
+  std::string training_summary;       // of EncodeTrainingSummary, or empty
 };
 
 }  // namespace paramo

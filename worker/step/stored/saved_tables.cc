@@ -133,7 +133,7 @@ absl::StatusOr<std::vector<SavedTable>> LoadAll(
   const auto count = [&](const std::string& name) -> size_t {
     return file.Find(name) != nullptr;
   };
-  size_t arrays = count(kSchemaArray) + count(kHistoryArray);
+  size_t arrays = count(kSchemaArray) + count(kTrainingSummaryArray);
   std::vector<SavedTable> saved;
   for (SparseTable& table : model.Tables()) {
     arrays += 2 + count(table.name + "_slots") + count(table.name + "_steps") +
@@ -196,9 +196,9 @@ absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
   return rows;
 }
 
-absl::StatusOr<std::string> LoadSavedHistory(const std::string& file) {
+absl::StatusOr<std::string> LoadTrainingSummary(const std::string& file) {
   PARAMO_ASSIGN_OR_RETURN(const TensorFile arrays, TensorFile::Open(file));
-  const ArrayHeader* array = arrays.Find(kHistoryArray);
+  const ArrayHeader* array = arrays.Find(kTrainingSummaryArray);
   if (array == nullptr) return "";
   return ReadByteArray(arrays, *array);
 }

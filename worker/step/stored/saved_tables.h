@@ -26,7 +26,7 @@ absl::StatusOr<TrainedRows> LoadSavedTables(const std::string& file,
 
 // These read what SaveModelState adds, which is empty in other files.
 // Errors: as for LoadSavedTables.
-absl::StatusOr<std::string> LoadSavedHistory(const std::string& file);
+absl::StatusOr<std::string> LoadTrainingSummary(const std::string& file);
 absl::StatusOr<std::vector<TableState>> LoadSavedState(
     const std::string& file, const FeatureModelOptions& model);
 

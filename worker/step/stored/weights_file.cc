@@ -94,8 +94,9 @@ absl::Status SaveModelState(const std::string& file,
     text = EncodeSchema(*state.schema);
     add(kSchemaArray, "U8", {text.size()}, text);
   }
-  if (!state.history.empty()) {
-    add(kHistoryArray, "U8", {state.history.size()}, state.history);
+  if (!state.training_summary.empty()) {
+    add(kTrainingSummaryArray, "U8", {state.training_summary.size()},
+        state.training_summary);
   }
   PhaseProgress progress("writing the weights", "MiB");
   uint64_t written_bytes = 0;

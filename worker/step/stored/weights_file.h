@@ -13,7 +13,7 @@
 namespace paramo {
 
 inline constexpr char kSchemaArray[] = "schema";
-inline constexpr char kHistoryArray[] = "history";
+inline constexpr char kTrainingSummaryArray[] = "history";
 
 // Writes one array per tensor, under the tensor's name and in its shape:
 // numpy.load("FILE.npz")["w0"].
@@ -28,7 +28,7 @@ absl::Status SaveRows(const std::string& file,
                       const std::vector<SparseTable>& tables, ConstRows rows,
                       const ModelSchema* schema = nullptr);
 
-// Also writes the history and the state of `rule`, if there is a schema.
+// Also writes the summary and the state of `rule`, if there is a schema.
 absl::Status SaveModelState(const std::string& file,
                             const std::vector<SparseTable>& tables,
                             const std::string& rule, ModelState state);

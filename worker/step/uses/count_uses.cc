@@ -67,7 +67,7 @@ absl::Status CountShare(const UseCount& count, uint32_t share) {
     PARAMO_ASSIGN_OR_RETURN(const auto counts,
                             counter.TakePart(part, plan.parts));
     PARAMO_RETURN_IF_ERROR(count.lists.WriteCounts({share, part}, counts));
-    FaultPoint("worker.history.counted");
+    FaultPoint("worker.uses.counted");
     sent += counts.size();
   }
   progress.Finish();
@@ -135,25 +135,25 @@ class PartSummer {
                               count_.lists.ReadCounts({share, part_}));
     }
     std::vector<UsedKey> keys = SumLists(lists, plan_.parts);
-    PARAMO_RETURN_IF_ERROR(AddHistory(keys));
+    PARAMO_RETURN_IF_ERROR(AddEarlierUses(keys));
     for (uint32_t share = 0; share < plan_.shares; ++share) {
       PARAMO_ASSIGN_OR_RETURN(const auto uses, SelectUses(keys, lists[share]));
       PARAMO_RETURN_IF_ERROR(
           count_.lists.WriteUses(plan_, {share, part_}, uses));
-      FaultPoint("worker.history.frozen");
+      FaultPoint("worker.uses.frozen");
     }
     return count_.lists.Reach(Milestone::kSummed, part_);
   }
 
-  absl::Status AddHistory(std::span<UsedKey> keys) {
+  absl::Status AddEarlierUses(std::span<UsedKey> keys) {
     const size_t step =
-        plan_.has_tags ? count_.history.keys_per_call() : keys.size();
+        plan_.has_tags ? count_.tags.keys_per_call() : keys.size();
     for (size_t at = 0; at < keys.size(); at += step) {
       PARAMO_RETURN_IF_ERROR(Advance(1.0 * at / keys.size()));
       const auto some = keys.subspan(at, std::min(step, keys.size() - at));
-      if (plan_.has_tags) PARAMO_RETURN_IF_ERROR(count_.history.ReadTags(some));
+      if (plan_.has_tags) PARAMO_RETURN_IF_ERROR(count_.tags.ReadTags(some));
       if (plan_.rule.adds) {
-        PARAMO_RETURN_IF_ERROR(count_.history.ReadWeights(some));
+        PARAMO_RETURN_IF_ERROR(count_.tags.ReadWeights(some));
         PARAMO_RETURN_IF_ERROR(count_.released.KeepStartWeights(some));
       }
       summed_keys_ += some.size();

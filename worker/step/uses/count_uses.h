@@ -3,7 +3,7 @@
 //
 //   1. Each worker counts one share of the examples, and writes a list of the
 //      share's keys for each part of the keys.
-//   2. Each worker takes some parts. It sums a part's lists, reads the history
+//   2. Each worker takes some parts. It sums a part's lists, reads the tags
 //      of those keys, and writes the result beside each list.
 #pragma once
 
@@ -13,7 +13,7 @@
 
 #include "absl/status/statusor.h"
 #include "paramo/job.h"
-#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/use_tags.h"
 #include "worker/step/uses/released_uses.h"
 #include "worker/step/uses/use_lists.h"
 #include "worker/step/workload.h"
@@ -30,7 +30,7 @@ struct UseCount {
   Job& job;
   const std::atomic<bool>& stop;
   const UseLists& lists;
-  const KeyHistory& history;
+  const UseTags& tags;
   const ReleasedUses& released;
   bool has_tags = false;  // as in UsePlan
 };

@@ -27,9 +27,9 @@ absl::StatusOr<std::vector<float>> PullReleasedRows(
 // A new tag depends only on the key's row in `table`, so writing it twice is
 // harmless. If the weight was deleted during the job, that row therefore loses
 // its earlier uses first.
-absl::Status CommitReleasedKeys(const Table& table, const KeyHistory& history,
+absl::Status CommitReleasedKeys(const Table& table, const UseTags& use_tags,
                                 std::span<const uint64_t> keys) {
-  PARAMO_ASSIGN_OR_RETURN(std::vector<float> tags, history.PullTags(keys));
+  PARAMO_ASSIGN_OR_RETURN(std::vector<float> tags, use_tags.PullTags(keys));
   // A peer may have done the same between the scan and the pull of the tags.
   PARAMO_ASSIGN_OR_RETURN(const auto rows, PullReleasedRows(table, keys));
   RowBatch deleted;
@@ -46,7 +46,7 @@ absl::Status CommitReleasedKeys(const Table& table, const KeyHistory& history,
     PARAMO_RETURN_IF_ERROR(
         FromClient(table.Assign(deleted.keys, deleted.values).status()));
   }
-  return history.PushTags(keys, tags);
+  return use_tags.PushTags(keys, tags);
 }
 
 }  // namespace
@@ -54,7 +54,7 @@ absl::Status CommitReleasedKeys(const Table& table, const KeyHistory& history,
 absl::Status ReleasedUses::KeepStartWeights(std::span<UsedKey> keys) const {
   for (UsedKey& key : keys) {
     const auto found = std::ranges::lower_bound(listed_, key.key, {},
-                                                &TrainingHistory::Key::key);
+                                                &TrainingSummary::Key::key);
     if (key.uses.earlier > 0 && found != listed_.end() &&
         found->key == key.key && found->uses > 0) {
       key.uses.weight = found->weight;
@@ -74,17 +74,17 @@ absl::Status ReleasedUses::KeepStartWeights(std::span<UsedKey> keys) const {
   return absl::OkStatus();
 }
 
-absl::StatusOr<bool> ReleasedUses::Commit(const KeyHistory& history) const {
+absl::StatusOr<bool> ReleasedUses::Commit(const UseTags& use_tags) const {
   const auto commit = [&]() -> absl::Status {
     PARAMO_ASSIGN_OR_RETURN(const Table table, OpenTable());
-    PhaseProgress progress("storing the history for model.l2");
+    PhaseProgress progress("storing the keys' uses for model.l2");
     RowScanner scanner = table.Scan({.batch_rows = 1 << 16});
     RowBatch batch;
     for (uint64_t rows = 0;; rows += batch.keys.size()) {
       PARAMO_RETURN_IF_ERROR(progress.Advance(rows));
       const Result<bool> more = scanner.Next(batch);
       if (!more.ok() || !*more) return FromClient(more.status());
-      PARAMO_RETURN_IF_ERROR(CommitReleasedKeys(table, history, batch.keys));
+      PARAMO_RETURN_IF_ERROR(CommitReleasedKeys(table, use_tags, batch.keys));
     }
   };
   const absl::Status status = commit();

@@ -6,21 +6,21 @@
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 #include "worker/data/uses/key_uses.h"
 #include "worker/job/job_file.h"
-#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/use_tags.h"
 
 namespace paramo {
 
 // Releases 0.8.0 and 0.9.0 write the table PREFIX.uses, and earlier ones list
-// the keys in the model's history.
+// the keys in the model's training summary.
 // Borrows its arguments. Errors: those of the cluster. Threads: one.
 class ReleasedUses {
  public:
   // `listed` has keys only if a release before 0.8.0 wrote it.
   ReleasedUses(Cluster& cluster, const JobFile& job,
-               std::span<const TrainingHistory::Key> listed = {})
+               std::span<const TrainingSummary::Key> listed = {})
       : cluster_(cluster), job_(job), listed_(listed) {}
 
   // Also returns false after an error.
@@ -33,7 +33,7 @@ class ReleasedUses {
   // Adds the uses of a finished job to the tags, which the earlier release did
   // after its last step. Returns false without the table.
   // Cost: a scan of the table, and a write of each of its keys.
-  absl::StatusOr<bool> Commit(const KeyHistory& history) const;
+  absl::StatusOr<bool> Commit(const UseTags& use_tags) const;
 
   // Drops the table if it exists.
   absl::Status Drop() const;
@@ -43,7 +43,7 @@ class ReleasedUses {
 
   Cluster& cluster_;
   const JobFile& job_;
-  const std::span<const TrainingHistory::Key> listed_;
+  const std::span<const TrainingSummary::Key> listed_;
 };
 
 }  // namespace paramo

@@ -68,7 +68,7 @@ absl::Status StepUses::TagRemainingBatches() {
       const auto unmarked,
       lists_.FindUnmarkedBatches(batches_.batches_per_epoch()));
   BatchReader reader(*work_.train, batches_);
-  PhaseProgress progress("storing the history for model.l2", "batches");
+  PhaseProgress progress("storing the keys' uses for model.l2", "batches");
   for (size_t i = 0; i < unmarked.size(); ++i) {
     PARAMO_RETURN_IF_ERROR(progress.Advance(i, 1.0 * i / unmarked.size()));
     PARAMO_RETURN_IF_ERROR(TagBatch(reader, unmarked[i]));

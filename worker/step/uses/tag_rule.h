@@ -13,7 +13,7 @@ namespace paramo {
 // row's present tag. A result depends only on these, so any worker may write it
 // at any time, and more than once.
 struct TagRule {
-  // False if the job trains on all data again, and so replaces the history.
+  // False if the job trains on all data again, and so replaces the summary.
   bool adds = false;
 
   // Whether the key had a row at the start, which has not been deleted since.

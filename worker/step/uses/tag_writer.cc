@@ -9,7 +9,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "worker/step/client_status.h"
-#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/use_tags.h"
 
 namespace paramo {
 namespace {
@@ -48,7 +48,7 @@ void TagWriter::Add(uint64_t clock, std::optional<uint64_t> batch,
 
 void TagWriter::Advance(uint64_t clock) {
   if (const absl::Status status = Continue(/*timeout=*/{}); !status.ok()) {
-    LogDebug("writing the history for model.l2: %s", ToString(status));
+    LogDebug("writing the keys' uses for model.l2: %s", ToString(status));
   }
   if (!is_idle()) return;
   const auto is_recent = [&](const Step& step) {
@@ -96,11 +96,9 @@ void TagWriter::Start(size_t steps) {
   }
   keys_ = KeysOf(used_);
   tags_.assign(keys_.size(), 0);
-  const auto has_history = [](const UsedKey& key) {
-    return key.uses.earlier > 0;
-  };
-  if (std::ranges::none_of(used_, has_history)) return StartPush();
-  // A row that was deleted since its step must not get its history back.
+  const auto was_used = [](const UsedKey& key) { return key.uses.earlier > 0; };
+  if (std::ranges::none_of(used_, was_used)) return StartPush();
+  // A row that was deleted since its step must not get its uses back.
   PullPart part(weights_, keys_, tags_);
   pull_ = cluster_.PullAsync({&part.AsTags(), 1});
 }
@@ -112,7 +110,7 @@ absl::Status TagWriter::Continue(std::chrono::milliseconds timeout) {
   } else if (push_.valid() && push_.wait_for(timeout)) {
     PARAMO_RETURN_IF_ERROR(FromClient(std::exchange(push_, {}).get().status()));
     unmarked_ = batches_;
-    FaultPoint("worker.history.tagged");
+    FaultPoint("worker.uses.tagged");
   }
   return absl::OkStatus();
 }

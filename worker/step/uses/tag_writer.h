@@ -3,7 +3,7 @@
 // travel in requests of their own.
 //
 //   step s        Add: the keys whose pulled tags lack this job
-//   step s + 2    Advance: pulls the tags again, if a key has a history
+//   step s + 2    Advance: pulls the tags again, if a key has earlier uses
 //   a later step  Advance: pushes the new tags
 //   a later step  Advance: marks the batch, along with the next tags
 //

@@ -7,7 +7,7 @@
 #include "common/base/fault_point.h"
 #include "common/base/status.h"
 #include "worker/data/phase_progress.h"
-#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/use_tags.h"
 #include "worker/step/uses/use_lists.h"
 
 namespace paramo {
@@ -28,9 +28,9 @@ absl::StatusOr<std::vector<UsedKey>> ReadWholePart(const UseLists& lists,
   return keys;
 }
 
-absl::Status UndoTags(const KeyHistory& history, TagRule rule,
+absl::Status UndoTags(const UseTags& use_tags, TagRule rule,
                       std::span<const UsedKey> keys) {
-  PARAMO_ASSIGN_OR_RETURN(const auto tags, history.PullTags(KeysOf(keys)));
+  PARAMO_ASSIGN_OR_RETURN(const auto tags, use_tags.PullTags(KeysOf(keys)));
   std::vector<uint64_t> changed;
   std::vector<float> old_tags;
   for (size_t k = 0; k < keys.size(); ++k) {
@@ -40,8 +40,8 @@ absl::Status UndoTags(const KeyHistory& history, TagRule rule,
     old_tags.push_back(old_tag);
   }
   if (changed.empty()) return absl::OkStatus();
-  PARAMO_RETURN_IF_ERROR(history.PushTags(changed, old_tags));
-  FaultPoint("worker.history.undone");
+  PARAMO_RETURN_IF_ERROR(use_tags.PushTags(changed, old_tags));
+  FaultPoint("worker.uses.undone");
   return absl::OkStatus();
 }
 
@@ -52,7 +52,7 @@ absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job,
   PARAMO_ASSIGN_OR_RETURN(const UseLists lists,
                           UseLists::Open(cluster, job, salt));
   PARAMO_ASSIGN_OR_RETURN(const UsePlan plan, lists.FetchPlan());
-  PARAMO_ASSIGN_OR_RETURN(const auto history, KeyHistory::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(const auto use_tags, UseTags::Open(cluster, job));
   PhaseProgress progress("undoing the counts of an unfinished job", "keys");
   uint64_t undone = 0;
   // The workers have no ranks yet.
@@ -66,8 +66,8 @@ absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job,
     PARAMO_ASSIGN_OR_RETURN(const auto keys, ReadWholePart(lists, plan, part));
     for (std::span<const UsedKey> rest = keys; !rest.empty();) {
       PARAMO_RETURN_IF_ERROR(progress.Advance(undone, 1.0 * turn / plan.parts));
-      const size_t count = std::min(rest.size(), history.keys_per_call());
-      PARAMO_RETURN_IF_ERROR(UndoTags(history, plan.rule, rest.first(count)));
+      const size_t count = std::min(rest.size(), use_tags.keys_per_call());
+      PARAMO_RETURN_IF_ERROR(UndoTags(use_tags, plan.rule, rest.first(count)));
       rest = rest.subspan(count);
       undone += count;
     }
@@ -79,7 +79,7 @@ absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job,
 
 absl::Status UndoFetchedTags(Cluster& cluster, const JobFile& job,
                              uint64_t salt,
-                             std::span<TrainingHistory::Key> keys) {
+                             std::span<TrainingSummary::Key> keys) {
   PARAMO_ASSIGN_OR_RETURN(const UseLists lists,
                           UseLists::Open(cluster, job, salt));
   PARAMO_ASSIGN_OR_RETURN(const UsePlan plan, lists.FetchPlan());
@@ -87,7 +87,7 @@ absl::Status UndoFetchedTags(Cluster& cluster, const JobFile& job,
     PARAMO_ASSIGN_OR_RETURN(const auto used, ReadWholePart(lists, plan, part));
     for (const UsedKey& key : used) {
       const auto found = std::ranges::lower_bound(keys, key.key, {},
-                                                  &TrainingHistory::Key::key);
+                                                  &TrainingSummary::Key::key);
       if (found == keys.end() || found->key != key.key) continue;
       found->uses = plan.rule.Undo(key.uses, found->uses);
     }

@@ -8,7 +8,7 @@
 
 #include "absl/status/status.h"
 #include "paramo/cluster.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 #include "worker/job/job_file.h"
 
 namespace paramo {
@@ -21,6 +21,6 @@ absl::Status UndoStoredTags(Cluster& cluster, const JobFile& job,
 // Changes only `keys`, an ascending copy of the tags.
 absl::Status UndoFetchedTags(Cluster& cluster, const JobFile& job,
                              uint64_t salt,
-                             std::span<TrainingHistory::Key> keys);
+                             std::span<TrainingSummary::Key> keys);
 
 }  // namespace paramo

@@ -3,7 +3,7 @@
 
 #include "server/snapshot/capture_reader.h"
 #include "server/snapshot/table_tracker.h"
-#include "tests/unit/server/table/table_history.h"
+#include "tests/unit/server/table/table_scenario.h"
 
 namespace paramo {
 namespace {
@@ -25,25 +25,25 @@ TableConfig Config(int seed) {
 class CaptureTest : public testing::TestWithParam<int> {
  protected:
   CaptureTest() {
-    for (int i = 0; i < 400; ++i) history_.Step();
-    tracker_ = std::make_shared<TableTracker>(table_, history_.lsn());
+    for (int i = 0; i < 400; ++i) scenario_.Step();
+    tracker_ = std::make_shared<TableTracker>(table_, scenario_.lsn());
     table_.SetObserver(tracker_);
   }
 
   void Change(Key key, uint32_t form) {
-    history_.Append({.push = {{key}, {std::vector<float>(kWidth, 1)}},
-                     .stamp = {.form = wire::Form(form)}});
+    scenario_.Append({.push = {{key}, {std::vector<float>(kWidth, 1)}},
+                      .stamp = {.form = wire::Form(form)}});
   }
 
   void Disturb() {
     if (!disturbs_) return;
-    for (uint64_t n = random_.Below(20); n > 0; --n) history_.Step();
+    for (uint64_t n = random_.Below(20); n > 0; --n) scenario_.Step();
   }
 
   // All rows and pending keys in float32, from the table that never evicts.
   Rows Expected() const {
     Rows rows;
-    for (const auto& [key, record] : history_.Records()) {
+    for (const auto& [key, record] : scenario_.Records()) {
       table_.format().AppendWide(record, rows[key]);
     }
     return rows;
@@ -53,7 +53,7 @@ class CaptureTest : public testing::TestWithParam<int> {
   absl::StatusOr<Rows> Capture(Lsn since) {
     CapturedTable cut;
     cut.table = table_.config().id;
-    cut.range = {since, history_.lsn()};
+    cut.range = {since, scenario_.lsn()};
     cut.record_bytes = table_.format().wide().record_bytes();
     cut.rows = table_.rows() + table_.pending_keys();
     cut.capture = tracker_->Capture(cut.range, spool_);
@@ -79,8 +79,8 @@ class CaptureTest : public testing::TestWithParam<int> {
   }
 
   BitGen random_{static_cast<uint64_t>(GetParam())};
-  TableHistory history_{Config(GetParam()), random_.Next(), /*keys=*/120};
-  TableShard& table_ = history_.stored().table();
+  TableScenario scenario_{Config(GetParam()), random_.Next(), /*keys=*/120};
+  TableShard& table_ = scenario_.stored().table();
   TempDir dir_;
   std::shared_ptr<Spool> spool_ = *Spool::Open(dir_.path());
   std::shared_ptr<TableTracker> tracker_;
@@ -88,14 +88,14 @@ class CaptureTest : public testing::TestWithParam<int> {
 };
 
 TEST_P(CaptureTest, LayersAddUpToTheTableAtEachCut) {
-  history_.stored().EvictAll();
+  scenario_.stored().EvictAll();
   ASSERT_GT(table_.cold(TableShard::Part::kRows), 0u);
   ASSERT_GT(table_.cold(TableShard::Part::kStubs), 0u);
   Rows restored;
   Lsn since = 0;
   for (int snapshot = 0; snapshot < 4; ++snapshot) {
     const Rows expected = Expected();
-    const LsnRange range = {since, history_.lsn()};
+    const LsnRange range = {since, scenario_.lsn()};
     for (const Key key : tracker_->deletions().ListKeys(range))
       restored.erase(key);
     const absl::StatusOr<Rows> layer = Capture(since);
@@ -106,7 +106,7 @@ TEST_P(CaptureTest, LayersAddUpToTheTableAtEachCut) {
     }
     ASSERT_TRUE(restored == expected) << "snapshot " << snapshot;
     since = range.cut;
-    if (snapshot % 2 == 0) history_.stored().EvictAll();
+    if (snapshot % 2 == 0) scenario_.stored().EvictAll();
   }
 }
 
@@ -123,8 +123,8 @@ TEST_P(CaptureLimitTest, AnUnusableSpoolFailsOnlyThatCapture) {
 }
 
 TEST_P(CaptureLimitTest, EvictedRowsThatTheStoreLacksFailTheCapture) {
-  history_.stored().EvictAll();
-  ASSERT_TRUE(history_.stored().store().DropTable(table_.config().id).ok());
+  scenario_.stored().EvictAll();
+  ASSERT_TRUE(scenario_.stored().store().DropTable(table_.config().id).ok());
   disturbs_ = false;
   EXPECT_THAT(std::string(Capture(0).status().message()),
               testing::HasSubstr("rows, but the cut contained"));
@@ -132,13 +132,13 @@ TEST_P(CaptureLimitTest, EvictedRowsThatTheStoreLacksFailTheCapture) {
 
 TEST_P(CaptureLimitTest, AnIncrementSkipsTheRunsThatItsParentHad) {
   disturbs_ = false;
-  history_.stored().EvictAll();
-  const Lsn parent = history_.lsn();
+  scenario_.stored().EvictAll();
+  const Lsn parent = scenario_.lsn();
   ASSERT_GT(Capture(0).value().size(), 10u);
   Change(5, wire::Form::kAssign);
-  history_.stored().EvictAll();
+  scenario_.stored().EvictAll();
   TableScan scan(1 << 20, parent);
-  tracker_->Capture({parent, history_.lsn()}, spool_).lock()->Begin(scan);
+  tracker_->Capture({parent, scenario_.lsn()}, spool_).lock()->Begin(scan);
   int read = 0;
   while (!scan.done()) {
     ASSERT_TRUE(scan.Prepare().ok());
@@ -148,7 +148,7 @@ TEST_P(CaptureLimitTest, AnIncrementSkipsTheRunsThatItsParentHad) {
 }
 
 TEST_P(CaptureLimitTest, TheOldestDeletionsAreForgotten) {
-  const Lsn cut = history_.lsn();
+  const Lsn cut = scenario_.lsn();
   EXPECT_FALSE(tracker_->Tracks(cut - 1));
   for (int deletions = 0; deletions <= 1024; ++deletions) {
     ASSERT_TRUE(tracker_->Tracks(cut));

@@ -6,7 +6,7 @@
 #include <gtest/gtest.h>
 
 #include "server/table/rewrite/rewrite_pace.h"
-#include "tests/unit/server/table/table_history.h"
+#include "tests/unit/server/table/table_scenario.h"
 
 namespace paramo {
 namespace {
@@ -115,22 +115,22 @@ TEST(RewritePace, OneHugeRunNeverOutgrowsTheRoom) {
 TEST(Rewriting, KeepsEveryRowAndBoundsTheRunsAcrossRestarts) {
   constexpr Key kKeys = 200;
   constexpr int kSweeps = 900;
-  TableHistory history(MakeConfig(1), /*seed=*/0, /*keys=*/2);
-  StoredTable& stored = history.stored();
+  TableScenario scenario(MakeConfig(1), /*seed=*/0, /*keys=*/2);
+  StoredTable& stored = scenario.stored();
   stored.SetLimited(false);
   BitGen random(1);
   for (Key sweep = 0; sweep < kSweeps; ++sweep) {
     TestPush push = {std::vector<Key>(20), {20, {1.0F}}};
     std::iota(push.keys.begin(), push.keys.end(),
               sweep < 10 ? 20 * sweep : random.Below(kKeys / 2));
-    history.Append({.push = push});
+    scenario.Append({.push = push});
     const uint64_t before = stored.store().Stats().rows_ingested;
     stored.StoreAll();
     ASSERT_LT(stored.store().Stats().rows_ingested - before, kKeys) << sweep;
     ASSERT_LE(stored.store().Stats().records, 2 * kKeys) << sweep;
     if (sweep == 12 || sweep == 40 || sweep + 1 == kSweeps) {
       stored.Restart();
-      ASSERT_EQ(stored.table().Checksum(), history.twin().Checksum());
+      ASSERT_EQ(stored.table().Checksum(), scenario.twin().Checksum());
     }
   }
   EXPECT_GT(stored.replacing_sweeps(), 300);
@@ -140,20 +140,20 @@ TEST(Rewriting, KeepsEveryRowAndBoundsTheRunsAcrossRestarts) {
 TEST(Rewriting, KeepsTheRunOfAPendingKeyThatIsAdmittedDuringTheSweep) {
   TableConfig config = MakeConfig(1);
   config.admit_after = 2;
-  TableHistory history(config, /*seed=*/0, /*keys=*/2);
-  StoredTable& stored = history.stored();
+  TableScenario scenario(config, /*seed=*/0, /*keys=*/2);
+  StoredTable& stored = scenario.stored();
   stored.SetLimited(false);
   const TableChange push = {.push = {{0}, {{1}}}};
-  history.Append(push);
+  scenario.Append(push);
   stored.StoreAll();
-  history.Append({.push = {{1}, {{1}}}});
+  scenario.Append({.push = {{1}, {{1}}}});
   stored.CollectSweep(0);
-  history.Append(push);
+  scenario.Append(push);
   stored.CollectSweep(10);
   stored.StoreBatch();
   stored.Restart();
   ASSERT_EQ(stored.applied(), 2U);
-  history.ApplyNext();
+  scenario.ApplyNext();
   EXPECT_EQ(stored.table().rows(), 1U);
 }
 

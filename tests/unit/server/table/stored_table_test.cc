@@ -4,7 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "server/table/cold_keys.h"
-#include "tests/unit/server/table/table_history.h"
+#include "tests/unit/server/table/table_scenario.h"
 
 namespace paramo {
 namespace {
@@ -22,11 +22,11 @@ TableConfig RandomTableConfig(BitGen& random) {
 }
 
 // `table` may have cold records, which only the checksum covers.
-void ExpectEqualsTwin(const TableShard& table, const TableHistory& history) {
-  const TableShard& twin = history.twin();
+void ExpectEqualsTwin(const TableShard& table, const TableScenario& scenario) {
+  const TableShard& twin = scenario.twin();
   ASSERT_EQ(table.rows(), twin.rows());
   ASSERT_EQ(table.pending_keys(), twin.pending_keys());
-  for (const Key key : history.keys()) {
+  for (const Key key : scenario.keys()) {
     const absl::string_view expected = twin.FindRecord(key).value_or("");
     if (!table.MayBeCold(key)) {
       ASSERT_EQ(table.FindRecord(key).value_or(""), expected) << "key " << key;
@@ -36,29 +36,29 @@ void ExpectEqualsTwin(const TableShard& table, const TableHistory& history) {
 }
 
 // Checks what a crash at this moment would leave, without causing one.
-void ExpectReplayGivesTwin(TableHistory& history) {
-  StoredTable& stored = history.stored();
+void ExpectReplayGivesTwin(TableScenario& scenario) {
+  StoredTable& stored = scenario.stored();
   const std::optional<StoredTable::State> state = stored.LoadState();
   if (!state) return;
-  TableShard table(history.twin().config(), 0);
+  TableShard table(scenario.twin().config(), 0);
   const auto runs = stored.table().stored_runs();
   table.ExpectRecords(runs.get());
   CheckOk(stored.store().ScanRuns(
       *runs, [&](absl::string_view record) { return table.Restore(record); }));
   const Lsn newest = std::max(table.newest_lsn(), state->newest_deletion);
-  for (Lsn lsn = state->lsn; lsn < history.lsn(); ++lsn) {
-    history.log()[lsn].ApplyTo(table, newest);
+  for (Lsn lsn = state->lsn; lsn < scenario.lsn(); ++lsn) {
+    scenario.log()[lsn].ApplyTo(table, newest);
   }
   SCOPED_TRACE(absl::StrCat("replayed after lsn ", state->lsn));
-  ExpectEqualsTwin(table, history);
+  ExpectEqualsTwin(table, scenario);
 }
 
-void ExpectPullEqualsTwin(TableHistory& history) {
-  const std::vector<Key> keys = history.RandomKeys();
-  const std::vector<float> expected = Pull(history.twin(), keys);
-  TableShard& table = history.stored().table();
+void ExpectPullEqualsTwin(TableScenario& scenario) {
+  const std::vector<Key> keys = scenario.RandomKeys();
+  const std::vector<float> expected = Pull(scenario.twin(), keys);
+  TableShard& table = scenario.stored().table();
   RowPins pins;
-  if (!NoneIsCold({{&table, keys}})) pins = history.stored().Hold(keys);
+  if (!NoneIsCold({{&table, keys}})) pins = scenario.stored().Hold(keys);
   EXPECT_EQ(Pull(table, keys), expected);
 }
 
@@ -69,24 +69,24 @@ struct Coverage {
   int rolling_checksums = 0;
 };
 
-void RunHistory(uint64_t seed, Coverage& coverage) {
+void RunScenario(uint64_t seed, Coverage& coverage) {
   BitGen random(seed);
   const TableConfig config = RandomTableConfig(random);
-  TableHistory history(config, random.Next(), /*keys=*/8 + random.Below(40));
-  StoredTable& stored = history.stored();
+  TableScenario scenario(config, random.Next(), /*keys=*/8 + random.Below(40));
+  StoredTable& stored = scenario.stored();
   if (seed % 2 == 1) stored.SetLimited(false);  // so that sweeps rewrite rows
   for (int step = 0; step < 600 && !testing::Test::HasFailure(); ++step) {
     SCOPED_TRACE(absl::StrCat("seed ", seed, ", step ", step));
-    if (history.Step()) ExpectReplayGivesTwin(history);
-    if (random.Below(history.replaying() ? 60 : 300) == 0) stored.Restart();
+    if (scenario.Step()) ExpectReplayGivesTwin(scenario);
+    if (random.Below(scenario.replaying() ? 60 : 300) == 0) stored.Restart();
     const auto sum = stored.table().RollingChecksum(random.Below(3));
     if (sum) {
       EXPECT_EQ(*sum, stored.table().Checksum());
       ++coverage.rolling_checksums;
     }
-    if (history.replaying()) continue;
-    ExpectEqualsTwin(stored.table(), history);
-    if (random.Below(20) == 0) ExpectPullEqualsTwin(history);
+    if (scenario.replaying()) continue;
+    ExpectEqualsTwin(stored.table(), scenario);
+    if (random.Below(20) == 0) ExpectPullEqualsTwin(scenario);
     coverage.steps_with_cold_rows +=
         stored.table().cold(TableShard::Part::kRows) > 0;
     coverage.steps_with_cold_pending_keys +=
@@ -94,10 +94,10 @@ void RunHistory(uint64_t seed, Coverage& coverage) {
   }
   if (testing::Test::HasFailure()) return;
   SCOPED_TRACE(absl::StrCat("seed ", seed, ", at the end"));
-  while (history.replaying()) history.ApplyNext();
-  stored.Hold(history.keys());
+  while (scenario.replaying()) scenario.ApplyNext();
+  stored.Hold(scenario.keys());
   EXPECT_FALSE(stored.table().has_cold());
-  ExpectEqualsTwin(stored.table(), history);
+  ExpectEqualsTwin(stored.table(), scenario);
   coverage.replacing_sweeps += stored.replacing_sweeps();
 }
 
@@ -108,7 +108,7 @@ TEST(StoredTable, EqualsATableThatNeverEvictsOrCrashes) {
       wanted == nullptr ? 16 : std::strtoull(wanted, nullptr, 10);
   Coverage coverage;
   for (uint64_t seed = 0; seed < seeds; ++seed) {
-    RunHistory(seed, coverage);
+    RunScenario(seed, coverage);
     if (HasFailure()) return;
   }
   EXPECT_GT(coverage.replacing_sweeps, 0);
@@ -122,17 +122,17 @@ TEST(StoredTable, EqualsATableThatNeverEvictsOrCrashes) {
 TEST(StoredTable, ASweepStoresAPendingKeyThatIsAdmittedMeanwhile) {
   TableConfig config = MakeConfig(1);
   config.admit_after = 2;
-  TableHistory history(config, /*seed=*/0, /*keys=*/2);
+  TableScenario scenario(config, /*seed=*/0, /*keys=*/2);
   const TableChange push = {.push = {{0}, {{1}}}};
-  history.Append(push);
-  history.stored().CollectSweep(0);
-  history.Append(push);
-  history.stored().CollectSweep(10);
-  history.stored().StoreBatch();
-  history.stored().Restart();
-  ASSERT_EQ(history.stored().applied(), 1u);
-  history.ApplyNext();
-  EXPECT_EQ(history.stored().table().rows(), 1u);
+  scenario.Append(push);
+  scenario.stored().CollectSweep(0);
+  scenario.Append(push);
+  scenario.stored().CollectSweep(10);
+  scenario.stored().StoreBatch();
+  scenario.stored().Restart();
+  ASSERT_EQ(scenario.stored().applied(), 1u);
+  scenario.ApplyNext();
+  EXPECT_EQ(scenario.stored().table().rows(), 1u);
 }
 
 TEST(StoredTable, TheRowLimitCountsColdRowsButDoesNotRefuseThem) {

@@ -6,7 +6,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "tests/unit/server/table/table_history.h"
+#include "tests/unit/server/table/table_scenario.h"
 
 namespace paramo {
 namespace {
@@ -24,17 +24,17 @@ class TableScanTest : public testing::TestWithParam<int> {
  protected:
   void Disturb(uint64_t steps_max) {
     for (uint64_t n = random_.Below(steps_max); n > 0; --n) {
-      history_.Step();
+      scenario_.Step();
       std::erase_if(lasting_, [&](Key key) { return Current(key).empty(); });
     }
   }
 
   absl::string_view Current(Key key) const {
-    return history_.twin().FindRecord(key).value_or("");
+    return scenario_.twin().FindRecord(key).value_or("");
   }
 
   void ScanAndCheck(Lsn since) {
-    for (const auto& [key, record] : history_.Records()) {
+    for (const auto& [key, record] : scenario_.Records()) {
       if (RecordLsn(record) > since) lasting_.insert(key);
     }
     TableScan scan(/*batch_bytes=*/1 + random_.Below(400), since);
@@ -62,8 +62,9 @@ class TableScanTest : public testing::TestWithParam<int> {
   }
 
   BitGen random_{static_cast<uint64_t>(GetParam())};
-  TableHistory history_{ScannedConfig(GetParam()), random_.Next(), /*keys=*/60};
-  TableShard& table_ = history_.stored().table();
+  TableScenario scenario_{ScannedConfig(GetParam()), random_.Next(),
+                          /*keys=*/60};
+  TableShard& table_ = scenario_.stored().table();
   std::set<Key> lasting_;  // not yielded yet, and never absent since Begin
 };
 INSTANTIATE_TEST_SUITE_P(Seeds, TableScanTest, testing::Range(0, 6));
@@ -71,18 +72,18 @@ INSTANTIATE_TEST_SUITE_P(Seeds, TableScanTest, testing::Range(0, 6));
 TEST_P(TableScanTest, YieldsEachLastingKeyOnceWithItsCurrentRecord) {
   for (int scan = 0; scan < 6 && !HasFailure(); ++scan) {
     Disturb(200);
-    if (scan == 1) history_.stored().EvictAll();
-    ScanAndCheck(scan % 3 == 2 ? random_.Below(history_.lsn() + 1) : 0);
+    if (scan == 1) scenario_.stored().EvictAll();
+    ScanAndCheck(scan % 3 == 2 ? random_.Below(scenario_.lsn() + 1) : 0);
   }
 }
 
 TEST_P(TableScanTest, AListingHasTheRowsOfTheMomentItBegan) {
   for (int round = 0; round < 40; ++round) {
-    if (round == 20) history_.stored().EvictAll();
-    const Key from = history_.RandomKeys().front() + random_.Below(2);
+    if (round == 20) scenario_.stored().EvictAll();
+    const Key from = scenario_.RandomKeys().front() + random_.Below(2);
     const size_t limit = random_.Below(1 + random_.Below(70));
     std::vector<Key> expected;
-    for (const auto& [key, record] : Records(history_.twin())) {
+    for (const auto& [key, record] : Records(scenario_.twin())) {
       if (key >= from && expected.size() < limit) expected.push_back(key);
     }
     KeyListing listing(table_, from, limit);
@@ -95,15 +96,15 @@ TEST_P(TableScanTest, AListingInSlicesHasEveryLastingRow) {
   for (int round = 0; round < 12; ++round) {
     Disturb(100);
     std::set<Key> always, ever;
-    for (const auto& [key, record] : Records(history_.twin()))
+    for (const auto& [key, record] : Records(scenario_.twin()))
       always.insert(key);
     ever = always;
     const size_t limit = 1 + random_.Below(40);
     KeyListing listing(table_, 0, limit, /*slice_slots=*/2);
     while (!listing.walked()) {
       for (uint64_t n = random_.Below(8); n > 0; --n) {
-        history_.Step();
-        const auto rows = Records(history_.twin());
+        scenario_.Step();
+        const auto rows = Records(scenario_.twin());
         std::erase_if(always, [&](Key key) { return !rows.contains(key); });
         for (const auto& [key, record] : rows) ever.insert(key);
       }
@@ -145,11 +146,11 @@ TEST(TableScan, NoStepCoversMoreThanASliceOfALargeTable) {
 }
 
 TEST_P(TableScanTest, ListingsThatStopEarlyAddUpToAllRows) {
-  while (history_.lsn() < 100) history_.Step();
-  history_.stored().EvictAll();
+  while (scenario_.lsn() < 100) scenario_.Step();
+  scenario_.stored().EvictAll();
   Disturb(10);
   std::vector<Key> expected, listed;
-  for (const auto& [key, record] : Records(history_.twin())) {
+  for (const auto& [key, record] : Records(scenario_.twin())) {
     expected.push_back(key);
   }
   for (std::optional<Key> from = 0; from;) {
@@ -165,11 +166,11 @@ TEST_P(TableScanTest, ListingsThatStopEarlyAddUpToAllRows) {
 
 // A record's last use is its lsn, unless it was assigned.
 TEST_P(TableScanTest, FindsTheStoredKeysThatWereNotUsedLately) {
-  while (history_.lsn() < 100) history_.Step();
-  history_.stored().StoreAll();
+  while (scenario_.lsn() < 100) scenario_.Step();
+  scenario_.stored().StoreAll();
   constexpr uint32_t kCutoff = 80;
   std::vector<Key> expected;
-  for (const auto& [key, record] : history_.Records()) {
+  for (const auto& [key, record] : scenario_.Records()) {
     const auto* row = reinterpret_cast<const std::byte*>(record.data());
     if (HeaderOf(row).last_use < kCutoff) expected.push_back(key);
   }
@@ -178,7 +179,7 @@ TEST_P(TableScanTest, FindsTheStoredKeysThatWereNotUsedLately) {
   std::vector<Key> found;
   for (std::optional<Key> from = 0; from;) {
     Disturb(60);
-    const StoredKeys some = FindUnusedSince(history_.stored().store(), *runs,
+    const StoredKeys some = FindUnusedSince(scenario_.stored().store(), *runs,
                                             *from, kCutoff, /*limit=*/3)
                                 .value();
     EXPECT_LE(some.keys.size(), 3u);
@@ -192,25 +193,25 @@ TEST_P(TableScanTest, FindsTheStoredKeysThatWereNotUsedLately) {
 TEST(TableScan, YieldsARowThatBecomesPendingWhileAllRunsAreReplaced) {
   TableConfig config = MakeConfig(1);
   config.admit_after = 2;
-  TableHistory history(config, /*seed=*/0, /*keys=*/2);
-  StoredTable& stored = history.stored();
+  TableScenario scenario(config, /*seed=*/0, /*keys=*/2);
+  StoredTable& stored = scenario.stored();
   const auto assign = [&](uint32_t count) {
-    history.Append({.push = {{0}, {{1, 0, std::bit_cast<float>(count), 0}}},
-                    .stamp = {.form = wire::Form(wire::Form::kAssign |
-                                                 wire::Form::kCounters)}});
+    scenario.Append({.push = {{0}, {{1, 0, std::bit_cast<float>(count), 0}}},
+                     .stamp = {.form = wire::Form(wire::Form::kAssign |
+                                                  wire::Form::kCounters)}});
   };
   const TableChange other = {.push = {{~Key{0}}, {{1}}},
                              .stamp = {.initial = true}};
-  history.Append(other);  // so that the sweep has a row to store
+  scenario.Append(other);  // so that the sweep has a row to store
   assign(2);
   stored.EvictAll();
   TableScan scan(/*batch_bytes=*/1024);
   scan.Begin(stored.table());
 
   stored.SetLimited(false);
-  stored.Hold(history.keys());
+  stored.Hold(scenario.keys());
   assign(3);
-  history.Append({.push = other.push});
+  scenario.Append({.push = other.push});
   stored.CollectSweep(0);
   assign(1);
   stored.CollectSweep(10);

@@ -8,7 +8,7 @@
 #include <set>
 #include <vector>
 
-#include "tests/unit/server/table/table_history.h"
+#include "tests/unit/server/table/table_scenario.h"
 
 namespace paramo {
 namespace {
@@ -28,7 +28,7 @@ class ValueScanTest : public testing::TestWithParam<int> {
  protected:
   void Disturb(uint64_t steps_max) {
     for (uint64_t n = random_.Below(steps_max); n > 0; --n) {
-      history_.Step();
+      scenario_.Step();
       std::erase_if(lasting_, [&](Key key) { return !twin_.Find(key); });
     }
   }
@@ -45,7 +45,7 @@ class ValueScanTest : public testing::TestWithParam<int> {
   }
 
   void ScanAndCheck() {
-    for (const Key key : history_.keys()) {
+    for (const Key key : scenario_.keys()) {
       if (twin_.Find(key) != nullptr) lasting_.insert(key);
     }
     const size_t batch_bytes = 1 + random_.Below(400);
@@ -59,16 +59,16 @@ class ValueScanTest : public testing::TestWithParam<int> {
       Disturb(8);
       CheckOk(scan->Prepare());
       Disturb(8);
-      CheckOk(scan->Take(history_.stored().table(), batch));
+      CheckOk(scan->Take(scenario_.stored().table(), batch));
       Check(batch);
     }
     EXPECT_THAT(lasting_, testing::IsEmpty());
   }
 
   BitGen random_{static_cast<uint64_t>(GetParam())};
-  TableHistory history_{ValueScanConfig(GetParam()), random_.Next(),
-                        /*keys=*/60};
-  const TableShard& twin_ = history_.twin();
+  TableScenario scenario_{ValueScanConfig(GetParam()), random_.Next(),
+                          /*keys=*/60};
+  const TableShard& twin_ = scenario_.twin();
   std::set<Key> lasting_;  // not yielded yet, and never absent since the start
 };
 INSTANTIATE_TEST_SUITE_P(Seeds, ValueScanTest, testing::Range(0, 6));
@@ -76,7 +76,7 @@ INSTANTIATE_TEST_SUITE_P(Seeds, ValueScanTest, testing::Range(0, 6));
 TEST_P(ValueScanTest, YieldsEachLastingRowWithItsCurrentValue) {
   for (int scan = 0; scan < 8 && !HasFailure(); ++scan) {
     Disturb(200);
-    if (scan == 4) history_.stored().EvictAll();
+    if (scan == 4) scenario_.stored().EvictAll();
     ScanAndCheck();
   }
 }

@@ -213,7 +213,7 @@ class External(Placement):
         found = ranks.run_on(team.layout.leader, self._read_progress)
         progress = state.progress
         progress.steps, progress.epoch, self._has_dense, token = found
-        self.role.history.join(token)
+        self.role.starts.join(token)
         team.keeps_rows = options.keep_tables and state.progress.steps > 0
         saved = self._stopped.find() if self._has_dense else Saved(False, False)
         plan = state.decision.learn(saved=saved, keeps_tables=team.keeps_rows)
@@ -386,8 +386,8 @@ class External(Placement):
         steps = self._stored_steps()
         epoch = self._pace.keeper.read().epoch
         has_dense = self._model.store.run().get("step") == steps
-        self.role.history.list_start()
-        return steps, epoch, has_dense, self.role.history.start
+        self.role.starts.list_start()
+        return steps, epoch, has_dense, self.role.starts.start
 
     def _warn_of_missing_checkpoint(self) -> None:
         state = self._state

@@ -258,7 +258,7 @@ class ModelStore:
         self._commit(held)
 
     def discard_state(self) -> None:
-        """Keeps the manifest, the model's history and a pending reset."""
+        """Keeps the manifest, the model's starts and a pending reset."""
         self._adopt()
         kept = {"manifest", "versions", RUNS, ALIVE, CHECKPOINTS}
         names = self.records.list().keys() - kept

@@ -84,10 +84,10 @@ class Early(NamedTuple):
 
 
 class Checkpoint(NamedTuple):
-    """Relates the origin of a checkpoint to the model's history.
+    """Relates the origin of a checkpoint to the model's starts.
 
     Attributes:
-        last_step: the result of `History.last_step` for the checkpoint's start.
+        last_step: the result of `Starts.last_step` for the checkpoint's start.
         is_forgotten: the checkpoint has steps of this run in this cluster, but
             the trained model does not know that the run has begun.
     """

@@ -10,7 +10,7 @@ from paramo.errors import ParamoError
 from paramo.internal import Link
 from paramo.torch.model import separation
 from paramo.torch.model.bound import BoundModel
-from paramo.torch.model.history import History
+from paramo.torch.model.starts import Starts
 from paramo.torch.run.facts import Checkpoint
 from paramo.torch.run.recorder import RunRecorder
 from paramo.torch.run.state import RunState
@@ -34,7 +34,7 @@ class RunRole(Role):
     ):
         super().__init__(state.cluster, model.name)
         self.sharing = model.sharing
-        self.history = History(model.store, state.label)
+        self.starts = Starts(model.store, state.label)
         self._cluster = state.cluster
         self._label = state.label
         self._progress = state.progress
@@ -56,7 +56,7 @@ class RunRole(Role):
         self._steps_at_start = self.steps
         self._has_peers = has_peers
         self._is_open = True
-        self.history.begin()
+        self.starts.begin()
         self.sharing.forget()
         if (
             self._label
@@ -81,7 +81,7 @@ class RunRole(Role):
             "cluster": f"{Link(self._cluster).native.id:x}",
             "model": self.model,
             "run": self._label,
-            "start": self.history.start,
+            "start": self.starts.start,
             "steps": self.steps,
             "run_steps": self._run_steps,
         }
@@ -89,10 +89,10 @@ class RunRole(Role):
     def list_start(self) -> None:
         if self.steps != self._steps_at_start:
             with contextlib.suppress(ParamoError):
-                self.history.list_start(self._has_peers)
+                self.starts.list_start(self._has_peers)
 
     def note_snapshot(self, url: str) -> None:
-        self.history.note_store(url)
+        self.starts.note_store(url)
 
     def admit(self, origin: Origin | None) -> None:
         """Lets even a restarted hybrid load its model's own checkpoint."""
@@ -102,7 +102,7 @@ class RunRole(Role):
                 team_of(self._cluster).allow_loads()
 
     def look_up(self, origin: Origin) -> Checkpoint:
-        """Relates a checkpoint to the model's history. Releases up to 0.5.0
+        """Relates a checkpoint to the model's starts. Releases up to 0.5.0
         recorded only the label and the steps.
 
         Raises:
@@ -126,7 +126,7 @@ class RunRole(Role):
             and recorder.label.is_new()
         )
         model = origin.get("model", self.model)
-        last = self.history.last_step(start)
+        last = self.starts.last_step(start)
         checkpoint = Checkpoint(model, run, steps, last, is_forgotten)
         state.decision.consider(checkpoint=checkpoint)
         if recorder.label and origin.get("model") == self.model:
@@ -142,7 +142,7 @@ class RunRole(Role):
         origin = rows.loaded_origin
         checkpoint = None
         # `dcp.load` fills a state of this start, and leaves that origin.
-        if origin and origin.get("start") != self.history.start:
+        if origin and origin.get("start") != self.starts.start:
             checkpoint = self.look_up(origin)
         for run in state.model_runs():
             if rows in run.pipeline.tables.names:

@@ -19,11 +19,11 @@ namespace paramo::cli {
 // The record is Table.imported of cluster.proto. A coordinator before release
 // 0.3.0 keeps none, so all of its tables are of unknown origin. A record with a
 // snapshot's name but no id means that the table holds other rows as well.
-class ImportHistory {
+class ImportOrigin {
  public:
   // `origin` is that of the file being imported, if it names one.
-  ImportHistory(const ClusterFlags& flags, std::string table,
-                std::optional<ExportOrigin> origin);
+  ImportOrigin(const ClusterFlags& flags, std::string table,
+               std::optional<ExportOrigin> origin);
 
   // Accepts any file but a delta whose base the table does not hold. Warns if
   // that is unknown. `table` is null if it does not exist.

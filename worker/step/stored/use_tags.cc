@@ -1,4 +1,4 @@
-#include "worker/step/stored/key_history.h"
+#include "worker/step/stored/use_tags.h"
 
 #include <algorithm>
 
@@ -11,8 +11,8 @@
 namespace paramo {
 namespace {
 
-constexpr size_t kHistoryBatchKeys = size_t{1} << 16;
-constexpr size_t kHistoryBatchFloats = size_t{1} << 19;  // 2 MiB of values
+constexpr size_t kTagBatchKeys = size_t{1} << 16;
+constexpr size_t kTagBatchFloats = size_t{1} << 19;  // 2 MiB of values
 constexpr size_t kScannedKeys = 4096;  // the first batch usually decides
 
 }  // namespace
@@ -23,43 +23,41 @@ std::vector<uint64_t> KeysOf(std::span<const UsedKey> keys) {
   return plain;
 }
 
-absl::StatusOr<KeyHistory> KeyHistory::Open(Cluster& cluster,
-                                            const JobFile& job) {
+absl::StatusOr<UseTags> UseTags::Open(Cluster& cluster, const JobFile& job) {
   PARAMO_ASSIGN_OR_RETURN(Table weights,
                           OpenWeightTable(cluster, job.table_prefix));
-  return KeyHistory(cluster, std::move(weights));
+  return UseTags(cluster, std::move(weights));
 }
 
-size_t KeyHistory::keys_per_call() const {
-  return std::min(kHistoryBatchKeys, kHistoryBatchFloats / weights_.dim() + 1);
+size_t UseTags::keys_per_call() const {
+  return std::min(kTagBatchKeys, kTagBatchFloats / weights_.dim() + 1);
 }
 
-absl::Status KeyHistory::Store(
-    std::span<const TrainingHistory::Key> keys) const {
-  PhaseProgress progress("storing the history for model.l2", "keys");
-  for (size_t at = 0; at < keys.size(); at += kHistoryBatchKeys) {
+absl::Status UseTags::Store(std::span<const TrainingSummary::Key> keys) const {
+  PhaseProgress progress("storing the keys' uses for model.l2", "keys");
+  for (size_t at = 0; at < keys.size(); at += kTagBatchKeys) {
     PARAMO_RETURN_IF_ERROR(progress.Advance(at, 1.0 * at / keys.size()));
     std::vector<uint64_t> batch;
     std::vector<float> tags;
     for (const auto& key :
-         keys.subspan(at, std::min(keys.size() - at, kHistoryBatchKeys))) {
+         keys.subspan(at, std::min(keys.size() - at, kTagBatchKeys))) {
       batch.push_back(key.key);
       tags.push_back(key.uses);
     }
     PARAMO_RETURN_IF_ERROR(PushTags(batch, tags));
-    FaultPoint("worker.history.stored");
+    FaultPoint("worker.uses.stored");
   }
   return absl::OkStatus();
 }
 
-absl::StatusOr<std::vector<TrainingHistory::Key>> KeyHistory::Fetch(
+absl::StatusOr<std::vector<TrainingSummary::Key>> UseTags::Fetch(
     const TableState& weights) const {
   const std::span<const uint64_t> keys = weights.keys;
-  PhaseProgress progress("reading the history for model.l2", "keys");
-  std::vector<TrainingHistory::Key> found;
-  for (size_t at = 0; at < keys.size(); at += kHistoryBatchKeys) {
+  PhaseProgress progress("reading the keys' uses for model.l2", "keys");
+  std::vector<TrainingSummary::Key> found;
+  for (size_t at = 0; at < keys.size(); at += kTagBatchKeys) {
     PARAMO_RETURN_IF_ERROR(progress.Advance(at, 1.0 * at / keys.size()));
-    const size_t count = std::min(keys.size() - at, kHistoryBatchKeys);
+    const size_t count = std::min(keys.size() - at, kTagBatchKeys);
     PARAMO_ASSIGN_OR_RETURN(const auto tags, PullTags(keys.subspan(at, count)));
     for (size_t i = 0; i < count; ++i) {
       if (tags[i] == 0) continue;
@@ -70,7 +68,7 @@ absl::StatusOr<std::vector<TrainingHistory::Key>> KeyHistory::Fetch(
 }
 
 template <typename Visit>
-absl::Status KeyHistory::ScanKeys(const char* activity, Visit visit) const {
+absl::Status UseTags::ScanKeys(const char* activity, Visit visit) const {
   PhaseProgress progress(activity);
   RowScanner scanner = weights_.Scan({.batch_rows = kScannedKeys});
   RowBatch batch;
@@ -83,32 +81,33 @@ absl::Status KeyHistory::ScanKeys(const char* activity, Visit visit) const {
   }
 }
 
-absl::StatusOr<bool> KeyHistory::IsEmpty() const {
+absl::StatusOr<bool> UseTags::IsEmpty() const {
   bool is_empty = true;
   const auto check = [&](const auto& keys) -> absl::StatusOr<bool> {
     PARAMO_ASSIGN_OR_RETURN(const auto tags, PullTags(keys));
     is_empty = std::ranges::max(tags) == 0;
     return is_empty;
   };
-  PARAMO_RETURN_IF_ERROR(ScanKeys("checking the history for model.l2", check));
+  PARAMO_RETURN_IF_ERROR(
+      ScanKeys("checking the keys' uses for model.l2", check));
   return is_empty;
 }
 
-absl::Status KeyHistory::Clear() const {
+absl::Status UseTags::Clear() const {
   const auto clear = [&](const auto& keys) -> absl::StatusOr<bool> {
     PARAMO_RETURN_IF_ERROR(PushTags(keys, std::vector<float>(keys.size())));
     return true;
   };
-  return ScanKeys("clearing the history for model.l2", clear);
+  return ScanKeys("clearing the keys' uses for model.l2", clear);
 }
 
-absl::Status KeyHistory::ReadTags(std::span<UsedKey> keys) const {
+absl::Status UseTags::ReadTags(std::span<UsedKey> keys) const {
   PARAMO_ASSIGN_OR_RETURN(const auto tags, PullTags(KeysOf(keys)));
   for (size_t k = 0; k < keys.size(); ++k) keys[k].uses.earlier = tags[k];
   return absl::OkStatus();
 }
 
-absl::Status KeyHistory::ReadWeights(std::span<UsedKey> keys) const {
+absl::Status UseTags::ReadWeights(std::span<UsedKey> keys) const {
   std::vector<uint64_t> known;
   for (const UsedKey& key : keys) {
     if (key.uses.earlier > 0) known.push_back(key.key);
@@ -123,7 +122,7 @@ absl::Status KeyHistory::ReadWeights(std::span<UsedKey> keys) const {
   return absl::OkStatus();
 }
 
-absl::StatusOr<std::vector<float>> KeyHistory::PullTags(
+absl::StatusOr<std::vector<float>> UseTags::PullTags(
     std::span<const uint64_t> keys) const {
   std::vector<float> tags(keys.size());
   PullPart part(weights_, keys, tags);
@@ -131,8 +130,8 @@ absl::StatusOr<std::vector<float>> KeyHistory::PullTags(
   return tags;
 }
 
-absl::Status KeyHistory::PushTags(std::span<const uint64_t> keys,
-                                  std::span<const float> tags) const {
+absl::Status UseTags::PushTags(std::span<const uint64_t> keys,
+                               std::span<const float> tags) const {
   PushPart part(weights_, keys, tags);
   return FromClient(cluster_->Push({&part.AsTags(), 1}).status());
 }

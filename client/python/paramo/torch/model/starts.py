@@ -22,7 +22,7 @@ STARTS_MAX = 1000
 STORES_MAX = 16
 
 
-class History:
+class Starts:
     """Attributes:
     start: identifies this start of a run in its checkpoints.
     """

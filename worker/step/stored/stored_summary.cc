@@ -1,4 +1,4 @@
-#include "worker/step/stored/job_history.h"
+#include "worker/step/stored/stored_summary.h"
 
 #include <algorithm>
 #include <cmath>
@@ -13,8 +13,8 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "worker/step/client_status.h"
-#include "worker/step/stored/key_history.h"
 #include "worker/step/stored/survey_table.h"
+#include "worker/step/stored/use_tags.h"
 #include "worker/step/uses/count_uses.h"
 #include "worker/step/uses/released_uses.h"
 #include "worker/step/uses/undo_tags.h"
@@ -29,10 +29,11 @@ constexpr char kTaggingRecord[] = "worker/tagging";
 constexpr char kCommittingRecord[] = "worker/committing";
 
 // The same for all workers and restarts of a job.
-uint64_t ComputeSalt(const Job& job, const TrainingHistory& history) {
+uint64_t ComputeSalt(const Job& job, const TrainingSummary& summary) {
   const std::string text =
       job.spec().definition +
-      EncodeHistory({history.files, history.sample, history.totals, {}});
+      EncodeTrainingSummary(
+          {summary.files, summary.sample, summary.totals, {}});
   return HashBytes64(text.data(), text.size());
 }
 
@@ -55,17 +56,17 @@ absl::Status FinishReleasedCommit(Cluster& cluster, const JobFile& job) {
   PARAMO_ASSIGN_OR_RETURN(const Record mark,
                           FetchRecord(records, kCommittingRecord));
   if (mark.version == 0) return absl::OkStatus();
-  const auto history = KeyHistory::Open(cluster, job);
-  if (!absl::IsNotFound(history.status())) {
-    PARAMO_RETURN_IF_ERROR(history.status());
+  const auto tags = UseTags::Open(cluster, job);
+  if (!absl::IsNotFound(tags.status())) {
+    PARAMO_RETURN_IF_ERROR(tags.status());
     PARAMO_ASSIGN_OR_RETURN(const bool has_uses,
-                            ReleasedUses(cluster, job).Commit(*history));
+                            ReleasedUses(cluster, job).Commit(*tags));
     PARAMO_ASSIGN_OR_RETURN(const bool is_set,
                             IsStillSet(records, kCommittingRecord, mark));
     if (!has_uses && is_set) {
       LogWarning(
           "model.l2: model %s was copied, or lost its table of uses, while a "
-          "job was ending, so some keys lack that job's history and this run "
+          "job was ending, so some keys lack that job's uses and this run "
           "may shrink their weights; copy the finished model, or train once on "
           "all of the data",
           job.table_prefix);
@@ -82,26 +83,26 @@ void WarnOfUnfinishedUses(const JobFile& job) {
   LogWarning(
       "model.l2: model %s was copied or published during a job, or has lost "
       "that job's table of uses. The keys that the job had trained keep its "
-      "uses, and count twice if the same data is trained again; for the exact "
-      "history, continue from a finished model, or train once on all of the "
+      "uses, and count twice if the same data is trained again; for exact "
+      "counts, continue from a finished model, or train once on all of the "
       "data",
       job.table_prefix);
 }
 
 absl::Status UndoAbandonedJob(Cluster& cluster, const JobFile& job) {
   const Records records = RecordsOf(cluster, job);
-  auto found = records.Get({kTaggingRecord, kFinalHistoryRecord});
+  auto found = records.Get({kTaggingRecord, kFinalSummaryRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   const Record mark = (*found)[kTaggingRecord];
   if (mark.version == 0) return absl::OkStatus();
   // A peer of an earlier release ends a job without removing the mark.
-  const absl::Status undone = found->contains(kFinalHistoryRecord)
+  const absl::Status undone = found->contains(kFinalSummaryRecord)
                                   ? absl::OkStatus()
                                   : UndoStoredTags(cluster, job, SaltOf(mark));
   if (absl::IsNotFound(undone)) {
     PARAMO_ASSIGN_OR_RETURN(const bool is_set,
                             IsStillSet(records, kTaggingRecord, mark));
-    if (is_set && job.l2 > 0 && KeyHistory::Open(cluster, job).ok()) {
+    if (is_set && job.l2 > 0 && UseTags::Open(cluster, job).ok()) {
       WarnOfUnfinishedUses(job);
     }
   } else {
@@ -127,12 +128,12 @@ absl::Status CheckServersHaveTags(Cluster& cluster, const Table& table) {
 
 absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
     Cluster& cluster, const Workload& work, Job& job,
-    const std::atomic<bool>& stop, const KeyHistory& keys,
-    const TrainingHistory& history) {
+    const std::atomic<bool>& stop, const UseTags& keys,
+    const TrainingSummary& summary) {
   const Records records = RecordsOf(cluster, work.job);
   const auto found = records.List("worker/");
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
-  const uint64_t salt = ComputeSalt(job, history);
+  const uint64_t salt = ComputeSalt(job, summary);
   PARAMO_ASSIGN_OR_RETURN(const Record mark,
                           FetchRecord(records, kTaggingRecord));
   const bool has_begun = mark.version != 0 && SaltOf(mark) == salt;
@@ -142,8 +143,8 @@ absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
     WarnOfUnfinishedUses(work.job);
   }
   PARAMO_RETURN_IF_ERROR(CheckServersHaveTags(cluster, lists.table()));
-  const ReleasedUses released(cluster, work.job, history.keys);
-  const bool has_tags = history.totals.examples > 0;
+  const ReleasedUses released(cluster, work.job, summary.keys);
+  const bool has_tags = summary.totals.examples > 0;
   PARAMO_ASSIGN_OR_RETURN(
       const UsePlan plan,
       CountUses({work, job, stop, lists, keys, released, has_tags}));
@@ -151,13 +152,13 @@ absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
     // If an expectation fails, a peer has set the mark or ended the job.
     const auto marked = records.Commit(
         {{kTaggingRecord, absl::StrCat(salt)}},
-        {{kTaggingRecord, mark.version}, {kFinalHistoryRecord, 0}});
+        {{kTaggingRecord, mark.version}, {kFinalSummaryRecord, 0}});
     PARAMO_RETURN_IF_ERROR(FromClient(marked.status()));
   }
   auto uses =
       std::make_unique<StepUses>(cluster, work, keys.weights(), lists, plan);
   // The tags already have the uses of a finished job.
-  if (found->contains(kFinalHistoryRecord)) uses->LeaveTags();
+  if (found->contains(kFinalSummaryRecord)) uses->LeaveTags();
   return uses;
 }
 
@@ -179,42 +180,43 @@ absl::Status SettleLastJob(Cluster& cluster, const JobFile& job) {
   return DropCounts(cluster, job);
 }
 
-absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
-                              const std::string& record) {
-  PARAMO_ASSIGN_OR_RETURN(const auto history, DecodeHistory(record));
-  if (record.empty() || !history.keys.empty()) return absl::OkStatus();
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+absl::Status ReviewUseTags(Cluster& cluster, const JobFile& job,
+                           const std::string& record) {
+  PARAMO_ASSIGN_OR_RETURN(const auto summary, DecodeTrainingSummary(record));
+  if (record.empty() || !summary.keys.empty()) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, UseTags::Open(cluster, job));
   PARAMO_ASSIGN_OR_RETURN(const bool is_empty, stored.IsEmpty());
-  // A run without model.l2 ends the history, but leaves the tags.
-  if (history.totals.examples == 0) {
+  // A run without model.l2 ends the summary, but leaves the tags.
+  if (summary.totals.examples == 0) {
     return is_empty ? absl::OkStatus() : stored.Clear();
   }
   if (is_empty) {
     LogWarning(
-        "model.l2: the rows of model %s have lost their history, so this run "
-        "may shrink their weights; an import does that, and so does a restore "
-        "by a release before 0.8.0. Restore the model with this release, or "
-        "train once on all of the data",
+        "model.l2: the rows of model %s have lost their counts of uses, so "
+        "this run may shrink their weights; an import does that, and so does a "
+        "restore by a release before 0.8.0. Restore the model with this "
+        "release, or train once on all of the data",
         job.table_prefix);
   }
   return absl::OkStatus();
 }
 
-absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
-                                           const ModelState& file) {
-  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(file.history));
-  if (job.l2 == 0 && history.keys.empty()) return file.history;
+absl::StatusOr<std::string> LoadUseTags(Cluster& cluster, const JobFile& job,
+                                        const ModelState& file) {
+  PARAMO_ASSIGN_OR_RETURN(TrainingSummary summary,
+                          DecodeTrainingSummary(file.training_summary));
+  if (job.l2 == 0 && summary.keys.empty()) return file.training_summary;
   const std::vector<uint64_t>& rows = file.tables[kWeightTable].keys;
-  std::vector<TrainingHistory::Key> keys(rows.size());
+  std::vector<TrainingSummary::Key> keys(rows.size());
   std::ranges::transform(rows, keys.begin(),
-                         [&](uint64_t key) { return history.Find(key); });
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
+                         [&](uint64_t key) { return summary.Find(key); });
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, UseTags::Open(cluster, job));
   PARAMO_RETURN_IF_ERROR(stored.Store(keys));
-  history.keys.clear();
-  return EncodeHistory(history);
+  summary.keys.clear();
+  return EncodeTrainingSummary(summary);
 }
 
-absl::StatusOr<std::unique_ptr<StepUses>> StartHistory(
+absl::StatusOr<std::unique_ptr<StepUses>> StartUses(
     Cluster& cluster, const Workload& work, Job& job,
     const std::atomic<bool>& stop) {
   if (work.job.l2 == 0) return nullptr;
@@ -222,37 +224,37 @@ absl::StatusOr<std::unique_ptr<StepUses>> StartHistory(
   PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
   PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, work.job));
   const Records records = RecordsOf(cluster, work.job);
-  PARAMO_ASSIGN_OR_RETURN(const auto keys, KeyHistory::Open(cluster, work.job));
-  PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records, kHistoryRecord));
-  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history,
-                          DecodeHistory(std::exchange(record.value, {})));
-  const bool migrates = !history.keys.empty();
+  PARAMO_ASSIGN_OR_RETURN(const auto keys, UseTags::Open(cluster, work.job));
+  PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records, kSummaryRecord));
+  PARAMO_ASSIGN_OR_RETURN(
+      TrainingSummary summary,
+      DecodeTrainingSummary(std::exchange(record.value, {})));
+  const bool migrates = !summary.keys.empty();
   if (migrates) {
-    LogInfo("moving the history of %d keys into their rows",
-            history.keys.size());
-    PARAMO_RETURN_IF_ERROR(keys.Store(history.keys));
+    LogInfo("moving the uses of %d keys into their rows", summary.keys.size());
+    PARAMO_RETURN_IF_ERROR(keys.Store(summary.keys));
   }
   std::unique_ptr<StepUses> uses;
   if (work.files.mode != RunFiles::Mode::kRepeat) {
     PARAMO_ASSIGN_OR_RETURN(
-        uses, CountAndBeginTagging(cluster, work, job, stop, keys, history));
+        uses, CountAndBeginTagging(cluster, work, job, stop, keys, summary));
   }
   if (!migrates) return uses;
-  history.keys.clear();
-  const std::string rest = EncodeHistory(history);
+  summary.keys.clear();
+  const std::string rest = EncodeTrainingSummary(summary);
   // If the expectation fails, a peer has done the same.
-  const auto stored = records.Commit({{kHistoryRecord, rest}},
-                                     {{kHistoryRecord, record.version}});
+  const auto stored = records.Commit({{kSummaryRecord, rest}},
+                                     {{kSummaryRecord, record.version}});
   PARAMO_RETURN_IF_ERROR(FromClient(stored.status()));
   return uses;
 }
 
-absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
-                               StepUses* uses, const std::string& history) {
+absl::Status StoreFinalSummary(Cluster& cluster, const Workload& work,
+                               StepUses* uses, const std::string& summary) {
   const JobFile& job = work.job;
   const Records records = RecordsOf(cluster, job);
   const std::string run = model::FormatRun(model::RunPhase::kFinished);
-  RecordChanges changes = {{kFinalHistoryRecord, history}, {"run", run}};
+  RecordChanges changes = {{kFinalSummaryRecord, summary}, {"run", run}};
   if (job.l2 == 0 || work.files.mode == RunFiles::Mode::kRepeat) {
     return FromClient(records.Commit(changes).status());
   }
@@ -267,36 +269,37 @@ absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
   // Only the job's first commit counts.
   changes[kTaggingRecord] = std::nullopt;
   PARAMO_RETURN_IF_ERROR(
-      FromClient(records.Commit(changes, {{kFinalHistoryRecord, 0}}).status()));
-  FaultPoint("worker.history.committed");
+      FromClient(records.Commit(changes, {{kFinalSummaryRecord, 0}}).status()));
+  FaultPoint("worker.uses.committed");
   return FinishReleasedCommit(cluster, job);
 }
 
-absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
+absl::StatusOr<std::string> FetchFinalSummary(Cluster& cluster,
                                               const JobFile& job,
                                               const TableState& weights) {
   PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, job));
   auto found = RecordsOf(cluster, job)
-                   .Get({kFinalHistoryRecord, kHistoryRecord, kTaggingRecord});
+                   .Get({kFinalSummaryRecord, kSummaryRecord, kTaggingRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
-  const bool was_stopped = !found->contains(kFinalHistoryRecord);
-  Record& record = (*found)[was_stopped ? kHistoryRecord : kFinalHistoryRecord];
-  PARAMO_ASSIGN_OR_RETURN(TrainingHistory history, DecodeHistory(record.value));
-  if (history.totals.examples == 0 || !history.keys.empty()) {
+  const bool was_stopped = !found->contains(kFinalSummaryRecord);
+  Record& record = (*found)[was_stopped ? kSummaryRecord : kFinalSummaryRecord];
+  PARAMO_ASSIGN_OR_RETURN(TrainingSummary summary,
+                          DecodeTrainingSummary(record.value));
+  if (summary.totals.examples == 0 || !summary.keys.empty()) {
     return std::move(record.value);
   }
-  PARAMO_ASSIGN_OR_RETURN(const auto stored, KeyHistory::Open(cluster, job));
-  PARAMO_ASSIGN_OR_RETURN(history.keys, stored.Fetch(weights));
+  PARAMO_ASSIGN_OR_RETURN(const auto stored, UseTags::Open(cluster, job));
+  PARAMO_ASSIGN_OR_RETURN(summary.keys, stored.Fetch(weights));
   if (was_stopped && found->contains(kTaggingRecord)) {
     const absl::Status undone = UndoFetchedTags(
-        cluster, job, SaltOf(found->at(kTaggingRecord)), history.keys);
+        cluster, job, SaltOf(found->at(kTaggingRecord)), summary.keys);
     if (!absl::IsNotFound(undone)) PARAMO_RETURN_IF_ERROR(undone);
   }
   // TagRule may change the last bits of a count.
-  for (TrainingHistory::Key& key : history.keys)
+  for (TrainingSummary::Key& key : summary.keys)
     key.uses = std::round(key.uses);
-  std::erase_if(history.keys, [](const auto& key) { return key.uses == 0; });
-  return EncodeHistory(history);
+  std::erase_if(summary.keys, [](const auto& key) { return key.uses == 0; });
+  return EncodeTrainingSummary(summary);
 }
 
 absl::Status DropCountsIfUnused(Cluster& cluster, const JobFile& job) {
@@ -312,7 +315,7 @@ absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job) {
   const auto found = RecordsOf(cluster, job).List("worker/");
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   const bool is_done = report->phase > JobPhase::kRunning &&
-                       found->contains(kFinalHistoryRecord) &&
+                       found->contains(kFinalSummaryRecord) &&
                        !found->contains(kCommittingRecord);
   return is_done ? DropCounts(cluster, job) : absl::OkStatus();
 }

@@ -1,4 +1,4 @@
-#include "client/cli/commands/import_history.h"
+#include "client/cli/commands/import_origin.h"
 
 #include <algorithm>
 #include <cstdio>
@@ -26,14 +26,14 @@ bool Accepts(const v1::ImportedExport& held, const ExportOrigin& delta) {
 
 }  // namespace
 
-ImportHistory::ImportHistory(const ClusterFlags& flags, std::string table,
-                             std::optional<ExportOrigin> origin)
+ImportOrigin::ImportOrigin(const ClusterFlags& flags, std::string table,
+                           std::optional<ExportOrigin> origin)
     : control_(flags.address, flags.tls),
       timeout_(flags.timeout),
       table_(std::move(table)),
       origin_(std::move(origin)) {}
 
-absl::Status ImportHistory::CheckBase(const Table* table) {
+absl::Status ImportOrigin::CheckBase(const Table* table) {
   if (!origin_ || origin_->since_id == 0) return absl::OkStatus();
   const std::string import_base =
       absl::StrCat("import the export of ", origin_->since, " first");
@@ -67,7 +67,7 @@ absl::Status ImportHistory::CheckBase(const Table* table) {
 }
 
 // The table may have been restored, or filled from an export of release 0.2.0.
-absl::Status ImportHistory::CheckUnknownBase(const Table& table) const {
+absl::Status ImportOrigin::CheckUnknownBase(const Table& table) const {
   RowBatch batch;
   const Result<bool> has_rows = table.Scan({.batch_rows = 1}).Next(batch);
   PARAMO_RETURN_IF_ERROR(FromClient(has_rows.status()));
@@ -82,8 +82,8 @@ absl::Status ImportHistory::CheckUnknownBase(const Table& table) const {
   return absl::OkStatus();
 }
 
-absl::Status ImportHistory::NoteOtherRows(Cluster& cluster, const Table& table,
-                                          const std::vector<uint64_t>& keys) {
+absl::Status ImportOrigin::NoteOtherRows(Cluster& cluster, const Table& table,
+                                         const std::vector<uint64_t>& keys) {
   if (!origin_ || origin_->since_id != 0) return absl::OkStatus();
   PARAMO_ASSIGN_OR_RETURN(const std::vector<uint64_t> present,
                           ListKeys(cluster, table, timeout_));
@@ -102,15 +102,15 @@ absl::Status ImportHistory::NoteOtherRows(Cluster& cluster, const Table& table,
   return absl::OkStatus();
 }
 
-absl::Status ImportHistory::Refusal(const std::string& state,
-                                    const std::string& fix) const {
+absl::Status ImportOrigin::Refusal(const std::string& state,
+                                   const std::string& fix) const {
   return absl::FailedPreconditionError(absl::StrCat(
       "the file has the changes of table ", origin_->table, " from snapshot ",
       origin_->since, " to ", origin_->snapshot, ", but table ", table_, " ",
       state, "; ", fix, ", or give --any-base"));
 }
 
-absl::Status ImportHistory::Record(bool complete) {
+absl::Status ImportOrigin::Record(bool complete) {
   v1::AlterTableRequest request;
   request.set_name(table_);
   v1::ImportedExport& imported = *request.mutable_imported();

@@ -14,10 +14,10 @@
 
 namespace paramo {
 
-class TableHistory {
+class TableScenario {
  public:
   // The table's policy must allow gradients that are not finite.
-  TableHistory(const TableConfig& config, uint64_t seed, size_t keys)
+  TableScenario(const TableConfig& config, uint64_t seed, size_t keys)
       : random_(seed),
         stored_(config, /*index_bytes_max=*/seed % 4 == 0 ? 1 << 20 : 64),
         twin_(config, 0),

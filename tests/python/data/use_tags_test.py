@@ -1,4 +1,4 @@
-"""A key's history lives with its row (docs/adr/0030-daily-runs.md)."""
+"""A key's uses live with its row (docs/adr/0030-daily-runs.md)."""
 
 import os
 import time
@@ -53,7 +53,7 @@ def write_day(name, day, columns=0, note="", **keys):
 
 
 def uses(file):
-    """Returns the uses in a file's history by key."""
+    """Returns the uses in a file's training summary by key."""
     rest = np.load(file)["history"][16:].view(np.uint64)
     for _ in "files", "sample":
         rest = rest[1 + int(rest[0]) :]
@@ -250,7 +250,7 @@ def test_a_killed_run_counts_once(point, resumes, local, name, faults):
     run(JOB, "--lease=1m", "--save-weights=m.npz")
     write_day(name, 1, WIDE)
     train(LOAD)
-    with faults.hold(f"worker.history.{point}") as hold:
+    with faults.hold(f"worker.uses.{point}") as hold:
         kill_at(hold, local, name)
     if not resumes:
         write_day(name, 2, WIDE)
@@ -266,7 +266,7 @@ def test_a_peer_completes_a_commit(name, faults):
     write_day(name, 1, WIDE, workers=2)
     flags = JOB, "--lease=2s", LOAD, SAVE
     with (
-        faults.hold("worker.history.committed") as hold,
+        faults.hold("worker.uses.committed") as hold,
         started(*flags) as first,
         started(*flags) as second,
     ):
@@ -281,7 +281,7 @@ def test_a_peer_completes_a_commit(name, faults):
 def test_a_killed_migration_is_repeated(local, cluster, name, faults):
     write_day(name, 0, WIDE)
     run(JOB, "--lease=1m", "--save-weights=m.npz")
-    # Release 0.7.0 stores no tags, and the history of a file as its record.
+    # Release 0.7.0 stores no tags, and a file's summary as its record.
     table = cluster.table(f"{name}.weight")
     for batch in table.scan(state=True):
         table.assign(*batch)
@@ -292,7 +292,7 @@ def test_a_killed_migration_is_repeated(local, cluster, name, faults):
     delete_fan_from_file()
 
     write_day(name, 1, WIDE)
-    with faults.hold("worker.history.stored") as hold:
+    with faults.hold("worker.uses.stored") as hold:
         kill_at(hold, local, name)
     assert not fan_has_row(table)
     run(JOB, SAVE)
@@ -430,7 +430,7 @@ def test_a_copy_of_an_unfinished_commit_warns(cluster, name):
     Records(cluster, f"{name}.model").commit({"worker/committing": b"1"})
     cluster.models.copy(name, f"{name}-copy")
     write_day(f"{name}-copy", 1)
-    assert "lack that job's history" in run(JOB)[1]
+    assert "lack that job's uses" in run(JOB)[1]
 
 
 def test_lost_tags_are_reported(cluster, name):
@@ -440,7 +440,7 @@ def test_lost_tags_are_reported(cluster, name):
     for batch in table.scan(state=True):  # as in a restore by release 0.7.0
         table.assign(*batch)
     write_day(name, 1)
-    assert "have lost their history" in run(JOB)[1]
+    assert "have lost their counts of uses" in run(JOB)[1]
 
 
 def test_a_dropped_record_of_earlier_runs_is_reported(cluster, name):

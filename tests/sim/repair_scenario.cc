@@ -1,4 +1,4 @@
-#include "tests/sim/repair_history.h"
+#include "tests/sim/repair_scenario.h"
 
 #include <algorithm>
 #include <cstdio>
@@ -13,9 +13,9 @@ namespace {
 
 constexpr int64_t kShardBytes = 1'000'000;
 
-class RepairHistory {
+class RepairScenario {
  public:
-  RepairHistory(const Options& options, bool forget_copies)
+  RepairScenario(const Options& options, bool forget_copies)
       : traces_(options.trace),
         random_(options.seed),
         options_(DrawOptions(forget_copies)),
@@ -197,8 +197,8 @@ class RepairHistory {
 
 }  // namespace
 
-Result RunRepairHistory(const Options& options, bool forget_copies) {
-  return RepairHistory(options, forget_copies).Run();
+Result RunRepairScenario(const Options& options, bool forget_copies) {
+  return RepairScenario(options, forget_copies).Run();
 }
 
 }  // namespace paramo::sim

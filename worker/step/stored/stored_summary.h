@@ -1,4 +1,4 @@
-// The history of a model's data in a cluster, from the start of a job to its
+// A model's training summary in a cluster, from the start of a job to its
 // end (docs/formats/model.md).
 // Errors: those of the cluster.
 #pragma once
@@ -17,8 +17,9 @@
 
 namespace paramo {
 
-inline constexpr char kHistoryRecord[] = "worker/history";
-inline constexpr char kFinalHistoryRecord[] = "worker/final-history";
+// Stored models depend on these names.
+inline constexpr char kSummaryRecord[] = "worker/history";
+inline constexpr char kFinalSummaryRecord[] = "worker/final-history";
 
 // The records in PREFIX.model.
 Records RecordsOf(Cluster& cluster, const JobFile& job);
@@ -29,28 +30,28 @@ absl::StatusOr<Record> FetchRecord(const Records& records, const char* name);
 // drops what the last job stored for model.l2.
 absl::Status SettleLastJob(Cluster& cluster, const JobFile& job);
 
-// Compares the tags with the history `record` that a new job starts from.
-absl::Status ReviewKeyHistory(Cluster& cluster, const JobFile& job,
-                              const std::string& record);
+// Compares the tags with the summary `record` that a new job starts from.
+absl::Status ReviewUseTags(Cluster& cluster, const JobFile& job,
+                           const std::string& record);
 
-// Sets the tags of all loaded rows, and returns the rest of the file's history.
-absl::StatusOr<std::string> LoadKeyHistory(Cluster& cluster, const JobFile& job,
-                                           const ModelState& file);
+// Sets the tags of all loaded rows, and returns the rest of the file's summary.
+absl::StatusOr<std::string> LoadUseTags(Cluster& cluster, const JobFile& job,
+                                        const ModelState& file);
 
-// With model.l2, migrates the history of an earlier release, and counts the
+// With model.l2, migrates the summary of an earlier release, and counts the
 // uses of the keys. Returns null if the job has nothing to learn with model.l2.
 // Errors: also those of AwaitJobStart and CountUses.
-absl::StatusOr<std::unique_ptr<StepUses>> StartHistory(
+absl::StatusOr<std::unique_ptr<StepUses>> StartUses(
     Cluster& cluster, const Workload& work, Job& job,
     const std::atomic<bool>& stop);
 
-// Stores the history after the job, which takes effect when the next job
-// starts. `uses` is the result of StartHistory.
-absl::Status StoreFinalHistory(Cluster& cluster, const Workload& work,
-                               StepUses* uses, const std::string& history);
+// Stores the summary after the job, which takes effect when the next job
+// starts. `uses` is the result of StartUses.
+absl::Status StoreFinalSummary(Cluster& cluster, const Workload& work,
+                               StepUses* uses, const std::string& summary);
 
-// Returns the history for a file, with the keys of `weights`.
-absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
+// Returns the summary for a file, with the keys of `weights`.
+absl::StatusOr<std::string> FetchFinalSummary(Cluster& cluster,
                                               const JobFile& job,
                                               const TableState& weights);
 
@@ -58,7 +59,7 @@ absl::StatusOr<std::string> FetchFinalHistory(Cluster& cluster,
 // its tags.
 absl::Status DropCountsIfUnused(Cluster& cluster, const JobFile& job);
 
-// Drops the counts if the job is over and has stored its history.
+// Drops the counts if the job is over and has stored its summary.
 absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job);
 
 }  // namespace paramo

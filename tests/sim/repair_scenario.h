@@ -1,4 +1,4 @@
-// One seeded history of a DiskFleet, with unequal disks and zones, growing
+// One seeded scenario of a DiskFleet, with unequal disks and zones, growing
 // tables, slow copies, crashes and elections.
 #pragma once
 
@@ -8,6 +8,6 @@ namespace paramo::sim {
 
 // Checks that no copy fills a disk, that moves end, and that replicas come back
 // whenever there is room. `forget_copies` seeds a bug in the admission.
-Result RunRepairHistory(const Options& options, bool forget_copies);
+Result RunRepairScenario(const Options& options, bool forget_copies);
 
 }  // namespace paramo::sim

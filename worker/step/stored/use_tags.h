@@ -1,4 +1,4 @@
-// The history of each key for model.l2, on the servers
+// The uses of each key for model.l2, on the servers
 // (docs/adr/0030-daily-runs.md). The tag of the row with a key's weight holds
 // the key's uses.
 #pragma once
@@ -10,7 +10,7 @@
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
-#include "worker/data/split/training_history.h"
+#include "worker/data/split/training_summary.h"
 #include "worker/data/uses/key_uses.h"
 #include "worker/job/job_file.h"
 #include "worker/step/stored/model_state.h"
@@ -22,18 +22,18 @@ std::vector<uint64_t> KeysOf(std::span<const UsedKey> keys);
 // Several workers may call the same method at once, and repeat it after any
 // failure. Borrows the cluster. Threads: one.
 // Errors: those of the cluster; FAILED_PRECONDITION if a server is too old.
-class KeyHistory {
+class UseTags {
  public:
-  static absl::StatusOr<KeyHistory> Open(Cluster& cluster, const JobFile& job);
+  static absl::StatusOr<UseTags> Open(Cluster& cluster, const JobFile& job);
 
   const Table& weights() const { return weights_; }
   // So few keys that a small server keeps their rows from one call to the next.
   size_t keys_per_call() const;
 
   // Sets the uses of those keys that have a row.
-  absl::Status Store(std::span<const TrainingHistory::Key> keys) const;
-  // Returns the history of those `weights` that have any.
-  absl::StatusOr<std::vector<TrainingHistory::Key>> Fetch(
+  absl::Status Store(std::span<const TrainingSummary::Key> keys) const;
+  // Returns the uses of those `weights` that have any.
+  absl::StatusOr<std::vector<TrainingSummary::Key>> Fetch(
       const TableState& weights) const;
 
   // Whether no row has any uses. Cost: a scan up to the first row with uses.
@@ -55,7 +55,7 @@ class KeyHistory {
                         std::span<const float> tags) const;
 
  private:
-  KeyHistory(Cluster& cluster, Table weights)
+  UseTags(Cluster& cluster, Table weights)
       : cluster_(&cluster), weights_(std::move(weights)) {}
 
   // Calls `visit` with the keys of all rows until it returns false.

@@ -12,7 +12,7 @@
 
 namespace paramo {
 
-struct TrainingHistory {
+struct TrainingSummary {
   struct Key {
     uint64_t key = 0;
     float uses = 0;    // by training examples
@@ -37,11 +37,11 @@ struct TrainingHistory {
 
 struct EarlierTraining {
   LabelNames labels;
-  TrainingHistory history;
+  TrainingSummary summary;
 };
 
-std::string EncodeHistory(const TrainingHistory& history);
-// No bytes are an empty history. Errors: DATA_LOSS.
-absl::StatusOr<TrainingHistory> DecodeHistory(absl::string_view bytes);
+std::string EncodeTrainingSummary(const TrainingSummary& summary);
+// No bytes are an empty summary. Errors: DATA_LOSS.
+absl::StatusOr<TrainingSummary> DecodeTrainingSummary(absl::string_view bytes);
 
 }  // namespace paramo

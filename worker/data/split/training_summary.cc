@@ -1,0 +1,53 @@
+#include "worker/data/split/training_summary.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "worker/data/record_bytes.h"
+
+namespace paramo {
+
+static_assert(sizeof(TrainingSummary::Key) == 16);
+static_assert(sizeof(TrainingSummary::Totals) == 16);
+
+TrainingSummary::Key TrainingSummary::Find(uint64_t key) const {
+  const auto found = std::ranges::lower_bound(keys, key, {}, &Key::key);
+  return found != keys.end() && found->key == key ? *found : Key{key};
+}
+
+std::string EncodeTrainingSummary(const TrainingSummary& summary) {
+  std::string bytes;
+  record_bytes::Put(summary.totals, bytes);
+  record_bytes::PutList(summary.files, bytes);
+  record_bytes::PutList(summary.sample, bytes);
+  // A release before 0.8.0 would ignore the tags, so it gets no list to accept.
+  if (summary.totals.examples == 0 || !summary.keys.empty()) {
+    record_bytes::PutList(summary.keys, bytes);
+  }
+  return bytes;
+}
+
+absl::StatusOr<TrainingSummary> DecodeTrainingSummary(absl::string_view bytes) {
+  TrainingSummary summary;
+  if (bytes.empty()) return summary;
+  TrainingSummary::Totals& totals = summary.totals;
+  const bool complete = record_bytes::Take(bytes, totals) &&
+                        record_bytes::TakeList(bytes, summary.files) &&
+                        record_bytes::TakeList(bytes, summary.sample) &&
+                        ((bytes.empty() && totals.examples > 0) ||
+                         record_bytes::TakeList(bytes, summary.keys));
+  const auto valid = [](const TrainingSummary::Key& key) {
+    return key.uses >= 0 && std::isfinite(key.uses + key.weight);
+  };
+  if (complete && totals.examples >= 0 && totals.curvature >= 0 &&
+      std::isfinite(totals.examples + totals.curvature + totals.bias) &&
+      std::ranges::is_sorted(summary.files) &&
+      std::ranges::is_sorted(summary.sample) &&
+      std::ranges::is_sorted(summary.keys, {}, &TrainingSummary::Key::key) &&
+      std::ranges::all_of(summary.keys, valid)) {
+    return summary;
+  }
+  return absl::DataLossError("the model's training summary is damaged");
+}
+
+}  // namespace paramo
