@@ -2,14 +2,18 @@
 #include <signal.h>
 #include <unistd.h>
 
+#include <filesystem>
+
 #include "absl/strings/str_cat.h"
 #include "client/cli/commands.h"
 #include "client/cli/interrupt.h"
 #include "client/cli/local/local_cluster.h"
+#include "client/cli/local/shell_word.h"
 #include "common/base/limits.h"
 #include "common/base/parent_watch.h"
 #include "common/base/status.h"
 #include "common/config/paths.h"
+#include "common/config/value.h"
 
 namespace paramo::cli {
 namespace {
@@ -22,24 +26,50 @@ constexpr absl::Duration kParentGrace = absl::Seconds(15);
 
 struct DevOptions {
   LocalClusterOptions cluster;
+  std::string listen = "127.0.0.1:0";
   std::string output = "table";
   int parent_fd = -1;
 };
 
+// Another shell need not have this shell's PATH, so only the folders that every
+// shell searches are left out.
+std::string FormatExports(const LocalCluster& cluster) {
+  std::string lines;
+  if (const auto program = SiblingBinary("paramo"); program.ok()) {
+    const std::string folder = std::filesystem::path(*program).parent_path();
+    if (folder != "/usr/bin" && folder != "/usr/local/bin") {
+      lines = absl::StrCat("  export PATH=", ShellWord(folder), ":\"$PATH\"\n");
+    }
+  }
+  absl::StrAppend(&lines, "  export PARAMO_ADDRESS=", cluster.address(), "\n");
+  if (cluster.tls() != nullptr) {
+    absl::StrAppend(&lines, "  export PARAMO_TLS_DIR=",
+                    ShellWord(cluster.TlsDir("admin")), "\n");
+  }
+  return lines;
+}
+
+// The servers of a local cluster accept only clients of this machine.
+absl::StatusOr<uint16_t> ParseLoopbackPort(const std::string& listen) {
+  PARAMO_ASSIGN_OR_RETURN(const HostPort address, ParseHostPort(listen));
+  if (address.host == "127.0.0.1") return address.port;
+  return absl::InvalidArgumentError(absl::StrCat(
+      "--listen: a local cluster listens only on 127.0.0.1; write 127.0.0.1:",
+      address.port));
+}
+
 std::string Announce(const DevOptions& options, const LocalCluster& cluster) {
   if (options.output == "json") {
-    return absl::StrCat("{\"address\": ", JsonString(cluster.address()),
-                        ", \"tls_dir\": ", JsonString(cluster.TlsDir("admin")),
-                        ", \"dashboard_url\": ",
-                        JsonString(cluster.dashboard_url()),
-                        ", \"processes\": ", cluster.Processes().Json(), "}\n");
+    return absl::StrCat(
+        "{\"address\": ", JsonString(cluster.address()),
+        ", \"tls_dir\": ", JsonString(cluster.TlsDir("admin")),
+        ", \"dashboard_url\": ", JsonString(cluster.dashboard_url()),
+        ", \"processes\": ", cluster.Processes().Json(), "}\n");
   }
   return absl::StrCat(
       cluster.Processes().Table(), "\nDashboard: ", cluster.dashboard_url(),
-      "\n\nThe cluster is up. In another shell:\n\n",
-      "  export PARAMO_ADDRESS=", cluster.address(),
-      options.cluster.tls ? "\n  export PARAMO_TLS_DIR=" : "",
-      cluster.TlsDir("admin"), "\n  paramo status\n\n",
+      "\n\nThe cluster is up. In another shell:\n\n", FormatExports(cluster),
+      "  paramo status\n\n",
       options.cluster.dir.empty()
           ? "Ctrl-C stops it and removes its data (--dir keeps it)."
           : "Ctrl-C stops it; its data stays.",
@@ -84,6 +114,10 @@ int RunDev(const Args& args) {
       .Text("dir", options.cluster.dir, "keep data and logs in this directory")
       .Unit("DIR");
   config
+      .Address("listen", options.listen,
+               "the coordinator's address; port 0 means any free port")
+      .FlagOnly();
+  config
       .Duration("failure-timeout", options.cluster.failure_timeout, {},
                 "consider a server down after this much silence")
       .Default("3s");
@@ -100,7 +134,11 @@ int RunDev(const Args& args) {
       .FlagOnly()
       .Hidden();
   AddOutput(config, options.output);
-  config.Check([&] { return options.cluster.Check(); });
+  config.Check([&]() -> absl::Status {
+    PARAMO_ASSIGN_OR_RETURN(options.cluster.port,
+                            ParseLoopbackPort(options.listen));
+    return options.cluster.Check();
+  });
   config.Example("paramo dev");
   config.Example("paramo dev --servers 5 --dir /tmp/my-cluster");
   config.Preflight(

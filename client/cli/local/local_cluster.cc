@@ -12,6 +12,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
+#include "client/cli/local/shell_word.h"
 #include "client/cli/local/start_watch.h"
 #include "client/core/control/control.h"
 #include "common/base/daemon.h"
@@ -158,7 +159,7 @@ absl::StatusOr<std::unique_ptr<LocalCluster>> LocalCluster::Start(
     coordinator_args.emplace_back("--failure-timeout=300ms");
   }
   PARAMO_RETURN_IF_ERROR(cluster->StartMember(
-      "coordinator", "paramo-coordinator", coordinator_args));
+      "coordinator", "paramo-coordinator", coordinator_args, options.port));
   PARAMO_RETURN_IF_ERROR(cluster->WaitUntilReady());
   std::vector<std::string> server_args = {"--coordinator", cluster->address(),
                                           "--log-level", options.log_level};
@@ -230,7 +231,8 @@ void LocalCluster::StopServers() {
 
 absl::Status LocalCluster::StartMember(const std::string& name,
                                        const std::string& binary,
-                                       std::vector<std::string> args) {
+                                       std::vector<std::string> args,
+                                       uint16_t port) {
   Member member;
   member.binary = binary;
   member.args = std::move(args);
@@ -238,7 +240,7 @@ absl::Status LocalCluster::StartMember(const std::string& name,
   // An earlier cluster that was killed leaves its ready files behind.
   std::error_code ignored;
   std::filesystem::remove(member.ready_file, ignored);
-  PARAMO_ASSIGN_OR_RETURN(member.port, ReservedPort::Make());
+  PARAMO_ASSIGN_OR_RETURN(member.port, ReservedPort::Make(port));
   PARAMO_ASSIGN_OR_RETURN(member.metrics_port, ReservedPort::Make());
   PARAMO_RETURN_IF_ERROR(Run(member, name));
   members_.push_back(std::move(member));
@@ -366,7 +368,7 @@ absl::Status LocalCluster::WaitUntilServed(const LocalClusterOptions& options) {
     if (is_stuck && !options.awaits_operator) {
       return absl::FailedPreconditionError(
           absl::StrCat(status.message(), ". `paramo dev --servers ",
-                       options.servers, " --dir ", Printable(dir_),
+                       options.servers, " --dir ", ShellWord(dir_),
                        "` keeps this cluster running for such a command"));
     }
     if (deadline.passed() && !options.awaits_operator) {
@@ -378,9 +380,10 @@ absl::Status LocalCluster::WaitUntilServed(const LocalClusterOptions& options) {
     const bool is_late = is_stuck || deadline.passed();
     if (is_late && told != status.message()) {
       told = std::string(status.message());
-      LogWarning("the cluster is not ready: %s. Reach it with --address %s%s",
-                 told, address(),
-                 tls_ == nullptr ? "" : " --tls-dir " + TlsDir("admin"));
+      LogWarning(
+          "the cluster is not ready: %s. Reach it with --address %s%s", told,
+          address(),
+          tls_ == nullptr ? "" : " --tls-dir " + ShellWord(TlsDir("admin")));
     }
     if (interrupt_.Wait(is_late ? kLatePollEvery : kPollEvery)) {
       return Interrupted();

@@ -1,5 +1,5 @@
 // A whole cluster on this machine: a coordinator and servers as child
-// processes on loopback ports that the kernel chooses.
+// processes on loopback ports.
 #pragma once
 
 #include <cstdint>
@@ -28,7 +28,8 @@ struct LocalClusterOptions {
   uint32_t shards = 0;
   // Keeps data and logs here; empty: in the workplace, gone at the end.
   std::string dir;
-  bool tls = false;  // issues certificates into certs/ of that directory
+  uint16_t port = 0;  // of the coordinator; 0: the kernel chooses
+  bool tls = false;   // issues certificates into certs/ of that directory
   std::string log_level = "info";
   absl::Duration failure_timeout;        // zero: by the number of servers
   std::vector<std::string> server_args;  // more flags, for every server
@@ -104,7 +105,7 @@ class LocalCluster {
   LocalCluster(std::string dir, absl::Duration stop_grace, Workplace& workplace,
                Interrupt& interrupt);
   absl::Status StartMember(const std::string& name, const std::string& binary,
-                           std::vector<std::string> args);
+                           std::vector<std::string> args, uint16_t port = 0);
   absl::Status Run(Member& member, const std::string& name);
   absl::Status WaitUntilReady();
   absl::Status WaitUntilServed(const LocalClusterOptions& options);

@@ -18,7 +18,7 @@ def errors(text):
 
 
 def test_the_tutorial_prints_what_it_shows(tmp_path, capfd):
-    page = with_free_port(read("docs/start/tutorial.md"), 7730)
+    page = with_free_port(read("docs/start/tutorial.md"), 7710, 7730)
     install, *steps = blocks(page)
     assert install.code.startswith("pip install")
     (tmp_path / "bin").mkdir()
