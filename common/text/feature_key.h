@@ -1,6 +1,6 @@
 // How a column of a data file and a value in it become the key of a table row.
-// docs/train/data.md specifies the function. Stored models depend on every bit
-// of it.
+// docs/formats/model.md specifies the function. Stored models depend on every
+// bit of it.
 #pragma once
 
 #include <cstdint>

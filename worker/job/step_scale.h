@@ -1,6 +1,6 @@
 // Scales the steps of a job file, so that the optimizer's settings mean the
 // same for any number of workers. In version 1, every factor is 1.
-// docs/reference/job_file.md#versions lists the factors.
+// docs/internals/arithmetic.md lists the factors.
 #pragma once
 
 #include <cstddef>

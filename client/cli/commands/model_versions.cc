@@ -68,7 +68,7 @@ void AddVersionArgument(Config& config, std::string& version) {
 
 void AddAliasFlags(Config& config, AliasOptions& options) {
   config.Text("alias", options.alias, "the alias to move").FlagOnly();
-  config.Text("notes", options.notes, "the reason, for the history").FlagOnly();
+  config.Text("notes", options.notes, "the reason for the change").FlagOnly();
 }
 
 Setting& AddKeepFlag(Config& config, uint32_t& keep) {

@@ -49,7 +49,7 @@ class Version:
 
 @dataclasses.dataclass(frozen=True)
 class AliasChange:
-    """An entry of the history."""
+    """One change of an alias."""
 
     alias: str
     action: str  # "promote", "rollback" or "remove"
@@ -94,7 +94,7 @@ class Versions:
     def promote(
         self, version: Reference, alias: str = "production", *, notes: str = ""
     ) -> AliasChange:
-        """Creates or moves an alias. `notes` go into the history.
+        """Creates or moves an alias. `notes` are recorded with the change.
 
         Like `rollback`, it warns if a parameter or buffer has another shape
         than in the alias's previous version, or exists in only one of the two.
@@ -128,7 +128,7 @@ class Versions:
         """Copies a version to the store `to`, and returns it as listed there.
 
         It keeps its number unless that store has reached the number, and then
-        gets the next one. The aliases, history and other versions of that store
+        gets the next one. The aliases and other versions of that store
         stay as they are. Calling it again resumes or repairs the copy.
         """
         return version_of(self._core.copy(self._reference(version), _url(to)))

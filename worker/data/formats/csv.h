@@ -10,7 +10,7 @@
 namespace paramo {
 
 // Passes each row to `sink`, with its features in the order of their fields.
-// docs/train/data.md specifies the accepted forms and the keys.
+// docs/reference/input.md specifies the accepted forms.
 // Errors: INVALID_ARGUMENT  "file:line: what is wrong"
 //         those of `reader` and `sink`
 absl::Status ReadCsv(LineReader& reader, const ExampleFormat& format,
