@@ -63,7 +63,8 @@ def test_a_refused_load_is_not_continued(local, cluster, address, name):
     await_refusal(cluster.table(f"{name}.weight"))
     assert "quota" in run(*flags, LOAD, status=1)[1]
     cli(local, "quota", "remove", f"{name}.")
-    cluster.delete_job(name)
+    with pytest.raises(paramo.NotFound):  # the failed start has deleted it
+        cluster.delete_job(name)
     assert "is incomplete" in run(*flags, status=1)[1]
     run(*flags, LOAD)
     run(*flags)
