@@ -16,7 +16,7 @@
 namespace paramo {
 
 // Value d of row k is tables[table][first + k * stride + d].
-struct RowLayout {
+struct RowStride {
   size_t table;
   size_t first;
   size_t stride;
@@ -27,21 +27,21 @@ struct KeyRowLayout {
   template <typename Float>
   KeyRowLayout(absl::Span<const absl::Span<Float>> tables, size_t dim)
       : is_joined(dim > 0 && tables[kEmbeddingTable].empty()),
-        weights(is_joined ? RowLayout{kWeightTable, dim, dim + 1}
-                          : RowLayout{kWeightTable, 0, 1}),
-        embeddings(is_joined ? RowLayout{kWeightTable, 0, dim + 1}
-                             : RowLayout{kEmbeddingTable, 0, dim}) {}
+        weights(is_joined ? RowStride{kWeightTable, dim, dim + 1}
+                          : RowStride{kWeightTable, 0, 1}),
+        embeddings(is_joined ? RowStride{kWeightTable, 0, dim + 1}
+                             : RowStride{kEmbeddingTable, 0, dim}) {}
 
   bool is_joined;
-  RowLayout weights;
-  RowLayout embeddings;
+  RowStride weights;
+  RowStride embeddings;
 };
 
 // Borrows the table's values.
 template <typename Float>
 class StridedRows {
  public:
-  StridedRows(absl::Span<const absl::Span<Float>> tables, RowLayout layout)
+  StridedRows(absl::Span<const absl::Span<Float>> tables, RowStride layout)
       : values_(tables[layout.table].data()),
         first_(layout.first),
         stride_(layout.stride) {}

@@ -132,8 +132,8 @@ void AddPenalty(const ClassifierData& data,
     if (table.dense) {
       penalties.assign(table.keys.size(), {dense_factor, dense_share});
     }
-    const RowLayout own =
-        t == kEmbeddingTable ? layout.embeddings : RowLayout{t, 0, table.dim};
+    const RowStride own =
+        t == kEmbeddingTable ? layout.embeddings : RowStride{t, 0, table.dim};
     AddRowPenalties(table, data.seeds[t], batch.epoch, step.parts[t].keys,
                     penalties, {rows, own}, {gradients, own});
   }

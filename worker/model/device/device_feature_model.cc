@@ -102,7 +102,7 @@ class DeviceFeatureModel final : public FeatureModel {
     const KeyRowLayout layout(rows, dim_);
     const std::vector<DeviceFloats> tables =
         devices_.Upload(device, rows.subspan(0, kFirstLayerTable));
-    const auto gather = [&](RowLayout from, size_t dim) {
+    const auto gather = [&](RowStride from, size_t dim) {
       return pass.keys.Gather(tables[from.table] + from.first, from.stride,
                               dim);
     };
@@ -148,7 +148,7 @@ class DeviceFeatureModel final : public FeatureModel {
     const auto clear = [&](size_t table) {
       device.Launch(rows[table].size(), kernel::Zero{slice.gradients[table]});
     };
-    const auto sum_by_key = [&](DeviceFloats terms, size_t dim, RowLayout to) {
+    const auto sum_by_key = [&](DeviceFloats terms, size_t dim, RowStride to) {
       pass.keys.SumByKey(terms, dim, slice.gradients[to.table] + to.first,
                          to.stride);
     };
