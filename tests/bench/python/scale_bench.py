@@ -3,12 +3,14 @@
 Every setting takes the same BSP steps: a pull and a push of Zipf ids in 26
 tables, over TCP. The measured steps create no rows, and nothing is flushed. The
 counts are those of the loopback device, so run this on an otherwise idle
-machine. The settings take turns in each of --rounds.
+machine. The settings take turns in each of --rounds, and each trial prints a
+JSON line.
 """
 
 import argparse
 import contextlib
 import itertools
+import json
 import multiprocessing
 import os
 import subprocess
@@ -26,7 +28,7 @@ from paramo.local import binary
 
 TABLES, ROWS, BATCHES = 26, 100_000, 4
 ADDRESS = "127.0.0.1:7700"
-COLUMNS = "servers' ms", "worker's ms", "TCP messages", "MB"
+COLUMNS = "servers_cpu_ms", "worker_cpu_ms", "tcp_messages", "mb"
 
 
 @contextlib.contextmanager
@@ -144,7 +146,6 @@ def main() -> None:
     args = parser.parse_args()
     os.environ["PARAMO_SHM"] = "off"
     names = "servers", "shards", "replicas", "keys"
-    print(*(f"{x:>12}" for x in (*names, *COLUMNS)))
     settings = args.servers, args.shards, args.replicas, args.ids
     times: dict[str, list[float]] = {}
     for _, servers, shards, replicas, ids in itertools.product(
@@ -154,11 +155,9 @@ def main() -> None:
         setting = servers, shards, replicas, keys
         costs = measure(servers, shards, replicas, ids, args)
         times.setdefault(str(setting), []).append(costs[0])
-        print(
-            *(f"{x:12}" for x in setting),
-            *(f"{x:12.1f}" for x in costs),
-            flush=True,
-        )
+        values = *setting, *costs.round(2).tolist()
+        trial = dict(zip((*names, *COLUMNS), values, strict=True))
+        print(json.dumps(trial), flush=True)
     print(f"\n{COLUMNS[0]}, median (range):")
     summaries = {name: summarize(own, 1) for name, own in times.items()}
     for name, text in (summaries | summarize_ratios(times)).items():
