@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "common/base/status.h"
 #include "common/serving/overload.h"
 
 namespace paramo::serving {
@@ -17,8 +18,6 @@ constexpr size_t kKindsMax = 4096;
 // at 90% of the capacity lose under 1% of their requests.
 constexpr size_t kShortQueueLength = 16;
 constexpr absl::Duration kShortQueueWait = absl::Milliseconds(50);
-// A shorter pause of the callers does not end an overload.
-constexpr absl::Duration kOverloadPauseMax = absl::Milliseconds(250);
 
 }  // namespace
 
@@ -32,7 +31,8 @@ absl::Status TooManyRequests(const std::string& work) {
 WorkQueue::WorkQueue(Options options, const Clock& clock)
     : options_(std::move(options)),
       clock_(clock),
-      refusal_(TooManyRequests(options_.work)) {}
+      refusal_(TooManyRequests(options_.work)),
+      overload_(/*flood_refusals=*/options_.waiting_max) {}
 
 void WorkQueue::NoteShortage() {
   const MutexLock lock(mu_);
@@ -45,38 +45,59 @@ absl::Status WorkQueue::CheckLoad() const {
   return clock_.Now() < last + kRefusalMemory ? refusal_ : absl::OkStatus();
 }
 
-bool WorkQueue::IsOverloaded() const {
-  const MutexLock lock(mu_);
-  return overloaded_at_.has_value();
+absl::Status WorkQueue::Refuse(const Demand& demand) {
+  refused_at_ = clock_.Now();
+  overload_.NoteSign(refused_at_, demand.is_time_assumed);
+  return refusal_;
 }
 
-absl::Status WorkQueue::Refuse() {
-  refused_at_ = clock_.Now();
-  overloaded_at_ = refused_at_;
-  return refusal_;
+// A caller that states no deadline reveals it by leaving. The other such
+// callers probably have the same deadline, and would each leave just after
+// their request has started. Those in the short queue keep their places.
+void WorkQueue::NoteLeaving(const Turn& turn) {
+  const absl::Duration now = clock_.Now();
+  overload_.NoteSign(now, turn.demand_.is_time_assumed);
+  if (!turn.demand_.is_time_assumed) return;
+  for (Turn* other : waiting_) {
+    if (!other->is_beyond_short_queue_) continue;
+    absl::Duration& time_left = other->demand_.time_left;
+    time_left = std::min(time_left, now - turn.joined_at_);
+  }
 }
 
 bool WorkQueue::HasFreeTurn() const { return running_.size() < running_max(); }
 
-// Compares the time that the turns have free during the longest wait with the
-// time that the earlier requests need. However long a request is, it blocks
-// only one turn.
-bool WorkQueue::MayWait(const Demand& demand) const {
+absl::Status WorkQueue::CheckWait(const Demand& demand) {
   const size_t waiting_max =
       options_.waiting_max * (demand.origin == Origin::kPeer ? 2 : 1);
-  if (waiting_.size() >= waiting_max) return false;
-  absl::Duration wait = LongestWait(demand, kAdmitShare);
-  if (demand.is_time_assumed && overloaded_at_.has_value() &&
-      waiting_.size() >= kShortQueueLength) {
-    wait = std::min(wait, kShortQueueWait);
+  if (waiting_.size() >= waiting_max ||
+      !StartsWithin(LongestWait(demand, kAdmitShare), demand.origin)) {
+    return Refuse(demand);
   }
+  if (overload_.is_on() && IsBeyondShortQueue(demand)) {
+    refused_at_ = clock_.Now();
+    overload_.NoteShortRefusal(refused_at_);
+    return refusal_;
+  }
+  return absl::OkStatus();
+}
+
+bool WorkQueue::IsBeyondShortQueue(const Demand& demand) const {
+  return demand.is_time_assumed && waiting_.size() >= kShortQueueLength &&
+         !StartsWithin(kShortQueueWait, demand.origin);
+}
+
+// Compares the time that the turns have free during `wait` with the time that
+// the earlier requests need. However long a request is, it blocks only one
+// turn.
+bool WorkQueue::StartsWithin(absl::Duration wait, Origin origin) const {
   const absl::Duration now = clock_.Now();
   absl::Duration free;
   for (const Turn* turn : running_) {
     const absl::Duration left = turn->started_at_ + turn->run_time_ - now;
     free += wait - std::clamp(left, absl::ZeroDuration(), wait);
   }
-  const auto place = FindPlace(demand.origin);
+  const auto place = FindPlace(origin);
   for (auto earlier = waiting_.begin(); earlier != place; ++earlier) {
     free -= std::min((*earlier)->run_time_, wait);
   }
@@ -120,7 +141,7 @@ void WorkQueue::Learn(Size size, absl::Duration took) {
 
 absl::Status WorkQueue::CheckRoom(const Demand& demand) {
   const MutexLock lock(mu_);
-  return HasFreeTurn() || MayWait(demand) ? absl::OkStatus() : Refuse();
+  return HasFreeTurn() ? absl::OkStatus() : CheckWait(demand);
 }
 
 absl::Status WorkQueue::Turn::Join(const Demand& demand) {
@@ -129,14 +150,13 @@ absl::Status WorkQueue::Turn::Join(const Demand& demand) {
   run_time_ = queue_.Estimate(demand.size);
   joined_at_ = started_at_ = queue_.clock_.Now();
   if (queue_.HasFreeTurn()) {
-    if (queue_.overloaded_at_ < joined_at_ - kOverloadPauseMax) {
-      queue_.overloaded_at_.reset();
-    }
+    queue_.overload_.NoteProgress(joined_at_);
     place_ = queue_.running_.insert(queue_.running_.end(), this);
     state_ = State::kRunning;
     return absl::OkStatus();
   }
-  if (!queue_.MayWait(demand)) return queue_.Refuse();
+  PARAMO_RETURN_IF_ERROR(queue_.CheckWait(demand));
+  is_beyond_short_queue_ = queue_.IsBeyondShortQueue(demand);
   place_ = queue_.waiting_.insert(queue_.FindPlace(demand.origin), this);
   state_ = State::kWaiting;
   return absl::OkStatus();
@@ -155,7 +175,7 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
     started_at_ = queue_.clock_.Now();
     const absl::Duration slack =
         joined_at_ + queue_.LongestWait(demand_, kExpiryShare) - started_at_;
-    if (slack <= absl::ZeroDuration()) return queue_.Refuse();
+    if (slack <= absl::ZeroDuration()) return queue_.Refuse(demand_);
     if (state_ == State::kCalled) {
       state_ = State::kRunning;
       return absl::OkStatus();
@@ -164,7 +184,7 @@ absl::Status WorkQueue::Turn::Await(const std::function<bool()>& cancelled) {
     period = std::min(3 * period, kQueuePollMax);
   }
   const MutexLock lock(queue_.mu_);
-  if (state_ != State::kRunning) queue_.overloaded_at_ = queue_.clock_.Now();
+  if (state_ != State::kRunning) queue_.NoteLeaving(*this);
   return absl::CancelledError("the caller has gone");
 }
 
@@ -178,6 +198,7 @@ void WorkQueue::Turn::End() {
   }
   const absl::Duration now = queue_.clock_.Now();
   if (state == State::kRunning) queue_.Learn(demand_.size, now - started_at_);
+  queue_.overload_.NoteProgress(now);
   queue_.running_.erase(place_);
   if (queue_.waiting_.empty()) return;
   Turn& next = *queue_.waiting_.front();

@@ -6,13 +6,13 @@
 #include <cstddef>
 #include <functional>
 #include <list>
-#include <optional>
 #include <string>
 
 #include "absl/container/flat_hash_map.h"
 #include "absl/status/status.h"
 #include "common/base/mutex.h"
 #include "common/clock/clock.h"
+#include "server/serving/admission/overload_timer.h"
 
 namespace paramo::serving {
 
@@ -30,6 +30,10 @@ inline constexpr absl::Duration kWaitMin = absl::Milliseconds(2);
 // The OverloadedError for `work`, such as "searches".
 absl::Status TooManyRequests(const std::string& work);
 
+// An overload starts when a request is refused, or when its caller leaves while
+// it waits. OverloadTimer ends it. A queue that is merely long is no overload,
+// because many patient callers also cause one.
+//
 // It must outlive its turns. Threads: any.
 class WorkQueue {
  public:
@@ -91,6 +95,7 @@ class WorkQueue {
     State state_ = State::kOutside;
     std::list<Turn*>::iterator place_;  // in waiting_ or running_
     Demand demand_;
+    bool is_beyond_short_queue_ = false;
     absl::Duration run_time_;  // as estimated when it joined
     absl::Duration joined_at_;
     absl::Duration started_at_;
@@ -106,12 +111,6 @@ class WorkQueue {
   // Fails for a few seconds after a refusal.
   absl::Status CheckLoad() const;
 
-  // An overload starts when a request is refused, or when its caller leaves
-  // while it waits. It ends when a later request finds a free turn. A queue
-  // that is merely long is no overload, because many patient callers also cause
-  // one.
-  bool IsOverloaded() const;
-
   size_t running_max() const { return options_.running_max; }
 
  private:
@@ -122,14 +121,20 @@ class WorkQueue {
   };
 
   bool HasFreeTurn() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  bool MayWait(const Demand& demand) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  absl::Status CheckWait(const Demand& demand)
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  bool IsBeyondShortQueue(const Demand& demand) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  bool StartsWithin(absl::Duration wait, Origin origin) const
+      ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   absl::Duration LongestWait(const Demand& demand, double client_share) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   std::list<Turn*>::const_iterator FindPlace(Origin origin) const
       ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   absl::Duration Estimate(Size size) const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void Learn(Size size, absl::Duration took) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
-  absl::Status Refuse() ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  absl::Status Refuse(const Demand& demand) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
+  void NoteLeaving(const Turn& turn) ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
 
   const Options options_;
   const Clock& clock_;
@@ -140,8 +145,7 @@ class WorkQueue {
   std::list<Turn*> waiting_ ABSL_GUARDED_BY(mu_);
   absl::flat_hash_map<size_t, Pace> paces_ ABSL_GUARDED_BY(mu_);  // by kind
   absl::Duration refused_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
-  // The last sign of the current overload, if there is one.
-  std::optional<absl::Duration> overloaded_at_ ABSL_GUARDED_BY(mu_);
+  OverloadTimer overload_ ABSL_GUARDED_BY(mu_);
   absl::Duration shortage_at_ ABSL_GUARDED_BY(mu_) = -absl::InfiniteDuration();
 };
 

@@ -79,13 +79,12 @@ class RestStream final : public BlockingHttpStream {
   }
 
   bool IsReset() const { return Poll(0); }
-  bool HasStoppedSending() const { return Poll(POLLRDHUP); }
 
   // A client that only stops sending still waits for its response, but TCP
   // reports that like a close. The stream therefore sends the first byte of
   // "HTTP/1.1" early, which a closed socket answers with a reset.
   bool HasClosed() {
-    if (!HasStoppedSending()) return false;
+    if (!Poll(POLLRDHUP)) return false;
     if (is_probed_ || !Poll(POLLOUT)) return IsReset();
     output_.assign(1, 'H');
     if (!Flush()) return true;
@@ -276,7 +275,6 @@ class RestConnection final : private httplib::Server {
          .header = [&](const char* name) { return in.get_header_value(name); },
          .read_body = read_body,
          .is_cancelled = [this] { return stream_.IsReset(); },
-         .has_stopped_sending = [this] { return stream_.HasStoppedSending(); },
          .has_closed = [this] { return stream_.HasClosed(); }});
     out.status = response.status;
     out.headers.insert(response.headers.begin(), response.headers.end());

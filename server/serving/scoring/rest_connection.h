@@ -39,10 +39,9 @@ struct RestRequest {
   std::function<absl::StatusOr<absl::string_view>()> read_body;
   // Whether the client has reset the connection.
   std::function<bool()> is_cancelled;
-  // Whether the client has closed at least its sending direction.
-  std::function<bool()> has_stopped_sending;
-  // Whether the client has also stopped receiving. Finding that out can take a
-  // few milliseconds. Call it only after read_body.
+  // Whether the client has closed the connection, and not only its sending
+  // direction. Finding that out can take a few milliseconds. Call it only after
+  // read_body.
   std::function<bool()> has_closed;
 };
 

@@ -12,7 +12,6 @@
 #include "common/base/status.h"
 #include "common/config/json.h"
 #include "common/scoring/request_timeout.h"
-#include "common/serving/overload.h"
 #include "common/transport/address.h"
 #include "paramo/v1/serving.pb.h"
 #include "server/serving/lookup.h"
@@ -198,22 +197,12 @@ absl::StatusOr<HttpResponse> ScoreService::Infer(const RestRequest& request,
   return ScoresResponse(options_.model, version.number, parsed, scored->scores);
 }
 
-// During an overload, the end of a client's input counts as a close, because
-// telling the two apart takes time.
 absl::Status ScoreService::AwaitTurn(const RestRequest& request,
                                      const WorkQueue::Demand& demand,
                                      WorkQueue::Turn& turn) const {
   PARAMO_RETURN_IF_ERROR(turn.Join(demand));
   if (turn.IsCalled()) return turn.Await(request.is_cancelled);
-  absl::Status status = turn.Await([&] {
-    return request.has_stopped_sending() &&
-           (options_.queue.IsOverloaded() || request.has_closed());
-  });
-  if (!absl::IsCancelled(status)) return status;
-  const absl::Status dropped = OverloadedError(
-      "the request was dropped, because its client had closed the connection; "
-      "keep both directions open until the response arrives");
-  return absl::CancelledError(dropped.message());
+  return turn.Await(request.has_closed);
 }
 
 RequestScope ScoreService::MakeScope(const RestRequest& request) {

@@ -109,13 +109,12 @@ def test_a_closed_client_is_dropped_but_not_one_that_stops_sending(
         with all_turns_taken(group, faults):
             send(group, with_timeout(HOUR)).close()
             wait_until(lambda: count(group, "cancelled") == 1)
-            # That was a sign of overload.
+            # That was a sign of overload, which this client must not renew.
             waiting = send(group, with_timeout(HOUR))
             waiting.shutdown(socket.SHUT_WR)
-            status, response = receive(waiting)
-            assert status == 503
-            assert response["error"].startswith("overloaded: ")
-        assert count(group, "ok") == 2 + 2 * TURNS
+            assert waiting.recv(10, socket.MSG_PEEK) == b"H"
+        assert receive(waiting) == wanted
+        assert count(group, "ok") == 3 + 2 * TURNS
 
 
 def test_requests_without_a_deadline_join_only_a_short_queue(store, faults):

@@ -2,6 +2,10 @@
 
 #include <gtest/gtest.h>
 
+#include <array>
+#include <random>
+#include <string>
+
 namespace paramo::scoring {
 namespace {
 
@@ -32,6 +36,23 @@ TEST(RequestTimeoutTest, OnlyAPositiveNumberOfTheRequestItselfCounts) {
            R"({"inputs":[]}{"parameters":{"timeout":5}})",
        }) {
     EXPECT_EQ(FindRequestTimeout(body), std::nullopt) << body;
+  }
+}
+
+// Quotes, escapes and brackets fall on every position of the scan's blocks.
+TEST(RequestTimeoutTest, IsFoundAfterLongInputsWithAnyText) {
+  constexpr std::array kPieces = {R"(\")", R"(\\)", "]",      "}",
+                                  "[",     "{",     R"(",")", R"("],[")"};
+  for (unsigned seed = 0; seed < 500; ++seed) {
+    std::mt19937 random(seed);
+    std::string body = R"({"inputs":[[")";
+    for (int i = 0; i < 20; ++i) {
+      body.append(random() % 150, 'x');
+      body += kPieces[random() % kPieces.size()];
+    }
+    EXPECT_EQ(FindRequestTimeout(body), std::nullopt) << body;
+    body += R"(",{"parameters":{"timeout":1}}]],"parameters":{"timeout":7}})";
+    EXPECT_EQ(FindRequestTimeout(body), absl::Microseconds(7)) << body;
   }
 }
 

@@ -3,8 +3,10 @@
 #include <gtest/gtest.h>
 
 #include <deque>
+#include <functional>
 #include <random>
 #include <thread>
+#include <utility>
 #include <vector>
 
 #include "common/serving/overload.h"
@@ -97,12 +99,12 @@ TEST_F(AssumedTimeTest, ManyPatientCallersAreNoOverload) {
     FinishOne();
     ASSERT_TRUE(JoinWithoutDeadline().ok());
   }
-  EXPECT_FALSE(roomy_.IsOverloaded());
+  EXPECT_TRUE(roomy_.CheckLoad().ok());
 }
 
 TEST_F(AssumedTimeTest, TheQueueIsShortDuringAnOverloadAndOnlyThen) {
   for (int period = 0; period < 1000; ++period) {
-    for (int i = 0; i < 2; ++i) JoinWithoutDeadline().IgnoreError();
+    for (int i = 0; i < 4; ++i) JoinWithoutDeadline().IgnoreError();
     if (period > 600) {
       ASSERT_EQ(turns_.size(), 17U);
     }
@@ -122,9 +124,121 @@ TEST_F(AssumedTimeTest, ACallerThatLeavesTheQueueStartsAnOverload) {
   const auto leaves = [] { return true; };
   for (int i = 0; i < 30; ++i) ASSERT_TRUE(JoinWithoutDeadline().ok());
   EXPECT_TRUE(absl::IsCancelled(turns_.front().Await(leaves)));  // it ran
-  EXPECT_FALSE(roomy_.IsOverloaded());
+  ASSERT_TRUE(JoinWithoutDeadline().ok());
   EXPECT_TRUE(absl::IsCancelled(turns_.back().Await(leaves)));
   EXPECT_TRUE(IsOverloaded(JoinWithoutDeadline()));
+}
+
+TEST_F(AssumedTimeTest, ACallerThatLeavesAtOnceClearsOnlyTheLongQueue) {
+  for (int i = 0; i < 30; ++i) ASSERT_TRUE(JoinWithoutDeadline().ok());
+  EXPECT_TRUE(absl::IsCancelled(turns_.back().Await([] { return true; })));
+  turns_.pop_back();
+  for (int i = 0; i < 17; ++i) FinishOne();
+  for (auto& turn : turns_) EXPECT_TRUE(IsOverloaded(turn.Await(Stays)));
+}
+
+// 48 callers without a deadline, of which each waits after a refusal.
+class BatchJobTest : public AssumedTimeTest {
+ protected:
+  // Returns the job's refusals. `others` acts before each request finishes.
+  int Run(
+      absl::Duration time, absl::Duration pause,
+      const std::function<void()>& others = [] {}) {
+    int refusals = 0;
+    for (const auto end = clock_.Now() + time; clock_.Now() < end;) {
+      std::erase_if(resting_, [&](auto at) { return at <= clock_.Now(); });
+      while (turns_.size() + resting_.size() < 48) {
+        if (JoinWithoutDeadline().ok()) continue;
+        resting_.push_back(clock_.Now() + pause);
+        ++refusals;
+      }
+      others();
+      FinishOne();
+    }
+    return refusals;
+  }
+
+  std::vector<absl::Duration> resting_;  // until these times
+};
+
+TEST_F(BatchJobTest, RecoversASecondAfterOneHurriedRequest) {
+  for (const absl::Duration pause : {absl::Seconds(1), absl::ZeroDuration()}) {
+    EXPECT_EQ(Run(absl::Seconds(5), pause), 0);
+    EXPECT_FALSE(roomy_.CheckRoom({absl::Milliseconds(1)}).ok());
+    EXPECT_GT(Run(absl::Seconds(1), pause), 0);
+    EXPECT_EQ(Run(absl::Seconds(20), pause), 0);
+    EXPECT_TRUE(roomy_.CheckLoad().ok());
+  }
+}
+
+// The job's own immediate repeats look like the flood, but only for a while.
+TEST_F(BatchJobTest, RecoversAfterAFlood) {
+  for (const int pause : {1, 0}) {
+    Run(absl::Seconds(15), absl::Seconds(pause), [&] {
+      for (int i = 0; i < 5; ++i) JoinWithoutDeadline().IgnoreError();
+    });
+    EXPECT_TRUE(IsOverloaded(roomy_.CheckLoad()));
+    Run(absl::Seconds(pause == 0 ? 10 : 2), absl::Seconds(pause));
+    EXPECT_EQ(Run(absl::Seconds(20), absl::Seconds(pause)), 0);
+  }
+}
+
+TEST_F(AssumedTimeTest, AStalledQueueStaysOverloaded) {
+  for (int i = 0; i < 30; ++i) ASSERT_TRUE(JoinWithoutDeadline().ok());
+  EXPECT_FALSE(roomy_.CheckRoom({absl::Milliseconds(1)}).ok());
+  clock_.Advance(absl::Minutes(1));
+  EXPECT_FALSE(JoinWithoutDeadline().ok());
+  turns_.pop_front();
+  EXPECT_TRUE(JoinWithoutDeadline().ok());
+}
+
+// Returns the share of the capacity that callers without a stated deadline get
+// within 50 run times. They arrive at `load` times the capacity.
+double SimulateTimelyShare(double load, absl::Duration run_time,
+                           bool callers_leave) {
+  constexpr int kRuns = 20'000;
+  const absl::Duration patience = 50.5 * run_time;
+  FakeClock clock;
+  WorkQueue queue({.work = "scores", .waiting_max = 256}, clock);
+  std::deque<std::pair<WorkQueue::Turn, absl::Duration>> calls;
+  const auto is_late = [&] { return clock.Now() > calls.front().second; };
+  int timely = 0;
+  double arrivals = 0;
+  for (int run = 0; run < kRuns; ++run) {
+    for (arrivals += load; arrivals >= 1; --arrivals) {
+      auto& turn = calls.emplace_back(queue, clock.Now() + patience).first;
+      if (!turn.Join({.time_left = absl::Seconds(10), .is_time_assumed = true})
+               .ok()) {
+        calls.pop_back();
+      }
+    }
+    const auto has_left = [&] { return callers_leave && is_late(); };
+    while (!calls.empty() && !calls.front().first.Await(has_left).ok()) {
+      calls.pop_front();
+    }
+    clock.Advance(run_time);
+    if (calls.empty()) continue;
+    if (!is_late()) ++timely;
+    calls.pop_front();
+  }
+  return static_cast<double>(timely) / kRuns;
+}
+
+TEST(LastingOverloadTest, CallersThatLeaveGetTheCapacityInTime) {
+  for (const double load : {1.2, 2.0, 5.0}) {
+    for (const int millis : {3, 30}) {
+      EXPECT_GT(SimulateTimelyShare(load, absl::Milliseconds(millis), true),
+                0.95)
+          << load << " times the capacity, " << millis << " ms each";
+    }
+  }
+}
+
+TEST(LastingOverloadTest, AFloodKeepsTheQueueShortForCallersThatStay) {
+  for (const double load : {2.0, 5.0}) {
+    EXPECT_GT(SimulateTimelyShare(load, absl::Milliseconds(3), false), 0.85)
+        << load << " times the capacity";
+  }
 }
 
 TEST_F(WorkQueueTest, ARefusalDoesNotAffectARequestWithMoreTime) {
