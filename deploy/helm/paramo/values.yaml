@@ -144,7 +144,8 @@ networkPolicy:
 monitoring:
   enabled: false
   labels: {}
-  # A ConfigMap with the dashboard, for the sidecar of Grafana's chart.
+  # A ConfigMap with the dashboard, for the sidecar of Grafana's chart. Enable it
+  # in only one release for each Grafana; the dashboard shows all namespaces.
   grafana:
     enabled: false
     labels: {grafana_dashboard: "1"}

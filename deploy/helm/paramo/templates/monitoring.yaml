@@ -9,6 +9,8 @@ spec:
     matchLabels: {{- include "paramo.selector" (list . "") | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
+      # Grafana assumes this interval. With a minute, its rates have no data.
+      interval: 15s
       relabelings:
         # The alert rules expect job names that start with "paramo".
         - sourceLabels: [__meta_kubernetes_pod_container_name]
@@ -16,6 +18,9 @@ spec:
           replacement: {{ $job }}$1
         - sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
+        # All serving groups share a job, and the dashboard tells them apart.
+        - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
+          targetLabel: component
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
