@@ -161,9 +161,23 @@ def test_the_frameworks_also_train_the_hybrid(terminal, address, package):
 
 @pytest.mark.parametrize(
     "page",
-    ["attach", "tables", "python", "pytorch", "snapshots", "import_export",
-     "collectives", "compression", "security", "federated", "models",
-     "versions", "erasing", "retrieval", "data_position"],
+    [
+        "attach",
+        "tables",
+        "python",
+        "pytorch",
+        "snapshots",
+        "import_export",
+        "collectives",
+        "compression",
+        "security",
+        "federated",
+        "models",
+        "versions",
+        "erasing",
+        "retrieval",
+        "data_position",
+    ],
 )
 def test_examples_run_against_a_cluster(terminal, page):
     if "import torch" in guide(page):
@@ -171,7 +185,7 @@ def test_examples_run_against_a_cluster(terminal, page):
     with PatientCluster(shards=2) as cluster:
         terminal.env["PATH"] = f"{BUILD / 'bin'}:{os.defpath}"
         terminal.env["PARAMO_ADDRESS"] = cluster.address
-        # The recipe for Kafka needs a broker's client.
+        # torch_kafka_test.py runs the recipe for Kafka.
         terminal.follow(guide(page).partition("\n### Kafka\n")[0])
 
 

@@ -14,10 +14,12 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import position_runs  # noqa: E402
 from pytorch.fixtures.count_model import WAIT  # noqa: E402
-from position_runs import numbers, plain_model, step  # noqa: E402
+from position_runs import kill, numbers, plain_model, step  # noqa: E402
 
 from paramo.torch import DifferenceWarning, Stream  # noqa: E402
 from paramo.torch.data import listing, stream  # noqa: E402
+from paramo.torch.data.ledger import Cover, Lane  # noqa: E402
+from paramo.torch.data.source import Held  # noqa: E402
 
 pytestmark, client = position_runs.MARKS, position_runs.client
 young_clusters, address, cluster = young_cluster.FIXTURES
@@ -138,3 +140,36 @@ def test_only_a_removed_partition_may_fail_to_be_read(client):
             train_loop(model, optimizer, Stream(lambda: [0], read))
         store.hours = [0]
         assert train_loop(model, optimizer, data) == [1]
+
+
+@pytest.mark.parametrize("placement", ["servers", "hybrid", "replicate"])
+def test_skipped_offsets_are_stored_without_a_step(client, placement):
+    items = [(1, 1), (Stream.SKIP, 3), (2, 4), (Stream.SKIP, 6)]
+    asked = []
+
+    def read(_, offset):
+        asked.append(offset)
+        return [x for x in items if x[1] > offset]
+
+    data = Stream(["a"], read, 2, follow=False)
+    for epochs, wanted, end in (1, [1, 2], 6), (2, [], 9):
+        model, optimizer = plain_model(client, f"gap-{placement}", placement)
+        taken = []
+        while optimizer.epoch < epochs:
+            taken += train_loop(model, optimizer, data)
+        assert taken == wanted
+        assert optimizer.position()["offsets"] == {"a": end}
+        kill(optimizer)
+        items += [(Stream.SKIP, 8), (Stream.SKIP, 9)]
+    assert asked == [0, 6]
+
+
+@pytest.mark.parametrize("batch_size", [1, 5])
+def test_a_repeated_batch_ends_where_its_gap_ended(batch_size):
+    """The second read does not report the gap from 1 to 3."""
+    lane = Lane("a", 0, 1, 0, covers=[Cover(3, "dead", 0, [0], {})])
+    data = Stream(["a"], lambda *_: [(7, 1), (8, 4)], batch_size, collate=list)
+    source = stream.StreamSource(data)
+    found = source.read({1: Held(lane, 0, 0, 0)}, 0)
+    masked = [(batch, bool(ticket.covers)) for ticket, batch in found]
+    assert masked == [([7], True), ([8], False)]

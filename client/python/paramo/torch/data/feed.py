@@ -16,6 +16,7 @@ from paramo.torch.data.loader import LoaderSource
 from paramo.torch.data.loop import Loop
 from paramo.torch.data.pace import Epoch, Pace
 from paramo.torch.data.source import Source, Ticket, Turn
+from paramo.torch.data.stream import StreamSource
 from paramo.torch.messages import invalid
 
 _POLL_SECONDS = 0.1  # of the ledger, while a peer's change is awaited
@@ -50,6 +51,8 @@ class Feed:
     def run(self, loop: Loop, epoch: int) -> Epoch:
         """Yields this worker's batches until all workers end the epoch."""
         self._go_back(to_ledger=False)
+        if isinstance(self._source, StreamSource):
+            self._source.close()  # so that no partition is open twice
         source = self._source = loop.source
         self._cursor.epoch = epoch
         try:

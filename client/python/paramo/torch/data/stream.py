@@ -6,7 +6,7 @@ import math
 import numbers
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from torch.utils.data import default_collate
 
@@ -39,7 +39,8 @@ class Stream:
         read: `read(partition, offset)` yields `(record, next_offset)` from that
             offset on, and always the same records. Offsets are integers below
             2**63 that start at 0 and grow. When no record is ready, it returns,
-            or it yields None to stay open.
+            or it yields None to stay open. `(Stream.SKIP, next_offset)` moves
+            the position over offsets that will never have a record.
         collate: makes a batch of a list of records.
         follow: waits for new records for ever. With False, a loop ends once
             `read` has returned for every partition, and the next loop continues
@@ -49,6 +50,8 @@ class Stream:
         InvalidArgument: an argument has the wrong type. `batches` raises it for
             a wrong partition or offset.
     """
+
+    SKIP: Final = object()
 
     def __init__(
         self,
@@ -103,7 +106,12 @@ def _checked(partitions: Iterable[Any]) -> list[Partition]:
 
 
 class _Reader:
-    """Keeps one call of `read` open from batch to batch."""
+    """Keeps one call of `read` open from batch to batch.
+
+    Attributes:
+        gap: the start and end of the last offsets that `read` has skipped
+            outside a batch. No step records them.
+    """
 
     def __init__(
         self, stream: Stream, lane: Lane, may_be_removed: Callable[[Any], bool]
@@ -112,12 +120,15 @@ class _Reader:
         self._partition = lane.key
         self._may_be_removed = may_be_removed
         self._records: Iterator[Any] | None = None
+        self._ahead: list[tuple[Any, int]] = []  # begins the next batch
         self._offset = 0
+        self.gap = (0, 0)
         self._retry_at = 0.0
         self._is_behind = not lane.offset  # more records seem to be ready
 
     def take(self, held: Held) -> tuple[list[Any], int]:
         """Returns the next records, if there are any, and their end."""
+        held.read = max(held.read, held.lane.offset)  # after a stored gap
         if self._offset != held.read:
             self.close()
             self._offset = held.read
@@ -127,22 +138,27 @@ class _Reader:
             return records, self._offset
         if self._records is None:
             self._records = self._open(held.read)
-        limit = held.limit() or math.inf
-        while len(records) < self._stream.batch_size and self._offset < limit:
-            item = next(self._records, self)
-            self._is_behind = item is not self and item is not None
-            if item is self:
-                self.close()
-                held.is_drained = not self._stream.follow
-            if not self._is_behind:
-                self._retry_at = time.monotonic() + _RETRY_SECONDS
+        while len(records) < self._stream.batch_size:
+            limit = held.limit() or math.inf
+            if self._offset >= limit or not (item := self._next(held)):
                 break
-            records.append(self._accept(item))
+            record, end = item
+            if end > limit:  # the interrupted batch ended with a gap
+                self._ahead.append(item)
+                record, end = Stream.SKIP, int(limit)
+            self._offset = end
+            if record is not Stream.SKIP:
+                records.append(record)
+            elif not records:
+                start = self.gap[0] if self.gap[1] == held.read else held.read
+                self.gap = (start, end)
+                held.read = end
         return records, self._offset
 
     def close(self) -> None:
         records = self._records
         self._records = None
+        self._ahead.clear()
         if close := getattr(records, "close", None):
             close()
 
@@ -155,6 +171,21 @@ class _Reader:
                 "read to its end. The rest is trained only if it returns"
             )
 
+    def _next(self, held: Held) -> tuple[Any, int] | None:
+        """Returns the next item of `read`, if one is ready."""
+        if self._ahead:
+            return self._ahead.pop()
+        assert self._records is not None
+        item = next(self._records, self)
+        self._is_behind = item is not self and item is not None
+        if self._is_behind:
+            return self._checked(item)
+        if item is self:
+            self.close()
+            held.is_drained = not self._stream.follow
+        self._retry_at = time.monotonic() + _RETRY_SECONDS
+        return None
+
     def _open(self, offset: int) -> Iterator[Any]:
         try:
             yield from self._stream.read(self._partition, offset)
@@ -163,7 +194,7 @@ class _Reader:
                 raise
             self.note_removal()
 
-    def _accept(self, item: Any) -> Any:
+    def _checked(self, item: Any) -> tuple[Any, int]:
         is_pair = isinstance(item, tuple) and len(item) == 2
         if not (is_pair and isinstance(item[1], numbers.Integral)):
             raise invalid(
@@ -176,8 +207,7 @@ class _Reader:
                 f"after {self._offset}",
                 "begin at the given offset, and yield that of the next record",
             )
-        self._offset = int(item[1])
-        return item[0]
+        return item[0], int(item[1])
 
 
 class StreamSource:
@@ -221,11 +251,14 @@ class StreamSource:
                 ledger.cursor = epoch + 1
         names = {lane.key for lane in ledger.lanes if lane.state is None}
         for lane in ledger.lanes:
+            reader = self._readers.get(lane.claim)
+            if reader and lane.offset >= reader.gap[0]:
+                lane.advance(reader.gap[1])
             if lane.claim in turn.ends and lane.epoch <= epoch:
                 lane.advance(turn.ends[lane.claim])
                 lane.epoch = epoch + 1
             if lane.owner == me and lane.key not in names:
-                if reader := self._readers.get(lane.claim):
+                if reader:
                     reader.note_removal()
                 if turn.is_between_steps:
                     lane.give(None)
