@@ -356,7 +356,7 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
   LogIfModelContinues(cluster, work);
   // Any other worker may have looked while a peer was creating the tables.
   if (*created) WarnOfNewTables(cluster, work.job, missing);
-  PARAMO_RETURN_IF_ERROR(WarnOfLosses(cluster, work.job));
+  PARAMO_RETURN_IF_ERROR(WarnOfDataLoss(cluster, work.job));
   return *created;
 }
 

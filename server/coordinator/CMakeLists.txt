@@ -35,7 +35,7 @@ paramo_library(server/coordinator COLD
     snapshots/attempts.cc snapshots/scrubber.cc snapshots/selection.cc snapshots/upkeep.cc
     snapshots/cluster_cut.cc snapshots/copy_driver.cc snapshots/coverage.cc
     snapshots/group_pauses.cc snapshots/laggards.cc snapshots/losses.cc
-    snapshots/history.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
+    snapshots/outcomes.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
     tables/catalogue.cc tables/gradient_options.cc tables/storage_support.cc tables/table_spec.cc
     tables/quotas.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics

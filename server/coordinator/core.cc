@@ -221,7 +221,7 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   if (absl::ConsumePrefix(&rest, Catalogue::kAdmissionPrefix)) {
     return catalogue_->LoadAlteredAdmission(rest);
   }
-  if (key == SnapshotHistory::kKey) return snapshot_history_.Load(value);
+  if (key == SnapshotOutcomes::kKey) return snapshot_outcomes_.Load(value);
   if (key == kClusterKey) return absl::OkStatus();
   if (key.starts_with(FederationHost::kKeyPrefix)) return absl::OkStatus();
   if (key == Catalogue::kDroppedKey) return catalogue_->LoadDropped(value);

@@ -40,7 +40,7 @@
 #include "server/coordinator/recovery/recovery_records.h"
 #include "server/coordinator/server_contact.h"
 #include "server/coordinator/session_leases.h"
-#include "server/coordinator/snapshots/history.h"
+#include "server/coordinator/snapshots/outcomes.h"
 #include "server/coordinator/snapshots/schedules.h"
 #include "server/coordinator/state_store.h"
 #include "server/coordinator/state_version.h"
@@ -235,7 +235,7 @@ class Core {
   Groups& groups() { return groups_; }
   Quotas& quotas() { return quotas_; }
   Schedules& schedules() { return schedules_; }
-  SnapshotHistory& snapshot_history() { return snapshot_history_; }
+  SnapshotOutcomes& snapshot_outcomes() { return snapshot_outcomes_; }
 
   // For the monitor.
   History& history() { return history_; }
@@ -356,7 +356,7 @@ class Core {
   SessionLeases session_leases_{options_.session_lease};
   ClosedSessionLog closed_sessions_{MakeRandomId()};
   Schedules schedules_{changes_};
-  SnapshotHistory snapshot_history_{changes_};
+  SnapshotOutcomes snapshot_outcomes_{changes_};
   Groups groups_{MakeRandomId(), [this](const v1::GroupSpec& group) {
                    return jobs_.ChooseLease(group);
                  }};

@@ -411,7 +411,7 @@ void Core::ListSchedules(const v1::ListSchedulesRequest&,
                          v1::ListSchedulesReply* reply, absl::Duration,
                          Done done) {
   schedules_.FillList(reply);
-  snapshot_history_.FillVersionUsage(*reply);
+  snapshot_outcomes_.FillVersionUsage(*reply);
   Reply(std::move(done), absl::OkStatus());
 }
 

@@ -239,7 +239,7 @@ void WarnOfNewTables(Cluster& cluster, const JobFile& job,
   }
 }
 
-absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job) {
+absl::Status WarnOfDataLoss(Cluster& cluster, const JobFile& job) {
   PARAMO_ASSIGN_OR_RETURN(const auto tables,
                           ListBuiltInTables(cluster, job.table_prefix));
   for (const std::string& warning : cluster.DescribeLosses(tables)) {

@@ -33,9 +33,9 @@ absl::StatusOr<std::vector<std::string>> FindMissingTables(
 void WarnOfNewTables(Cluster& cluster, const JobFile& job,
                      const std::vector<std::string>& missing);
 
-// Logs the unacknowledged losses of the model's tables.
+// Logs each unacknowledged data loss of the model's tables.
 // Errors: those of the cluster
-absl::Status WarnOfLosses(Cluster& cluster, const JobFile& job);
+absl::Status WarnOfDataLoss(Cluster& cluster, const JobFile& job);
 
 // Returns the shell commands, in backquotes, that remove what exists of the job
 // and its model.

@@ -273,7 +273,7 @@ SamplingMonitor::Sample SamplingMonitor::ReadCore(Core& core,
   overview.mutable_jobs()->Swap(jobs.mutable_jobs());
   overview.mutable_schedules()->Swap(schedules.mutable_schedules());
   overview.mutable_quotas()->Swap(quotas.mutable_quotas());
-  *overview.mutable_snapshots() = core.snapshot_history().Read();
+  *overview.mutable_snapshots() = core.snapshot_outcomes().Read();
   *overview.mutable_events() = core.history().events()->events();
   overview.set_unavailable(std::string(core.suspension().message()));
   std::map<MetricLabels, double> foreign;

@@ -90,7 +90,7 @@ void RecordVersion(const Leadership& leadership,
     published.set_registry_bytes(usage->bytes);
   }
   TryWithCore(leadership, [&](Core& core) {
-    core.snapshot_history().AddVersion(published);
+    core.snapshot_outcomes().AddVersion(published);
   });
 }
 
@@ -254,8 +254,8 @@ void SnapshotDriver::Watch() {
     bool one_per_store = true;
     std::map<MetricLabels, double> missing;
     TryWithCore(leadership_, [&](Core& core) {
-      const v1::StoredSnapshots history = core.snapshot_history().Read();
-      for (const std::string& name : history.missing()) {
+      const v1::StoredSnapshots outcomes = core.snapshot_outcomes().Read();
+      for (const std::string& name : outcomes.missing()) {
         missing[{{"name", ShortenModelName(name)}}] = 1;
       }
       core.schedules().SetDelays(delays);
@@ -528,7 +528,7 @@ void SnapshotDriver::Record(const Task& task, absl::Time started,
   }
   if (status.ok() && !FindPublishedModel(task.request).empty()) return;
   TryWithCore(leadership_,
-              [&](Core& core) { core.snapshot_history().Add(entry); });
+              [&](Core& core) { core.snapshot_outcomes().Add(entry); });
 }
 
 absl::Status SnapshotDriver::Report(Task& task,

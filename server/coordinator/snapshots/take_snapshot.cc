@@ -20,10 +20,10 @@
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "server/coordinator/request_policy.h"
-#include "server/coordinator/snapshots/history.h"
 #include "server/coordinator/snapshots/job_checkpoint.h"
 #include "server/coordinator/snapshots/losses.h"
 #include "server/coordinator/snapshots/manifest_builder.h"
+#include "server/coordinator/snapshots/outcomes.h"
 
 namespace paramo {
 namespace {
@@ -84,8 +84,8 @@ void RecordMissing(const SnapshotContext& context,
                    const v1::Manifest& manifest) {
   if (!IsBackupRequest(context)) return;
   const auto record = [&](Core& core) {
-    core.snapshot_history().UpdateMissing(manifest,
-                                          ListTableNames(*core.published()));
+    core.snapshot_outcomes().UpdateMissing(manifest,
+                                           ListTableNames(*core.published()));
     return absl::OkStatus();
   };
   context.cut.with_core(record).IgnoreError();
@@ -127,8 +127,8 @@ class Attempt final : private CutSubject {
     PARAMO_RETURN_IF_ERROR(Report(v1::SnapshotProgress::CUTTING));
     std::shared_ptr<const v1::ClusterState> state;
     PARAMO_RETURN_IF_ERROR(context_.cut.with_core([&](Core& core) {
-      taken_.lineage = core.snapshot_history().BeginAttempt(core.cluster_id(),
-                                                            id_, ReadDate());
+      taken_.lineage = core.snapshot_outcomes().BeginAttempt(core.cluster_id(),
+                                                             id_, ReadDate());
       return absl::OkStatus();
     }));
     std::optional<std::string> newest_version;
@@ -137,7 +137,7 @@ class Attempt final : private CutSubject {
       if (IsBackup()) settings_ = ListSettings(core, context_.cut.caller);
       if (!FindPublishedModel(context_.request).empty()) {
         newest_version =
-            core.snapshot_history().NewestVersion(context_.request.url());
+            core.snapshot_outcomes().NewestVersion(context_.request.url());
       }
       return absl::OkStatus();
     }));

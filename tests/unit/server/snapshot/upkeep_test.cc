@@ -10,7 +10,7 @@
 #include "common/blob/directory_store.h"
 #include "common/snapshot/repository.h"
 #include "paramo/v1/snapshot.pb.h"
-#include "server/coordinator/snapshots/history.h"
+#include "server/coordinator/snapshots/outcomes.h"
 #include "tests/unit/common/blob/scratch_directory.h"
 
 namespace paramo {
@@ -29,11 +29,11 @@ class UpkeepTest : public testing::Test {
   }
 
   // Commits a snapshot with one chunk of its own, and returns that chunk.
-  Chunk Take(const std::string& name, SnapshotHistory& history,
+  Chunk Take(const std::string& name, SnapshotOutcomes& outcomes,
              const std::string& schedule = "hourly") {
     const uint64_t id = ++last_id_;
-    const Lineage lineage = history.BeginAttempt(7, id, absl::Now());
-    if (&history == &history_) lineage_ = lineage;
+    const Lineage lineage = outcomes.BeginAttempt(7, id, absl::Now());
+    if (&outcomes == &outcomes_) lineage_ = lineage;
     EXPECT_TRUE(
         repository_.Begin({name, id, lineage, false, calendar_.Now()}).ok());
     ChunkWriter writer(*store_, id, RowRecordBytes(1, 0));
@@ -77,7 +77,7 @@ class UpkeepTest : public testing::Test {
   const std::unique_ptr<BlobStore> store_ = MakeDirectoryStore(scratch_.path);
   const SnapshotRepository repository_{*store_};
   Changes changes_;
-  SnapshotHistory history_{changes_};
+  SnapshotOutcomes outcomes_{changes_};
   Lineage lineage_;
   v1::ScheduleStatus schedule_;
   Scrubber scrubber_;
@@ -89,11 +89,11 @@ class UpkeepTest : public testing::Test {
 };
 
 TEST_F(UpkeepTest, DeletesOnlyTheSchedulesOwnUnpinnedSnapshots) {
-  SnapshotHistory other(changes_);
+  SnapshotOutcomes other(changes_);
   Take("a-other", other);
-  Take("b-manual", history_, "");
+  Take("b-manual", outcomes_, "");
   for (const char* name : {"c-pinned", "d", "e", "f-pinned", "g"}) {
-    Take(name, history_);
+    Take(name, outcomes_);
   }
   ASSERT_TRUE(repository_.SetPinned("c-pinned", true).ok());
   ASSERT_TRUE(repository_.SetPinned("f-pinned", true).ok());
@@ -105,9 +105,9 @@ TEST_F(UpkeepTest, DeletesOnlyTheSchedulesOwnUnpinnedSnapshots) {
 }
 
 TEST_F(UpkeepTest, DamagedSnapshotsDoNotDisplaceIntactOnes) {
-  Take("a", history_);
-  Take("b", history_);
-  const Chunk chunk = Take("c", history_);
+  Take("a", outcomes_);
+  Take("b", outcomes_);
+  const Chunk chunk = Take("c", outcomes_);
   Overwrite(chunk, '!');
   const Schedules::Run run = RunAfter("c");
   EXPECT_TRUE(run.damaged);
@@ -121,7 +121,7 @@ TEST_F(UpkeepTest, DamagedSnapshotsDoNotDisplaceIntactOnes) {
 
 TEST_F(UpkeepTest, ReportsLaterDamageWithoutRetention) {
   schedule_.mutable_schedule()->set_keep(0);
-  const Chunk chunk = Take("a", history_);
+  const Chunk chunk = Take("a", outcomes_);
   EXPECT_EQ(RunAfter("a").status, absl::OkStatus());
   Overwrite(chunk, '!');
   EXPECT_EQ(RunAfter("a").status, absl::OkStatus());  // not yet due
@@ -132,15 +132,15 @@ TEST_F(UpkeepTest, ReportsLaterDamageWithoutRetention) {
 }
 
 TEST_F(UpkeepTest, ReportsADroppedTableAndTheEndOfItsLastSnapshot) {
-  Take("a", history_);
+  Take("a", outcomes_);
   table_ = "u";
-  Take("b", history_);
+  Take("b", outcomes_);
   EXPECT_THAT(RunAfter("b").events,
               ElementsAre("left out table t, which the cluster no longer has; "
                           "pin a to keep the last copy"));
   ASSERT_TRUE(repository_.SetPinned("a", true).ok());
   for (const char* name : {"c", "d"}) {
-    Take(name, history_);
+    Take(name, outcomes_);
     EXPECT_THAT(RunAfter(name).events, IsEmpty());
   }
   ASSERT_TRUE(repository_.SetPinned("a", false).ok());
@@ -153,45 +153,45 @@ TEST_F(UpkeepTest, ReportsADroppedTableAndTheEndOfItsLastSnapshot) {
 
 TEST_F(UpkeepTest, KeepsTheLastSnapshotWithAModelThatLaterOnesAreMissing) {
   table_ = "shop.model";
-  Take("a", history_);
-  Take("b", history_);
+  Take("a", outcomes_);
+  Take("b", outcomes_);
   missing_ = "shop.model";
-  Take("c", history_);  // has the model's records, but not all of its tables
+  Take("c", outcomes_);  // has the model's records, but not all of its tables
   table_ = "other";
-  Take("d", history_);
+  Take("d", outcomes_);
   EXPECT_THAT(RunAfter("d").events, IsEmpty());
-  Take("e", history_);
+  Take("e", outcomes_);
   EXPECT_THAT(
       RunAfter("e").warnings,
       ElementsAre("retention keeps b, the last snapshot with model shop"));
   EXPECT_THAT(Names(), ElementsAre("b", "d", "e"));
 
   table_ = std::exchange(missing_, "");
-  Take("f", history_);
+  Take("f", outcomes_);
   EXPECT_THAT(RunAfter("f").warnings, IsEmpty());
   EXPECT_THAT(Names(), ElementsAre("e", "f"));
 }
 
 TEST_F(UpkeepTest, ReportsThatThePreviousSnapshotVanished) {
   schedule_.set_last_snapshot("b");
-  Take("c", history_);
+  Take("c", outcomes_);
   Schedules::Run run = RunAfter("c");
   EXPECT_THAT(run.status.ToString(), HasSubstr("nor is any earlier one"));
   EXPECT_THAT(run.events, ElementsAre(run.status.message()));
 
   schedule_.set_last_snapshot("d");
-  Take("e", history_);
+  Take("e", outcomes_);
   run = RunAfter("e");
   EXPECT_EQ(run.status, absl::OkStatus());
   EXPECT_THAT(run.events, ElementsAre(HasSubstr("d, is no longer")));
 
-  Take("f", history_);  // the result of run e was not stored
+  Take("f", outcomes_);  // the result of run e was not stored
   EXPECT_THAT(RunAfter("f").events, IsEmpty());
 }
 
 TEST_F(UpkeepTest, ShortPassesTakeTurns) {
-  const std::vector<Chunk> chunks = {Take("a", history_), Take("b", history_),
-                                     Take("c", history_)};
+  const std::vector<Chunk> chunks = {Take("a", outcomes_), Take("b", outcomes_),
+                                     Take("c", outcomes_)};
   Overwrite(chunks[2], '!');
   for (int pass = 1; pass <= 3; ++pass) {
     EXPECT_TRUE(scrubber_.damage().empty());

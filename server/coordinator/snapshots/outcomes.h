@@ -25,11 +25,11 @@ class StoredSnapshots_VersionStore;
 // so, but give such a snapshot a special name and the model's own folder.
 std::string FindPublishedModel(const v1::CreateSnapshotRequest& request);
 
-class SnapshotHistory {
+class SnapshotOutcomes {
  public:
   static constexpr const char* kKey = "snapshots";
 
-  explicit SnapshotHistory(Changes& changes) : changes_(changes) {}
+  explicit SnapshotOutcomes(Changes& changes) : changes_(changes) {}
 
   absl::Status Load(const std::string& value);  // DATA_LOSS
   void Add(const v1::StoredSnapshots_Entry& entry);
@@ -50,7 +50,7 @@ class SnapshotHistory {
 
  private:
   v1::StoredSnapshots Parse() const;
-  void Store(const v1::StoredSnapshots& history);
+  void Store(const v1::StoredSnapshots& outcomes);
 
   Changes& changes_;
   std::string stored_;

@@ -1,4 +1,4 @@
-#include "server/coordinator/snapshots/history.h"
+#include "server/coordinator/snapshots/outcomes.h"
 
 #include <algorithm>
 
@@ -24,68 +24,68 @@ std::string FindPublishedModel(const v1::CreateSnapshotRequest& request) {
   return "";
 }
 
-absl::Status SnapshotHistory::Load(const std::string& value) {
+absl::Status SnapshotOutcomes::Load(const std::string& value) {
   if (!v1::StoredSnapshots().ParseFromString(value)) {
-    return absl::DataLossError("unreadable snapshot history");
+    return absl::DataLossError("unreadable snapshot outcomes");
   }
   stored_ = value;
   return absl::OkStatus();
 }
 
-void SnapshotHistory::Add(const v1::StoredSnapshots::Entry& entry) {
+void SnapshotOutcomes::Add(const v1::StoredSnapshots::Entry& entry) {
   constexpr int kRecentMax = 10;
-  v1::StoredSnapshots history = Parse();
-  *history.add_recent() = entry;
-  if (history.recent_size() > kRecentMax) {
-    history.mutable_recent()->DeleteSubrange(0, 1);
+  v1::StoredSnapshots outcomes = Parse();
+  *outcomes.add_recent() = entry;
+  if (outcomes.recent_size() > kRecentMax) {
+    outcomes.mutable_recent()->DeleteSubrange(0, 1);
   }
-  if (entry.error().empty()) history.set_newest_committed(entry.started());
-  Store(history);
+  if (entry.error().empty()) outcomes.set_newest_committed(entry.started());
+  Store(outcomes);
 }
 
-void SnapshotHistory::UpdateMissing(const v1::Manifest& backup,
-                                    const std::set<std::string>& existing) {
+void SnapshotOutcomes::UpdateMissing(const v1::Manifest& backup,
+                                     const std::set<std::string>& existing) {
   constexpr int kMissingMax = 64;  // bounds the entry and the metric's series
-  v1::StoredSnapshots history = Parse();
-  std::set<std::string> names(history.missing().begin(),
-                              history.missing().end());
+  v1::StoredSnapshots outcomes = Parse();
+  std::set<std::string> names(outcomes.missing().begin(),
+                              outcomes.missing().end());
   names.insert(backup.missing().begin(), backup.missing().end());
   if (names.empty()) return;
-  history.clear_missing();
+  outcomes.clear_missing();
   for (const std::string& name : names) {
     if (existing.contains(name) && !HasWhole(backup, name) &&
-        history.missing_size() < kMissingMax) {
-      history.add_missing(name);
+        outcomes.missing_size() < kMissingMax) {
+      outcomes.add_missing(name);
     }
   }
-  Store(history);
+  Store(outcomes);
 }
 
-void SnapshotHistory::AddVersion(
+void SnapshotOutcomes::AddVersion(
     const v1::StoredSnapshots::VersionStore& published) {
   constexpr int kStoresMax = 64;
-  v1::StoredSnapshots history = Parse();
-  auto& stores = *history.mutable_version_stores();
+  v1::StoredSnapshots outcomes = Parse();
+  auto& stores = *outcomes.mutable_version_stores();
   const auto known = std::find_if(
       stores.begin(), stores.end(),
       [&](const auto& store) { return store.url() == published.url(); });
   if (known != stores.end()) stores.erase(known);
   *stores.Add() = published;
   if (stores.size() > kStoresMax) stores.DeleteSubrange(0, 1);
-  Store(history);
+  Store(outcomes);
 }
 
-std::string SnapshotHistory::NewestVersion(const std::string& url) const {
-  const v1::StoredSnapshots history = Parse();
-  for (const auto& store : history.version_stores()) {
+std::string SnapshotOutcomes::NewestVersion(const std::string& url) const {
+  const v1::StoredSnapshots outcomes = Parse();
+  for (const auto& store : outcomes.version_stores()) {
     if (store.url() == url) return store.newest_snapshot();
   }
   return "";
 }
 
-void SnapshotHistory::FillVersionUsage(v1::ListSchedulesReply& reply) const {
-  const v1::StoredSnapshots history = Parse();
-  for (const auto& store : history.version_stores()) {
+void SnapshotOutcomes::FillVersionUsage(v1::ListSchedulesReply& reply) const {
+  const v1::StoredSnapshots outcomes = Parse();
+  for (const auto& store : outcomes.version_stores()) {
     v1::VersionUsage& usage = *reply.add_version_usage();
     usage.set_model(store.model());
     usage.set_url(store.url());
@@ -94,18 +94,18 @@ void SnapshotHistory::FillVersionUsage(v1::ListSchedulesReply& reply) const {
   }
 }
 
-v1::StoredSnapshots SnapshotHistory::Read() const {
-  v1::StoredSnapshots history = Parse();
-  history.clear_lineage();
-  return history;
+v1::StoredSnapshots SnapshotOutcomes::Read() const {
+  v1::StoredSnapshots outcomes = Parse();
+  outcomes.clear_lineage();
+  return outcomes;
 }
 
-Lineage SnapshotHistory::BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,
-                                      absl::Time now) {
+Lineage SnapshotOutcomes::BeginAttempt(uint64_t cluster_id,
+                                       uint64_t snapshot_id, absl::Time now) {
   // 14 KB. Retention no longer deletes the snapshots of a forgotten writer.
   constexpr int kWritersMax = 1000;
-  v1::StoredSnapshots history = Parse();
-  v1::StoredLineage& stored = *history.mutable_lineage();
+  v1::StoredSnapshots outcomes = Parse();
+  v1::StoredLineage& stored = *outcomes.mutable_lineage();
   auto& writers = *stored.mutable_writers();
   if (writers.empty()) stored.set_since_unix_ms(absl::ToUnixMillis(now));
   if (writer_id_ == 0 || writers.empty()) {
@@ -115,7 +115,7 @@ Lineage SnapshotHistory::BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,
   }
   v1::StoredLineage::Writer& current = *writers.rbegin();
   current.set_last_sequence(current.last_sequence() + 1);
-  Store(history);
+  Store(outcomes);
 
   Lineage lineage = {.cluster_id = cluster_id,
                      .writer_id = writer_id_,
@@ -128,14 +128,14 @@ Lineage SnapshotHistory::BeginAttempt(uint64_t cluster_id, uint64_t snapshot_id,
   return lineage;
 }
 
-v1::StoredSnapshots SnapshotHistory::Parse() const {
-  v1::StoredSnapshots history;
-  history.ParseFromString(stored_);
-  return history;
+v1::StoredSnapshots SnapshotOutcomes::Parse() const {
+  v1::StoredSnapshots outcomes;
+  outcomes.ParseFromString(stored_);
+  return outcomes;
 }
 
-void SnapshotHistory::Store(const v1::StoredSnapshots& history) {
-  stored_ = history.SerializeAsString();
+void SnapshotOutcomes::Store(const v1::StoredSnapshots& outcomes) {
+  stored_ = outcomes.SerializeAsString();
   changes_.Put(kKey, stored_);
 }
 
