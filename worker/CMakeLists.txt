@@ -11,7 +11,7 @@ paramo_binary(paramo-worker
           federated_run.cc gossip_run.cc parallel_run.cc preflight.cc setting_warnings.cc
           cluster_result.cc print_scores.cc job_start.cc
   DEPS paramo::common_tls ${worker_libraries} paramo::client_core paramo::common_config
-       paramo::common_tensor_file paramo::common_clock paramo::common_base absl::cleanup
+       paramo::common_tensor_file paramo::common_text paramo::common_clock paramo::common_base absl::cleanup
        paramo::client_model paramo::client_loading paramo_openblas_start)
 _paramo_unity(paramo-worker)
 paramo_start_quickly(paramo-worker SHARED_ABSEIL)

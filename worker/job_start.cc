@@ -1,9 +1,13 @@
 #include "worker/job_start.h"
 
 #include <algorithm>
+#include <chrono>
 
+#include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "common/config/paths.h"
+#include "common/text/run_label.h"
+#include "common/tls/credentials.h"
 #include "common/transport/server/advertise.h"
 #include "worker/replicated/checkpoint.h"
 #include "worker/step/client_status.h"
@@ -15,6 +19,9 @@
 
 namespace paramo {
 namespace {
+
+// A worker that has failed must not seem to hang if the cluster is away too.
+constexpr std::chrono::seconds kFailedStartTimeout(2);
 
 bool IsAttended(const JobReport& report) {
   return std::ranges::any_of(report.workers, &WorkerReport::live);
@@ -42,7 +49,7 @@ absl::Status CheckJobFile(Cluster& cluster, const Workload& work) {
   const Result<bool> created = cluster.CreateJob(spec);
   // The other job has just ended, and this one lacks the data's fingerprint.
   if (created.ok() && *created) {
-    return FromClient(Job::Delete(cluster, spec.name));
+    return FromClient(Job::Withdraw(cluster, spec.name));
   }
   const absl::Status status = FromClient(created.status());
   return absl::IsAlreadyExists(status) ? status : absl::OkStatus();
@@ -103,6 +110,28 @@ JobSpec JobSpecOf(const Workload& work) {
   return spec;
 }
 
+RunName RunNameOf(const JobFile& job) {
+  return {job.table_prefix, MakeRunLabel(job.data_file), /*begins_run=*/true};
+}
+
+void ReportFailedStart(const WorkerOptions& options,
+                       const absl::Status& error) {
+  const Strategy strategy = options.job.strategy;
+  if (options.record_schema || strategy == Strategy::kFederated ||
+      strategy == Strategy::kGossip) {
+    return;
+  }
+  ConnectOptions connect;
+  connect.addresses = absl::StrJoin(options.addresses, ",");
+  connect.tls_dir = tls::DirectoryOf(options.tls);
+  connect.timeout = kFailedStartTimeout;
+  connect.log = [](const std::string&) {};
+  const auto cluster = Cluster::Connect(connect);
+  if (!cluster.ok()) return;
+  (void)Job::ReportEnd(**cluster, options.job.job, RunNameOf(options.job),
+                       ToString(error));
+}
+
 bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job) {
   const Result<JobReport> report = Job::Find(cluster, job.job);
   if (!report.ok() || report->phase > JobPhase::kRunning ||
@@ -111,7 +140,7 @@ bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job) {
     return false;
   }
   // The coordinator refuses if a worker has joined meanwhile.
-  if (!Job::Delete(cluster, job.job).ok()) return false;
+  if (!Job::Withdraw(cluster, job.job).ok()) return false;
   DropSurveyTable(cluster, job.job).IgnoreError();
   if (job.l2 > 0) DropCountsIfUnused(cluster, job).IgnoreError();
   // Otherwise the model's next job would wait for this one to start.

@@ -26,6 +26,12 @@ absl::Status CheckBeforeReading(Cluster& cluster, const JobFile& job,
 // examples and no batch.
 JobSpec JobSpecOf(const Workload& work);
 
+RunName RunNameOf(const JobFile& job);
+
+// Tells the history why this worker ends before it has tried to join its job.
+// It gives up silently if the coordinator does not respond.
+void ReportFailedStart(const WorkerOptions& options, const absl::Status& error);
+
 // Deletes the job and its survey, unless the job has live workers or may have
 // trained. Returns whether it did. The model's tables stay.
 bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job);

@@ -30,7 +30,7 @@ absl::StatusOr<std::vector<Table>> CreateBlockTables(Cluster& cluster,
 }  // namespace
 
 absl::Status RunParallel(const WorkerOptions& options,
-                         const std::atomic<bool>& stop) {
+                         const std::atomic<bool>& stop, bool& has_started) {
   if (!options.device.ordinals.empty() && !options.device.optional) {
     return absl::InvalidArgumentError(
         "strategies pipeline and tensor run on the CPU; omit --device");
@@ -59,6 +59,7 @@ absl::Status RunParallel(const WorkerOptions& options,
     ParallelTrainer trainer(common, checkpoint, tables);
     return LeaveJob(job, trainer.Run(*cluster, options.network));
   };
+  has_started = true;
   PARAMO_RETURN_IF_ERROR(RunMemberships(*cluster, work, stop, train));
   return SaveIfRequested(*cluster, options, [&] {
     return PartCheckpoint::Export(tables, work.model->tensors(),

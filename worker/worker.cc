@@ -80,12 +80,9 @@ absl::StatusOr<Trainer::Ending> JoinAndTrain(
     return Trainer::Ending::kLost;
   }
   std::unique_ptr<Job> job = *std::move(joined);
+  (void)job->NameRun(RunNameOf(file));  // the names are valid
   if (const absl::Status held = ConfirmClaim(cluster, file); !held.ok()) {
     return LeaveJob(*job, EndingOf(held));
-  }
-  // A day's file tells its run from the others. Not every path can be a label.
-  if (!job->NameRun(file.table_prefix, file.data_file).ok()) {
-    (void)job->NameRun(file.table_prefix, "");
   }
   LogInfo("joined job %s as rank %d of %d, first step %d", file.job,
           job->rank(), file.workers, job->first_clock());
@@ -151,7 +148,7 @@ void RemoveSurvey(Cluster& cluster, const std::string& name) {
   const Result<JobReport> report = Job::Find(cluster, name);
   if (!report.ok()) return;
   if (report->phase > JobPhase::kRunning ||
-      (report->spec.examples == 0 && Job::Delete(cluster, name).ok())) {
+      (report->spec.examples == 0 && Job::Withdraw(cluster, name).ok())) {
     DropSurveyTable(cluster, name).IgnoreError();
   }
 }
@@ -185,7 +182,7 @@ absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
 
 // Strategies ps, allreduce and hybrid.
 absl::Status RunDataParallel(const WorkerOptions& options,
-                             const std::atomic<bool>& stop) {
+                             const std::atomic<bool>& stop, bool& has_started) {
   // These outlive the cluster.
   Workload work;
   std::unique_ptr<StepWork> step;
@@ -239,7 +236,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
   if (work.shares == nullptr) {
     const absl::Status opened = open_model();
     if (created && absl::IsFailedPrecondition(opened)) {
-      FromClient(Job::Delete(*cluster, work.job.job)).IgnoreError();
+      FromClient(Job::Withdraw(*cluster, work.job.job)).IgnoreError();
     }
     PARAMO_RETURN_IF_ERROR(opened);
     common.step = step.get();
@@ -253,6 +250,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
 
   IdleGpuWarning idle_gpu(work.job);
   bool has_failed_to_start = false;
+  has_started = true;
   absl::Status status = RunMemberships(*cluster, work, stop, [&](Job& job) {
     if (common.step == nullptr) {
       absl::Status opened = Survey(*cluster, job, work, stop);
@@ -295,7 +293,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
 }  // namespace
 
 absl::Status RunWorker(const WorkerOptions& options,
-                       const std::atomic<bool>& stop) {
+                       const std::atomic<bool>& stop, bool& has_started) {
   if (options.record_schema) {
     PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
     return RecordSchema(*cluster, options.job);
@@ -307,9 +305,9 @@ absl::Status RunWorker(const WorkerOptions& options,
       return RunGossip(options, stop);
     case Strategy::kPipeline:
     case Strategy::kTensor:
-      return RunParallel(options, stop);
+      return RunParallel(options, stop, has_started);
     default:
-      return RunDataParallel(options, stop);
+      return RunDataParallel(options, stop, has_started);
   }
 }
 
@@ -378,9 +376,11 @@ absl::Status RunMemberships(
       return absl::OkStatus();
     }
     if (membership == kMembershipsMax) {
-      return absl::AbortedError(absl::StrCat(
+      const std::string error = absl::StrCat(
           "job ", file.job, " has given this worker up ", membership,
-          " times; is the machine overloaded or the network slow?"));
+          " times; is the machine overloaded or the network slow?");
+      (void)Job::ReportEnd(cluster, file.job, RunNameOf(file), error);
+      return absl::AbortedError(error);
     }
     LogWarning("joining again");
   }
@@ -405,7 +405,8 @@ absl::StatusOr<Trainer::Ending> LeaveJob(
   } else if (*ending == Trainer::Ending::kLost) {
     error = "lost its membership";
   }
-  const Status left = job.Leave(error);
+  const Status left = job.Leave(
+      error, ending.ok() ? LeaveCause::kInterruption : LeaveCause::kFailure);
   if (!left.ok() && job.member()) {
     LogWarning("leaving: %s", ToString(FromClient(left)));
   }

@@ -48,14 +48,15 @@ struct WorkerOptions {
 };
 
 // Trains until the job is over, a person stops it, or `stop` becomes true; then
-// leaves the job.
+// leaves the job. It sets `has_started` once it tries to join the job, from
+// when on the coordinator learns of a failure.
 // Errors: INVALID_ARGUMENT     data that does not fit the job
 //         CANCELLED            `stop` became true before the job was done
 //         FAILED_PRECONDITION  the job is over, or has all its workers, or
 //                              another job has its model
 //         and what the data set and the cluster report.
 absl::Status RunWorker(const WorkerOptions& options,
-                       const std::atomic<bool>& stop);
+                       const std::atomic<bool>& stop, bool& has_started);
 
 // RunWorker for the strategies that have their own *_run.cc.
 absl::Status RunFederated(const WorkerOptions& options,
@@ -63,7 +64,7 @@ absl::Status RunFederated(const WorkerOptions& options,
 absl::Status RunGossip(const WorkerOptions& options,
                        const std::atomic<bool>& stop);
 absl::Status RunParallel(const WorkerOptions& options,
-                         const std::atomic<bool>& stop);
+                         const std::atomic<bool>& stop, bool& has_started);
 
 // Connects to the cluster at `options.addresses`.
 absl::StatusOr<std::unique_ptr<Cluster>> ConnectWorker(

@@ -301,6 +301,7 @@ int Main(int argc, char** argv) {
       (options.record_schema || !options.job.continues())) {
     status = ExpandColumnPatterns(options.job);
   }
+  bool has_started = false;
   if (status.ok() && !options.predict_file.empty()) {
     status = RunPrediction(options);
   } else if (status.ok()) {
@@ -308,7 +309,10 @@ int Main(int argc, char** argv) {
         parent_fd, options.reference ? absl::ZeroDuration() : absl::Seconds(5),
         [] { StopFlag() = true; });
     status = options.reference ? RunReference(options)
-                               : RunWorker(options, StopFlag());
+                               : RunWorker(options, StopFlag(), has_started);
+  }
+  if (has_job && !has_started && !status.ok() && !StopFlag()) {
+    ReportFailedStart(options, status);
   }
   status = staged.Finish(std::move(status));
   if (status.ok() && !options.json_file.empty() && !options.reference &&

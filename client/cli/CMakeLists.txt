@@ -20,7 +20,7 @@ paramo_library(client/cli COLD
     commands/cluster_resolve.cc commands/recovery_calls.cc
     commands/cluster_losses.cc commands/cluster_purge.cc commands/table_drop.cc commands/table_erase.cc
     command_list.cc command_reference.cc terminal.cc commands/completion.cc commands/wait.cc
-    readiness.cc
+    readiness.cc commands/run_wait.cc
     commands/history.cc limits/quota.cc limits/rebuild_limit.cc snapshot/progress.cc snapshot/stages.cc
   DEPS paramo::common_base paramo::common_codec paramo::common_config paramo::common_etcd paramo::common_hash
        paramo::client_core paramo::client_federated paramo::client_model paramo::client_snapshot paramo::common_tls

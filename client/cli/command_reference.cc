@@ -11,7 +11,7 @@ constexpr char kIntroduction[] = R"(# Commands
 This page is the output of `paramo help --markdown`. For the arguments and flags of a command, run `paramo help COMMAND`.
 
 - `describe` shows a thing and `delete` deletes it, also where the table below has `show`, `drop` or `remove`.
-- A script that starts a job again under the same name waits with `paramo wait job NAME --earlier-run skip`.
+- `paramo wait job` exits with 0 if the run has finished, with 3 if it has failed, and with 1 after a stop or a timeout; see [Waiting for a run](../train/daily.md#waiting-for-a-run).
 - `-o json` is short for `--output json`.
 - For completion, add `source <(paramo completion bash)` to `~/.bashrc`. With zsh, add `source <(paramo completion zsh)` to `~/.zshrc`, after `compinit`.
 

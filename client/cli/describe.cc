@@ -293,6 +293,17 @@ static bool HasStepped(const v1::WorkerReport& worker) {
   return worker.progress().step_ms_p50() > 0;
 }
 
+// New workers can continue a job that has failed, so that is no phase of its
+// own in the coordinator.
+static std::string JobPhaseText(const v1::JobReport& job) {
+  if (job.state().phase() != v1::JOB_PHASE_STOPPED && !job.error().empty() &&
+      std::ranges::none_of(job.workers(), &v1::WorkerReport::live)) {
+    return "failed";
+  }
+  return job.replaced_by().empty() ? PhaseText(job.state().phase())
+                                   : "replaced";
+}
+
 Records JobRecords(const v1::ListJobsReply& jobs) {
   Records records({"job", "phase", "sync", "workers", "live", "deaths",
                    "data_shards", "finished", "examples", "metric_name",
@@ -304,7 +315,7 @@ Records JobRecords(const v1::ListJobsReply& jobs) {
         std::ranges::count_if(job.workers(), &v1::WorkerReport::unconfirmed);
     Cell metric(job.metric());  // programs tell its absence by its name
     if (job.metric_name().empty()) metric.text = Cell::Unknown().text;
-    records.Add({job.spec().name(), PhaseText(job.state().phase()),
+    records.Add({job.spec().name(), JobPhaseText(job),
                  SyncText(job.spec().sync()), job.spec().workers(), live,
                  job.deaths(), job.data_shards(), job.data_shards_finished(),
                  ExamplesCell(job.examples(),

@@ -46,6 +46,12 @@ Cell Cell::Unknown() {
   return cell;
 }
 
+Cell ProseCell(const std::string& text) {
+  Cell cell(text);
+  cell.is_prose = true;
+  return cell;
+}
+
 Cell::Cell(double value)
     : text(RoundedText(value)), json(JsonNumber(value)), right(true) {}
 

@@ -32,6 +32,9 @@ struct Cell {
   static Cell Unknown();
 };
 
+// Text that a person has written.
+Cell ProseCell(const std::string& text);
+
 // Rows under named columns. Text comes escaped: names may be hostile.
 class Records {
  public:

@@ -56,10 +56,11 @@ std::string FormatManifest(const Manifest& manifest) {
                          {"entries", entries}});
 }
 
-std::string FormatRun(RunPhase phase,
+std::string FormatRun(RunPhase phase, const std::string& label,
                       const std::map<std::string, double>& metrics) {
   ordered_json run;
   run["phase"] = phase == RunPhase::kFinished ? "finished" : "unfinished";
+  if (!label.empty()) run["label"] = label;
   for (const auto& [name, value] : metrics) {
     if (std::isfinite(value)) run["metrics"][name] = value;
   }

@@ -18,8 +18,9 @@ std::string FormatManifest(const Manifest& manifest);
 
 enum class RunPhase { kUnfinished, kFinished };
 
-// Returns the record "run". It omits metrics that are not finite.
-std::string FormatRun(RunPhase phase,
+// Returns the record "run". It omits an empty label, and metrics that are not
+// finite.
+std::string FormatRun(RunPhase phase, const std::string& label,
                       const std::map<std::string, double>& metrics = {});
 
 }  // namespace paramo::model

@@ -93,6 +93,15 @@ void DeleteJob(const Handle& handle, const std::string& name) {
       [use = handle->Open(), name] { return Job::Delete(**use, name); }));
 }
 
+void ReportEnd(const Handle& handle, const std::string& name,
+               const std::string& error, const std::string& model,
+               const std::string& label, bool begins_run) {
+  const RunName run = {model, label, begins_run};
+  RaiseUnlessOk(AwaitBlocking([use = handle->Open(), name, run, error] {
+    return Job::ReportEnd(**use, name, run, error);
+  }));
+}
+
 // In seconds; 0 if there is no such job.
 double FetchJobLease(const Handle& handle, const std::string& name) {
   Result<JobReport> report = AwaitBlocking(
@@ -140,8 +149,10 @@ void Barrier(JobHandle& handle, const std::string& name, int64_t deadline_ms) {
   }));
 }
 
-void Leave(JobHandle& handle, const std::string& error) {
-  RaiseUnlessOk(Ask(handle, [error](Job& job) { return job.Leave(error); }));
+void Leave(JobHandle& handle, const std::string& error, bool is_failure) {
+  const LeaveCause cause =
+      is_failure ? LeaveCause::kFailure : LeaveCause::kInterruption;
+  RaiseUnlessOk(Ask(handle, [=](Job& job) { return job.Leave(error, cause); }));
 }
 
 // `summary` is a result of StepMeter.summarize in step_meter.py. It may also
@@ -206,8 +217,8 @@ void BindJob(py::module_& module) {
            })
       .def("name_run",
            [](JobHandle& handle, const std::string& model,
-              const std::string& label) {
-             RaiseUnlessOk(handle.job()->NameRun(model, label));
+              const std::string& label, bool begins_run) {
+             RaiseUnlessOk(handle.job()->NameRun({model, label, begins_run}));
            })
       .def("report_metric",
            [](JobHandle& handle, const std::string& name, double value) {
@@ -238,6 +249,9 @@ void BindJob(py::module_& module) {
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("list_worker") =
       py::cpp_function(&ListWorker, py::name("list_worker"),
+                       py::is_method(module.attr("Cluster")));
+  module.attr("Cluster").attr("report_end") =
+      py::cpp_function(&ReportEnd, py::name("report_end"),
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("await_coordinator") =
       py::cpp_function(&AwaitCoordinator, py::name("await_coordinator"),

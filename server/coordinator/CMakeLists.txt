@@ -17,6 +17,7 @@ paramo_library(server/coordinator COLD
     kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc
     leader/election.cc leader/leader_loop.cc leader/leadership.cc
     history/cluster_events.cc history/history.cc history/history_writer.cc
+    history/job_facts.cc history/metric_repeats.cc jobs/worker_steps.cc
     history/run_log.cc history/run_recorder.cc history/thinning.cc
     monitor/job_gauges.cc monitor/job_selection.cc monitor/monitor.cc
     monitor/placement_progress.cc monitor/quota_gauges.cc

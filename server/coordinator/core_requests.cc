@@ -255,7 +255,9 @@ void Core::RenewSession(const v1::RenewSessionRequest& request,
 
 void Core::CreateJob(const v1::CreateJobRequest& request,
                      v1::CreateJobReply* reply, absl::Duration, Done done) {
-  Reply(std::move(done), jobs_.Create(request.spec(), reply));
+  const absl::Status status = jobs_.Create(request.spec(), reply);
+  if (status.ok()) history_.OnJobStarting(request.spec().name());
+  Reply(std::move(done), status);
 }
 
 void Core::JoinJob(const v1::JoinJobRequest& request, v1::JoinJobReply* reply,
@@ -325,6 +327,15 @@ void Core::WorkerHeartbeat(const v1::WorkerHeartbeatRequest& request,
     const std::string& name = request.listing().name();
     const Job* before = jobs_.listings().Find(name);
     const bool was_live = before != nullptr && before->HasLiveMembers();
+    // A worker may also fail before its first heartbeat has listed it.
+    if (request.listing().only_reports_end() ||
+        (request.listing().is_failure() && !was_live)) {
+      status = ValidateName("job name", name);
+      if (status.ok() && !was_live && !jobs_.HasLiveJob(name)) {
+        history_.RecordEnd(request, has_model(), options_.read_date());
+      }
+      return Reply(std::move(done), status);
+    }
     status = jobs_.listings().Heartbeat(request, now, reply);
     // Beside a live job, the listed workers are its spares.
     if ((was_live || !request.listing().has_error()) &&
@@ -361,7 +372,9 @@ void Core::Barrier(const v1::BarrierRequest& request, absl::Duration timeout,
 void Core::DescribeJob(const v1::DescribeJobRequest& request,
                        v1::JobReport* reply, absl::Duration now, Done done) {
   if (!request.omit_listing()) {
-    return Reply(std::move(done), jobs_.Describe(request.name(), now, reply));
+    const absl::Status status = jobs_.Describe(request.name(), now, reply);
+    if (status.ok()) history_.FillReplacement(*reply);
+    return Reply(std::move(done), status);
   }
   absl::StatusOr<Job*> job = jobs_.Find(request.name());
   if (job.ok()) (*job)->FillReport(now, reply);
@@ -371,6 +384,9 @@ void Core::DescribeJob(const v1::DescribeJobRequest& request,
 void Core::ListJobs(const v1::ListJobsRequest&, v1::ListJobsReply* reply,
                     absl::Duration now, Done done) {
   jobs_.FillList(now, reply);
+  for (v1::JobReport& job : *reply->mutable_jobs()) {
+    history_.FillReplacement(job);
+  }
   Reply(std::move(done), absl::OkStatus());
 }
 
@@ -382,7 +398,7 @@ void Core::StopJob(const v1::StopJobRequest& request, v1::StopJobReply*,
 void Core::DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply*,
                      absl::Duration, Done done) {
   absl::Status status = jobs_.Delete(request.name());
-  if (status.ok() || absl::IsNotFound(status)) {
+  if (!request.keeps_history() && (status.ok() || absl::IsNotFound(status))) {
     // The runs of a listed job outlast its listing.
     if (history_.OnJobDeleted(request.name())) status = absl::OkStatus();
   }
@@ -423,12 +439,16 @@ void Core::PublishRestore(const v1::PublishRestoreRequest& request,
   if (!room.ok()) return Reply(std::move(done), room);
   Answer answer;
   answer.done = std::move(done);
+  const uint32_t newest_job = jobs_.newest_id();
   const auto renames = paramo::PublishRestore(request, *catalogue_, jobs_);
   answer.status = renames.status();
   if (renames.ok() && !request.dry_run()) {
     for (const auto& [from, to] : *renames) history_.OnTableRenamed(from, to);
     for (const std::string& job : request.remove_jobs()) {
       history_.OnJobDeleted(job);
+    }
+    for (const auto& [id, job] : jobs_) {
+      if (id > newest_job) history_.OnJobStarting(job->spec().name());
     }
   }
   answer.set_version = [reply](uint64_t version) {

@@ -293,7 +293,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
                [=](Core& core, absl::Duration, const Core::Done& done) {
                  const absl::Status valid =
                      ValidateName("the name", request->name());
-                 if (valid.ok()) core.history().FillRuns(request->name(), *reply);
+                 if (valid.ok()) core.history().FillRuns(*request, *reply);
                  done(valid);
                });
   }

@@ -57,7 +57,7 @@ void CheckInput(const std::string& text) {
           .urls == ParseCheckpointStores(undone, "shop").urls);
   PARAMO_CHECK(HasUnsavedLoad(WithoutMoments(text)) == HasUnsavedLoad(text));
   const auto metrics = ParseRunMetrics(text);
-  PARAMO_CHECK(ParseRunMetrics(FormatRun(RunPhase::kFinished, metrics)) ==
+  PARAMO_CHECK(ParseRunMetrics(FormatRun(RunPhase::kFinished, "", metrics)) ==
                metrics);
   TableSpecs tables;
   tables["old.shop.rows.items"].spec.dim = 4;

@@ -156,7 +156,7 @@ absl::Status ReplicatedTrainer::Lead(uint64_t epoch, bool snapshot) {
     if (status.ok()) group_->AwaitSnapshot(step);
   }
   if (step > 0 && epoch > work_.EpochOf(step - 1)) {
-    status.Update(Evaluate(epoch));
+    status.Update(Evaluate(epoch, /*is_final=*/false));
     if (status.ok() && options_.early_stopping != nullptr) {
       status = options_.early_stopping->Observe(
           epoch, options_.step->held_out_loss(), step);
@@ -185,16 +185,19 @@ absl::StatusOr<bool> ReplicatedTrainer::StopsEarly(uint64_t epoch) {
   return stops[0] != 0;
 }
 
-absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done) {
+absl::Status ReplicatedTrainer::Evaluate(uint64_t epochs_done, bool is_final) {
   const StateScope scope(job_, WorkerState::kEvaluating);
   PARAMO_RETURN_IF_ERROR(checkpoint_.Publish(job_, work_.replica(), *step_));
   PARAMO_RETURN_IF_ERROR(work_.LoadModel(*step_));
+  job_.Report(progress_);  // so that the figures get this step
   PARAMO_ASSIGN_OR_RETURN(const double metric, options_.step->Evaluate());
   PARAMO_RETURN_IF_ERROR(options_.work->device_status());
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = static_cast<double>(epochs_done);
-  ReportHeldOutLoss(file_, *options_.step, progress_.metric_epoch, job_);
+  ReportFigures(*options_.step, kHeldOutFigures, progress_.metric_epoch, job_);
+  // The final metric must wait until the model is stored; see Finish.
+  if (!is_final) job_.Report(progress_);
   LogInfo("after epoch %d of %d: %s %.4f", epochs_done, file_.epochs,
           progress_.metric_name, progress_.metric);
   return absl::OkStatus();
@@ -215,9 +218,11 @@ absl::Status ReplicatedTrainer::Finish(uint64_t epochs_done) {
       PARAMO_RETURN_IF_ERROR(early->RestoreBest(*options_.step));
     }
     const WorkerProgress unevaluated = progress_;
-    PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done));
+    PARAMO_RETURN_IF_ERROR(Evaluate(epochs_done, /*is_final=*/true));
     absl::Status status = options_.step->Conclude();
     if (status.ok()) {
+      ReportFigures(*options_.step, kStartFigures, progress_.metric_epoch,
+                    job_);
       ReportSkippedRows(*options_.work, progress_.metric_epoch, job_);
     }
     if (status.ok() && !options_.weights_file.empty()) {

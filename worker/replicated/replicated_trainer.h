@@ -28,7 +28,7 @@ class ReplicatedTrainer final : public GroupTrainer {
   absl::Status LoadResiduals(uint64_t step);
   absl::Status SaveResiduals(uint64_t epoch, bool& snapshot);
   absl::Status Lead(uint64_t epoch, bool snapshot);
-  absl::Status Evaluate(uint64_t epochs_done);
+  absl::Status Evaluate(uint64_t epochs_done, bool is_final);
   absl::StatusOr<bool> StopsEarly(uint64_t epoch);
   absl::Status Finish(uint64_t epochs_done);
   void SaveBeforeStopping();

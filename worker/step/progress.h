@@ -1,6 +1,8 @@
 // Fills in the progress that a worker reports to the coordinator.
 #pragma once
 
+#include <string_view>
+
 #include "paramo/job.h"
 #include "worker/step/membership.h"
 #include "worker/step/step_meter.h"
@@ -29,13 +31,19 @@ inline void UpdateProgress(const StepMeter::Summary& steps,
   progress.pull_bytes = stats.bytes_received - start.bytes_received;
 }
 
-// Adds the log loss of the last evaluation to the run's curves, if the model
-// has one. The metric of a regression is its loss already.
-inline void ReportHeldOutLoss(const JobFile& file, const StepWork& work,
-                              double epochs_done, Membership& job) {
-  if (work.held_out_loss() == 0 || file.example_format.regression) return;
-  job.ReportMetric("held_out_log_loss", work.held_out_loss(), epochs_done);
+// Adds those of the work's figures to the run's curves whose names begin with
+// `prefix`.
+inline void ReportFigures(const StepWork& work, std::string_view prefix,
+                          double epochs_done, Membership& job) {
+  for (const auto& [name, value] : work.figures()) {
+    if (std::string_view(name).starts_with(prefix)) {
+      job.ReportMetric(name, value, epochs_done);
+    }
+  }
 }
+
+inline constexpr char kHeldOutFigures[] = "held_out_";  // after Evaluate
+inline constexpr char kStartFigures[] = "start_";       // after Conclude
 
 // Adds the counts of the skipped rows to the run's history.
 inline void ReportSkippedRows(const Workload& work, double epochs_done,

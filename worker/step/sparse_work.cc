@@ -131,6 +131,9 @@ class SparseWork final : public StepWork {
     return EvaluateTables(copy);
   }
   double held_out_loss() const override { return evaluation_.loss; }
+  std::vector<std::pair<const char*, double>> figures() const override {
+    return evaluation_.figures;
+  }
 
   absl::Status Conclude() override {
     WarnIfWorseThanConstant(job_, job_.sync, evaluation_);

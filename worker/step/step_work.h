@@ -86,6 +86,11 @@ class StepWork {
   // Of the last Evaluate; logistic and deepfm only.
   virtual double held_out_loss() const { return 0; }
 
+  // Of the last Evaluate and Conclude, by output key; logistic and deepfm only.
+  virtual std::vector<std::pair<const char*, double>> figures() const {
+    return {};
+  }
+
   // Follows the last Evaluate of a job, and stores what the next job needs.
   virtual absl::Status Conclude() { return absl::OkStatus(); }
   // Writes the parameters that Evaluate has just used.

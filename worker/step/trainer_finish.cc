@@ -138,6 +138,7 @@ absl::Status Trainer::EvaluateIfLowest(uint64_t epochs_done) {
 }
 
 absl::Status Trainer::Evaluate(double epochs_done, bool last) {
+  job_.Report(progress_);  // so that the figures get this step
   std::string copy;
   if (!last && options_.early_stopping != nullptr) {
     PARAMO_ASSIGN_OR_RETURN(copy, options_.early_stopping->CopyCandidate());
@@ -150,7 +151,8 @@ absl::Status Trainer::Evaluate(double epochs_done, bool last) {
   progress_.metric = metric;
   progress_.metric_name = options_.work->metric_name;
   progress_.metric_epoch = epochs_done;
-  ReportHeldOutLoss(file_, work_, epochs_done, job_);
+  ReportFigures(work_, kHeldOutFigures, epochs_done, job_);
+  if (last) ReportFigures(work_, kStartFigures, epochs_done, job_);
   if (last) ReportSkippedRows(*options_.work, epochs_done, job_);
   const bool stopped = epochs_done != std::floor(epochs_done);  // kLastSteps
   LogInfo("after epoch %.0f of %d%s: %s %.4f", epochs_done, file_.epochs,

@@ -14,7 +14,9 @@
 #include "absl/strings/strip.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/snapshot/support.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/text/run_label.h"
 #include "paramo/v1/control.pb.h"
 
 namespace paramo::cli {
@@ -22,14 +24,10 @@ namespace {
 
 using Runs = std::vector<v1::Run>;
 
+constexpr char kFailureColumn[] = "failed_because";
+
 Cell DateCell(double unix_seconds) {
   return TimeCell(std::llround(unix_seconds * 1e3));
-}
-
-Cell ProseCell(const std::string& text) {
-  Cell cell(text);
-  cell.is_prose = true;
-  return cell;
 }
 
 Cell KnownCell(bool is_known, const Cell& cell) {
@@ -45,14 +43,18 @@ Cell MeanRateCell(const v1::Run& run) {
   return KnownCell(seconds > 0, static_cast<double>(examples) / seconds);
 }
 
-// Each metric is a column with the run's last value.
+// Each metric is a column with the run's last value. The reason of a failure is
+// long, and comes last.
 Records RunRecords(const Runs& runs) {
   std::vector<std::string> columns = {
       "run",   "label",    "job",
       "state", "started",  "seconds",
       "steps", "examples", "examples_per_second",
       "loss"};
-  const std::set<std::string> fixed(columns.begin(), columns.end());
+  std::set<std::string> fixed(columns.begin(), columns.end());
+  const bool has_failure = std::ranges::any_of(
+      runs, [](const v1::Run& run) { return !run.error().empty(); });
+  if (has_failure) fixed.insert(kFailureColumn);
   std::set<std::string> names;
   for (const v1::Run& run : runs) {
     for (const v1::RunMetric& metric : run.metrics())
@@ -61,6 +63,7 @@ Records RunRecords(const Runs& runs) {
   for (const std::string& name : names) {
     columns.push_back(fixed.contains(name) ? "held_out." + name : name);
   }
+  if (has_failure) columns.emplace_back(kFailureColumn);
   Records records(columns);
   for (const v1::Run& run : runs) {
     std::vector<Cell> row = {
@@ -80,6 +83,11 @@ Records RunRecords(const Runs& runs) {
     for (const std::string& name : names) {
       const bool is_known = last.contains(name);
       row.push_back(KnownCell(is_known, last[name]));
+    }
+    if (has_failure) {
+      Cell reason = ProseCell(run.error());
+      reason.bytes_max = kErrorBytesMax;
+      row.push_back(KnownCell(!run.error().empty(), reason));
     }
     records.Add(std::move(row));
   }
@@ -123,10 +131,12 @@ Records CurveRecords(const Runs& runs) {
   return records;
 }
 
-// A label is preferred to a number, and its newest run to earlier ones.
+// A label is preferred to a number, and its newest run to earlier ones. A long
+// path, which was the label in release 0.9.0, also selects its run.
 std::optional<v1::Run> FindRun(const Runs& runs, const std::string& wanted) {
+  const std::string shortened = MakeRunLabel(wanted);
   for (auto run = runs.rbegin(); run != runs.rend(); ++run) {
-    if (run->label() == wanted) return *run;
+    if (run->label() == wanted || run->label() == shortened) return *run;
   }
   for (const v1::Run& run : runs) {
     if (absl::StrCat(run.id()) == wanted) return run;
@@ -137,7 +147,9 @@ std::optional<v1::Run> FindRun(const Runs& runs, const std::string& wanted) {
 absl::StatusOr<Runs> FetchRuns(const ClusterFlags& flags,
                                const std::string& name,
                                const std::string& wanted) {
-  const auto reply = ClusterControl(flags).ListRuns(name, flags.timeout);
+  v1::ListRunsRequest request;
+  request.set_name(name);
+  const auto reply = ClusterControl(flags).ListRuns(request, flags.timeout);
   if (!reply.ok()) return reply.status();
   const Runs runs((*reply)->runs().begin(), (*reply)->runs().end());
   if (runs.empty()) {
@@ -196,7 +208,9 @@ int RunClusterEvents(const Args& args) {
       absl::StrAppend(&text, ": ", event.shards(),
                       event.shards() == 1 ? " shard" : " shards");
     }
-    records.Add({DateCell(event.time()), event.failure(), text});
+    Cell cell = ProseCell(text);
+    cell.bytes_max = 2 * kErrorBytesMax;  // a failed run's reason, and its name
+    records.Add({DateCell(event.time()), event.failure(), cell});
   }
   return ShowRecords(flags, records);
 }

@@ -111,6 +111,7 @@ VersionFields FieldsOf(const VersionInfo& version) {
   metrics.json = JsonObject({version.metrics.begin(), version.metrics.end()});
   Cell run(version.run.empty() ? "-" : version.run);
   if (version.run.empty()) run.json = "null";
+  run.is_prose = true;
   return {{"number", version.number},
           {"aliases", ListCell(version.aliases)},
           {"step",
@@ -121,7 +122,7 @@ VersionFields FieldsOf(const VersionInfo& version) {
           {"bytes", BytesCell(version.bytes)},
           {"new_bytes", BytesCell(version.new_bytes)},
           {"metrics", metrics},
-          {"notes", version.notes},
+          {"notes", ProseCell(version.notes)},
           {"snapshot", version.snapshot},
           {"snapshot_url", version.snapshot_url}};
 }
@@ -132,7 +133,7 @@ VersionFields FieldsOf(const AliasChange& change) {
           {"action", change.action},
           {"previous", OptionalCell(change.previous, change.previous > 0)},
           {"version", OptionalCell(change.version, change.version > 0)},
-          {"notes", change.notes}};
+          {"notes", ProseCell(change.notes)}};
 }
 
 // A table ends with the column "notes"; JSON has all fields.

@@ -121,8 +121,7 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
       "cluster ", id, "  shards ", state->shard_count(),
       unplaced == 0 ? "" : absl::StrCat(" (", unplaced, " without a primary)"),
       "  replicas ", state->replicas(), "  state version ", state->version(),
-      "  health ", verdict, "\n",
-      NoLeaderText(checked.processes),
+      "  health ", verdict, "\n", NoLeaderText(checked.processes),
       limit == 0 ? ""
                  : RebuildLimitText(limit) +
                        "; `paramo cluster rebuild-limit` changes that\n",
@@ -193,6 +192,10 @@ std::string MissingWorkersText(const v1::JobReport& job) {
         return worker.live() || worker.left_because() == "done";
       });
   if (job.state().phase() != v1::JOB_PHASE_WAITING || missing <= 0) return "";
+  if (!job.replaced_by().empty()) {
+    return absl::StrCat("\njob ", job.replaced_by(),
+                        " has taken over the model, so no worker can join\n");
+  }
   return absl::StrCat("\nwaiting for ", missing, " of ", job.spec().workers(),
                       " workers to join; the job's `workers` sets that "
                       "number\n");

@@ -3,9 +3,7 @@
 #include <algorithm>
 #include <chrono>
 #include <cstdio>
-#include <optional>
 #include <string>
-#include <utility>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -15,6 +13,7 @@
 #include "absl/strings/str_join.h"
 #include "absl/time/clock.h"
 #include "client/cli/cluster_health.h"
+#include "client/cli/commands/run_wait.h"
 #include "client/cli/readiness.h"
 #include "client/core/control/control.h"
 #include "common/base/log.h"
@@ -23,7 +22,6 @@
 #include "common/tls/flags.h"
 #include "paramo/serving.h"
 #include "paramo/v1/cluster.pb.h"
-#include "paramo/v1/control.pb.h"
 
 namespace paramo::cli {
 namespace {
@@ -101,61 +99,6 @@ absl::Status CheckHealthy(client::Control& control, bool allows_care) {
                 worst.found, "; ", worst.advice);
 }
 
-// Follows one run of a job. A run that was over before the wait may be
-// yesterday's, so the user must say whether that run counts.
-class RunWait {
- public:
-  enum class Earlier { kRefuse, kSkip, kAccept };
-
-  RunWait(std::string name, Earlier earlier)
-      : name_(std::move(name)), earlier_(earlier) {}
-
-  absl::Status CheckFinished(client::Control& control) {
-    const auto found = control.DescribeJob(name_, kStatsTime);
-    if (absl::IsNotFound(found.status())) has_looked_ = true;
-    PARAMO_RETURN_IF_ERROR(found.status());
-    const v1::JobReport& job = **found;
-    const v1::JobPhase phase = job.state().phase();
-    // Workers evaluate and save after the last batch.
-    const auto live =
-        std::ranges::count_if(job.workers(), &v1::WorkerReport::live);
-    const bool is_over = phase > v1::JOB_PHASE_RUNNING && live == 0;
-    if (!std::exchange(has_looked_, true) && is_over) {
-      earlier_run_ = job.state().id();
-    }
-    if (earlier_run_ == job.state().id() && earlier_ != Earlier::kAccept) {
-      return ExplainEarlierRun();
-    }
-    if (phase == v1::JOB_PHASE_FAILED) {
-      return absl::AbortedError(absl::StrCat(
-          "job ", name_, " has failed: ", Printable(job.error(), 512)));
-    }
-    if (phase == v1::JOB_PHASE_STOPPED) {
-      return absl::AbortedError(absl::StrCat("job ", name_, " was stopped"));
-    }
-    if (is_over) return absl::OkStatus();
-    return NotYet("job ", name_, " has not finished, and has ", live,
-                  live == 1 ? " live worker" : " live workers");
-  }
-
- private:
-  absl::Status ExplainEarlierRun() const {
-    if (earlier_ == Earlier::kSkip) {
-      return NotYet("the next run of job ", name_, " has not started");
-    }
-    return absl::FailedPreconditionError(absl::StrCat(
-        "job ", name_,
-        " was over before this wait; to wait for its next run, add "
-        "`--earlier-run skip`, or to take that result, `--earlier-run "
-        "accept`"));
-  }
-
-  const std::string name_;
-  const Earlier earlier_;
-  bool has_looked_ = false;
-  std::optional<uint64_t> earlier_run_;  // its id
-};
-
 absl::Status CheckServed(const Replicas& replicas, uint64_t version) {
   for (const ServingStatus& one : replicas.FetchStatus()) {
     if (one.version == version) continue;
@@ -195,7 +138,8 @@ int RunWaitJob(const Args& args) {
   WaitFlags flags = {.timeout = absl::Hours(24)};
   std::string name;
   Config config("paramo wait job",
-                "waits until a job has finished and its workers have left");
+                "waits until a job has finished and its workers have left; "
+                "exits with 3 if they have failed");
   config.Positional("job", name, "the job's name");
   std::string earlier = "refuse";
   config
@@ -209,8 +153,10 @@ int RunWaitJob(const Args& args) {
   RunWait run(name, earlier == "skip"     ? RunWait::Earlier::kSkip
                     : earlier == "accept" ? RunWait::Earlier::kAccept
                                           : RunWait::Earlier::kRefuse);
-  return AwaitGoal(absl::StrCat("job ", name, " has finished"), flags.timeout,
-                   [&] { return run.CheckFinished(control); });
+  const int status =
+      AwaitGoal(absl::StrCat("job ", name, " has finished"), flags.timeout,
+                [&] { return run.CheckFinished(control); });
+  return run.has_failed() ? kExitRunFailed : status;
 }
 
 int RunWaitVersion(const Args& args) {

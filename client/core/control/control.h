@@ -46,6 +46,7 @@ class ListKeysReply;
 class ListKeysRequest;
 class ListQuotasReply;
 class ListRunsReply;
+class ListRunsRequest;
 class ListSchedulesReply;
 class ListTablesReply;
 class OpenSessionReply;
@@ -212,6 +213,8 @@ class Control {
                                            absl::Duration timeout);
   absl::Status StopJob(const std::string& name, absl::Duration timeout);
   absl::Status DeleteJob(const std::string& name, absl::Duration timeout);
+  // As DeleteJob, but the history keeps the job's runs.
+  absl::Status WithdrawJob(const std::string& name, absl::Duration timeout);
   // Returns once `server` serves the shard.
   absl::Status TransferShard(uint32_t shard, uint32_t server,
                              absl::Duration timeout);
@@ -238,7 +241,7 @@ class Control {
                              absl::Duration timeout);
   Answer<v1::ListQuotasReply> ListQuotas(absl::Duration timeout);
   // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.9.0
-  Answer<v1::ListRunsReply> ListRuns(const std::string& name,
+  Answer<v1::ListRunsReply> ListRuns(const v1::ListRunsRequest& request,
                                      absl::Duration timeout);
   Answer<v1::ListEventsReply> ListEvents(absl::Duration timeout);
   // Rebuilds the coordinator's store from the servers if it is lost or stale.

@@ -240,6 +240,15 @@ absl::Status Control::DeleteJob(const std::string& name,
       .status();
 }
 
+absl::Status Control::WithdrawJob(const std::string& name,
+                                  absl::Duration timeout) {
+  v1::DeleteJobRequest request;
+  request.set_name(name);
+  request.set_keeps_history(true);
+  return Ask<v1::DeleteJobReply>(&Coordinator::DeleteJob, request, timeout)
+      .status();
+}
+
 absl::Status Control::TransferShard(uint32_t shard, uint32_t server,
                                     absl::Duration timeout) {
   v1::TransferShardRequest request;
@@ -349,10 +358,8 @@ Answer<v1::ListQuotasReply> Control::ListQuotas(absl::Duration timeout) {
   return reply;
 }
 
-Answer<v1::ListRunsReply> Control::ListRuns(const std::string& name,
+Answer<v1::ListRunsReply> Control::ListRuns(const v1::ListRunsRequest& request,
                                             absl::Duration timeout) {
-  v1::ListRunsRequest request;
-  request.set_name(name);
   auto reply = Ask<v1::ListRunsReply>(&Coordinator::ListRuns, request, timeout);
   if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
     return absl::UnimplementedError(kNoHistory);

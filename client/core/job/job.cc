@@ -58,6 +58,17 @@ Status Job::Delete(Cluster& cluster, const std::string& name) {
                   absl::StrCat("delete job ", name));
 }
 
+Status Job::Withdraw(Cluster& cluster, const std::string& name) {
+  client::Core& core = cluster.core();
+  return FromAbsl(core.control().WithdrawJob(name, core.Deadline({})),
+                  absl::StrCat("delete job ", name));
+}
+
+Status Job::ReportEnd(Cluster& cluster, const std::string& name,
+                      const RunName& run, const std::string& error) {
+  return client::JobCore::ReportEnd(cluster.core(), name, run, error);
+}
+
 void Job::set_timeout(std::chrono::milliseconds timeout) {
   core_->set_timeout(timeout);
 }
@@ -77,14 +88,20 @@ StopVerdict Job::CheckStop(uint64_t step) { return core_->CheckStop(step); }
 void Job::KeepProgress() { core_->KeepProgress(); }
 void Job::ReportPlace(const WorkerPlace& place) { core_->ReportPlace(place); }
 Status Job::NameRun(const std::string& model, const std::string& label) {
-  return core_->NameRun(model, label);
+  return core_->NameRun({model, label});
 }
+Status Job::NameRun(const RunName& name) { return core_->NameRun(name); }
 Status Job::ReportMetric(const std::string& name, double value,
                          std::optional<double> epoch) {
   return core_->ReportMetric(name, value, epoch);
 }
 WorkerState Job::SetState(WorkerState state) { return core_->SetState(state); }
-Status Job::Leave(const std::string& error) { return core_->Leave(error); }
+Status Job::Leave(const std::string& error) {
+  return core_->Leave(error, std::nullopt);
+}
+Status Job::Leave(const std::string& error, LeaveCause cause) {
+  return core_->Leave(error, cause);
+}
 
 // ---- Steps ------------------------------------------------------------------
 

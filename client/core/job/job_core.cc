@@ -13,8 +13,10 @@
 #include "client/core/job/ended_steps.h"
 #include "client/core/lifetime/caller.h"
 #include "common/base/kept_push.h"
+#include "common/base/limits.h"
 #include "common/base/random.h"
 #include "common/clock/deadline.h"
+#include "common/text/unicode.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 
@@ -34,6 +36,7 @@ absl::Duration HeartbeatEvery(const JobSpec& spec) {
 constexpr absl::Duration kHeartbeatTimeout = absl::Seconds(1);
 constexpr std::chrono::seconds kListingLease(3);  // as in the coordinator
 constexpr absl::Duration kLeaveTimeout = absl::Seconds(5);
+constexpr absl::Duration kReportEndTimeout = absl::Seconds(2);
 constexpr absl::Duration kLeaseTimeout = absl::Seconds(5);
 constexpr absl::Duration kJoinRetry = absl::Milliseconds(50);
 // After an outage, leases run only once servers and workers could reconnect.
@@ -57,6 +60,11 @@ CallOptions CallOf(const StepOptions& step) {
 std::string HostName() {
   char name[256] = {};
   return gethostname(name, sizeof(name) - 1) == 0 ? name : "unknown";
+}
+
+// The coordinator could not parse a request whose text is not UTF-8.
+std::string ErrorToSend(const std::string& error) {
+  return IsUtf8(error) ? error : Readable(error, kErrorBytesMax);
 }
 
 // Returns whether a rank is free, or its holder was silent for all of `waited`.
@@ -159,7 +167,29 @@ std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
   return job;
 }
 
-JobCore::~JobCore() { (void)Leave("the worker ended without leaving the job"); }
+// A coordinator of an earlier release ignores the last heartbeat of a worker
+// that it has not listed.
+Status JobCore::ReportEnd(Core& core, const std::string& name,
+                          const RunName& run, const std::string& error) {
+  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
+  RunNotes notes;
+  if (Status named = notes.Name(run); !named.ok()) return named;
+  v1::WorkerHeartbeatRequest request;
+  notes.Fill(request);
+  v1::Listing& listing = *request.mutable_listing();
+  listing.set_name(name);
+  listing.set_error(ErrorToSend(error));
+  listing.set_is_failure(!error.empty());
+  listing.set_only_reports_end(true);
+  return FromAbsl(
+      core.control().WorkerHeartbeat(request, kReportEndTimeout).status(),
+      absl::StrCat("report the end of job ", name));
+}
+
+JobCore::~JobCore() {
+  (void)Leave("the worker ended without leaving the job",
+              LeaveCause::kInterruption);
+}
 
 template <typename Request>
 Request JobCore::MemberRequest() const {
@@ -354,18 +384,23 @@ Status JobCore::Barrier(const std::string& name,
 void JobCore::Report(const WorkerProgress& progress) {
   MutexLock lock(mu_);
   progress_ = progress;
-  run_notes_.TakeMetricOf(progress);
+  run_notes_.TakeMetricOf(progress, CountSteps());
 }
 
-Status JobCore::NameRun(const std::string& model, const std::string& label) {
+uint64_t JobCore::CountSteps() const {
+  return progress_.steps > 0 ? progress_.steps
+                             : std::max(progress_.clock, first_clock_);
+}
+
+Status JobCore::NameRun(const RunName& name) {
   MutexLock lock(mu_);
-  return run_notes_.Name(model, label);
+  return run_notes_.Name(name);
 }
 
 Status JobCore::ReportMetric(const std::string& name, double value,
                              std::optional<double> epoch) {
   MutexLock lock(mu_);
-  return run_notes_.AddMetric(name, value, epoch);
+  return run_notes_.AddMetric(name, value, epoch, CountSteps());
 }
 
 StopVerdict JobCore::CheckStop(uint64_t step) {
@@ -425,20 +460,29 @@ Status JobCore::SettleSteps(bool failed) {
       "end every step with clock()");
 }
 
-Status JobCore::Leave(const std::string& error) {
+Status JobCore::Leave(const std::string& error,
+                      std::optional<LeaveCause> cause) {
   if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
   {
     MutexLock lock(mu_);
     if (left_) return Status();
     left_ = true;
+    if (!cause.has_value() && keeps_progress_) {
+      cause = LeaveCause::kInterruption;
+    }
   }
+  const bool is_failure = !error.empty() && cause != LeaveCause::kInterruption;
   has_failed_.store(!error.empty(), std::memory_order_relaxed);
   const Status settled = SettleSteps(/*failed=*/!error.empty());
   pulls_->Close();
   if (BatchFeed* feed = StartedFeed()) feed->Close();
-  if (listing_id_ != 0) heartbeats_.Stop();
+  if (listing_id_ != 0) {
+    heartbeats_.Stop();
+    // The coordinator records the steps only of a worker that it has listed.
+    if (!is_heard_.load(std::memory_order_relaxed)) Beat();
+  }
   // Report the final progress, so that the job's totals are complete.
-  Beat(error);
+  Beat(error, is_failure);
   if (listing_id_ != 0) return Status();
   auto request = MemberRequest<v1::LeaveJobRequest>();
   {
@@ -446,7 +490,8 @@ Status JobCore::Leave(const std::string& error) {
     has_said_goodbye_ = true;
     request.set_keeps_progress(keeps_progress_);
   }
-  request.set_error(settled.ok() ? error : settled.message());
+  request.set_error(ErrorToSend(settled.ok() ? error : settled.message()));
+  request.set_is_failure(is_failure || !settled.ok());
   const StepLedger::Steps steps = ledger_->steps();
   if (steps.ended == steps.acknowledged) request.set_clock(steps.ended);
   // The last member waits here until the servers have applied the last round.
@@ -472,7 +517,7 @@ void JobCore::StartHeartbeats() {
   });
 }
 
-void JobCore::Beat(const std::optional<std::string>& error) {
+void JobCore::Beat(const std::optional<std::string>& error, bool is_failure) {
   MutexLock one_at_a_time(beat_mu_);
   auto request = MemberRequest<v1::WorkerHeartbeatRequest>();
   if (listing_id_ != 0) {
@@ -482,7 +527,8 @@ void JobCore::Beat(const std::optional<std::string>& error) {
     listing.set_id(listing_id_);
     listing.set_host(HostName());
     listing.set_pid(getpid());
-    if (error.has_value()) listing.set_error(*error);
+    if (error.has_value()) listing.set_error(ErrorToSend(*error));
+    listing.set_is_failure(is_failure);
   }
   request.set_omit_live_workers(true);
   request.set_ended_clock(ledger_->steps().ended);
@@ -503,6 +549,7 @@ void JobCore::Beat(const std::optional<std::string>& error) {
       std::clamp(absl::FromChrono(spec_.lease) / 3, kHeartbeatTimeout,
                  kHeartbeatTimeout + core_.control().slack());
   auto reply = core_.control().WorkerHeartbeat(request, timeout);
+  is_heard_.store(reply.ok(), std::memory_order_relaxed);
   hears_of_holdups_.store(reply.ok() && (*reply)->reports_holdups(),
                           std::memory_order_relaxed);
   session_->set_awaits_peers(reply.ok() && (*reply)->reports_holdups() &&

@@ -28,6 +28,8 @@ class JobCore {
   static Result<std::unique_ptr<JobCore>> Join(Core& core,
                                                const std::string& name);
   static std::unique_ptr<JobCore> List(Core& core, const std::string& name);
+  static Status ReportEnd(Core& core, const std::string& name,
+                          const RunName& run, const std::string& error);
   ~JobCore();
 
   Core& core() { return core_; }
@@ -57,11 +59,11 @@ class JobCore {
   StopVerdict CheckStop(uint64_t step);
   void KeepProgress();
   void ReportPlace(const WorkerPlace& place);
-  Status NameRun(const std::string& model, const std::string& label);
+  Status NameRun(const RunName& name);
   Status ReportMetric(const std::string& name, double value,
                       std::optional<double> epoch);
   WorkerState SetState(WorkerState state);
-  Status Leave(const std::string& error);
+  Status Leave(const std::string& error, std::optional<LeaveCause> cause);
 
  private:
   explicit JobCore(Core& core) : core_(core) {}
@@ -80,7 +82,9 @@ class JobCore {
   Status SettleSteps(bool failed);
   void StartHeartbeats();
   // Sends a heartbeat. With `error`, it takes a listed worker off the list.
-  void Beat(const std::optional<std::string>& error = std::nullopt);
+  void Beat(const std::optional<std::string>& error = std::nullopt,
+            bool is_failure = false);
+  uint64_t CountSteps() const ABSL_EXCLUSIVE_LOCKS_REQUIRED(mu_);
   void LogWait(const std::string& line);
 
   Core& core_;
@@ -101,6 +105,7 @@ class JobCore {
   std::atomic<bool> member_{true};
   std::atomic<bool> has_failed_{false};  // it leaves with an error; relaxed
   std::atomic<bool> hears_of_holdups_{false};
+  std::atomic<bool> is_heard_{false};  // the last heartbeat succeeded; relaxed
 
   // Held throughout Beat, and taken before `mu_`. Otherwise a periodic
   // heartbeat could arrive after the last one and replace its progress.

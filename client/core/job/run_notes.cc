@@ -21,44 +21,49 @@ Status CheckNoteText(const char* what, const std::string& text,
 
 }  // namespace
 
-Status RunNotes::Name(const std::string& model, const std::string& label) {
-  Status status = CheckNoteText("the model's name", model, kTableNameBytesMax);
+Status RunNotes::Name(const RunName& name) {
+  Status status =
+      CheckNoteText("the model's name", name.model, kTableNameBytesMax);
   if (status.ok()) {
-    status = CheckNoteText("the run's label", label, kRunLabelBytesMax);
+    status = CheckNoteText("the run's label", name.label, kRunLabelBytesMax);
   }
-  if (!status.ok()) return status;
-  model_ = model;
-  label_ = label;
+  if (status.ok()) name_ = name;
   return status;
 }
 
 Status RunNotes::AddMetric(const std::string& name, double value,
-                           std::optional<double> epoch) {
+                           std::optional<double> epoch, uint64_t step) {
   if (name.empty()) return {Code::kInvalidArgument, "a metric needs a name"};
   Status status = CheckNoteText("the metric's name", name, kMetricNameBytesMax);
   if (!status.ok() || !std::isfinite(value)) return status;
   if (metrics_.size() == kRunMetricsMax) metrics_.pop_front();
-  metrics_.push_back({++count_, name, value, epoch});
+  if (std::exchange(last_step_, step) != step) counts_at_step_.clear();
+  metrics_.push_back(
+      {++count_, name, value, epoch, step, counts_at_step_[name]++});
   return status;
 }
 
-void RunNotes::TakeMetricOf(const WorkerProgress& progress) {
+void RunNotes::TakeMetricOf(const WorkerProgress& progress, uint64_t step) {
   if (progress.metric_name.empty() ||
       std::exchange(taken_epoch_, progress.metric_epoch) ==
           progress.metric_epoch) {
     return;
   }
   // The coordinator refuses the heartbeat itself if the name is invalid.
-  (void)AddMetric(progress.metric_name, progress.metric, progress.metric_epoch);
+  (void)AddMetric(progress.metric_name, progress.metric, progress.metric_epoch,
+                  step);
 }
 
 uint64_t RunNotes::Fill(v1::WorkerHeartbeatRequest& request) const {
-  request.mutable_progress()->set_model(model_);
-  request.mutable_progress()->set_run_label(label_);
+  request.mutable_progress()->set_model(name_.model);
+  request.mutable_progress()->set_run_label(name_.label);
+  request.mutable_progress()->set_begins_run(name_.begins_run);
   for (const Metric& metric : metrics_) {
     v1::RunMetric& sent = *request.add_metrics();
     sent.set_name(metric.name);
     sent.set_value(metric.value);
+    sent.set_worker_step(metric.step);
+    sent.set_repetition(metric.repetition);
     if (metric.epoch) sent.set_epoch(*metric.epoch);
   }
   return count_;

@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <deque>
+#include <map>
 #include <optional>
 #include <string>
 
@@ -20,12 +21,12 @@ namespace client {
 // Not thread-safe.
 class RunNotes {
  public:
-  // As Job::NameRun and Job::ReportMetric.
-  Status Name(const std::string& model, const std::string& label);
+  // As Job::NameRun and Job::ReportMetric. `step` is as WorkerProgress::steps.
+  Status Name(const RunName& name);
   Status AddMetric(const std::string& name, double value,
-                   std::optional<double> epoch);
+                   std::optional<double> epoch, uint64_t step);
   // Adds the metric of `progress`, unless the last call had the same one.
-  void TakeMetricOf(const WorkerProgress& progress);
+  void TakeMetricOf(const WorkerProgress& progress, uint64_t step);
 
   // Returns the value to pass to Acknowledge once the request has succeeded.
   uint64_t Fill(v1::WorkerHeartbeatRequest& request) const;
@@ -37,13 +38,16 @@ class RunNotes {
     std::string name;
     double value = 0;
     std::optional<double> epoch;
+    uint64_t step = 0;
+    uint32_t repetition = 0;  // as in v1::RunMetric
   };
 
-  std::string model_;
-  std::string label_;
+  RunName name_;
   std::deque<Metric> metrics_;  // oldest first
   uint64_t count_ = 0;
-  std::optional<double> taken_epoch_;  // by TakeMetricOf
+  uint64_t last_step_ = 0;                          // of AddMetric
+  std::map<std::string, uint32_t> counts_at_step_;  // by name
+  std::optional<double> taken_epoch_;               // by TakeMetricOf
 };
 
 }  // namespace client

@@ -226,6 +226,23 @@ struct JobReport {
   bool suspended = false;  // stopped, and kept by Job::KeepProgress
 };
 
+// Says under which names `paramo history` shows a run. Either may be empty.
+struct RunName {
+  std::string model = {};  // UTF-8 of at most 128 bytes
+  std::string label = {};  // UTF-8 of at most 800 bytes
+  // The run starts from its beginning. Otherwise the worker continues the last
+  // run of its job's name, if that run has the label and has not finished.
+  bool begins_run = false;
+};
+
+// Why a worker leaves its job with an error.
+enum class LeaveCause {
+  // An error of its own. If no worker trains on, the run has failed.
+  kFailure,
+  // A signal, a stop or a lost membership, after which it may return.
+  kInterruption,
+};
+
 // One membership in one job. A thread of its own sends heartbeats, so that a
 // long computation is not taken for death. The destructor leaves the job with
 // an error if Leave was not called.
@@ -247,6 +264,15 @@ class Job {
   // Removes a job with its clock and data position. Tables are not affected.
   // Errors: NOT_FOUND; FAILED_PRECONDITION  it has live members
   static Status Delete(Cluster& cluster, const std::string& name);
+  // As Delete, for a worker that gives up its job before the first step. The
+  // history keeps all runs of the job's name.
+  static Status Withdraw(Cluster& cluster, const std::string& name);
+  // Tells the history how a worker has ended that has neither joined the job
+  // nor been listed. With an `error` the run has failed, and otherwise it has
+  // finished. It has no effect while the job has live workers.
+  // Errors: INVALID_ARGUMENT; UNAVAILABLE or DEADLINE_EXCEEDED after 2 s
+  static Status ReportEnd(Cluster& cluster, const std::string& name,
+                          const RunName& run, const std::string& error);
   // Describes a job without joining it. Errors: NOT_FOUND
   static Result<JobReport> Find(Cluster& cluster, const std::string& name);
   ~Job();
@@ -327,9 +353,10 @@ class Job {
   // curves, unless this job has finished. Sends no request.
   // Errors: INVALID_ARGUMENT  not UTF-8, or over 128 and 800 bytes
   Status NameRun(const std::string& model, const std::string& label);
-  // Adds a figure on held-out data to the curves, with the next heartbeat. A
-  // value that is not finite is left out. A run keeps 16 names. Report adds the
-  // metric of its argument in the same way.
+  Status NameRun(const RunName& name);
+  // Adds a figure on held-out data to the curves, at the step of the last
+  // Report. A value that is not finite is left out. A run keeps 16 names.
+  // Report adds the metric of its argument in the same way.
   // Errors: INVALID_ARGUMENT  the name is empty, not UTF-8 or over 64 bytes
   Status ReportMetric(const std::string& name, double value,
                       std::optional<double> epoch = std::nullopt);
@@ -359,6 +386,8 @@ class Job {
   // discarded:
   //                              the member was declared dead, or came too late
   Status Leave(const std::string& error = "");
+  // Without `cause`, an error is a failure unless KeepProgress was called.
+  Status Leave(const std::string& error, LeaveCause cause);
 
   Result<JobReport> Describe();
 

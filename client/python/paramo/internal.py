@@ -462,9 +462,16 @@ class Membership:
         """Records a finished step. `examples` is 0 if it is unknown."""
         self.job._record_step(loss, examples)
 
-    def name_run(self, model: str, label: str) -> None:
-        """Says under which names the history shows the job's curves."""
-        self.job._name_run(model, label)
+    def name_run(
+        self, model: str, label: str, begins_run: bool = False
+    ) -> None:
+        """Says under which names the history shows the job's curves. With
+        `begins_run`, they do not continue those of an unfinished run."""
+        self.job._name_run(model, label, begins_run)
+
+    def abandon(self, error: BaseException) -> None:
+        """Leaves the job now, although its `with` block has not ended."""
+        self.job._leave(type(error), error)
 
     def end_step(
         self, clock: int, examples: int = 0, parts: list[Any] | None = None

@@ -18,7 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from paramo.connection import Ack, Connection
-from paramo.errors import (DeadlineExceeded, FailedPrecondition,
+from paramo.errors import (Cancelled, DeadlineExceeded, FailedPrecondition,
                            InvalidArgument, ParamoError, SchemaMismatch)
 from paramo.rules import Sync
 from paramo.step_meter import PHASES, Phase, StepMeter
@@ -32,6 +32,23 @@ _FOREVER = 1e9
 _EXPIRED = ("not_a_member", "session_expired", "session_fenced")
 _METRIC_NAME_BYTES_MAX = 64
 _METRIC_NAMES_MAX = 16  # kRunMetricNamesMax
+
+
+def _describe_error(error: BaseException | None) -> str:
+    """A file name in the message may have bytes that are not UTF-8."""
+    text = f"{type(error).__name__}: {error}"[:500]
+    return text.encode(errors="backslashreplace").decode()
+
+
+def _is_failure(error: BaseException | None) -> bool:
+    """Whether a worker that ends with `error` has failed. A signal, a stop and
+    an expired lease only interrupt it."""
+    if isinstance(error, SystemExit):  # a status from 128 on names a signal
+        code = error.code
+        return 0 < code < 128 if isinstance(code, int) else code is not None
+    if isinstance(error, ParamoError):
+        return not (isinstance(error, Cancelled) or error.reason in _EXPIRED)
+    return isinstance(error, Exception)
 
 
 class Shard(NamedTuple):
@@ -84,7 +101,7 @@ class Job:
         # The job's steps, without those in which this worker only kept pace.
         self._steps_trained = 0
         self._knows_examples = False  # `_examples` is more than a default
-        self._run_name = ("", "")  # the model and the label, for the history
+        self._run_name = ("", "", False)  # as the arguments of _name_run
         self._metric_names: set[str] = set()  # that the history keeps
         self._timeout = min(timeout, _FOREVER)
         self._pushed = False  # in the current step
@@ -152,10 +169,10 @@ class Job:
         if batch is not None and self._clock > batch[1]:
             core.finish_batch()
         if kind is None:
-            core.leave("")
+            core.leave("", False)
         else:
             with contextlib.suppress(ParamoError):  # keep the first error
-                core.leave(f"{kind.__name__}: {error}"[:500])
+                core.leave(_describe_error(error), _is_failure(error))
 
     def _survives(self, error: ParamoError) -> bool:
         """Whether `error` is an expiry that the owner will repair."""
@@ -170,7 +187,7 @@ class Job:
     def _renew(self) -> None:
         """Replaces an expired membership; the clock becomes the job's."""
         if self._core is not None:
-            self._leave(TimeoutError, TimeoutError("its lease expired"))
+            self._leave(Cancelled, Cancelled("its lease expired"))
             self._cluster._job, self._is_refused = self, False
         self._joined()
 
@@ -292,10 +309,10 @@ class Job:
                     return
             yield batch
 
-    def _name_run(self, model: str, label: str) -> None:
-        self._run_name = model, label
+    def _name_run(self, model: str, label: str, begins_run: bool) -> None:
+        self._run_name = model, label, begins_run
         if self._core is not None:
-            self._core.name_run(model, label)
+            self._core.name_run(*self._run_name)
 
     def _record_step(self, loss: float | None, examples: int) -> None:
         self._examples_done += examples

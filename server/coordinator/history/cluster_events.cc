@@ -103,6 +103,14 @@ void ClusterEvents::Observe(const v1::JobReport& job, double now) {
   }
 }
 
+void ClusterEvents::AddFailure(const v1::Run& run, double now) {
+  Add(Kind::kFailure,
+      absl::StrCat("Job ", run.job(), " failed in run ", run.id(), ": ",
+                   run.error()),
+      now)
+      .set_job(run.job());
+}
+
 void ClusterEvents::ForgetJob(const std::string& job) {
   jobs_.erase(job);
   const auto is_of_job = [&](const auto& event) { return event.job() == job; };

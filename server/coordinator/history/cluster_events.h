@@ -14,6 +14,7 @@ class ClusterEvent;
 class ClusterState;
 class JobReport;
 class ListEventsReply;
+class Run;
 class Server;
 class Shard;
 }  // namespace v1
@@ -32,6 +33,7 @@ class ClusterEvents {
   // Log the differences from the previous state, or the job's previous report.
   void Observe(const v1::ClusterState& state, double now);
   void Observe(const v1::JobReport& job, double now);
+  void AddFailure(const v1::Run& run, double now);
   void ForgetJob(const std::string& job);
 
   // The result never changes, so other threads may read it. Each change of the

@@ -1,5 +1,6 @@
 #include "server/coordinator/history/history.h"
 
+#include <algorithm>
 #include <set>
 #include <utility>
 
@@ -9,6 +10,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/validate.h"
 
@@ -92,7 +94,27 @@ void History::Record(const v1::JobReport& job,
                      const std::vector<v1::RunMetric>& metrics,
                      HasModel has_model, absl::Time date) {
   events_.Observe(job, UnixSecondsOf(date));
-  runs_.Observe(job, metrics, has_model, UnixSecondsOf(date));
+  const RunPtr failed =
+      runs_.Observe(job, metrics, has_model, UnixSecondsOf(date));
+  if (failed != nullptr) events_.AddFailure(*failed, UnixSecondsOf(date));
+}
+
+void History::RecordEnd(const v1::WorkerHeartbeatRequest& request,
+                        HasModel has_model, absl::Time date) {
+  const v1::Listing& listing = request.listing();
+  v1::JobReport job;
+  job.set_is_listing(true);
+  job.mutable_spec()->set_name(listing.name());
+  if (listing.error().empty()) {
+    job.mutable_state()->set_phase(v1::JOB_PHASE_DONE);
+  } else if (listing.is_failure()) {
+    job.set_error(Readable(listing.error(), kErrorBytesMax));
+  }
+  v1::WorkerProgress& naming = *job.add_workers()->mutable_progress();
+  naming.set_model(request.progress().model());
+  naming.set_run_label(request.progress().run_label());
+  naming.set_begins_run(request.progress().begins_run());
+  Record(job, {}, has_model, date);
 }
 
 void History::OnState(const v1::ClusterState& state, absl::Time date) {
@@ -100,6 +122,7 @@ void History::OnState(const v1::ClusterState& state, absl::Time date) {
 }
 
 bool History::OnJobDeleted(const std::string& job) {
+  runs_.Outdate(job);
   const size_t before = runs_.List().size();
   if (runs_.ForgetJob(job)) events_.ForgetJob(job);
   return runs_.List().size() < before;
@@ -118,12 +141,31 @@ void History::OnTablesDropped(HasModel has_model) {
   }
 }
 
-void History::FillRuns(const std::string& name,
+void History::FillRuns(const v1::ListRunsRequest& request,
                        v1::ListRunsReply& reply) const {
+  const std::string& name = request.name();
+  if (request.only_newest()) {
+    const RunPtr newest = runs_.FindNewest(name);
+    if (newest == nullptr) return;
+    v1::Run& added = *reply.add_runs() = *newest;
+    added.clear_points();
+    added.clear_metrics();
+    return added.clear_source();
+  }
   for (const RunPtr& run : runs_.List()) {
     if (run->job() != name && run->model() != name) continue;
     v1::Run& added = *reply.add_runs() = *run;
     added.clear_source();
+  }
+}
+
+void History::FillReplacement(v1::JobReport& job) const {
+  if (job.state().phase() != v1::JOB_PHASE_WAITING ||
+      std::ranges::any_of(job.workers(), &v1::WorkerReport::live)) {
+    return;
+  }
+  if (const RunPtr successor = runs_.FindSuccessor(job.state().id())) {
+    job.set_replaced_by(successor->job());
   }
 }
 

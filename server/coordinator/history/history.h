@@ -17,6 +17,7 @@ namespace paramo {
 namespace v1 {
 class ListJobsReply;
 class ListRunsReply;
+class ListRunsRequest;
 class WorkerHeartbeatRequest;
 }  // namespace v1
 
@@ -55,17 +56,24 @@ class History {
   void Record(const v1::JobReport& job,
               const std::vector<v1::RunMetric>& metrics, HasModel has_model,
               absl::Time date);
+  // Records the last heartbeat of a worker that was neither listed nor a
+  // member, for a job without live workers.
+  void RecordEnd(const v1::WorkerHeartbeatRequest& request, HasModel has_model,
+                 absl::Time date);
+  void OnJobStarting(const std::string& job) { runs_.Outdate(job); }
   void OnState(const v1::ClusterState& state, absl::Time date);
 
-  // Returns whether it has forgotten a run.
+  // Returns whether it has forgotten a run. A run that stays is outdated.
   bool OnJobDeleted(const std::string& job);
   // Moves a model's runs if the table is the model's NAME.model.
   void OnTableRenamed(absl::string_view from, absl::string_view to);
   void OnTablesDropped(HasModel has_model);
 
   std::vector<RunPtr> ListRuns() const { return runs_.List(); }
-  // The runs of the model or the job `name`.
-  void FillRuns(const std::string& name, v1::ListRunsReply& reply) const;
+  void FillRuns(const v1::ListRunsRequest& request,
+                v1::ListRunsReply& reply) const;
+  // Sets `replaced_by`, if that applies.
+  void FillReplacement(v1::JobReport& job) const;
   std::shared_ptr<const v1::ListEventsReply> events() {
     return events_.Share();
   }

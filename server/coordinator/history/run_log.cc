@@ -1,10 +1,12 @@
 #include "server/coordinator/history/run_log.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "common/base/limits.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/history/job_facts.h"
 
 namespace paramo {
 namespace {
@@ -18,38 +20,45 @@ constexpr size_t kOldRunPoints = 32;
 constexpr double kUnsavedShare = 1.0 / 8;
 constexpr double kUnsavedSecondsMax = 60;
 constexpr double kAtOnce = 0;
+// The workers of one start fail within this time of each other.
+constexpr double kSameFailureSeconds = 60;
 constexpr char kModelJobSuffix[] = "-job";
 
-// The progress of a worker that has named its run, preferably a live one.
-const v1::WorkerProgress& FindNaming(const v1::JobReport& job) {
-  const v1::WorkerProgress* found = &v1::WorkerProgress::default_instance();
-  for (const v1::WorkerReport& worker : job.workers()) {
-    const v1::WorkerProgress& progress = worker.progress();
-    if (progress.model().empty() && progress.run_label().empty()) continue;
-    if (worker.live()) return progress;
-    found = &progress;
+bool IsFailedStart(const v1::Run& run) {
+  return run.state() == v1::Run::FAILED && run.source().job() == 0;
+}
+
+// Whether the job has given the run's last sample, and still trains that run.
+// The label of paramo-worker may differ between its releases.
+bool IsGoingOn(const RunRecorder& recorder, const v1::JobReport& job) {
+  const std::string& label = FindNaming(job).run_label();
+  return recorder.IsFedBy(job) && (label.empty() || IsOfWorkerProgram(job) ||
+                                   label == recorder.run()->label());
+}
+
+// Whether another job or listing continues the unfinished `run`. The label of
+// paramo-worker is only a file name, which can be the same on each day. Other
+// labels can be reused for another model, or after the run was undone.
+bool IsResumedBy(const v1::Run& run, const v1::JobReport& job) {
+  if (run.state() == v1::Run::FINISHED) return false;
+  if (IsOfWorkerProgram(job)) {
+    const v1::RunSource& source = run.source();
+    return job.first_job() ==
+           (source.first_job() != 0 ? source.first_job() : source.job());
   }
-  return *found;
-}
-
-bool HasStepped(const v1::JobReport& job) {
-  return std::ranges::any_of(job.workers(), [](const v1::WorkerReport& worker) {
-    return worker.progress().step_ms_p50() > 0 ||
-           worker.progress().examples() > 0 || worker.progress().loss() != 0;
-  });
-}
-
-// The totals lack the workers that this coordinator has not heard yet.
-bool IsComplete(const v1::JobReport& job) {
-  return std::ranges::none_of(job.workers(), &v1::WorkerReport::unconfirmed);
-}
-
-// Whether a worker continues the unfinished `run`. The label is not enough,
-// because a later job can reuse the job's name and the label for another model.
-bool IsResumedBy(const v1::Run& run, const v1::WorkerProgress& naming) {
-  return run.state() != v1::Run::FINISHED && !run.label().empty() &&
+  const v1::WorkerProgress& naming = FindNaming(job);
+  return !BeginsRun(job) && !run.label().empty() &&
          run.label() == naming.run_label() &&
          (run.model().empty() || run.model() == naming.model());
+}
+
+// Whether `job`, which has failed without a step, has further workers of the
+// start that failed in `run`.
+bool IsSameFailure(const v1::Run& run, const v1::JobReport& job, double now) {
+  return run.state() == v1::Run::FAILED &&
+         std::abs(now - run.ended()) < kSameFailureSeconds &&
+         run.label() == FindNaming(job).run_label() &&
+         (IsFailedStart(run) || run.error() == job.error());
 }
 
 const std::string& OwnerOf(const v1::Run& run) {
@@ -64,16 +73,38 @@ void RunLog::Load(v1::Run run) {
   runs_.insert_or_assign(id, RunRecorder(std::move(run)));
 }
 
-void RunLog::Observe(const v1::JobReport& job,
-                     const std::vector<v1::RunMetric>& metrics,
-                     HasModel has_model, double now) {
-  RunRecorder* recorder = Select(job, !metrics.empty(), has_model, now);
-  if (recorder == nullptr) return;
-  if (IsComplete(job)) recorder->Observe(job, now);
+RunPtr RunLog::Observe(const v1::JobReport& job,
+                       const std::vector<v1::RunMetric>& metrics,
+                       HasModel has_model, double now) {
+  const bool has_trained = !metrics.empty() || HasStepped(job);
+  RunRecorder* recorder = has_trained ? SelectForTraining(job, has_model, now)
+                                      : SelectForEnd(job, has_model, now);
+  if (recorder == nullptr) {
+    if (RunStateOf(job) == v1::Run::RUNNING) Outdate(job.spec().name());
+    return nullptr;
+  }
+  const std::string known_error = recorder->run()->error();
+  if (!has_trained) {
+    recorder->End(job, now);
+  } else if (IsComplete(job)) {
+    recorder->Observe(job, now);
+  }
   for (const v1::RunMetric& metric : metrics) recorder->AddMetric(metric, now);
-  const RunPtr run = recorder->run();
+  RunPtr run = recorder->run();
   NoteChange(*run, now);
   if (run->state() != v1::Run::RUNNING) Trim();
+  const bool is_news = !run->error().empty() && run->error() != known_error;
+  return is_news ? run : nullptr;
+}
+
+void RunLog::Outdate(const std::string& job) {
+  const RunPtr run = FindNewest(job);
+  if (run == nullptr || run->state() == v1::Run::RUNNING ||
+      run->is_outdated()) {
+    return;
+  }
+  runs_.at(run->id()).Outdate();
+  due_[run->id()] = kAtOnce;
 }
 
 void RunLog::InterruptExcept(const std::set<std::string>& jobs) {
@@ -135,43 +166,101 @@ std::map<uint64_t, RunPtr> RunLog::TakeChanges(double now, bool all) {
   return changes;
 }
 
-RunRecorder* RunLog::FindNewest(const std::string& job) {
+RunPtr RunLog::FindNewest(const std::string& job) const {
   for (auto entry = runs_.rbegin(); entry != runs_.rend(); ++entry) {
-    if (entry->second.run()->job() == job) return &entry->second;
+    if (entry->second.run()->job() == job) return entry->second.run();
   }
   return nullptr;
 }
 
-// Returns the run that the report continues or begins, or null.
-RunRecorder* RunLog::Select(const v1::JobReport& job, bool has_metrics,
-                            HasModel has_model, double now) {
-  if (!has_metrics && !HasStepped(job)) return nullptr;
-  const v1::WorkerProgress& naming = FindNaming(job);
-  const std::string& label = naming.run_label();
-  RunRecorder* newest = FindNewest(job.spec().name());
-  if (newest != nullptr && newest->IsFedBy(job) &&
-      (label.empty() || label == newest->run()->label())) {
-    return newest;
+RunPtr RunLog::FindSuccessor(uint32_t job) const {
+  RunPtr own;
+  for (const auto& [id, recorder] : runs_) {
+    RunPtr run = recorder.run();
+    if (run->source().first_job() == 0) continue;
+    if (run->source().job() == job) {
+      own = run;
+    } else if (own != nullptr && run->model() == OwnerOf(*own)) {
+      return run;
+    }
   }
+  return nullptr;
+}
+
+RunRecorder* RunLog::FindLastTrained(const std::string& job) {
+  for (auto entry = runs_.rbegin(); entry != runs_.rend(); ++entry) {
+    const RunPtr run = entry->second.run();
+    if (run->job() == job && !IsFailedStart(*run)) return &entry->second;
+  }
+  return nullptr;
+}
+
+// Returns the run that the report continues or begins, or null if that is not
+// known yet.
+RunRecorder* RunLog::SelectForTraining(const v1::JobReport& job,
+                                       HasModel has_model, double now) {
+  RunRecorder* last = FindLastTrained(job.spec().name());
+  if (last != nullptr && IsGoingOn(*last, job)) return &Continue(*last);
   if (!IsComplete(job)) return nullptr;
-  if (newest != nullptr && IsResumedBy(*newest->run(), naming)) {
-    newest->Attach(job, /*previous=*/nullptr);
-    return newest;
+  if (last != nullptr && IsResumedBy(*last->run(), job)) {
+    last->Attach(job, /*previous=*/nullptr);
+    return &Continue(*last);
   }
+  RunRecorder& added = Begin(job, has_model, now);
+  added.Attach(job, last);
+  if (last != nullptr) InterruptIfRunning(*last);
+  return &added;
+}
+
+// Returns the run that ends with the report of workers that took no step, or
+// null.
+RunRecorder* RunLog::SelectForEnd(const v1::JobReport& job, HasModel has_model,
+                                  double now) {
+  const v1::Run::State state = RunStateOf(job);
+  if (state != v1::Run::FINISHED && state != v1::Run::FAILED) return nullptr;
+  RunRecorder* last = FindLastTrained(job.spec().name());
+  if (last != nullptr &&
+      (IsGoingOn(*last, job) || IsResumedBy(*last->run(), job))) {
+    return &Continue(*last);
+  }
+  const RunPtr newest = FindNewest(job.spec().name());
+  if (state == v1::Run::FINISHED) {  // as a script that only evaluates
+    const bool confirms = newest != nullptr && newest->state() == state;
+    return confirms ? &runs_.at(newest->id()) : nullptr;
+  }
+  if (newest != nullptr && IsSameFailure(*newest, job, now)) {
+    return &runs_.at(newest->id());
+  }
+  if (last != nullptr) InterruptIfRunning(*last);
+  return &Begin(job, has_model, now);
+}
+
+RunRecorder& RunLog::Begin(const v1::JobReport& job, HasModel has_model,
+                           double now) {
+  const v1::WorkerProgress& naming = FindNaming(job);
   v1::Run run;
   run.set_id(++last_id_);
   run.set_job(job.spec().name());
   if (has_model(naming.model())) run.set_model(naming.model());
-  run.set_label(label);
+  run.set_label(naming.run_label());
   run.set_started(now);
-  RunRecorder& added = runs_.emplace(last_id_, std::move(run)).first->second;
-  added.Attach(job, newest);
-  if (newest != nullptr && newest->run()->state() == v1::Run::RUNNING) {
-    newest->Interrupt();
-    due_[newest->run()->id()] = kAtOnce;
-    Trim();
+  return runs_.emplace(last_id_, std::move(run)).first->second;
+}
+
+// Makes the run the newest of its job again (invariant 4).
+RunRecorder& RunLog::Continue(RunRecorder& recorder) {
+  const RunPtr run = recorder.run();
+  for (RunPtr newest; (newest = FindNewest(run->job())) != run;) {
+    Forget(newest->id());
   }
-  return &added;
+  return recorder;
+}
+
+void RunLog::InterruptIfRunning(RunRecorder& recorder) {
+  if (recorder.run()->state() != v1::Run::RUNNING) return;
+  recorder.Interrupt();
+  due_[recorder.run()->id()] = kAtOnce;
+  Trim();
 }
 
 void RunLog::NoteChange(const v1::Run& run, double now) {

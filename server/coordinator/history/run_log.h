@@ -25,15 +25,20 @@ using HasModel = absl::FunctionRef<bool(const std::string&)>;
 // Invariants
 //   1. Of the runs of one job name, only the newest can be running.
 //   2. At most kEndedRunsMax runs have ended.
-//   3. A run begins only with a step, or with an evaluation.
+//   3. A run begins only with a step, an evaluation or a failure.
+//   4. A run that has failed before its first step is never continued. It is
+//      forgotten if the job's previous run continues.
 class RunLog {
  public:
   void Load(v1::Run run);
 
   // Records a sample of the job, and the evaluations of one of its heartbeats.
-  void Observe(const v1::JobReport& job,
-               const std::vector<v1::RunMetric>& metrics, HasModel has_model,
-               double now);
+  // Returns the run if the sample is the first to tell its error.
+  RunPtr Observe(const v1::JobReport& job,
+                 const std::vector<v1::RunMetric>& metrics, HasModel has_model,
+                 double now);
+  // Notes that the job was deleted, or starts again and may never take a step.
+  void Outdate(const std::string& job);
   // Ends the runs of all jobs that are not named.
   void InterruptExcept(const std::set<std::string>& jobs);
 
@@ -46,16 +51,25 @@ class RunLog {
   // becomes a run of TO-job, so that a restart can continue the run.
   void RenameModel(const std::string& from, const std::string& to);
 
-  std::vector<RunPtr> List() const;  // oldest first
+  std::vector<RunPtr> List() const;                 // oldest first
+  RunPtr FindNewest(const std::string& job) const;  // or null
+  // Returns the first run of another job of paramo-worker that has trained the
+  // model since the job with this id did, or null.
+  RunPtr FindSuccessor(uint32_t job) const;
 
   // Returns the runs that are due to be stored, by id. A forgotten run is null.
   // With `all`, no change waits for a later call.
   std::map<uint64_t, RunPtr> TakeChanges(double now, bool all);
 
  private:
-  RunRecorder* FindNewest(const std::string& job);
-  RunRecorder* Select(const v1::JobReport& job, bool has_metrics,
-                      HasModel has_model, double now);
+  RunRecorder* FindLastTrained(const std::string& job);
+  RunRecorder* SelectForTraining(const v1::JobReport& job, HasModel has_model,
+                                 double now);
+  RunRecorder* SelectForEnd(const v1::JobReport& job, HasModel has_model,
+                            double now);
+  RunRecorder& Begin(const v1::JobReport& job, HasModel has_model, double now);
+  RunRecorder& Continue(RunRecorder& recorder);
+  void InterruptIfRunning(RunRecorder& recorder);
   void NoteChange(const v1::Run& run, double now);
   void Forget(uint64_t id);
   void Trim();

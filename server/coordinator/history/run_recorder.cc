@@ -4,6 +4,7 @@
 #include <cmath>
 #include <set>
 #include <string>
+#include <string_view>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -11,24 +12,20 @@
 #include "common/base/limits.h"
 #include "common/hash/hash128.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/history/job_facts.h"
 #include "server/coordinator/history/thinning.h"
+#include "server/coordinator/jobs/worker_steps.h"
 
 namespace paramo {
 namespace {
 
 constexpr int kSourceWorkersMax = 4;
-// Each rank may report the same evaluation, and a heartbeat may be repeated.
-constexpr double kSameMetricSeconds = 10;
 // Samples are half a second apart, so a longer gap is a jump of the date.
 constexpr double kSampleGapSecondsMax = 60;
 
 uint64_t HashWorker(const v1::WorkerReport& worker) {
   const std::string text = absl::StrCat(worker.host(), " ", worker.pid());
   return HashBytes64(text.data(), text.size());
-}
-
-uint64_t CountSteps(const v1::WorkerProgress& progress) {
-  return progress.steps() > 0 ? progress.steps() : progress.clock();
 }
 
 uint64_t FindFirstClock(const v1::JobReport& job) {
@@ -45,6 +42,7 @@ void AddTotals(const v1::JobReport& job, v1::Run& run) {
   v1::RunSource& source = *run.mutable_source();
   uint64_t clock = source.clock();
   source.set_job(job.state().id());
+  if (IsOfWorkerProgram(job)) source.set_first_job(job.first_job());
   source.clear_workers();
   for (const v1::WorkerReport& worker : job.workers()) {
     clock = std::max(clock, CountSteps(worker.progress()));
@@ -59,18 +57,25 @@ void AddTotals(const v1::JobReport& job, v1::Run& run) {
   source.set_examples(examples);
 }
 
-v1::Run::State StateOf(const v1::JobReport& job) {
-  if (std::ranges::any_of(job.workers(), &v1::WorkerReport::live)) {
-    return v1::Run::RUNNING;
-  }
-  switch (job.state().phase()) {
-    case v1::JOB_PHASE_DONE:
-      return v1::Run::FINISHED;
-    case v1::JOB_PHASE_STOPPED:
-      return v1::Run::STOPPED;
-    default:
-      return v1::Run::INTERRUPTED;
-  }
+void SetState(const v1::JobReport& job, double now, v1::Run& run) {
+  run.set_state(RunStateOf(job));
+  run.set_error(run.state() == v1::Run::FAILED ? job.error() : "");
+  run.set_ended(run.state() == v1::Run::RUNNING ? 0 : now);
+  run.clear_is_outdated();
+}
+
+// A worker counts the steps of its job, which may have begun before the run or
+// continue the run.
+uint64_t StepInRun(const v1::RunMetric& metric, const v1::Run& run) {
+  if (!metric.has_worker_step()) return run.steps();
+  const uint64_t sum = run.steps() + metric.worker_step();
+  return sum - std::min(sum, run.source().clock());
+}
+
+bool HasRoomForName(const v1::Run& run, const std::string& name) {
+  std::set<std::string_view> names = {name};
+  for (const v1::RunMetric& known : run.metrics()) names.insert(known.name());
+  return names.size() <= kRunMetricNamesMax;
 }
 
 }  // namespace
@@ -78,6 +83,7 @@ v1::Run::State StateOf(const v1::JobReport& job) {
 RunRecorder::RunRecorder(v1::Run run)
     : run_(std::make_shared<v1::Run>(std::move(run))),
       is_loaded_(run_->state() == v1::Run::RUNNING && run_->points_size() > 0) {
+  NumberMetrics(*run_);
 }
 
 bool RunRecorder::IsFedBy(const v1::JobReport& job) const {
@@ -112,7 +118,7 @@ void RunRecorder::Attach(const v1::JobReport& job,
 
 void RunRecorder::Observe(const v1::JobReport& job, double now) {
   v1::Run& run = Edit();
-  run.set_state(StateOf(job));
+  SetState(job, now, run);
   if (std::exchange(is_loaded_, false)) {  // it trained without a coordinator
     const double outage = now - run.points().rbegin()->time();
     run.set_seconds(run.seconds() + std::max(outage, 0.0));
@@ -138,26 +144,23 @@ void RunRecorder::Observe(const v1::JobReport& job, double now) {
   }
 }
 
-void RunRecorder::AddMetric(v1::RunMetric metric, double now) {
-  std::set<std::string> names = {metric.name()};
-  for (const v1::RunMetric& known : run_->metrics()) {
-    names.insert(known.name());
-    if (known.name() == metric.name() && known.epoch() == metric.epoch() &&
-        known.value() == metric.value() &&
-        (now - known.time() < kSameMetricSeconds ||
-         known.step() == run_->steps())) {
-      return;
-    }
-  }
-  if (names.size() > kRunMetricNamesMax) return;
-  v1::Run& run = Edit();
-  if (std::cmp_greater_equal(run.metrics_size(), kRunMetricsMax)) {
-    HalveMetrics(run);
-  }
-  metric.set_time(now);
-  metric.set_step(run.steps());
-  *run.add_metrics() = std::move(metric);
+void RunRecorder::End(const v1::JobReport& job, double now) {
+  SetState(job, now, Edit());
+  is_loaded_ = false;
+  sampled_at_.reset();
 }
+
+void RunRecorder::AddMetric(v1::RunMetric metric, double now) {
+  metric.set_time(now);
+  metric.set_step(StepInRun(metric, *run_));
+  if (!HasRoomForName(*run_, metric.name()) || !repeats_.Admit(metric, *run_)) {
+    return;
+  }
+  metric.clear_worker_step();
+  AppendMetric(std::move(metric), Edit());
+}
+
+void RunRecorder::Outdate() { Edit().set_is_outdated(true); }
 
 void RunRecorder::Interrupt() {
   Edit().set_state(v1::Run::INTERRUPTED);
@@ -172,6 +175,7 @@ void RunRecorder::Rename(const std::string& model, const std::string& job) {
 }
 
 bool RunRecorder::ThinTo(size_t count) {
+  repeats_.Clear();
   const auto exceeds = [count](int size) {
     return std::cmp_greater(size, count);
   };
@@ -180,7 +184,7 @@ bool RunRecorder::ThinTo(size_t count) {
   }
   v1::Run& run = Edit();
   while (exceeds(run.points_size())) HalvePoints(run);
-  while (exceeds(run.metrics_size()) && HalveMetrics(run)) continue;
+  while (exceeds(run.metrics_size()) && HalveLongestMetric(run)) continue;
   last_point_samples_ = 0;
   return true;
 }

@@ -8,6 +8,8 @@
 #include <optional>
 #include <string>
 
+#include "server/coordinator/history/metric_repeats.h"
+
 namespace paramo {
 namespace v1 {
 class JobReport;
@@ -34,8 +36,11 @@ class RunRecorder {
 
   // Adds a sample, and ends the run if the job has no live worker.
   void Observe(const v1::JobReport& job, double now);
-  // Ignores a repetition, and a name beyond kRunMetricNamesMax.
+  // Ends the run as `job` has ended, whose workers took no step.
+  void End(const v1::JobReport& job, double now);
+  // Ignores a value that it has had, and a name beyond kRunMetricNamesMax.
   void AddMetric(v1::RunMetric metric, double now);
+  void Outdate();  // until the next Observe or End
   // Ends a run whose job has disappeared.
   void Interrupt();
   void Rename(const std::string& model, const std::string& job);
@@ -75,6 +80,7 @@ class RunRecorder {
   bool is_loaded_;  // an earlier coordinator took the last sample of its job
   std::map<uint32_t, Pace> paces_;
   std::optional<double> sampled_at_;  // while the run has live workers
+  MetricRepeats repeats_;
   Means last_point_;
   uint32_t last_point_samples_ = 0;  // 0: the next sample begins a point
 };

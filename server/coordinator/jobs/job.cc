@@ -99,6 +99,12 @@ void Job::ContinueAt(WorkerClock clock) {
   stored_->set_resuming(clock > 0);
 }
 
+uint32_t Job::first_job() const {
+  return stored_->first_job() != 0 ? stored_->first_job() : id_;
+}
+
+void Job::set_first_job(uint32_t id) { stored_->set_first_job(id); }
+
 void Job::SetData(const v1::JobSpec& spec) {
   *spec_ = spec;
   data_ = DataShards(PlanOf(spec));

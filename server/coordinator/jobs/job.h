@@ -10,7 +10,9 @@
 //   either  -> STOPPED  Stop
 //
 // A job that has lost all its workers stays RUNNING for the servers, so that
-// they close the rounds that are complete. Reports show it as WAITING.
+// they close the rounds that are complete. Reports show it as WAITING. That
+// includes a job whose workers have failed, because new workers can continue
+// it; its report then has their `error`.
 #pragma once
 
 #include <algorithm>
@@ -177,6 +179,9 @@ class Job {
   WorkerClock NextClock() const;
   // Makes a new job continue another one's steps.
   void ContinueAt(WorkerClock clock);
+  // The id of the job with which its run began, which may be this job.
+  uint32_t first_job() const;
+  void set_first_job(uint32_t id);
   // It has been over for so long that the cluster state omits it.
   bool retired() const { return retired_; }
   size_t member_count() const { return workers_.size() + gone_.size(); }
@@ -242,6 +247,9 @@ class Job {
   std::string NameAwaited(const RankSample& ranks) const;
   void Part(Worker& worker, const std::string& because,
             WorkerClock first_without);
+  void NoteFailure(const Worker& worker, const std::string& error,
+                   absl::Duration now);
+  void NoteFinish(const Worker& worker);
   void AddToTotals(const v1::WorkerProgress& progress);
   void TakeMetric(const v1::WorkerProgress& progress);
   void WatchHoldups(absl::Duration now);
@@ -275,6 +283,9 @@ class Job {
   WorkerClock open_round_ = 0;
   WorkerClock ticked_round_ = 0;  // open_round_ at the last Tick
   absl::Duration excused_until_ = -absl::InfiniteDuration();
+  // Of the last failure of a worker; not stored.
+  absl::Duration failed_at_ = -absl::InfiniteDuration();
+  uint64_t failed_step_ = 0;
   bool undecided_ = false;
   uint64_t asked_version_ = 0;
   bool heard_clock_ = true;  // since the restart

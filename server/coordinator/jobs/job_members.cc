@@ -5,10 +5,13 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
+#include "common/text/unicode.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
+#include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/jobs/job.h"
 #include "server/coordinator/jobs/job_spec.h"
+#include "server/coordinator/jobs/worker_steps.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -17,6 +20,10 @@ namespace {
 // A reader takes its shards in order, so the shortest useful wait is about a
 // step. Large jobs wait longer, for 8,000 requests a second in all.
 constexpr uint32_t kDataRetryMs = 50;
+
+// A failure ends the other workers within this time, if it does so at all:
+// torchrun and Kubernetes give a process 30 s to exit.
+constexpr absl::Duration kFailureSurvivedAfter = absl::Minutes(1);
 
 }  // namespace
 
@@ -99,6 +106,7 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
   PARAMO_RETURN_IF_ERROR(CheckMayJoin());
   const std::set<WorkerId>& live = Live();
   if (live.empty()) {  // the workers start their program from the top
+    stored_->clear_error();
     barriers_ = Barriers();
     StoreBarriers();
   }
@@ -180,6 +188,11 @@ absl::Status Job::Leave(const v1::LeaveJobRequest& request,
     if (clean && waiting && stepped) stored_->add_early_ranks(worker.rank);
     if (request.keeps_progress()) stored_->set_keeps_progress(true);
     stored_->set_left_cleanly(clean);
+    if (clean) {
+      NoteFinish(worker);
+    } else if (request.is_failure()) {
+      NoteFailure(worker, request.error(), now);
+    }
     Part(worker, clean ? "done" : Printable(request.error(), kErrorBytesMax),
          keeps_steps ? kNoRound : FirstRoundWithout(worker));
     Settle(now);
@@ -191,6 +204,26 @@ absl::Status Job::Leave(const v1::LeaveJobRequest& request,
       "rank ", worker.rank, " was removed from job ", spec_->name(), " (",
       worker.left_because,
       "); its steps in rounds that had not closed were discarded"));
+}
+
+// The first error is the cause, and those of the peers often follow from it.
+void Job::NoteFailure(const Worker& worker, const std::string& error,
+                      absl::Duration now) {
+  if (stored_->error().empty()) {
+    stored_->set_error(Readable(error, kErrorBytesMax));
+  }
+  failed_at_ = now;
+  failed_step_ = CountSteps(*worker.progress);
+}
+
+// Any paramo-worker can complete the job. In other programs, the worker that
+// fails after the last step may be the only one that saves or publishes.
+void Job::NoteFinish(const Worker& worker) {
+  if (!SplitDefinition(spec_->definition()).fingerprint.empty() ||
+      CountSteps(*worker.progress) > failed_step_ ||
+      worker.first_clock >= failed_step_) {
+    stored_->clear_error();
+  }
 }
 
 // What a worker that failed gave to that round and later ones is dropped on
@@ -319,6 +352,11 @@ absl::Status Job::Heartbeat(const v1::WorkerHeartbeatRequest& request,
                                       kMetricNameBytesMax));
   PARAMO_ASSIGN_OR_RETURN(Worker * worker,
                           Hear(request.worker(), request.session(), now));
+  if (!stored_->error().empty() && now - failed_at_ > kFailureSurvivedAfter &&
+      request.progress().clock() > worker->progress->clock()) {
+    stored_->clear_error();
+    StoreState();
+  }
   *worker->progress = request.progress();
   heard_clock_ |= !worker->undecided();
   TakeMetric(request.progress());

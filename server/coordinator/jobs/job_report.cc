@@ -1,4 +1,6 @@
 // What a job shows: to servers (JobState) and to people (JobReport).
+#include <algorithm>
+
 #include "absl/strings/str_cat.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/stored.pb.h"
@@ -83,6 +85,7 @@ void Job::FillReport(absl::Duration now, v1::JobReport* report) const {
   report->set_batches_repeated(data_.batches_repeated());
   report->set_resumes(data_.HasProgress());
   report->set_suspended(IsSuspended());
+  report->set_first_job(first_job());
   report->set_deaths(stored_->deaths());
   report->set_error(stored_->error());
   report->set_metric_name(stored_->metric_name());
@@ -97,6 +100,12 @@ void Job::FillReport(absl::Duration now, v1::JobReport* report) const {
   for (const auto& [rank, worker] : workers_) {
     AddCounters(*worker->progress, report);
     FillWorker(*worker, now, report->add_workers());
+  }
+  // A killed worker has not reported its last steps, but nobody repeats them.
+  if (stored_->deaths() > 0 && data_.AllFinished() && first_job() == id_ &&
+      report->examples() > 0) {
+    report->set_examples(std::max<uint64_t>(
+        report->examples(), spec_->examples() * spec_->epochs()));
   }
 }
 

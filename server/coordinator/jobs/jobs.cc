@@ -167,6 +167,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   WorkerClock clock = 0;
   std::optional<std::string> data;
   bool continues_stopped = false;
+  uint32_t first_job = 0;
   if (there.ok()) {
     Job& job = **there;
     const bool has_other_data =
@@ -189,6 +190,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
         (difference.empty() ? job.IsSuspended() : CanResize(job, wanted))) {
       continues_stopped = job.IsSuspended();
       clock = job.NextClock();
+      first_job = job.first_job();
       if (HasData(job.spec())) {
         const v1::JobSpec asked = std::exchange(wanted, job.spec());
         CopyLease(asked, wanted);
@@ -210,6 +212,7 @@ absl::Status Jobs::Create(const v1::JobSpec& spec, v1::CreateJobReply* reply) {
   uint32_t id = static_cast<uint32_t>(ids_.Take());
   jobs_[id] = std::make_unique<Job>(id, wanted, changes_);
   jobs_[id]->ContinueAt(clock);
+  jobs_[id]->set_first_job(first_job);
   if (data.has_value()) PARAMO_RETURN_IF_ERROR(jobs_[id]->LoadData(*data));
   jobs_[id]->StoreAll();
   reply->set_job(id);

@@ -80,6 +80,11 @@ class Jobs {
   absl::StatusOr<Job*> Find(uint32_t id) const;             // NOT_FOUND
   bool HasLiveJob(absl::string_view name) const;
 
+  // A later job gets a higher id. It is 0 without jobs.
+  uint32_t newest_id() const {
+    return jobs_.empty() ? 0 : jobs_.rbegin()->first;
+  }
+
   // Iterates over (id, job) in order of id.
   auto begin() const { return jobs_.begin(); }
   auto end() const { return jobs_.end(); }

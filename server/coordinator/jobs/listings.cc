@@ -47,6 +47,7 @@ absl::Status Listings::Heartbeat(v1::WorkerHeartbeatRequest request,
   leave.set_worker(request.worker());
   leave.set_session(request.session());
   leave.set_error(listing.error());
+  leave.set_is_failure(listing.is_failure());
   return run.job->Leave(leave, now);
 }
 

@@ -1,6 +1,7 @@
 #include "server/coordinator/monitor/job_gauges.h"
 
 #include <algorithm>
+#include <cmath>
 #include <map>
 #include <string>
 #include <utility>
@@ -14,6 +15,16 @@ namespace {
 using Series = std::map<MetricLabels, double>;
 
 constexpr char kJobLabel[] = "training_job";
+// The final figures arrive as a run ends, and must last for several scrapes.
+constexpr double kFinishedRunSeconds = 600;
+
+// Adds the last value of each metric, unless a newer run has that series.
+void AddHeldOut(const v1::Run& run, Series& series) {
+  for (auto one = run.metrics().rbegin(); one != run.metrics().rend(); ++one) {
+    series.try_emplace({{kJobLabel, run.job()}, {"name", one->name()}},
+                       one->value());
+  }
+}
 
 // Adds the means over the live workers that have timed a step.
 void AddStepParts(const v1::JobReport& job, Series& series) {
@@ -48,10 +59,10 @@ JobGauges::JobGauges(MetricsRegistry& metrics)
                     "Recent time of each part of a job's step, as a mean over "
                     "its workers."),
       held_out_(metrics, "paramo_job_held_out",
-                "Latest figures of a job's current run on held-out data.") {}
+                "Latest figures of a job on held-out data.") {}
 
-void JobGauges::Set(const v1::Overview& sample,
-                    const std::vector<RunPtr>& runs) {
+void JobGauges::Set(const v1::Overview& sample, const std::vector<RunPtr>& runs,
+                    double now) {
   std::map<std::string, const v1::JobReport*> jobs;
   for (const v1::JobReport& job : sample.jobs()) {
     if (std::ranges::any_of(job.workers(), &v1::WorkerReport::live)) {
@@ -77,10 +88,18 @@ void JobGauges::Set(const v1::Overview& sample,
     if (run.has_loss()) loss[labels] = run.loss();
     if (run.examples() > 0) examples[labels] = run.examples();
     AddStepParts(job, step_seconds);
-    for (const v1::RunMetric& metric : run.metrics()) {
-      held_out[{{kJobLabel, run.job()}, {"name", metric.name()}}] =
-          metric.value();
+    AddHeldOut(run, held_out);
+  }
+  for (auto entry = runs.rbegin(); entry != runs.rend(); ++entry) {
+    const v1::Run& run = **entry;
+    const MetricLabels labels = {{kJobLabel, run.job()}};
+    if (run.state() != v1::Run::FINISHED || run.metrics().empty() ||
+        std::abs(now - run.ended()) > kFinishedRunSeconds ||
+        (steps.size() >= kJobGaugesMax && !steps.contains(labels))) {
+      continue;
     }
+    steps.try_emplace(labels, run.steps());  // Grafana lists the jobs by it
+    AddHeldOut(run, held_out);
   }
   workers_.Set(std::move(workers));
   loss_.Set(std::move(loss));

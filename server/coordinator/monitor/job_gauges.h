@@ -1,4 +1,4 @@
-// The metrics of the jobs that are training.
+// The metrics of the jobs that are training, or have just finished.
 #pragma once
 
 #include <vector>
@@ -12,14 +12,17 @@ namespace v1 {
 class Overview;
 }
 
-// Only the newest kJobGaugesMax jobs with live workers have series. Their label
-// is `training_job`, because Prometheus sets `job`. Threads: one at a time.
+// Only the newest kJobGaugesMax jobs have series, and those with live workers
+// come first. Their label is `training_job`, because Prometheus sets `job`.
+// Threads: one at a time.
 class JobGauges {
  public:
   explicit JobGauges(MetricsRegistry& metrics);
 
-  // Replaces all series. An unknown figure has none.
-  void Set(const v1::Overview& sample, const std::vector<RunPtr>& runs);
+  // Replaces all series. A figure that a job has not reported gets no series.
+  // `now` is in Unix seconds.
+  void Set(const v1::Overview& sample, const std::vector<RunPtr>& runs,
+           double now);
 
  private:
   health::GaugeFamily workers_;

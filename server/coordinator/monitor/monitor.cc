@@ -114,7 +114,8 @@ SamplingMonitor::SamplingMonitor(const Options& options) : options_(options) {
   thread_.Start("monitor", [this] {
     Sample sample = FetchSample();
     quota_gauges_.Set(sample.overview);
-    job_gauges_.Set(sample.overview, sample.runs);
+    job_gauges_.Set(sample.overview, sample.runs,
+                    UnixSecondsOf(options_.calendar));
     lacking_room_.Set(ListLackingBytes(options_.watch.state().get()));
     foreign_tables_.Set(sample.foreign_tables);
     MutexLock lock(mu_);

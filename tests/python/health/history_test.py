@@ -190,6 +190,25 @@ def test_the_worker_records_each_epoch_of_each_day(local, tmp_path):
         assert 0 < one["held_out_log_loss"] < 0.6
     names = [x["name"] for x in cli(local, "history", "clicks", "--run=latest")]
     assert names.count("held_out/auc") == 3
+    curves = cli(local, "history", "clicks", "--run=latest")
+    steps = [x["step"] for x in curves if x["name"] == "held_out/auc"]
+    assert steps == [runs[1]["steps"] * epoch // 3 for epoch in (1, 2, 3)]
+    assert runs[1]["start_log_loss"] < 0.6
+
+
+def test_values_have_the_workers_step_even_if_they_repeat(local, cluster, name):
+    values = [(1, 0.9), (2, 0.95), (3, 0.9), (3, 0.9), (4, 0.9)]
+    with cluster.job(name) as job:
+        for step, value in values:
+            if job.step < step:
+                job.clock()
+            job.report_metrics({"accuracy": value})
+        job.clock()
+    curves = cli(local, "history", name, "--run=latest")
+    assert values == [
+        (x["step"], x["value"]) for x in curves if "accuracy" in x["name"]
+    ]
+    cluster.delete_job(name)
 
 
 def test_the_worker_shows_its_progress_on_one_line(local, tmp_path):

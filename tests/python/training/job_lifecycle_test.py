@@ -188,7 +188,7 @@ def test_delete_discards_the_progress_of_a_job(address, cluster, name):
         with pytest.raises(paramo.FailedPrecondition, match="live workers"):
             cluster.delete_job(name)
         raise KeyError
-    assert summary(address, name)["phase"] == "waiting"
+    assert summary(address, name)["phase"] == "failed"
     with (pytest.raises(paramo.SchemaMismatch, match="paramo job delete"),
           cluster.job(name, sync=paramo.Async()) as job):
         job.clock()

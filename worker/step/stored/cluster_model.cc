@@ -13,6 +13,7 @@
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
 #include "common/routing/write_mark.h"
+#include "common/text/run_label.h"
 #include "worker/data/split/training_summary.h"
 #include "worker/job/step_scale.h"
 #include "worker/step/client_status.h"
@@ -202,7 +203,8 @@ absl::Status ClusterModel::Publish(const Workload& work) const {
                           MakeWorkerManifest(*cluster_, job));
   PARAMO_ASSIGN_OR_RETURN(const Record stored,
                           FetchRecord(records_, "manifest"));
-  const std::string run = model::FormatRun(RunPhase::kUnfinished);
+  const std::string run =
+      model::FormatRun(RunPhase::kUnfinished, MakeRunLabel(job.data_file));
   RecordChanges changes = {{"run", run}, {kReplaceableRecord, std::nullopt}};
   if (from_file_) changes[kReplaceableRecord] = "1";
   // A new version of the manifest would restart a copy.
@@ -261,7 +263,8 @@ absl::Status StoreFinalFigures(Cluster& cluster, const Workload& work,
   model::ParseRun(run.value, stored);
   // The next job may have started while this worker was paused.
   if (stored.phase != "finished") return absl::OkStatus();
-  const std::string text = model::FormatRun(RunPhase::kFinished, metrics);
+  const std::string text = model::FormatRun(
+      RunPhase::kFinished, MakeRunLabel(work.job.data_file), metrics);
   const RecordChanges changes = {{"run", text}};
   return FromClient(records.Commit(changes, {{"run", run.version}}).status());
 }

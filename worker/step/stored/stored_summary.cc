@@ -12,6 +12,7 @@
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
+#include "common/text/run_label.h"
 #include "worker/step/client_status.h"
 #include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/use_tags.h"
@@ -72,7 +73,8 @@ absl::Status FinishReleasedCommit(Cluster& cluster, const JobFile& job) {
           job.table_prefix);
     }
   }
-  const std::string run = model::FormatRun(model::RunPhase::kFinished);
+  const std::string run =
+      model::FormatRun(model::RunPhase::kFinished, /*label=*/"");
   const RecordChanges changes = {{kCommittingRecord, std::nullopt},
                                  {"run", run}};
   return FromClient(
@@ -253,7 +255,8 @@ absl::Status StoreFinalSummary(Cluster& cluster, const Workload& work,
                                StepUses* uses, const std::string& summary) {
   const JobFile& job = work.job;
   const Records records = RecordsOf(cluster, job);
-  const std::string run = model::FormatRun(model::RunPhase::kFinished);
+  const std::string run =
+      model::FormatRun(model::RunPhase::kFinished, MakeRunLabel(job.data_file));
   RecordChanges changes = {{kFinalSummaryRecord, summary}, {"run", run}};
   if (job.l2 == 0 || work.files.mode == RunFiles::Mode::kRepeat) {
     return FromClient(records.Commit(changes).status());

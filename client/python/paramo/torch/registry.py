@@ -91,6 +91,8 @@ class Registry:
         """Saves the open runs, at the latest when the process exits."""
         for run in self.runs:
             run.end(open_runs.Reason.DISCONNECT)
+        for run in self.runs:
+            run.report_abandoned()
 
     @contextlib.contextmanager
     def around_snapshot(self) -> Iterator[None]:

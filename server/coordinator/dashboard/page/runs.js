@@ -6,7 +6,7 @@ import {badge, box, byId, clock, count, digits, duration, exact, show, span, tab
 // The server sends the points of this many runs. The newest run has the first colour.
 const COLOURS = 8;
 const METRIC_COLUMNS = 4;
-const LEVELS = {RUNNING: 'good', FINISHED: 'muted', STOPPED: 'warn', INTERRUPTED: 'bad'};
+const LEVELS = {RUNNING: 'good', FINISHED: 'muted', STOPPED: 'warn', INTERRUPTED: 'bad', FAILED: 'bad'};
 
 const title = run => run.label || `${run.job}, run ${run.id}`;
 const lastValue = (run, name) => run.metrics.findLast(metric => metric.name === name)?.value;

@@ -45,12 +45,13 @@ def history(local, name, *keys):
 
 @released
 def test_each_run_has_its_examples_loss_and_metrics(
-        start, local, name, tmp_path):
+    start, local, name, tmp_path
+):
     sampler = remote.Sampler(EXAMPLES, 4)
     run = start("monday")
     with pytest.raises(ZeroDivisionError), run.optimizer:
         train(run, run.optimizer.batches(sampler), until=2)
-    assert history(local, name, "state", "examples") == [("interrupted", 8)]
+    assert history(local, name, "state", "examples") == [("failed", 8)]
     run = start("monday")
     with run.optimizer as optimizer:
         train(run, optimizer.batches(sampler))
@@ -90,8 +91,13 @@ def test_accumulated_batches_all_count(start, local, name):
 @shared
 def test_two_workers_report_the_steps_of_the_run(placement, local, name):
     def work(client, rank):
-        wrap = functools.partial(PLACEMENTS[placement], cluster=client,
-                                 name=name, run="monday", workers=2)
+        wrap = functools.partial(
+            PLACEMENTS[placement],
+            cluster=client,
+            name=name,
+            run="monday",
+            workers=2,
+        )
         run = Trainer(wrap)
         with run.optimizer as optimizer:
             train(run, optimizer.batches(remote.Sampler(EXAMPLES, 2)))

@@ -129,6 +129,32 @@ TEST_F(JobTest, ASecondNewcomerBeginsNoEarlierThanTheFirst) {
   }
 }
 
+TEST_F(JobTest, KeepsTheFirstFailureUntilItsWorkersStartAgain) {
+  for (const v1::JoinJobReply& member : {Join(), Join()}) {
+    auto request = MemberRequest<v1::LeaveJobRequest>(member);
+    request.set_error(member.worker() == 0 ? "bad row" : "lost its peer");
+    request.set_is_failure(true);
+    ASSERT_TRUE(job_->Leave(request, now_).ok());
+  }
+  EXPECT_EQ(Report().error(), "bad row");
+  ASSERT_TRUE(Leave(Join(), "was asked to stop").ok());
+  EXPECT_EQ(Report().error(), "");
+}
+
+TEST_F(JobTest, ForgetsAFailureOnceAPeerHasTrainedOnForAMinute) {
+  const v1::JoinJobReply peer = Join();
+  auto request = MemberRequest<v1::LeaveJobRequest>(Join());
+  request.set_error("out of memory");
+  request.set_is_failure(true);
+  ASSERT_TRUE(job_->Leave(request, now_).ok());
+  for (uint64_t second = 1; second <= 61; ++second) {
+    EXPECT_EQ(Report().error(), "out of memory");
+    now_ += absl::Seconds(1);
+    ASSERT_TRUE(Beat(peer, /*clock=*/second).ok());
+  }
+  EXPECT_EQ(Report().error(), "");
+}
+
 TEST_F(JobTest, NobodyJoinsAJobThatIsOver) {
   Join();
   ASSERT_TRUE(job_->Stop(now_).ok());

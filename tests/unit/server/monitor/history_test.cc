@@ -3,12 +3,16 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include <algorithm>
+#include <bit>
 #include <functional>
 #include <map>
 #include <memory>
 #include <random>
 #include <set>
 #include <string>
+#include <utility>
+#include <vector>
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/strip.h"
@@ -33,6 +37,11 @@ struct TrainingJob {
     job.mutable_state()->set_id(id);
     job.mutable_state()->set_phase(phase);
     job.set_is_listing(is_listing);
+    job.set_error(error);
+    if (first_job != 0) {
+      job.mutable_spec()->set_definition("job\n# data fingerprint 1\n");
+      job.set_first_job(first_job);
+    }
     job.set_examples(20 * steps);
     for (const uint32_t rank : {0, 1}) {
       v1::WorkerReport& worker = *job.add_workers();
@@ -45,6 +54,7 @@ struct TrainingJob {
       progress.set_loss(steps > 0 ? rank * 0.5 : 0);
       progress.set_model(model);
       progress.set_run_label(label);
+      progress.set_begins_run(begins_run && rank == 1);
     }
     return job;
   }
@@ -58,6 +68,9 @@ struct TrainingJob {
   bool is_live = true;
   v1::JobPhase phase = v1::JOB_PHASE_RUNNING;
   uint64_t steps = 0;
+  uint32_t first_job = 0;  // makes it a job of paramo-worker
+  bool begins_run = false;
+  std::string error = {};
 };
 
 class HistoryTest : public ::testing::Test {
@@ -91,6 +104,27 @@ class HistoryTest : public ::testing::Test {
     metric.set_name(name);
     metric.set_value(value);
     history_->Record(job.Report(), {metric}, has_model_, date());
+  }
+
+  // As a worker that fails before it has joined its job.
+  void FailStart(const TrainingJob& job, const std::string& error) {
+    v1::WorkerHeartbeatRequest request;
+    request.mutable_listing()->set_name(job.name);
+    request.mutable_listing()->set_error(error);
+    request.mutable_listing()->set_is_failure(true);
+    request.mutable_progress()->set_model(job.model);
+    request.mutable_progress()->set_run_label(job.label);
+    request.mutable_progress()->set_begins_run(job.begins_run);
+    history_->RecordEnd(request, has_model_, date());
+  }
+
+  std::vector<std::string> Failures() const {
+    std::vector<std::string> texts;
+    const auto events = history_->events();
+    for (const v1::ClusterEvent& event : events->events()) {
+      if (event.failure()) texts.push_back(event.text());
+    }
+    return texts;
   }
 
   void Store(bool all) {
@@ -190,6 +224,68 @@ TEST_F(HistoryTest, ALabelDoesNotContinueTheRunOfAnotherModel) {
   EXPECT_EQ(Newest()->model(), "wide");
 }
 
+TEST_F(HistoryTest, AStartFromTheBeginningIsANewRunDespiteItsLabel) {
+  TrainingJob job = {.model = "ranker", .label = "monday"};
+  Train(job, 3);
+  End(job, v1::JOB_PHASE_WAITING);
+  job = {.model = "ranker", .label = "monday", .id = 2, .begins_run = true};
+  Train(job, 2);
+  EXPECT_THAT(Summaries(),
+              ElementsAre("monday INTERRUPTED 3 60", "monday RUNNING 2 40"));
+}
+
+TEST_F(HistoryTest, OnlyTheSuccessorOfAStoppedJobContinuesTheWorkersRun) {
+  TrainingJob job = {.label = "live", .first_job = 1};
+  Train(job, 3);
+  End(job, v1::JOB_PHASE_STOPPED);
+  Crash();
+  job = {.label = "live", .id = 2, .first_job = 1};
+  Train(job, 2);
+  End(job, v1::JOB_PHASE_STOPPED);
+  job = {.label = "live", .id = 3, .first_job = 3};
+  Train(job, 1);
+  EXPECT_THAT(Summaries(),
+              ElementsAre("live STOPPED 5 100", "live RUNNING 1 20"));
+}
+
+TEST_F(HistoryTest, AFailedRunKeepsItsReasonUntilItContinues) {
+  TrainingJob job = {.label = "monday"};
+  Train(job, 3);
+  TrainingJob failed = job;
+  failed.error = "diverged";
+  End(failed, v1::JOB_PHASE_WAITING);
+  End(failed, v1::JOB_PHASE_WAITING);
+  EXPECT_THAT(Failures(), ElementsAre(HasSubstr("failed in run 1: diverged")));
+  Crash();
+  EXPECT_THAT(Summaries(), ElementsAre("monday FAILED 3 60"));
+  EXPECT_EQ(Newest()->error(), "diverged");
+  Train(job, 1);
+  EXPECT_THAT(Summaries(), ElementsAre("monday RUNNING 4 80"));
+  EXPECT_EQ(Newest()->error(), "");
+}
+
+TEST_F(HistoryTest, WorkersThatFailToStartShareARunThatIsNotContinued) {
+  TrainingJob job = {.label = "monday", .first_job = 1, .begins_run = true};
+  FailStart(job, "torn line");
+  FailStart(job, "torn line");
+  EXPECT_THAT(Failures(), ElementsAre(HasSubstr("torn line")));
+  EXPECT_FALSE(Newest()->is_outdated());
+  history_->OnJobStarting(job.name);
+  EXPECT_TRUE(Newest()->is_outdated());
+  Train(job, 2);
+  EXPECT_THAT(Summaries(),
+              ElementsAre("monday FAILED 0 0", "monday RUNNING 2 40"));
+}
+
+TEST_F(HistoryTest, TheRunOfADeletedJobIsNoLongerItsResult) {
+  TrainingJob job = {.model = "ranker"};
+  Train(job, 1);
+  End(job);
+  EXPECT_FALSE(Newest()->is_outdated());
+  history_->OnJobDeleted(job.name);
+  EXPECT_TRUE(Newest()->is_outdated());
+}
+
 TEST_F(HistoryTest, RunsThatShareAJobCountTheirOwnSteps) {
   TrainingJob job = {.label = "first"};
   Train(job, 3);
@@ -283,13 +379,90 @@ TEST_F(HistoryTest, MetricsAreBoundedAndKeepTheirEnds) {
   EXPECT_LE(Newest()->metrics_size(), kRunMetricsMax);
   EXPECT_EQ(Newest()->metrics(0).value(), 1);
   EXPECT_EQ(Newest()->metrics().rbegin()->step(), 1000);
-  EXPECT_EQ((Newest()->metrics().rbegin() + 1)->step(), 999);
+  EXPECT_EQ((Newest()->metrics().rbegin() + 1)->step(), 997);  // a stride of 4
   for (int i = 0; i < 100; ++i) Evaluate(job, absl::StrCat("other", i), 1);
   std::set<std::string> names;
   const RunPtr run = Newest();
   for (const v1::RunMetric& metric : run->metrics())
     names.insert(metric.name());
   EXPECT_EQ(names.size(), kRunMetricNamesMax);
+}
+
+using Curve = std::vector<std::pair<uint64_t, double>>;  // steps and values
+
+// Returns the first value, every stride-th one after it, and the last.
+Curve Thin(const Curve& all, size_t stride) {
+  Curve kept;
+  for (size_t i = 0; i < all.size(); ++i) {
+    if (i % stride == 0 || i + 1 == all.size()) kept.push_back(all[i]);
+  }
+  return kept;
+}
+
+Curve CurveOf(const v1::Run& run, const std::string& name) {
+  Curve curve;
+  for (const v1::RunMetric& metric : run.metrics()) {
+    if (metric.name() != name) continue;
+    curve.emplace_back(metric.step(), metric.value());
+  }
+  return curve;
+}
+
+// Returns the values of some steps, and adds them to `curves`. The first name
+// is the most frequent, and values repeat often, even at one step.
+std::vector<v1::RunMetric> EvaluateAtRandom(
+    TrainingJob& job, std::mt19937& random,
+    std::map<std::string, Curve>& curves) {
+  std::vector<v1::RunMetric> metrics;
+  for (int steps = 1 + static_cast<int>(random() % 8); steps > 0; --steps) {
+    job.steps += 1 + random() % 5;
+    std::map<std::string, uint32_t> counts;
+    for (int values = static_cast<int>(random() % 4); values > 0; --values) {
+      v1::RunMetric& metric = metrics.emplace_back();
+      metric.set_name(absl::StrCat("m", std::countr_zero(random() | 16)));
+      metric.set_value(static_cast<double>(random() % 2));
+      metric.set_worker_step(job.steps);
+      metric.set_repetition(counts[metric.name()]++);
+      curves[metric.name()].emplace_back(job.steps, metric.value());
+    }
+  }
+  job.steps += random() % 100;  // until the heartbeat
+  return metrics;
+}
+
+TEST_F(HistoryTest, MetricsAreAnEvenSampleOfAllReportedValues) {
+  for (unsigned seed = 0; seed < 12; ++seed) {
+    SCOPED_TRACE(absl::StrCat("seed ", seed));
+    std::mt19937 random(seed);
+    store_.clear();
+    Crash();
+    TrainingJob job;
+    std::map<std::string, Curve> curves;
+    for (unsigned beat = 0; beat < 5 + 25 * seed; ++beat) {
+      const auto metrics = EvaluateAtRandom(job, random, curves);
+      // A peer reports the same values, or the worker repeats its heartbeat.
+      for (int sent = 1 + static_cast<int>(random() % 2); sent > 0; --sent) {
+        history_->Record(job.Report(), metrics, has_model_, date());
+      }
+      if (random() % 20 != 0) continue;
+      Store(/*all=*/true);
+      Crash();
+    }
+    const RunPtr run = Newest();
+    EXPECT_LE(run->metrics_size(), kRunMetricsMax);
+    size_t total = 0;
+    for (const auto& [name, all] : curves) total += all.size();
+    // A metric is thinned only if it has more than its share of the room.
+    const size_t kept_min =
+        total <= kRunMetricsMax ? total : kRunMetricsMax / curves.size() / 2;
+    for (const auto& [name, all] : curves) {
+      const Curve kept = CurveOf(*run, name);
+      ASSERT_GE(kept.size(), std::min(all.size(), kept_min)) << name;
+      size_t stride = 1;
+      while (Thin(all, stride).size() > kept.size()) stride *= 2;
+      EXPECT_EQ(kept, Thin(all, stride)) << name;
+    }
+  }
 }
 
 TEST_F(HistoryTest, ASweepThinsOtherRunsButDisplacesOnlyItsOwn) {
@@ -362,10 +535,27 @@ TEST_F(HistoryTest, OnlyTheNewestJobsHaveGauges) {
   Sample(jobs);
   MetricsRegistry metrics;
   JobGauges gauges(metrics);
-  gauges.Set(overview, history_->ListRuns());
+  gauges.Set(overview, history_->ListRuns(), absl::ToDoubleSeconds(now_));
   const std::string page = metrics.PrometheusText();
   EXPECT_THAT(page, HasSubstr("paramo_job_loss{training_job=\"job2\"} 0.5"));
   EXPECT_THAT(page, ::testing::Not(HasSubstr("\"job1\"")));
+}
+
+TEST_F(HistoryTest, AFinishedRunKeepsItsHeldOutGaugesForTenMinutes) {
+  TrainingJob job;
+  Train(job, 1);
+  Evaluate(job, "auc", 0.5);
+  Evaluate(job, "auc", 0.75);
+  End(job);
+  MetricsRegistry metrics;
+  JobGauges gauges(metrics);
+  const auto page_after = [&](double seconds) {
+    gauges.Set({}, history_->ListRuns(), absl::ToDoubleSeconds(now_) + seconds);
+    return metrics.PrometheusText();
+  };
+  EXPECT_THAT(page_after(599), HasSubstr("\"ranker-job\"} 1\n"));
+  EXPECT_THAT(page_after(599), HasSubstr("} 0.75\n"));
+  EXPECT_THAT(page_after(601), ::testing::Not(HasSubstr("ranker-job")));
 }
 
 }  // namespace

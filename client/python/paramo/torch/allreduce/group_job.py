@@ -10,7 +10,7 @@ from typing import Any
 from paramo.errors import Cancelled, FailedPrecondition, ParamoError
 from paramo.group import Group
 from paramo.internal import Membership
-from paramo.job import Job
+from paramo.job import Job, _is_failure
 from paramo.torch.data.receipts import keys_on_all_shards
 from paramo.torch.step.table_set import TableSet
 from paramo.torch.table import gradient
@@ -40,10 +40,11 @@ class GroupJob(Membership):
         self._is_scaled = is_scaled
         self.session: Callable[[], int] | None = None
 
-    def leave(self, kind: Any, *_: Any) -> None:
+    def leave(self, kind: Any, error: Any = None, *_: Any) -> None:
         """The job ends only with the run, so that any restart resumes it."""
-        left = Cancelled("left the unfinished run") if kind else None
-        self.job.__exit__(kind and Cancelled, left, None)
+        if kind and not _is_failure(error):
+            kind, error = Cancelled, Cancelled("left the unfinished run")
+        self.job.__exit__(kind, error, None)
 
     @property
     def identity(self) -> int:

@@ -19,7 +19,7 @@ class JobListing:
 
     def __init__(self, cluster: Cluster, name: str, has_tables: bool) -> None:
         self._cluster = cluster
-        self._name = table_name(f"{name}-job")
+        self.name = table_name(f"{name}-job")
         self._link = Link(cluster)
         self._has_tables = has_tables
         self._listing: Listing | None = None
@@ -34,8 +34,14 @@ class JobListing:
             self.unlist()
             return member.job
         if self._listing is None:
-            self._listing = Listing(self._cluster, self._name)
+            self._listing = Listing(self._cluster, self.name)
         return self._listing
+
+    def find_entered(self) -> Job | None:
+        """Returns the job or listing that the coordinator knows this worker by.
+        Unlike `job`, it makes no listing."""
+        member = self._link.member if self._has_tables else None
+        return member.job if member and member.token else self._listing
 
     def unlist(self, error: BaseException | None = None) -> None:
         listing = self._listing

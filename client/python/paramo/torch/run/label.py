@@ -47,6 +47,7 @@ class Label:
 
     Attributes:
         first_step: the model's step when the run began.
+        has_stepped: this optimizer had taken a step in the run at `load`.
         published_step: that of the last version that this worker has begun.
     """
 
@@ -62,6 +63,7 @@ class Label:
         self._heartbeat = heartbeat
         self._optimizer = optimizer
         self.first_step = 0
+        self.has_stepped = False
         self.published_step: int | None = None
         self._started_at = time.monotonic()
         self._is_checked = False
@@ -152,6 +154,7 @@ class Label:
         """Returns whether the run is listed."""
         if entry := self._find(runs.read(self._store)):
             self.first_step = entry["first_step"]
+            self.has_stepped = self._optimizer in entry["optimizers"]
         return entry is not None
 
     def note_step(self, is_leader: bool) -> None:

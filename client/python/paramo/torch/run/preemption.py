@@ -71,8 +71,10 @@ class _Handler(forks.Handler):
             raise
 
     def leave(self) -> None:
+        error = SystemExit("SIGTERM")
+        error.code = EXIT_STATUS  # a text alone would count as a failure
         for run in reversed(watched()):
-            run.end(open_runs.Reason.ERROR, SystemExit("SIGTERM"))
+            run.end(open_runs.Reason.ERROR, error)
 
     @property
     def exits(self) -> bool:

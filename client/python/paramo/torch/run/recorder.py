@@ -127,6 +127,8 @@ class RunRecorder:
         if self.label:
             self.label.load()
             self._first_step = self.label.first_step
+            timing, begins_run = self._state.timing, not self.label.has_stepped
+            timing.name = timing.name._replace(begins_run=begins_run)
         has_written = self._plan and self._plan.action in _WRITING
         if self.label or has_written or self._state.policy.saves_together:
             self._announce(team)

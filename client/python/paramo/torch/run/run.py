@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
@@ -28,7 +29,14 @@ from paramo.torch.model.finite import SaveGuard
 from paramo.torch.model.parts import Parts
 from paramo.torch.open_runs import Reason
 from paramo.torch.registry import registry
-from paramo.torch.run import given_state, preemption, process, start, stopping
+from paramo.torch.run import (
+    failures,
+    given_state,
+    preemption,
+    process,
+    start,
+    stopping,
+)
 from paramo.torch.run.batches import Batches
 from paramo.torch.run.decision import Decision
 from paramo.torch.run.drift import RateDrift
@@ -263,9 +271,15 @@ class Run(Generic[P]):
             raise
         finally:
             if ending.release is Release.EVERYTHING:
-                self._release(ending, error)
+                with failures.leaving(self.state, error):
+                    self._release(ending, error)
             elif ending.release is Release.PROCESS:
                 self._disconnect(ending)
+
+    def report_abandoned(self) -> None:
+        """Follows the DISCONNECT of all runs, whose saves need their job."""
+        error = process.fatal_error() or sys.exc_info()[1]
+        failures.report_abandoned(self.state, error)
 
     def defer_hook_error(self, error: Exception) -> bool:
         """Leaves an error after a whole step to the next call, if it may."""
@@ -422,6 +436,7 @@ class Run(Generic[P]):
         if isinstance(error, ParamoError):
             self.state.decision.speaks = False
         has_unsent = error is None and self.pipeline.tables.has_unsent()
+        idle = self.recorder.left_unfinished if self.recorder else None
         try:
             self._await_saves()
             if self._is_started:
@@ -429,14 +444,16 @@ class Run(Generic[P]):
             if self._is_started and self.recorder:
                 is_alone = error is None or self.placement.team.size == 1
                 self.recorder.leave(is_alone and not isinstance(error, OUTAGES))
-            idle = self.recorder.left_unfinished if self.recorder else None
             left = None if ending.ends_job else error or idle
             trace = None if left is None else left.__traceback__
             self.cleanup.__exit__(type(left) if left else None, left, trace)
             if error is None and self.state.model:
                 self.state.model.publisher.wait()
+        except BaseException as failed:
+            error = error or failed
+            raise
         finally:
-            self.state.listing.close(error)
+            self.state.listing.close(error or idle)
             open_runs.remove(self)
             preemption.uninstall_if_unused()
         if has_unsent:

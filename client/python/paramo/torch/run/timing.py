@@ -28,10 +28,11 @@ _WATCH_SECONDS = 1.0
 
 
 class RunName(NamedTuple):
-    """Names a run in the coordinator's history. Either field may be empty."""
+    """Names a run in the coordinator's history. Either name may be empty."""
 
     model: str
     label: str
+    begins_run: bool = False  # no earlier start of the run has taken a step
 
 
 class Timing:
@@ -41,6 +42,7 @@ class Timing:
     which costs the steps nothing and also works while the loop is blocked.
 
     Attributes:
+        name: is given to each job that the run begins to use.
         rank: returns the rank that the program uses, if it has one.
         collectives: returns the calls of `torch.distributed` so far, if any.
     """
@@ -48,7 +50,7 @@ class Timing:
     def __init__(
         self, cluster: Cluster, module: nn.Module | None, name: RunName
     ) -> None:
-        self._name = name
+        self.name = name
         self._batch_examples = 0  # that the loop has received since a step
         self._link = Link(cluster)
         self._module = module
@@ -79,8 +81,8 @@ class Timing:
         """Takes the run's job or listing, before each step."""
         is_new = job is not self._job
         self._job = job
-        if is_new and job and any(self._name):
-            Membership(job).name_run(*self._name)
+        if is_new and job and any(self.name):
+            Membership(job).name_run(*self.name)
         if is_new and isinstance(job, Listing):
             self.note_start()
             self._link.time_calls_with(self.meter())

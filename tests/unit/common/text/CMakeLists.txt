@@ -1,0 +1,4 @@
+paramo_test(common_text
+  SOURCES run_label_test.cc
+  DEPS paramo::common_text
+  LABELS unit)
