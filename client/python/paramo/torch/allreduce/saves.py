@@ -47,7 +47,7 @@ class Saves:
     Attributes:
         clock: returns the job's clock; without a job, the steps.
         owner: the incarnation of this worker's group.
-        has_layers: False if the plan of `close` leaves `finish` nothing to save.
+        has_layers: False if the plan of `close` leaves nothing to save.
     """
 
     def __init__(
