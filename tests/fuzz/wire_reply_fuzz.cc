@@ -65,11 +65,11 @@ ReplyView WrittenAgain(const ReplyView& view) {
   writer.Begin(view.id, view.state_version, view.push.size(), value_bytes);
   std::vector<wire::SectionReply> push, pull;
   for (const auto& section : view.push) {
-    push.push_back({section.header, section.message, section.redirects});
+    push.push_back({section.header, section.message, section.redirects, {}});
   }
   for (size_t i = 0; i < view.pull.size(); ++i) {
     const SectionReplyView& section = view.pull[i];
-    pull.push_back({section.header, section.message, section.redirects});
+    pull.push_back({section.header, section.message, section.redirects, {}});
     view.rope.Copy(section.values.offset, section.values.size,
                    writer.values(i));
   }

@@ -19,7 +19,7 @@ class ZonesTest : public ReplicaSetsTest {
         const ReplicaSet& set = sets.sets()[shard];
         if (set.learners.empty()) continue;
         sets.OnNews({ReplicaNews::Kind::kJoin, shard, Life(set.primary),
-                     set.epoch, set.learners[0]},
+                     set.epoch, set.learners[0], 0, 0, std::nullopt},
                     now_);
       }
     }

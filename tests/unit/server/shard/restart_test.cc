@@ -354,7 +354,11 @@ TEST_F(TailTest, Rule4_4_TheLogKeepsItUntilTheStoreHasIt) {
 absl::StatusCode CodeOfRestoring(const v1::ShardState& state) {
   ShardHarness fresh;
   return fresh.shard()
-      .Restore({.state = &state, .tables = {}, .promise = {}, .log = {}})
+      .Restore({.state = &state,
+                .tables = {},
+                .promise = {},
+                .log = {},
+                .replay = {}})
       .code();
 }
 

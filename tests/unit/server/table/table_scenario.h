@@ -106,7 +106,7 @@ class TableScenario {
   TableChange RandomChange() {
     using wire::Form;
     constexpr uint32_t kState = Form::kSlots | Form::kCounters;
-    TableChange change = {.push = {.keys = RandomKeys()}};
+    TableChange change = {.push = {.keys = RandomKeys(), .rows = {}}};
     const uint64_t kind = random_.Below(16);
     change.stamp.initial = kind == 0;
     if (kind == 1 || kind == 2) change.stamp.form = Form(Form::kDelete);
