@@ -34,7 +34,7 @@ const char* DescribeLossCause(const v1::DataLoss& loss) {
     case v1::DataLoss::UNSYNCED_WRITES:
       return "all replicas lost their unsynced writes";
     default:
-      return "the chosen copy may have been incomplete, or there was none";
+      return "the chosen copy may have been incomplete";
   }
 }
 
