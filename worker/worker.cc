@@ -196,6 +196,7 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       work, ListForCluster(*cluster, options, StoppedJob::kContinue, model));
   PARAMO_ASSIGN_OR_RETURN(const bool is_new,
                           HasStoppedJobOtherData(*cluster, work));
+  WarnIfStoppedJobIsReplaced(*cluster, work.job, is_new);
   if (is_new) {
     PARAMO_ASSIGN_OR_RETURN(
         work, ListForCluster(*cluster, options, StoppedJob::kReplace, model));

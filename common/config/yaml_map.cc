@@ -233,6 +233,13 @@ bool YamlMap::Asked(const std::string& key) const {
 absl::Status YamlMap::FindMisspeltKey() const {
   for (size_t i = 0; i < node_.keys.size(); ++i) {
     if (Asked(node_.keys[i])) continue;
+    const std::string& key = node_.keys[i];
+    const size_t dot = key.find('.');
+    if (dot != std::string::npos && Asked(key.substr(0, dot))) {
+      return node_.items[i].Error(
+          absl::StrCat("unknown key; write `", Readable(key.substr(dot + 1), 64),
+                       "` as a key inside `", key.substr(0, dot), "`"));
+    }
     const std::string suggestion = Suggest(node_.keys[i], asked_);
     if (suggestion.empty()) continue;
     return node_.items[i].Error("unknown key" + suggestion);

@@ -70,6 +70,17 @@ absl::StatusOr<bool> HasStoppedJobOtherData(Cluster& cluster,
   return own != report->spec.definition;
 }
 
+void WarnIfStoppedJobIsReplaced(Cluster& cluster, const JobFile& job,
+                                bool has_other_data) {
+  const Result<JobReport> report = Job::Find(cluster, job.job);
+  if (!report.ok() || !report->suspended) return;
+  if (!has_other_data && IsSuspendedWithFile(*report, job)) return;
+  LogWarning(
+      "job %s was stopped with %s, so a new job starts at the first example "
+      "instead of continuing the stopped job",
+      job.job, has_other_data ? "other data" : "another job file");
+}
+
 absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, StoppedJob stopped,
                                       JobFile& job) {
   if (job.partition != Partition::kBlocks) return absl::OkStatus();

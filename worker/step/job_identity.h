@@ -22,6 +22,11 @@ enum class StoppedJob { kContinue, kReplace };
 absl::StatusOr<bool> HasStoppedJobOtherData(Cluster& cluster,
                                             const Workload& work);
 
+// Warns if the job is stopped, and this start cannot continue the job.
+// `has_other_data` is the result of HasStoppedJobOtherData.
+void WarnIfStoppedJobIsReplaced(Cluster& cluster, const JobFile& job,
+                                bool has_other_data);
+
 // If `job` is unfinished and began with the default order of an earlier
 // release, sets that order. Errors: those of the cluster.
 absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, StoppedJob stopped,

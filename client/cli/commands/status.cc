@@ -229,7 +229,9 @@ absl::StatusOr<std::string> JobText(const ClusterFlags& flags,
       MissingWorkersText(*job),
       staleness.empty()
           ? ""
-          : absl::StrCat("\nstaleness: ", staleness.Sentence(), "\n"),
+          : absl::StrCat("\nstaleness: ", staleness.Sentence(),
+                         " (of all jobs with this name, since the servers "
+                         "started)\n"),
       "\nbatches repeated after a failure: ",
       job->batches_repeated() > 0 ? "at most " : "", job->batches_repeated(),
       job->error().empty()

@@ -141,27 +141,63 @@ def test_the_built_in_worker_takes_its_lease_from_a_flag(address, name, start,
     finish(first)
 
 
-def test_a_stopped_job_continues_with_another_lease(address, name, start,
-                                                    tmp_path):
+def stop_midway(address, name, start, tmp_path):
+    """Returns the command of the stopped job's worker."""
     data = tmp_path / "data.svm"
     data.write_text("0 1:1 3:2\n1 2:1 3:1\n" * 50)
     job_file = tmp_path / "job.yaml"
     job_file.write_text(JOB_FILE.format(name=name, data=data))
     command = [binary("paramo-worker"), "--job", job_file]
 
-    with (FaultPoints() as faults,
-          faults.hold("worker.pull.after", allowed=35) as hold):
-        first = start(*command, "--address", address, "--lease=1m",
-                      env=os.environ | faults.environment)
+    with (
+        FaultPoints() as faults,
+        faults.hold("worker.pull.after", allowed=35) as hold,
+    ):
+        first = start(
+            *command,
+            "--address",
+            address,
+            "--lease=1m",
+            env=os.environ | faults.environment,
+        )
         hold.wait()
-        finish(start(binary("paramo"), "job", "stop", name,
-                     "--address", address))
+        finish(
+            start(binary("paramo"), "job", "stop", name, "--address", address)
+        )
         first.terminate()
     first.communicate(timeout=TIMEOUT)
+    return command
+
+
+def test_a_start_warns_that_it_replaces_a_stopped_job(
+    address, name, start, tmp_path
+):
+    command = stop_midway(address, name, start, tmp_path)
+    job_file = tmp_path / "job.yaml"
+    job_file.write_text(job_file.read_text().replace("epochs: 4", "epochs: 1"))
+
+    _, errors = finish(start(*command, "--address", address))
+
+    assert "was stopped with another job file, so a new job starts" in errors
+
+
+def test_a_stopped_job_continues_with_another_lease(
+    address, name, start, tmp_path
+):
+    command = stop_midway(address, name, start, tmp_path)
 
     resumed, reference = tmp_path / "resumed.npz", tmp_path / "reference.npz"
-    finish(start(*command, "--address", address, "--lease=2m",
-                 "--save-weights", resumed))
+    _, errors = finish(
+        start(
+            *command,
+            "--address",
+            address,
+            "--lease=2m",
+            "--save-weights",
+            resumed,
+        )
+    )
+    assert "a new job starts" not in errors
     finish(start(*command, "--reference", "--save-weights", reference))
     with np.load(resumed) as got, np.load(reference) as expected:
         assert expected.files

@@ -96,6 +96,11 @@ TEST(Yaml, NamesPlaceAndPathOfABadValue) {
   EXPECT_THAT(JobError("- name\n"), HasSubstr("expected a map, found a list"));
 }
 
+TEST(Yaml, ExplainsThatADottedKeyIsNested) {
+  EXPECT_THAT(JobError("name: x\nmodel.lr: 1\n"),
+              HasSubstr("unknown key; write `lr` as a key inside `model`"));
+}
+
 TEST(Yaml, RefusesUnknownKeysWithASuggestion) {
   EXPECT_THAT(JobError("name: x\nepohcs: 5\n"),
               StartsWith("job.yaml:2:1: epohcs: unknown key; did you mean "
