@@ -310,7 +310,9 @@ void Core::LeaveJob(const v1::LeaveJobRequest& request, v1::LeaveJobReply*,
   answer.done = std::move(done);
   const bool was_live = job.ok() && (*job)->HasLiveMembers();
   answer.status = job.ok() ? (*job)->Leave(request, now) : job.status();
-  if (was_live && !(*job)->HasLiveMembers()) RecordRun(**job, {}, now);
+  if (was_live && (request.is_failure() || !(*job)->HasLiveMembers())) {
+    RecordRun(**job, {}, now);
+  }
   // A pull that follows the last member's leave must see the last round.
   answer.when_applied =
       job.ok() && request.has_clock() && !(*job)->HasLiveMembers();
@@ -348,7 +350,8 @@ void Core::WorkerHeartbeat(const v1::WorkerHeartbeatRequest& request,
     recorded = job.value_or(nullptr);
   }
   if (status.ok() && recorded != nullptr &&
-      (!request.metrics().empty() || !recorded->HasLiveMembers())) {
+      (!request.metrics().empty() || request.listing().is_failure() ||
+       !recorded->HasLiveMembers())) {
     RecordRun(*recorded, {request.metrics().begin(), request.metrics().end()},
               now);
   }

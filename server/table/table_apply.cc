@@ -80,8 +80,9 @@ absl::Status CheckFinite(const TableConfig& table, absl::Span<const Key> keys,
   }
   return absl::InvalidArgumentError(absl::StrCat(
       "the gradient of key ", keys[bad], " (row ", bad, " of ", keys.size(),
-      ") holds a NaN or an infinity; nothing was applied. Mend the gradient, "
-      "or let the table skip such rows or clip them (non_finite)"));
+      ") holds a NaN or an infinity; nothing was applied. Check the data and "
+      "the learning rate, or let the table skip such rows or clip them "
+      "(the table's option non_finite)"));
 }
 
 absl::Status TableShard::CheckFinite(absl::Span<const Key> keys,

@@ -36,7 +36,7 @@ _METRIC_NAMES_MAX = 16  # kRunMetricNamesMax
 
 def _describe_error(error: BaseException | None) -> str:
     """A file name in the message may have bytes that are not UTF-8."""
-    text = f"{type(error).__name__}: {error}"[:500]
+    text = " ".join(f"{type(error).__name__}: {error}"[:500].split())
     return text.encode(errors="backslashreplace").decode()
 
 

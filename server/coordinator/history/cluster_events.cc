@@ -93,6 +93,14 @@ void ClusterEvents::Observe(const v1::JobReport& job, double now) {
     Add(Kind::kFailure, DescribeDeaths(job, job.deaths() - deaths), now)
         .set_job(name);
   }
+  // The other workers may still finish the run, which then has no error.
+  const bool had_error = std::exchange(seen.has_error, !job.error().empty());
+  if (seen.has_error && !had_error &&
+      std::ranges::any_of(job.workers(), &v1::WorkerReport::live)) {
+    Add(Kind::kFailure,
+        absl::StrCat("A worker of job ", name, " failed: ", job.error()), now)
+        .set_job(name);
+  }
   const v1::JobHoldup& holdup = job.holdup();
   if (holdup.kind() != v1::JobHoldup::NONE && !holdup.expected() &&
       (seen.held_up_at == 0 || now - seen.held_up_at > kSameHoldupSeconds)) {

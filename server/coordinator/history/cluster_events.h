@@ -55,6 +55,7 @@ class ClusterEvents {
     uint32_t id = 0;
     uint32_t deaths = 0;
     double held_up_at = 0;  // of the last event of that kind
+    bool has_error = false;
   };
 
   void ObserveServer(const v1::Server& server, double now);

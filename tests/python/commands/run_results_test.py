@@ -77,33 +77,42 @@ def listed(cluster, job):
     return next(x for x in cli(cluster, "job", "list") if x["job"] == job)
 
 
-@pytest.mark.leases_expire
-def test_five_days_promote_exactly_the_good_ones(local, faults):
+def write_day(day, number, scale=1, last_line=""):
+    """A large `scale` makes the training diverge."""
+    ids = range(number * ROWS, (number + 1) * ROWS)
+    rows = "".join(f"{i % 10},{i % 10 * scale},i{i}\n" for i in ids)
+    Path(f"{day}.csv").write_text("spent,price,item\n" + rows + last_line)
+
+
+def start_day(day):
+    """Starts the manual's script."""
     page = blocks(read("docs/train/daily.md"))
     (script,) = (x.code for x in page if x.title == "day.sh")
-    days = ["mon", "tue", "wed", "thu", "fri"]
-    for number, day in enumerate(days):
-        scale = 1e15 if day == "thu" else 1  # diverges
-        rows = [
-            f"{i % 10},{i % 10 * scale},i{i}\n"
-            for i in range(number * ROWS, (number + 1) * ROWS)
-        ]
-        rows += ["1\n"] * (day == "tue")
-        Path(f"{day}.csv").write_text("spent,price,item\n" + "".join(rows))
     path = f"{Path(binary('paramo')).parent}:{os.defpath}"
-    statuses = []
-    for day in days:
-        steps = 5 if day == "wed" else 10**6
-        with (
-            faults.hold("worker.push.before", allowed=steps) as hold,
-            started(
-                ["sh", "-c", script, "day.sh", day],
-                env=os.environ | {"PATH": path},
-            ) as shell,
-        ):
-            if day == "wed":
-                hold.kill()
-            statuses.append(shell.wait(TIMEOUT))
+    arguments = ["sh", "-c", script, "day.sh", day]
+    return started(arguments, env=os.environ | {"PATH": path})
+
+
+def run_day(day):
+    with start_day(day) as shell:
+        return shell.wait(TIMEOUT)
+
+
+@pytest.mark.leases_expire
+def test_five_days_promote_exactly_the_good_ones(local, faults):
+    write_day("mon", 0)
+    write_day("tue", 1, last_line="1\n")
+    write_day("wed", 2)
+    write_day("thu", 3, scale=1e15)
+    write_day("fri", 4)
+    statuses = [run_day("mon"), run_day("tue")]
+    with (
+        faults.hold("worker.push.before", allowed=5) as hold,
+        start_day("wed") as shell,
+    ):
+        hold.kill()
+        statuses.append(shell.wait(TIMEOUT))
+    statuses += run_day("thu"), run_day("fri")
     assert statuses == [0, FAILED, 1, FAILED, 0]
     versions = paramo.Versions("clicks", "versions")
     assert [x.run for x in versions.list()] == ["mon.csv", "fri.csv"]
@@ -115,6 +124,27 @@ def test_five_days_promote_exactly_the_good_ones(local, faults):
     assert runs["mon.csv"]["state"] == runs["fri.csv"]["state"] == "finished"
     assert "tue.csv:1002" in runs["tue.csv"]["failed_because"]
     assert "not finite" in runs["thu.csv"]["failed_because"]
+    cli(local, "model", "delete", "clicks", "--yes")
+
+
+def test_a_repeated_day_is_promoted_once_and_only_if_it_is_good(local):
+    write_day("sat", 0, scale=1e15)
+    write_day("sun", 1)
+    assert run_day("sat") == FAILED
+    assert run_day("sun") == 1  # no version could replace the diverged model
+    cli(local, "model", "delete", "clicks", "--yes")
+    Path("unfinished").rmdir()
+    assert run_day("sun") == 0
+    write_day("sat", 0, last_line="1\n")
+    assert run_day("sat") == FAILED
+    write_day("sat", 0)
+    assert run_day("sat") == 0
+    write_day("sat", 0, scale=1e15)
+    assert run_day("sat") == 0
+    assert run_day("missing") != 0
+    assert not Path("unfinished").exists()
+    versions = paramo.Versions("clicks", "versions")
+    assert [x.run for x in versions.list()] == ["sun.csv", "sat.csv"]
     cli(local, "model", "delete", "clicks", "--yes")
 
 
@@ -241,6 +271,9 @@ def test_a_failure_counts_unless_a_peer_trains_on(local, name, steps):
             peer.report(loss=1)
     assert result_of(local, name)[0] == (0 if steps else FAILED)
     assert listed(local, name)["phase"] == ("done" if steps else "failed")
+    events = [x["event"] for x in cli(local, "cluster", "events")]
+    failure = f"A worker of job {name} failed: OSError: the store is full"
+    assert events.count(failure) == 1
 
 
 def test_results_outlast_the_coordinator_but_not_a_delete(tmp_path):
