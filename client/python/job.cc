@@ -205,7 +205,7 @@ void BindJob(py::module_& module) {
       .def("next_batch", &NextBatch)
       .def("finish_batch", &FinishBatch)
       .def("barrier", &Barrier)
-      .def("leave", &Leave)
+      .def("leave", &Leave, py::arg("error"), py::arg("is_failure") = false)
       .def("stops_at", &StopsAt)
       .def("keep_progress",
            [](JobHandle& handle) { handle.job()->KeepProgress(); })
@@ -215,11 +215,13 @@ void BindJob(py::module_& module) {
               std::optional<uint64_t> collectives) {
              handle.job()->ReportPlace({rank, collectives});
            })
-      .def("name_run",
-           [](JobHandle& handle, const std::string& model,
-              const std::string& label, bool begins_run) {
-             RaiseUnlessOk(handle.job()->NameRun({model, label, begins_run}));
-           })
+      .def(
+          "name_run",
+          [](JobHandle& handle, const std::string& model,
+             const std::string& label, bool begins_run) {
+            RaiseUnlessOk(handle.job()->NameRun({model, label, begins_run}));
+          },
+          py::arg("model"), py::arg("label"), py::arg("begins_run") = false)
       .def("report_metric",
            [](JobHandle& handle, const std::string& name, double value) {
              RaiseUnlessOk(handle.job()->ReportMetric(name, value));
