@@ -56,7 +56,8 @@ class Originals:
         elif values:
             copies = foreach.clone(values)
             self._copies = dict(zip(self._copied, copies, strict=True))
-        self._samples = {x: samples.take(memory[x]) for x in self._sampled}
+        for parameter in self._sampled:
+            self._samples[parameter] = samples.take(memory[parameter])
         self._loads = {}
         self._versions = private.versions(self._copied + self._sampled)
 

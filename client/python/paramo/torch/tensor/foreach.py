@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any
 
 import torch
@@ -15,6 +16,8 @@ from torch import Tensor
 
 from paramo.torch import private
 from paramo.torch.tensor import transfer
+
+_FORM = attrgetter("device", "dtype", "layout")
 
 
 def apply(
@@ -25,9 +28,12 @@ def apply(
     Returns the results in the order of the lists. For an operator that works in
     place, the results are the tensors of the first list.
     """
-    kinds = [[(type(x), x.device, x.dtype, x.layout) for x in y] for y in lists]
+    columns = [zip(map(type, x), map(_FORM, x), strict=True) for x in lists]
+    kinds = list(zip(*columns, strict=True))
+    if len(set(kinds)) == 1:
+        return list(operator(*map(list, lists)) or lists[0])
     parts: dict[Any, list[int]] = {}
-    for index, kind in enumerate(zip(*kinds, strict=True)):
+    for index, kind in enumerate(kinds):
         parts.setdefault(kind, []).append(index)
     results = list(lists[0])
     for indices in parts.values():
