@@ -24,7 +24,10 @@ absl::StatusOr<std::vector<UsedKey>> ReadWholePart(const UseLists& lists,
     keys.insert(keys.end(), list.begin(), list.end());
   }
   std::ranges::sort(keys, {}, &UsedKey::key);
-  keys.erase(std::ranges::unique(keys, {}, &UsedKey::key).begin(), keys.end());
+  const auto is_same = [](const UsedKey& a, const UsedKey& b) {
+    return a.key == b.key;
+  };
+  keys.erase(std::unique(keys.begin(), keys.end(), is_same), keys.end());
   return keys;
 }
 
