@@ -24,7 +24,7 @@ area(federated)
 area(gossip)
 area(health advice/ common_metrics server_admin server_monitor
   soak.random_operator)
-area(libraries "common_(base|clock|config|fault|hash|mem|strand)"
+area(libraries "common_(base|clock|config|fault|hash|mem|strand|text)"
   "fuzz.(arguments|cgroup|config|fault|value|yaml)")
 area(replication chaos model sim server_operations
   "cluster.*(Balance|Failover|Kill|LostShard|Move|Repair|Replicas|Promote)"

@@ -138,8 +138,7 @@ int RunWaitJob(const Args& args) {
   WaitFlags flags = {.timeout = absl::Hours(24)};
   std::string name;
   Config config("paramo wait job",
-                "waits until a job has finished and its workers have left; "
-                "exits with 3 if they have failed");
+                "waits until a job has finished and its workers have left");
   config.Positional("job", name, "the job's name");
   std::string earlier = "refuse";
   config
