@@ -12,17 +12,22 @@ namespace paramo::serving {
 // that the whole queue would have served. Those refusals therefore do not prove
 // that the overload still exists. Only ending the overload can show that.
 //
+// A sign of overload is a request that even the whole queue could not take, or
+// a caller that left while it waited. A flood is a high rate of refusals by the
+// short queue.
+//
 // 1. An overload ends one second after its last sign.
 // 2. A flood prolongs an overload, but only up to ten seconds after the last
 //    sign from a request without a deadline.
 // Threads: one at a time.
 class OverloadTimer {
  public:
-  // So many refusals of the short queue within a second are a flood.
+  // `flood_refusals` refusals by the short queue within a second are a flood.
   explicit OverloadTimer(size_t flood_refusals)
       : flood_refusals_(flood_refusals) {}
 
   // The whole queue had no room for a request, or a waiting caller has left.
+  // `is_time_assumed` means that the request stated no deadline.
   void NoteSign(absl::Duration now, bool is_time_assumed) {
     is_on_ = true;
     refusals_ = 0;
