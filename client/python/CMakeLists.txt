@@ -8,7 +8,7 @@ endif()
 
 pybind11_add_module(paramo_python MODULE NO_EXTRAS
   buffer.cc callbacks.cc calls.cc errors.cc gpu.cc gpu_array.cc
-  handle.cc job.cc module.cc torchrec.cc group.cc gossip.cc compression.cc
+  handle.cc job.cc module.cc group.cc gossip.cc compression.cc
   pending_pull.cc pending_step.cc lookups.cc pooling.cc serving.cc
   call_group.cc key_plans.cc table_call.cc)
 # The bindings that a training step does not use. An archive is linked after the
@@ -31,13 +31,12 @@ if(CUDAToolkit_FOUND)
   target_include_directories(paramo_python SYSTEM PRIVATE ${CUDAToolkit_INCLUDE_DIRS})
 endif()
 # Beside other users of the same libraries in one process (torch): show nothing
-# but the module's entry and torchrec's functions.
+# but the module's entry.
 target_link_options(paramo_python PRIVATE -Wl,--exclude-libs,ALL)
 # The package as it will be installed, its Python files linked to the source.
 set(package ${PROJECT_BINARY_DIR}/python/paramo)
 set_target_properties(paramo_python PROPERTIES
   OUTPUT_NAME _core LIBRARY_OUTPUT_DIRECTORY ${package})
-file(REMOVE ${package}/torch.py)  # the link that a build of 0.1.0 leaves
 file(REMOVE_RECURSE ${package}/torch)  # it may link to files that have moved
 file(GLOB_RECURSE files CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/paramo
   paramo/*.py paramo/*.pyi paramo/py.typed)

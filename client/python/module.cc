@@ -1,5 +1,4 @@
 // paramo._core: the C++ client for Python.
-#include <link.h>
 #include <pybind11/pybind11.h>
 
 #include <cstdint>
@@ -27,18 +26,6 @@ pybind11::bytearray CategoryKeys(const std::string& column,
   }
   return {reinterpret_cast<const char*>(keys.data()),
           keys.size() * sizeof(uint64_t)};
-}
-
-// Returns how many shared libraries the process has loaded so far.
-uint64_t CountLibraryLoads() {
-  uint64_t loads = 0;
-  dl_iterate_phdr(
-      [](dl_phdr_info* info, size_t, void* out) {
-        *static_cast<uint64_t*>(out) = info->dlpi_adds;
-        return 1;  // every entry has the same count
-      },
-      &loads);
-  return loads;
 }
 
 void PassFaultPoint(std::string_view name) {
@@ -82,5 +69,4 @@ PYBIND11_MODULE(_core, module) {
   module.def("category_keys", &CategoryKeys);
   module.def("fault_point", &PassFaultPoint);
   module.def("enable_fault_points", &paramo::EnableFaultPoints);
-  module.def("count_library_loads", &CountLibraryLoads);
 }

@@ -46,20 +46,6 @@ from paramo.versions import AliasChange, Version, Versions
 __version__ = _core.VERSION
 
 
-def torchrec_library() -> str:
-    """The shared library for `torch.ops.tde.register_io`, with which torchrec's
-    dynamic embeddings live in a cluster: `tde.wrap("paramo://host:port", ...)`.
-
-    TorchRec's wheels do not ship that interface, so build it from source. The
-    plugin's entry points are tested directly, not through TorchRec.
-
-    The interface cannot return errors, so the plugin prints them to stderr. It
-    returns a row only with all its optimizer states. Those are stored one after
-    another, so an outage can leave a row with states of different ages.
-    """
-    return str(_core.__file__)
-
-
 __all__ = [
     "Aborted", "Ack", "Adagrad", "Adam", "AdamW", "AlreadyExists", "Async", "BSP",
     "Cancelled", "Cluster", "CompressedAllReduce", "Constant",
@@ -80,5 +66,5 @@ __all__ = [
     "StaleRead", "Sync", "Table", "TopK", "Unauthenticated", "Unavailable",
     "UncorrectedAdam", "Uniform", "Xavier", "Zeros", "connect",
     "AliasChange", "Version", "Versions",
-    "feature_key", "torchrec_library",
+    "feature_key",
 ]

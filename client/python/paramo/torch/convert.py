@@ -56,7 +56,7 @@ def distribute(
     name: str | None = None,
     tables: Tables | None = None,
     table_options: Mapping[str, Any] | None = None,
-    defer: bool | Literal["always"] = True,
+    defer: bool = True,
     dense: Literal["allreduce"],
     sync: Sync | None = None,
     workers: int | None = None,
@@ -81,7 +81,7 @@ def distribute(
     name: str | None = None,
     tables: Tables | None = None,
     table_options: Mapping[str, Any] | None = None,
-    defer: bool | Literal["always"] = True,
+    defer: bool = True,
     dense: Literal["external"],
     sync: Sync | None = None,
     workers: int | None = None,
@@ -106,7 +106,7 @@ def distribute(
     name: str | None = None,
     tables: Tables | None = None,
     table_options: Mapping[str, Any] | None = None,
-    defer: bool | Literal["always"] = True,
+    defer: bool = True,
     dense: Literal["servers"] = "servers",
     sync: Sync | None = None,
     workers: int | None = None,
@@ -130,7 +130,7 @@ def distribute(
     name: str | None = None,
     tables: Tables | None = None,
     table_options: Mapping[str, Any] | None = None,
-    defer: bool | Literal["always"] = True,
+    defer: bool = True,
     dense: str = "servers",
     sync: Sync | None = None,
     workers: int | None = None,
@@ -186,10 +186,9 @@ def distribute(
             the embeddings that its key names, as in `tables`.
         defer: a table pulls when an output is first used, so that all tables
             called until then share one request. With False, each call pulls.
-            So does each call of a `paramo.torch.Embedding` or `EmbeddingBag`
-            once a C++ extension is loaded that takes tensors without being a
-            registered operator, unless this is "always". On an untested release
-            of PyTorch, each call pulls.
+            Pass False if a C++ extension reads a table's output without being
+            a registered operator. On an untested release of PyTorch, each call
+            pulls.
         dense: with "allreduce", the workers keep the dense layers and run
             their optimizer, and the result is a `HybridOptimizer`. With
             "external", they stay with DDP, FSDP2 or another wrapper of PyTorch,
@@ -207,8 +206,8 @@ def distribute(
             "distributed checkpoints can restore a table's moments",
             'upgrade PyTorch, or use dense="allreduce"',
         )
-    if not isinstance(defer, bool) and defer != "always":
-        raise invalid(f"defer is {defer!r}", 'use True, False or "always"')
+    if not isinstance(defer, bool):
+        raise invalid(f"defer is {defer!r}", "use True or False")
     options.update(
         sync=sync,
         workers=workers,
@@ -309,9 +308,7 @@ def distribute(
             stored,
         )
         starts_empty = per_table.choose_init(module, plain[path], extra)
-        rows = to_table(
-            module, bool(defer), cluster=cluster, name=stored, **extra
-        )
+        rows = to_table(module, defer, cluster=cluster, name=stored, **extra)
         notice = None
         if module in configs and "storage" not in extra:
             notice = torchrec_configs.storage_notice(configs[module], path)

@@ -15,8 +15,8 @@ from paramo.default_cluster import lazy_cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.table import Table
 from paramo.torch import foreign, private
-from paramo.torch.legacy import extensions, plain_step
-from paramo.torch.messages import check_existing, invalid, warn
+from paramo.torch.legacy import plain_step
+from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
 from paramo.torch.step import averaging
@@ -43,7 +43,6 @@ class _SingleTable(TableModule):
     max_norm: float | None
     _output_dtype: torch.dtype | None = None  # by default, the weight's
     _defers = False  # the pull, until an output is used
-    _yields_to_extensions = False  # stops deferring once one is loaded
 
     def __init__(
         self,
@@ -250,14 +249,6 @@ class _SingleTable(TableModule):
         shared = reads(self.cluster)
         if not private.IS_TESTED:
             return shared.read(call, weights)
-        if self._yields_to_extensions and (path := extensions.find()):
-            self._defers = self._yields_to_extensions = False
-            warn(
-                f"the C++ extension {path} may read a table's output directly"
-                ", so each call of a paramo.torch table pulls its own rows. "
-                "Pass defer=False to distribute to confirm this, or "
-                'defer="always" for one pull if the extension gets no output'
-            )
         return (shared.defer if self._defers else shared.read)(call, weights)
 
 
@@ -443,17 +434,13 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
     return rows
 
 
-def set_deferring(
-    model: nn.Module, weights: set[Tensor], defer: bool | str
-) -> None:
+def set_deferring(model: nn.Module, weights: set[Tensor], defer: bool) -> None:
     """Applies `defer` to the tables that the program has built itself."""
     for module in model.modules():
         if not isinstance(module, _SingleTable):
             continue
         if module.weight in weights or module._rows[""].pusher.has_own_rule:
-            module._defers = bool(defer)
-            is_converted = module._rows[""].spec.is_bounded
-            module._yields_to_extensions = defer is True and not is_converted
+            module._defers = defer
 
 
 @functools.cache
