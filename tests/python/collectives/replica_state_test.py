@@ -414,3 +414,14 @@ def test_prepare_writes_no_moments_to_the_servers(own, name, dense):
         before = own.stats["push_sections"]
         accelerate.Accelerator(cpu=True).prepare(model, optimizer)
         assert own.stats["push_sections"] == before
+
+
+def test_replicate_returns_an_optimizer_that_accelerate_prepared(own, name):
+    accelerator = quiet_import("accelerate").Accelerator(cpu=True)
+    model = Net()
+    plain = torch.optim.SGD(model.parameters(), 0.1)
+    model, prepared = accelerator.prepare(model, plain)
+    with replicate(model, prepared, own, name=name) as run:
+        assert run is prepared
+        assert type(run.optimizer) is paramo.torch.ReplicatedOptimizer
+        assert isinstance(run.optimizer, replicate)

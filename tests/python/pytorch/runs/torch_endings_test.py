@@ -276,3 +276,30 @@ def test_an_exception_keeps_its_traceback(start):
     with pytest.raises(ZeroDivisionError) as caught, start("a").optimizer:
         fail()
     assert caught.traceback[-1].name == "fail"
+
+
+def test_sigterm_says_that_it_waits_and_how_to_handle_it_at_once(
+    client, name, capfd
+):
+    def step():
+        run.zero_grad()
+        model(torch.ones(1)).sum().backward()
+        run.step()
+
+    model, calls = torch.nn.Linear(1, 1), []
+    plain = torch.optim.SGD(model.parameters(), lr=1)
+    before = signal.signal(signal.SIGTERM, lambda *_: calls.append("earlier"))
+    try:
+        with remote.distribute(model, plain, client, name=name) as run:
+            step()
+            signal.raise_signal(signal.SIGTERM)
+            assert "signal.signal(signal.SIGTERM" in capfd.readouterr().err
+            step()
+            assert calls == ["earlier"]
+
+            signal.signal(signal.SIGTERM, lambda *_: calls.append("later"))
+            step()
+            signal.raise_signal(signal.SIGTERM)
+            assert calls == ["earlier", "later"]
+    finally:
+        signal.signal(signal.SIGTERM, before)
