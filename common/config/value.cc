@@ -9,7 +9,6 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_split.h"
 #include "common/base/status.h"
-#include "common/config/utf8.h"
 #include "common/text/unicode.h"
 
 namespace paramo {

@@ -6,12 +6,13 @@
 #include <utility>
 
 #include "absl/container/flat_hash_set.h"
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
+#include "absl/strings/str_replace.h"
+#include "absl/strings/str_split.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/config/file.h"
-#include "common/config/utf8.h"
-#include "common/config/yaml_text.h"
 #include "common/text/unicode.h"
 #include "yaml-cpp/eventhandler.h"
 #include "yaml-cpp/exceptions.h"
@@ -58,6 +59,12 @@ class TreeBuilder final : public YAML::EventHandler {
   void OnScalar(const YAML::Mark& mark, const std::string& tag,
                 YAML::anchor_t anchor, const std::string& value) override {
     CheckPlain(mark, tag, anchor);
+    // Such a space looks like indentation, but would become part of the text.
+    if (tag != "!" && FindNonAsciiSpace(value) != absl::string_view::npos) {
+      Refuse(mark, absl::StrCat(Quoted(value),
+                                " has a no-break or wide space; type a plain "
+                                "space, or put quotes around the text"));
+    }
     if (IsKey()) {
       AcceptKey(mark, value);
       return;
@@ -189,7 +196,8 @@ class TreeBuilder final : public YAML::EventHandler {
 
 // yaml-cpp would guess at encodings; only UTF-8 passes.
 absl::Status CheckEncoding(absl::string_view text, absl::string_view file) {
-  if (LooksLikeUtf16(text)) {
+  if (absl::StartsWith(text, "\xff\xfe") ||
+      absl::StartsWith(text, "\xfe\xff")) {
     return absl::InvalidArgumentError(absl::StrCat(
         Where(file, 1, 1), ": the file is UTF-16; save it as UTF-8"));
   }
@@ -217,9 +225,21 @@ class TextStream : public std::streambuf, public std::istream {
 };
 
 // `place` is the offset of the parser's error in `text`.
-const char* SyntaxAdvice(const std::string& text, size_t place) {
-  if (HasTabIndent(text)) {
-    return "; a line starts with a tab, but YAML must be indented with spaces";
+std::string SyntaxAdvice(const std::string& text, size_t place) {
+  size_t number = 0;
+  for (const absl::string_view line : absl::StrSplit(text, '\n')) {
+    ++number;
+    const size_t start = line.find_first_not_of(" \t");
+    if (start == absl::string_view::npos || line[start] == '#') continue;
+    if (line.find('\t') < start) {
+      return "; a line starts with a tab, but YAML must be indented with "
+             "spaces";
+    }
+    if (FindNonAsciiSpace(line) != absl::string_view::npos) {
+      return absl::StrCat("; line ", number,
+                          " has a no-break or wide space, but YAML must be "
+                          "indented and separated with plain spaces");
+    }
   }
   return place < text.size() && text[place] == '@'
              ? "; put quotes around a value that starts with @"
@@ -237,7 +257,9 @@ absl::StatusOr<YamlNode> ParseYaml(absl::string_view text,
                      kConfigBytesMax, " are read"));
   }
   PARAMO_RETURN_IF_ERROR(CheckEncoding(text, name));
-  const std::string plain = WithPlainSpacing(text);
+  // yaml-cpp 0.7 does not know that CR alone ends a line.
+  const std::string plain =
+      absl::StrReplaceAll(text, {{"\r\n", "\n"}, {"\r", "\n"}});
   TreeBuilder builder(name);
   try {
     TextStream stream(plain);
@@ -247,10 +269,9 @@ absl::StatusOr<YamlNode> ParseYaml(absl::string_view text,
   } catch (const Refused& refused) {
     return refused.status;
   } catch (const YAML::Exception& error) {
-    return absl::InvalidArgumentError(
-        absl::StrCat(Where(name, error.mark.line + 1, error.mark.column + 1),
-                     ": not YAML: ", Readable(error.msg, 256),
-                     SyntaxAdvice(plain, error.mark.pos)));
+    return absl::InvalidArgumentError(absl::StrCat(
+        Where(name, error.mark.line + 1, error.mark.column + 1), ": not YAML: ",
+        Readable(error.msg, 256), SyntaxAdvice(plain, error.mark.pos)));
   } catch (const std::exception& error) {
     return absl::InvalidArgumentError(
         absl::StrCat(name, ": not YAML: ", Readable(error.what(), 256)));

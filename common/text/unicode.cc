@@ -16,6 +16,7 @@
 namespace paramo {
 namespace {
 
+constexpr size_t kNotFound = absl::string_view::npos;
 constexpr char kNoBreakSpace[] = "\xc2\xa0";
 
 // Returns the size of the first character, or 0 if it is not UTF-8.
@@ -51,15 +52,25 @@ bool IsComposed(int32_t code) {
          (code >= 0x4e00 && code < 0xa000) || (code >= 0xac00 && code < 0xd7a4);
 }
 
+// Returns the position of the first character that is not UTF-8 or satisfies
+// `predicate`, or npos.
 template <typename Predicate>
-bool AllCharacters(absl::string_view text, Predicate predicate) {
-  while (!text.empty()) {
-    int32_t code = 0;
-    const size_t bytes = DecodeCharacter(text, code);
-    if (bytes == 0 || !predicate(code)) return false;
-    text.remove_prefix(bytes);
+size_t FindCharacter(absl::string_view text, Predicate predicate) {
+  for (size_t at = 0; at < text.size();) {
+    int32_t code = static_cast<uint8_t>(text[at]);
+    const size_t bytes =
+        code < 0x80 ? 1 : DecodeCharacter(text.substr(at), code);
+    if (bytes == 0 || predicate(code)) return at;
+    at += bytes;
   }
-  return true;
+  return kNotFound;
+}
+
+// The compiler vectorizes this loop, because the loop has no early exit.
+bool IsAscii(absl::string_view text) {
+  uint8_t bits = 0;
+  for (const char c : text) bits |= static_cast<uint8_t>(c);
+  return bits < 0x80;
 }
 
 bool IsVisible(int32_t code) {
@@ -70,13 +81,32 @@ bool IsVisible(int32_t code) {
 
 }  // namespace
 
+size_t FindInvalidUtf8(absl::string_view text) {
+  if (IsAscii(text)) return kNotFound;
+  return FindCharacter(text, [](int32_t) { return false; });
+}
+
 bool IsUtf8(absl::string_view text) {
-  return AllCharacters(text, [](int32_t) { return true; });
+  return FindInvalidUtf8(text) == kNotFound;
+}
+
+size_t FindBadText(absl::string_view text, bool lines) {
+  return FindCharacter(text, [lines](int32_t code) {
+    if (lines && (code == '\t' || code == '\n' || code == '\r')) return false;
+    return utf8proc_category(code) == UTF8PROC_CATEGORY_CC;
+  });
+}
+
+size_t FindNonAsciiSpace(absl::string_view text) {
+  return FindCharacter(text, [](int32_t code) {
+    return code != ' ' && utf8proc_category(code) == UTF8PROC_CATEGORY_ZS;
+  });
 }
 
 std::string NormalizeText(absl::string_view text) {
   std::string result(text);
-  if (!AllCharacters(text, IsComposed)) {
+  const auto may_change = [](int32_t code) { return !IsComposed(code); };
+  if (FindCharacter(text, may_change) != kNotFound) {
     if (!IsUtf8(text)) result = FromWindows1252(text);
     uint8_t* composed = nullptr;
     const auto bytes = utf8proc_map(

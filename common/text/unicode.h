@@ -1,4 +1,4 @@
-// Non-ASCII text from data files: its normal form, and its form in messages.
+// Checks UTF-8 text, normalizes it, and escapes it for messages.
 #pragma once
 
 #include <cstddef>
@@ -8,11 +8,21 @@
 
 namespace paramo {
 
+// Returns the position of the first byte that is not UTF-8 (RFC 3629), or npos.
+size_t FindInvalidUtf8(absl::string_view text);
 bool IsUtf8(absl::string_view text);
 
+// As FindInvalidUtf8, but also finds control characters. With `lines`, tab,
+// line feed and carriage return are allowed.
+size_t FindBadText(absl::string_view text, bool lines);
+
+// Returns the position of the first space that is not ASCII, such as U+00A0 or
+// U+3000, or npos. `text` is UTF-8.
+size_t FindNonAsciiSpace(absl::string_view text);
+
 // Returns `text` as UTF-8 in normalization form C, with plain spaces for
-// no-break spaces. Text that is not UTF-8 is read as Windows-1252, which
-// includes Latin-1.
+// no-break spaces. Bytes that are not UTF-8 are read as Windows-1252, because
+// the stored keys of binary values, as in Parquet, depend on that.
 std::string NormalizeText(absl::string_view text);
 
 // Drops white space and no-break spaces (U+00A0) at both ends.

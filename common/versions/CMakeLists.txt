@@ -2,4 +2,4 @@ paramo_library(common/versions COLD
   SOURCES archive.cc registry.cc registry_file.cc retention.cc version_list.cc
   DEPS paramo::common_snapshot
   PRIVATE_DEPS paramo::common_config paramo::common_hash paramo::proto
-    nlohmann_json::nlohmann_json)
+    paramo::common_text nlohmann_json::nlohmann_json)

@@ -10,7 +10,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/config/utf8.h"
+#include "common/text/unicode.h"
 
 namespace paramo::versions {
 namespace {

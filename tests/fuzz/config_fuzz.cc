@@ -8,7 +8,7 @@
 
 #include "absl/strings/match.h"
 #include "absl/strings/str_split.h"
-#include "common/config/utf8.h"
+#include "common/text/unicode.h"
 #include "tests/fuzz/fuzz_input.h"
 
 namespace paramo {

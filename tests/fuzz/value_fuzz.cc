@@ -9,7 +9,7 @@
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/config/json.h"
-#include "common/config/utf8.h"
+#include "common/text/unicode.h"
 #include "tests/fuzz/fuzz_input.h"
 
 namespace paramo {

@@ -4,7 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "common/config/json.h"
-#include "common/config/utf8.h"
+#include "common/text/unicode.h"
 
 namespace paramo {
 namespace {
@@ -56,9 +56,8 @@ TEST(Value, ReadsDurationsThatBeginWithDays) {
   EXPECT_EQ(*ParseDuration("30d", {}), absl::Hours(720));
   EXPECT_EQ(*ParseDuration("1.5d", {}), absl::Hours(36));
   EXPECT_EQ(*ParseDuration("1d12h30m", {}), absl::Minutes(36 * 60 + 30));
-  for (const char* text :
-       {"d", "-1d", "1d-1h", "1d2", "1d1d", "1h1d", "1..d", "1days", "1dinf",
-        "99999999999999999d"}) {
+  for (const char* text : {"d", "-1d", "1d-1h", "1d2", "1d1d", "1h1d", "1..d",
+                           "1days", "1dinf", "99999999999999999d"}) {
     EXPECT_FALSE(ParseDuration(text, {}).ok()) << text;
   }
 }

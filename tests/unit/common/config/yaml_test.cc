@@ -147,12 +147,10 @@ TEST(Yaml, RefusesWhatIsNotText) {
             "");  // UTF-16
 }
 
-TEST(Yaml, ReadsPastedSpacesAndAnyLineEnd) {
+TEST(Yaml, ReadsAnyLineEnd) {
   for (const char* text :
        {"name: x\rmodel:\r  layers: [7, 8]\r",
-        "\ufeffname:\tx\r\nmodel:\r\n  layers: [7, 8]\r\n",
-        "name:\u00a0x\u00a0# c\nmodel:\n\u00a0\u00a0layers:\u3000[7,\u202f8]",
-        "name: x\u00a0\nmodel:\n  layers:\n\u00a0 -\u00a07\n  - 8\n"}) {
+        "\ufeffname:\tx\r\nmodel:\r\n  layers: [7, 8]\r\n"}) {
     Job job;
     ASSERT_EQ(ReadJob(text, job), absl::OkStatus()) << text;
     EXPECT_EQ(job.name, "x");
@@ -160,9 +158,20 @@ TEST(Yaml, ReadsPastedSpacesAndAnyLineEnd) {
   }
 }
 
+TEST(Yaml, RefusesNoBreakSpacesOutsideQuotes) {
+  for (const char* text :
+       {"name:\u00a0x\nmodel: {}\n", "name: x\u00a0\n", "name: x\u00a0# c\n",
+        "name: 'x'\u00a0\n", "name: a\u3000b\n", "name: x\n\u00a0\n",
+        "model:\n\u00a0\u00a0layers: [7]\n", "model:\n  layers: [7,\u202f8]\n",
+        "model:\n  layers:\n  -\u00a07\n  - 8\n"}) {
+    EXPECT_THAT(Refusal(text), HasSubstr("has a no-break or wide space"))
+        << text;
+  }
+}
+
 TEST(Yaml, KeepsNoBreakSpacesInsideValues) {
   for (const auto& [text, name] :
-       {std::pair("name: a\u00a0b", "a\u00a0b"),
+       {std::pair("name: 'a\u00a0b' # c\u3000d", "a\u00a0b"),
         std::pair("name: 'a'',\u00a0b'", "a',\u00a0b"),
         std::pair("name: \"\\\":\u00a0\"", "\":\u00a0")}) {
     Job job;
@@ -172,7 +181,7 @@ TEST(Yaml, KeepsNoBreakSpacesInsideValues) {
 }
 
 TEST(Yaml, NamesTheCauseInTextThatLooksRight) {
-  EXPECT_THAT(Refusal(std::string("a\0:\0", 4)), HasSubstr("is UTF-16"));
+  EXPECT_THAT(Refusal(std::string("a\0:\0", 4)), HasSubstr("as plain UTF-8"));
   EXPECT_THAT(Refusal("\xfe\xff"), HasSubstr("is UTF-16"));
   for (const char* text : {"name: x\nmodel:\n\tlr: 1\n",
                            "name: x\nmodel:\n  lr: 1\n \tlayers: [1]\n",
