@@ -18,7 +18,7 @@ enum class Scaling { kNone, kLog, kStandard };
 
 // What decides whether a row is held out.
 enum class SplitRule {
-  kOrder,      // its number in all data: federations, and jobs of release 0.3.0
+  kOrder,      // its number in all data: federations, and some stored jobs
   kUndecided,  // the data chooses one of the next three
   kValues,
   kPlaceInFile,

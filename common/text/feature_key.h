@@ -10,8 +10,8 @@
 
 namespace paramo {
 
-// Version 1, which Paramo 0.2.0 used, hashes a value as it is written. Version
-// 2 hashes its CanonicalValue. They agree on values in canonical form.
+// Version 1, which some stored models have, hashes a value as it is written.
+// Version 2 hashes its CanonicalValue. They agree on values in canonical form.
 inline constexpr int kKeyVersion = 2;
 
 // Whether `value`, without padding, is empty, NA, null or the like.

@@ -38,7 +38,7 @@ absl::StatusOr<uint8_t> LabelSet::FindId(absl::string_view text,
   const LabelValue value = ParseLabel(text);
   const size_t id = std::ranges::find(values_, value) - values_.begin();
   if (id < values_.size()) return id;
-  // LIBSVM files that mix -1 and 0 are valid input to version 0.1.0.
+  // LIBSVM files may mix -1 and 0 for the negative class.
   if (id >= 2 && (format_.csv() || !IsUsualClass(value) ||
                   !std::ranges::all_of(values_, IsUsualClass))) {
     return reader.Error(ExplainThirdLabel(text));

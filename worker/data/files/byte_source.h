@@ -32,8 +32,7 @@ absl::StatusOr<std::vector<DataFile>> FindDataFiles(
     const std::string& patterns);
 
 // Returns a warning for each lake table that a folder or glob of `patterns`
-// reaches into, and for each glob that selected other files in release 0.3.0.
-// Errors are left to FindDataFiles.
+// reaches into. Errors are left to FindDataFiles.
 std::vector<std::string> ReviewDataFiles(const std::string& patterns);
 
 // Errors: FAILED_PRECONDITION unless the two sizes are equal.

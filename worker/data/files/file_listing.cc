@@ -31,14 +31,7 @@ namespace fs = std::filesystem;
 
 using FilesByPath = std::map<std::string, DataFile>;
 using Names = std::vector<std::string>;
-using Rules = PathPattern::Rules;
 using Warnings = std::set<std::string>;
-
-// How the files of one pattern are found.
-struct Search {
-  Rules rules = Rules::kCurrent;
-  Warnings* lake_tables = nullptr;  // null: do not look for them
-};
 
 constexpr char kListing[] = "listing the files";
 constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
@@ -46,6 +39,15 @@ constexpr uint64_t kFileListBytesMax = uint64_t{256} << 20;
 absl::Status OpeningStatus(std::error_code error, const std::string& path) {
   return error ? ErrnoStatus(error.value(), "opening " + path)
                : absl::OkStatus();
+}
+
+absl::Status ExplainNoMatch(absl::Status error, const std::string& pattern) {
+  if (!absl::IsNotFound(error) ||
+      pattern.find_first_of("*?[") == std::string::npos) {
+    return error;
+  }
+  return absl::NotFoundError(absl::StrCat(
+      error.message(), "; wildcards skip names that start with `_` or `.`"));
 }
 
 Names ListLocalFolder(const std::string& folder, std::error_code& error) {
@@ -90,8 +92,8 @@ absl::Status WalkLocalFolder(const PathPattern& pattern,
 }
 
 // A link to a folder may lead into a table. Links to files select those files.
-void NoteLocalTables(const FilesByPath& files, const Search& search) {
-  if (search.lake_tables == nullptr) return;
+void NoteLocalTables(const FilesByPath& files, Warnings* warnings) {
+  if (warnings == nullptr) return;
   std::error_code error;
   LakeTableCheck tables("/", [&](const std::string& folder) {
     return ListLocalFolder(absl::StrCat("/", folder), error);
@@ -102,7 +104,7 @@ void NoteLocalTables(const FilesByPath& files, const Search& search) {
   }
   for (const fs::path& folder : folders) {
     tables.Check(fs::canonical(folder, error).relative_path().string() + "/",
-                 *search.lake_tables);
+                 *warnings);
   }
 }
 
@@ -121,7 +123,7 @@ std::string LocalPathOf(std::string path) {
 }
 
 // The name of an existing file is never treated as a pattern.
-absl::Status FindLocalFiles(std::string path, const Search& search,
+absl::Status FindLocalFiles(std::string path, Warnings* warnings,
                             FilesByPath& files) {
   const auto walk = [&](const PathPattern& pattern) {
     PhaseProgress progress(kListing, "files");
@@ -132,7 +134,7 @@ absl::Status FindLocalFiles(std::string path, const Search& search,
   if (!fs::exists(path, error)) path = LocalPathOf(path);
   if (fs::is_directory(path, error)) {
     PARAMO_RETURN_IF_ERROR(walk(PathPattern::Folder(path)));
-    NoteLocalTables(files, search);
+    NoteLocalTables(files, warnings);
     return absl::OkStatus();
   }
   if (fs::exists(path, error)) return AddLocalFile(path, files);
@@ -144,11 +146,12 @@ absl::Status FindLocalFiles(std::string path, const Search& search,
   PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(path));
   for (const std::string& glob : globs) {
     if (glob.empty()) continue;
-    PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob, search.rules)));
+    PARAMO_RETURN_IF_ERROR(walk(PathPattern::Parse(glob)));
   }
-  NoteLocalTables(files, search);
+  NoteLocalTables(files, warnings);
   // Without a match, opening the path says what is wrong.
-  return files.empty() ? AddLocalFile(path, files) : absl::OkStatus();
+  if (!files.empty()) return absl::OkStatus();
+  return ExplainNoMatch(AddLocalFile(path, files), path);
 }
 
 // `objects` is sorted.
@@ -172,7 +175,7 @@ Names ProbeS3Folder(S3Client& client, const std::string& folder) {
 }
 
 absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
-                          const Search& search, FilesByPath& files) {
+                          Warnings* warnings, FilesByPath& files) {
   const std::string prefix = pattern.Prefix();
   PhaseProgress progress(kListing, "files");
   const auto advance = [&](size_t count) { return progress.Advance(count); };
@@ -184,8 +187,8 @@ absl::Status AddS3Matches(const S3Location& at, const PathPattern& pattern,
   });
   for (const BlobInfo& object : objects) {
     if (!pattern.Selects(object.key)) continue;
-    if (search.lake_tables != nullptr) {
-      tables.Check(object.key, *search.lake_tables);
+    if (warnings != nullptr) {
+      tables.Check(object.key, *warnings);
     }
     const std::string url = at.origin + object.key;
     files[url] = {url, object.bytes, at.reader};
@@ -207,7 +210,7 @@ absl::StatusOr<std::optional<DataFile>> FindS3Object(const S3Location& at) {
   return std::nullopt;
 }
 
-absl::Status FindS3Files(const S3Location& at, const Search& search,
+absl::Status FindS3Files(const S3Location& at, Warnings* warnings,
                          FilesByPath& files) {
   const std::string url = at.origin + at.key;
   PARAMO_ASSIGN_OR_RETURN(const auto object, FindS3Object(at));
@@ -218,41 +221,18 @@ absl::Status FindS3Files(const S3Location& at, const Search& search,
   if (at.key.find_first_of("*?[{") != std::string::npos) {
     PARAMO_ASSIGN_OR_RETURN(const Names globs, ExpandBraces(at.key));
     for (const std::string& glob : globs) {
-      PARAMO_RETURN_IF_ERROR(AddS3Matches(
-          at, PathPattern::Parse(glob, search.rules), search, files));
+      PARAMO_RETURN_IF_ERROR(
+          AddS3Matches(at, PathPattern::Parse(glob), warnings, files));
     }
   }
   if (files.empty()) {
     PARAMO_RETURN_IF_ERROR(
-        AddS3Matches(at, PathPattern::Folder(at.key), search, files));
+        AddS3Matches(at, PathPattern::Folder(at.key), warnings, files));
   }
   if (!files.empty()) return absl::OkStatus();
-  return absl::NotFoundError(url + ": no such object, and no data files match");
-}
-
-// Returns a file with content that is in `files` and not in `others`, or "".
-std::string FirstOnlyIn(const FilesByPath& files, const FilesByPath& others) {
-  for (const auto& [path, file] : files) {
-    if (file.bytes > 0 && !others.contains(path)) return path;
-  }
-  return "";
-}
-
-void NoteDifferences(const std::string& glob, const FilesByPath& current,
-                     const FilesByPath& earlier, Warnings& warnings) {
-  if (const auto path = FirstOnlyIn(current, earlier);
-      !path.empty() && absl::StrContains(glob, "**")) {
-    warnings.insert(absl::StrCat(
-        glob, " selects ", path,
-        ", which release 0.3.0 did not read; `**` means any number of "
-        "folders, so write `*` for exactly one"));
-  }
-  if (const auto path = FirstOnlyIn(earlier, current); !path.empty()) {
-    warnings.insert(absl::StrCat(
-        glob, " skips ", path,
-        ", which release 0.3.0 read; wildcards skip names that start with "
-        "`_`, so add a pattern that spells out the `_` to read them"));
-  }
+  return ExplainNoMatch(
+      absl::NotFoundError(url + ": no such object, and no data files match"),
+      at.key);
 }
 
 // Collects the files of several patterns.
@@ -272,7 +252,7 @@ class Listing {
   }
 
   absl::Status AddPattern(const std::string& pattern) {
-    PARAMO_ASSIGN_OR_RETURN(FilesByPath matches, Select(pattern));
+    PARAMO_ASSIGN_OR_RETURN(FilesByPath matches, Find(pattern));
     for (auto& [path, file] : matches) {
       PARAMO_RETURN_IF_ERROR(AddFile(std::move(file)));
     }
@@ -352,29 +332,13 @@ class Listing {
         path + ": expected a regular file that lists at least one data file");
   }
 
-  // A glob that selects nothing keeps the meaning that it had in 0.3.0.
-  absl::StatusOr<FilesByPath> Select(const std::string& pattern) {
-    auto current = Find(pattern, {Rules::kCurrent, warnings_});
-    if (pattern.find_first_of("*?[") == std::string::npos) return current;
-    if (absl::IsNotFound(current.status())) {
-      auto earlier = Find(pattern, {Rules::kRelease030, warnings_});
-      if (earlier.ok()) return earlier;
-    } else if (current.ok() && warnings_ != nullptr) {
-      const auto earlier = Find(pattern, {Rules::kRelease030});
-      if (earlier.ok())
-        NoteDifferences(pattern, *current, *earlier, *warnings_);
-    }
-    return current;
-  }
-
-  absl::StatusOr<FilesByPath> Find(const std::string& pattern,
-                                   const Search& search) {
+  absl::StatusOr<FilesByPath> Find(const std::string& pattern) {
     FilesByPath matches;
     if (IsS3Url(pattern)) {
       PARAMO_ASSIGN_OR_RETURN(const S3Location at, buckets_.Locate(pattern));
-      PARAMO_RETURN_IF_ERROR(FindS3Files(at, search, matches));
+      PARAMO_RETURN_IF_ERROR(FindS3Files(at, warnings_, matches));
     } else {
-      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, search, matches));
+      PARAMO_RETURN_IF_ERROR(FindLocalFiles(pattern, warnings_, matches));
     }
     if (!matches.empty()) return matches;
     return absl::NotFoundError(pattern + ": the folder has no data files");

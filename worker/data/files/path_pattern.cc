@@ -2,7 +2,6 @@
 
 #include <fnmatch.h>
 
-#include <algorithm>
 #include <utility>
 
 #include "absl/strings/match.h"
@@ -20,21 +19,6 @@ constexpr char kWildcards[] = "*?[\\";
 bool HasHiddenStart(const std::string& name) {
   return name.starts_with('.') ||
          (name.starts_with('_') && !absl::StrContains(name, '='));
-}
-
-// Markers, logs and unfinished output, which are never data.
-bool IsWriterName(const std::string& name) {
-  constexpr const char* kStarts[] = {".",
-                                     "_SUCCESS",
-                                     "_temporary",
-                                     "_started_",
-                                     "_committed_",
-                                     "_metadata",
-                                     "_common_metadata",
-                                     "_delta_log",
-                                     "_spark_metadata"};
-  return std::ranges::any_of(
-      kStarts, [&](const char* start) { return name.starts_with(start); });
 }
 
 // Folder markers in S3, and Hadoop's unfinished copies.
@@ -71,16 +55,12 @@ absl::StatusOr<std::vector<std::string>> ExpandBraces(const std::string& text) {
   return done;
 }
 
-PathPattern PathPattern::Parse(absl::string_view glob, Rules rules) {
+PathPattern PathPattern::Parse(absl::string_view glob) {
   PathPattern pattern;
-  pattern.rules_ = rules;
   const size_t root = glob.rfind('/', glob.find_first_of(kWildcards)) + 1;
   pattern.root_ = std::string(glob.substr(0, root));
   pattern.parts_ = absl::StrSplit(glob.substr(root), '/', absl::SkipEmpty());
   std::erase(pattern.parts_, ".");
-  if (rules == Rules::kRelease030) {
-    std::ranges::replace(pattern.parts_, std::string("**"), std::string("*"));
-  }
   // `a*/` and `a*/**` select no file `ab`.
   if (!pattern.parts_.empty() &&
       (glob.back() == '/' || pattern.parts_.back() == "**")) {
@@ -111,11 +91,10 @@ PathPattern::State PathPattern::Enter(const State& state,
   State next;
   if (IsPlaceholder(name)) return next;
   const bool hidden = HasHiddenStart(name);
-  const bool skipped = rules_ == Rules::kCurrent ? hidden : IsWriterName(name);
   for (const size_t part : state) {
     if (part == parts_.size() || parts_[part] == "**") {
       if (!hidden) Reach(part, next);
-    } else if ((!skipped || parts_[part][0] == name[0]) &&
+    } else if ((!hidden || parts_[part][0] == name[0]) &&
                ::fnmatch(parts_[part].c_str(), name.c_str(), 0) == 0) {
       Reach(part + 1, next);
     }

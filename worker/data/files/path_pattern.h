@@ -22,12 +22,7 @@ class PathPattern {
   // The parts of the pattern that the next name may match.
   using State = std::set<size_t>;
 
-  // In release 0.3.0, `**` was `*`, and wildcards matched a leading `_`.
-  // Neither set of rules selects Spark's own files, such as `_temporary`.
-  enum class Rules { kCurrent, kRelease030 };
-
-  static PathPattern Parse(absl::string_view glob,
-                           Rules rules = Rules::kCurrent);
+  static PathPattern Parse(absl::string_view glob);
   static PathPattern Folder(const std::string& path);
 
   // The folder before the first wildcard: empty, or ending in a slash.
@@ -47,7 +42,6 @@ class PathPattern {
  private:
   void Reach(size_t part, State& state) const;
 
-  Rules rules_ = Rules::kCurrent;
   std::string root_;
   std::vector<std::string> parts_;
 };

@@ -54,7 +54,7 @@ void AddEarlierRuns(const ExampleFormat& format,
                     absl::Span<const BlockRows> rows, bool distinct,
                     RunFiles& run) {
   const TrainingSummary& summary = format.earlier->summary;
-  // A model of an earlier release has no summary.
+  // A stored model of reading version 1 may have no summary.
   const bool unknown = summary.files.empty() && format.reading_version == 1;
   if (!unknown && (std::ranges::includes(run.files, summary.files) ||
                    (distinct && HasRowsOf(summary, run.sample)))) {
