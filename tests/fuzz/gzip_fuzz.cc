@@ -1,8 +1,6 @@
 // A file, plain or gzip, read in steps; the last byte says how long they are.
 // Oracle: any steps give the same bytes or the same failure, and what is not
 // compressed comes as it lies.
-#include "worker/data/files/gzip_file.h"
-
 #include "tests/fuzz/fuzz_input.h"
 #include "worker/data/files/file_kind.h"
 #include "worker/data/files/input_file.h"
@@ -30,21 +28,6 @@ absl::StatusOr<std::string> ReadInSteps(const std::string& path, size_t step) {
   return all;
 }
 
-// As the IDX reader does: so many bytes, then the end.
-void ReadExactly(const std::string& path, const std::string& all) {
-  auto file = GzipFile::Open(path);
-  std::vector<uint8_t> bytes;
-  // Unlike InputFile, it stops at padding and decodes nothing but gzip.
-  if (all.size() < 8 || !file->Read(all.size(), bytes).ok() ||
-      IsCompressed(std::string(bytes.begin(), bytes.end()))) {
-    return;
-  }
-  PARAMO_CHECK(std::equal(
-      bytes.begin(), bytes.end(), all.begin(), all.end(),
-      [](uint8_t a, char b) { return a == static_cast<uint8_t>(b); }));
-  if (all.size() < kReadMax) PARAMO_CHECK(file->ExpectEnd().ok());
-}
-
 }  // namespace
 }  // namespace paramo
 
@@ -63,6 +46,5 @@ PARAMO_FUZZ_TARGET(gzip, const uint8_t* data, size_t size) {
   }
   PARAMO_CHECK(*in_steps == *at_once);
   if (!IsCompressed(bytes)) PARAMO_CHECK(*at_once == bytes.substr(0, kReadMax));
-  ReadExactly(file.path(), *at_once);
   return 0;
 }

@@ -7,7 +7,7 @@ paramo_library(worker/data
     cache/cache_forecast.cc cache/example_loader.cc cache/feature_packer.cc
     cache/file_mapping.cc cache/record_file.cc
     files/block_prefetch.cc files/byte_source.cc files/example_files.cc files/file_kind.cc
-    files/file_listing.cc files/folder_columns.cc files/gzip_file.cc
+    files/file_listing.cc files/folder_columns.cc
     files/input_file.cc files/lake_tables.cc files/line_reader.cc
     files/path_pattern.cc files/run_files.cc files/s3_location.cc files/s3_reader.cc
     formats/csv.cc formats/csv_layout.cc

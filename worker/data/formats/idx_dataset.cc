@@ -1,7 +1,9 @@
 #include "worker/data/formats/idx_dataset.h"
 
+#include <algorithm>
 #include <array>
 #include <cmath>
+#include <memory>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -10,7 +12,7 @@
 #include "common/base/check.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "worker/data/files/gzip_file.h"
+#include "worker/data/files/input_file.h"
 
 namespace paramo {
 namespace {
@@ -73,25 +75,48 @@ uint32_t BigEndian(const uint8_t* bytes) {
          uint32_t{bytes[2]} << 8 | uint32_t{bytes[3]};
 }
 
-absl::StatusOr<GzipFile> OpenPlainOrGzip(const std::string& stem) {
-  auto plain = GzipFile::Open(stem);
-  if (plain.ok() || !absl::IsNotFound(plain.status())) return plain;
-  auto gzip = GzipFile::Open(absl::StrCat(stem, ".gz"));
-  if (gzip.ok() || !absl::IsNotFound(gzip.status())) return gzip;
+absl::StatusOr<std::unique_ptr<ByteSource>> OpenPlainOrGzip(
+    const std::string& stem) {
+  for (const char* suffix : {"", ".gz"}) {
+    auto source = ByteSource::Open(stem + suffix);
+    if (!absl::IsNotFound(source.status())) return source;
+  }
   return absl::NotFoundError(absl::StrCat(
       stem,
       "[.gz]: no such file; install the data set (Fashion-MNIST: apt "
       "install dataset-fashion-mnist) or set data.dir"));
 }
 
+// Appends exactly `bytes` to `out`. `offset` counts the bytes read before.
+// Reads in steps, so that a header that claims much of a short file costs
+// little memory.
+absl::Status ReadExactly(InputFile& file, uint64_t offset, size_t bytes,
+                         std::vector<uint8_t>& out) {
+  constexpr size_t kStepBytes = size_t{64} << 10;
+  std::vector<char> step(std::min(bytes, kStepBytes));
+  for (size_t done = 0; done < bytes;) {
+    PARAMO_ASSIGN_OR_RETURN(
+        const size_t got,
+        file.ReadSome(std::min(bytes - done, step.size()), step.data()));
+    if (got == 0) {
+      return absl::DataLossError(absl::StrCat(
+          file.source().path(), ": ends too early at byte ", offset + done));
+    }
+    out.insert(out.end(), step.data(), step.data() + got);
+    done += got;
+  }
+  return absl::OkStatus();
+}
+
 // The dimensions follow the magic number; their product is the size of the
 // rest, which must be exactly there.
-absl::StatusOr<IdxFile> ReadIdx(const std::string& stem, uint32_t magic) {
-  PARAMO_ASSIGN_OR_RETURN(GzipFile file, OpenPlainOrGzip(stem));
+absl::StatusOr<IdxFile> ParseIdx(const std::string& stem, uint32_t magic) {
+  PARAMO_ASSIGN_OR_RETURN(auto source, OpenPlainOrGzip(stem));
   IdxFile idx;
-  idx.path = file.path();
+  idx.path = source->path();
+  PARAMO_ASSIGN_OR_RETURN(const auto file, InputFile::Open(std::move(source)));
   std::vector<uint8_t> header;
-  PARAMO_RETURN_IF_ERROR(file.Read(4, header));
+  PARAMO_RETURN_IF_ERROR(ReadExactly(*file, 0, 4, header));
   if (BigEndian(header.data()) != magic) {
     return absl::InvalidArgumentError(absl::StrFormat(
         "%s: at byte 0 stands 0x%08x where an IDX file of %s has 0x%08x; give "
@@ -100,7 +125,7 @@ absl::StatusOr<IdxFile> ReadIdx(const std::string& stem, uint32_t magic) {
         magic == kImagesMagic ? "images" : "labels", magic));
   }
   const size_t rank = magic & 0xff;
-  PARAMO_RETURN_IF_ERROR(file.Read(4 * rank, header));
+  PARAMO_RETURN_IF_ERROR(ReadExactly(*file, 4, 4 * rank, header));
   uint64_t bytes = 1;
   for (size_t d = 0; d < rank; ++d) {
     const uint32_t dimension = BigEndian(&header[4 + 4 * d]);
@@ -119,9 +144,20 @@ absl::StatusOr<IdxFile> ReadIdx(const std::string& stem, uint32_t magic) {
           " bytes, the most a worker holds in memory; use a smaller file"));
     }
   }
-  PARAMO_RETURN_IF_ERROR(file.Read(bytes, idx.bytes));
-  PARAMO_RETURN_IF_ERROR(file.ExpectEnd());
-  return idx;
+  PARAMO_RETURN_IF_ERROR(ReadExactly(*file, header.size(), bytes, idx.bytes));
+  char extra = 0;
+  PARAMO_ASSIGN_OR_RETURN(const size_t got, file->ReadSome(1, &extra));
+  if (got == 0) return idx;
+  return absl::DataLossError(
+      absl::StrCat(idx.path, ": is longer than its header says at byte ",
+                   header.size() + bytes));
+}
+
+absl::StatusOr<IdxFile> ReadIdx(const std::string& stem, uint32_t magic) {
+  absl::StatusOr<IdxFile> idx = ParseIdx(stem, magic);
+  if (!absl::IsDataLoss(idx.status())) return idx;
+  return absl::DataLossError(absl::StrCat(
+      idx.status().message(), "; fetch or install the data set again"));
 }
 
 absl::Status CheckLabels(const IdxFile& images, const IdxFile& labels,

@@ -223,7 +223,7 @@ TEST_F(IdxDatasetTest, ClaimAboveTheLimitIsRefused) {
 }
 
 TEST_F(IdxDatasetTest, ClaimWithinTheLimitAllocatesOnlyWhatIsThere) {
-  // 2 GiB are claimed; reading ends at the first step of 4 MiB.
+  // 2 GiB are claimed; reading ends at the first step of 64 KiB.
   Write("train-images-idx3-ubyte", Images(1 << 16, 1 << 15, 1, "abc"));
   EXPECT_EQ(OpenError().code(), absl::StatusCode::kDataLoss);
 }
