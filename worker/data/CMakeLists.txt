@@ -12,7 +12,7 @@ paramo_library(worker/data
     files/path_pattern.cc files/run_files.cc files/s3_location.cc files/s3_reader.cc
     formats/csv.cc formats/csv_layout.cc
     formats/csv_row.cc formats/debgraph.cc
-    formats/idx_dataset.cc formats/text_pieces.cc
+    formats/idx_dataset.cc formats/text_encoding.cc formats/text_pieces.cc
     formats/libsvm.cc formats/parquet.cc formats/row_report.cc
     formats/grouped_numbers.cc formats/text_examples.cc formats/total_rows.cc
     formats/csv_splitter.cc formats/label_check.cc formats/other_separators.cc

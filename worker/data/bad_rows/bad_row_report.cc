@@ -1,5 +1,6 @@
 #include "worker/data/bad_rows/bad_row_report.h"
 
+#include <algorithm>
 #include <numeric>
 
 #include "absl/strings/str_cat.h"
@@ -24,18 +25,30 @@ constexpr struct {
     {"label", "with a bad label"},
     {"weight", "with a bad weight"},
     {"feature", "with a malformed feature"},
+    {"encoding", "with text that is not UTF-8"},
 };
 static_assert(std::size(kBadCauseTexts) ==
               static_cast<size_t>(BadCause::kCount));
 
+// Unfinished jobs store a block's record, which has words for six counts. The
+// seventh count is in the word that holds the number of places, above that
+// number.
+using StoredCounts = std::array<uint64_t, 6>;
+constexpr int kPlacesBits = 8;
+static_assert(static_cast<size_t>(BadCause::kEncoding) == 6 &&
+              static_cast<size_t>(BadCause::kCount) == 7);
+
 bool TakeBlockBadRows(absl::string_view& record, BlockBadRows& block) {
   using record_bytes::Take;
-  uint64_t places = 0;
-  if (!Take(record, block.counts) || !Take(record, block.lines) ||
-      !Take(record, places)) {
+  StoredCounts counts = {};
+  uint64_t word = 0;
+  if (!Take(record, counts) || !Take(record, block.lines) ||
+      !Take(record, word)) {
     return false;
   }
-  for (; places > 0; --places) {
+  std::ranges::copy(counts, block.counts.by_cause.begin());
+  block.counts[BadCause::kEncoding] = word >> kPlacesBits;
+  for (uint64_t places = word % (1 << kPlacesBits); places > 0; --places) {
     BlockBadRows::Place& place = block.places.emplace_back();
     uint64_t cause = 0;
     if (!Take(record, cause) || cause >= std::size(kBadCauseTexts) ||
@@ -117,9 +130,12 @@ std::string EncodeBadRows(absl::Span<const BlockBadRows> blocks) {
   using record_bytes::Put;
   std::string record;
   for (const BlockBadRows& block : blocks) {
-    Put(block.counts, record);
+    StoredCounts counts = {};
+    std::copy_n(block.counts.by_cause.begin(), counts.size(), counts.begin());
+    Put(counts, record);
     Put(block.lines, record);
-    Put<uint64_t>(block.places.size(), record);
+    Put(block.counts.by_cause.back() << kPlacesBits | block.places.size(),
+        record);
     for (const auto& [cause, line, problem] : block.places) {
       Put(static_cast<uint64_t>(cause), record);
       Put(line, record);

@@ -35,30 +35,33 @@ absl::StatusOr<LineReader> LineReader::Open(std::unique_ptr<ByteSource> source,
   LineReader reader(*source, {.end = UINT64_MAX});
   reader.bytes_max_ = bytes_max;
   PARAMO_ASSIGN_OR_RETURN(reader.file_, InputFile::Open(std::move(source)));
-  PARAMO_RETURN_IF_ERROR(reader.DetectEncoding());
+  PARAMO_RETURN_IF_ERROR(reader.CheckFormat());
   return reader;
 }
 
-absl::StatusOr<LineReader> LineReader::Open(ByteSource& source, Range range) {
-  LineReader reader(source, range);
-  if (range.line_end == 0) PARAMO_RETURN_IF_ERROR(reader.DetectEncoding());
+absl::StatusOr<LineReader> LineReader::OpenStart(ByteSource& source) {
+  LineReader reader(source, {.end = source.size(), .probe = true});
+  PARAMO_RETURN_IF_ERROR(reader.CheckFormat());
   return reader;
 }
 
-// Lines end in CR if the first kReadBytes hold that and no LF.
-absl::Status LineReader::DetectEncoding() {
+// Examines the first line, or the first kReadBytes of it.
+absl::Status LineReader::CheckFormat() {
   absl::string_view start;
   while (!at_end_ && end_ < kReadBytes &&
          start.find('\n') == absl::string_view::npos) {
     PARAMO_RETURN_IF_ERROR(Fill());
     start = {buffer_.data(), std::min(end_, kReadBytes)};
   }
-  const bool carriage = start.find('\n') == absl::string_view::npos &&
-                        start.find('\r') < start.size() - 1;
-  range_.line_end = carriage ? '\r' : '\n';
   if (const auto foreign = RecognizeForeignFile(start)) {
     if (foreign->certain) return ErrorAt(1, "the file is " + foreign->what);
     hint_ = ". The file looks like " + foreign->what;
+  }
+  if (start.find('\n') == absl::string_view::npos &&
+      start.find('\r') < start.size() - 1) {
+    return ErrorAt(1,
+                   "the lines end in CR alone; convert the file with "
+                   "`tr '\\r' '\\n' <OLD >NEW`");
   }
   return absl::OkStatus();
 }
@@ -69,9 +72,8 @@ absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
     const char* start = buffer_.data() + begin_;
     const size_t size = end_ - begin_;
     const void* newline =
-        size > searched
-            ? std::memchr(start + searched, line_end(), size - searched)
-            : nullptr;
+        size > searched ? std::memchr(start + searched, '\n', size - searched)
+                        : nullptr;
     if (newline != nullptr || (at_end_ && size > 0)) {
       const size_t length =
           newline != nullptr
@@ -94,7 +96,7 @@ absl::StatusOr<bool> LineReader::Next(absl::string_view& line) {
 absl::StatusOr<bool> LineReader::IsPaused(absl::Duration patience) {
   for (size_t searched = 0; file_ != nullptr && !at_end_;) {
     const absl::string_view rest(buffer_.data() + begin_, end_ - begin_);
-    if (rest.find(line_end(), searched) != absl::string_view::npos) break;
+    if (rest.find('\n', searched) != absl::string_view::npos) break;
     if (file_->IsPaused(patience)) return true;
     searched = rest.size();
     PARAMO_RETURN_IF_ERROR(Fill());
@@ -159,7 +161,7 @@ std::string LineReader::Locate(size_t line) const {
         !source_->Read(at, absl::MakeSpan(text)).ok()) {
       return absl::StrCat(path(), ", ", Describe(line));
     }
-    before += std::ranges::count(text, line_end());
+    before += std::ranges::count(text, '\n');
   }
   return absl::StrCat(path(), ":", before + line);
 }

@@ -24,23 +24,24 @@ class LineReader final : public Position {
   struct Range {
     uint64_t begin = 0;
     uint64_t end = 0;
-    char line_end = 0;   // 0: detect it, at the start of a file
     bool probe = false;  // only the first lines are wanted, so reads are small
   };
 
   // Errors: those of ByteSource and InputFile; INVALID_ARGUMENT for a file of
-  //         another format or encoding.
+  //         another format, or with lines that end in CR alone.
   static absl::StatusOr<LineReader> Open(const std::string& path,
                                          uint64_t bytes_max = kDatasetBytesMax);
   static absl::StatusOr<LineReader> Open(std::unique_ptr<ByteSource> source,
                                          uint64_t bytes_max);
-  // Borrows `source`, which is not compressed.
-  static absl::StatusOr<LineReader> Open(ByteSource& source, Range range);
+  // Probes the first lines of `source`, which is borrowed and not compressed.
+  static absl::StatusOr<LineReader> OpenStart(ByteSource& source);
+
+  // Borrows `source`, which OpenStart has accepted.
+  LineReader(ByteSource& source, Range range);
 
   // Opens the lines behind a range that ends_early. Threads: any.
-  absl::StatusOr<LineReader> OpenRest() const {
-    return Open(*source_, {range_.end, source_->size(), range_.line_end,
-                           /*probe=*/true});
+  LineReader OpenRest() const {
+    return {*source_, {range_.end, source_->size(), /*probe=*/true}};
   }
 
   // The next line, without its line break; false at the end. `line` is valid
@@ -60,7 +61,6 @@ class LineReader final : public Position {
   const std::string& path() const override { return source_->path(); }
   // Of the next line, in decompressed bytes.
   uint64_t offset() const { return filled_ - (end_ - begin_); }
-  char line_end() const { return range_.line_end; }
   bool ends_early() const { return range_.end < source_->size(); }
   uint64_t bytes_read() const { return source_->bytes_read(); }
   // Estimates the fraction that Next has returned. It is 0 for a pipe.
@@ -77,8 +77,7 @@ class LineReader final : public Position {
                        size_t column = 0) const;
 
  private:
-  LineReader(ByteSource& source, Range range);
-  absl::Status DetectEncoding();
+  absl::Status CheckFormat();
   absl::Status Fill();
   std::string Locate(size_t line) const;
 

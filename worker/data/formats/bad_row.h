@@ -12,7 +12,8 @@ enum class BadCause {
   kNumber,
   kLabel,
   kWeight,
-  kFeature,  // of LIBSVM: no INDEX:VALUE, or an index that occurs twice
+  kFeature,   // of LIBSVM: no INDEX:VALUE, or an index that occurs twice
+  kEncoding,  // bytes of a text file that are not UTF-8
   kCount
 };
 

@@ -18,6 +18,7 @@
 #include "worker/data/formats/group_key.h"
 #include "worker/data/formats/grouped_numbers.h"
 #include "worker/data/formats/label_check.h"
+#include "worker/data/formats/text_encoding.h"
 #include "worker/data/formats/text_pieces.h"
 #include "worker/data/formats/total_rows.h"
 
@@ -25,12 +26,6 @@ namespace paramo {
 namespace {
 
 bool IsEmpty(absl::string_view cell) { return cell.empty(); }
-
-bool IsAscii(absl::string_view text) {
-  uint8_t bits = 0;
-  for (const char c : text) bits |= static_cast<uint8_t>(c);
-  return bits < 0x80;
-}
 
 bool EqualsHeader(const CsvRow& row, const CsvLayout& layout) {
   return std::equal(row.cells().begin(), row.cells().end(),
@@ -79,7 +74,7 @@ class RowParser final : public LinesParser {
         break;
       }
       PARAMO_RETURN_IF_ERROR(outcome == Outcome::kComplete
-                                 ? AddRow(lines.line(row_line_), examples)
+                                 ? AddRow(lines, examples)
                                  : RejectQuotes(outcome));
     }
     return absl::OkStatus();
@@ -100,23 +95,21 @@ class RowParser final : public LinesParser {
   using Outcome = CsvSplitter::Outcome;
   using Problem = std::optional<BadRow>;
 
-  absl::Status AddRow(absl::string_view first_line, ExamplePiece& examples) {
+  absl::Status AddRow(const TextLines& lines, ExamplePiece& examples) {
     parsed_->counts.Add(Oddity::kMultiLineValue, reader_, row_line_ + 1,
                         line_ - row_line_);
     row_.KeepCellsIn(unquoted_);
     if (ShouldSkip()) return absl::OkStatus();
-    if (Problem bad = ParseRow()) {
+    if (Problem bad = ParseRow(lines)) {
       numbers_.resize(signs_.size() * format_.numeric.size());
-      if (bad->cause != BadCause::kColumns) bad->id = std::string(example_.id);
+      if (layout_.id && row_.cells().size() == layout_.names.size()) {
+        bad->id = std::string(Cell(*layout_.id));
+      }
       return parsed_->Reject(row_line_, *std::move(bad), format_);
     }
     signs_.emplace_back(row_line_, TotalRows::FindSign(row_.cells()));
     // Spreadsheets write semicolons where the decimal mark is a comma.
     if (layout_.delimiter == ';') grouped_.Observe(example_.cells, row_line_);
-    if (!IsAscii(first_line) &&
-        !std::all_of(example_.cells.begin(), example_.cells.end(), IsUtf8)) {
-      Count(Oddity::kNotUtf8);
-    }
     examples.Add(example_);
     parsed_->example_lines.push_back(line_);
     return absl::OkStatus();
@@ -138,7 +131,8 @@ class RowParser final : public LinesParser {
     return absl::InvalidArgumentError(problem + kCutValueAdvice);
   }
 
-  Problem ParseRow() {
+  Problem ParseRow(const TextLines& lines) {
+    if (Problem bad = CheckRowEncoding(lines)) return bad;
     const size_t cells = row_.cells().size();
     if (cells != layout_.names.size()) {
       return BadRow{
@@ -153,6 +147,16 @@ class RowParser final : public LinesParser {
     }
     if (Problem bad = ParseOtherColumns()) return bad;
     return ParseFeatures();
+  }
+
+  // Version 1 of the key function hashes bytes as they are written, so a
+  // converted file would lose the keys of its stored model.
+  Problem CheckRowEncoding(const TextLines& lines) const {
+    if (format_.key_version == 1) return std::nullopt;
+    for (size_t line = row_line_; line <= line_; ++line) {
+      if (Problem bad = CheckLineEncoding(lines.line(line))) return bad;
+    }
+    return std::nullopt;
   }
 
   absl::string_view Cell(size_t column) const {

@@ -11,6 +11,7 @@
 #include "worker/data/files/line_reader.h"
 #include "worker/data/formats/bad_row.h"
 #include "worker/data/formats/csv_row.h"
+#include "worker/data/formats/text_encoding.h"
 
 namespace paramo {
 namespace {
@@ -139,9 +140,13 @@ class LayoutSearch {
     Candidate header = format_.columns.empty()
                            ? Candidate()
                            : BestHeader(format_, reader_.path(), line);
-    if (header.found > 0 && header.problem.empty()) {
-      return std::move(header.layout);
+    const bool is_header = header.found > 0 && header.problem.empty();
+    // A header is no bad row, because no row can be read without it.
+    if (is_header || format_.columns.empty()) {
+      if (auto bad = CheckLineEncoding(line))
+        return reader_.Error(bad->problem);
     }
+    if (is_header) return std::move(header.layout);
     // In training, the label tells whether such a row is an example.
     if (header.found > 1 && !format_.needs_label) {
       return reader_.Error(header.problem);
@@ -188,6 +193,21 @@ class LayoutSearch {
   char closest_delimiter_ = format_.delimiters.front();
 };
 
+absl::Status CheckFolderValues(const ExampleFormat& format,
+                               const std::string& path,
+                               const CsvLayout& layout) {
+  for (const size_t column : layout.fields) {
+    if (column < layout.names.size() || format.key_version == 1) continue;
+    const std::string& value =
+        layout.folder_values[column - layout.names.size()];
+    if (IsUtf8(value)) continue;
+    return absl::InvalidArgumentError(
+        absl::StrCat(path, ": the folder's value ", Quoted(value),
+                     " is not UTF-8; rename the folder"));
+  }
+  return absl::OkStatus();
+}
+
 }  // namespace
 
 absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
@@ -210,6 +230,7 @@ absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     --attempts;
     PARAMO_ASSIGN_OR_RETURN(std::optional<CsvLayout> layout, search.Try(line));
     if (!layout.has_value()) continue;
+    PARAMO_RETURN_IF_ERROR(CheckFolderValues(format, reader.path(), *layout));
     layout->blank_lines = blank_lines;
     layout->title_lines = reader.line() - 1 - blank_lines;
     if (layout->title_lines > 0) layout->first_lines = std::move(first_lines);

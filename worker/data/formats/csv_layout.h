@@ -31,9 +31,9 @@ struct CsvLayout {
 
 // Reads up to the header, or up to the first row if format.columns is set and
 // that row does not name the needed columns, and leaves that line in `line`.
-// Returns nothing for a blank file. Errors: INVALID_ARGUMENT for a missing or
-// duplicate column; those of
-//         `reader`.
+// Returns nothing for a blank file.
+// Errors: INVALID_ARGUMENT for a missing or duplicate column, and for a header
+//         or a folder's value that is not UTF-8; those of `reader`.
 absl::StatusOr<std::optional<CsvLayout>> FindCsvLayout(
     LineReader& reader, const ExampleFormat& format, absl::string_view& line);
 

@@ -37,7 +37,7 @@ absl::StatusOr<CsvSplitter::Outcome> CsvSplitter::Split(const TextLines& lines,
 // Tells a stray quote from a value that the end of the range has cut.
 absl::StatusOr<CsvSplitter::Outcome> CsvSplitter::LookBehindRange(
     size_t row_lines) {
-  PARAMO_ASSIGN_OR_RETURN(LineReader rest, reader_.OpenRest());
+  LineReader rest = reader_.OpenRest();
   CsvRow::State state = CsvRow::State::kOpenQuote;
   for (; MayContinue(state, row_lines); ++row_lines) {
     absl::string_view line;

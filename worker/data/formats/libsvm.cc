@@ -9,6 +9,7 @@
 #include "common/features/libsvm_line.h"
 #include "worker/data/files/line_reader.h"
 #include "worker/data/formats/label_check.h"
+#include "worker/data/formats/text_encoding.h"
 #include "worker/data/formats/text_pieces.h"
 
 namespace paramo {
@@ -24,12 +25,13 @@ class LibsvmParser final : public LinesParser {
                      ParsedLines& parsed) override {
     Example example;
     for (size_t line = lines.first; line < lines.end(); ++line) {
-      LibsvmLine words(lines.line(line));
+      const absl::string_view text = lines.line(line);
+      LibsvmLine words(text);
       if (words.first_word().empty()) {
         parsed.counts.Add(
             format_.needs_label ? Oddity::kBlankRow : Oddity::kUnscoredRow,
             reader_, line);
-      } else if (std::optional<BadRow> bad = ParseLine(words, example)) {
+      } else if (std::optional<BadRow> bad = ParseLine(text, words, example)) {
         PARAMO_RETURN_IF_ERROR(parsed.Reject(line, *std::move(bad), format_));
       } else {
         examples.Add(example);
@@ -40,7 +42,11 @@ class LibsvmParser final : public LinesParser {
   }
 
  private:
-  std::optional<BadRow> ParseLine(LibsvmLine& words, Example& example) const {
+  std::optional<BadRow> ParseLine(absl::string_view text, LibsvmLine& words,
+                                  Example& example) const {
+    // A comment is never read.
+    if (auto bad = CheckLineEncoding(text.substr(0, text.find('#'))))
+      return bad;
     const absl::string_view word = words.first_word();
     const size_t column = words.column();
     if (word.find_first_of(",;") != absl::string_view::npos) {

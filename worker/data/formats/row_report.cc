@@ -22,10 +22,6 @@ constexpr struct {
     {"lines read as part of a quoted value on an earlier line",
      ". If these are rows of their own, set `data.quote: none`, or "
      "`data.escape: '\\'` for backslash escapes"},
-    {"rows with a category that is not UTF-8",
-     ". Version 2 of the key function takes it for Latin-1 (Windows-1252); "
-     "save "
-     "the file as UTF-8"},
     {"rows with a multi-valued cell in brackets",
      ". The brackets become part of the values; write a|b, or use Parquet "
      "lists"},

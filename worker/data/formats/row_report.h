@@ -23,7 +23,6 @@ enum class Oddity {
   kValueLikeHeader,  // the only column, in a file to predict
   kRowLikeHeader,    // with data.columns
   kMultiLineValue,
-  kNotUtf8,
   kListSyntax,
   kTotalRow,
   kGroupedNumber,

@@ -89,10 +89,7 @@ absl::StatusOr<bool> TextExamples::PrepareRanges(const ExampleFormat& format) {
   PARAMO_ASSIGN_OR_RETURN(const size_t got,
                           source->Read(0, absl::MakeSpan(start)));
   if (IsCompressed({start, got})) return false;
-  PARAMO_ASSIGN_OR_RETURN(
-      LineReader reader,
-      LineReader::Open(*source, {.end = file_.bytes, .probe = true}));
-  line_end_ = reader.line_end();
+  PARAMO_ASSIGN_OR_RETURN(LineReader reader, LineReader::OpenStart(*source));
   if (!format.csv()) return true;
   absl::string_view line;
   PARAMO_ASSIGN_OR_RETURN(layout_, FindCsvLayout(reader, format, line));
@@ -111,7 +108,7 @@ absl::StatusOr<BlockRead> TextExamples::Read(uint64_t begin, uint64_t end,
       LineReader reader,
       begin == 0 && end >= file_.bytes
           ? LineReader::Open(std::move(source), /*bytes_max=*/UINT64_MAX)
-          : LineReader::Open(*source, {read.first, read.last, line_end_}));
+          : LineReader(*source, {read.first, read.last}));
   RowCounts counts;
   const absl::Status status =
       !format.csv() ? ReadLibsvm(reader, format, sink, counts)
@@ -130,12 +127,9 @@ absl::StatusOr<uint64_t> TextExamples::FindRowStart(
   if (offset == 0 || offset >= file_.bytes) {
     return std::min(offset, file_.bytes);
   }
-  PARAMO_ASSIGN_OR_RETURN(
-      LineReader reader,
-      LineReader::Open(source, {.begin = std::max(offset, head_bytes_) - 1,
-                                .end = file_.bytes,
-                                .line_end = line_end_,
-                                .probe = true}));
+  LineReader reader(source, {.begin = std::max(offset, head_bytes_) - 1,
+                             .end = file_.bytes,
+                             .probe = true});
   absl::string_view partial;
   PARAMO_RETURN_IF_ERROR(reader.Next(partial).status());
   if (!layout_.has_value() || format.quote == 0) return reader.offset();

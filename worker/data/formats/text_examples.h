@@ -37,7 +37,6 @@ class TextExamples {
                                         const ExampleFormat& format) const;
 
   const DataFile file_;
-  char line_end_ = '\n';
   std::optional<CsvLayout> layout_;
   uint64_t head_bytes_ = 0;  // through the line that gave the layout
   RowReport report_;

@@ -11,7 +11,9 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/status.h"
 #include "tests/unit/worker/data/text_file.h"
+#include "worker/data/bad_rows/bad_row_report.h"
 #include "worker/data/files/example_files.h"
+#include "worker/data/record_bytes.h"
 #include "worker/data/shares/partition.h"
 #include "worker/data/shares/shared_data.h"
 
@@ -119,6 +121,7 @@ TEST_F(BadRowsTest, ExactlyTheDamagedRowsAreSkipped) {
       {"37,5,1,a", BadCause::kLabel},
       {"ick,5,1,a", BadCause::kLabel},
       {",5,1,a", BadCause::kLabel},
+      {"1,5,1,\xcc\xe8\xf0", BadCause::kEncoding},
       {"1,5,-1,a", BadCause::kWeight}};
   const char* const kCells[] = {"a", "", "\"a,b\"", "\"a\nb\""};
   for (uint32_t seed = 0; seed < 60; ++seed) {
@@ -170,14 +173,15 @@ TEST_F(BadRowsTest, LibsvmLinesAreSkipped) {
   format_ = {};
   format_.max_bad_rows.percent = 90;
   const TextFile file(
-      "1 1:7\n1 2:nan\n1 3\n0.5 1:1\n:1 4:1\n0 1:1 1:2\n-1 1:8");
+      "1 1:7\n1 2:nan\n1 3\n0.5 1:1\n:1 4:1\n0 1:1 1:2\n1 1:\xe9\n-1 1:8 # "
+      "\xe9");
   for (const uint64_t block_bytes : {uint64_t{5}, UINT64_MAX}) {
     EXPECT_THAT(
         ListRows(file, block_bytes).value(),
         ElementsAre("7", NameOfBad(BadCause::kNumber),
                     NameOfBad(BadCause::kFeature), NameOfBad(BadCause::kLabel),
                     NameOfBad(BadCause::kLabel), NameOfBad(BadCause::kFeature),
-                    "8"));
+                    NameOfBad(BadCause::kEncoding), "8"));
   }
 }
 
@@ -195,7 +199,8 @@ TEST_F(BadRowsTest, TheJobSaysWhichLabelsAreBad) {
 }
 
 TEST_F(BadRowsTest, SharesReportTheRowsAndPlacesOfOneReader) {
-  std::map<int, std::string> lines = {{2, "7,1,1,a"}, {10'001, "1,2"}};
+  std::map<int, std::string> lines = {
+      {2, "7,1,1,a"}, {9990, "1,1,1,\xe9"}, {10'001, "1,2"}};
   // Each block of 64 KiB then ends while a quote is open.
   for (int line = 300; line < 10'000; line += 400) lines[line] = "1,5,1,\"a";
   const TextFile file(MakeLog(lines));
@@ -203,12 +208,13 @@ TEST_F(BadRowsTest, SharesReportTheRowsAndPlacesOfOneReader) {
     const auto data = Load(file, workers);
     ASSERT_TRUE(data.ok()) << data.status();
     EXPECT_EQ(data->train->shares(), workers);
-    EXPECT_EQ(data->train->examples() + data->held_out->examples(), 9973u);
-    EXPECT_THAT(data->bad_rows.by_cause, ElementsAre(1, 25, 0, 1, 0, 0));
-    EXPECT_THAT(log_, AllOf(HasSubstr("skipped 27 bad rows of 10000 (0.27%)"),
+    EXPECT_EQ(data->train->examples() + data->held_out->examples(), 9972u);
+    EXPECT_THAT(data->bad_rows.by_cause, ElementsAre(1, 25, 0, 1, 0, 0, 1));
+    EXPECT_THAT(log_, AllOf(HasSubstr("skipped 28 bad rows of 10000 (0.28%)"),
                             HasSubstr(":2: the label is `7`"),
                             HasSubstr(":1100: a quoted value has no closing"),
                             Not(HasSubstr(":1500: ")),
+                            HasSubstr(":9990: the text is not UTF-8"),
                             HasSubstr(":10001: expected 4 columns")));
   }
 }
@@ -218,8 +224,24 @@ TEST_F(BadRowsTest, ARestartedWorkerSkipsTheSameRows) {
   const auto first = Load(file, 3).value();
   const auto again = Load(file, 3, /*resume=*/true).value();
   EXPECT_THAT(log_, HasSubstr(":7000: `inf`"));
-  EXPECT_THAT(again.bad_rows.by_cause, ElementsAre(0, 1, 1, 0, 0, 0));
+  EXPECT_THAT(again.bad_rows.by_cause, ElementsAre(0, 1, 1, 0, 0, 0, 0));
   EXPECT_EQ(LabelsOf(*again.train).value(), LabelsOf(*first.train).value());
+}
+
+TEST_F(BadRowsTest, AStoredRecordWithSixCountsKeepsItsMeaning) {
+  std::string record;
+  // The counts, the lines, the number of places, and one cause and line.
+  for (const uint64_t word : {1, 2, 3, 4, 5, 6, 900, 1, 2, 77}) {
+    record_bytes::Put(word, record);
+  }
+  record_bytes::PutList(std::string("why"), record);
+  const std::vector<BlockBadRows> blocks = DecodeBadRows(record).value();
+  ASSERT_EQ(blocks.size(), 1u);
+  EXPECT_THAT(blocks[0].counts.by_cause, ElementsAre(1, 2, 3, 4, 5, 6, 0));
+  EXPECT_EQ(blocks[0].lines, 900u);
+  ASSERT_EQ(blocks[0].places.size(), 1u);
+  EXPECT_EQ(blocks[0].places[0].line, 77u);
+  EXPECT_EQ(EncodeBadRows(blocks), record);
 }
 
 TEST_F(BadRowsTest, ACorrectedRowIsNotRefusedForItsOldRecord) {

@@ -22,6 +22,7 @@
 namespace paramo {
 namespace {
 
+using ::testing::AllOf;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 
@@ -95,9 +96,39 @@ class CsvTest : public testing::Test {
 TEST_F(CsvTest, SpellingsOfOneValueShareAKey) {
   Expect("y,c\n1,123.0\n1,-7.00\n1,1e+05\n1,1.2345678E7\n1,0.0\n1,TRUE\n",
          {"123", "-7", "100000", "12345678", "0", "true"});
-  Expect("y,c\n1,Cafe\u0301\n1,Caf\xe9\n1,\x80 5\n1,\u1112\u1161\n1,\xa0NA\n",
-         {"Café", "Café", "€ 5", "하", ""});
-  EXPECT_THAT(log_, HasSubstr("not UTF-8: 3 (first at line 3)"));
+  Expect("y,c\n1,Cafe\u0301\n1,\u1112\u1161\n1,\u00a0NA\n", {"Café", "하", ""});
+}
+
+TEST_F(CsvTest, BinaryValuesKeepTheKeysOfWindows1252) {
+  EXPECT_EQ(CanonicalValue("Caf\xe9"), "Café");
+  EXPECT_EQ(CanonicalValue("\x80 5"), "€ 5");
+  EXPECT_EQ(CanonicalValue("\xa0NA"), "");
+}
+
+TEST_F(CsvTest, ARowThatIsNotUtf8NamesItsLineAndTheConversion) {
+  // A category, a label, another column, and a character across two lines.
+  for (const char* row : {"1,Caf\xe9,", "\xe4\xe0,a,", "1,a,\xe9",
+                          "1,\"a\n\xe9\",", "1,\"\xc3\n\xa9\","}) {
+    const std::string text = absl::StrCat("y,c,note\n1,é,\n", row, "\n");
+    EXPECT_THAT(Refusal(text),
+                AllOf(HasSubstr(":3: the text is not UTF-8 at `\\x"),
+                      HasSubstr("`iconv -f cp1252 -t utf-8`")));
+  }
+}
+
+TEST_F(CsvTest, AHeaderThatIsNotUtf8IsNeverSkipped) {
+  format_.categorical = {"é"};
+  format_.max_bad_rows.percent = 100;
+  EXPECT_THAT(Refusal("y,\xe9\n1,a\n"), HasSubstr(":1: the text is not UTF-8"));
+  format_.columns = {"y", "é"};
+  EXPECT_THAT(Refusal("y,\xe9\n1,a\n"), HasSubstr(":1: the text is not UTF-8"));
+}
+
+TEST_F(CsvTest, LinesThatEndInCrAloneAreRefused) {
+  for (const uint64_t block_bytes : {uint64_t{4}, UINT64_MAX}) {
+    EXPECT_THAT(Refusal("y,c,note\r1,a,\r2,b,\r", block_bytes),
+                HasSubstr(":1: the lines end in CR alone; convert"));
+  }
 }
 
 TEST_F(CsvTest, SpellingsOfOneInstantShareAKeyAndANumber) {
@@ -240,11 +271,11 @@ TEST_F(CsvTest, KeyVersionOneHashesValuesAsWritten) {
 
 TEST_F(CsvTest, FindsAColumnInAnySpelling) {
   format_.categorical = {"é"};
-  for (const char* text : {"y,é\n1,a", "y,e\u0301\n1,a", "y,\xe9\n1,a"}) {
+  for (const char* text : {"y,é\n1,a", "y,e\u0301\n1,a"}) {
     ASSERT_EQ(Read(text), absl::OkStatus());
     EXPECT_THAT(keys_, ElementsAre(CategoryKey(ColumnKey("e\u0301"), "a")));
   }
-  EXPECT_THAT(Refusal("y,用户,a\u200b\xff\n"),
+  EXPECT_THAT(Refusal("y,用户,a\u200b\n"),
               HasSubstr("no column `é`; its columns are y, 用户, a"));
   EXPECT_EQ(Quoted("é\u200b\xff\x1b"), "`é<U+200B>\\xff\\x1b`");
 }
@@ -351,7 +382,7 @@ TEST_F(CsvTest, BlocksOfOtherTextHoldEachRowOnce) {
       EXPECT_THAT(others_, ElementsAre("1 1 ", "2 1 ", "3 1 ")) << bytes;
     }
   };
-  check("y,c\r1,a\r2,b\r3,c");
+  check("y,c\r\n1,a\r\n2,b\r\n3,c");
   format_.columns = {"y", "c"};
   check("\n1,a\n2,b\n3,c\n");
   format_ = {};

@@ -70,7 +70,7 @@ TEST(ExampleStore, KeepsColumnsExactlyInLessRoomThanTheirText) {
        {"1,1,0,7,3,a,b,c,d,e|f|g\n", "0,1,,,,,,,,\n",
         "-2.5,0.25,255,256,-1,68fd1e64,1234567,NA,TRUE,a long item|another "
         "one\n",
-        "1e30,0,-0,0.1,3276.8,1.0,1e+18,Caf\xe9,\" x \",b|a|b\n",
+        "1e30,0,-0,0.1,3276.8,1.0,1e+18,Café,\" x \",b|a|b\n",
         "3,2,16383,16384,32768,a,b,c,d,\n0,1,-32767,1e-40,999999999,,,,,"
         "NA\n"}) {
     EXPECT_LE(CheckCache(rows, format), 1) << rows;
