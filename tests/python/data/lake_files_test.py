@@ -105,6 +105,14 @@ def test_patterns_select_what_duckdb_selects(upload):
     train()
 
 
+def test_a_glob_that_matches_only_hidden_names_says_so(upload):
+    write_part("t/_a.parquet", rows(0, 1))
+    for root in ("", upload("t")):
+        _, log = run("--predict", f"{root}t/*.parquet", LOAD, status=1)
+        assert "wildcards skip names that start with `_`" in log
+        assert users(f"{root}t/_*.parquet") == [0]
+
+
 def test_a_partitioned_folder_trains_alike_from_s3(upload):
     def weights(file, categorical):
         data = {"file": file, "categorical": categorical}
@@ -227,7 +235,7 @@ def test_absent_columns_are_nulls_in_any_format():
     assert list(predict("u.parquet")) == scores
 
 
-# A value, one that means the same, and one that did so in release 0.3.0.
+# A value, one that means the same, and one that does so in reading version 1.
 TYPED = {
     "text": ("NA", b"NA", None),
     "decimal": (decimal.Decimal("12.50"), np.float32(12.5), "12.50"),
@@ -259,7 +267,7 @@ def test_typed_values_keep_their_meaning_in_new_models():
     np.testing.assert_array_equal(scores("value"), same)
     np.testing.assert_array_less(scores("once"), same)
 
-    # Release 0.3.0 did not write this entry.
+    # A stored model without this entry has reading version 1.
     arrays = dict(np.load("m.npz"))
     schema = json.loads(arrays["schema"].tobytes())
     del schema["reading_version"]

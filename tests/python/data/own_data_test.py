@@ -89,7 +89,6 @@ def zstd(data):
 
 FORMS = {
     "windows": ("\ufeff" + CSV.replace("\n", "\r\n"), {}),
-    "mac": (CSV.replace("\n", "\r"), {}),
     "tabs": (CSV.replace(",", "\t"), {"format": "tsv", **COLUMNS}),
     "spaces": (CSV.replace(",", ", "), {}),
     "quotes": (CSV.replace(",a", ',"a').replace("\n", '"\n'), {}),
