@@ -16,9 +16,11 @@
 #include "client/core/lifetime/client_log.h"
 #include "common/base/build.h"
 #include "common/base/random.h"
+#include "common/base/release.h"
 #include "common/base/status.h"
 #include "common/clock/failure_slack.h"
 #include "common/clock/reminder.h"
+#include "common/routing/server_releases.h"
 #include "common/tls/credentials.h"
 #include "common/transport/address.h"
 #include "common/transport/client/data_client.h"
@@ -70,6 +72,7 @@ absl::Status CheckHello(const Rope& reply, uint64_t cluster_id) {
         view.hello->protocol_min, " to ", view.hello->protocol_max,
         "; this client speaks ", wire::kProtocolVersion, ": update one"));
   }
+  PARAMO_RETURN_IF_ERROR(CheckRelease("the server", view.hello->build));
   if (view.hello->cluster_id != cluster_id) {
     return absl::UnavailableError(
         "the server there belongs to another cluster, or is starting");
@@ -228,6 +231,11 @@ absl::Status Core::WaitForShards() {
   while (true) {
     const absl::Status ready =
         view_->WaitComplete(std::min(kConnectStep, until - clock_.Now()));
+    absl::Status releases;
+    view_->ReadState([&](const v1::ClusterState& state) {
+      releases = CheckServerReleases(state);
+    });
+    PARAMO_RETURN_IF_ERROR(releases);
     if (!absl::IsUnavailable(ready)) return ready;
     if (clock_.Now() >= until) {
       return absl::UnavailableError(

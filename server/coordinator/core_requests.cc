@@ -2,6 +2,7 @@
 // say when the answer may leave.
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
+#include "common/base/release.h"
 #include "common/base/status.h"
 #include "common/routing/capabilities.h"
 #include "common/routing/features.h"
@@ -21,6 +22,8 @@ namespace paramo {
 void Core::RegisterServer(const v1::RegisterServerRequest& request,
                           v1::RegisterServerReply* reply, absl::Duration now,
                           Done done) {
+  const absl::Status release = CheckRelease("this server", request.build());
+  if (!release.ok()) return Reply(std::move(done), release);
   const absl::Status former_suspension = suspension();
   NoteAccepted();
   absl::Status status = duplicates_.Check(

@@ -10,6 +10,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
+#include "common/base/release.h"
 #include "common/base/status.h"
 #include "common/health/shard_count.h"
 #include "common/routing/capabilities.h"
@@ -128,7 +129,21 @@ void Membership::Reconcile(absl::Duration now) {
     if (server->has_grace_left_ms())
       sets_.graces().Load(id, ReadGrace(*server));
   }
+  MarkOldServersDown(now);
   StoreChangedSets();
+}
+
+// If such a server still runs, its next heartbeat makes it register, and the
+// refusal names the upgrade step.
+void Membership::MarkOldServersDown(absl::Duration now) {
+  for (const auto& [id, server] : servers_) {
+    if (CheckRelease("the server", server->build()).ok() ||
+        !MarkDown(id, server->incarnation(), now)) {
+      continue;
+    }
+    LogWarning("server %d last ran %s, and is down until it runs %s or later",
+               id, Printable(server->build()), LastRelease().ToString());
+  }
 }
 
 void Membership::ServerUp(const v1::Server& server, absl::Duration now,

@@ -143,6 +143,7 @@ class Membership {
   void NoteDamage(uint32_t id, const v1::DamageReport& report);
   void TellIfItWaits(const ReplicaNews& news);
   void WarnIfOutdated(const ReplicaNews& news);
+  void MarkOldServersDown(absl::Duration now);
   void NoteProgress(const v1::HeartbeatRequest& beat, absl::Duration now);
   void PublishVerdicts();
   void Store(const v1::Server& server);

@@ -6,6 +6,7 @@
 #include "client/core/control/control_internal.h"
 #include "common/clock/deadline.h"
 #include "common/clock/reminder.h"
+#include "common/routing/server_releases.h"
 #include "common/transport/client/data_client.h"
 #include "common/transport/client/state_reader.h"
 #include "common/transport/grpc_time.h"
@@ -106,6 +107,7 @@ Answer<v1::ClusterState> Control::State(absl::Duration timeout) {
       if (reader.Read(*state)) {
         context.TryCancel();
         (void)reader.Finish();
+        PARAMO_RETURN_IF_ERROR(CheckServerReleases(*state));
         return state;
       }
       const absl::Status ended = reader.Finish();

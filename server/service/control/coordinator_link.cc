@@ -23,6 +23,7 @@
 #include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/control.grpc.pb.h"
+#include "server/service/control/cluster_release.h"
 #include "server/service/control/watch_timeout.h"
 
 namespace paramo {
@@ -213,16 +214,20 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
       attempt_time +=
           FailureSlack(last->failure_detection().failure_timeout_ms());
     }
+    const size_t coordinator = ThisCoordinator();
+    ControlChannel& channel = rpc_->channels[coordinator];
+    absl::Status status = CheckClusterRelease(
+        rpc_->executor, channel.Get(), request.server_id(), attempt_time);
     ReportHostDate(host_, *request.mutable_date());
     const absl::Duration sent_at = clock_.Now();
     v1::RegisterServerReply reply;
-    grpc::ClientContext context;
-    context.set_deadline(GrpcDeadline(attempt_time));
-    const size_t coordinator = ThisCoordinator();
-    ControlChannel& channel = rpc_->channels[coordinator];
-    absl::Status status = channel.Report(
-        FromGrpc(v1::Coordinator::NewStub(channel.Get())
-                     ->RegisterServer(&context, request, &reply)));
+    if (status.ok()) {
+      grpc::ClientContext context;
+      context.set_deadline(GrpcDeadline(attempt_time));
+      status = FromGrpc(v1::Coordinator::NewStub(channel.Get())
+                            ->RegisterServer(&context, request, &reply));
+    }
+    status = channel.Report(status);
     if (status.ok()) {
       FollowDate(reply.date(), sent_at);
       const MutexLock lock(mu_);

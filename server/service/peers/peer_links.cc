@@ -8,6 +8,7 @@
 #include "common/base/build.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
+#include "common/base/release.h"
 #include "common/base/status.h"
 #include "common/base/together.h"
 #include "common/clock/clock.h"
@@ -188,8 +189,10 @@ DataChannel::Options PeerLinks::ChannelOptions(const ReplicaId& to,
     hello.build = kBuild;
     return wire::WriteHelloRequest(/*id=*/0, hello);
   };
-  options.check_hello = [](const Rope& rope) {
-    return wire::ParseReply(rope).status();
+  options.check_hello = [address](const Rope& rope) -> absl::Status {
+    PARAMO_ASSIGN_OR_RETURN(const auto reply, wire::ParseReply(rope));
+    if (!reply.hello.has_value()) return absl::OkStatus();
+    return CheckRelease("the server at " + address, reply.hello->build);
   };
   options.probe = [identity = identity_, to](uint64_t id) {
     return WritePeerRequest(identity, to, id, kMessagesField,

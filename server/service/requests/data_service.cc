@@ -6,6 +6,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/build.h"
 #include "common/base/limits.h"
+#include "common/base/release.h"
 #include "common/wire/reply.h"
 #include "server/service/quotas/quota_pacer.h"
 #include "server/service/requests/plan.h"
@@ -205,6 +206,11 @@ void DataService::AnswerHello(IncomingCall& call,
         absl::StrCat("the client speaks protocol ", request.hello->protocol_min,
                      " to ", request.hello->protocol_max, ", this server ",
                      wire::kProtocolVersion, ": upgrade the older of the two"));
+  } else if (absl::Status release =
+                 CheckRelease("this process", request.hello->build);
+             !release.ok()) {
+    reason = wire::Reason::kProtocolVersion;
+    status = std::move(release);
   } else if (me.cluster_id == 0) {
     reason = wire::Reason::kShuttingDown;
     status = StillStarting();

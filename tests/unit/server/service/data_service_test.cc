@@ -1,6 +1,7 @@
 // Requests as a whole: hello, cluster, deadline, budget, splitting. The shards
 // behind are real; only the transport is not there.
 #include "server/service/requests/data_service.h"
+#include "common/base/release.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/data.pb.h"
 
@@ -377,6 +378,22 @@ TEST_F(DataServiceTest, UnaryMethodsTakeTheirOwnSectionsOnly) {
             absl::StatusCode::kInvalidArgument);
   EXPECT_TRUE(
       Send(Push({KeyOn(0)}, 1), DataMethod::kPushPull)->reply.has_value());
+}
+
+TEST_F(DataServiceTest, HelloRefusesClientsAndPeersBeforeTheLastRelease) {
+  const auto greet = [&](const std::string& build) {
+    wire::Hello hello;
+    hello.build = build;
+    return Send(wire::WriteHelloRequest(1, hello), DataMethod::kStream,
+                /*first=*/true)
+        ->failed;
+  };
+  const absl::Status client = greet("paramo client 0.9.0");
+  EXPECT_TRUE(absl::IsFailedPrecondition(client));
+  EXPECT_THAT(std::string(client.message()), HasSubstr("upgrade the client"));
+  EXPECT_THAT(std::string(greet("paramo 0.9.0").message()),
+              HasSubstr("stop the cluster"));
+  EXPECT_TRUE(greet("paramo client " + LastRelease().ToString()).ok());
 }
 
 TEST_F(DataServiceTest, HelloTellsWhoIsWho) {
