@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import concurrent.futures
 import contextlib
 import os
 import sys
@@ -148,7 +147,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._listed_meters: list[StepMeter] = []  # time them without a job
         self._barriers = 0  # that its workers have come to
         self._synced_runs = 0  # the open ones that ask for synced tables
-        self._awaited: set[Future[Ack]] = set()  # by close()
         self._unread = UnreadPushes()
         self._sender = Sender()
         # Completes the reads that paramo.torch has put off or begun early.
@@ -439,8 +437,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         """Waits for calls that block, and up to 5 s for pending pushes. Then
         it cancels the other calls, and disconnects. Every future is then ready,
         and its callbacks are over, unless one of them calls this."""
-        pushes = [] if self._core.forked else list(self._awaited)
-        concurrent.futures.wait(pushes)
         if not (self._core.forked or self.closed):
             for finish in (self._before_write, self._before_close):
                 try:
@@ -546,13 +542,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         if job := self._job:
             return job._meter
         return next(iter(self._listed_meters), None)
-
-    def _push_before_close(self, parts: list[Any]) -> Future[Ack]:
-        """Starts a push that `close` waits for until its deadline."""
-        future = self._push_async(parts, None)
-        self._awaited.add(future)
-        future.add_done_callback(self._awaited.discard)
-        return future
 
     def _own(self, table: Table) -> Table:
         if not isinstance(table, Table) or table._cluster is not self:

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple, cast
 
 from paramo import _core
 from paramo.cluster import Cluster, connect
-from paramo.connection import Ack
 from paramo.dense import Dense
 from paramo.errors import (
     DeadlineExceeded,
@@ -23,7 +22,7 @@ from paramo.errors import (
     ParamoError,
     SchemaMismatch,
 )
-from paramo.futures import Future, PushPull
+from paramo.futures import PushPull
 from paramo.job import Job, Shards
 from paramo.records import Mailbox
 from paramo.row_state import State
@@ -145,16 +144,6 @@ class Link:
         self, parts: list[Any], deadline: float | None = None, **options: Any
     ) -> None:
         self._cluster._pull(parts, deadline, **options)
-
-    def start_pull(self, parts: list[Any]) -> Future[bool]:
-        return self._cluster._pull_async(parts, True, None)
-
-    def push(self, parts: list[Any]) -> Ack:
-        return self._cluster._push(parts, None)
-
-    def start_push(self, parts: list[Any]) -> Future[Ack]:
-        """The connection's `close` waits for the push."""
-        return self._cluster._push_before_close(parts)
 
     def start_step(
         self,

@@ -20,7 +20,7 @@ list(TRANSFORM cold_sources PREPEND client/python/)
 list(TRANSFORM sources PREPEND client/python/)
 get_target_property(libraries paramo_python LINK_LIBRARIES)
 list(FILTER libraries EXCLUDE REGEX "^(pybind11::|Python::|paramo_python_cold$)")
-file(CONFIGURE OUTPUT module.map CONTENT "{ global: PyInit__core; IO_*; local: *; };\n")
+file(CONFIGURE OUTPUT module.map CONTENT "{ global: PyInit__core; local: *; };\n")
 
 foreach(python ${PARAMO_PORTABLE_PYTHONS})
   execute_process(COMMAND ${python} -c

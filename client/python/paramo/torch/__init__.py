@@ -11,7 +11,6 @@ from paramo.torch.data.sampler import Sampler
 from paramo.torch.data.stream import Stream
 from paramo.torch.features import feature_key
 from paramo.torch.gossip import Gossip
-from paramo.torch.legacy.bags import Bags, EmbeddingBags, Pulled, prefetch
 from paramo.torch.messages import (
     DenseEmbeddingWarning,
     DenseTrafficWarning,
@@ -27,18 +26,15 @@ from paramo.torch.embedding import Embedding, EmbeddingBag
 
 __all__ = [
     "Attached",
-    "Bags",
     "DenseEmbeddingWarning",
     "DenseTrafficWarning",
     "DifferenceWarning",
     "DistributedOptimizer",
     "Embedding",
     "EmbeddingBag",
-    "EmbeddingBags",
     "ExternalOptimizer",
     "Gossip",
     "HybridOptimizer",
-    "Pulled",
     "ReplicatedOptimizer",
     "RunFinished",
     "RunStopped",
@@ -49,7 +45,6 @@ __all__ = [
     "distribute",
     "DensePart",
     "feature_key",
-    "prefetch",
     "prune_snapshots",
     "replicate",
     "reset_run",

@@ -1,10 +1,9 @@
-"""Identifies a table module's caller, where released programs need it.
+"""Identifies a table module's caller.
 
 PyTorch has no hook for these cases:
-- `EmbeddingBags` of release 0.1.0 has no parameters, and warns if that matters.
+- An optimizer that `distribute` has not wrapped must not step a table.
 - DDP must not reduce or broadcast a table that the program built itself.
-- Checkpoints that release 0.3.0 wrote through `torch.distributed.checkpoint`
-  have other keys than a direct `state_dict`.
+- `torch.distributed.checkpoint` needs other keys than a direct `state_dict`.
 - That package drops saved entries of an optimizer; see run/given_state.py.
 - With dense="external", the ranks must clip by one norm and keep one loss
   scale, and Accelerate must not read and load the tables' moments.
@@ -39,16 +38,6 @@ CHECKPOINT = "torch.distributed.checkpoint."
 REDUCERS = ("torch.nn.parallel.", "torch.distributed.")
 BROADCASTER = "torch.distributed.utils."  # copies DDP's parameters from rank 0
 _CLIPPING = "torch.nn.utils.clip_grad."
-_LIBRARIES = (
-    *REDUCERS,
-    "paramo.torch.",
-    "torch._",
-    "torch.amp.",
-    "torch.fx.",
-    "torch.nn.modules.module.",
-    "torch.nn.parameter.",
-    "torch.optim.",
-)
 STATE_SETTERS = ("set_state_dict", "set_optimizer_state_dict")
 _LIGHTNING = ("lightning.", "lightning_fabric.", "pytorch_lightning.")
 _TRAINING_CALLS = {
@@ -59,20 +48,6 @@ _TRAINING_CALLS = {
 _LISTINGS = ("parameters", "named_parameters")
 _POPS = "POP_TOP", "POP_ITER"  # with which `break` drops the loop's iterator
 _NOT_THE_PROGRAM = {"paramo", "torch", *sys.stdlib_module_names}
-
-
-def program_lists_parameters() -> bool:
-    """Whether a running `parameters()` call can lead to freezing or clipping.
-
-    A generator expression counts as part of its consumer, so that a filter in
-    an optimizer's arguments is exempt.
-    """
-    frame = _consumer()
-    return frame is not None and (
-        frame.f_code is nn.Module.requires_grad_.__code__
-        or _module(frame) in (_CLIPPING, "torch.optim.swa_utils.")
-        or not _module(frame).startswith(_LIBRARIES)
-    )
 
 
 def is_unwinding() -> bool:
@@ -158,6 +133,11 @@ def scaler_in_step() -> tuple[Any, Any] | None:
     """Returns the `GradScaler` whose `step` is running, and its optimizer."""
     call = arguments_of(torch.amp.GradScaler.__module__, "step")
     return (call["self"], call["optimizer"]) if call else None
+
+
+def stepping_optimizer() -> torch.optim.Optimizer | None:
+    """Returns the innermost optimizer whose `step` is running."""
+    return arguments_of("torch.optim.optimizer", "wrapper").get("self")
 
 
 def warning_frames() -> tuple[FrameType, FrameType] | None:

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from paramo.torch import private
-from paramo.torch.embedding import EmbeddingBag, receive_gradients
+from paramo.torch.embedding import EmbeddingBag
 from paramo.torch.step import id_copies
 from paramo.torch.step.calls import Call
 from paramo.torch.step.reads import reads
@@ -81,7 +81,7 @@ def _are_plain(modules: list[Any]) -> bool:
         and {type(x) for x in modules} == {EmbeddingBag}
         and len({x.cluster for x in modules}) == 1
         and len({x._output_dtype for x in modules}) == 1
-        and len({x._rows[""].gradient.handle.dtype for x in modules}) == 1
+        and len({x._rows.gradient.handle.dtype for x in modules}) == 1
         and not [
             x
             for x in modules
@@ -134,7 +134,6 @@ def _make_calls(
             device,
             module._output_dtype or rows.gradient.handle.dtype,
             is_weighted,
-            receive_gradients,
         )
         own_weights = None if floats is None else floats[own]
         call.read(keys[own], starts - own.start, own_weights)

@@ -259,7 +259,6 @@ def distribute(
     weights = {x.weight for x, reason in reasons.items() if reason is None}
     combined.check_unclipped(optimizer, weights)
     extras = per_table.by_module(model, table_options or {}, weights)
-    per_table.review_shared(table_options or {}, weights)
     for group in optimizer.param_groups:
         if not weights.isdisjoint(group["params"]):
             translate.rule_of(optimizer, group)
@@ -292,7 +291,7 @@ def distribute(
             extra["init"] = start.initializer
             if not resets:
                 _check_growth(bound, plain[path], module, start)
-        # Earlier releases kept the names of wrappers and of each optimizer.
+        # A stored table may be named after a wrapper or a further optimizer.
         earlier = (
             []
             if bound.is_copy
@@ -378,7 +377,7 @@ def _check_growth(
 
 
 def _stored_dense(model: BoundModel) -> list[str]:
-    """Release 0.2.0 recorded no names, so there any parameter may be dense."""
+    """If the stored tensors have no names, any parameter may be dense."""
     if model.stored is None and positional_tensors(model.cluster, model.name):
         return list(model.parts.names.values())
     return [

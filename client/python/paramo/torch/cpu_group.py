@@ -10,13 +10,15 @@ from __future__ import annotations
 import enum
 import pickle
 import weakref
+import zlib
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import torch
 from torch import Tensor, distributed
 
-from paramo.errors import Unavailable
+from paramo import _core
+from paramo.errors import FailedPrecondition, Unavailable
 from paramo.torch import private
 from paramo.torch.gloo_setup import Meeting
 
@@ -24,6 +26,7 @@ T = TypeVar("T")
 Members = tuple[int, ...]  # global ranks, in ascending order
 
 DEFAULT_TIMEOUT = 1800.0  # seconds, as for `distribute`
+_RELEASE = _core.VERSION.rpartition(".")[0]  # without the patch level
 _TIMEOUT_MAX = 1e9  # seconds; Gloo's clock would overflow
 _SMALL_BYTES = 1 << 16  # a larger `gather` takes Gloo's ring, which sends less
 
@@ -62,7 +65,8 @@ class CpuGroup:
         self._work: Any = None
         self._gloo = Meeting(members, timeout).connect()
         self._rounds = _rounds(self._index, len(members))
-        self.barrier()  # the store's owner stays until all have read the store
+        # This call also keeps the store's owner until all have read the store.
+        self._check_release()
 
     @staticmethod
     def of(
@@ -77,6 +81,7 @@ class CpuGroup:
 
         Raises:
             Unavailable: the ranks cannot connect.
+            FailedPrecondition: they run different releases of Paramo.
         """
         members = members or tuple(range(distributed.get_world_size()))
         timeout = min(max(timeout, private.default_timeout()), _TIMEOUT_MAX)
@@ -140,6 +145,18 @@ class CpuGroup:
         self._finish(self._gloo.recv([size := _size(0)], source, 0))
         self._finish(self._gloo.recv([data := _bytes(int(size))], source, 0))
         return _decode(data)
+
+    def _check_release(self) -> None:
+        """Other releases make other calls. Release 0.10.0 adds 0 to the sum."""
+        own = zlib.crc32(_RELEASE.encode())
+        if self.reduce([own]) != [own * len(self._members)]:
+            raise FailedPrecondition(
+                f"this rank runs Paramo {_core.VERSION}, and a peer runs "
+                "another release",
+                action="connect the ranks on the CPU",
+                hint="install one release on all hosts, and restart the ranks "
+                "together",
+            )
 
     def _all_reduce(
         self, tensor: Tensor, combine: Callable[[Tensor, Tensor], Tensor]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import weakref
 from typing import Any, cast
 
 import numpy as np
@@ -15,15 +14,12 @@ from paramo.default_cluster import lazy_cluster
 from paramo.rules import Initializer, Normal, Rule
 from paramo.table import Table
 from paramo.torch import foreign, private
-from paramo.torch.legacy import plain_step
 from paramo.torch.messages import check_existing, invalid
 from paramo.torch.names import digest, table_name
 from paramo.torch.registry import registry
-from paramo.torch.step import averaging
-from paramo.torch.step.calls import Pooling, Summed
+from paramo.torch.step.calls import Pooling
 from paramo.torch.step.inputs import check_keys, make_call
 from paramo.torch.step.module import TableModule
-from paramo.torch.step.output import add_gradients
 from paramo.torch.step.reads import reads
 from paramo.torch.table.rows import Rows
 from paramo.torch.table.spec import TableSpec, Winner
@@ -102,7 +98,7 @@ class _SingleTable(TableModule):
             is_derived=is_default,
         )
         options |= {"init": init or Normal(1), "seed": digest(f"{seed} {name}")}
-        rows = self._rows[""] = Rows(self.cluster, spec, rule, options, winner)
+        rows = self._rows = Rows(self.cluster, spec, rule, options, winner)
         rows.store = None if snapshots is None else str(snapshots)
         if padding_idx is not None:
             rows.local.padding = (
@@ -119,8 +115,6 @@ class _SingleTable(TableModule):
         self.register_parameter("weight", rows.gradient.handle)
         self.requires_grad_(not _freeze)
         self.to(device=device, dtype=dtype)
-        if not _converts:
-            plain_step.expect(rows)
 
     @classmethod
     def from_pretrained(
@@ -179,7 +173,7 @@ class _SingleTable(TableModule):
         )
 
     def _stored_table(self) -> Table:
-        rows = self._rows[""]
+        rows = self._rows
         self._settle()
         table = rows.source()
         if table.name != rows.name or rows.local.staged is not None:
@@ -191,7 +185,7 @@ class _SingleTable(TableModule):
 
     def reset_parameters(self) -> None:
         """Does nothing while all rows have their initial values."""
-        rows = self._rows[""]
+        rows = self._rows
         if rows.table is None:
             staged = rows.local.staged
             is_initial = staged is None or len(staged[0]) <= 1
@@ -199,11 +193,6 @@ class _SingleTable(TableModule):
             is_initial = rows.stored(4 * rows.dim) is not None
         if not is_initial:
             super().reset_parameters()  # type: ignore[misc]
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
-        other = super().__deepcopy__(memo)
-        _expect_optimizers(other._rows[""])
-        return other
 
     def __getstate__(self) -> Any:
         raise invalid("a table cannot be pickled", "save the state_dict")
@@ -218,14 +207,14 @@ class _SingleTable(TableModule):
     def extra_repr(self) -> str:
         return (
             f"{self.num_embeddings}, {self.embedding_dim}, "
-            f"name={self._rows[''].name!r}"
+            f"name={self._rows.name!r}"
         )
 
     def _begin_call(self, ids: Tensor) -> Rows:
         """Returns its table, or raises if `ids` cannot be looked up now."""
         if not isinstance(ids, Tensor):
             foreign.check_loop()  # a pipeline traces the model with proxies
-        check_keys(rows := self._rows[""], ids)
+        check_keys(rows := self._rows, ids)
         if self._parameters.get("weight") is not rows.gradient.handle:
             raise _replaced()  # by functional_call, for example
         if not (self.training and torch.is_grad_enabled()) and (
@@ -241,11 +230,9 @@ class _SingleTable(TableModule):
         offsets: Tensor | None = None,
         weights: Tensor | None = None,
     ) -> Tensor:
-        rows = self._rows[""]
+        rows = self._rows
         dtype = self._output_dtype or rows.gradient.handle.dtype
-        call = make_call(
-            rows, pooling, dtype, receive_gradients, ids, offsets, weights
-        )
+        call = make_call(rows, pooling, dtype, ids, offsets, weights)
         shared = reads(self.cluster)
         if not private.IS_TESTED:
             return shared.read(call, weights)
@@ -262,29 +249,11 @@ def _unsigned(ids: Any) -> Any:
     return ids.astype(np.uint64) if is_signed else ids
 
 
-def _expect_optimizers(rows: Rows) -> None:
-    """Lets an unwrapped optimizer that is built from now on step the table."""
-    rows.gradient.handle.when_optimized = functools.partial(
-        _on_new_optimizer, weakref.ref(rows)
-    )
-
-
-def _on_new_optimizer(ref: weakref.ref[Rows]) -> None:
-    # The first wrapper of a converted table is built before the table exists.
-    if (rows := ref()) and (rows.table or rows.is_closed or rows.spec.is_copy):
-        plain_step.expect(rows)
-
-
 def _replaced() -> Exception:
     return invalid(
         "a table's weight cannot be replaced or tied",
         "use load_state_dict, or keep torch.nn's module",
     )
-
-
-def receive_gradients(groups: list[Summed]) -> None:
-    add_gradients(groups)
-    averaging.after_backward([x for tables, _ in groups for x in tables])
 
 
 class Embedding(_SingleTable, nn.Embedding):
@@ -303,15 +272,10 @@ class Embedding(_SingleTable, nn.Embedding):
     refer to a snapshot, which all workers must load together. `copy.deepcopy`
     copies the stored rows into the process.
 
-    The optimizer that holds `parameters()` drives the step. With `rule`, that
-    can be any optimizer, and its scheduler scales the rule's rate. It need not
-    be wrapped, because the constructor installs a step hook on all optimizers
-    of the process; `distribute` does not. An unwrapped optimizer's `state_dict`
-    lacks the table's moments, so a snapshot of the module loads them too, and a
-    new optimizer resets them for all workers. The module may then be inside or
-    beside `DistributedDataParallel`: row gradients are averaged over the
-    default process group after each backward pass, in which every rank must use
-    a table.
+    The optimizer that holds `parameters()` drives the step, and must have been
+    passed to `distribute`. With `rule`, that can be any such optimizer, and its
+    scheduler scales the rule's rate. Otherwise a backward pass that reaches the
+    table raises InvalidArgument, unless the weight is frozen.
 
     Args:
         num_embeddings: sizes the weight in `state_dict`; may be None.
@@ -321,7 +285,8 @@ class Embedding(_SingleTable, nn.Embedding):
             the certificate's prefix. `distribute` replaces a default name that
             another model uses.
         rule: by default, that of the optimizer that holds `parameters()`.
-        init, seed: initial rows depend on these and on the name.
+        init, seed: initial rows depend on these and on the name. An existing
+            table keeps its seed.
         existing: "resume" or "reset" a table that has rows. The default
             resumes with a warning.
         snapshots: a URL; `state_dict` then holds a snapshot reference.
@@ -394,10 +359,8 @@ class EmbeddingBag(_SingleTable, nn.EmbeddingBag):
         The length may be jagged.
         """
         if self._served:
-            return cast(
-                Tensor,
-                self._served.pool("", input, offsets, per_sample_weights),
-            )
+            pooled = self._served.pool(input, offsets, per_sample_weights)
+            return cast(Tensor, pooled)
         self._begin_call(input)
         if input.is_nested:
             input, offsets, per_sample_weights = jagged.bags(
@@ -425,9 +388,8 @@ def to_table(module: Any, defer: bool = True, **options: Any) -> Rows:
         _converts=True,
         **options,
     )
-    rows = table._rows[""]
+    rows = table._rows
     rows.take_over(weight)
-    _expect_optimizers(rows)
     classes: Any = type(module), type(table)
     module.__class__ = _table_class(*classes)
     vars(module).update(vars(table) | vars(module), _defers=defer)
@@ -439,7 +401,7 @@ def set_deferring(model: nn.Module, weights: set[Tensor], defer: bool) -> None:
     for module in model.modules():
         if not isinstance(module, _SingleTable):
             continue
-        if module.weight in weights or module._rows[""].pusher.has_own_rule:
+        if module.weight in weights or module._rows.pusher.has_own_rule:
             module._defers = defer
 
 

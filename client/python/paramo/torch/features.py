@@ -21,7 +21,7 @@ def feature_key(column: str, values: Any, *, version: int = 2) -> Tensor:
     Args:
         column: separates the keys of different features.
         values: one value, or a list, array, series or tensor of any shape.
-        version: 1 for a model that paramo-worker 0.2.0 trained.
+        version: 1 for a stored model that has the first key function.
 
     Returns:
         An int64 tensor on the CPU, in the shape of `values`.

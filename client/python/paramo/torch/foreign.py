@@ -48,7 +48,7 @@ def check_whole(parameters: Iterable[Tensor]) -> None:
 
 
 def check_batch_norm(model: nn.Module, dense: str, is_alone: bool) -> None:
-    """For the same placements. It only warns, as released programs have it."""
+    """For the same placements. It only warns, as the model still trains."""
     has_layer = any(isinstance(x, nn.SyncBatchNorm) for x in model.modules())
     if is_alone or not has_layer:
         return
@@ -77,7 +77,7 @@ def check_not_sharding() -> None:
 def check_loop() -> None:
     """Raises InvalidArgument if a TorchRec pipeline is the caller.
 
-    `TrainPipelineBase` only copies batches, and released programs may use it.
+    `TrainPipelineBase` only copies batches, so a program may use it.
     """
     package = _TORCHREC + "train_pipeline"
     if package in sys.modules and any(

@@ -97,6 +97,15 @@ def invalid(message: str, hint: str) -> InvalidArgument:
     return InvalidArgument(message, action="train with PyTorch", hint=hint)
 
 
+def needs_distribute(message: str) -> InvalidArgument:
+    return invalid(
+        message,
+        "train with the result of paramo.torch.distribute(model, optimizer), "
+        'with dense="external" under DistributedDataParallel. If the table '
+        "must not train, call requires_grad_(False) on its module",
+    )
+
+
 def rejected_gradient(subject: str, table: str = "") -> InvalidArgument:
     return InvalidArgument(
         f"{subject} holds a NaN or an infinity",

@@ -52,7 +52,6 @@ class Registry:
         self.kept_job: Job | None = None
         self.pipelines = WeakList()
         self.models = WeakList()
-        self.bags: weakref.WeakSet[Any] = weakref.WeakSet()
         self.job_users = weakref.WeakKeyDictionary[Job, int]()
         self.job_sharing = JobSharing()
         self.pushes: Any = None

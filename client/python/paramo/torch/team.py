@@ -28,7 +28,7 @@ from paramo.torch.registry import registry
 T = TypeVar("T")
 Task = Callable[[], object]
 
-# Release 0.3.0 chose these, for a table that also held messages.
+# The stored tables of unfinished jobs have this width and these keys.
 _MARK_DIM = 1024
 _MARK_KEY = (1 << 62) + 1
 # A worker's mark has three numbers, each as two 16-bit halves: the step after
@@ -41,9 +41,6 @@ _SESSIONS = 1 << 32
 PATIENCE_SECONDS = 1.0
 PATIENCE_SECONDS_MIN = 0.05
 _PATIENCE_SECONDS_MAX = 16.0
-# An announcement takes as many round trips as the barriers of fewer tables.
-_ANNOUNCED_TABLES_MIN = 6
-_ANNOUNCEMENT_SLOT = 1 << 31  # between those of `gather` and of `Meeting`
 # The empty steps of each job, and the step at which it refused a change.
 _empty_steps = weakref.WeakKeyDictionary[Job, int]()
 _refused_at = weakref.WeakKeyDictionary[Job, int]()
@@ -52,15 +49,13 @@ _assigners = weakref.WeakKeyDictionary[Job, int]()
 # The empty step of the first load after a batch: of this worker, and of any.
 _own_late_load = weakref.WeakKeyDictionary[Job, int]()
 _any_late_load = weakref.WeakKeyDictionary[Job, float]()
-# Release 0.4.0 has no labels, so none of its workers starts one of these.
-labelled_jobs = weakref.WeakSet[Job]()
 
 
 class Team:
     """A worker without peers, and the interface of the other teams.
 
     Attributes:
-        is_exclusive: only their run's optimizer may step the tables.
+        is_exclusive: they are the ranks of a run with dense="external".
         keeps_rows: the tables ignore a checkpoint that the program loads.
         pauses_for_snapshots: a snapshot waits until the workers have paused.
         snapshots: takes them for `state_dict`, if the workers share them.
@@ -115,12 +110,6 @@ class Team:
     def once(self, task: Task) -> None:
         """Runs `task` on the leader while the other workers wait."""
         task()
-
-    def once_for_tables(self, task: Task, tables: int) -> None:
-        """As `once`, but workers of release 0.4.0 meet once for each table."""
-        self.once(task)
-        for _ in range(tables - 1):
-            self.once(lambda: None)
 
     def write_alike(self, table: str, task: Task) -> None:
         """Follows `prepare_assign`. The `task` of any one worker suffices."""
@@ -254,26 +243,6 @@ class JobTeam(Team):
         if self.is_leader:
             task()
         self._member.meet("torch-after", self.is_leader)
-
-    def once_for_tables(self, task: Task, tables: int) -> None:
-        """Meets only once if all workers announce that they will."""
-        job = self._job
-        ranks = range(self.size)
-        if job in labelled_jobs:
-            return self.once(task)
-        if tables < _ANNOUNCED_TABLES_MIN:
-            return super().once_for_tables(task, tables)
-        mailbox = Link(self._cluster).mailbox(job.name)
-        step = job.step  # joins the job
-        mark = f"{self._member.sessions(fetch=True)[0]}/{step}".encode()
-        mailbox.write(_ANNOUNCEMENT_SLOT + job.rank, mark)
-        self._member.meet("torch-before", self.is_leader)
-        marks = mailbox.read(_ANNOUNCEMENT_SLOT + rank for rank in ranks)
-        if self.is_leader:
-            task()
-        self._member.meet("torch-after", self.is_leader)
-        if list(marks.values()) != [mark] * self.size:
-            super().once_for_tables(lambda: None, tables - 1)
 
     def gather(self, value: Any) -> list[Any]:
         job = self._job

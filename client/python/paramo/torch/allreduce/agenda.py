@@ -49,8 +49,7 @@ class Header(NamedTuple):
     clock: int  # of its job, if it has one
     weight: float  # for FINISH and the MEET of a save, a `Change`
     # Of its learning rates; for STEP, of its gradients; for IDLE, 1 + the epoch
-    # that it knows to be unfinished, or 0; for FINISH, of its parameters, and 0
-    # only in earlier releases.
+    # that it knows to be unfinished, or 0; for FINISH, of its parameters.
     checksum: int
     weights_checksum: int  # of a sample of its parameters
     # Of the bytes that it has for the round's body; for STEP, 1 if it sends its

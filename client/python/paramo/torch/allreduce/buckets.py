@@ -19,7 +19,7 @@ from paramo.torch.messages import invalid
 from paramo.torch.tensor import foreach, second_order, transfer
 
 # What a member has for a parameter; the highest value decides. _COMPUTED is a
-# dense gradient from a backward pass; releases up to 0.6.0 take it for _DENSE.
+# dense gradient from a backward pass.
 _NO_GRADIENT, _SPARSE, _DENSE, _COMPUTED = range(4)
 _NCCL_DEVICE_TYPE = "cuda"
 

@@ -95,10 +95,6 @@ class Member:
         return self._rounds.is_current
 
     @property
-    def has_released_peer(self) -> bool:
-        return self._rounds.has_released_member
-
-    @property
     def has_reported_divergence(self) -> bool:
         return not self._checks_weights
 

@@ -78,9 +78,8 @@ class GroupPace(Pace):
 
     def begin(self, loop: Loop, epoch: int) -> Epoch | None:
         stored = self.keeper if isinstance(self.keeper, StoredKeeper) else None
-        is_counted = isinstance(loop.source, LoaderSource) and not (
-            needs_lane(loop.loader) and (not stored or stored.is_supported())
-        )
+        is_loader = isinstance(loop.source, LoaderSource)
+        is_counted = is_loader and not needs_lane(loop.loader)
         self._work = self._backward.gradients, self._checks.steps
         self._before_read()
         self._checks.skipped_first = False

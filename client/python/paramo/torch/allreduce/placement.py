@@ -250,7 +250,7 @@ class OnWorkers(Placement):
         """Takes part in the round in which one member saves."""
         member = self._member
         checksum = self.replica.exact_checksum() if self._team.size > 1 else 0
-        request = Request(Kind.FINISH, weight=change, checksum=checksum or 1)
+        request = Request(Kind.FINISH, weight=change, checksum=checksum)
         outcome = self._team.perform(request)
         assert outcome is not None
         member.is_leader = False
@@ -262,7 +262,7 @@ class OnWorkers(Placement):
         if agenda.rank in agenda.behind or own.checksum == root.checksum:
             return None
         # A write through `data` may show only in the checksums.
-        is_news = root.checksum and not member.has_reported_divergence
+        is_news = not member.has_reported_divergence
         if change > Change.NONE or (is_news and root.weight):
             return Outcome(Peers.OUTVOTED, agenda.root, root.weight)
         return None

@@ -35,12 +35,11 @@ class Rounds:
     """Attributes:
     is_current: this member has the group's state. Its owner sets this after
         a copy, and clears it after sitting out an update.
-    has_released_member: a member of this generation runs release 0.4.0.
     """
 
     def __init__(self, group: Group, trailer_bytes: int) -> None:
         self.group = group
-        self.is_current = self.has_released_member = False
+        self.is_current = False
         self._generation = self._commits = 0
         self._sealed_in = 0  # the generation of a trailer that was only sent
         self._trailer: Bytes = np.zeros(trailer_bytes, np.uint8)
@@ -93,10 +92,8 @@ class Rounds:
     def _align(self, steps: int) -> Bytes | None:
         group = self.group
         own = _Standing(steps, self.is_current, self._generation, self._commits)
-        # Release 0.4.0 ignores the last value, and sends no negative one.
-        rows = group.all_gather(np.array([*own, -1], np.int64))
-        self.has_released_member = bool((rows[:, -1] >= 0).any())
-        standings = [_Standing(*row[:-1]) for row in rows.tolist()]
+        rows = group.all_gather(np.array(own, np.int64))
+        standings = [_Standing(*row) for row in rows.tolist()]
         best = max(standings)
         source = standings.index(best)
         self._trailer = group.broadcast(self._trailer.copy(), source)

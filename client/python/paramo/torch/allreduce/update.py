@@ -67,11 +67,6 @@ class Update(StepPlacement):
         backward = self._backward
         job = self._member.job
         self._team.check_open()
-        if job and job.leases_data:
-            raise invalid(
-                "job.shards() needs servers of release 0.4.0 in the hybrid",
-                "upgrade them, or loop over optimizer.batches(loader)",
-            )
         if local := self._team.local:
             self.has_batch = local.before_step(member)
             self._iteration.begin()
@@ -160,9 +155,6 @@ class Update(StepPlacement):
                 return optimizer.step(closure)
             with interrupts.protected():
                 return optimizer.step()
-
-    def can_update_first(self) -> bool:
-        return not self._member.has_released_peer
 
     def count(self) -> None:
         member = self._member

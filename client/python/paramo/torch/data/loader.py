@@ -35,8 +35,8 @@ def needs_lane(loader: Any) -> bool:
     """Whether a restart needs more than a count of batches. Only the batches of
     an iterable data set show whether it has the same order again.
 
-    One without `batch_size` is only counted, as in release 0.4.0. A lane adds
-    rounds to the group, which a collective in the loop could block.
+    One without `batch_size` is only counted. A lane adds rounds to the group,
+    which a collective in the loop could block.
     """
     is_iterable = isinstance(getattr(loader, "dataset", None), IterableDataset)
     return has_state(loader) or (is_iterable and batch_size_of(loader) > 0)
@@ -105,7 +105,7 @@ class LoaderSource:
     """A lane is the loader of one rank, and its offset counts batches.
 
     Args:
-        first: the batches of this epoch that an earlier release has trained.
+        first: the batches of this epoch that a stored run has only counted.
     """
 
     break_ends_epoch = True

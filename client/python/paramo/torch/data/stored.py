@@ -10,7 +10,6 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from paramo.errors import FailedPrecondition, InvalidArgument
 from paramo.internal import Link, Session
 from paramo.torch.data import masks
 from paramo.torch.data.lane_rows import LaneRows
@@ -116,15 +115,6 @@ class StoredKeeper(Keeper):
                 "would be lost",
                 "use BSP(), SSP(n) or Async(), or take job.shards()",
             )
-
-    def is_supported(self) -> bool:
-        """Whether the policy and the cluster's release keep a position."""
-        if (member := self._link.member) and member.drops_steps:
-            return False
-        try:
-            return bool(self.receipts)
-        except (FailedPrecondition, InvalidArgument):  # they lack its rule
-            return False
 
     def roster(self) -> Roster:
         if (member := self._link.member) is None:

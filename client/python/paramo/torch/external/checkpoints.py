@@ -30,7 +30,8 @@ from paramo.torch.table.saved_table import SavedTable
 # The key of a table's state. `torch.distributed.checkpoint` loads only the
 # keys that it finds, so the moments are serialized into one `Resizable` tensor.
 MOMENTS = "moments"
-# Release 0.5.0 has only this key if the model's state has the moments.
+# A stored checkpoint may have only this key, if the model's state has the
+# moments.
 _ELSEWHERE = "in_snapshot"
 
 

@@ -343,8 +343,8 @@ class BoundModel:
                 warn(
                     f"model {owner!r} has the table {declared!r}, so "
                     f"{name} of model {self.name!r} gets its own. Give the "
-                    f'module name="{declared}" to share that table, as in '
-                    "release 0.3.0, or another name= to confirm this"
+                    f'module name="{declared}" to share that table, or '
+                    "another name= to confirm this"
                 )
             return separate
         return rows.name if rows.spec.is_bounded else declared
@@ -369,7 +369,6 @@ class BoundModel:
                 "table",
                 rows.name,
                 None if rows.spec.is_bounded else rows.spec.declared,
-                name in self.parts.features,
             )
         taken = {entry.table for entry in new.values()} | self._left
         for name, entry in old.items():

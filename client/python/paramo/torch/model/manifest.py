@@ -17,7 +17,7 @@ class Entry:
         placement: "table", "servers", "workers" or "stored".
         table: holds the values, for the first two placements.
         declared: the table's name in the program, if the program named it.
-        feature: the table belongs to `EmbeddingBags`.
+        feature: unused; stored manifests may have it.
         optimizer: trains it, if that is not the model's first optimizer.
         unused: the program no longer has it.
     """

@@ -56,7 +56,6 @@ class Parts:
         tensors: the dense parameters and the buffers.
         names: of the dense parameters.
         tables: by the name of their weight.
-        features: the names of those that belong to `EmbeddingBags`.
     """
 
     def __init__(self, model: nn.Module) -> None:
@@ -70,14 +69,11 @@ class Parts:
             name for name, x in self.tensors.items() if x not in self.names
         ]
         self.tables: dict[str, Rows] = {}
-        self.features: set[str] = set()
         plain = selection.plain_names(model)
         for path, module in model.named_modules():
             if isinstance(module, TableModule):
-                for feature, rows in module._rows.items():
-                    name = f"{plain[path]}.{feature}weight".lstrip(".")
-                    self.tables[name] = rows
-                    self.features |= {name} if feature else set()
+                name = f"{plain[path]}.weight".lstrip(".")
+                self.tables[name] = module._rows
 
     def dense(self) -> Iterator[tuple[str, Tensor]]:
         """Yields the dense parameters and the buffers."""

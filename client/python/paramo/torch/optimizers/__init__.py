@@ -1,1 +1,1 @@
-"""The released optimizer classes, which only configure a run."""
+"""The public optimizer classes, which only configure a run."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, TypeVar
 
 import torch
@@ -27,17 +27,6 @@ T = TypeVar("T")
 Self = TypeVar("Self")
 
 
-class _Default:
-    """Defines a property that a released subclass may set as an attribute."""
-
-    def __init__(self, read: Callable[[Any], int]) -> None:
-        self._read = read
-        self.__doc__ = read.__doc__
-
-    def __get__(self, instance: Any, owner: Any = None) -> Any:
-        return self if instance is None else self._read(instance)
-
-
 class RunOptimizer(torch.optim.Optimizer):
     """Hands each call to its run. A subclass's own names cannot collide."""
 
@@ -52,7 +41,7 @@ class RunOptimizer(torch.optim.Optimizer):
             recorder.script.reads_steps = True
         return self._paramo_run.state.progress.steps
 
-    @_Default
+    @property
     def run_steps(self) -> int:
         """The steps of the run that `run=` names, through all its restarts.
 
@@ -69,12 +58,12 @@ class RunOptimizer(torch.optim.Optimizer):
             recorder.script.reads_epoch = True
         return self._paramo_run.batches.epoch
 
-    @_Default
+    @property
     def rank(self) -> int:
         """From 0 to `size` - 1; it is $RANK if the launcher fills all ranks."""
         return int(self._paramo_run.placement.team.own_rank)
 
-    @_Default
+    @property
     def size(self) -> int:
         """The run's `workers`."""
         return int(self._paramo_run.placement.team.size)
@@ -131,7 +120,6 @@ class RunOptimizer(torch.optim.Optimizer):
         Raises:
             InvalidArgument: the data set has changed in the middle of an epoch,
                 or the job's policy drops steps.
-            FailedPrecondition: a server runs a release before 0.4.0.
         """
         return self._paramo_run.batches.run(loader, accumulate)
 
@@ -352,7 +340,10 @@ class RunOptimizer(torch.optim.Optimizer):
         self, closure: Any, examples: int | None = None, loss: Any = None
     ) -> Any:
         if closure is not None and not callable(closure):
-            closure, examples = None, closure
+            raise invalid(
+                f"the first argument of step is {closure!r}, not a closure",
+                "write step(examples=n)",
+            )
         if examples is not None:
             examples = _example_count(examples)
         vars(self)[HAS_STEPPED] = True

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import inspect
 from collections.abc import Iterable
-from typing import Any, overload
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -195,20 +195,6 @@ class DistributedOptimizer(RunOptimizer):
         else:
             vars(self)["state"] = value
 
-    @overload
-    def step(
-        self,
-        closure: Any = None,
-        examples: int = 1,
-        *,
-        loss: Tensor | float | None = None,
-    ) -> Any: ...
-
-    @overload  # the signature of release 0.1.0
-    def step(
-        self, examples: int = 1, *, loss: Tensor | float | None = None
-    ) -> Any: ...
-
     @extras.reports_to_schedulers
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
     def step(
@@ -220,9 +206,8 @@ class DistributedOptimizer(RunOptimizer):
     ) -> Any:
         """Applies the gradients, which are a mean over `examples` examples.
 
-        Returns the closure's result, or the push's `Ack` without a closure. A
-        number as the first argument is taken as `examples`. In a job, `loss`
-        or the closure's result is shown on the dashboard.
+        Returns the closure's result, or the push's `Ack` without a closure. In
+        a job, `loss` or the closure's result is shown on the dashboard.
 
         A step that Ctrl-C interrupts is still applied. If a gradient is not
         finite, the step applies none and raises InvalidArgument. It is counted,

@@ -7,10 +7,10 @@ from typing import Any
 
 from torch.optim import Optimizer
 
-from paramo.torch.legacy import plain_step
-from paramo.torch.messages import warn
+from paramo.torch.messages import invalid, warn
 from paramo.torch.private import POST_HOOKS, PRE_HOOKS
 from paramo.torch.step.table_set import TableSet
+from paramo.torch.table.rows import by_handle
 
 
 def link(wrapper: Any, tables: TableSet) -> None:
@@ -43,7 +43,6 @@ def link(wrapper: Any, tables: TableSet) -> None:
     inner.register_load_state_dict_pre_hook(hide_tables)
     inner.register_load_state_dict_post_hook(show_tables)
     inner.register_step_pre_hook(_before_local_step)
-    plain_step.release(tables.groups())
     for hooks in (PRE_HOOKS, POST_HOOKS):
         setattr(wrapper, hooks, getattr(inner, hooks))
 
@@ -72,12 +71,18 @@ def with_hooks(step: Callable[..., Any]) -> Callable[..., Any]:
     return hooked
 
 
-def _before_local_step(optimizer: Optimizer, args: Any, kwargs: Any) -> Any:
+def _before_local_step(optimizer: Optimizer, *_: Any) -> None:
     if hasattr(optimizer, "optimizer"):  # the wrapper shares this hook
-        return None
+        return
+    held = (p for group in optimizer.param_groups for p in group["params"])
+    if any(id(p) in by_handle for p in held):
+        raise invalid(
+            "this optimizer was wrapped, and its own step() trains no tables",
+            "call step() on the optimizer that distribute has returned, while "
+            "that optimizer is open",
+        )
     warn(
         "this optimizer was wrapped, and its own step() uses neither the "
         "servers' moments nor the other workers' gradients; call step() "
         "on the DistributedOptimizer"
     )
-    return plain_step.join_step(optimizer, args, kwargs)

@@ -138,13 +138,13 @@ class Batches:
     def shards(self, shards: Shards, wrapped: Any) -> Iterator[Shard] | None:
         """Serves `job.shards()`, unless the coordinator has to lease the data.
 
-        That is so for a job that has leased before, for a policy that drops
-        steps, and for servers of an earlier release.
+        That is so for a job that has leased before, and for a policy that drops
+        steps.
         """
         keeper = self.pace.keeper
         member = Link(self._state.cluster).member
         assert member and isinstance(keeper, StoredKeeper)
-        if member.has_leased_data or not keeper.is_supported():
+        if member.has_leased_data or member.drops_steps:
             return None
         return self._epochs(shards, wrapped, is_new=not member.first_clock)
 

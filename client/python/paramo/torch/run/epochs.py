@@ -29,7 +29,7 @@ class EpochSchedule:
 
     def __init__(self, optimizer: Optimizer, extras: Mapping[str, Any]) -> None:
         self._optimizer = optimizer
-        # The saves of release 0.8.0 list only those that have `last_epoch`.
+        # A stored `start` may list only those that have `last_epoch`.
         self._schedulers = sorted(
             (x for key, x in extras.items() if is_scheduler(x, key)),
             key=lambda x: not hasattr(x, "last_epoch"),

@@ -17,7 +17,7 @@ _TOKEN = secrets.token_hex(8)  # a restarted container has the same process id
 def count_workers(workers: int | None, label: str | None) -> int:
     """Returns `workers=`, whose default with a label is $WORLD_SIZE.
 
-    In a released program, each rank may train a model of its own.
+    Without a label, each rank may train a model of its own.
     """
     size = os.getenv("WORLD_SIZE", "")
     if workers is not None or not size.isdecimal() or int(size) < 2:

@@ -132,10 +132,6 @@ class StepPlacement(_Part):
         """Judges the prepared push, whose gradients may have been rejected."""
         return rejection(pending.rejection, pending.is_refused)
 
-    def can_update_first(self) -> bool:
-        """Returns False if a peer expects the push before the update."""
-        return True
-
     def agree(self, step: Step, unsent: bool, has_gradients: bool) -> Verdict:
         """Waits until the peers have reached the same point of the step.
 

@@ -351,8 +351,6 @@ class Run(Generic[P]):
         cleanup.callback(state.stop.remove_hooks)
         if state.model:
             cleanup.callback(state.model.writer.finish)
-        if state.policy.has_tables:
-            self.pipeline.adopt_bags()
         if self._batches:
             for key in (POSITION, PLACEMENT):
                 state.optimizer.param_groups[0].pop(key, None)

@@ -116,8 +116,7 @@ class Stepper:
         """Updates first, unless a refused push could not undo the update. A
         run that defers errors accepts that risk, so that a failed update never
         changes the tables."""
-        is_allowed = self._placement.can_update_first()
-        return is_allowed and (self._defers_errors or backup.fits())
+        return self._defers_errors or backup.fits()
 
     def _push_only(self, pending: PendingStep, outcome: Outcome) -> None:
         with self._once_sent(pending, outcome), interrupts.protected():

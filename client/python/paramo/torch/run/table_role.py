@@ -102,8 +102,8 @@ class RunRole(Role):
                 team_of(self._cluster).allow_loads()
 
     def look_up(self, origin: Origin) -> Checkpoint:
-        """Relates a checkpoint to the model's starts. Releases up to 0.5.0
-        recorded only the label and the steps.
+        """Relates a checkpoint to the model's starts. A stored checkpoint
+        may have only the label and the steps.
 
         Raises:
             FailedPrecondition: the checkpoint's training has been undone.

@@ -8,10 +8,10 @@ import torch
 from torch import Tensor, nn
 
 from paramo.internal import Link, Membership
-from paramo.torch.legacy import heap
 from paramo.torch.messages import warn
 from paramo.torch.private import NormBase
 from paramo.torch.run.state import RunState
+from paramo.torch.servers import heap
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.tensor.samples import exact_checksum
 

@@ -48,7 +48,7 @@ from paramo.torch.servers.step_checks import StepChecks
 from paramo.torch.step import clipping
 from paramo.torch.step.pipeline import Push
 from paramo.torch.table.model_load import ModelLoad
-from paramo.torch.team import JobTeam, await_process_group, labelled_jobs
+from paramo.torch.team import JobTeam, await_process_group
 from paramo.torch.tensor import second_order, transfer
 from paramo.torch.tensor.virtual import Virtual
 
@@ -103,8 +103,6 @@ class OnServers(Placement):
                 await_process_group(cluster, name, workers)
             job = cluster.job(name, sync=sync, workers=workers, timeout=timeout)
             job.__enter__()
-            if self._state.label:
-                labelled_jobs.add(job)
         users[job] = users.get(job, 0) + 1
         self._job = job
         cleanup.push(functools.partial(self._shared.leave_job, job))
@@ -177,7 +175,6 @@ class OnServers(Placement):
         dense = self.dense
         startup = self._startup
         startup.load_values(plan)
-        # Workers of release 0.4.0, which has no labels, always meet here.
         is_created = self._state.label and dense.is_recorded()
         if self._job and plan.action is not Action.REJOIN and not is_created:
             self.team.once(dense.create)

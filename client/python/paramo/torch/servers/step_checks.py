@@ -4,10 +4,10 @@ from __future__ import annotations
 
 
 from paramo.internal import Link
-from paramo.torch.legacy import heap
 from paramo.torch.messages import DenseTrafficWarning, invalid, warn
 from paramo.torch.registry import registry
 from paramo.torch.run.state import RunState
+from paramo.torch.servers import heap
 from paramo.torch.servers.buffer_checks import BufferChecks
 from paramo.torch.servers.dense_set import DenseSet
 from paramo.torch.step.table_set import TableSet

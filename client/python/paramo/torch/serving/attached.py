@@ -131,9 +131,7 @@ def attach(
             "attach the plain model, without torch.jit",
         )
     parts = Parts(model)
-    if any(
-        x.owner() for k, x in parts.tables.items() if k not in parts.features
-    ):
+    if any(rows.owner() for rows in parts.tables.values()):
         raise refusal("an optimizer trains this model", "attach a new instance")
     if is_published:
         refresh_every = refresh_every or _FOLLOW_SECONDS

@@ -10,7 +10,6 @@ from torch import Tensor, nn
 
 from paramo.cluster import Cluster
 from paramo.errors import NotFound
-from paramo.table import Table
 from paramo.torch.embedding import to_table
 from paramo.torch.messages import warn
 from paramo.torch.model import values
@@ -74,10 +73,7 @@ class Binding:
             f"{plain[path]}.weight".lstrip("."): x
             for path, x in selection.embeddings(module)
         }
-        self._parameters = {
-            *self._parts.names.values(),
-            *self._parts.tables.keys() - self._parts.features,
-        }
+        self._parameters = {*self._parts.names.values(), *self._parts.tables}
 
     @property
     def rows(self) -> dict[str, Rows]:
@@ -138,16 +134,9 @@ class Binding:
     def serve(self, weights: Weights, current: Callable[[], Weights]) -> None:
         """Redirects the tables' `weight`; `current` gives the caller's view."""
         for name, (table, _) in weights.tables.items():
-            rows = self.rows[name]
-            if not (rows.owner() and rows.table):
-                followed: Any = _FollowedTable(name, current)
-                rows.serve(table, followed if weights.view.number else table)
-            elif isinstance(table, Table) and rows.cluster is self._cluster:
-                # An open optimizer has adopted this feature, and rejects
-                # read-only tables.
-                if rows.table._core.info != table._core.info:
-                    rows.target.options["seed"] = table._core.info["seed"]
-                    rows.redirect(table.name)
+            followed: Any = _FollowedTable(name, current)
+            reader = followed if weights.view.number else table
+            self.rows[name].serve(table, reader)
 
     def _own(self, stored: Mapping[str, T]) -> dict[str, T]:
         return {
@@ -157,17 +146,13 @@ class Binding:
         }
 
     def _check_names(self, model: str, entries: Mapping[str, Entry]) -> None:
-        listed = {
-            key
-            for key, entry in entries.items()
-            if entry.kind == "parameter" and not entry.feature
-        }
+        listed = {key for key, x in entries.items() if x.kind == "parameter"}
         if not (listed or self._prefix):
             return  # `replicate` of release 0.3.0 listed no entries
         if not self._strict:
             listed &= self._parameters
         tables = {key for key in listed if entries[key].placement == "table"}
-        own = self.rows.keys() - self._parts.features
+        own = self.rows.keys()
         if differing := (
             self._parameters ^ listed or tables - self._convertible.keys() ^ own
         ):
@@ -184,8 +169,6 @@ class Binding:
         for key in (*self._convertible, *self.rows):
             entry = entries.get(key)
             rows = self.rows.get(key)
-            if self._keeps_own_table(view, key, entry):
-                continue
             if entry is None or entry.placement != "table" or not entry.table:
                 if rows:
                     raise refusal(f"the stored model has no table {key}", _HINT)
@@ -201,14 +184,6 @@ class Binding:
             _check_shape(module_of(key), (count, dim), (needed, table.dim))
             tables[key] = BoundTable(table, stored and max(stored, count or 0))
         return tables
-
-    def _keeps_own_table(
-        self, view: View, key: str, entry: Entry | None
-    ) -> bool:
-        """Whether a feature of `EmbeddingBags` is outside the live model."""
-        if view.number is not None or key not in self._parts.features:
-            return False
-        return entry is None or entry.declared != self.rows[key].spec.declared
 
     def _saved_by_workers(self, view: View) -> dict[str, Tensor] | None:
         if view.manifest.dense == "servers":

@@ -83,10 +83,6 @@ class _Layout:
         if name in self.shapes:
             stem = name.removesuffix("weight")
             yield from (stem + key for key in ENTRIES)
-        if name in self.parts.features:  # see `checkpoint.in_one_entry`
-            owner = stem.rstrip(".").rpartition(".")[0]
-            same = [x for x in self.parts.tables if x.startswith(owner)]
-            yield f"{owner}.rows{same.index(name)}".lstrip(".")
 
     def select(self, entries: Saved, prefix: str) -> Saved:
         """Returns the checkpoint's entries that belong to the module, by their
@@ -155,7 +151,6 @@ def _store_model(cluster: Cluster, layout: _Layout, saved: Saved) -> None:
                 "float32",
                 "table",
                 table,
-                feature=name in parts.features,
             )
         else:
             [tensor] = found.values()

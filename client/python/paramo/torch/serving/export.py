@@ -95,16 +95,16 @@ class DensePart(nn.Module):
 
 
 class _GivenRows(ServedTables):
-    def __init__(self, module: nn.Module, names: dict[str, str]) -> None:
+    def __init__(self, module: nn.Module, name: str) -> None:
         self._module = module
-        self.names = names
+        self.name = name
 
     def topk(self, *args: Any, **options: Any) -> Any:
         raise refusal("topk cannot be exported", "call it outside `forward`")
 
-    def _look_up(self, key: str, mode: str | None, *inputs: Any) -> Tensor:
+    def _look_up(self, mode: str | None, *inputs: Any) -> Tensor:
         name, rows = next(_given.get(), ("", None))
-        if rows is None or name != self.names.get(key):
+        if rows is None or name != self.name:
             raise _other_lookups()
         return rows
 
@@ -116,15 +116,15 @@ def _copy_without_tables(model: nn.Module, memo: dict[int, Any]) -> nn.Module:
     for module in tables:
         if module._served is None:
             raise refusal(
-                f"{module} has tables outside the stored model",
+                f"{module} has a table outside the stored model",
                 "build the model as the trainer does",
             )
         memo[id(module.cluster)] = module.cluster
         state = _dense_items(vars(module))
-        state.update(_rows={}, _parameters=_dense_items(module._parameters))
+        state.update(_rows=None, _parameters=_dense_items(module._parameters))
         other = memo[id(module)]
         vars(other).update(copy.deepcopy(state, memo))
-        other._served = _GivenRows(other, module._served.names)
+        other._served = _GivenRows(other, module._served.name)
     return copy.deepcopy(model, memo)
 
 

@@ -10,7 +10,6 @@ from torch import Tensor, nn
 
 from paramo.table import TopK
 from paramo.torch import private
-from paramo.torch.registry import registry
 from paramo.torch.serving.binding import Binding, Weights
 from paramo.torch.serving.calls import in_request
 from paramo.torch.serving.follower import Follower
@@ -24,14 +23,12 @@ class ServedTables:
     """The `_served` of one module, which its `forward` and `topk` call.
 
     Attributes:
-        names: of the weights, by the keys of the module's `_rows`.
+        name: of the module's weight.
     """
 
-    def __init__(
-        self, module: Any, names: dict[str, str], follower: Follower
-    ) -> None:
+    def __init__(self, module: Any, name: str, follower: Follower) -> None:
         self._module = module
-        self.names = names
+        self.name = name
         self._follower = follower
 
     def __deepcopy__(self, memo: Any) -> None:
@@ -40,11 +37,10 @@ class ServedTables:
     def embed(self, ids: Tensor) -> Tensor:
         if ids.is_nested:
             return jagged.embed(ids, self.embed)
-        return self._look_up("", None, ids, None, None)
+        return self._look_up(None, ids, None, None)
 
     def pool(
         self,
-        key: str,
         ids: Tensor,
         offsets: Tensor | None = None,
         weights: Tensor | None = None,
@@ -52,22 +48,7 @@ class ServedTables:
         if ids.is_nested:
             has_last = self._module.include_last_offset
             ids, offsets, weights = jagged.bags(ids, weights, has_last)
-        elif key and offsets is not None:
-            ids = ids.reshape(-1)
-        return self._look_up(key, self._module.mode, ids, offsets, weights)
-
-    def pool_features(self, bags: Any) -> dict[str, Tensor]:
-        """Takes the input of `EmbeddingBags`."""
-        if hasattr(bags, "length_per_key"):
-            end = None if self._module.include_last_offset else -1
-            bags = {
-                name: (x.values(), x.offsets()[:end], x.weights_or_none())
-                for name, x in bags.to_dict().items()
-            }
-        return {
-            name: self.pool(f"{name}.", *([x] if torch.is_tensor(x) else x))
-            for name, x in bags.items()
-        }
+        return self._look_up(self._module.mode, ids, offsets, weights)
 
     def topk(self, *args: Any, effort: int | None, **options: Any) -> TopK:
         """`effort` is None for an exact search. A cluster has no other."""
@@ -76,7 +57,7 @@ class ServedTables:
             request = self._follower.current()
             if effort is not None and request.weights.view.number:
                 options.update(approximate=True, effort=effort)
-            table = request.weights.tables[self.names[""]].table
+            table = request.weights.tables[self.name].table
             return table.topk(*args, deadline=request.seconds_left(), **options)
 
         found: TopK = in_request(self._follower, search, (), {})
@@ -84,24 +65,23 @@ class ServedTables:
 
     def _look_up(
         self,
-        key: str,
         mode: str | None,
         ids: Tensor,
         offsets: Tensor | None,
         weights: Tensor | None,
     ) -> Tensor:
         module = self._module
-        rows = module._feature(key[:-1]) if key else module._rows[key]
+        rows = module._rows
         is_usual = type(ids) is Tensor and ids.dtype is torch.int64
         if not is_usual or private.tracing_state():
             _check_ids(ids, rows.name)
         how = Pooling(
-            self.names[key],
+            self.name,
             rows,
             mode,
             module.padding_idx,
             mode is not None and module.include_last_offset,
-            torch.float32 if key else rows.gradient.handle.dtype,
+            rows.gradient.handle.dtype,
         )
         request = self._follower.context.get()
         if request and request.thread == get_ident():
@@ -132,12 +112,8 @@ def _check_ids(ids: Tensor, table: str) -> None:
 def serve_tables(
     model: nn.Module, binding: Binding, weights: Weights, follower: Follower
 ) -> None:
-    """Redirects the modules whose tables all belong to the stored model."""
+    """Redirects the modules whose tables belong to the stored model."""
     names = {binding.rows[name]: name for name in weights.tables}
     for module in model.modules():
-        if isinstance(module, TableModule):
-            own = {k: names[x] for k, x in module._rows.items() if x in names}
-            if own:  # a later optimizer of the connection must not adopt them
-                registry(module.cluster).bags.discard(module)
-            if len(own) == len(module._rows):
-                module._served = ServedTables(module, own, follower)
+        if isinstance(module, TableModule) and module._rows in names:
+            module._served = ServedTables(module, names[module._rows], follower)

@@ -33,9 +33,6 @@ class Summed(NamedTuple):
     gradient: GroupGradient
 
 
-Receiver = Callable[[list[Summed]], None]
-
-
 class Call:
     """Attributes:
     number: ascends in the order of the calls.
@@ -45,8 +42,6 @@ class Call:
     kind: calls of one kind form a group.
     is_native: the native module pools it, and not PyTorch's operators.
     stream: the current one of the call, on a device that has streams.
-    receive: gets the gradients of a backward pass, together with those of all
-        other calls that have the same receiver.
     unread: the arguments that are still on a device.
     arguments: their copy on the host, which also gets the rows.
     pull: sets `is_pulled`, or `error` if the rows will never arrive.
@@ -67,7 +62,6 @@ class Call:
         device: torch.device,
         dtype: torch.dtype,
         is_weighted: bool,
-        receive: Receiver,
     ) -> None:
         self.number = next(_numbers)
         self.thread = threading.get_ident()
@@ -77,7 +71,6 @@ class Call:
         self.shape = shape
         self.device = device
         self.dtype = dtype
-        self.receive = receive
         self.is_weighted = is_weighted
         self.has_graph = torch.is_grad_enabled()
         is_cpu = device == transfer.CPU

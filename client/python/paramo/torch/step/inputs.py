@@ -11,7 +11,7 @@ from torch import Tensor
 from paramo.torch import private
 from paramo.torch.messages import invalid
 from paramo.torch.step import id_copies
-from paramo.torch.step.calls import Call, Integers, Pooling, Receiver, refuse
+from paramo.torch.step.calls import Call, Integers, Pooling, refuse
 from paramo.torch.table.rows import Rows
 
 
@@ -35,7 +35,6 @@ def make_call(
     rows: Rows,
     pooling: Pooling,
     dtype: torch.dtype,
-    receive: Receiver,
     ids: Tensor,
     offsets: Tensor | None = None,
     weights: Tensor | None = None,
@@ -50,7 +49,7 @@ def make_call(
     if pooling[0] is not None:
         shape = (_count_bags(pooling, ids, offsets, weights),)
     is_weighted = weights is not None
-    call = Call(rows, pooling, shape, ids.device, dtype, is_weighted, receive)
+    call = Call(rows, pooling, shape, ids.device, dtype, is_weighted)
     if weights is not None and not weights.dtype.is_floating_point:
         weights = weights.float()
     if offsets is not None and offsets.dtype.is_floating_point:

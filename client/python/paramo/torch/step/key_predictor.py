@@ -108,7 +108,7 @@ def _named_inputs(named: Any) -> Iterator[tuple[Rows, Tensor]]:
     for module, inputs in named.items():
         if not isinstance(module, (nn.Embedding, nn.EmbeddingBag)):
             raise invalid(f"keys= names a {type(module).__name__}", KEYS_HINT)
-        rows: Rows | None = getattr(module, "_rows", {}).get("")
+        rows: Rows | None = getattr(module, "_rows", None)
         if rows is None:
             raise invalid(
                 f"keys= names {module}, which is a dense parameter",

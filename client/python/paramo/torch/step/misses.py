@@ -16,7 +16,7 @@ class Misses:
     """Watches one pass over a loader. `advice` ends each report.
 
     Wrong predictions give a warning. Missing ones only give a line on stderr,
-    because released programs have them and may turn warnings into errors.
+    because they are harmless and a program may turn warnings into errors.
     """
 
     def __init__(self, advice: str) -> None:

@@ -1,4 +1,4 @@
-"""What the embedding modules share: their tables and state_dict."""
+"""What the embedding modules share: their table and state_dict."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from paramo.cluster import Cluster
 from paramo.torch import assumptions, callers, foreign, private
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
-from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint, planners
 from paramo.torch.table.model_load import ModelLoad
@@ -27,8 +26,9 @@ from paramo.torch.tensor.virtual import Virtual
 
 
 class TableModule(nn.Module):
-    """A module whose weights are tables."""
+    """A module whose weight is a table."""
 
+    _rows: Rows
     # False for a converted module, which `ddp.guard` keeps from DDP instead.
     _hides_from_ddp = True
     # Takes the lookups of an attached module; see serving/tables.py.
@@ -38,15 +38,10 @@ class TableModule(nn.Module):
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
         assumptions.check_release()
         data_setter.register()
-        ddp_outputs.watch(_tables_in)
         if private.IS_TESTED:
             raw_access.wrap_to_dlpack()
         private.allow_foreach(Virtual)
         self.cluster = cluster
-        self._rows: dict[str, Rows] = {}  # by prefix in the state_dict
-
-    def flush(self) -> None:
-        """Waits for the pushes that backward passes have started."""
 
     def named_parameters(
         self,
@@ -86,12 +81,9 @@ class TableModule(nn.Module):
 
     def _apply(self, fn: Any, recurse: bool = True) -> Any:
         """Lets `to` and `to_empty` change only a weight's dtype and device."""
-        for rows in self._rows.values():
-            weight = rows.gradient.handle
-            like = fn(torch.empty(0, dtype=weight.dtype, device=weight.device))
-            weight.move(
-                like.dtype, weight.device if like.is_meta else like.device
-            )
+        weight = self._rows.gradient.handle
+        like = fn(torch.empty(0, dtype=weight.dtype, device=weight.device))
+        weight.move(like.dtype, weight.device if like.is_meta else like.device)
         with self._without_tables():
             return super()._apply(fn, recurse)  # type: ignore[no-untyped-call]
 
@@ -119,7 +111,6 @@ class TableModule(nn.Module):
         return other
 
     def _settle(self) -> None:
-        self.flush()
         reads(self.cluster).settle()
 
     def _save_to_state_dict(
@@ -138,52 +129,48 @@ class TableModule(nn.Module):
             return
         self._settle()
         planners.wrap()
-        for index, (name, rows) in enumerate(self._rows.items()):
-            rows.checks.check_saved()
-            metadata: dict[str, Any] = {}
-            entries = checkpoint.save_rows(rows, metadata)
-            if metadata and hasattr(destination, "_metadata"):
-                own = destination._metadata.setdefault(prefix[:-1], {})
-                own[_parameter_name(name, index)] = metadata
-            is_plain = "weight" in entries and not name  # as in torch.nn
-            if not is_plain and callers.in_distributed_checkpoint():
-                destination[prefix + _parameter_name(name, index)] = (
-                    checkpoint.in_one_entry(rows, entries)
-                )
-                rows.checks.saved_rows.note_copy(entries.values())
-                continue
-            if not entries:
-                warn(
-                    f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
-                    "snapshots=URL to the module to save a snapshot reference"
-                )
-            rows.checks.watch(entries.get("weight", entries.get("values")))
-            for key, value in entries.items():
-                destination[prefix + name + key] = (
-                    value
-                    if key in ("weight", "seed")
-                    else value.as_subclass(Resizable)
-                )
-            rows.checks.saved_rows.note_copy(
-                destination[prefix + name + key] for key in entries
+        rows = self._rows
+        rows.checks.check_saved()
+        metadata: dict[str, Any] = {}
+        entries = checkpoint.save_rows(rows, metadata)
+        if metadata and hasattr(destination, "_metadata"):
+            own = destination._metadata.setdefault(prefix[:-1], {})
+            own["weight"] = metadata
+        is_plain = "weight" in entries  # as in torch.nn
+        if not is_plain and callers.in_distributed_checkpoint():
+            packed = checkpoint.in_one_entry(rows, entries)
+            destination[prefix + "weight"] = packed
+            rows.checks.saved_rows.note_copy(entries.values())
+            return
+        if not entries:
+            warn(
+                f"state_dict omits {rows.name}, which exceeds 1 GiB; pass "
+                "snapshots=URL to the module to save a snapshot reference"
             )
-            if "snapshot" in entries and rows.spec.is_bounded:
-                destination[prefix + name + ORDER_HINT] = torch.ones(
-                    1, dtype=torch.bool, device="cpu"
-                )
+        rows.checks.watch(entries.get("weight", entries.get("values")))
+        for key, value in entries.items():
+            is_fixed = key in ("weight", "seed")
+            destination[prefix + key] = (
+                value if is_fixed else value.as_subclass(Resizable)
+            )
+        rows.checks.saved_rows.note_copy(
+            destination[prefix + key] for key in entries
+        )
+        if "snapshot" in entries and rows.spec.is_bounded:
+            destination[prefix + ORDER_HINT] = torch.ones(
+                1, dtype=torch.bool, device="cpu"
+            )
 
     def _check_loaded_tables(
         self, state: dict[str, Any], prefix: str, is_final: bool
     ) -> Iterator[str]:
-        """Takes the tables' entries out of `state`, and yields missing keys."""
-        for index, (name, rows) in enumerate(self._rows.items()):
-            packed = prefix + _parameter_name(name, index)
-            if entries := checkpoint.take_entries(state, prefix + name, packed):
-                if is_final:
-                    checkpoint.check_rows(rows, entries, self.training)
-                checkpoint.check_source(rows, entries)
-            elif not rows.spec.pushes_in_backward:
-                yield f"{prefix}{name}weight"
+        """Takes the table's entries out of `state`, or yields a missing key."""
+        if entries := checkpoint.take_entries(state, prefix):
+            if is_final:
+                checkpoint.check_rows(self._rows, entries, self.training)
+            checkpoint.check_source(self._rows, entries)
+        else:
+            yield f"{prefix}weight"
 
     def _load_from_state_dict(
         self, state_dict: Any, prefix: str, *results: Any, **_: Any
@@ -200,20 +187,14 @@ class TableModule(nn.Module):
         with ModelLoad.join(errors) as load:
             if load.has_dense and (team := registry(self.cluster).team):
                 team.allow_loads()  # or the model would mix two states
-            for index, (name, rows) in enumerate(self._rows.items()):
-                key = _parameter_name(name, index)
-                if entries := checkpoint.take_entries(left, name, key):
-                    checkpoint.check_rows(rows, entries, self.training)
-                    own = metadata.get(key, {})
-                    with rows.loading():
-                        checkpoint.load_rows(rows, entries, own)
-                elif rows.spec.pushes_in_backward:  # 0.1.0 saved no rows
-                    warn(
-                        f"the state_dict has no rows for {rows.name}; the "
-                        "table is unchanged"
-                    )
-                else:
-                    missing.append(f"{prefix}{name}weight")
+            rows = self._rows
+            if entries := checkpoint.take_entries(left, ""):
+                checkpoint.check_rows(rows, entries, self.training)
+                own = metadata.get("weight", {})
+                with rows.loading():
+                    checkpoint.load_rows(rows, entries, own)
+            else:
+                missing.append(f"{prefix}weight")
         with self._without_tables():
             nn.Module._load_from_state_dict(
                 self,
@@ -221,12 +202,3 @@ class TableModule(nn.Module):
                 prefix,
                 *results,
             )
-
-
-def _tables_in(model: nn.Module) -> list[Rows]:
-    modules = (x for x in model.modules() if isinstance(x, TableModule))
-    return [rows for module in modules for rows in module._rows.values()]
-
-
-def _parameter_name(prefix: str, index: int) -> str:
-    return f"rows{index}" if prefix else "weight"

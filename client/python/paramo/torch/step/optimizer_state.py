@@ -100,11 +100,9 @@ def save(pipeline: Pipeline) -> dict[str, Any]:
         first += len(listed)
     if not plain:
         templates.mark_optimizer(saved, table_numbers)
-    if others := [
-        rows for rows in tables.adopted if rows.spec.unscaled or not plain
-    ]:
+    if tables.adopted and not plain:
         saved["tables"] = {
-            rows.name: table_moments.save(rows) for rows in others
+            rows.name: table_moments.save(rows) for rows in tables.adopted
         }
     if compressed := dense.compressed() if dense else {}:
         saved["residuals"] = {
@@ -113,10 +111,10 @@ def save(pipeline: Pipeline) -> dict[str, Any]:
                 index: remote.residual() for index, remote in compressed.items()
             },
         }
-    if plain and (others or compressed):
+    if plain and compressed:
         warn(
-            "get_state_dict omits the residuals of compress= and the moments "
-            "of EmbeddingBags with scaler=; save optimizer.state_dict()"
+            "get_state_dict omits the residuals of compress=; save "
+            "optimizer.state_dict()"
         )
     return saved
 

@@ -14,15 +14,16 @@ import torch
 from torch import Tensor
 
 from paramo.torch import private
-from paramo.torch.step import averaging, pooling
-from paramo.torch.step.calls import Call, Summed, partition, refuse_batched
+from paramo.torch.step import pooling
+from paramo.torch.step.calls import Call, Summed, refuse_batched
 from paramo.torch.step.sample_weights import SampleWeights, stand_in
+from paramo.torch.step.table_set import check_driven
 from paramo.torch.table import accumulate
 from paramo.torch.table.rows import Rows
 from paramo.torch.tensor import transfer
 
 
-def add_gradients(groups: Sequence[Summed]) -> None:
+def _add_gradients(groups: Sequence[Summed]) -> None:
     """Accumulates them for the tables' next step."""
     accumulate.add_groups(
         [([x.gradient.handle for x in tables], own) for tables, own in groups]
@@ -100,6 +101,7 @@ class _HandOver(torch.autograd.Function):
         ]
         results: list[Tensor | None] = [None] * len(calls)
         if private.is_plain_backward():
+            check_driven([calls[i].rows for i in used])
             weights = [calls[i].rows.gradient.handle for i in used]
             returned = {used[i] for i in private.hooked(weights)}
             handed = ctx.handed.setdefault(private.backward_pass_id(), [])
@@ -123,9 +125,7 @@ def _for_autograd(call: Call, grad: Tensor) -> Tensor | None:
     [summed] = pooling.sum_gradients([call], [grad])
     planned, sums = summed.gradient.member(0, weight.device)
     if (result := weight.for_autograd(planned.keys, sums)) is None:
-        call.receive([summed])
-    else:
-        averaging.after_backward([call.rows])
+        _add_gradients([summed])
     return result
 
 
@@ -149,8 +149,8 @@ class _Sum(torch.autograd.Function):
             for rows in {x.rows for x in calls}:
                 inputs = [x for _, call, x in handed if call.rows is rows]
                 rows.gradient.handle.expect_graph(inputs)
+        if not calls:
+            return
         with torch.no_grad(), transfer.between({x.stream for x in calls}):
-            for indices in partition([x.receive for x in calls]):
-                own = [calls[i] for i in indices]
-                grads = [handed[i][2] for i in indices]
-                own[0].receive(pooling.sum_gradients(own, grads))
+            grads = [grad for _, _, grad in handed]
+            _add_gradients(pooling.sum_gradients(calls, grads))

@@ -75,12 +75,6 @@ class Pipeline:
         self._shared.pipelines.remove(self)
         self._shared.names.discard(name)
         self.tables.close()
-        self.adopt_bags()
-
-    def adopt_bags(self) -> None:
-        """Gives each `EmbeddingBags` to the oldest open pipeline."""
-        for module in self._shared.bags:
-            module._attach()
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         if self.tables.names:

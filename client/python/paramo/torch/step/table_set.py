@@ -12,7 +12,8 @@ from torch import Tensor
 
 from paramo.cluster import Cluster
 from paramo.rules import Rule
-from paramo.torch.messages import invalid
+from paramo.torch.messages import invalid, needs_distribute
+from paramo.torch.registry import registry
 from paramo.torch.step.listing import Binding, Listing
 from paramo.torch.table import binding, combined, moments, translate, twins
 from paramo.torch.table.gradient import RowGradient
@@ -57,6 +58,10 @@ class TableSet:
         """Returns each table with its parameter group. Do not change it."""
         return self._list().groups
 
+    def will_drive(self, rows: Rows) -> bool:
+        """Returns whether the table is its own after the next `bind`."""
+        return rows in self.groups() or rows in self._adoptable()
+
     def take_role(self, role: Role) -> None:
         """Called before the start, which may already create tables."""
         held = self.groups()
@@ -93,7 +98,7 @@ class TableSet:
                 earlier.release(rows)
             rows.drive(self._owner, self.winner)
             rows.role = self.role
-        self._bind(groups, self._adoptable())
+        self._bind(groups)
         for rows in groups:
             self._optimizer.state.get(rows.gradient.handle, {}).clear()
         self._binding = Binding(self._optimizer, self._list())
@@ -133,17 +138,11 @@ class TableSet:
             if rows.is_closed and rows.table is not None:
                 moments.clear(rows)
 
-    def adopt(self, rows: Rows) -> None:
-        """Drives a table that has its own rule and no optimizer."""
-        self._bind({}, [rows])
-
     def list_adopted(self) -> None:
         """Puts adopted tables into the first group, for GradScaler to find."""
         first = self._optimizer.param_groups[0]
         first["params"] = self.given(first) + [
-            rows.gradient.handle
-            for rows in self.adopted
-            if not rows.spec.unscaled
+            rows.gradient.handle for rows in self.adopted
         ]
 
     def release(self, rows: Rows, closes: bool = False) -> None:
@@ -203,15 +202,14 @@ class TableSet:
             for rows in all_rows()
             if rows.cluster is self._cluster
             and rows.pusher.has_own_rule
-            and not rows.spec.pushes_in_backward
             and not rows.spec.is_copy
             and (not rows.spec.is_bounded or rows in self.names)
         ]
 
-    def _bind(self, groups: dict[Rows, Group], others: Iterable[Rows]) -> None:
-        """Also adopts those of `others` that have no owner."""
+    def _bind(self, groups: dict[Rows, Group]) -> None:
+        """Also adopts the tables that have their own rule and no owner."""
         first = self._optimizer.param_groups[0]
-        free = {rows: first for rows in others if rows.owner() is None}
+        free = {x: first for x in self._adoptable() if x.owner() is None}
         for rows in free:
             rows.drive(self._owner, self.winner)
             rows.role = self.role
@@ -242,6 +240,19 @@ def hiding_tables(
         optimizer.state.update(state)
         for group, full in zip(optimizer.param_groups, lists, strict=False):
             group["params"] = full
+
+
+def check_driven(tables: Iterable[Rows]) -> None:
+    """Raises InvalidArgument if no step would push a table's gradient."""
+    for rows in tables:
+        if rows.owner() is None and not any(
+            pipeline.tables.will_drive(rows)
+            for pipeline in registry(rows.cluster).pipelines
+        ):
+            raise needs_distribute(
+                f"table {rows.name} gets a gradient, but no open optimizer of "
+                "distribute holds its weight"
+            )
 
 
 def check_connection(rows: Rows, cluster: Cluster) -> None:

@@ -9,13 +9,12 @@ from typing import Any
 from torch.optim import Optimizer
 
 from paramo.cluster import Cluster
-from paramo.errors import FailedPrecondition, InvalidArgument, SchemaMismatch
+from paramo.errors import SchemaMismatch
 from paramo.internal import Link
-from paramo.rules import UncorrectedAdam
 from paramo.table import Table
 from paramo.table_batch import have_rows
 from paramo.torch.messages import invalid
-from paramo.torch.table import decay, upload
+from paramo.torch.table import upload
 from paramo.torch.table.marks import Marks
 from paramo.torch.table.rows import Rows, are_unused
 from paramo.torch.table.spec import Winner
@@ -35,7 +34,7 @@ def bind(optimizer: Optimizer, groups: Mapping[Rows, Group]) -> None:
     if team.is_rejoining:
         _join(cluster, {x: new.pop(x) for x in unbound if x.target.find()})
     if new:
-        team.once_for_tables(lambda: _create(cluster, new), len(new))
+        team.once(lambda: _create(cluster, new))
     # Another worker has created these.
     if not (others := [rows for rows in unbound if rows.table is None]):
         return
@@ -141,11 +140,6 @@ def _open(
         )
     except SchemaMismatch:
         return {}
-    except (FailedPrecondition, InvalidArgument) as error:
-        # An older cluster lacks these.
-        if UncorrectedAdam.name in str(error) or decay.PARAM in str(error):
-            return {}
-        raise
     for count, (table, _) in zip(counts, tables[len(batch) :], strict=True):
         count.forget(table)
     opened = dict(zip(batch, tables, strict=False))

@@ -87,17 +87,11 @@ def in_one_entry(rows: Rows, entries: dict[str, Tensor]) -> Any:
     return entries.get("weight", tuple(entries.items()))
 
 
-def take_entries(
-    state: dict[str, Any], prefix: str, parameter: str
-) -> dict[str, Any]:
-    """Removes a table's entries from `state`, in either form, and returns them.
-
-    Args:
-        prefix: of their keys in the result of `save_rows`.
-        parameter: the key of the result of `in_one_entry`.
-    """
-    if isinstance(state.get(parameter), tuple):
-        return dict(state.pop(parameter))
+def take_entries(state: dict[str, Any], prefix: str) -> dict[str, Any]:
+    """Removes a table's entries from `state`, and returns them. They may be the
+    result of `save_rows` or of `in_one_entry`."""
+    if isinstance(state.get(f"{prefix}weight"), tuple):
+        return dict(state.pop(f"{prefix}weight"))
     found = {x: state.pop(prefix + x) for x in ENTRIES if prefix + x in state}
     found.pop(ORDER_HINT, None)
     return found
@@ -276,8 +270,7 @@ def _check_seed(rows: Rows, seed: int) -> None:
     if not isinstance(init, Zeros | Constant) and seed != rows.seed % 2**63:
         warn(
             f"{rows.name} has another seed than the saved table, so untrained "
-            "keys differ; give both the same name, and the same nonzero seed= "
-            "if they are EmbeddingBags"
+            "keys differ; give both the same name and seed="
         )
 
 

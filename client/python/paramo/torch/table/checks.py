@@ -26,10 +26,6 @@ class RowChecks:
         self._saved: tuple[Tensor, int] | None = None
         self._shared: tuple[weakref.ref[Tensor], int] | None = None
 
-    def has_other_state(self, state: dict[str, Any] | None) -> bool:
-        """Whether the last step had another entry; see `check_step`."""
-        return self._state is not None and self._state[0] is not state
-
     def check_step(
         self, state: dict[str, Any], rule: Rule, group: translate.Group
     ) -> None:

@@ -2,8 +2,7 @@
 
 A new table gets the decay of its parameter group, and the servers apply it.
 The workers add any remainder to the gradient, for which they pull the rows.
-There is a remainder if the group's decay has changed, or if the table or its
-cluster is older than release 0.5.0.
+There is a remainder if the group's decay differs from that of the stored table.
 """
 
 from __future__ import annotations

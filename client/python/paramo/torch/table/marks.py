@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 from paramo.cluster import Cluster
-from paramo.errors import FailedPrecondition, ResourceExhausted, SchemaMismatch
+from paramo.errors import FailedPrecondition, SchemaMismatch
 from paramo.internal import Link
 from paramo.table import Table
 from paramo.torch.messages import warn
@@ -96,9 +96,7 @@ class Load:
     def begin(self) -> None:
         """Creates the mark before the first write. Later calls do nothing."""
         if not self.has_begun:
-            # Under a full quota, a coordinator of 0.6.0 refuses the mark.
-            with contextlib.suppress(ResourceExhausted):
-                self.is_own, self._is_new = _create(self._cluster, self._seeds)
+            self.is_own, self._is_new = _create(self._cluster, self._seeds)
             self.has_begun = True
 
     def cancel(self) -> None:

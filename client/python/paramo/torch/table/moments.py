@@ -152,7 +152,7 @@ def _unpacked(state: dict[str, Any]) -> dict[str, Any]:
         return state
     if any(getattr(x, "dtype", None) is torch.uint8 for x in state.values()):
         return dict(pair for x in state.values() for pair in unpack(x).items())
-    if any(isinstance(x, tuple) for x in state.values()):  # up to 0.4.0
+    if any(isinstance(x, tuple) for x in state.values()):  # a stored format
         return dict(pair for pairs in state.values() for pair in pairs)
     return {key: x for key, x in state.items() if x is not None}
 

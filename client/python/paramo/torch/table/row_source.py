@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import torch
@@ -11,7 +12,8 @@ from torch import Tensor
 from paramo import rules
 from paramo.cluster import Cluster
 from paramo.internal import Link
-from paramo.torch.messages import invalid, warn
+from paramo.torch import callers
+from paramo.torch.messages import invalid, needs_distribute, warn
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient
 from paramo.torch.table.spec import TableSpec
@@ -22,7 +24,13 @@ from paramo.torch.table.weight import (
 )
 from paramo.torch.table.weight_writes import Result
 from paramo.torch.tensor.sparse_rows import constant_like
-from paramo.torch.tensor.virtual import Virtual, aten, view_refuses_data
+from paramo.torch.tensor.virtual import (
+    Virtual,
+    aten,
+    view_refuses_data,
+    virtuals,
+    written,
+)
 
 # Operators that select rows, with the position of their indices.
 _GATHERS = {
@@ -42,6 +50,7 @@ class Owner(Protocol):
     count: int | None
     checks: RowChecks
     gradient: RowGradient
+    owner: Callable[[], Any]
 
     def pull(self, keys: Tensor, for_write: bool = False) -> Tensor: ...
 
@@ -108,6 +117,7 @@ class TableRows(TableSource):
     def rebind(self, tensor: Virtual, value: Tensor) -> None:
         if not isinstance(tensor, TableWeight):
             raise view_refuses_data()
+        self._refuse_plain_optimizer()
         rows = self.rows
         new = TableRows(self.rows)
         is_view = isinstance(value, Virtual)
@@ -148,6 +158,8 @@ class TableRows(TableSource):
         )
 
     def shortcut(self, func: Any, args: Any, kwargs: Any) -> Any:
+        if any(x.source is self for x in virtuals(written(func, args, kwargs))):
+            self._refuse_plain_optimizer()
         if (result := constant_like(func, args, kwargs)) is not NotImplemented:
             return result
         if func.overloadpacket in (
@@ -189,6 +201,21 @@ class TableRows(TableSource):
         if not self.fits() and (init := equivalent_initializer(func, args)):
             return args[0] if self.rows.set_init(init) else NotImplemented
         return NotImplemented
+
+    def _refuse_plain_optimizer(self) -> None:
+        """Called before a write. An optimizer around Paramo's, such as
+        Lookahead, may write the weight, and shares its parameter group."""
+        if (optimizer := callers.stepping_optimizer()) is None:
+            return
+        rows = self.rows
+        weight = rows.gradient.handle
+        own = tables.groups().get(rows) if (tables := rows.owner()) else None
+        for group in optimizer.param_groups:
+            if group is not own and any(p is weight for p in group["params"]):
+                raise needs_distribute(
+                    "another optimizer than that of distribute steps "
+                    f"{self.name}"
+                )
 
     def _select(self, func: Any, args: Any, kwargs: Any) -> Any:
         """Runs an indexing operator on only the rows that its indices name."""

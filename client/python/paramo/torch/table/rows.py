@@ -134,7 +134,6 @@ class Rows:
             declared=self.target.helper_name("copy"),
             is_copy=True,
             is_numbered=False,
-            unscaled=False,
             is_derived=False,
         )
         options = {**self.target.options, "seed": self.seed}
@@ -167,9 +166,7 @@ class Rows:
         """Returns whether a load changes the cluster's table at once. The
         cluster's dense layers would not follow the table of a run that has
         ended."""
-        is_detached = self.role.is_detached and not (
-            self.spec.pushes_in_backward or self.owner()
-        )
+        is_detached = self.role.is_detached and not self.owner()
         return self.table is not None and not (self.is_closed or is_detached)
 
     def take_over(self, weight: Tensor) -> None:
@@ -236,8 +233,6 @@ class Rows:
         self._unbind()
         self.pusher.step_count = StepCount(self.cluster, lambda: name)
         self.checks.moments_loaded()
-        if self.spec.pushes_in_backward:
-            self.open()
 
     def is_replaced(self) -> bool:
         """Returns whether its table has been dropped, renamed or restored."""
@@ -446,6 +441,7 @@ class Rows:
         """Replaces the initializer; returns False once the table exists."""
         if self.table is None and not self._ignores_initial_rows():
             self.target.options["init"] = init
+            self.target.is_init_inferred = True
             self.local.clear()
             self._unbind()
         return self.table is None

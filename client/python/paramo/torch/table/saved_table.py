@@ -43,8 +43,7 @@ class SavedShape(NamedTuple):
 class SavedTable(NamedTuple):
     """Attributes:
     has_moments: in a model's state, the reference also stands for the moments,
-        because no optimizer's state has them. This is true of all
-        references that releases up to 0.5.0 wrote.
+        because no optimizer's state has them.
     """
 
     snapshot: str

@@ -162,20 +162,17 @@ def choose(
     """Returns why each embedding stays dense, or None if it becomes a table.
 
     `stored_dense` names the dense parameters of the model that is resumed.
-    Releases up to 0.3.0 converted no subclass, so those among them stay dense.
+    A subclass of an embedding that is among them stays dense.
     """
     groups = {
         parameter: group
         for group in optimizer.param_groups
         for parameter in group["params"]
     }
-    # With a generator, callers.py would take Counter for the program.
     uses = Counter[Tensor](
-        [
-            x
-            for module in model.modules()
-            for x in module.parameters(recurse=False)
-        ]
+        x
+        for module in model.modules()
+        for x in module.parameters(recurse=False)
     )
     names = embedding_names(model)
     reasons = {x: obstacle(x, uses) for _, x in embeddings(model)}

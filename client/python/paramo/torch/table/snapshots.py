@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import secrets
 
-from torch.optim import Optimizer
 
 from paramo.torch.names import digest, table_name
 from paramo.torch.table.rows import Rows
@@ -65,6 +64,4 @@ def take(rows: Rows, part: Part) -> SavedTable:
 
 def _lacks_optimizer(rows: Rows) -> bool:
     """Whether no Paramo optimizer would save the table's moments."""
-    if (owner := rows.owner()) is not None:
-        return isinstance(owner, Optimizer)
-    return rows.spec.pushes_in_backward or not rows.role.model
+    return rows.owner() is None and not rows.role.model

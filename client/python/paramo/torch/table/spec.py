@@ -21,10 +21,8 @@ class TableSpec:
     is_bounded: its module was converted, so keys must be below `count`.
     is_numbered: `declared` is a default; see `model.numbered`.
     is_copy: `copy.deepcopy` has made it.
-    pushes_in_backward: while no optimizer drives it.
-    unscaled: the module removes the loss scale itself.
-    is_derived: `declared` is a default or a feature's name, so the table's name
-        starts with the certificate's prefix as well.
+    is_derived: `declared` is a default, so the table's name starts with the
+        certificate's prefix as well.
     """
 
     declared: str
@@ -33,6 +31,4 @@ class TableSpec:
     is_bounded: bool = False
     is_numbered: bool = False
     is_copy: bool = False
-    pushes_in_backward: bool = False
-    unscaled: bool = False
     is_derived: bool = False

@@ -35,36 +35,13 @@ def by_module(
         ):
             chosen[module] |= options[pattern]
     for module, name in tables.items():
-        built = getattr(module, "_rows", {}).values()
-        has_no_store = any(rows.store is None for rows in built)
-        if has_no_store and chosen[module].get("snapshots"):
+        built = getattr(module, "_rows", None)
+        if built and built.store is None and chosen[module].get("snapshots"):
             warn(
                 f"table_options does not apply to {name or 'the model'}, which "
                 "already is a table; pass snapshots= to its constructor"
             )
     return chosen
-
-
-def review_shared(
-    options: Mapping[str, Any], weights: Collection[Tensor]
-) -> None:
-    """Warns if "init" may not be meant to confirm that rows are discarded.
-
-    Release 0.3.0 uploaded a module's rows despite `admit_after`. It had only
-    shared options, and used "init" only for meta tables and expired rows.
-    """
-    if (
-        _admits(options)
-        and options.get("init") is not None
-        and not any(isinstance(x, Mapping) for x in options.values())
-        and (options.get("expire_after") or any(x.is_meta for x in weights))
-        and any(x.requires_grad and not x.is_meta for x in weights)
-    ):
-        warn(
-            'with admit_after, rows start from "init" instead of the values of '
-            'the module. Write table_options={"*": {...}} to confirm this; '
-            "load pretrained rows after distribute"
-        )
 
 
 def choose_init(module: Any, path: str, options: dict[str, Any]) -> bool:

@@ -11,12 +11,7 @@ from typing import Any
 from torch import Tensor
 
 from paramo.cluster import Cluster
-from paramo.errors import (
-    FailedPrecondition,
-    InvalidArgument,
-    ResourceExhausted,
-    SchemaMismatch,
-)
+from paramo.errors import ResourceExhausted, SchemaMismatch
 from paramo.internal import Link
 from paramo.rules import (
     Constant,
@@ -50,8 +45,8 @@ class ModelScale(Normal):
 class Target:
     """Attributes:
     options: further arguments of `Cluster.table`.
-    is_init_inferred: "init" comes from the code of a meta embedding, so an
-        existing table keeps its own.
+    is_init_inferred: "init" comes from the code of a meta embedding or from a
+        call of `nn.init`, so an existing table keeps its own.
     on_first_rows: gets the initializer when the table starts without rows.
     """
 
@@ -61,7 +56,6 @@ class Target:
         self._cluster = cluster
         self._spec = spec
         self.options = options
-        self._given_init = options.get("init")
         self.is_init_inferred = False
         self.on_first_rows: Callable[[Initializer], None] = lambda _: None
 
@@ -109,12 +103,13 @@ class Target:
     def request(self, pusher: Pusher, found: Table | None) -> Request:
         """Describes the table to open, and gives `pusher` the stored rule.
 
-        An existing table keeps its schedule, an optimizer's weight decay, and
-        the limits that the options do not name.
+        An existing table keeps its seed, its schedule, an optimizer's weight
+        decay, and the limits that the options do not name.
         """
         options = {"durability": "logged"} | self.options
         if found:
             options = {"schedule": found.schedule} | options | limits_of(found)
+            options["seed"] = found._core.info["seed"]
             if self._is_measured():
                 options["init"] = initializer_of(found)
             if pusher.has_sparse_adam and found.rule == "adam":
@@ -133,18 +128,9 @@ class Target:
         try:
             table = self._cluster.table(name, dim, **options)
         except SchemaMismatch:
-            if not found and decay.is_of_group(pusher.rule) and self.find():
-                return self.open(pusher, sharing)  # a peer has created it
-            if found or not self._is_measured():  # or a peer has created it
-                if self.options.get("init") is self._given_init:
-                    raise
-                # Release 0.2.0 ignored the call that `Rows.set_init` follows.
-                self.options["init"] = self._given_init
-            return self.open(pusher, sharing)
-        except (FailedPrecondition, InvalidArgument) as error:
-            if not _avoid_new_option(pusher, str(error)):
+            if found or not self.find():
                 raise
-            return self.open(pusher, sharing)
+            return self.open(pusher, sharing)  # a peer has created it
         return self.alter(table, sharing)
 
     def alter(self, table: Table, sharing: Sharing) -> Table:
@@ -202,16 +188,6 @@ class Target:
         is_default = self._spec.is_bounded and init == Normal(1)
         is_derived = self.is_init_inferred or isinstance(init, ModelScale)
         return is_default or is_derived
-
-
-def _avoid_new_option(pusher: Pusher, refusal: str) -> bool:
-    """Gives `pusher` a rule that an older cluster has, if there is one."""
-    rule = pusher.rule
-    if pusher.has_sparse_adam and UncorrectedAdam.name in refusal:
-        pusher.rule = translate.with_row_steps(rule)
-    elif decay.is_of_group(rule) and decay.PARAM in refusal:
-        pusher.rule = decay.with_group_decay(rule, 0)
-    return pusher.rule != rule
 
 
 def check_options(cluster: Cluster, targets: Iterable[Target]) -> None:

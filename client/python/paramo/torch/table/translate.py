@@ -143,7 +143,7 @@ def with_lr(rule: Any, lr: float) -> rules.Rule:
 
 
 def with_row_steps(rule: Any) -> Any:
-    """Returns the rule that SparseAdam had before release 0.3.0, or `rule`."""
+    """Returns `rule` for a stored table that trains SparseAdam as "adam"."""
     is_sparse_adam = isinstance(rule, rules.UncorrectedAdam)
     return rules.Adam(**rule.params()) if is_sparse_adam else rule
 

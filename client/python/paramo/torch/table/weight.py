@@ -58,17 +58,8 @@ class TableWeight(Virtual, nn.Parameter):
     shown: Tensor | None = None
     # What `grad` depends on under `create_graph`, while there is no `shown`.
     graph_inputs: Sequence[Tensor] = ()
-    when_optimized: Callable[[], None] | None = None
     on_read: Callable[[Tensor | None], Tensor | None] | None = None  # of `grad`
     _last_pass: int | None = None  # in which `for_autograd` was called
-
-    @property
-    @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
-    def is_leaf(self) -> bool:  # type: ignore[override]
-        """Notices an optimizer, which reads this when it gets a parameter."""
-        if self.when_optimized is not None:
-            self.when_optimized()
-        return True
 
     @property
     @torch.compiler.disable  # type: ignore[untyped-decorator,unused-ignore]
@@ -177,16 +168,6 @@ class TableWeight(Virtual, nn.Parameter):
             self.share = None
         elif self.held is not None:
             self.held.is_sent = True
-
-    def take_gradient(self) -> Any:
-        """Clears `grad`; `restore_gradient` brings back the same object."""
-        taken = self.gradient(), self.shown, self.graph_inputs
-        self.clear_gradient()
-        return taken
-
-    def restore_gradient(self, taken: Any) -> None:
-        self.held, self.shown, self.graph_inputs = taken
-        self.share = self.sent_share = None
 
     def gradient(self) -> SparseRows | None:
         """Includes the gradient that operators on the weight have left."""

@@ -51,7 +51,7 @@ class Source:
         raise NotImplementedError
 
     def stand_in(self) -> Tensor:
-        """Warns, and returns the matrix that release 0.2.0 had in its place."""
+        """Warns, and returns a placeholder that does not reach the rows."""
         raise NotImplementedError
 
     def too_large(self, count: int) -> Exception:

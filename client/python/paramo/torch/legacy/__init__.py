@@ -1,1 +1,0 @@
-"""Behaviour and formats that only programs and data of earlier releases use."""
