@@ -27,7 +27,11 @@ _WORDS = {
     "_subclasses/fake_tensor.py": ["FakeTensor"],
     "distributed/optim/apply_optimizer_in_backward.py": [private.IN_BACKWARD],
     "distributed/utils.py": ["named_parameters"],
-    "nn/parallel/distributed.py": [private.DDP_IGNORED, "named_parameters"],
+    "nn/parallel/distributed.py": [
+        private.DDP_IGNORED,
+        "named_parameters",
+        "self._post_forward(",
+    ],
     "optim/lr_scheduler.py": [private.STEP_REPORTS, private.HAS_STEPPED],
 }
 

@@ -153,6 +153,7 @@ NormBase = _find("torch.nn.modules.batchnorm", "_NormBase")
 active_ddp = _find(
     "torch.nn.parallel", "DistributedDataParallel._get_active_ddp_module"
 )
+ddp_tensors = _find("torch.nn.parallel.distributed", "_find_tensors")
 default_store = _find(
     "torch.distributed.distributed_c10d", "_get_default_store"
 )
@@ -357,6 +358,19 @@ def collectives_of(group: Any) -> int | None:
 def is_joining(ddp: Any) -> bool:
     """Whether a DDP module, if there is one, runs in a `join` block."""
     return ddp is not None and bool(ddp._join_config.enable)
+
+
+def watch_ddp_outputs(function: Any) -> None:
+    """Calls `function(ddp, output)` before DDP looks for unused parameters."""
+    kind: Any = nn.parallel.DistributedDataParallel
+    search = _find(kind.__module__, "DistributedDataParallel._post_forward")
+
+    def post_forward(ddp: Any, output: Any) -> Any:
+        if ddp.find_unused_parameters:
+            function(ddp, output)
+        return search(ddp, output)
+
+    kind._post_forward = run_uncompiled(post_forward)
 
 
 def mark_overflow(scaler: Any, optimizer: Any) -> None:

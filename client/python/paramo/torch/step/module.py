@@ -14,6 +14,7 @@ from paramo.cluster import Cluster
 from paramo.torch import assumptions, callers, foreign, private
 from paramo.torch.messages import warn
 from paramo.torch.registry import registry
+from paramo.torch.step import ddp_outputs
 from paramo.torch.step.reads import reads
 from paramo.torch.table import checkpoint, planners
 from paramo.torch.table.model_load import ModelLoad
@@ -38,6 +39,7 @@ class TableModule(nn.Module):
         nn.Module.__init__(self)  # nn.Embedding's would allocate the weight
         assumptions.check_release()
         data_setter.register()
+        ddp_outputs.watch(_tables_in)
         if private.IS_TESTED:
             raw_access.wrap_to_dlpack()
         private.allow_foreach(Virtual)
@@ -202,3 +204,7 @@ class TableModule(nn.Module):
                 prefix,
                 *results,
             )
+
+
+def _tables_in(model: nn.Module) -> list[Rows]:
+    return [x._rows for x in model.modules() if isinstance(x, TableModule)]
