@@ -12,6 +12,7 @@ paramo_library(server/coordinator COLD
     groups/groups.cc groups/roster.cc
     jobs/federation_reports.cc
     jobs/barrier.cc jobs/data_shards.cc jobs/job.cc jobs/job_members.cc
+    jobs/worker_release.cc
     jobs/job_report.cc jobs/job_spec.cc jobs/jobs.cc jobs/listings.cc
     kv/embedded_kv.cc kv/embedded_kv_lease.cc kv/etcd_client.cc kv/etcd_kv.cc
     kv/etcd_watch.cc kv/kv_history.cc kv/kv_store.cc

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/limits.h"
 #include "common/base/status.h"
 #include "server/coordinator/groups/roster_internal.h"
 #include "server/coordinator/jobs/job_spec.h"
@@ -29,6 +30,8 @@ absl::Status Validate(const v1::PollGroupRequest& request) {
       ValidateRange("lease in ms", spec.lease_ms(), 100, 3'600'000));
   PARAMO_RETURN_IF_ERROR(
       ValidateAddress("address", request.member().address()));
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("build", request.member().build(), kBuildBytesMax));
   PARAMO_RETURN_IF_ERROR(ValidateRange(
       "signature bytes", request.signature().size(), 0, kSignatureBytesMax));
 
@@ -39,6 +42,8 @@ absl::Status Validate(const v1::PollGroupRequest& request) {
   std::set<uint64_t> ids;
   for (const v1::GroupPeer& peer : generation.peers()) {
     PARAMO_RETURN_IF_ERROR(ValidateAddress("peer address", peer.address()));
+    PARAMO_RETURN_IF_ERROR(
+        ValidateText("peer build", peer.build(), kBuildBytesMax));
     if (!ids.insert(peer.id()).second) {
       return absl::InvalidArgumentError("two peers have the same id");
     }

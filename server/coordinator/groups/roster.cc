@@ -7,6 +7,7 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/fault_point.h"
 #include "common/base/signature.h"
+#include "server/coordinator/jobs/worker_release.h"
 
 namespace paramo {
 namespace {
@@ -100,6 +101,15 @@ absl::Status Roster::Poll(const v1::PollGroupRequest& request,
   if (member == members_.end() && !waiting) {
     response.set_problem("this member did not renew its lease in time");
     return absl::OkStatus();
+  }
+  if (member == members_.end() && !members_.empty()) {
+    const std::optional<std::string> conflict = DescribeReleaseConflict(
+        request.member().build(), members_.front().peer.build());
+    if (conflict) {
+      return Refuse(request,
+                    absl::StrCat("group ", spec_.name(), " ", *conflict),
+                    response);
+    }
   }
   if (const std::optional<std::string> difference = MatchSignature(request)) {
     return Refuse(request, *difference, response);

@@ -54,9 +54,10 @@ class Roster {
   absl::Status Poll(const v1::PollGroupRequest& request, absl::Duration now,
                     v1::PollGroupReply& response);
 
-  // Answers a request whose spec or signature differs from the group's, as
-  // `difference` says. A joiner is refused only once a member has polled after
-  // it, because the members may be dead processes that the joiner replaces.
+  // Answers a request whose spec, signature or release differs from the
+  // group's, as `difference` says. A joiner is refused only once a member has
+  // polled after it, because the members may be dead processes that the joiner
+  // replaces.
   absl::Status Refuse(const v1::PollGroupRequest& request,
                       const std::string& difference,
                       v1::PollGroupReply& response);

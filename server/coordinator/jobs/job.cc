@@ -254,7 +254,7 @@ void Job::StoreWorker(const Worker& worker) {
   stored.set_host(worker.host);
   stored.set_pid(worker.pid);
   stored.set_request_id(worker.request_id);
-  stored.set_accepts_omitted_members(worker.accepts_omitted_members);
+  stored.set_build(worker.build);
   stored.set_left_because(worker.left_because);
   *stored.mutable_progress() = *worker.progress;
   changes_.Put(Key(absl::StrCat("worker/", worker.rank)),
@@ -315,7 +315,7 @@ absl::Status Job::LoadWorker(absl::string_view value) {
   worker->host = stored.host();
   worker->pid = stored.pid();
   worker->request_id = stored.request_id();
-  worker->accepts_omitted_members = stored.accepts_omitted_members();
+  worker->build = stored.build();
   worker->left_because = stored.left_because();
   *worker->progress = stored.progress();
   if (worker->undecided()) MarkUndecided();

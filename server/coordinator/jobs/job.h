@@ -94,7 +94,8 @@ class Job {
   void SetLease(uint32_t lease_ms);
 
   // A request that a live member has sent before gets that membership again.
-  // Errors: FAILED_PRECONDITION  the job is over, or has all its workers
+  // Errors: FAILED_PRECONDITION  the job is over, has all its workers, or has a
+  //                              live member of another release
   absl::Status Join(const v1::JoinJobRequest& request, IdCounter& sessions,
                     absl::Duration now, v1::JoinJobReply* reply);
   // Leaving twice is OK.
@@ -142,9 +143,6 @@ class Job {
     excused_until_ = std::max(excused_until_, until);
   }
 
-  // Whether a worker of release 0.6.0 or earlier is live or may return. Such a
-  // worker finds abandoned data only if the list of members never shrinks.
-  bool NeedsAllFormerMembers() const;
   // Forgets the earlier holders of ranks whose departure is decided in
   // `applied`, a state that every shard has applied.
   enum class Keep { kNone, kLatestOfEachRank };
@@ -206,7 +204,7 @@ class Job {
     std::string host;
     int64_t pid = 0;
     uint64_t request_id = 0;
-    bool accepts_omitted_members = false;
+    std::string build;
     std::string left_because;
     std::unique_ptr<v1::WorkerProgress> progress;  // never null
     absl::Duration last_heard;
@@ -230,7 +228,7 @@ class Job {
   // The live member that calls, heard of just now; NOT_FOUND otherwise.
   absl::StatusOr<Worker*> Hear(WorkerId rank, SessionId session,
                                absl::Duration now);
-  absl::Status CheckMayJoin() const;
+  absl::Status CheckMayJoin(const std::string& build) const;
   void AgreeOnStop(v1::WorkerHeartbeatReply* reply);
   void FillJoinReply(const Worker& worker, v1::JoinJobReply* reply) const;
   bool HasRounds() const;

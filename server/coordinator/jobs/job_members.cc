@@ -11,6 +11,7 @@
 #include "server/coordinator/jobs/definition.h"
 #include "server/coordinator/jobs/job.h"
 #include "server/coordinator/jobs/job_spec.h"
+#include "server/coordinator/jobs/worker_release.h"
 #include "server/coordinator/jobs/worker_steps.h"
 #include "server/coordinator/validate.h"
 
@@ -41,10 +42,19 @@ absl::StatusOr<Job::Worker*> Job::Hear(WorkerId rank, SessionId session,
   return it->second.get();
 }
 
-absl::Status Job::CheckMayJoin() const {
+// A client repeats a refused join while a member is silent, because a killed
+// worker is a member until its lease expires.
+absl::Status Job::CheckMayJoin(const std::string& build) const {
   if (over()) {
     return absl::FailedPreconditionError(
         absl::StrCat("job ", spec_->name(), " is over; create another"));
+  }
+  if (HasLiveMembers()) {
+    const Worker& member = *workers_.at(*Live().begin());
+    if (const auto conflict = DescribeReleaseConflict(build, member.build)) {
+      return absl::FailedPreconditionError(
+          absl::StrCat("job ", spec_->name(), " ", *conflict));
+    }
   }
   if (Live().size() >= spec_->workers()) {
     return absl::FailedPreconditionError(
@@ -94,6 +104,8 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
                        absl::Duration now, v1::JoinJobReply* reply) {
   PARAMO_RETURN_IF_ERROR(
       ValidateText("host", request.host(), kWorkerHostBytesMax));
+  PARAMO_RETURN_IF_ERROR(
+      ValidateText("build", request.build(), kBuildBytesMax));
   for (const auto& [rank, known] : workers_) {
     if (known->left || request.request_id() == 0 ||
         known->request_id != request.request_id()) {
@@ -103,7 +115,7 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
     FillJoinReply(*known, reply);
     return absl::OkStatus();
   }
-  PARAMO_RETURN_IF_ERROR(CheckMayJoin());
+  PARAMO_RETURN_IF_ERROR(CheckMayJoin(request.build()));
   const std::set<WorkerId>& live = Live();
   if (live.empty()) {  // the workers start their program from the top
     stored_->clear_error();
@@ -128,7 +140,7 @@ absl::Status Job::Join(const v1::JoinJobRequest& request, IdCounter& sessions,
   worker->host = request.host();
   worker->pid = request.pid();
   worker->request_id = request.request_id();
-  worker->accepts_omitted_members = request.accepts_omitted_members();
+  worker->build = request.build();
   worker->last_heard = now;
   StoreWorker(*worker);
 
@@ -317,14 +329,6 @@ void Job::Part(Worker& worker, const std::string& because,
   StoreWorker(worker);
   StoreData();
   StoreState();  // the newest metric, which may be this worker's
-}
-
-bool Job::NeedsAllFormerMembers() const {
-  return std::ranges::any_of(workers_, [this](const auto& entry) {
-    const Worker& worker = *entry.second;
-    return !worker.accepts_omitted_members &&
-           (!worker.left || !HasLiveMembers());
-  });
 }
 
 // The next published state omits them. They are no reason to publish one.

@@ -11,7 +11,6 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/rendezvous.pb.h"
@@ -105,13 +104,6 @@ bool IsShortOfMembers(const v1::ClusterState& state) {
     if (job.phase() < v1::JOB_PHASE_DONE) members += job.members_size();
   }
   return members >= kMembersMax - kMembersMax / 16;
-}
-
-bool AllServersRemoveMembers(const v1::ClusterState& state) {
-  return std::ranges::all_of(state.servers(), [](const v1::Server& server) {
-    return server.status() != v1::SERVER_STATUS_UP ||
-           HasCapability(server, Capability::kMemberRemoval);
-  });
 }
 
 }  // namespace
@@ -373,24 +365,18 @@ bool Jobs::undecided() const {
                      [](const auto& job) { return job.second->undecided(); });
 }
 
-// Servers and workers of earlier releases get the whole list for as long as
-// there is room for it.
+// The predecessor of each rank stays listed for as long as there is room.
 void Jobs::ForgetFormerMembers(const v1::ClusterState& applied) {
   if (std::exchange(forgotten_at_version_, applied.version()) ==
       applied.version()) {
     return;
   }
-  const bool is_short = IsShortOfMembers(applied);
-  if (!is_short && !AllServersRemoveMembers(applied)) return;
+  const Job::Keep keep = IsShortOfMembers(applied)
+                             ? Job::Keep::kNone
+                             : Job::Keep::kLatestOfEachRank;
   for (const v1::JobState& state : applied.jobs()) {
     const auto found = jobs_.find(state.id());
-    if (found == jobs_.end()) continue;
-    Job& job = *found->second;
-    if (is_short) {
-      job.ForgetFormerMembers(state, Job::Keep::kNone);
-    } else if (!job.NeedsAllFormerMembers()) {
-      job.ForgetFormerMembers(state, Job::Keep::kLatestOfEachRank);
-    }
+    if (found != jobs_.end()) found->second->ForgetFormerMembers(state, keep);
   }
 }
 

@@ -14,10 +14,9 @@ namespace {
 using testing::ElementsAre;
 using testing::IsEmpty;
 
-v1::JoinJobRequest JoinRequestOf(bool is_current_release) {
+v1::JoinJobRequest JoinRequest() {
   v1::JoinJobRequest request;
   request.set_job("fashion");
-  request.set_accepts_omitted_members(is_current_release);
   return request;
 }
 
@@ -30,23 +29,22 @@ v1::LeaveJobRequest FailureOf(const v1::JoinJobReply& member) {
 // A job of two workers, whose second one is replaced again and again.
 class ReplacementsTest : public testing::Test {
  protected:
-  void Start(bool first_is_current) {
+  void Start() {
     v1::CreateJobReply created;
     ASSERT_TRUE(jobs_.Create(TestJobSpec(), &created).ok());
     job_ = *jobs_.Find("fashion");
-    ASSERT_TRUE(Join(first_is_current).ok());
-    ASSERT_TRUE(Join(true).ok());
+    ASSERT_TRUE(Join().ok());
+    ASSERT_TRUE(Join().ok());
   }
-  absl::Status Join(bool is_current_release) {
+  absl::Status Join() {
     if (absl::Status room = jobs_.CheckRoomForMember(); !room.ok()) return room;
     newest_.Clear();
-    return job_->Join(JoinRequestOf(is_current_release), jobs_.sessions(), {},
-                      &newest_);
+    return job_->Join(JoinRequest(), jobs_.sessions(), {}, &newest_);
   }
   void Replace(size_t times) {
     for (size_t i = 0; i < times; ++i) {
       ASSERT_TRUE(job_->Leave(FailureOf(newest_), {}).ok());
-      ASSERT_TRUE(Join(true).ok());
+      ASSERT_TRUE(Join().ok());
     }
   }
   // Publishes a state, which all servers apply.
@@ -74,7 +72,7 @@ class ReplacementsTest : public testing::Test {
 };
 
 TEST_F(ReplacementsTest, Rule5_8_TheStateAndTheStoreDoNotGrow) {
-  Start(/*first_is_current=*/true);
+  Start();
   Replace(1);
   Publish();
   const size_t entries = store_.size();
@@ -87,38 +85,13 @@ TEST_F(ReplacementsTest, Rule5_8_TheStateAndTheStoreDoNotGrow) {
   EXPECT_EQ(store_.size(), entries);
 }
 
-TEST_F(ReplacementsTest, AnOldWorkerSeesAllMembersWhileThereIsRoom) {
-  Start(/*first_is_current=*/false);
-  Replace(500);
-  Publish();
-  EXPECT_EQ(job_->member_count(), 502u);
-  for (size_t done = 0; done < kMembersMax; done += 500) {
-    ASSERT_NO_FATAL_FAILURE(Replace(500));
-    Publish();
-  }
-  EXPECT_LT(job_->member_count(), kMembersMax / 4);
-}
-
-TEST_F(ReplacementsTest, AnOldServerSeesAllMembers) {
-  Start(/*first_is_current=*/true);
-  v1::Server& server = *state_.add_servers();
-  server.set_status(v1::SERVER_STATUS_UP);
-  server.set_build("paramo 0.6.0");
-  Replace(5);
-  Publish();
-  EXPECT_EQ(job_->member_count(), 7u);
-  server.set_build("paramo 0.7.0");
-  Publish();
-  EXPECT_EQ(job_->member_count(), 3u);
-}
-
 TEST_F(ReplacementsTest, Rule5_8_AnUndecidedDepartureStaysListed) {
   v1::JobSpec spec = TestJobSpec();
   spec.mutable_sync()->set_kind(v1::Sync::BSP);
   v1::CreateJobReply created;
   ASSERT_TRUE(jobs_.Create(spec, &created).ok());
   job_ = *jobs_.Find("fashion");
-  ASSERT_TRUE(Join(true).ok() && Join(true).ok());
+  ASSERT_TRUE(Join().ok() && Join().ok());
   const SessionId undecided = newest_.session();
   Replace(3);
   Publish();
@@ -159,7 +132,7 @@ class FormerClientsTest : public CoreTest {
   v1::JoinJobReply Join() {
     v1::JoinJobReply reply;
     Call call;
-    core_->JoinJob(JoinRequestOf(true), &reply, now_, call.Done());
+    core_->JoinJob(JoinRequest(), &reply, now_, call.Done());
     Commit();
     Apply(1, 11);
     EXPECT_FALSE(call.waits());
@@ -191,17 +164,16 @@ TEST_F(FormerClientsTest, Rule5_8_AMemberStaysUntilTheServersHaveApplied) {
   Leave(Join());
   v1::JoinJobReply reply;
   Call call;
-  core_->JoinJob(JoinRequestOf(true), &reply, now_, call.Done());
+  core_->JoinJob(JoinRequest(), &reply, now_, call.Done());
   Commit();
   Pass(absl::Milliseconds(1));
   EXPECT_EQ(Members(), 4u);
   Apply(1, 11);
   EXPECT_EQ(Members(), 3u);
 
-  // A restart keeps that, and remembers that the workers accept it.
+  // A restart keeps that.
   ASSERT_TRUE(Open().ok());
   EXPECT_EQ(Members(), 3u);
-  EXPECT_FALSE((*core_->jobs().Find("fashion"))->NeedsAllFormerMembers());
 }
 
 TEST_F(FormerClientsTest, OnlyAnOpenedSessionCanBeClosed) {

@@ -7,6 +7,7 @@
 #include "gmock/gmock.h"
 #include "server/coordinator/state_store.h"
 #include "tests/unit/server/coordinator/core_test_util.h"
+#include "tests/unit/server/coordinator/job_test_util.h"
 
 namespace paramo {
 namespace {
@@ -80,6 +81,50 @@ TEST(CheckServerReleases, NamesAnotherOldServerThatIsUp) {
   EXPECT_THAT(std::string(CheckServerReleases(state).message()),
               HasSubstr("server 3 runs release 0.9.0"));
   EXPECT_TRUE(CheckServerReleases(state, /*ignored=*/3).ok());
+}
+
+// A job of two workers.
+class WorkerReleaseTest : public CoreTest {
+ protected:
+  void CreateJob() {
+    v1::CreateJobRequest request;
+    *request.mutable_spec() = TestJobSpec();
+    v1::CreateJobReply reply;
+    ASSERT_TRUE(Do(&Core::CreateJob, request, &reply).ok());
+  }
+  absl::Status Join(const std::string& build) {
+    v1::JoinJobRequest request;
+    request.set_job("fashion");
+    request.set_build(build);
+    v1::JoinJobReply reply;
+    return Do(&Core::JoinJob, request, &reply);
+  }
+};
+
+TEST_F(WorkerReleaseTest, RefusesAnotherReleaseAlsoAfterARestart) {
+  CreateJob();
+  ASSERT_TRUE(Join("paramo 0.11.0").ok());
+  for (const char* other : {"", "paramo 0.12.0"}) {
+    const absl::Status status = Join(other);
+    EXPECT_CODE(kFailedPrecondition, status);
+    EXPECT_THAT(std::string(status.message()),
+                HasSubstr("job fashion has workers of release 0.11.0"));
+    ASSERT_TRUE(Open().ok());
+  }
+  EXPECT_TRUE(Join("paramo 0.11.1").ok());
+}
+
+TEST_F(WorkerReleaseTest, AnotherReleaseContinuesOnceTheLeasesHaveExpired) {
+  CreateJob();
+  ASSERT_TRUE(Join("").ok());
+  ASSERT_TRUE(Join("").ok());
+  EXPECT_THAT(std::string(Join(kBuild).message()),
+              HasSubstr("has workers of release 0.10.0"));
+  const Job& job = **core_->jobs().Find("fashion");
+  const uint32_t id = job.id();
+  Pass(2 * absl::Milliseconds(job.spec().lease_ms()));
+  EXPECT_TRUE(Join(kBuild).ok());
+  EXPECT_EQ((*core_->jobs().Find("fashion"))->id(), id);
 }
 
 }  // namespace

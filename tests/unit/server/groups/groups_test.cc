@@ -67,6 +67,24 @@ class GroupsTest : public ::testing::Test {
   Request spare_ = Member(3);
 };
 
+TEST_F(GroupsTest, RefusesAnotherReleaseBesideLiveMembers) {
+  spare_.mutable_member()->set_build("paramo 0.11.0");
+  EXPECT_THAT(Poll(spare_), HasSubstr("leases have not expired"));
+  Poll(a_);
+  const std::string refusal = Poll(spare_);
+  EXPECT_THAT(refusal, HasSubstr("INVALID_ARGUMENT"));
+  EXPECT_THAT(refusal, HasSubstr("has workers of release 0.10.0"));
+}
+
+TEST_F(GroupsTest, AnotherReleaseReplacesKilledMembers) {
+  Request other = Member(4);
+  for (Request* member : {&spare_, &other}) {
+    member->mutable_member()->set_build("paramo 0.11.0");
+  }
+  Pass(1500, {&spare_, &other});
+  EXPECT_EQ(spare_.generation().peers_size(), 2);
+}
+
 // Starts without members. a_ states no lease, and the default is 6 s.
 class GroupLeaseTest : public GroupsTest {
  protected:
