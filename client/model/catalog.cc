@@ -1,8 +1,6 @@
 #include "client/model/catalog.h"
 
 #include <algorithm>
-#include <array>
-#include <numeric>
 #include <set>
 #include <utility>
 
@@ -11,6 +9,7 @@
 #include "absl/strings/str_join.h"
 #include "absl/strings/strip.h"
 #include "client/model/names.h"
+#include "client/model/old_model.h"
 #include "client/records/metadata.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
@@ -24,75 +23,20 @@ namespace {
 
 using client::ToAbsl;
 
-constexpr uint32_t kReleasedDim = 1024;
-constexpr uint64_t kLayoutRowsPerPull = 64;
-constexpr size_t kLayoutBytesMax = size_t{64} << 20;
 constexpr size_t kNamesShownMax = 20;
-
-// Releases created their tables with exactly these settings.
-bool IsReleasedTable(const TableSpecs& tables, const std::string& name) {
-  const auto found = tables.find(name);
-  if (found == tables.end()) return false;
-  const TableSpec& spec = found->second.spec;
-  return spec.dim == kReleasedDim && spec.seed == 1 && spec.shape.empty();
-}
 
 bool IsStore(const TableSpecs& tables, const std::string& name) {
   const auto found = tables.find(name);
   return found != tables.end() && IsRecordStore(found->second.spec);
 }
 
-absl::StatusOr<std::vector<float>> PullRows(Cluster& cluster,
-                                            const std::string& name,
-                                            uint64_t first, uint64_t count) {
-  const Result<Table> table = cluster.OpenTable(name);
-  PARAMO_RETURN_IF_ERROR(ToAbsl(table.status()));
-  std::vector<uint64_t> keys(count);
-  std::iota(keys.begin(), keys.end(), first);
-  std::vector<float> values(count * kReleasedDim);
-  PARAMO_RETURN_IF_ERROR(
-      ToAbsl(records::Metadata::Of(*table).Pull(keys, values)));
-  return values;
-}
-
-// Each float holds one byte, and a zero ends the text.
-absl::StatusOr<std::string> PullLayout(Cluster& cluster,
-                                       const std::string& table) {
-  std::string text;
-  while (text.size() < kLayoutBytesMax) {
-    PARAMO_ASSIGN_OR_RETURN(const auto values,
-                            PullRows(cluster, table, text.size() / kReleasedDim,
-                                     kLayoutRowsPerPull));
-    for (const float value : values) {
-      const bool is_byte = value >= 1 && value <= 255;
-      if (!is_byte) return text;
-      text += static_cast<char>(static_cast<int>(value));
-    }
-  }
-  return text;
-}
-
-absl::StatusOr<std::string> PullPhase(Cluster& cluster,
-                                      const std::string& table) {
-  constexpr std::array kPhases = {"unfinished", "finished", "continued",
-                                  "reset"};
-  PARAMO_ASSIGN_OR_RETURN(const auto row, PullRows(cluster, table, 0, 1));
-  for (size_t phase = 0; phase < kPhases.size(); ++phase) {
-    if (row[0] == static_cast<float>(phase)) return kPhases[phase];
-  }
-  return "";
-}
-
-void SetManifest(absl::StatusOr<Manifest> manifest, StoredModel& model) {
-  model.damage = manifest.status();
-  if (manifest.ok()) model.manifest = *std::move(manifest);
-}
-
 StoredModel FromRecords(const std::map<std::string, Record>& records) {
   StoredModel model;
   const Record& manifest = records.at("manifest");
   model.info.version = manifest.version;
-  SetManifest(ParseManifest(manifest.value), model);
+  absl::StatusOr<Manifest> parsed = ParseManifest(manifest.value);
+  model.damage = parsed.status();
+  if (parsed.ok()) model.manifest = *std::move(parsed);
   if (records.contains("run")) ParseRun(records.at("run").value, model.info);
   if (records.contains("runs")) {
     std::vector<std::string> earlier;
@@ -120,21 +64,13 @@ std::vector<ModelTable> TablesUnder(const StoredModel& model,
   }
   tables.push_back({TableName(name, ".position"), Role::kParameter});
   tables.push_back({TableName(name, kStoreSuffix), Role::kManifest});
-  if (!model.info.released) return tables;
-  for (const char* suffix : {kReplicaSuffix, kRunSuffix, kLayoutSuffix}) {
-    tables.push_back({TableName(name, suffix), Role::kManifest});
-  }
   return tables;
 }
 
 std::vector<std::string> CandidateNames(const TableSpecs& tables) {
-  std::set<std::string> names;
+  const std::vector<std::string> old = FindOldModels(tables);
+  std::set<std::string> names(old.begin(), old.end());
   for (const auto& [table, info] : tables) {
-    for (const char* suffix : {kLayoutSuffix, kRunSuffix, kReplicaSuffix}) {
-      if (absl::EndsWith(table, suffix) && IsReleasedTable(tables, table)) {
-        names.emplace(absl::StripSuffix(table, suffix));
-      }
-    }
     if (absl::EndsWith(table, kStoreSuffix) && IsRecordStore(info.spec)) {
       names.emplace(absl::StripSuffix(table, kStoreSuffix));
     }
@@ -158,6 +94,14 @@ absl::StatusOr<Catalog> Catalog::Fetch(Cluster& cluster) {
   TableSpecs tables;
   for (const TableInfo& table : *list) tables[table.spec.name] = table;
   return Catalog(cluster, std::move(tables));
+}
+
+absl::StatusOr<Catalog> Catalog::Open(Cluster& cluster,
+                                      const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(Catalog catalog, Fetch(cluster));
+  if (FindOldTables(catalog.tables(), name).empty()) return catalog;
+  PARAMO_RETURN_IF_ERROR(ConvertOldModel(cluster, name));
+  return Fetch(cluster);
 }
 
 Catalog::Catalog(Cluster& cluster, TableSpecs tables,
@@ -224,10 +168,9 @@ absl::StatusOr<std::vector<StoredModel>> Catalog::ReadAll() const {
 }
 
 absl::StatusOr<StoredModel> Catalog::TryRead(const std::string& name) const {
-  absl::StatusOr<StoredModel> model = ReadReleased(name);
-  if (absl::IsNotFound(model.status())) {
-    model = ReadStore(TableName(name, kStoreSuffix));
-  }
+  absl::StatusOr<StoredModel> model = ReadUnconverted(name);
+  if (!absl::IsNotFound(model.status())) return model;
+  model = ReadStore(TableName(name, kStoreSuffix));
   if (model.ok()) Locate(name, *model);
   return model;
 }
@@ -248,24 +191,19 @@ absl::StatusOr<StoredModel> Catalog::ReadStore(const std::string& table) const {
   return FromRecords(*records);
 }
 
-absl::StatusOr<StoredModel> Catalog::ReadReleased(
+absl::StatusOr<StoredModel> Catalog::ReadUnconverted(
     const std::string& name) const {
-  StoredModel model;
-  model.info.released = true;
-  std::string layout;
-  if (const std::string table = TableName(name, kLayoutSuffix);
-      IsReleasedTable(tables_, table)) {
-    PARAMO_ASSIGN_OR_RETURN(layout, PullLayout(*cluster_, StandIn(table)));
+  const auto records = PreviewOldModel(*cluster_, name, tables_, stand_ins_);
+  if (!records.ok() && !absl::IsDataLoss(records.status())) {
+    return records.status();
   }
-  if (const std::string table = TableName(name, kRunSuffix);
-      IsReleasedTable(tables_, table)) {
-    PARAMO_ASSIGN_OR_RETURN(model.info.phase,
-                            PullPhase(*cluster_, StandIn(table)));
-  } else if (layout.empty() &&
-             !IsReleasedTable(tables_, TableName(name, kReplicaSuffix))) {
-    return absl::NotFoundError("");
+  StoredModel model = records.ok() ? FromRecords(*records)
+                                   : StoredModel{.damage = records.status()};
+  Locate(name, model);
+  for (std::string& table : FindOldTables(tables_, name)) {
+    model.info.tables.push_back(std::move(table));
   }
-  SetManifest(ParseLayout(layout, name, tables_), model);
+  std::ranges::sort(model.info.tables);
   return model;
 }
 
@@ -278,6 +216,7 @@ void Catalog::Locate(const std::string& name, StoredModel& model) const {
   ModelInfo& info = model.info;
   info.name = name;
   info.dense = model.manifest.dense;
+  info.released = model.manifest.released;
   info.entries = model.manifest.entries;
   std::set<std::string> missing;
   for (ModelEntry& entry : info.entries) {
@@ -299,7 +238,7 @@ bool Catalog::Has(const ModelTable& table) const {
   if (table.role != ModelTable::Role::kManifest) {
     return tables_.contains(table.name);
   }
-  return IsStore(tables_, table.name) || IsReleasedTable(tables_, table.name);
+  return IsStore(tables_, table.name);
 }
 
 const std::string& Catalog::StandIn(const std::string& table) const {

@@ -46,6 +46,10 @@ class Catalog {
  public:
   // Lists the cluster's tables.
   static absl::StatusOr<Catalog> Fetch(Cluster& cluster);
+  // The same for an operation that opens the model `name`, which it converts
+  // first if that is necessary. Errors: those of ConvertOldModel
+  static absl::StatusOr<Catalog> Open(Cluster& cluster,
+                                      const std::string& name);
   // Reads the tables in `stand_ins` from the cluster's tables that they map to.
   Catalog(Cluster& cluster, TableSpecs tables,
           std::map<std::string, std::string> stand_ins = {});
@@ -74,7 +78,7 @@ class Catalog {
   // These return NOT_FOUND without a message.
   absl::StatusOr<StoredModel> TryRead(const std::string& name) const;
   absl::StatusOr<StoredModel> ReadStore(const std::string& table) const;
-  absl::StatusOr<StoredModel> ReadReleased(const std::string& name) const;
+  absl::StatusOr<StoredModel> ReadUnconverted(const std::string& name) const;
   // Fills in what depends on the name.
   void Locate(const std::string& name, StoredModel& model) const;
   const std::string& StandIn(const std::string& table) const;

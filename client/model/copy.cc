@@ -47,7 +47,8 @@ class CopyAttempt {
   }
 
   absl::Status Run(const std::string& source) {
-    PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster_));
+    PARAMO_ASSIGN_OR_RETURN(const Catalog catalog,
+                            Catalog::Open(cluster_, source));
     PARAMO_ASSIGN_OR_RETURN(const StoredModel model, catalog.Read(source));
     PARAMO_ASSIGN_OR_RETURN(const auto moves, Plan(catalog, model));
     PARAMO_RETURN_IF_ERROR(DropLeftovers(catalog));
@@ -58,9 +59,7 @@ class CopyAttempt {
     request_.set_group(built_in ? manifest.worker_job : JobName(source));
     PARAMO_RETURN_IF_ERROR(CopyRows());
     PARAMO_RETURN_IF_ERROR(CheckUnchanged(model));
-    if (!options_.moments && !model.info.released) {
-      PARAMO_RETURN_IF_ERROR(MarkRun(source));
-    }
+    if (!options_.moments) PARAMO_RETURN_IF_ERROR(MarkRun(source));
     PARAMO_RETURN_IF_ERROR(CheckPublication(cluster_, publication_).status());
     absl::Status status = Publish(cluster_, publication_);
     if (status.ok() || absl::IsUnavailable(status) ||
@@ -77,11 +76,6 @@ class CopyAttempt {
                                               const StoredModel& model) {
     PARAMO_ASSIGN_OR_RETURN(auto moves, PlanMoves(catalog, model, target_));
     if (!options_.moments) {
-      if (model.info.released && model.info.dense == "allreduce") {
-        return absl::FailedPreconditionError(
-            "a model of an earlier release keeps its moments in one save with "
-            "its dense layers; open it once in its training program first");
-      }
       std::erase_if(moves, [](const TableMove& move) {
         return move.role == ModelTable::Role::kSteps;
       });
@@ -91,10 +85,6 @@ class CopyAttempt {
     publication_.jobs = {JobName(target_)};
     PARAMO_ASSIGN_OR_RETURN(const PublicationTerms terms,
                             CheckPublication(cluster_, publication_));
-    if (!terms.copies_tables) {
-      return absl::FailedPreconditionError(
-          "this coordinator cannot copy models; upgrade it and all servers");
-    }
     prefix_ = terms.staging_prefix;
     return moves;
   }

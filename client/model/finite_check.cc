@@ -5,8 +5,8 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
+#include "client/model/json_fields.h"
 #include "common/base/log.h"
-#include "common/tensor_file/torch_file.h"
 
 namespace paramo::model {
 namespace {
@@ -32,7 +32,35 @@ absl::Status NonFiniteError(const std::string& model,
       "allow_non_finite= in Python"));
 }
 
+std::string DescribeUnchecked(const std::vector<std::string>& records) {
+  const size_t others = records.size() - 1;
+  return absl::StrCat(
+      "record ", Printable(records.front()),
+      others == 0 ? " was" : absl::StrCat(" and ", others, " more were"),
+      " not checked for NaNs: the save does not list all its non-finite "
+      "tensors, which trainers do from release 0.11.0 on");
+}
+
 }  // namespace
+
+NonFiniteTensors ParseNonFiniteTensors(absl::string_view file) {
+  // The comment follows the archive's end record. JSON has no control
+  // characters, so the record's signature cannot occur in the comment.
+  constexpr size_t kEndRecordBytes = 22;
+  const size_t end = file.rfind("PK\5\6");
+  if (end == absl::string_view::npos || file.size() - end < kEndRecordBytes) {
+    return {};
+  }
+  const Json note =
+      ParseObject(std::string(file.substr(end + kEndRecordBytes)));
+  const Json& tensors = Member(note, "non_finite");
+  if (!tensors.is_object()) return {};
+  NonFiniteTensors found = {.is_complete = Member(note, "complete") == true};
+  for (const auto& item : tensors.items()) {
+    found.has_nan[item.key()] = item.value() != "infinity";
+  }
+  return found;
+}
 
 absl::StatusOr<std::vector<std::string>> CheckSavedValues(
     const SavedModel& saved, const std::vector<std::string>& allowed) {
@@ -50,20 +78,16 @@ absl::StatusOr<std::vector<std::string>> CheckSavedValues(
     }
   }
   std::vector<std::string> refused;
-  std::vector<std::string> warnings;
+  std::vector<std::string> unchecked;
   for (const auto& [record, own_name] : records) {
     if (!saved.records.contains(record)) continue;
-    const auto tensors = ScanTorchFile(saved.records.at(record).value);
-    if (!tensors.ok()) {
-      warnings.push_back(absl::StrCat(
-          "record ", Printable(record),
-          " was not checked for NaNs: ", tensors.status().message()));
-      continue;
-    }
-    for (const auto& [key, found] : *tensors) {
+    const NonFiniteTensors tensors =
+        ParseNonFiniteTensors(saved.records.at(record).value);
+    if (!tensors.is_complete) unchecked.push_back(record);
+    for (const auto& [key, has_nan] : tensors.has_nan) {
       const std::string& name = own_name.empty() ? key : own_name;
-      if (found == Finiteness::kFinite || skipped.contains(name)) continue;
-      if (found == Finiteness::kNan) {
+      if (skipped.contains(name)) continue;
+      if (has_nan) {
         refused.push_back(absl::StrCat("a NaN in ", Printable(name)));
       } else if (parameters.contains(name) || IsRunningStatistic(name)) {
         refused.push_back(absl::StrCat("an infinity in ", Printable(name)));
@@ -71,7 +95,8 @@ absl::StatusOr<std::vector<std::string>> CheckSavedValues(
     }
   }
   if (!refused.empty()) return NonFiniteError(model.name, refused);
-  return warnings;
+  if (unchecked.empty()) return unchecked;
+  return std::vector{DescribeUnchecked(unchecked)};
 }
 
 }  // namespace paramo::model

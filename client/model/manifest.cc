@@ -2,12 +2,11 @@
 
 #include <algorithm>
 #include <array>
-#include <nlohmann/json.hpp>
 #include <optional>
 #include <utility>
 
-#include "absl/strings/ascii.h"
 #include "absl/strings/str_cat.h"
+#include "client/model/json_fields.h"
 #include "client/model/names.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -15,50 +14,10 @@
 namespace paramo::model {
 namespace {
 
-// Keeps the entries in the order of the program.
-using Json = nlohmann::ordered_json;
-
-constexpr int kNestingMax = 64;         // copying and printing recurse
 constexpr size_t kLabelBytesMax = 800;  // 200 characters of 4 bytes
 
 absl::Status Malformed(absl::string_view problem) {
   return absl::DataLossError(absl::StrCat("malformed manifest: ", problem));
-}
-
-bool IsTooDeep(const std::string& text) {
-  int depth = 0;
-  bool quoted = false;
-  for (size_t i = 0; i < text.size() && depth <= kNestingMax; ++i) {
-    const char c = text[i];
-    if (c == '"') quoted = !quoted;
-    if (quoted && c == '\\') ++i;
-    if (!quoted && (c == '[' || c == '{')) ++depth;
-    if (!quoted && (c == ']' || c == '}')) --depth;
-  }
-  return depth > kNestingMax;
-}
-
-// Returns null unless `text` is a JSON object.
-Json ParseObject(const std::string& text) {
-  if (IsTooDeep(text)) return nullptr;
-  Json json = Json::parse(text, nullptr, /*allow_exceptions=*/false);
-  if (!json.is_object()) return nullptr;
-  return json;
-}
-
-std::string Dump(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
-
-// Returns null for an absent member, and for any member of a non-object.
-const Json& Member(const Json& object, const std::string& key) {
-  static const Json* const kNull = new Json();
-  const auto found = object.find(key);
-  return found == object.end() ? *kNull : *found;
-}
-
-std::string TextOf(const Json& json) {
-  return json.is_string() ? json.get<std::string>() : "";
 }
 
 // Each version copies its label into the registry, whose size is limited.
@@ -103,50 +62,6 @@ absl::StatusOr<ModelEntry> ParseEntry(const std::string& name,
   return entry;
 }
 
-// ORIGIN for a tensor named ORIGIN.<group>.<index>, or else "".
-std::string OriginOfTensor(absl::string_view table) {
-  for (int number = 0; number < 2; ++number) {
-    const size_t dot = table.rfind('.');
-    if (dot == absl::string_view::npos || dot + 1 == table.size() ||
-        !std::ranges::all_of(table.substr(dot + 1), absl::ascii_isdigit)) {
-      return "";
-    }
-    table = table.substr(0, dot);
-  }
-  return std::string(table);
-}
-
-std::string InferOrigin(const Json& layout, const std::string& name,
-                        const TableSpecs& tables) {
-  for (const Json& tensor : Member(layout, "tensors")) {
-    std::string origin = OriginOfTensor(TextOf(tensor));
-    if (!origin.empty()) return origin;
-  }
-  const Json& stored = Member(layout, "tables");
-  for (const Json& table : stored) {
-    const std::string text = TextOf(table);
-    const size_t rows = text.find(".rows.");
-    if (rows != std::string::npos && rows > 0) return text.substr(0, rows);
-  }
-  // All tables have names of their own. A restore may have prefixed them.
-  for (size_t size = 1; size < name.size() && !stored.empty(); ++size) {
-    const auto exists = [&](const Json& table) {
-      return tables.contains(name.substr(0, size) + TextOf(table));
-    };
-    if (std::all_of(stored.begin(), stored.end(), exists)) {
-      return name.substr(size);
-    }
-  }
-  return name;
-}
-
-Json ReleasedEntry(const char* placement) {
-  return {{"kind", "parameter"},
-          {"shape", nullptr},
-          {"dtype", "float32"},
-          {"placement", placement}};
-}
-
 Json OptionsOf(const TableSpec& spec) {
   constexpr std::array kDurabilities = {"logged", "replicated", "synced"};
   const auto durability = static_cast<size_t>(spec.durability);
@@ -183,6 +98,7 @@ absl::StatusOr<Manifest> ParseManifest(std::string text) {
   manifest.part_of = TextOf(Member(json, "part_of"));
   manifest.worker_job = TextOf(Member(json, "worker_job"));
   manifest.dense = TextOf(Member(json, "dense"));
+  manifest.released = Member(json, "released") == true;
   if (manifest.origin.empty()) return Malformed("it has no origin");
   if (!manifest.part_of.empty()) return manifest;
   const Json& entries = Member(json, "entries");
@@ -192,51 +108,6 @@ absl::StatusOr<Manifest> ParseManifest(std::string text) {
                             ParseEntry(item.key(), item.value()));
   }
   return manifest;
-}
-
-absl::StatusOr<Manifest> ParseLayout(const std::string& text,
-                                     const std::string& name,
-                                     const TableSpecs& tables) {
-  const Json layout = ParseObject(
-      text.empty() ? R"({"tensors": {}, "tables": {}, "replicated": true})"
-                   : text);
-  if (!Member(layout, "tensors").is_object() ||
-      !Member(layout, "tables").is_object()) {
-    return Malformed("the layout lacks its tensors or tables");
-  }
-  const Relocation relocation = {InferOrigin(layout, name, tables), name};
-  const auto find = [&](const Json& table) -> const TableSpec* {
-    const auto found =
-        tables.find(TableName(relocation.Resolve(TextOf(table))));
-    return found == tables.end() ? nullptr : &found->second.spec;
-  };
-  const bool replicated = Member(layout, "replicated") == true;
-  Json entries = Json::object();
-  for (const auto& item : Member(layout, "tables").items()) {
-    const std::string& path = item.key();
-    Json& entry = entries[path.empty() ? "weight" : path + ".weight"];
-    entry = ReleasedEntry("table");
-    entry["table"] = item.value();
-    if (const TableSpec* spec = find(item.value())) {
-      entry["shape"] =
-          Json::array({Member(Member(layout, "sizes"), path), spec->dim});
-    }
-  }
-  for (const auto& item : Member(layout, "tensors").items()) {
-    Json& entry = entries[item.key()];
-    if (item.value().is_null()) {
-      entry = ReleasedEntry(replicated ? "workers" : "stored");
-      continue;
-    }
-    entry = ReleasedEntry("servers");
-    entry["table"] = item.value();
-    if (const TableSpec* spec = find(item.value()))
-      entry["shape"] = spec->shape;
-  }
-  return ParseManifest(Dump({{"format", kManifestFormat},
-                             {"origin", relocation.origin},
-                             {"dense", replicated ? "allreduce" : "servers"},
-                             {"entries", entries}}));
 }
 
 void ParseRun(const std::string& text, ModelInfo& info) {

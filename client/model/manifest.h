@@ -23,18 +23,12 @@ struct Manifest {
   std::string part_of;  // if set, it has no entries
   std::string dense;
   std::string worker_job;  // set if paramo-worker trains the model `origin`
+  bool released = false;   // see ModelInfo::released
   std::vector<ModelEntry> entries;  // with table names as of `origin`
 };
 
 // Errors: DATA_LOSS; FAILED_PRECONDITION for a newer format.
 absl::StatusOr<Manifest> ParseManifest(std::string text);
-
-// Converts the layout of a released model, which was found under `name`. An
-// empty `text` stands for a run of `replicate`, which has no layout.
-// Errors: DATA_LOSS
-absl::StatusOr<Manifest> ParseLayout(const std::string& text,
-                                     const std::string& name,
-                                     const TableSpecs& tables);
 
 // Sets the step, the phase and the label from the record "run", as far as it
 // has them.

@@ -8,6 +8,7 @@
 #include "client/model/names.h"
 #include "client/model/operations.h"
 #include "client/model/sharing.h"
+#include "common/base/status.h"
 
 namespace paramo {
 namespace {
@@ -20,6 +21,13 @@ Status ModelStatus(const char* command, const absl::Status& status) {
   details.action = absl::StrCat("model ", command);
   details.hint = "see `paramo model list` and docs/train/models.md";
   return {static_cast<Code>(status.code()), std::move(details)};
+}
+
+absl::StatusOr<model::StoredModel> OpenOwner(Cluster& cluster,
+                                             const std::string& name) {
+  PARAMO_ASSIGN_OR_RETURN(auto catalog, model::Catalog::Open(cluster, name));
+  catalog.ReadAllRuns();
+  return catalog.ReadOwner(name);
 }
 
 ModelInfo InfoOf(model::StoredModel model) {
@@ -45,9 +53,10 @@ Result<std::vector<ModelInfo>> ListModels(Cluster& cluster) {
 }
 
 Result<ModelInfo> ShowModel(Cluster& cluster, const std::string& name) {
-  auto catalog = model::Catalog::Fetch(cluster);
-  if (catalog.ok()) catalog->ReadAllRuns();
-  auto model = catalog.ok() ? catalog->ReadOwner(name) : catalog.status();
+  auto model = OpenOwner(cluster, name);
+  if (model.ok() && model->info.released && model->info.name != name) {
+    model = OpenOwner(cluster, model->info.name);  // may be unconverted
+  }
   if (!model.ok()) return ModelStatus("show", model.status());
   return InfoOf(*std::move(model));
 }

@@ -8,7 +8,7 @@
 namespace paramo::model {
 
 inline constexpr char kStoreSuffix[] = ".model";
-// The tables of release 0.3.0 and earlier.
+// The tables of a model that old_model.h has yet to convert.
 inline constexpr char kLayoutSuffix[] = ".layout";
 inline constexpr char kRunSuffix[] = ".run";
 inline constexpr char kReplicaSuffix[] = ".replica";

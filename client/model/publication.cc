@@ -7,6 +7,7 @@
 #include "absl/time/clock.h"
 #include "client/core/core.h"
 #include "client/model/names.h"
+#include "client/model/old_model.h"
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
@@ -17,6 +18,7 @@
 namespace paramo::model {
 namespace {
 
+constexpr size_t kModelNameBytesMax = 120;  // leaves room for a suffix
 constexpr absl::Duration kViewPollPeriod = absl::Milliseconds(2);
 
 v1::PublishRestoreRequest RequestOf(const Publication& publication) {
@@ -31,26 +33,6 @@ v1::PublishRestoreRequest RequestOf(const Publication& publication) {
   return request;
 }
 
-// A layout does not record its origin, which only some table names reveal.
-absl::Status CheckRelocatable(const StoredModel& model) {
-  if (!model.info.released) return absl::OkStatus();
-  const std::string& origin = model.manifest.origin;
-  bool has_tables = false;
-  for (const ModelEntry& entry : model.manifest.entries) {
-    has_tables |= !entry.table.empty();
-    const bool reveals_origin =
-        entry.placement == "servers"
-            ? absl::StartsWith(entry.table, origin + ".")
-            : absl::StartsWith(entry.table, origin + ".rows.");
-    if (reveals_origin) return absl::OkStatus();
-  }
-  if (!has_tables) return absl::OkStatus();
-  return absl::FailedPreconditionError(absl::StrCat(
-      "model ", Printable(model.info.name),
-      " was stored by an earlier release; open it once in its training "
-      "program, which converts it"));
-}
-
 }  // namespace
 
 absl::StatusOr<std::vector<TableMove>> PlanMoves(const Catalog& catalog,
@@ -59,7 +41,6 @@ absl::StatusOr<std::vector<TableMove>> PlanMoves(const Catalog& catalog,
   PARAMO_RETURN_IF_ERROR(model.damage);
   PARAMO_RETURN_IF_ERROR(CheckNotPart(model));
   PARAMO_RETURN_IF_ERROR(CheckTarget(catalog, target));
-  PARAMO_RETURN_IF_ERROR(CheckRelocatable(model));
   PARAMO_RETURN_IF_ERROR(CheckWritesFinished(model.info, catalog.tables()));
   const std::vector<ModelTable> from = TablesUnder(model, model.info.name);
   const std::vector<ModelTable> to = TablesUnder(model, target);
@@ -81,15 +62,14 @@ absl::StatusOr<std::vector<TableMove>> PlanMoves(const Catalog& catalog,
 }
 
 absl::Status CheckTarget(const Catalog& catalog, const std::string& target) {
-  if (!IsTableName(target) || !IsTableName(target + kReplicaSuffix)) {
+  if (!IsTableName(target) || target.size() > kModelNameBytesMax) {
     return absl::InvalidArgumentError(absl::StrCat(
         "invalid model name `", Printable(target),
         "`; use 1 to 120 characters from a-z, 0-9, `.`, `_` and `-`, starting "
         "with a letter or a digit"));
   }
-  for (const char* suffix :
-       {kStoreSuffix, kLayoutSuffix, kRunSuffix, kReplicaSuffix}) {
-    if (!catalog.Has({target + suffix, ModelTable::Role::kManifest})) continue;
+  if (catalog.Has({target + kStoreSuffix, ModelTable::Role::kManifest}) ||
+      !FindOldTables(catalog.tables(), target).empty()) {
     return absl::AlreadyExistsError(absl::StrCat(
         "model ", target, " already exists; delete it or choose another name"));
   }
@@ -110,12 +90,7 @@ absl::StatusOr<PublicationTerms> CheckPublication(
   request.set_dry_run(true);
   PARAMO_ASSIGN_OR_RETURN(const auto reply, core.control().PublishRestore(
                                                 request, core.Deadline({})));
-  if (!publication.jobs.empty() && !reply->removes_jobs()) {
-    return absl::FailedPreconditionError(
-        "this coordinator is too old to change models; upgrade it");
-  }
-  return PublicationTerms{.staging_prefix = reply->staging_prefix(),
-                          .copies_tables = reply->copies_tables()};
+  return PublicationTerms{.staging_prefix = reply->staging_prefix()};
 }
 
 absl::Status Publish(Cluster& cluster, const Publication& publication) {

@@ -20,7 +20,7 @@ struct TableMove {
 
 // Errors: INVALID_ARGUMENT     `target` is not a valid name
 //         ALREADY_EXISTS       a name that the new model would use is taken
-//         FAILED_PRECONDITION  the model is a part, or cannot be relocated
+//         FAILED_PRECONDITION  the model is a part
 //         the model's damage
 absl::StatusOr<std::vector<TableMove>> PlanMoves(const Catalog& catalog,
                                                  const StoredModel& model,
@@ -40,7 +40,6 @@ struct Publication {
 
 struct PublicationTerms {
   std::string staging_prefix;  // that the caller's tables need
-  bool copies_tables = false;  // the coordinator can drive a copy
 };
 
 // Changes nothing, and ignores the table ids.

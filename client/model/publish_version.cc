@@ -41,16 +41,10 @@ struct LiveModel {
 
 absl::StatusOr<LiveModel> FetchLiveModel(Cluster& cluster,
                                          const std::string& name) {
-  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
+  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Open(cluster, name));
   PARAMO_ASSIGN_OR_RETURN(StoredModel model, catalog.Read(name));
   PARAMO_RETURN_IF_ERROR(model.damage);
   PARAMO_RETURN_IF_ERROR(CheckNotPart(model));
-  if (model.info.released) {
-    return absl::FailedPreconditionError(absl::StrCat(
-        "model ", Printable(name),
-        " was stored by an earlier release; open it once in its training "
-        "program, which converts it"));
-  }
   const bool is_marked =
       !CheckWritesFinished(model.info, catalog.tables()).ok();
   return LiveModel{std::move(model.info),

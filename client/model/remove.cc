@@ -3,6 +3,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/model/names.h"
+#include "client/model/old_model.h"
 #include "client/model/operations.h"
 #include "client/model/publication.h"
 #include "client/model/surroundings.h"
@@ -30,7 +31,6 @@ absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
   if (!absl::IsNotFound(model.status())) return model;
   StoredModel remains;
   remains.info.name = name;
-  remains.info.released = true;  // covers an empty layout as well
   const auto is_staged = [&](const auto& table) {
     return IsStagingFor(table.first, name);
   };
@@ -45,7 +45,8 @@ absl::StatusOr<StoredModel> ReadForDeletion(const Catalog& catalog,
 
 absl::Status Rename(Cluster& cluster, const std::string& source,
                     const std::string& target) {
-  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog, Catalog::Fetch(cluster));
+  PARAMO_ASSIGN_OR_RETURN(const Catalog catalog,
+                          Catalog::Open(cluster, source));
   PARAMO_ASSIGN_OR_RETURN(const StoredModel model, catalog.Read(source));
   PARAMO_ASSIGN_OR_RETURN(const auto moves, PlanMoves(catalog, model, target));
   PARAMO_ASSIGN_OR_RETURN(const Surroundings around,
@@ -83,6 +84,8 @@ absl::Status Delete(Cluster& cluster, const std::string& name) {
     if (table.role == ModelTable::Role::kManifest) batches.emplace_back();
     batches.back().push_back(table.name);
   }
+  // A damaged model can be deleted although it cannot be converted.
+  batches.push_back(FindOldTables(catalog.tables(), name));
   for (const std::vector<std::string>& batch : batches) {
     PARAMO_RETURN_IF_ERROR(
         Annotate(DropTables(cluster, batch),

@@ -5,6 +5,7 @@
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/model/names.h"
+#include "client/model/old_model.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -56,13 +57,15 @@ absl::Status ReviewRestore(Cluster& cluster, RestorePlan& plan) {
   PARAMO_ASSIGN_OR_RETURN(const auto all, catalog.ReadAll());
   std::set<std::string> restored;
   for (const StoredModel& model : all) {
-    for (const ModelTable& table : TablesUnder(model, model.info.name)) {
-      if (table.role != ModelTable::Role::kManifest) continue;
-      if (replaced.contains(table.name)) restored.insert(model.info.name);
+    const std::string& name = model.info.name;
+    std::vector<std::string> own = FindOldTables(catalog.tables(), name);
+    own.push_back(TableName(name, kStoreSuffix));
+    for (const std::string& table : own) {
+      if (replaced.contains(table)) restored.insert(name);
     }
-    // The layout of an earlier release takes precedence once it is restored.
-    if (manifests.contains(TableName(model.info.name, kLayoutSuffix))) {
-      restored.insert(model.info.name);
+    // The conversion of a restored layout replaces the model's manifest.
+    if (manifests.contains(TableName(name, kLayoutSuffix))) {
+      restored.insert(name);
     }
   }
   for (const auto& [table, user] : OtherUsers(all, restored)) {

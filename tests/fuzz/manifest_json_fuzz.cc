@@ -1,10 +1,12 @@
-// The input is a model's manifest, a released layout, or the record "run",
-// "runs" or "checkpoints".
+// The input is a model's manifest, the text of NAME.layout, the record "run",
+// "runs" or "checkpoints", or a save with its note on non-finite tensors.
 #include <string>
 
+#include "client/model/finite_check.h"
 #include "client/model/manifest.h"
 #include "client/model/manifest_writer.h"
 #include "client/model/names.h"
+#include "client/model/old_model.h"
 #include "tests/fuzz/fuzz_input.h"
 
 namespace paramo::model {
@@ -59,6 +61,11 @@ void CheckInput(const std::string& text) {
   const auto metrics = ParseRunMetrics(text);
   PARAMO_CHECK(ParseRunMetrics(FormatRun(RunPhase::kFinished, "", metrics)) ==
                metrics);
+  // Nothing before an archive's end record changes what its comment says.
+  const std::string end = std::string("PK\5\6") + std::string(18, '\0') + text;
+  PARAMO_CHECK(ParseNonFiniteTensors(text + end).has_nan ==
+               ParseNonFiniteTensors(end).has_nan);
+  PARAMO_CHECK(ParseNonFiniteTensors(text).has_nan.size() <= text.size());
   TableSpecs tables;
   tables["old.shop.rows.items"].spec.dim = 4;
   tables["old.shop.0.0"].spec.shape = {2, 3};

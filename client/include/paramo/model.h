@@ -26,7 +26,8 @@ inline namespace sdk {
 struct ModelEntry {
   std::string name;
   std::string kind;  // "parameter" or "buffer"
-  // An extent is unknown for hashed keys. Released models may lack the shape.
+  // An extent is unknown for hashed keys. A `released` model may lack the
+  // shape.
   std::optional<std::vector<std::optional<uint64_t>>> shape;
   std::string dtype;
   std::string placement;  // "table", "servers", "workers" or "stored"
@@ -45,9 +46,10 @@ struct ModelRun {
 
 struct ModelInfo {
   std::string name;
-  std::string dense;      // "servers" or "allreduce"
-  uint64_t version = 0;   // of the manifest's record; 0 if `released`
-  bool released = false;  // stored by release 0.3.0 or earlier
+  std::string dense;     // "servers" or "allreduce"
+  uint64_t version = 0;  // of the manifest's record; 0 before a conversion
+  // Last trained by release 0.3.0 or earlier, so `entries` has no buffers.
+  bool released = false;
   std::optional<uint64_t> step;
   std::string phase;  // of its run; empty if that is not recorded
   std::vector<ModelEntry> entries;
@@ -64,7 +66,9 @@ struct ModelInfo {
 
 // Returns the models sorted by name. Cost: a read of each manifest.
 Result<std::vector<ModelInfo>> ListModels(Cluster& cluster);
-// `name` may also be that of one of the model's further optimizers.
+// `name` may also be that of one of the model's further optimizers. Like a
+// copy, a rename and a publish, it converts a model of release 0.3.0 or
+// earlier, which needs the role of a trainer.
 Result<ModelInfo> ShowModel(Cluster& cluster, const std::string& name);
 
 struct CopyModelOptions {
@@ -77,7 +81,6 @@ struct CopyModelOptions {
 // The servers copy the rows, and the target appears complete or not at all.
 // Errors: INVALID_ARGUMENT     `target` is not a valid table name
 //         ALREADY_EXISTS       the target or one of its tables exists
-//         FAILED_PRECONDITION  the coordinator or a server is too old
 //         CANCELLED            the progress callback returned false
 Status CopyModel(Cluster& cluster, const std::string& source,
                  const std::string& target,

@@ -85,7 +85,6 @@ class Models:
         Raises:
             InvalidArgument: `target` is not a valid table name.
             AlreadyExists: the target or one of its tables exists.
-            FailedPrecondition: the coordinator or a server is too old.
         """
         cluster = self._cluster
         cluster._before_write()

@@ -20,7 +20,6 @@ class _Memory(threading.local):
     is_active = False
     stamp: tuple[int | None, int] = None, 0  # the table's id, and the barriers
     records: dict[str, Record] | None = None
-    tables: set[str] | None = None
     missing_at: int | None = None  # the barriers when the table was not found
 
 
@@ -55,7 +54,7 @@ class ReusedRecords(Records):
 
     def forget(self) -> None:
         memory = self._memory
-        memory.records = memory.tables = memory.missing_at = None
+        memory.records = memory.missing_at = None
 
     def identity(self) -> int | None:
         """Returns the table's id. Only a missing table takes a request."""
@@ -67,18 +66,6 @@ class ReusedRecords(Records):
         except NotFound:
             memory.missing_at = barriers if memory.is_active else None
             return None
-
-    def may_have_table(self, names: Iterable[str]) -> bool:
-        """False if `reusing` has found none of these tables in the cluster.
-
-        It is meant for tables that no peer creates, so a barrier does not make
-        it list the tables again.
-        """
-        if not self.is_reusing:
-            return True
-        if (memory := self._checked()).tables is None:
-            memory.tables = {x["name"] for x in self._cluster.tables()}
-        return not memory.tables.isdisjoint(names)
 
     def get(self, names: Iterable[str]) -> dict[str, Record]:
         names = list(names)
@@ -125,7 +112,5 @@ class ReusedRecords(Records):
     def _checked(self) -> _Memory:
         memory, stamp = self._memory, (self.identity(), self._cluster._barriers)
         if stamp != memory.stamp:
-            if memory.stamp[0] not in (None, stamp[0]):
-                memory.tables = None
             memory.stamp, memory.records = stamp, None
         return memory

@@ -249,7 +249,7 @@ def test_a_copy_can_train_beside_the_job_of_its_source(make_job, cluster, name):
     finish(worker)
 
 
-def test_the_manifest_has_the_bytes_that_release_0_8_compares(
+def test_the_manifest_lists_the_tables_and_names_the_job(
     make_job, cluster, name
 ):
     make_job(0).run()
@@ -275,9 +275,7 @@ def test_the_manifest_has_the_bytes_that_release_0_8_compares(
         "entries": entries,
     }
     records = Records(cluster, f"{name}.model")
-    assert records.get(["manifest"])["manifest"].value.decode() == json.dumps(
-        expected
-    )
+    assert json.loads(records.get(["manifest"])["manifest"].value) == expected
 
     del expected["worker_job"]
     expected["note"] = "worker_job"

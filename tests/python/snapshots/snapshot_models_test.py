@@ -441,7 +441,8 @@ def test_a_released_layout_is_read_as_a_manifest(cluster, tmp_path):
     cluster.models.copy("old.shop", "new")
     for name in ("shop", "old.shop", "new"):
         shown = cluster.models.show(name)
-        assert (shown["released"], shown["version"]) == (True, 0)
+        assert shown["released"]
+        assert f"{name}.layout" not in table_names(cluster)
         assert [
             (x["placement"], x["shape"], x.get("table"))
             for x in shown["entries"].values()
@@ -460,11 +461,31 @@ def test_a_released_layout_with_only_foreign_names(cluster, tmp_path):
     write_released(cluster, "m.layout", json.dumps(layout).encode())
     cluster.snapshot("a", tmp_path)
     cluster.restore("a", tmp_path, prefix="old.")
-    assert cluster.models.show("m")["tables"] == ["m.layout", "users"]
+    assert cluster.models.show("m")["tables"] == ["m.model", "users"]
     restored = cluster.models.show("old.m")["entries"]["weight"]
     assert restored["table"] == "old.users"
-    with pytest.raises(paramo.FailedPrecondition, match="open it once"):
-        cluster.models.copy("m", "new")
+    cluster.models.copy("m", "new")
+    assert cluster.models.show("new")["tables"] == ["new.model", "new.users"]
+
+
+def test_an_unconverted_model_is_listed_and_deleted(cluster):
+    cluster.table("m.rows.a", 4)
+    layout = {"tensors": {}, "tables": {"a": "m.rows.a"}}
+    write_released(cluster, "m.layout", json.dumps(layout).encode())
+    write_released(cluster, "damaged.layout", b"{")
+    write_released(cluster, "empty.layout", b"")
+    before = table_names(cluster)
+    damaged, listed = cluster.models.list()
+    assert (listed["released"], listed["tables"]) == (True, 2)
+    assert "lacks its tensors" in damaged["error"]
+    with pytest.raises(paramo.DataLoss, match="converting model damaged"):
+        cluster.models.show("damaged")
+    with pytest.raises(paramo.NotFound):
+        cluster.models.show("empty")
+    assert table_names(cluster) == before
+    for name in "m", "damaged", "empty":
+        cluster.models.delete(name)
+    assert not table_names(cluster)
 
 
 def test_a_released_replicated_run_has_no_layout(cluster):
@@ -472,7 +493,7 @@ def test_a_released_replicated_run_has_no_layout(cluster):
     write_released(cluster, "r.replica", b"")
     cluster.models.rename("r", "s")
     [listed] = cluster.models.list()
-    assert (listed["name"], listed["tables"]) == ("s", 2)
+    assert (listed["name"], listed["tables"]) == ("s", 1)
     assert (listed["dense"], listed["phase"]) == ("allreduce", "finished")
 
 

@@ -13,7 +13,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from torch import inf, nan, nn  # noqa: E402
 
 from paramo.torch import distribute, replicate  # noqa: E402
-from paramo.torch.model.values import encode  # noqa: E402
+from paramo.torch.model.values import encode, encode_weights  # noqa: E402
 
 WRAPPERS = {
     "servers": (distribute, {}),
@@ -42,14 +42,14 @@ def step(model, optimizer):
 
 
 def save(cluster, name, kind, **tensors):
-    """Stores the tensors as workers of any release would, without a check."""
+    """Stores the tensors as workers would, without refusing any."""
     records = paramo.Records(cluster, f"{name}.model")
     manifest = json.loads(records.get(["manifest"])["manifest"].value)
     entry = {"kind": kind, "placement": "workers"}
     manifest["entries"] |= dict.fromkeys(tensors, entry)
     manifest["dense"] = "allreduce"
     text = json.dumps(manifest).encode()
-    records.commit({"manifest": text, "replica/model": encode(tensors)})
+    records.commit({"manifest": text, "replica/model": encode_weights(tensors)})
 
 
 @pytest.mark.parametrize("placement", WRAPPERS)
@@ -156,6 +156,44 @@ def test_a_refused_increment_leaves_the_chain_intact(cluster, name, tmp_path):
     assert {int(x) for part in keys for x in part} == set(range(100)) - {7}
 
 
+def test_a_long_list_of_non_finite_tensors_keeps_the_nans(
+    cluster, name, tmp_path
+):
+    make_model(cluster, name)
+    masks = {f"{i:0100}": torch.tensor(-inf) for i in range(1000)}
+    save(cluster, name, "buffer", **masks)
+    with pytest.warns(UserWarning, match="replica/model was not checked"):
+        cluster.models.publish(name, tmp_path)
+    save(cluster, name, "buffer", **masks, last=torch.tensor(nan))
+    with pytest.raises(paramo.FailedPrecondition, match="has a NaN in last;"):
+        cluster.models.publish(name, tmp_path)
+
+
+@pytest.mark.filterwarnings("error:.*not checked")
+def test_values_without_a_note_get_one_from_the_next_run(
+    cluster, name, tmp_path
+):
+    def run():
+        model = build()
+        model.register_buffer("mask", torch.ones(2))
+        model.scale = nn.Parameter(torch.ones(2), requires_grad=False)
+        plain = torch.optim.SGD(model.parameters(), 0.1)
+        options = {"name": name, "existing": "resume"}
+        with distribute(model, plain, cluster, **options) as optimizer:
+            step(model, optimizer)
+
+    run()
+    cluster.models.publish(name, tmp_path)
+    old = encode(torch.tensor([1, nan]))
+    records = paramo.Records(cluster, f"{name}.model")
+    records.commit({"value/mask": old, "value/scale": old})
+    with pytest.warns(UserWarning, match="mask and 1 more were not checked"):
+        cluster.models.publish(name)
+    run()
+    with pytest.raises(paramo.ParamoError, match="in mask, a NaN in scale;"):
+        cluster.models.publish(name)
+
+
 def test_a_loop_keeps_its_store_and_survives_a_nan_metric(
     cluster, name, tmp_path
 ):
@@ -165,7 +203,6 @@ def test_a_loop_keeps_its_store_and_survives_a_nan_metric(
         cli(cluster, "model", "publish", name, "--store", live.store)
         optimizer.publish(staging.store, keep=1).result()
         assert cluster.models.versions(name).store == staging.store
-        # Release 0.4.0 changes the default with every publish.
         cluster.models.publish(name, live.store, make_default=True)
         metrics = {"loss": torch.tensor(nan), "auc": 0.5}
         with pytest.warns(RuntimeWarning, match="metric 'loss' is nan"):

@@ -113,7 +113,6 @@ class OnWorkers(Placement):
         member = self._member
         steps = state.progress.steps
         self._model.store.check_run = self._saves.check_owner
-        self._model.store.begin_run()
         if member.job and self._own_steps > steps:
             raise FailedPrecondition(
                 f"this worker has a checkpoint of step {self._own_steps}, but "

@@ -18,7 +18,12 @@ from paramo.torch.data.stored import RECORD
 from paramo.torch.messages import say, warn
 from paramo.torch.model.bound import BoundModel
 from paramo.torch.model.store import Check, Phase
-from paramo.torch.model.values import copy_state, decode, encode
+from paramo.torch.model.values import (
+    copy_state,
+    decode,
+    encode,
+    encode_weights,
+)
 from paramo.torch.model.writer import Superseded
 from paramo.torch.run import interrupts, preemption
 from paramo.torch.run.ending import OUTAGES
@@ -298,7 +303,7 @@ class Saves:
         if progress.data:  # for a successor with another placement
             records[RECORD] = progress.ledger().encode().encode()
         self._store.save_replica(
-            list(map(encode, parts)),
+            [encode_weights(parts[0]), encode(parts[1])],
             records,
             check,
             clock=clock,

@@ -75,6 +75,7 @@ class Adaptation:
                 self._saved = tensors
                 self._records |= dict.fromkeys(REPLICA)
                 run |= {"clock": None, "progress": training["progress"]}
+                run["step"] = training["progress"]["steps"]
         if model.dense == "servers":
             run |= {"phase": None, "progress": None}
         for name, tensor in parts.dense():

@@ -329,7 +329,7 @@ class BoundModel:
                 return entry.table
             if numbered.continues(rows, entry):
                 return entry.table
-            # Released layouts do not say what the program called the table.
+            # A converted layout does not say what the program called the table.
             if not entry.declared and entry.table.endswith(declared):
                 return entry.table
         # The table of a closed module may also be that of another model.

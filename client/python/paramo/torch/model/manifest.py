@@ -41,7 +41,8 @@ class Manifest:
         origin: the name under which it was written; that differs in a copy.
         dense: "servers", "allreduce" or "external".
         version: of its record, or 0.
-        released: it was read from the tables of release 0.3.0.
+        released: release 0.3.0 or earlier has last trained the model, so the
+            entries lack the buffers and some shapes.
     """
 
     name: str

@@ -22,9 +22,8 @@ from paramo.cluster import Cluster
 from paramo.errors import FailedPrecondition, NotFound
 from paramo.internal import Link
 from paramo.reused_records import ReusedRecords
-from paramo.torch.model import stored_run
 from paramo.torch.model.manifest import Entry, Manifest
-from paramo.torch.names import find_table, table_name
+from paramo.torch.names import table_name
 
 ALIVE = "alive"
 CHECKPOINTS = "checkpoints"
@@ -63,11 +62,16 @@ class _Write:
     check: Check | None = None
 
 
+def unconverted_tables(name: str) -> set[str]:
+    """Names the tables that stand for a model of release 0.3.0 or earlier,
+    until `Models.show` converts the model."""
+    return {table_name(f"{name}.{x}") for x in ("layout", "run", "replica")}
+
+
 class ModelStore:
     """Reads need only the reader role. Each write is atomic.
 
-    Tables of release 0.3.0 take precedence over the records, because only a
-    rollback brings them back. The first write moves their contents.
+    The first call is `manifest` or `phase`, which convert an old model.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
@@ -78,7 +82,7 @@ class ModelStore:
         self.records = ReusedRecords(cluster, self.table, small)
         self._shown: Manifest | None = None
         self._pinned: int | None = None
-        self._is_running = self._is_adopted = False  # see `begin_run`
+        self._is_converted = False
         self._held: dict[int, _Write] = {}  # by the thread that is combining
         self._known: dict[str, int] = {}  # versions of values read or written
         self.check_run: Check | None = None
@@ -90,14 +94,6 @@ class ModelStore:
     def pin(self) -> None:
         """Makes `write` raise once the name is no longer this model's."""
         self._pinned = self.identity()
-        if self._pinned:
-            self.begin_run()
-
-    def begin_run(self) -> None:
-        """From now on, the store looks for the tables of earlier releases only
-        until it finds none, because that needs the coordinator."""
-        self._is_adopted = not self._may_be_released()
-        self._is_running = True
 
     def check_name(self) -> None:
         """Raises if the name is no longer this model's; it sends no request."""
@@ -111,17 +107,15 @@ class ModelStore:
 
     def manifest(self) -> Manifest | None:
         """Returns that of the model of which this name is a part, if any."""
-        with self.records.reusing():  # only then does it look for old tables
-            may_be_released = self._may_be_released()
-        if not may_be_released:
-            if not (found := self.records.get(["manifest"]).get("manifest")):
-                return None
-            shown = self._shown
-            own = (self.name, found.version)
-            if not (shown and (shown.name, shown.version) == own):
-                shown = self._shown = Manifest.decode(self.name, *found)
-            if shown:
-                return shown
+        self._convert()
+        if not (found := self.records.get(["manifest"]).get("manifest")):
+            return None
+        shown = self._shown
+        own = (self.name, found.version)
+        if not (shown and (shown.name, shown.version) == own):
+            shown = self._shown = Manifest.decode(self.name, *found)
+        if shown:
+            return shown
         try:  # this also reads all earlier runs
             self._shown = Manifest.parse(self.cluster.models.show(self.name))
         except NotFound:
@@ -134,9 +128,8 @@ class ModelStore:
         return json.loads(found["run"].value) if found else {}
 
     def phase(self) -> Phase | None:
-        is_released = self._may_be_released()
-        phase = is_released and stored_run.phase(self.cluster, self.name)
-        phase = phase or self.run().get("phase")
+        self._convert()
+        phase = self.run().get("phase")
         return Phase(phase) if phase else None
 
     def versions(self) -> dict[str, int]:
@@ -173,9 +166,6 @@ class ModelStore:
 
     def replica(self, count: int = 2) -> tuple[list[bytes], int] | None:
         """Returns the first parts of the workers' last save, and its clock."""
-        if self._may_be_released():
-            if saved := stored_run.replica(self.cluster, self.name, count):
-                return saved
         found = self.records.get(["run", *REPLICA[:count]])
         if REPLICA[0] not in found:
             return None
@@ -183,7 +173,7 @@ class ModelStore:
         return [found[name].value for name in REPLICA[:count]], clock
 
     def has_replica(self) -> bool:
-        return bool(self.records.list(REPLICA[0]) or self.replica(count=0))
+        return bool(self.records.list(REPLICA[0]))
 
     def save_replica(
         self,
@@ -216,7 +206,6 @@ class ModelStore:
             check: takes the place of `check_run`.
         """
         self.check_name()
-        self._adopt()
         held = self._held.get(threading.get_ident())
         write = held or _Write()
         write.values |= values or {}
@@ -259,7 +248,6 @@ class ModelStore:
 
     def discard_state(self) -> None:
         """Keeps the manifest, the model's starts and a pending reset."""
-        self._adopt()
         kept = {"manifest", "versions", RUNS, ALIVE, CHECKPOINTS}
         names = self.records.list().keys() - kept
         changes = dict.fromkeys(
@@ -274,7 +262,6 @@ class ModelStore:
 
     def make_part_of(self, owner: str) -> None:
         """Makes this name, that of a further optimizer, refer to `owner`."""
-        self._adopt()
         fields = {"format": 1, "origin": self.name, "part_of": owner}
         self.records.commit({"manifest": json.dumps(fields).encode()})
 
@@ -332,40 +319,12 @@ class ModelStore:
         found = self.records.get([name]).get(name)
         return found.version if found else 0
 
-    def _may_be_released(self) -> bool:
-        tables = stored_run.tables(self.name)
-        return not self._is_adopted and self.records.may_have_table(tables)
-
-    def _adopt(self) -> None:
-        with self.records.reusing():  # one listing instead of three requests
-            if not self._may_be_released():
-                self._is_adopted = self._is_running
-                return
-        released = [
-            table
-            for table in stored_run.tables(self.name)
-            if find_table(self.cluster, table)
-        ]
-        if not released:
+    def _convert(self) -> None:
+        if self._is_converted:
             return
-        # Whichever process commits first has read all of the released tables.
-        expect = {name: self._version(name) for name in ("manifest", "run")}
-        changes: dict[str, bytes | None] = {}
-        run = self.run()
-        if (manifest := self.manifest()) and manifest.released:
-            changes = dict.fromkeys(VALUE + name for name in self.versions())
-            changes["manifest"] = manifest.encode()
-            run = {}
-        if phase := self.phase():
-            run["phase"] = phase.value
-        if saved := stored_run.replica(self.cluster, self.name, 2):
-            changes |= dict(zip(REPLICA, saved[0], strict=True))
-            run |= {"clock": saved[1], "step": stored_run.steps(saved[0][1])}
-        elif "clock" not in run:
-            changes |= dict.fromkeys(REPLICA)
-        changes["run"] = json.dumps(run).encode()
-        if not all(find_table(self.cluster, table) for table in released):
-            return self._adopt()
-        self.records.commit(changes, expect)
-        for table in released:
-            Link(self.cluster).drop_tables([table])
+        tables = {table["name"] for table in self.cluster.tables()}
+        if tables & unconverted_tables(self.name):
+            with contextlib.suppress(NotFound):  # the tables are a user's
+                self.cluster.models.show(self.name)
+            self.records.forget()
+        self._is_converted = True

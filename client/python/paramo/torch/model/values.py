@@ -17,6 +17,7 @@ from paramo.internal import Link
 from paramo.model_state import assign
 from paramo.torch import private
 from paramo.torch.messages import warn
+from paramo.torch.model import non_finite
 from paramo.torch.model.manifest import Entry
 from paramo.torch.model.parts import Parts
 from paramo.torch.model.store import VALUE, ModelStore
@@ -29,6 +30,18 @@ def encode(value: Any) -> bytes:
     torch.save(
         private.tree_map_only(np.generic, lambda x: x.item(), value), stream
     )
+    return stream.getvalue()
+
+
+def encode_weights(weights: Tensor | dict[str, Tensor]) -> bytes:
+    """Like `encode`, with the note on non-finite tensors that a publish reads.
+
+    The records "value/ENTRY" and "replica/model" have this form.
+    """
+    stream = io.BytesIO()
+    torch.save(weights, stream)
+    named = weights if isinstance(weights, dict) else {"": weights}
+    non_finite.add_note(stream, named)
     return stream.getvalue()
 
 
@@ -51,13 +64,20 @@ def is_same_state(copied: Any, state: Any) -> bool:
 def encode_tensor(tensor: Tensor) -> bytes | None:
     """Returns None for a tensor that has no plain values of its own."""
     plain = _copy_tensor(tensor)
-    return None if plain is None else encode(plain)
+    return None if plain is None else encode_weights(plain)
 
 
 def read(
     store: ModelStore, entries: Mapping[str, Entry], names: Iterable[str]
 ) -> dict[str, Tensor]:
     """Returns those of the named values that the cluster has."""
+    return _read(store, entries, names)[0]
+
+
+def _read(
+    store: ModelStore, entries: Mapping[str, Entry], names: Iterable[str]
+) -> tuple[dict[str, Tensor], set[str]]:
+    """Also names the values whose records a publish cannot check."""
     cluster = store.cluster
     found = {}
     others = []
@@ -77,7 +97,8 @@ def read(
             keys = np.arange(count, dtype=np.uint64)
             found[name] = torch.from_numpy(table.pull(keys, codec="f32"))
     stored = store.values(others) if others else {}
-    return found | {name: decode(data) for name, data in stored.items()}
+    found |= {name: decode(data) for name, data in stored.items()}
+    return found, {k for k, x in stored.items() if not non_finite.has_note(x)}
 
 
 def put(name: str, tensor: Any, values: Tensor) -> None:
@@ -121,12 +142,18 @@ class Values:
     ) -> None:
         """Skips the values that this process has loaded or saved before."""
         wanted = [name for name in names if name not in self._saved]
-        for name, values in read(self._store, entries, wanted).items():
+        found, unchecked = _read(self._store, entries, wanted)
+        for name, values in found.items():
             tensor = parts.tensors[name]
             if tensor.requires_grad and not nn.parameter.is_lazy(tensor):
                 self._displaced[tensor] = tensor.detach().cpu().clone()
             put(name, tensor, values)
-            if tensor.shape == values.shape:
+            if tensor.shape != values.shape:
+                continue
+            if name in unchecked and tensor.dtype == values.dtype:
+                # The next thorough save writes the value again, with a note.
+                self.mark_stored(name, b"", _version(tensor))
+            else:
                 self.mark_saved(name, tensor)
 
     def undo_load(self, parameters: Iterable[Tensor]) -> None:
@@ -188,7 +215,7 @@ class Values:
         replaced = functools.cache(self._store.replaced_values)
         for name, (plain, version) in copies:
             checksum, _ = self._saved.get(name, (None, None))
-            is_stored = zlib.crc32(data := encode(plain)) == checksum
+            is_stored = zlib.crc32(data := encode_weights(plain)) == checksum
             # A peer may since have saved the value of an earlier step.
             if is_stored and name in replaced():
                 is_stored = self._store.values([name]).get(name) == data

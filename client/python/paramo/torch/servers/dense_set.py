@@ -13,8 +13,7 @@ from paramo.internal import Link
 from paramo.rules import Rule
 from paramo.torch import private
 from paramo.torch.messages import invalid
-from paramo.torch.model import stored_run
-from paramo.torch.model.store import ModelStore
+from paramo.torch.model.store import ModelStore, unconverted_tables
 from paramo.torch.names import positional, table_name
 from paramo.torch.run.state import RunState
 from paramo.torch.servers.dense_pull import DensePull, DensePulls
@@ -131,7 +130,7 @@ class DenseSet:
         if self.model is None:
             store = ModelStore(self._cluster, self._name)
             self._link.drop_tables(
-                [*stored_run.tables(self._name), store.table]
+                [*unconverted_tables(self._name), store.table]
             )
             return
         held = set(map(self.naming.key, self.parameters()))

@@ -17,9 +17,8 @@ from paramo.local import LocalCluster
 from paramo.snapshot import Location, SnapshotStore
 from paramo.table import Table
 from paramo.torch.messages import warn
-from paramo.torch.model import stored_run
 from paramo.torch.model.manifest import Manifest
-from paramo.torch.model.store import ModelStore
+from paramo.torch.model.store import ModelStore, unconverted_tables
 from paramo.torch.names import table_name
 from paramo.torch.serving.source import Found, T, View
 from paramo.torch.table.marks import Marks
@@ -181,7 +180,8 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
     Its rows neither expire nor yield to a row limit.
     """
     stored = SnapshotStore(url).describe(snapshot).tables.keys()
-    own = stored & {table_name(f"{name}.model"), *stored_run.tables(name)}
+    unconverted = stored & unconverted_tables(name)
+    own = unconverted | (stored & {table_name(f"{name}.model")})
     if not own:
         raise _no_model(
             name,
@@ -198,6 +198,10 @@ def restore_locally(name: str, snapshot: str, url: Location) -> Cluster:
         Link(cluster).restore_fixed(snapshot, url, {x: x for x in tables})
 
     try:
+        if unconverted:  # the conversion takes the shapes from the tables
+            plan = cluster.plan_restore(snapshot, url, jobs=False, models=name)
+            restore(step.name for step in plan.steps)
+            return cluster
         restore(own)
         others = {x for x in stored - own if x.endswith(".model")}
         if others and ModelStore(cluster, name).manifest() is None:
