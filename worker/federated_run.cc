@@ -93,20 +93,39 @@ absl::Status RunOwner(const WorkerOptions& options,
   return absl::OkStatus();
 }
 
+// A federation keeps the key function that it was created with. If it does not
+// exist yet, its owner will create it with the current one.
+absl::Status AdoptKeyVersion(const FederationOptions& target, JobFile& job) {
+  if (job.dense()) return absl::OkStatus();
+  const Result<Federation> federation = Federation::Open(target);
+  PARAMO_RETURN_IF_ERROR(FromClient(federation.status()));
+  std::string layout;
+  const Status fetched = federation->FetchModel(&layout).status();
+  if (fetched.code() == Code::kNotFound) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(FromClient(fetched));
+  job.example_format.key_version = FlatModel::KeyVersionOf(layout);
+  return absl::OkStatus();
+}
+
+absl::Status RunRole(WorkerOptions options, const FederationOptions& federation,
+                     const std::atomic<bool>& stop) {
+  PARAMO_RETURN_IF_ERROR(AdoptKeyVersion(federation, options.job));
+  PARAMO_ASSIGN_OR_RETURN(const FlatModel model, FlatModel::Make(options.job));
+  return options.site.empty() ? RunOwner(options, federation, model, stop)
+                              : RunSites(options, federation, model, stop);
+}
+
 }  // namespace
 
 absl::Status RunFederated(const WorkerOptions& options,
                           const std::atomic<bool>& stop) {
-  PARAMO_ASSIGN_OR_RETURN(const FlatModel model, FlatModel::Make(options.job));
   FederationOptions federation;
   federation.name = options.job.job;
   federation.addresses = absl::StrJoin(options.addresses, ",");
   federation.tls_dir = tls::DirectoryOf(options.tls);
   federation.interrupted = [&stop] { return stop.load(); };
   federation.log = [](const std::string& line) { LogWarning("%s", line); };
-  absl::Status status = options.site.empty()
-                            ? RunOwner(options, federation, model, stop)
-                            : RunSites(options, federation, model, stop);
+  absl::Status status = RunRole(options, federation, stop);
   if (!absl::IsCancelled(status)) return status;
   return absl::CancelledError(
       "stopped by a signal; the federation continues, and this command rejoins "

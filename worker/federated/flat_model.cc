@@ -5,18 +5,26 @@
 #include <numeric>
 
 #include "absl/strings/escaping.h"
+#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "common/federated/limits.h"
 #include "common/model/dense_layers.h"
 #include "common/tensor_file/tensor_writer.h"
+#include "common/text/feature_key.h"
 #include "worker/model/initial_weights.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/weights_file.h"
 
 namespace paramo {
 namespace {
+
+// Stored federations have this text. A site that does not know the line quotes
+// it in its error.
+constexpr char kKeyVersion2Line[] =
+    "# key_version 2, which needs Paramo 0.11.0 or later\n";
+static_assert(kKeyVersion == 2, "give the new version a line in the layout");
 
 std::vector<TensorInfo> FlatTensors(const JobFile& job) {
   if (job.dense()) return LayerTensors(job.layers);
@@ -92,9 +100,15 @@ absl::StatusOr<FlatModel> FlatModel::Make(const JobFile& job) {
                       "\n");
     }
     if (format.regression) model.layout += "# regression\n";
+    // A site compares the whole layout, so none can join with other keys.
+    if (format.key_version == 2) model.layout += kKeyVersion2Line;
     model.schema = SchemaOf(job);
   }
   return model;
+}
+
+int FlatModel::KeyVersionOf(const std::string& layout) {
+  return absl::StrContains(layout, kKeyVersion2Line) ? 2 : 1;
 }
 
 absl::Status FlatModel::Save(const std::string& file,

@@ -18,6 +18,10 @@ struct FlatModel {
   // Errors: INVALID_ARGUMENT  an unknown local tensor, or too many parameters
   static absl::StatusOr<FlatModel> Make(const JobFile& job);
 
+  // Returns the version of the key function that a federation with this
+  // `layout` was created with.
+  static int KeyVersionOf(const std::string& layout);
+
   // One span per tensor, in the model's own order.
   template <typename T>
   std::vector<absl::Span<T>> Split(T* values) const {

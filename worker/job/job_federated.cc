@@ -50,8 +50,6 @@ void ReadFederated(YamlMap& map, JobFile& job) {
   map.Map("simulation", [&](YamlMap& part) {
     ReadSimulation(part, out.sites, out.simulation);
   });
-  // A federation may have been started by release 0.2.0, or have such sites.
-  job.example_format.key_version = 1;
   job.workers = 1;
   job.epochs = out.epochs;
   job.global_batch = out.batch;

@@ -9,7 +9,7 @@ namespace paramo {
 inline namespace sdk {
 
 enum class KeyVersion {
-  k1 = 1,  // of models trained by 0.2.0: `123.0` and `123` differ
+  k1 = 1,  // in which `123.0` and `123` differ; see docs/formats/model.md
   k2 = 2,
 };
 

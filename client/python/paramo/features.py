@@ -26,7 +26,8 @@ def feature_key(column: str, value: Any = _NUMERIC, *, version: int = 2,
         value: one value of a categorical or multi-valued column: text, bytes, a
             number, a bool, a date or a datetime. None and NaN are the missing
             value. Leave it out for a numeric column.
-        version: 1 for a federated model, or one trained by Paramo 0.2.0.
+        version: 1 for a model that began with Paramo 0.2.0, and for that of a
+            federation that was created before 0.11.0.
         typed: whether the value comes from Parquet, in a model that began
             after release 0.3.0. The string "NA" is then not missing, and the
             decimal 12.50 is 12.5.

@@ -4,9 +4,11 @@ import json
 import struct
 import subprocess
 
+import grpc
 import numpy as np
 import pytest
 from support.processes import Processes, finish
+from support.tls import call
 
 import paramo
 from paramo.local import binary
@@ -89,6 +91,37 @@ def test_a_site_needs_the_same_features_but_only_one_class(worker, address,
     output(worker("a", rows="a,0\n"))
     output(owner)
     assert paramo.Federation(name, address).weights()["bias"] == -0.5
+
+
+def trained_rows(worker, address, name):
+    """Returns the rows that two spellings of one number have trained."""
+    job = {"federated": {"sites": 2, "rounds": 1}}
+    processes = [worker("", **job), worker("a", rows="123,1\n", **job),
+                 worker("b", rows="123.0,1\n", **job)]
+    for process in processes:
+        output(process)
+    weights = paramo.Federation(name, address).weights()["weight"]
+    return np.flatnonzero(weights).tolist()
+
+
+def test_two_spellings_at_two_sites_are_one_key(worker, address, name):
+    assert trained_rows(worker, address, name) == [
+        paramo.feature_key("x", 123) % 1000]
+
+
+def test_a_stored_federation_keeps_key_version_1(worker, address, name):
+    # Federations of key version 1 have this layout.
+    layout = ("bias 1x1\nweight 1000x1\n"
+              "# numeric \n# categorical x\n# scaling none\n")
+    with grpc.insecure_channel(
+            address, [("grpc.enable_http_proxy", 0)]) as channel:
+        call(channel, "Federations/CreateFederation", federation=name,
+             definition={"settings": "{sites: 2, rounds: 1}", "layout": layout,
+                         "parameters": 1001},
+             upload_id=1, values=bytes(4 * 1001))
+    assert trained_rows(worker, address, name) == sorted(
+        paramo.feature_key("x", text, version=1) % 1000
+        for text in ("123", "123.0"))
 
 
 def test_images_are_scaled_alike_at_every_site(worker, tmp_path, address, name):
