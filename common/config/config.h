@@ -153,9 +153,6 @@ class Config {
   const std::vector<std::string>& warnings() const { return warnings_; }
   // What ParseMain has refused; OK if nothing.
   const absl::Status& mistake() const { return mistake_; }
-  // Whether the program's own command line was wrong, rather than what a file,
-  // the environment or a rule says.
-  bool usage_error() const { return usage_error_; }
 
  private:
   template <typename T>
@@ -196,6 +193,8 @@ class Config {
   bool version_ = false;
   bool check_config_ = false;
   std::string show_config_;
+  // Whether the program's own command line was wrong, rather than what a file,
+  // the environment or a rule says.
   bool usage_error_ = false;
   absl::Status mistake_;
 };

@@ -28,10 +28,6 @@ Hash128 Hasher128::Digest() const {
       XXH3_128bits_digest(reinterpret_cast<const XXH3_state_t*>(state_)));
 }
 
-Hash128 HashBytes128(const void* data, size_t size) {
-  return FromXxh(XXH3_128bits(data, size));
-}
-
 uint64_t HashBytes64(const void* data, size_t size) {
   return XXH3_64bits(data, size);
 }

@@ -32,8 +32,7 @@ class Hasher128 {
   alignas(64) unsigned char state_[576];
 };
 
-// XXH3-128 and XXH3-64, seed 0, of one run of bytes. Cost: 20 ns + 20 GB/s.
-Hash128 HashBytes128(const void* data, size_t size);
+// XXH3-64, seed 0, of one run of bytes. Cost: 20 ns + 20 GB/s.
 uint64_t HashBytes64(const void* data, size_t size);
 
 }  // namespace paramo

@@ -106,8 +106,6 @@ constexpr ReturnCase kReturnCases[] = {
 
 }  // namespace
 
-absl::Span<const ReturnCase> ListReturnCases() { return kReturnCases; }
-
 const ReturnCase& JudgeReturn(const ReturningCopy& copy,
                               const ShardKnowledge& shard) {
   return *std::ranges::find_if(kReturnCases, [&](const ReturnCase& one) {

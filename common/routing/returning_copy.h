@@ -59,10 +59,7 @@ struct ReturnCase {
   ReturnVerdict verdict;
 };
 
-// In the order in which they are tried. The last one always applies.
-absl::Span<const ReturnCase> ListReturnCases();
-
-// Returns the first case that applies.
+// Returns the table's first case that applies. The last one always does.
 const ReturnCase& JudgeReturn(const ReturningCopy& copy,
                               const ShardKnowledge& shard);
 

@@ -44,8 +44,4 @@ constexpr ShardId ShardOf(TableId table, Key key, uint32_t shard_count) {
       64);
 }
 
-// Shapes: keys [n] u64; shards [n], written. Cost: about 1 ns per key.
-void ShardsOf(TableId table, absl::Span<const Key> keys, uint32_t shard_count,
-              absl::Span<ShardId> shards);
-
 }  // namespace paramo

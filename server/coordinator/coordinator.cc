@@ -141,7 +141,7 @@ struct Coordinator::Parts {
   const std::unique_ptr<Monitor> monitor =
       Monitor::Start({leadership, watch, dates.calendar(), metrics});
   std::unique_ptr<HistoryWriter> history_writer;  // once the store is open
-  std::string address;  // that others reach
+  std::string address;                            // that others reach
   // Of the state published last, if it has servers: a cluster without any may
   // be replaced by a recovery under another leader.
   std::atomic<uint64_t> cluster_id = 0;
@@ -196,7 +196,6 @@ absl::StatusOr<std::string> Coordinator::Parts::Serve() {
   server_options.reflection = options.reflection;
   server_options.message_bytes_max = kControlMessageBytesMax;
   server_options.connections.per_peer = options.connections_per_peer_max;
-  server_options.tcp_congestion = options.tcp_congestion;
   server_options.metrics = &metrics;
   server_options.tls = options.tls;
   PARAMO_ASSIGN_OR_RETURN(server, DataServer::Start(server_options));
@@ -314,18 +313,17 @@ absl::StatusOr<std::string> Coordinator::Parts::ServeMetrics() {
         auto term = leadership.Current();
         return term.ok() ? static_cast<double>((*term)->liveness.Count()) : 0.0;
       });
-  AddGauge(
-      "paramo_coordinator_servers_out_of_reach",
-      "Servers that beat and do not answer where they serve.", [this] {
-        auto state = watch.state();
-        if (state == nullptr) return 0.0;
-        return static_cast<double>(std::count_if(
-            state->servers().begin(), state->servers().end(),
-            [](const v1::Server& server) {  // a stall has its own gauge
-              return server.out_of_reach() &&
-                     server.sickness() != v1::SICKNESS_STALLED;
-            }));
-      });
+  AddGauge("paramo_coordinator_servers_out_of_reach",
+           "Servers that beat and do not answer where they serve.", [this] {
+             auto state = watch.state();
+             if (state == nullptr) return 0.0;
+             return static_cast<double>(std::count_if(
+                 state->servers().begin(), state->servers().end(),
+                 [](const v1::Server& server) {  // a stall has its own gauge
+                   return server.out_of_reach() &&
+                          server.sickness() != v1::SICKNESS_STALLED;
+                 }));
+           });
   AddGauge("paramo_coordinator_state_version",
            "Version of the cluster state; 0 while it does not lead.", [this] {
              auto state = watch.state();

@@ -22,8 +22,8 @@ namespace paramo {
 
 struct CoordinatorOptions {
   std::string listen = "127.0.0.1:7700";  // port 0 takes a free one
-  std::string metrics_listen;  // host:port of the Prometheus page; "" = none
-  std::string dashboard_listen;         // host:port; "" = no dashboard
+  std::string metrics_listen;    // host:port of the Prometheus page; "" = none
+  std::string dashboard_listen;  // host:port; "" = no dashboard
   std::string dashboard_password_file;  // required beyond loopback
   // Where other processes reach it; "" = where it listens.
   std::string advertise;
@@ -54,7 +54,6 @@ struct CoordinatorOptions {
   tls::CredentialsPtr tls;
   std::vector<std::string> snapshot_locations;  // empty: any
   size_t connections_per_peer_max = kConnectionsPerPeerMax;
-  std::string tcp_congestion;  // by the kernel's name; empty: its default
   RuleCheck rule_check;
   // Called once, from a thread of the coordinator, when its embedded store has
   // failed; the process should end. With etcd it only leads no more.

@@ -113,11 +113,6 @@ std::optional<int> ParseFlags(int argc, char** argv, Flags& flags) {
            {1, static_cast<int64_t>(kConnectionsMax)},
            "the most connections from one address")
       .Rare();
-  config
-      .Text("tcp-congestion", options.tcp_congestion,
-            "the TCP congestion control algorithm, if not the kernel's default")
-      .Unit("NAME")
-      .Rare();
   tls::DeclareDirectory(config, options.tls);
   DeclareStoreLocations(config, options.snapshot_locations);
   config.Switch("insecure-listen", options.insecure_listen,
@@ -182,10 +177,9 @@ absl::Status Announce(const Coordinator& coordinator,
   std::fputs(text.c_str(), stdout);
   std::fflush(stdout);
   if (ready_file.empty()) return absl::OkStatus();
-  return WriteReadyFile(ready_file,
-                        {{"address", coordinator.address()},
-                         {"metrics", coordinator.metrics_address()},
-                         {"dashboard", dashboard}});
+  return WriteReadyFile(ready_file, {{"address", coordinator.address()},
+                                     {"metrics", coordinator.metrics_address()},
+                                     {"dashboard", dashboard}});
 }
 
 int Run(int argc, char** argv) {

@@ -129,13 +129,13 @@ struct Server::Parts {
   Budget held{options.held_bytes_max};
   Budget replies{options.reply_bytes_max};
   ReportBoard reports{[this] { BeatNow(); }};
-  PeerLinks links{options.threads,
-                  [this](const ReplicaId& from, const Rope& reply) {
-                    peer_service->HandleReply(from, reply);
-                  },
-                  options.tls,
-                  PeerLinks::CountLinks(options.threads,
-                                        options.connections_per_peer_max)};
+  PeerLinks links{
+      options.threads,
+      [this](const ReplicaId& from, const Rope& reply) {
+        peer_service->HandleReply(from, reply);
+      },
+      options.tls,
+      PeerLinks::CountLinks(options.threads, options.connections_per_peer_max)};
   ProgressReporter progress_reporter{clock, request_health, links};
   PushPacer pacer{clock, metrics};
   QuotaPacer quota_pacer{clock, options.held_bytes_max / 2};
@@ -156,15 +156,14 @@ struct Server::Parts {
                          .troubles = troubles,
                          .beat_now = [this] { BeatNow(); },
                          .on_fatal = on_fatal}};
-  MemoryGovernor memory{{.limit_bytes = options.memory_limit,
-                         .clock = clock,
-                         .rows = storage.row_memory(),
-                         .replies = replies,
-                         .measure = MeasureProcessMemory,
-                         .release_free = ReleaseFreeMemory,
-                         .sessions = [this] {
-                           return counters.session_bytes.Value();
-                         }}};
+  MemoryGovernor memory{
+      {.limit_bytes = options.memory_limit,
+       .clock = clock,
+       .rows = storage.row_memory(),
+       .replies = replies,
+       .measure = MeasureProcessMemory,
+       .release_free = ReleaseFreeMemory,
+       .sessions = [this] { return counters.session_bytes.Value(); }}};
   std::unique_ptr<Helpers> helpers;
   std::unique_ptr<DataService> data_service;
   std::unique_ptr<PeerService> peer_service;
@@ -221,7 +220,8 @@ void Server::Parts::ReportStartup() {
         for (Shard* shard : storage.shards().shards()) {
           if (only.value_or(shard->id()) != shard->id()) continue;
           if (only) shard->strand().LetRunnerLeave();
-          RunOn(*shard, [&] { read(*shard); }, "an admin request");
+          RunOn(
+              *shard, [&] { read(*shard); }, "an admin request");
         }
       },
       &troubles, &table_usage, [this] { return storage.has_final_files(); });
@@ -253,12 +253,14 @@ void Server::Parts::ReportStartup() {
                                                        std::move(listening));
 }
 
-// A starting server must list them all: callers take UNIMPLEMENTED to mean an
-// earlier release.
+// A starting server must list them all, because UNIMPLEMENTED is a final error.
 std::vector<SideService> Server::Parts::SideServices() {
   return {WatchService(admin->Service(), troubles),
-          WatchService(search->Service(), troubles), snapshots->Service(),
-          hints.Service(), state_watch.Service(), purges->Service()};
+          WatchService(search->Service(), troubles),
+          snapshots->Service(),
+          hints.Service(),
+          state_watch.Service(),
+          purges->Service()};
 }
 
 // Fails during local work only, and so never depends on another process.
@@ -340,7 +342,6 @@ absl::Status Server::Parts::Listen() {
   listening.connections.per_peer = options.connections_per_peer_max;
   listening.receive_bytes_max = options.receive_bytes_max;
   listening.shm = shm.get();
-  listening.tcp_congestion = options.tcp_congestion;
   listening.metrics = &metrics;
   listening.tls = options.tls;
   startup_reporter->StopListening();
@@ -464,11 +465,6 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
     clock.set_job(open->first);
     clock.set_open_round(open->second);
   }
-  if (view != nullptr) {
-    const auto active = storage.shards().active_sessions().TakeIfDue(
-        clock.Now(), view->session_lease);
-    beat.mutable_active_sessions()->Add(active.begin(), active.end());
-  }
   const bool is_current =
       view != nullptr && link->LostFor() == absl::ZeroDuration();
   progress_reporter.Fill(
@@ -482,8 +478,7 @@ void Server::Parts::FillHeartbeat(v1::HeartbeatRequest& beat) {
   storage.shards().positions().Fill(clock.Now(), beat);
   for (const ReplicaReport& report : reports.Take()) {
     v1::ReplicaReport& out = *beat.add_replicas();
-    // A damaged replica asks to be dropped itself, which older coordinators
-    // ignore.
+    // A damaged replica asks to be dropped itself.
     out.set_kind(report.kind == ReplicaReport::Kind::kDamaged
                      ? v1::ReplicaReport::DROP
                      : static_cast<v1::ReplicaReport::Kind>(

@@ -35,9 +35,8 @@ struct ServerOptions {
   size_t receive_bytes_max = 0;
 
   size_t connections_per_peer_max = kConnectionsPerPeerMax;
-  bool shm = true;             // with clients of this user on this machine
-  std::string tcp_congestion;  // by the kernel's name; empty: its default
-  uint64_t disk_limit = 0;     // bytes in data_dir; 0: no limit
+  bool shm = true;          // with clients of this user on this machine
+  uint64_t disk_limit = 0;  // bytes in data_dir; 0: no limit
   uint64_t spill_bytes = kSpillBytesDefault;  // 0: no such file
   absl::Duration flush_interval = absl::Seconds(10);
   bool flush_interval_is_fixed = false;  // also for tables that take longer

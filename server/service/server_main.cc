@@ -143,11 +143,6 @@ void Declare(Config& config, Options& options) {
               "use shared memory with local clients of the same user")
       .Rare();
   config
-      .Text("tcp-congestion", server.tcp_congestion,
-            "the TCP congestion control algorithm, if not the kernel's default")
-      .Unit("NAME")
-      .Rare();
-  config
       .Size("spill-bytes", server.spill_bytes,
             {0, static_cast<int64_t>(kSpillBytesMax)},
             "disk space for the pushes of open rounds")
@@ -176,7 +171,7 @@ void Declare(Config& config, Options& options) {
   config
       .Switch("keep-log", server.keep_log,
               "never truncate the log, so that tests can replay it")
-      .Rare();
+      .Hidden();
   config
       .Switch("reflection", server.reflection,
               "enable gRPC reflection, for tools such as grpcurl")

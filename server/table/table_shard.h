@@ -270,7 +270,6 @@ class TableShard {
   // Settles the oldest `count` records that were collected. If they were not
   // stored, they are dirty again.
   void FlushSettled(bool stored, size_t count);
-  size_t rows_in_flush() const { return in_flush_.size(); }
 
   // Changes whenever stored_runs() may have become outdated for a cold record.
   uint64_t flushes_settled() const { return flushes_settled_; }

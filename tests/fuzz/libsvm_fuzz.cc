@@ -6,6 +6,7 @@
 
 #include "tests/fuzz/fuzz_input.h"
 #include "tests/fuzz/packed_example.h"
+#include "tests/unit/worker/data/read_examples.h"
 
 namespace paramo {
 namespace {

@@ -4,6 +4,7 @@
 
 #include "absl/strings/match.h"
 #include "tests/fuzz/fuzz_input.h"
+#include "tests/unit/worker/data/read_examples.h"
 #include "worker/data/files/example_files.h"
 
 PARAMO_FUZZ_TARGET(parquet, const uint8_t* data, size_t size) {

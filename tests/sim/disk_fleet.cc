@@ -338,8 +338,7 @@ std::string DiskFleet::Describe() const {
   }
   for (ShardId shard = 0; shard < shards_.size(); ++shard) {
     const ReplicaSet& set = sets_->sets()[shard];
-    absl::StrAppend(&text, "  shard ", shard, " of ", SizeOf(shard), ", stage ",
-                    static_cast<int>(rebalancer.StageOf(shard)), ":");
+    absl::StrAppend(&text, "  shard ", shard, " of ", SizeOf(shard), ":");
     for (const auto& [id, one] : disks_) {
       const bool learns = NamesServer(set.learners, id);
       if (!one.copies.contains(shard) && !learns) continue;

@@ -45,7 +45,7 @@ absl::Status CheckSplit(ClassCounts train, ClassCounts held_out,
                         const DataPaths& paths, const ExampleFormat& format);
 
 // Reads each file once.
-// Errors: those of CheckSplit, ReadExamples, LabelSet and ExampleStore.
+// Errors: those of CheckSplit, ReadBlock, LabelSet and ExampleStore.
 absl::StatusOr<LabelledData> LoadLabelledData(const DataPaths& paths,
                                               const ExampleFormat& format);
 

@@ -102,13 +102,11 @@ absl::StatusOr<std::unique_ptr<DataServer>> DataServer::Start(Options options) {
 absl::StatusOr<std::vector<int>> DataServer::Impl::OpenPorts() {
   if (options.listen.empty())
     return absl::InvalidArgumentError("no address to listen on");
-  SocketOptions socket_options;
-  socket_options.congestion = options.tcp_congestion;
   std::vector<Listening> listening;
   std::vector<int> ports;
   for (const std::string& listen : options.listen) {
     PARAMO_ASSIGN_OR_RETURN(Address address, ParseAddress(listen));
-    PARAMO_ASSIGN_OR_RETURN(Listening one, Listen(address, socket_options));
+    PARAMO_ASSIGN_OR_RETURN(Listening one, Listen(address, SocketOptions()));
     ports.push_back(one.port);
     listening.push_back(std::move(one));
   }
@@ -136,8 +134,9 @@ absl::Status DataServer::Impl::StartFirstGroup() {
       .receive_quota = receive_quota,
       .stream_count = stream_count,
       .slots = slots});
-  PARAMO_ASSIGN_OR_RETURN(auto first, LoopGroup::Start(*context, options.threads,
-                                                       /*first_index=*/0));
+  PARAMO_ASSIGN_OR_RETURN(auto first,
+                          LoopGroup::Start(*context, options.threads,
+                                           /*first_index=*/0));
   groups.push_back(std::move(first));
   return absl::OkStatus();
 }

@@ -69,8 +69,6 @@ class DataServer {
     // Lanes of shared memory that streams may use; may be nullptr. Outlives the
     // server.
     ShmLanes* shm = nullptr;
-    // TCP's congestion control, by the kernel's name; empty: its default.
-    std::string tcp_congestion;
     // Where to count open streams, those that this side ended, and
     // connections; may be nullptr. Outlives the server.
     MetricsRegistry* metrics = nullptr;
@@ -80,8 +78,7 @@ class DataServer {
 
   // Serves at once; grpc.health.v1 included.
   // Errors: UNAVAILABLE       an address cannot be listened on
-  //         INVALID_ARGUMENT  an address is not host:port, or the kernel has
-  //                           no such congestion control
+  //         INVALID_ARGUMENT  an address is not host:port
   static absl::StatusOr<std::unique_ptr<DataServer>> Start(Options options);
   ~DataServer();
   DataServer(const DataServer&) = delete;

@@ -40,26 +40,14 @@ void Switch(int fd, int level, int option, int value) {
   setsockopt(fd, level, option, &value, sizeof value);
 }
 
-absl::Status SetCongestion(int fd, const std::string& name) {
-  if (name.empty() || setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, name.c_str(),
-                                 static_cast<socklen_t>(name.size())) == 0)
-    return absl::OkStatus();
-  return absl::InvalidArgumentError(absl::StrCat(
-      "the kernel has no congestion control \"", Printable(name),
-      "\" for this process (", std::strerror(errno),
-      "); net.ipv4.tcp_available_congestion_control lists what it has"));
-}
-
 // Nagle's algorithm would hold every reply that is less than a packet until
 // the one before is acknowledged.
-absl::Status Configure(int fd, int family, bool any,
-                       const SocketOptions& options) {
+void Configure(int fd, int family, bool any, const SocketOptions& options) {
   Switch(fd, SOL_SOCKET, SO_REUSEADDR, 1);
   if (family == AF_INET6) Switch(fd, IPPROTO_IPV6, IPV6_V6ONLY, any ? 0 : 1);
   Switch(fd, IPPROTO_TCP, TCP_NODELAY, 1);
   Switch(fd, IPPROTO_TCP, TCP_USER_TIMEOUT,
          static_cast<int>(absl::ToInt64Milliseconds(options.user_timeout)));
-  return SetCongestion(fd, options.congestion);
 }
 
 // Where the port stands is the same for both kinds of address.
@@ -81,7 +69,7 @@ absl::StatusOr<Descriptor> ListenOn(addrinfo& one, const SocketOptions& options,
       one.ai_family == AF_INET6 &&
       IN6_IS_ADDR_UNSPECIFIED(
           &reinterpret_cast<sockaddr_in6*>(one.ai_addr)->sin6_addr);
-  PARAMO_RETURN_IF_ERROR(Configure(fd.get(), one.ai_family, any, options));
+  Configure(fd.get(), one.ai_family, any, options);
   socklen_t bytes = one.ai_addrlen;
   if (bind(fd.get(), one.ai_addr, one.ai_addrlen) != 0 ||
       listen(fd.get(), kBacklog) != 0 ||

@@ -16,8 +16,6 @@ struct SocketOptions {
   // How long sent bytes may stay unacknowledged before the kernel gives the
   // connection up. It notices what a keepalive ping behind them cannot.
   absl::Duration user_timeout = absl::Seconds(20);
-  // A congestion control that the kernel has ("bbr"); empty: its default.
-  std::string congestion;
 };
 
 struct Listening {
@@ -30,7 +28,6 @@ struct Listening {
 // address of both kinds. Port 0 takes a free one. The sockets do not block.
 // Errors: UNAVAILABLE       the name is not known, or the port is taken, with
 //                           what the kernel says
-//         INVALID_ARGUMENT  the kernel has no such congestion control
 absl::StatusOr<Listening> Listen(const Address& address,
                                  const SocketOptions& options);
 

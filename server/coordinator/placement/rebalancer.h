@@ -75,7 +75,6 @@ class Rebalancer {
   Graces& graces() { return graces_; }
 
   // As of the last round. Servers with nothing to report are left out.
-  MoveStage StageOf(ShardId shard) const { return stages_[shard]; }
   const std::map<uint32_t, ServerRoom>& rooms() const { return rooms_; }
   // Nothing is pending if rebalancing is disabled. Cost: O(shards).
   PendingMoves CountMoves(const ClusterFacts& facts) const;

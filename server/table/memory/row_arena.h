@@ -57,7 +57,6 @@ class RowArena {
 
   // Its record is gone; its memory waits for the next Take.
   void Free(uint32_t row);
-  bool IsFree(uint32_t row) const { return HeaderOf(Row(row)).lsn == kFreed; }
 
   // Removes row rows() - 1, which is free, and releases its block if that is
   // then unused.

@@ -106,24 +106,13 @@ TEST_F(ConnectionTest, W1_NorDoTheyAtTheCoordinator) {
 
 TEST_F(ConnectionTest, W1_TheLimitOfOnePeerIsASetting) {
   TestCluster cluster(
-      {.servers = 1,
-       .server_args = {"--connections-per-peer=20", "--tcp-congestion=reno"}});
+      {.servers = 1, .server_args = {"--connections-per-peer=20"}});
   const int port = PortOf(cluster.server(0).address());
   std::vector<std::unique_ptr<RawSocket>> peers;
   for (int i = 0; i < 20; ++i)
     peers.push_back(std::make_unique<RawSocket>(port, "127.0.0.2"));
   EXPECT_TRUE(RawSocket(port, "127.0.0.2").ClosedWithin(absl::Seconds(5)));
   EXPECT_FALSE(peers[19]->ClosedWithin(absl::Milliseconds(1)));
-}
-
-TEST_F(ConnectionTest, CongestionControlThatTheKernelLacksEndsTheStart) {
-  TempDir dir;
-  const Ran ran =
-      RunBinary("paramo-coordinator",
-                {"--listen=127.0.0.1:0", "--data-dir=" + dir.path() + "/c",
-                 "--tcp-congestion=carrier-pigeon"});
-  EXPECT_EQ(ran.outcome, "exit status 1");
-  EXPECT_THAT(ran.output, ::testing::HasSubstr("carrier-pigeon"));
 }
 
 // ---- W2: limits of HTTP/2 ---------------------------------------------------

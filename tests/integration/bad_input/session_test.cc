@@ -27,7 +27,9 @@ v1::Section Numbered(const v1::Table& table, uint64_t session, uint64_t seq,
   section.set_session_epoch(1);
   section.set_seq(seq);
   const std::string payload = section.keys() + section.values();
-  const Hash128 hash = HashBytes128(payload.data(), payload.size());
+  Hasher128 hasher;
+  hasher.Update(payload.data(), payload.size());
+  const Hash128 hash = hasher.Digest();
   section.set_payload_hash_low(hash.low);
   section.set_payload_hash_high(hash.high);
   return section;

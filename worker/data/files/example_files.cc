@@ -227,17 +227,6 @@ void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format) {
   }
 }
 
-absl::Status ReadExamples(const std::string& pattern,
-                          const ExampleFormat& format, const PieceSink& sink) {
-  PARAMO_ASSIGN_OR_RETURN(const auto blocks,
-                          ListDataBlocks(pattern, format, UINT64_MAX));
-  const BlockPrefetch prefetch(blocks);
-  for (const DataBlock& block : blocks) {
-    PARAMO_RETURN_IF_ERROR(ReadBlock(block, format, sink).status());
-  }
-  return absl::OkStatus();
-}
-
 absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes) {

@@ -24,17 +24,12 @@ absl::StatusOr<std::vector<std::string>> ListDataFiles(
 // Returns format.columns, or else the header of the first file that has one.
 // With format.absent_is_missing, returns the columns of all files.
 // Of the format's columns, only the label has to exist.
-// Errors: as for ReadExamples; INVALID_ARGUMENT for a pipe.
+// Errors: as for ListDataBlocks; INVALID_ARGUMENT for a pipe.
 absl::StatusOr<std::vector<std::string>> ReadColumnNames(
     const std::string& pattern, const ExampleFormat& format);
 
 // With format.absent_is_missing, warns of feature columns that no file has.
 void WarnOfAbsentColumns(const std::string& pattern, ExampleFormat format);
-
-// Passes every example of those files to `sink`.
-// Errors: those of ListDataFiles, LineReader, the format's reader and `sink`.
-absl::Status ReadExamples(const std::string& pattern,
-                          const ExampleFormat& format, const PieceSink& sink);
 
 // A part of a file that can be read alone.
 struct DataBlock {
@@ -53,7 +48,7 @@ struct DataBlock {
 
 // Divides the files of `pattern` into blocks of about `target_bytes`, in the
 // order of their examples. A compressed file or a pipe is one block.
-// Errors: those of ListDataFiles; those of ReadExamples for a file's header.
+// Errors: those of ListDataFiles; those of ReadBlock for a file's header.
 absl::StatusOr<std::vector<DataBlock>> ListDataBlocks(
     const std::string& pattern, const ExampleFormat& format,
     uint64_t target_bytes);
@@ -64,7 +59,7 @@ absl::StatusOr<std::vector<DataBlock>> ListTestBlocks(
     const std::string& pattern, ExampleFormat format, uint64_t target_bytes);
 
 // Compares the format's columns with the header of the first block, unless that
-// is a pipe. Listing has done so for Parquet. Errors: as for ReadExamples.
+// is a pipe. Listing has done so for Parquet. Errors: as for ReadBlock.
 absl::Status CheckFirstHeader(const std::vector<DataBlock>& blocks,
                               const ExampleFormat& format);
 
@@ -81,7 +76,8 @@ struct BlockRead {
 
 // Passes the examples of `block` to `sink`; there may be none. `format` is the
 // one that listed the block. Threads: any.
-// Errors: as for ReadExamples; FAILED_PRECONDITION if the file's size changed.
+// Errors: those of LineReader, the format's reader and `sink`;
+//         FAILED_PRECONDITION if the file's size changed.
 absl::StatusOr<BlockRead> ReadBlock(const DataBlock& block,
                                     const ExampleFormat& format,
                                     const PieceSink& sink);

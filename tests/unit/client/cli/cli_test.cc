@@ -113,13 +113,14 @@ TEST(Cli, HelpOfEveryProgramFitsAScreenAndTellsOfTheRest) {
   }
   EXPECT_THAT(
       RunTool("paramo-server", "--help").output,
-      AllOf(HasSubstr("--help-all lists"), Not(HasSubstr("--keep-log"))));
+      AllOf(HasSubstr("--help-all lists"), Not(HasSubstr("--spill-bytes"))));
   EXPECT_THAT(RunTool("paramo-coordinator", "--help").output,
               AllOf(HasSubstr("--failure-timeout TIME"),
                     HasSubstr("--restart-grace TIME"),
                     HasSubstr("--crash-grace TIME")));
   EXPECT_THAT(RunTool("paramo-server", "--help-all").output,
-              AllOf(HasSubstr("--data-dir DIR"), HasSubstr("--keep-log")));
+              AllOf(HasSubstr("--data-dir DIR"), HasSubstr("--spill-bytes"),
+                    Not(HasSubstr("--keep-log"))));
 }
 
 TEST(Cli, HelpOfAGroupKeepsNamesAndSummariesApart) {

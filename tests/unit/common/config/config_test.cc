@@ -94,16 +94,18 @@ TEST_F(ConfigTest, AHiddenValueMustStillBeValid) {
   EXPECT_THAT(Refusal({"--shards", "8"}, {{"PARAMO_SHARDS", "many"}}),
               StartsWith("PARAMO_SHARDS: `many` is not a whole number from 1 "
                          "to 4096"));
-  EXPECT_FALSE(config_.usage_error());
+  setenv("PARAMO_SHARDS", "many", /*overwrite=*/1);
+  EXPECT_EQ(config_.ParseMain({"--shards", "8"}), kExitConfig);
+  unsetenv("PARAMO_SHARDS");
 }
 
 TEST_F(ConfigTest, NamesTheFlagTheVariableOrThePlace) {
   EXPECT_THAT(Refusal({"--memory", "lots"}), StartsWith("--memory: `lots`"));
-  EXPECT_TRUE(config_.usage_error());
+  EXPECT_EQ(config_.ParseMain({"--memory", "lots"}), kExitUsage);
   TempFile file("# comment\nlease: 3\n");
   EXPECT_THAT(Refusal({"--config", file.path()}),
               HasSubstr("yaml:2:1: lease: `3` is not a duration"));
-  EXPECT_FALSE(config_.usage_error());
+  EXPECT_EQ(config_.ParseMain({"--config", file.path()}), kExitConfig);
 }
 
 TEST_F(ConfigTest, RefusesUnknownAndDuplicateKeys) {
@@ -164,7 +166,7 @@ TEST_F(ConfigTest, ChecksRulesOverSeveralSettings) {
                                 : absl::OkStatus();
   });
   EXPECT_EQ(Refusal({"--shards", "3"}), "three!");
-  EXPECT_TRUE(config_.usage_error());
+  EXPECT_EQ(config_.ParseMain({"--shards", "3"}), kExitUsage);
 }
 
 TEST_F(ConfigTest, RefusesAValueThatForgesALogLine) {

@@ -10,11 +10,17 @@
 namespace paramo {
 namespace {
 
+Hash128 HashInOnePiece(const void* data, size_t size) {
+  Hasher128 hasher;
+  hasher.Update(data, size);
+  return hasher.Digest();
+}
+
 // XXH3 of the empty input, seed 0 (xxHash's own published sanity values), and
 // `printf 123456789 | xxhsum -H2`.
 TEST(Hash128, MatchesPublishedValues) {
   EXPECT_EQ(HashBytes64("", 0), 0x2d06800538d394c2ull);
-  const Hash128 empty = HashBytes128("", 0);
+  const Hash128 empty = HashInOnePiece("", 0);
   EXPECT_EQ(empty.low, 0x6001c324468d497full);
   EXPECT_EQ(empty.high, 0x99aa06d3014798d8ull);
   EXPECT_EQ(Hasher128().Digest(), empty);
@@ -32,16 +38,16 @@ TEST(Hash128, OfPiecesEqualsTheWhole) {
       hasher.Update(bytes.data() + at, piece);
       at += piece;
     }
-    EXPECT_EQ(hasher.Digest(), HashBytes128(bytes.data(), size)) << size;
+    EXPECT_EQ(hasher.Digest(), HashInOnePiece(bytes.data(), size)) << size;
   }
 }
 
 TEST(Hash128, DigestDoesNotEndTheStream) {
   Hasher128 hasher;
   hasher.Update("abc", 3);
-  EXPECT_EQ(hasher.Digest(), HashBytes128("abc", 3));
+  EXPECT_EQ(hasher.Digest(), HashInOnePiece("abc", 3));
   hasher.Update("def", 3);
-  EXPECT_EQ(hasher.Digest(), HashBytes128("abcdef", 6));
+  EXPECT_EQ(hasher.Digest(), HashInOnePiece("abcdef", 6));
 }
 
 }  // namespace

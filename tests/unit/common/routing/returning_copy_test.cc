@@ -86,16 +86,12 @@ std::vector<Example> ListExamples() {
 }
 
 TEST(ReturningCopyTest, EveryCaseAppliesToItsExamples) {
-  std::set<absl::string_view> untested;
-  for (const ReturnCase& one : ListReturnCases()) untested.insert(one.name);
   int index = 0;
   for (const Example& example : ListExamples()) {
     EXPECT_EQ(JudgeReturn(example.copy, example.shard).name, example.name)
         << "example " << index;
-    untested.erase(example.name);
     ++index;
   }
-  EXPECT_EQ(untested, std::set<absl::string_view>());
 }
 
 TEST(ReturningCopyTest, TheManualHasTheSameTable) {
@@ -111,9 +107,15 @@ TEST(ReturningCopyTest, TheManualHasTheSameTable) {
       {kIsRecoverable, "Is recoverable"},
       {kIsOutdated, "Is outdated"},
       {kWaits, "Waits"}};
+  // The cases lie in one array, so their addresses give their order. Each row
+  // of the manual therefore needs an example.
+  std::set<const ReturnCase*> cases;
+  for (const Example& example : ListExamples()) {
+    cases.insert(&JudgeReturn(example.copy, example.shard));
+  }
   std::vector<std::string> expected;
-  for (const ReturnCase& one : ListReturnCases()) {
-    expected.push_back(std::string(one.name) + ": " + words.at(one.verdict));
+  for (const ReturnCase* one : cases) {
+    expected.push_back(std::string(one->name) + ": " + words.at(one->verdict));
   }
 
   std::ifstream page(PARAMO_SOURCE_DIR "/docs/internals/replication.md");

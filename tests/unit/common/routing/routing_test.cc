@@ -34,19 +34,6 @@ TEST(Routing, MatchesTheGoldenVectors) {
   EXPECT_EQ(cases, 6 * 8 + 64);
 }
 
-TEST(Routing, BatchEqualsOneByOne) {
-  BitGen gen(7);
-  std::vector<Key> keys(1000);
-  for (Key& key : keys) key = gen.Next();
-  std::vector<ShardId> shards(keys.size());
-  for (uint32_t count : {1, 64, 4096}) {
-    ShardsOf(9, keys, count, absl::MakeSpan(shards));
-    for (size_t i = 0; i < keys.size(); ++i) {
-      ASSERT_EQ(shards[i], ShardOf(9, keys[i], count));
-    }
-  }
-}
-
 TEST(Routing, TwiceTheShardsCutsEveryShardInTwo) {
   BitGen gen(8);
   for (int i = 0; i < 1000; ++i) {

@@ -46,25 +46,11 @@ int Option(const Descriptor& fd, int option) {
 TEST(Listen, AcceptedConnectionsInheritTheOptions) {
   SocketOptions options;
   options.user_timeout = absl::Milliseconds(1234);
-  options.congestion = "reno";  // every kernel has it, and few by default
   const Listening listening = MustListen({"127.0.0.1", 0}, options);
   const Descriptor client = ConnectTo(listening.port);
   const Descriptor accepted = AcceptOne(listening);
   EXPECT_NE(Option(accepted, TCP_NODELAY), 0);
   EXPECT_EQ(Option(accepted, TCP_USER_TIMEOUT), 1234);
-  char name[16] = {};
-  socklen_t bytes = sizeof name;
-  EXPECT_EQ(
-      getsockopt(accepted.get(), IPPROTO_TCP, TCP_CONGESTION, name, &bytes), 0);
-  EXPECT_STREQ(name, "reno");
-}
-
-TEST(Listen, CongestionControlThatTheKernelLacksIsRefused) {
-  SocketOptions options;
-  options.congestion = "carrier-pigeon";
-  const absl::Status status = Listen({"127.0.0.1", 0}, options).status();
-  EXPECT_EQ(status.code(), absl::StatusCode::kInvalidArgument);
-  EXPECT_THAT(std::string(status.message()), HasSubstr("carrier-pigeon"));
 }
 
 TEST(Listen, ThePortThatIsTakenIsRefused) {

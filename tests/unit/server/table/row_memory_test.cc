@@ -77,8 +77,7 @@ TEST(RowMemory, ATableReleasesMemoryToALaterOne) {
     for (Key key = 0; key < 3000; ++key) {  // 12 MB
       Apply(*table, {{key}, {std::vector<float>(1024, 1)}}, key + 1);
     }
-    Collect(*table, 3000);
-    Settle(*table, /*stored=*/true);
+    table->FlushSettled(/*stored=*/true, Collect(*table, 3000).size());
     table->FitBudget(/*shard_count=*/2, &memory);
   }
   EXPECT_GT(first.bytes(), kCapacity * 0.9);
@@ -216,13 +215,13 @@ class ShrinkTest : public testing::TestWithParam<int> {
 
   // A finished sweep has stored every change made before it began.
   void Sweep(size_t rows) {
-    Settle(table_, /*stored=*/true);
+    table_.FlushSettled(/*stored=*/true, unsettled_);
     if (table_.SweepDone()) {
       for (const auto& [key, lsn] : due_) ASSERT_GE(stored_[key], lsn);
       due_ = changed_;
       table_.BeginSweep();
     }
-    table_.CollectDirty(rows, [&](absl::string_view record) {
+    unsettled_ = table_.CollectDirty(rows, [&](absl::string_view record) {
       RowHeader header;
       std::memcpy(&header, record.data(), sizeof(header));
       store_[header.key].assign(record.begin(), record.end());
@@ -230,6 +229,7 @@ class ShrinkTest : public testing::TestWithParam<int> {
     });
   }
 
+  size_t unsettled_ = 0;  // records of the last Sweep
   TableShard table_{MakeConfig(kDim), 0};
   TableShard twin_{MakeConfig(kDim), 0};
   std::map<Key, std::string> store_;

@@ -71,8 +71,6 @@ TEST(RowArena, FreedRowsAreTakenAgainTheLastFirst) {
   arena.Free(3);
   EXPECT_EQ(arena.rows(), 5u);
   EXPECT_EQ(arena.freed(), 2u);
-  EXPECT_TRUE(arena.IsFree(1));
-  EXPECT_FALSE(arena.IsFree(2));
   EXPECT_EQ(arena.Take(), 3u);
   EXPECT_EQ(arena.Take(), 1u);
   EXPECT_EQ(arena.Take(), 5u);

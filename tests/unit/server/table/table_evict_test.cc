@@ -3,6 +3,7 @@
 #include <limits>
 #include <optional>
 #include <set>
+#include <utility>
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
@@ -36,7 +37,7 @@ class EvictTest : public ::testing::Test {
 
   // Hands rows out; they are in `stored_` from then on, settled or not.
   void Collect(size_t rows_max = 1000) {
-    if (table_->SweepDone() && table_->rows_in_flush() == 0) {
+    if (table_->SweepDone() && unsettled_ == 0) {
       table_->BeginSweep();
     }
     table_->CollectDirty(rows_max, Store());
@@ -46,9 +47,12 @@ class EvictTest : public ::testing::Test {
       Key key;
       std::memcpy(&key, record.data(), sizeof(key));
       stored_[key].assign(record.begin(), record.end());
+      ++unsettled_;
     };
   }
-  void Settled(bool stored) { Settle(*table_, stored); }
+  void Settled(bool stored) {
+    table_->FlushSettled(stored, std::exchange(unsettled_, 0));
+  }
   void Flush() {
     Collect();
     Settled(/*stored=*/true);
@@ -86,6 +90,7 @@ class EvictTest : public ::testing::Test {
 
   std::optional<TableShard> table_{std::in_place, Config(), ShardId{0}};
   std::map<Key, std::string> stored_;
+  size_t unsettled_ = 0;  // records that were handed out
 };
 
 TEST_F(EvictTest, OnlyRowsThatTheStoreHasAsTheyAre) {
@@ -285,7 +290,7 @@ TEST_F(EvictTest, RowsThatAreEvictedCountAgainstTheLimitOfRows) {
   Apply(small, Ones({1, 2, 3}), 1);
   small.BeginSweep();
   small.CollectDirty(10, [](absl::string_view) {});
-  Settle(small, true);
+  small.FlushSettled(/*stored=*/true, 3);
   EXPECT_EQ(small.Evict(0, 10), 3u);
   EXPECT_TRUE(small.CheckRoom(std::vector<Key>{1, 2, 3}).ok());
   EXPECT_EQ(Apply(small, Ones({4}), 2).rows_skipped, 1u);

@@ -135,7 +135,7 @@ void RunAgainstModel(const TableConfig& config, uint64_t seed) {
       ASSERT_EQ(model.dirty().erase(key), 1u) << "collected a clean row";
     }
     const bool stored = gen.Below(4) != 0;
-    Settle(table, stored);
+    table.FlushSettled(stored, collected.size());
     if (!stored) model.dirty().insert(collected.begin(), collected.end());
     ASSERT_EQ(table.dirty_rows(), model.dirty().size());
   }

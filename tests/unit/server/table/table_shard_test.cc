@@ -29,7 +29,7 @@ TEST(TableDirty, RowsAreDirtyFromChangeToCollection) {
   EXPECT_EQ(table.dirty_rows(), 3u);
   EXPECT_THAT(Collect(table, 10), ElementsAre(1, 2, 3));
   EXPECT_EQ(table.dirty_rows(), 0u);
-  Settle(table, /*stored=*/true);
+  table.FlushSettled(/*stored=*/true, 3);
   EXPECT_THAT(Collect(table, 10), IsEmpty());
   Apply(table, Ones({2}), 2);  // changed after its collection
   EXPECT_THAT(Collect(table, 10), ElementsAre(2));
@@ -61,10 +61,10 @@ TEST(TableDirty, FailedIngestMakesRowsDirtyAgain) {
   Apply(table, Ones({1}), 2);  // dirty again already
   EXPECT_EQ(collected.size(), 2u);
   EXPECT_EQ(table.dirty_rows(), 2u);
-  Settle(table, /*stored=*/false);
+  table.FlushSettled(/*stored=*/false, 2);
   EXPECT_EQ(table.dirty_rows(), 3u);
   Collect(table, 1);
-  Settle(table, /*stored=*/true);
+  table.FlushSettled(/*stored=*/true, 1);
   EXPECT_EQ(table.dirty_rows(), 2u);
 }
 

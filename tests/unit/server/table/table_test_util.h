@@ -67,11 +67,6 @@ inline std::vector<Key> Collect(TableShard& table, size_t rows_max) {
   return keys;
 }
 
-// What became of all that Collect has given.
-inline void Settle(TableShard& table, bool stored) {
-  table.FlushSettled(stored, table.rows_in_flush());
-}
-
 inline std::map<Key, std::string> Records(const TableShard& table) {
   std::map<Key, std::string> records;
   table.ForEachRow([&records](absl::string_view record) {

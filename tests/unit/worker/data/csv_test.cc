@@ -16,6 +16,7 @@
 #include "common/hash/name_key.h"
 #include "common/text/feature_key.h"
 #include "common/text/unicode.h"
+#include "tests/unit/worker/data/read_examples.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/files/example_files.h"
 

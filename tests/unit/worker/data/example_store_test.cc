@@ -10,6 +10,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "tests/unit/worker/data/read_examples.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/cache/example_loader.h"
 #include "worker/data/formats/text_examples.h"

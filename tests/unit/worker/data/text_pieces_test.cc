@@ -8,6 +8,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
+#include "tests/unit/worker/data/read_examples.h"
 #include "tests/unit/worker/data/text_file.h"
 #include "worker/data/files/example_files.h"
 
