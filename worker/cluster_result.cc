@@ -4,7 +4,6 @@
 #include <fstream>
 #include <iostream>
 
-#include "absl/strings/str_cat.h"
 #include "client/model/manifest.h"
 #include "common/base/status.h"
 #include "common/config/json.h"
@@ -15,18 +14,16 @@
 namespace paramo {
 namespace {
 
-// Returns members of a JSON object, each preceded by a comma. Only one worker
-// evaluates, so the figures come from the model's record.
-absl::StatusOr<std::string> FetchFiguresJson(Cluster& cluster,
-                                             const JobFile& job) {
+// Only one worker evaluates, so the figures come from the model's record.
+absl::Status AddFigures(Cluster& cluster, const JobFile& job,
+                        JsonValue& result) {
   auto records = Records(cluster, job.table_prefix + ".model").Get({"run"});
   PARAMO_RETURN_IF_ERROR(FromClient(records.status()));
-  std::string json;
   for (const auto& [name, value] :
        model::ParseRunMetrics((*records)["run"].value)) {
-    absl::StrAppend(&json, ", ", JsonString(name), ": ", JsonNumber(value));
+    result.Set(name, value);
   }
-  return json;
+  return absl::OkStatus();
 }
 
 }  // namespace
@@ -36,21 +33,22 @@ absl::Status WriteClusterResult(const WorkerOptions& options) {
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectWorker(options));
   const Result<JobReport> report = Job::Find(*cluster, job.job);
   PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-  std::string figures;
+  JsonValue result = JsonValue::Object(
+      {{"event", "result"},
+       {"job", job.job},
+       {"reference", false},
+       {"workers", job.workers},
+       {"stopped", report->phase == JobPhase::kStopped},
+       {"epochs", std::floor(report->metric_epoch)},
+       {"metric_name", report->metric_name},
+       {"metric", report->metric_name.empty() ? NAN : report->metric}});
   if (job.classifier()) {
-    PARAMO_ASSIGN_OR_RETURN(figures, FetchFiguresJson(*cluster, job));
+    PARAMO_RETURN_IF_ERROR(AddFigures(*cluster, job, result));
   }
   std::ofstream file;
   if (options.json_file != "-") file.open(options.json_file);
   std::ostream& out = options.json_file == "-" ? std::cout : file;
-  out << absl::StrCat(
-      R"({"event": "result", "job": )", JsonString(job.job),
-      R"(, "reference": false, "workers": )", job.workers, R"(, "stopped": )",
-      report->phase == JobPhase::kStopped ? "true" : "false", R"(, "epochs": )",
-      JsonNumber(std::floor(report->metric_epoch)), R"(, "metric_name": )",
-      JsonString(report->metric_name), R"(, "metric": )",
-      JsonNumber(report->metric_name.empty() ? NAN : report->metric), figures,
-      "}\n");
+  out << result.Dump() << "\n";
   return out.flush() ? absl::OkStatus() : ErrnoStatus(errno, options.json_file);
 }
 

@@ -3,7 +3,6 @@
 #include <cstdio>
 
 #include "absl/cleanup/cleanup.h"
-#include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
@@ -21,60 +20,56 @@
 namespace paramo {
 namespace {
 
-// The members that logistic and deepfm add, each preceded by a comma.
-std::string FiguresJson(const Evaluation& held_out) {
-  std::string json;
-  for (const auto& [name, value] : held_out.figures) {
-    absl::StrAppend(&json, ", \"", name, "\": ", JsonNumber(value));
+// Adds the members that only logistic and deepfm have.
+void AddDetails(const Workload& work, const ReferenceResult& result,
+                JsonValue& json) {
+  json.Set(work.metric_name, result.held_out.metric);
+  for (const auto& [name, value] : result.held_out.figures) {
+    json.Set(name, value);
   }
-  return json;
-}
-
-std::string DetailsJson(const Workload& work, const ReferenceResult& result) {
-  const JobFile& job = work.job;
-  if (!job.classifier()) return "";
-  const std::vector<std::string> names = FieldNames(job.example_format);
-  std::string unseen;
+  for (const auto& [name, count] : work.bad_rows) json.Set(name, count);
+  json.Set("best_epoch", result.best_epoch);
+  const std::vector<std::string> names = FieldNames(work.job.example_format);
+  JsonValue unseen = JsonValue::Object();
   for (size_t f = 0; const float share : result.held_out.unseen) {
-    absl::StrAppend(&unseen, f == 0 ? "" : ", ",
-                    JsonString(names.empty() ? "index" : names[f]), ": ",
-                    JsonNumber(share));
+    unseen.Set(names.empty() ? "index" : names[f], share);
     ++f;
   }
-  std::string bad_rows;
-  for (const auto& [name, count] : work.bad_rows) {
-    absl::StrAppend(&bad_rows, ", \"", name, "\": ", JsonNumber(count));
-  }
-  return absl::StrCat(", \"", work.metric_name, "\": ",
-                      JsonNumber(result.held_out.metric),
-                      FiguresJson(result.held_out), bad_rows,
-                      ", \"best_epoch\": ", result.best_epoch,
-                      ", \"unseen\": {", unseen, "}");
+  json.Set("unseen", unseen);
 }
 
 // Figures go to `file` as JSON Lines; the last line is the result.
 std::string EpochJson(const char* metric_name, const ReferenceEpoch& epoch,
                       double seconds) {
-  return absl::StrCat("{\"event\": \"epoch\", \"epoch\": ", epoch.epoch,
-                      ", \"loss\": ", JsonNumber(epoch.loss), ", \"",
-                      metric_name, "\": ", JsonNumber(epoch.held_out.metric),
-                      FiguresJson(epoch.held_out),
-                      ", \"seconds\": ", JsonNumber(seconds), "}\n");
+  JsonValue json = JsonValue::Object({{"event", "epoch"},
+                                      {"epoch", epoch.epoch},
+                                      {"loss", epoch.loss},
+                                      {metric_name, epoch.held_out.metric}});
+  for (const auto& [name, value] : epoch.held_out.figures) {
+    json.Set(name, value);
+  }
+  json.Set("seconds", seconds);
+  return json.Dump() + "\n";
 }
 
 std::string ResultJson(const Workload& work, const ReferenceResult& result,
                        double seconds) {
   const JobFile& job = work.job;
-  const size_t examples = work.train->examples();
-  return absl::StrCat(
-      "{\"event\": \"result\", \"job\": ", JsonString(job.job),
-      ", \"reference\": true, \"workers\": ", job.workers,
-      ", \"epochs\": ", result.epochs, ", \"rounds\": ", result.rounds,
-      ", \"seconds\": ", JsonNumber(seconds), ", \"examples_per_second\": ",
-      JsonNumber(static_cast<double>(examples * result.epochs) / seconds),
-      ", \"loss\": ", JsonNumber(result.loss), ", \"metric_name\": \"",
-      work.metric_name, "\", \"metric\": ", JsonNumber(result.held_out.metric),
-      DetailsJson(work, result), "}\n");
+  const size_t examples = work.train->examples() * result.epochs;
+  JsonValue json = JsonValue::Object(
+      {{"event", "result"},
+       {"job", job.job},
+       {"reference", true},
+       {"workers", job.workers},
+       {"epochs", result.epochs},
+       {"rounds", result.rounds},
+       {"seconds", seconds},
+       {"examples_per_second", static_cast<double>(examples) / seconds},
+       {"loss", result.loss},
+       {"metric_name", work.metric_name},
+       {"metric", result.held_out.metric}});
+  if (job.classifier()) AddDetails(work, result, json);
+  return json.Dump() + "\n";
 }
 
 // Sets `start` to the model of --load-weights.

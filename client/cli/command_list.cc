@@ -180,7 +180,7 @@ int RunVersion(const Args& args) {
   config.Example("paramo version --output json");
   if (auto status = config.ParseMain(args)) return *status;
   const std::string version(absl::StripPrefix(kBuild, "paramo "));
-  Print(output == "json" ? JsonObject({{"version", version}}) + "\n"
+  Print(output == "json" ? JsonObject({{"version", version}}).Dump() + "\n"
                          : absl::StrCat(kBuild, "\n"));
   return kExitOk;
 }

@@ -59,14 +59,14 @@ int ShowRecords(const ClusterFlags& flags, const Records& records) {
   if (flags.output == "csv") {
     Print(records.Csv());
   } else {
-    Print(flags.json() ? records.Json() + "\n" : records.Table());
+    Print(flags.json() ? records.Json().Dump() + "\n" : records.Table());
   }
   return kExitOk;
 }
 
 int ShowDone(const ClusterFlags& flags, const std::string& text,
              const std::vector<std::pair<std::string, Cell>>& fields) {
-  Print((flags.json() ? JsonObject(fields) : text) + "\n");
+  Print((flags.json() ? JsonObject(fields).Dump() : text) + "\n");
   return kExitOk;
 }
 

@@ -34,7 +34,7 @@ std::string CsvText(std::string text) {
 
 std::string CsvField(const Cell& cell) {
   if (!cell.right) return CsvText(cell.text);
-  return cell.json == "null" ? "" : cell.json;
+  return cell.json.is_null() ? "" : cell.json.Dump();
 }
 
 }  // namespace
@@ -42,7 +42,7 @@ std::string CsvField(const Cell& cell) {
 Cell Cell::Unknown() {
   Cell cell(0);
   cell.text = "-";
-  cell.json = "null";
+  cell.json = JsonValue();
   return cell;
 }
 
@@ -52,8 +52,7 @@ Cell ProseCell(const std::string& text) {
   return cell;
 }
 
-Cell::Cell(double value)
-    : text(RoundedText(value)), json(JsonNumber(value)), right(true) {}
+Cell::Cell(double value) : text(RoundedText(value)), json(value), right(true) {}
 
 Records::Records(std::vector<std::string> columns)
     : columns_(std::move(columns)) {}
@@ -98,16 +97,16 @@ std::string Records::Table() const {
   return out;
 }
 
-std::string Records::Json() const {
-  std::string out = "[";
+JsonValue Records::Json() const {
+  JsonValue array = JsonValue::Array();
   for (const std::vector<Cell>& row : rows_) {
-    std::vector<std::pair<std::string, Cell>> fields;
+    JsonValue object = JsonValue::Object();
     for (size_t i = 0; i < row.size(); ++i) {
-      fields.emplace_back(columns_[i], row[i]);
+      object.Set(columns_[i], row[i].json);
     }
-    absl::StrAppend(&out, out.size() > 1 ? ", " : "", JsonObject(fields));
+    array.Append(object);
   }
-  return out + "]";
+  return array;
 }
 
 std::string Records::Csv() const {
@@ -123,14 +122,10 @@ std::string Records::Csv() const {
   return out;
 }
 
-std::string JsonObject(
-    const std::vector<std::pair<std::string, Cell>>& fields) {
-  std::string out = "{";
-  for (const auto& field : fields) {
-    absl::StrAppend(&out, out.size() > 1 ? ", " : "", JsonString(field.first),
-                    ": ", field.second.json);
-  }
-  return out + "}";
+JsonValue JsonObject(const std::vector<std::pair<std::string, Cell>>& fields) {
+  JsonValue object = JsonValue::Object();
+  for (const auto& [name, cell] : fields) object.Set(name, cell.json);
+  return object;
 }
 
 std::string Thousands(uint64_t value) {

@@ -14,17 +14,16 @@ namespace paramo::cli {
 // One value, as people and as programs read it.
 struct Cell {
   std::string text;
-  std::string json;
-  bool right = false;  // numbers line up on the right
+  JsonValue json;
+  bool right = false;      // numbers line up on the right
   size_t bytes_max = 256;  // a table shows no more of the text
   bool is_prose = false;   // a table keeps its quotes and its letters of UTF-8
 
-  Cell(const std::string& value) : text(value), json(JsonString(value)) {}
+  Cell(const std::string& value) : text(value), json(value) {}
   Cell(const char* value) : Cell(std::string(value)) {}
   template <typename T, std::enable_if_t<std::is_integral_v<T>, int> = 0>
-  Cell(T value) : text(absl::StrCat(value)), json(text), right(true) {}
-  Cell(bool value)
-      : text(value ? "yes" : "no"), json(value ? "true" : "false") {}
+  Cell(T value) : text(absl::StrCat(value)), json(value), right(true) {}
+  Cell(bool value) : text(value ? "yes" : "no"), json(value) {}
   // Rounded for people, exact for programs.
   Cell(double value);
 
@@ -42,16 +41,15 @@ class Records {
   void Add(std::vector<Cell> row);
   bool empty() const { return rows_.empty(); }
   std::string Table() const;
-  std::string Json() const;  // an array of objects, on one line
-  std::string Csv() const;   // with a header; an unknown figure is empty
+  JsonValue Json() const;   // an array of objects
+  std::string Csv() const;  // with a header; an unknown figure is empty
 
  private:
   const std::vector<std::string> columns_;
   std::vector<std::vector<Cell>> rows_;
 };
 
-// One flat JSON object, on one line.
-std::string JsonObject(const std::vector<std::pair<std::string, Cell>>& fields);
+JsonValue JsonObject(const std::vector<std::pair<std::string, Cell>>& fields);
 
 // 12345678 -> "12,345,678".
 std::string Thousands(uint64_t value);

@@ -22,7 +22,7 @@ std::string MovesText(const v1::PendingMoves& moves) {
       "\n", unfit);
 }
 
-std::string MovesJson(const v1::PendingMoves& moves) {
+JsonValue MovesJson(const v1::PendingMoves& moves) {
   return JsonObject({{"replicas", moves.replicas()},
                      {"copying", moves.copying()},
                      {"primaries", moves.primaries()},

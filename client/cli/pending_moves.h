@@ -3,6 +3,8 @@
 
 #include <string>
 
+#include "common/config/json.h"
+
 namespace paramo::v1 {
 class PendingMoves;
 }  // namespace paramo::v1
@@ -11,6 +13,6 @@ namespace paramo::cli {
 
 // One line; empty if nothing is left to move.
 std::string MovesText(const v1::PendingMoves& moves);
-std::string MovesJson(const v1::PendingMoves& moves);
+JsonValue MovesJson(const v1::PendingMoves& moves);
 
 }  // namespace paramo::cli

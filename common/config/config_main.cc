@@ -129,20 +129,15 @@ std::string Config::Table(bool origin) const {
 }
 
 std::string Config::Json(bool origin) const {
-  std::string out = "{";
-  const char* separator = "";
+  JsonValue out = JsonValue::Object();
   for (const Setting& setting : settings_) {
     if (setting.flag_only || setting.hidden) continue;
-    absl::StrAppend(&out, separator, JsonString(setting.name), ": ");
-    if (origin) {
-      absl::StrAppend(&out, "{\"value\": ", JsonString(setting.value),
-                      ", \"origin\": ", JsonString(setting.origin), "}");
-    } else {
-      absl::StrAppend(&out, JsonString(setting.value));
-    }
-    separator = ", ";
+    out.Set(setting.name, origin
+                              ? JsonValue::Object({{"value", setting.value},
+                                                   {"origin", setting.origin}})
+                              : JsonValue(setting.value));
   }
-  return out + "}\n";
+  return out.Dump() + "\n";
 }
 
 std::optional<int> Config::ParseMain(int argc, char** argv) {

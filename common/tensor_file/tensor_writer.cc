@@ -1,6 +1,7 @@
 #include "common/tensor_file/tensor_writer.h"
 
 #include <algorithm>
+#include <array>
 #include <cerrno>
 #include <cstdio>
 #include <fstream>
@@ -10,9 +11,9 @@
 #include "absl/strings/ascii.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_format.h"
-#include "absl/strings/str_join.h"
 #include "common/base/status.h"
 #include "common/codec/codec.h"
+#include "common/config/json.h"
 #include "common/tensor_file/npz.h"
 
 namespace paramo {
@@ -61,21 +62,23 @@ absl::Status WriteNpz(const std::string& path,
 
 std::string SafetensorsHeader(const std::vector<OutputArray>& arrays,
                               const TensorMetadata& metadata) {
-  std::string json;
+  JsonValue header = JsonValue::Object();
   uint64_t offset = 0;
   for (const OutputArray& array : arrays) {
     uint64_t bytes = ElementBytes(array);
     for (uint64_t extent : array.shape) bytes *= extent;
-    absl::StrAppendFormat(
-        &json, R"(%s"%s":{"dtype":"%s","shape":[%s],"data_offsets":[%d,%d]})",
-        json.empty() ? "{" : ",", array.name, array.dtype,
-        absl::StrJoin(array.shape, ","), offset, offset + bytes);
+    const std::array offsets = {offset, offset + bytes};
+    header.Set(array.name, JsonValue::Object(
+                               {{"dtype", array.dtype},
+                                {"shape", JsonValue::Array(array.shape)},
+                                {"data_offsets", JsonValue::Array(offsets)}}));
     offset += bytes;
   }
   if (!metadata.empty()) {
-    json += R"(,"__metadata__":)" + MetadataToJson(metadata);
+    header.Set("__metadata__",
+               JsonValue::Object({metadata.begin(), metadata.end()}));
   }
-  json += "}";
+  std::string json = header.DumpCompact();
   const uint64_t length = (json.size() + 7) / 8 * 8;
   json.resize(length, ' ');
   return std::string(reinterpret_cast<const char*>(&length), 8) + json;

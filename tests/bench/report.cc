@@ -31,7 +31,7 @@ std::string TargetText(const Row& row) {
 
 Cell Null() {
   Cell cell("");
-  cell.json = "null";
+  cell.json = JsonValue();
   return cell;
 }
 
@@ -75,7 +75,7 @@ std::string NarrowTable(const std::vector<Row>& rows) {
 std::string Json(const std::string& bench, const Row& row) {
   const bool floor = !row.floor.empty();
   const bool target = !row.target.op.empty();
-  return cli::JsonObject({
+  const JsonValue json = cli::JsonObject({
       {"bench", bench},
       {"case", row.name},
       {"value", row.value},
@@ -91,6 +91,7 @@ std::string Json(const std::string& bench, const Row& row) {
       {"noisy", row.noisy},
       {"explained_in", row.explained_in},
   });
+  return json.Dump();
 }
 
 }  // namespace paramo::bench

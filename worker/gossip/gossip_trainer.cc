@@ -125,29 +125,27 @@ absl::Status GossipTrainer::Save() const {
 void GossipTrainer::Report(const char* event) const {
   if (options_.json == nullptr) return;
   const GossipState group = options_.gossip.state();
-  std::string line = absl::StrFormat(
-      R"({"event": "%s", "address": %s, "metric_name": "%s")", event,
-      JsonString(options_.gossip.address()), options_.work.metric_name);
-  const auto add = [&](const char* key, auto value) {
-    absl::StrAppend(&line, ", \"", key, "\": ", value);
-  };
-  add("metric", JsonNumber(metric_));
-  add("metric_epoch", metric_epoch_);
-  add("epoch", JsonNumber(epoch_));
-  add("step", step_);
-  add("examples", examples_);
-  add("loss", JsonNumber(recent_.loss));
-  add("step_ms_p50", JsonNumber(recent_.step_ms_p50));
-  add("step_ms_p99", JsonNumber(recent_.step_ms_p99));
-  add("input_ms", JsonNumber(recent_.input_ms));
-  add("compute_ms", JsonNumber(recent_.compute_ms));
-  add("wait_ms", JsonNumber(recent_.wait_ms));
-  add("peers", group.peers.size());
-  add("unreachable", group.unreachable.size());
-  add("clipped", group.clipped);
-  add("rejected", group.rejected);
-  add("bytes_sent", group.bytes_sent);
-  absl::FPrintF(options_.json, "%s}\n", line);
+  const JsonValue line =
+      JsonValue::Object({{"event", event},
+                         {"address", options_.gossip.address()},
+                         {"metric_name", options_.work.metric_name},
+                         {"metric", metric_},
+                         {"metric_epoch", metric_epoch_},
+                         {"epoch", epoch_},
+                         {"step", step_},
+                         {"examples", examples_},
+                         {"loss", recent_.loss},
+                         {"step_ms_p50", recent_.step_ms_p50},
+                         {"step_ms_p99", recent_.step_ms_p99},
+                         {"input_ms", recent_.input_ms},
+                         {"compute_ms", recent_.compute_ms},
+                         {"wait_ms", recent_.wait_ms},
+                         {"peers", group.peers.size()},
+                         {"unreachable", group.unreachable.size()},
+                         {"clipped", group.clipped},
+                         {"rejected", group.rejected},
+                         {"bytes_sent", group.bytes_sent}});
+  absl::FPrintF(options_.json, "%s\n", line.Dump());
   std::fflush(options_.json);
 }
 

@@ -36,9 +36,13 @@ absl::StatusOr<std::unique_ptr<Trace>> Trace::Open(const std::string& dir,
     const int code = error ? error.value() : errno;
     return ErrnoStatus(code, "--trace-dir: cannot write to " + Printable(dir));
   }
-  trace->Append(absl::StrFormat(R"([{"name":"process_name","ph":"M","pid":%d,)"
-                                R"("args":{"name":"%s rank %d"}})",
-                                rank + 1, job, rank));
+  const std::string process = absl::StrCat(job, " rank ", rank);
+  const JsonValue header =
+      JsonValue::Object({{"name", "process_name"},
+                         {"ph", "M"},
+                         {"pid", rank + 1},
+                         {"args", JsonValue::Object({{"name", process}})}});
+  trace->Append("[" + header.DumpCompact());
   LogInfo("writing a trace to %s", Printable(path));
   return trace;
 }
@@ -50,25 +54,29 @@ Trace::Trace(uint32_t rank)
 void Trace::AddStep(absl::Duration from, absl::Duration to, double loss,
                     const StepTimes& times) {
   if (!file_.valid()) return;
-  std::string events =
-      Event("step", from, to,
-            std::isfinite(loss) ? absl::StrCat(R"("loss":)", loss) : "");
+  JsonValue args = JsonValue::Object();
+  if (std::isfinite(loss)) args.Set("loss", loss);
+  std::string events = Event("step", from, to, args);
   for (const StepTimes::Span& span : times.spans) {
     events += Event(kStepPhaseNames[static_cast<int>(span.phase)], span.from,
-                    span.to, "");
+                    span.to, JsonValue::Object());
   }
   Append(events);
 }
 
 // Viewers treat process 0 as the idle process, hence rank + 1.
 std::string Trace::Event(const char* name, absl::Duration from,
-                         absl::Duration to, const std::string& args) const {
+                         absl::Duration to, const JsonValue& args) const {
   const int64_t begin_us = absl::ToInt64Microseconds(from + steady_to_unix_);
   const int64_t end_us = absl::ToInt64Microseconds(to + steady_to_unix_);
-  return absl::StrFormat(
-      ",\n"
-      R"({"name":"%s","ph":"X","pid":%d,"tid":%d,"ts":%d,"dur":%d,"args":{%s}})",
-      name, rank_ + 1, rank_ + 1, begin_us, end_us - begin_us, args);
+  const JsonValue event = JsonValue::Object({{"name", name},
+                                             {"ph", "X"},
+                                             {"pid", rank_ + 1},
+                                             {"tid", rank_ + 1},
+                                             {"ts", begin_us},
+                                             {"dur", end_us - begin_us},
+                                             {"args", args}});
+  return ",\n" + event.DumpCompact();
 }
 
 void Trace::Append(const std::string& events) {

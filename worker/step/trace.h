@@ -7,6 +7,7 @@
 
 #include "absl/status/statusor.h"
 #include "common/base/descriptor.h"
+#include "common/config/json.h"
 #include "worker/step/step_meter.h"
 
 namespace paramo {
@@ -28,7 +29,7 @@ class Trace {
  private:
   explicit Trace(uint32_t rank);
   std::string Event(const char* name, absl::Duration from, absl::Duration to,
-                    const std::string& args) const;
+                    const JsonValue& args) const;
   void Append(const std::string& events);
 
   const uint32_t rank_;

@@ -4,7 +4,6 @@
 #include <memory>
 
 #include "absl/strings/match.h"
-#include "absl/strings/str_join.h"
 #include "absl/strings/str_split.h"
 #include "client/cli/commands.h"
 #include "common/base/log.h"
@@ -29,10 +28,9 @@ size_t CountRoots(const tls::Material& material) {
   return parts.size() - 1;
 }
 
-Cell JsonList(std::vector<std::string> texts) {
-  for (std::string& text : texts) text = JsonString(text);
+Cell JsonList(const std::vector<std::string>& texts) {
   Cell cell("");
-  cell.json = absl::StrCat("[", absl::StrJoin(texts, ","), "]");
+  cell.json = JsonValue::Array(texts);
   return cell;
 }
 

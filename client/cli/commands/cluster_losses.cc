@@ -15,21 +15,17 @@
 namespace paramo::cli {
 namespace {
 
-std::string TableNamesJson(const v1::ClusterState& state,
-                           absl::Span<const uint32_t> ids) {
-  std::vector<std::string> names = ListTableNames(state, ids);
-  for (std::string& name : names) name = JsonString(name);
-  return absl::StrCat("[", absl::StrJoin(names, ", "), "]");
-}
-
-std::string LossJson(const v1::ClusterState& state, const v1::DataLoss& loss) {
-  return absl::StrCat(R"({"id": )", loss.id(), R"(, "time": )",
-                      JsonString(FormatLossTime(loss)), R"(, "cause": )",
-                      JsonString(DescribeLossCause(loss)), R"(, "shards": [)",
-                      absl::StrJoin(loss.shards(), ", "), R"(], "tables": )",
-                      TableNamesJson(state, loss.tables()),
-                      R"(, "erase_again": )",
-                      TableNamesJson(state, loss.tables_to_erase_again()), "}");
+JsonValue LossJson(const v1::ClusterState& state, const v1::DataLoss& loss) {
+  const auto names = [&](absl::Span<const uint32_t> ids) {
+    return JsonValue::Array(ListTableNames(state, ids));
+  };
+  return JsonValue::Object(
+      {{"id", loss.id()},
+       {"time", FormatLossTime(loss)},
+       {"cause", DescribeLossCause(loss)},
+       {"shards", JsonValue::Array(loss.shards())},
+       {"tables", names(loss.tables())},
+       {"erase_again", names(loss.tables_to_erase_again())}});
 }
 
 std::string LossText(const v1::ClusterState& state, const v1::DataLoss& loss) {
@@ -66,14 +62,15 @@ int RunClusterLosses(const Args& args) {
   KeepOwnTables(flags.tls, state);
   std::vector<uint64_t> ids;
   std::vector<std::string> entries;
+  JsonValue json = JsonValue::Array();
   for (const v1::DataLoss& loss : state.losses()) {
     if (ListTableNames(state, loss.tables()).empty()) continue;
     ids.push_back(loss.id());
-    entries.push_back(flags.json() ? LossJson(state, loss)
-                                   : LossText(state, loss));
+    entries.push_back(LossText(state, loss));
+    json.Append(LossJson(state, loss));
   }
   if (flags.json()) {
-    Print(absl::StrCat("[", absl::StrJoin(entries, ", "), "]\n"));
+    Print(json.Dump() + "\n");
   } else {
     Print(ids.empty() ? "no unacknowledged losses\n"
                       : absl::StrJoin(entries, "\n"));

@@ -142,12 +142,13 @@ std::string ToText(const Report& report) {
 }
 
 std::string ToJson(const Report& report) {
-  return absl::StrCat(R"({"rebuilt":)", Cell(report.store.rebuilt()).json,
-                      R"(,"missing_servers":[)",
-                      absl::StrJoin(report.store.missing_servers(), ","),
-                      R"(],"shards":)", report.shards.Json(), R"(,"tables":)",
-                      report.tables.Json(), R"(,"promoted":)", report.promoted,
-                      "}\n");
+  const JsonValue json = JsonValue::Object(
+      {{"rebuilt", report.store.rebuilt()},
+       {"missing_servers", JsonValue::Array(report.store.missing_servers())},
+       {"shards", report.shards.Json()},
+       {"tables", report.tables.Json()},
+       {"promoted", report.promoted}});
+  return json.Dump() + "\n";
 }
 
 }  // namespace

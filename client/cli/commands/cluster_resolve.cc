@@ -173,10 +173,10 @@ int RunClusterResolve(const Args& args) {
   ClusterControl control(flags.cluster);
   Resolution resolution;
   const absl::Status status = Resolve(control, flags, resolution);
-  Print(flags.cluster.json()
-            ? absl::StrCat(R"({"copies":)", resolution.copies.Json(),
-                           R"(,"resolved":)", resolution.resolved, "}\n")
-            : ToText(resolution));
+  const JsonValue json =
+      JsonValue::Object({{"copies", resolution.copies.Json()},
+                         {"resolved", resolution.resolved}});
+  Print(flags.cluster.json() ? json.Dump() + "\n" : ToText(resolution));
   if (!status.ok()) return Fail(status);
   if (!flags.cluster.json()) Print("No shard has a conflict.\n");
   return kExitOk;

@@ -60,11 +60,12 @@ absl::StatusOr<uint16_t> ParseLoopbackPort(const std::string& listen) {
 
 std::string Announce(const DevOptions& options, const LocalCluster& cluster) {
   if (options.output == "json") {
-    return absl::StrCat(
-        "{\"address\": ", JsonString(cluster.address()),
-        ", \"tls_dir\": ", JsonString(cluster.TlsDir("admin")),
-        ", \"dashboard_url\": ", JsonString(cluster.dashboard_url()),
-        ", \"processes\": ", cluster.Processes().Json(), "}\n");
+    const JsonValue json =
+        JsonValue::Object({{"address", cluster.address()},
+                           {"tls_dir", cluster.TlsDir("admin")},
+                           {"dashboard_url", cluster.dashboard_url()},
+                           {"processes", cluster.Processes().Json()}});
+    return json.Dump() + "\n";
   }
   return absl::StrCat(
       cluster.Processes().Table(), "\nDashboard: ", cluster.dashboard_url(),

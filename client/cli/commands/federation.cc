@@ -26,7 +26,7 @@ absl::Status StopFederation(const ClusterFlags& flags,
                             const std::string& name) {
   const auto federation = OpenFederation(flags, name);
   if (!federation.ok()) return client::ToAbsl(federation.status());
-  // An older coordinator must also say that there is no such federation.
+  // A name that no federation can have is also reported as not found.
   if (!federation->Describe().ok()) return absl::NotFoundError(name);
   return client::ToAbsl(federation->Stop());
 }
@@ -53,7 +53,7 @@ int RunFederationDescribe(const Args& args) {
     fields.emplace_back("rejected_" + cause, count);
   }
   fields.emplace_back("kept_rounds", absl::StrJoin(report->kept_rounds, ","));
-  fields.back().second.json = "[" + fields.back().second.text + "]";
+  fields.back().second.json = JsonValue::Array(report->kept_rounds);
   std::string text = report->ProgressSince({});
   for (const auto& [key, cell] : fields) {
     absl::StrAppend(&text, "\n", key, ": ", Printable(cell.text, 1024));

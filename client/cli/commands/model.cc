@@ -15,7 +15,7 @@ constexpr size_t kRunsShownMax = 5;
 
 Cell NullCell() {
   Cell cell("-");
-  cell.json = "null";
+  cell.json = JsonValue();
   return cell;
 }
 

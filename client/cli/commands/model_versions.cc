@@ -102,7 +102,7 @@ Cell OptionalCell(uint64_t value, bool is_present) {
   Cell cell(value);
   if (is_present) return cell;
   cell.text = "-";
-  cell.json = "null";
+  cell.json = JsonValue();
   return cell;
 }
 
@@ -110,7 +110,7 @@ VersionFields FieldsOf(const VersionInfo& version) {
   Cell metrics(absl::StrJoin(version.metrics, " ", absl::PairFormatter("=")));
   metrics.json = JsonObject({version.metrics.begin(), version.metrics.end()});
   Cell run(version.run.empty() ? "-" : version.run);
-  if (version.run.empty()) run.json = "null";
+  if (version.run.empty()) run.json = JsonValue();
   run.is_prose = true;
   return {{"number", version.number},
           {"aliases", ListCell(version.aliases)},
@@ -323,7 +323,7 @@ int RunModelPrune(const Args& args) {
     const auto deleted = versions.Prune(keep);
     if (!deleted.ok()) return Fail(deleted.status());
     Cell numbers(absl::StrJoin(*deleted, ", "));
-    numbers.json = "[" + numbers.text + "]";
+    numbers.json = JsonValue::Array(*deleted);
     return ShowDone(
         flags.cluster,
         "deleted versions: " + (deleted->empty() ? "none" : numbers.text),

@@ -3,7 +3,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_format.h"
-#include "absl/strings/str_join.h"
 #include "client/cli/cluster_control.h"
 #include "client/cli/cluster_health.h"
 #include "client/cli/commands.h"
@@ -75,8 +74,6 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
   // Any server has the rest, when the coordinator is away or is not named.
   const auto jobs =
       control.ListRecentJobs(health::kFinishedJobsShown, flags.timeout);
-  // A coordinator before 0.6.0 lists all.
-  if (jobs.ok()) health::OmitOldJobs(health::kFinishedJobsShown, **jobs);
   const uint32_t old_jobs = jobs.ok() ? (*jobs)->finished_omitted() : 0;
   const ClusterHealth checked = FetchHealth(control, *state, kStatsTime);
   client::Answer<v1::ListQuotasReply> quotas =
@@ -101,21 +98,25 @@ absl::StatusOr<std::string> StatusText(const ClusterFlags& flags) {
     offline += IsOffline(*state, shard);
   }
   if (flags.json()) {
-    return absl::StrCat(
-        "{\"cluster\": ", JsonString(id), ", \"version\": ", state->version(),
-        ", \"shards\": ", state->shard_count(), ", \"unplaced\": ", unplaced,
-        ", \"offline\": ", offline, ", \"health\": ", JsonString(verdict),
-        ", \"replicas\": ", state->replicas(),
-        ", \"rebuild_bytes_per_second\": ", limit,
-        ", \"moves\": ", MovesJson(state->moves()),
-        ", \"problems\": ", problems.Json(),
-        ", \"coordinators\": ", coordinators.Json(),
-        ", \"servers\": ", servers.Json(),
-        ", \"tables\": ", TableRecords(*state).Json(),
-        ", \"memory\": ", memory.Json(),
-        ", \"table_memory\": ", table_memory.Json(),
-        ", \"quotas\": ", quotas.ok() ? QuotaRecords(**quotas).Json() : "null",
-        ", \"jobs\": ", jobs.ok() ? JobRecords(**jobs).Json() : "null", "}\n");
+    const JsonValue json = JsonValue::Object(
+        {{"cluster", id},
+         {"version", state->version()},
+         {"shards", state->shard_count()},
+         {"unplaced", unplaced},
+         {"offline", offline},
+         {"health", verdict},
+         {"replicas", state->replicas()},
+         {"rebuild_bytes_per_second", limit},
+         {"moves", MovesJson(state->moves())},
+         {"problems", problems.Json()},
+         {"coordinators", coordinators.Json()},
+         {"servers", servers.Json()},
+         {"tables", TableRecords(*state).Json()},
+         {"memory", memory.Json()},
+         {"table_memory", table_memory.Json()},
+         {"quotas", quotas.ok() ? QuotaRecords(**quotas).Json() : JsonValue()},
+         {"jobs", jobs.ok() ? JobRecords(**jobs).Json() : JsonValue()}});
+    return json.Dump() + "\n";
   }
   return absl::StrCat(
       "cluster ", id, "  shards ", state->shard_count(),
@@ -150,7 +151,7 @@ absl::StatusOr<std::string> JobListText(const ClusterFlags& flags) {
   ClusterControl control(flags);
   PARAMO_ASSIGN_OR_RETURN(auto jobs, control.ListJobs(flags.timeout));
   const Records records = JobRecords(*jobs);
-  if (flags.json()) return records.Json() + "\n";
+  if (flags.json()) return records.Json().Dump() + "\n";
   return records.empty() ? "no jobs\n" : records.Table();
 }
 
@@ -168,11 +169,11 @@ absl::StatusOr<v1::JobReport> FetchJob(client::Control& control,
   return job.status();
 }
 
-std::string StepPartsJson(const StepParts& parts) {
-  return absl::StrCat("{\"compute_ms\": ", JsonNumber(parts.compute_ms),
-                      ", \"servers_ms\": ", JsonNumber(parts.servers_ms),
-                      ", \"workers_ms\": ", JsonNumber(parts.workers_ms),
-                      ", \"note\": ", JsonString(parts.note), "}");
+JsonValue StepPartsJson(const StepParts& parts) {
+  return JsonValue::Object({{"compute_ms", parts.compute_ms},
+                            {"servers_ms", parts.servers_ms},
+                            {"workers_ms", parts.workers_ms},
+                            {"note", parts.note}});
 }
 
 std::string StepPartsText(const StepParts& parts) {
@@ -211,15 +212,17 @@ absl::StatusOr<std::string> JobText(const ClusterFlags& flags,
   const Records workers = WorkerRecords(*job);
   const Staleness staleness = AskStaleness(control, name, flags.timeout);
   if (flags.json()) {
-    return absl::StrCat(
-        "{\"job\": ", JobRecords(one).Json(), ", \"workers\": ", workers.Json(),
-        ", \"verdict\": ", JsonString(StepVerdict(*job)),
-        ", \"step\": ", StepPartsJson(parts), ", \"awaited\": [",
-        absl::StrJoin(job->holdup().workers(), ", "), "]",
-        ", \"staleness\": ", staleness.Json(),
-        ", \"batches_repeated\": ", job->batches_repeated(),
-        ", \"error\": ", JsonString(job->error()),
-        ", \"definition\": ", JsonString(job->spec().definition()), "}\n");
+    const JsonValue json = JsonValue::Object(
+        {{"job", JobRecords(one).Json()},
+         {"workers", workers.Json()},
+         {"verdict", StepVerdict(*job)},
+         {"step", StepPartsJson(parts)},
+         {"awaited", JsonValue::Array(job->holdup().workers())},
+         {"staleness", staleness.Json()},
+         {"batches_repeated", job->batches_repeated()},
+         {"error", job->error()},
+         {"definition", job->spec().definition()}});
+    return json.Dump() + "\n";
   }
   const std::string verdict = StepVerdict(*job);
   return absl::StrCat(

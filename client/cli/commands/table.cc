@@ -20,7 +20,7 @@ namespace {
 int ShowTable(const ClusterFlags& flags, const v1::Table& table) {
   Records records = EmptyTableRecords();
   AddTable(table, records);
-  Print(flags.json() ? records.Json() + "\n" : records.Table());
+  Print(flags.json() ? records.Json().Dump() + "\n" : records.Table());
   return kExitOk;
 }
 
@@ -84,8 +84,7 @@ int RunTableCreate(const Args& args) {
       .Texts("param", table.params, "a hyperparameter of the rule; repeatable")
       .Unit("NAME=NUMBER")
       .FlagOnly();
-  config
-      .Text("init", table.init, "constant|uniform|normal:A, xavier:I,O")
+  config.Text("init", table.init, "constant|uniform|normal:A, xavier:I,O")
       .Unit("KIND")
       .FlagOnly();
   config
@@ -168,7 +167,7 @@ int RunTableList(const Args& args) {
   Records records = EmptyTableRecords();
   for (const v1::Table& table : (*reply)->tables()) AddTable(table, records);
   if (flags.json()) {
-    Print(records.Json() + "\n");
+    Print(records.Json().Dump() + "\n");
   } else {
     Print(records.empty() ? "no tables; paramo table create makes one\n"
                           : records.Table());

@@ -173,7 +173,6 @@ absl::Status FederatedDemo::WriteJobFile(const std::string& data) {
   job_path_ = cluster_->dir() + "/job.yaml";
   std::ofstream file(job_path_);
   file << absl::StrFormat(
-      "version: 3\n"
       "job: fashion\n"
       "strategy: federated\n"
       "data: {format: idx, dir: %s}\n"
@@ -298,7 +297,7 @@ std::string FederatedDemo::Json(const absl::Status& status) const {
     fields.emplace_back("delta", federated::PrivacySettings().delta);
   }
   if (!status.ok()) fields.emplace_back("error", std::string(status.message()));
-  return JsonObject(fields);
+  return JsonObject(fields).Dump();
 }
 
 }  // namespace

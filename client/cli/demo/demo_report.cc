@@ -116,7 +116,7 @@ std::string ResultJson(const DemoOptions& options, const DemoResult& result) {
                                  {"weights_identical", restore.identical}});
   }
   if (options.job.name == "ctr") fields.emplace_back("synthetic_data", true);
-  return JsonObject(fields);
+  return JsonObject(fields).Dump();
 }
 
 std::string Verdict(const DemoOptions& options, const DemoResult& result) {

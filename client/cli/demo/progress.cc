@@ -58,7 +58,7 @@ std::string SplitText(const WorkerSplit& worker) {
       worker.push_ms, worker.wait_ms);
 }
 
-std::string SplitsJson(const ProgressView& view) {
+JsonValue SplitsJson(const ProgressView& view) {
   Records records({"worker", "pid", "step_ms_p50", "input_ms", "pull_ms",
                    "compute_ms", "push_ms", "wait_ms"});
   for (const WorkerSplit& worker : view.workers) {
@@ -67,13 +67,6 @@ std::string SplitsJson(const ProgressView& view) {
                  worker.wait_ms});
   }
   return records.Json();
-}
-
-// A value that is JSON already.
-Cell JsonCell(const std::string& json) {
-  Cell cell("");
-  cell.json = json;
-  return cell;
 }
 
 int Columns(std::FILE* file) {
@@ -197,23 +190,25 @@ std::string ProgressBlock(const ProgressView& view, int columns) {
 }
 
 std::string ProgressJson(const ProgressView& view) {
-  return JsonObject({{"job", view.job},
-                     {"seconds", view.seconds},
-                     {"epoch", view.epoch},
-                     {"epochs", view.epochs},
-                     {"loss", view.loss},
-                     {"metric_name", view.metric_name},
-                     {"metric", view.metric},
-                     {"metric_epoch", view.metric_epoch},
-                     {"examples_per_second", view.examples_per_second},
-                     {"push_bytes_per_second", view.push_bytes_per_second},
-                     {"pull_bytes_per_second", view.pull_bytes_per_second},
-                     {"step_ms_p50", view.step_ms_p50},
-                     {"step_ms_p99", view.step_ms_p99},
-                     {"live_workers", view.live_workers},
-                     {"deaths", view.deaths},
-                     {"workers", JsonCell(SplitsJson(view))},
-                     {"staleness", JsonCell(view.staleness.Json())}});
+  const JsonValue json =
+      JsonValue::Object({{"job", view.job},
+                         {"seconds", view.seconds},
+                         {"epoch", view.epoch},
+                         {"epochs", view.epochs},
+                         {"loss", view.loss},
+                         {"metric_name", view.metric_name},
+                         {"metric", view.metric},
+                         {"metric_epoch", view.metric_epoch},
+                         {"examples_per_second", view.examples_per_second},
+                         {"push_bytes_per_second", view.push_bytes_per_second},
+                         {"pull_bytes_per_second", view.pull_bytes_per_second},
+                         {"step_ms_p50", view.step_ms_p50},
+                         {"step_ms_p99", view.step_ms_p99},
+                         {"live_workers", view.live_workers},
+                         {"deaths", view.deaths},
+                         {"workers", SplitsJson(view)},
+                         {"staleness", view.staleness.Json()}});
+  return json.Dump();
 }
 
 ProgressPrinter::ProgressPrinter(std::FILE* file)

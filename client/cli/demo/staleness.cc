@@ -1,5 +1,7 @@
 #include "client/cli/demo/staleness.h"
 
+#include <cmath>
+
 #include "absl/strings/match.h"
 #include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
@@ -74,13 +76,12 @@ std::string Staleness::Sentence() const {
   return text;
 }
 
-std::string Staleness::Json() const {
-  std::string text;
-  for (const auto& group : counts_) {
-    absl::StrAppendFormat(&text, "%s\"%s\": %.4f", text.empty() ? "" : ", ",
-                          GroupName(group.first), ShareOf(group.second));
+JsonValue Staleness::Json() const {
+  JsonValue shares = JsonValue::Object();
+  for (const auto& [highest, count] : counts_) {
+    shares.Set(GroupName(highest), std::round(ShareOf(count) * 1e4) / 1e4);
   }
-  return absl::StrCat("{", text, "}");
+  return shares;
 }
 
 Staleness AskStaleness(client::Control& control, const std::string& job,

@@ -6,6 +6,7 @@
 #include <string>
 
 #include "absl/time/time.h"
+#include "common/config/json.h"
 
 namespace paramo::client {
 class Control;
@@ -28,7 +29,7 @@ class Staleness {
   std::string Text() const;  // "0: 61 %  1: 30 %  2-3: 9 %"
   // "61 % of the pushes were 0 clocks behind, 30 % were 1, 9 % were 2-3"
   std::string Sentence() const;
-  std::string Json() const;  // {"0": 0.61, "1": 0.3, "2-3": 0.09}
+  JsonValue Json() const;  // {"0": 0.61, "1": 0.3, "2-3": 0.09}
 
  private:
   double ShareOf(uint64_t pushes) const;

@@ -126,10 +126,7 @@ Cell RecordsCell(const Records& records) {
 
 Cell ListCell(const std::vector<std::string>& items) {
   Cell cell(absl::StrJoin(items, ","));
-  const auto quote = [](std::string* out, const std::string& item) {
-    *out += JsonString(item);
-  };
-  cell.json = absl::StrCat("[", absl::StrJoin(items, ", ", quote), "]");
+  cell.json = JsonValue::Array(items);
   return cell;
 }
 

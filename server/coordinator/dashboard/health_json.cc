@@ -2,7 +2,6 @@
 
 #include <utility>
 
-#include "absl/strings/str_cat.h"
 #include "absl/time/clock.h"
 #include "common/config/json.h"
 #include "common/health/checks.h"
@@ -55,18 +54,16 @@ std::string ComputeHealthJson(const v1::Overview& overview,
   }
   for (const v1::JobReport& job : overview.jobs()) seen.jobs.push_back(&job);
   const auto problems = health::Problems(health::RunChecks(seen));
-  std::string list;
+  JsonValue list = JsonValue::Array();
   for (const health::Finding& problem : problems) {
-    absl::StrAppend(&list, list.empty() ? "" : ", ",
-                    "{\"check\": ", JsonString(problem.what), ", \"verdict\": ",
-                    JsonString(health::VerdictName(problem.verdict)),
-                    ", \"found\": ", JsonString(problem.found),
-                    ", \"advice\": ", JsonString(problem.advice), "}");
+    list.Append(
+        JsonValue::Object({{"check", problem.what},
+                           {"verdict", health::VerdictName(problem.verdict)},
+                           {"found", problem.found},
+                           {"advice", problem.advice}}));
   }
-  return absl::StrCat(
-      "{\"verdict\": ",
-      JsonString(health::VerdictName(health::WorstVerdict(problems))),
-      ", \"problems\": [", list, "]}");
+  const auto verdict = health::VerdictName(health::WorstVerdict(problems));
+  return JsonValue::Object({{"verdict", verdict}, {"problems", list}}).Dump();
 }
 
 }  // namespace paramo

@@ -1,5 +1,6 @@
 #include "server/serving/scoring/responses.h"
 
+#include <array>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
@@ -34,50 +35,57 @@ int HttpStatusOf(absl::StatusCode code) {
   }
 }
 
-// `more` is empty, or starts with a comma.
-std::string TensorJson(absl::string_view name, const char* datatype,
-                       int64_t size, absl::string_view more = "") {
-  return absl::StrFormat(R"({"name":%s,"datatype":"%s","shape":[%d]%s})",
-                         JsonString(name), datatype, size, more);
+JsonValue TensorJson(absl::string_view name, const char* datatype) {
+  return JsonValue::Object({{"name", name},
+                            {"datatype", datatype},
+                            {"shape", JsonValue::Array(std::array{-1})}});
+}
+
+HttpResponse LineResponse(std::string json, int status = 200) {
+  return {status, std::move(json) + "\n", "application/json"};
 }
 
 }  // namespace
 
-HttpResponse JsonResponse(std::string json, int status) {
-  return {status, std::move(json) + "\n", "application/json"};
+HttpResponse JsonResponse(const JsonValue& json, int status) {
+  return LineResponse(json.DumpCompact(), status);
 }
 
 HttpResponse ErrorResponse(const absl::Status& error) {
-  HttpResponse response = JsonResponse(
-      absl::StrCat(R"({"error":)", JsonString(error.message()), "}"),
-      HttpStatusOf(error.code()));
+  HttpResponse response =
+      JsonResponse(JsonValue::Object({{"error", error.message()}}),
+                   HttpStatusOf(error.code()));
   if (response.status == 503) response.headers["Retry-After"] = "1";
   return response;
 }
 
 HttpResponse ServerMetadataResponse() {
-  return JsonResponse(absl::StrFormat(
-      R"({"name":"paramo","version":"%s","extensions":["binary_tensor_data"]})",
-      absl::StripPrefix(kBuild, "paramo ")));
+  return JsonResponse(JsonValue::Object(
+      {{"name", "paramo"},
+       {"version", absl::StripPrefix(kBuild, "paramo ")},
+       {"extensions", JsonValue::Array(std::array{"binary_tensor_data"})}}));
 }
 
 HttpResponse ModelMetadataResponse(const std::string& model,
                                    const LoadedVersion& version) {
   const ModelSchema& schema = version.model->schema();
-  std::vector<std::string> inputs = scoring::InputNames(schema.format);
-  for (size_t field = 0; field < inputs.size(); ++field) {
+  const std::vector<std::string> names = scoring::InputNames(schema.format);
+  JsonValue inputs = JsonValue::Array();
+  for (size_t field = 0; field < names.size(); ++field) {
     const bool is_numeric = field < schema.format.numeric.size();
-    inputs[field] =
-        TensorJson(inputs[field], is_numeric ? "FP32" : "BYTES", -1);
+    inputs.Append(TensorJson(names[field], is_numeric ? "FP32" : "BYTES"));
   }
-  return JsonResponse(
-      absl::StrFormat(R"({"name":%s,"versions":["%d"],"platform":"paramo_%s",)"
-                      R"("inputs":[%s],"outputs":[%s]})",
-                      JsonString(model), version.number,
-                      schema.model.kind->name, absl::StrJoin(inputs, ","),
-                      TensorJson(scoring::kOutputName, "FP64", -1)));
+  const JsonValue output = TensorJson(scoring::kOutputName, "FP64");
+  return JsonResponse(JsonValue::Object(
+      {{"name", model},
+       {"versions", JsonValue::Array(std::array{absl::StrCat(version.number)})},
+       {"platform", absl::StrCat("paramo_", schema.model.kind->name)},
+       {"inputs", inputs},
+       {"outputs", JsonValue::Array(std::array{output})}}));
 }
 
+// Formats the text itself, because the library takes 64 us instead of 24 for
+// 1,000 scores.
 HttpResponse ScoresResponse(const std::string& model, uint64_t version,
                             const scoring::InferRequest& request,
                             const std::vector<double>& scores) {
@@ -88,11 +96,12 @@ HttpResponse ScoresResponse(const std::string& model, uint64_t version,
           ? absl::StrCat(R"(,"parameters":{"binary_data_size":)", bytes, "}")
           : absl::StrCat(R"(,"data":[)", absl::StrJoin(scores, ",", append),
                          "]");
-  HttpResponse response = JsonResponse(absl::StrFormat(
-      R"({"model_name":%s,"model_version":"%d",%s"outputs":[%s]})",
+  HttpResponse response = LineResponse(absl::StrFormat(
+      R"({"model_name":%s,"model_version":"%d",%s"outputs":[)"
+      R"({"name":"%s","datatype":"FP64","shape":[%d]%s}]})",
       JsonString(model), version,
       request.id ? absl::StrCat(R"("id":)", JsonString(*request.id), ",") : "",
-      TensorJson(scoring::kOutputName, "FP64", std::ssize(scores), data)));
+      scoring::kOutputName, scores.size(), data));
   if (!request.wants_binary_output) return response;
   response.type = "application/octet-stream";
   response.headers[scoring::kJsonLengthHeader] =

@@ -6,12 +6,13 @@
 
 #include "absl/status/status.h"
 #include "client/loading/loaded_version.h"
+#include "common/config/json.h"
 #include "common/http/http_server.h"
 #include "common/scoring/infer_request.h"
 
 namespace paramo::serving {
 
-HttpResponse JsonResponse(std::string json, int status = 200);
+HttpResponse JsonResponse(const JsonValue& json, int status = 200);
 HttpResponse ErrorResponse(const absl::Status& error);
 
 HttpResponse ServerMetadataResponse();

@@ -38,13 +38,12 @@ HttpResponse WrongMethod(const std::string& allowed) {
   return response;
 }
 
-// `members` precede the member "ready".
-HttpResponse ReadinessResponse(const std::string& members,
-                               const absl::Status& status) {
-  if (status.ok()) return JsonResponse("{" + members + R"(,"ready":true})");
-  return JsonResponse(absl::StrCat("{", members, R"(,"ready":false,"error":)",
-                                   JsonString(status.message()), "}"),
-                      ErrorResponse(status).status);
+// Adds the member "ready" to `object`.
+HttpResponse ReadinessResponse(JsonValue object, const absl::Status& status) {
+  object.Set("ready", status.ok());
+  if (status.ok()) return JsonResponse(object);
+  object.Set("error", status.message());
+  return JsonResponse(object, ErrorResponse(status).status);
 }
 
 }  // namespace
@@ -130,17 +129,20 @@ absl::StatusOr<HttpResponse> ScoreService::Dispatch(const RestRequest& request,
   if (request.method != "GET" && request.method != "HEAD")
     return WrongMethod("GET");
   if (route.kind == Route::kServer) return ServerMetadataResponse();
-  if (route.kind == Route::kLive) return JsonResponse(R"({"live":true})");
+  if (route.kind == Route::kLive) {
+    return JsonResponse(JsonValue::Object({{"live", true}}));
+  }
   if (route.kind == Route::kReady) {
     const absl::Status ready = options_.readiness();
     return ReadinessResponse(
-        R"("live":true)",
+        JsonValue::Object({{"live", true}}),
         ready.ok() ? ready : absl::UnavailableError(ready.message()));
   }
   RequestScope scope = MakeScope(request);
   const absl::Status opened = OpenVersion(route.version, scope);
   if (route.kind == Route::kModelReady) {
-    return ReadinessResponse(R"("name":)" + JsonString(options_.model), opened);
+    return ReadinessResponse(JsonValue::Object({{"name", options_.model}}),
+                             opened);
   }
   PARAMO_RETURN_IF_ERROR(opened);
   return ModelMetadataResponse(options_.model, *scope.version);

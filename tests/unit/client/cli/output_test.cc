@@ -13,7 +13,7 @@ TEST(Output, AlignsTextLeftAndNumbersRight) {
             "name     rows\n"
             "a           5\n"
             "longer  12345\n");
-  EXPECT_EQ(records.Json(),
+  EXPECT_EQ(records.Json().Dump(),
             "[{\"name\": \"a\", \"rows\": 5}, "
             "{\"name\": \"longer\", \"rows\": 12345}]");
 }
@@ -22,14 +22,15 @@ TEST(Output, EscapesHostileText) {
   Records records({"name"});
   records.Add({"a\x1b[2J\nb"});
   EXPECT_EQ(records.Table(), "name\na\\x1b[2J\\nb\n");
-  EXPECT_EQ(records.Json(), "[{\"name\": \"a\\u001b[2J\\u000ab\"}]");
+  EXPECT_EQ(records.Json().Dump(), "[{\"name\": \"a\\u001b[2J\\nb\"}]");
 }
 
 TEST(Output, WritesValuesThatProgramsCanRead) {
   EXPECT_EQ(JsonObject({{"pass", true},
                         {"metric", 0.8731},
                         {"pushes", uint64_t{18446744073709551615u}},
-                        {"nothing", 0.0 / 0.0}}),
+                        {"nothing", 0.0 / 0.0}})
+                .Dump(),
             "{\"pass\": true, \"metric\": 0.8731, "
             "\"pushes\": 18446744073709551615, \"nothing\": null}");
 }

@@ -165,9 +165,8 @@ TEST(Progress, ShowsTheStalenessOfTheJobOverAllServers) {
       ProgressLine(view),
       HasSubstr("workers 2  staleness 0: 61 %  1: 30 %  2-3: 9 %  8-15: "
                 "<1 %\n"));
-  EXPECT_EQ(
-      view.staleness.Json(),
-      "{\"0\": 0.6100, \"1\": 0.3000, \"2-3\": 0.0890, \"8-15\": 0.0010}");
+  EXPECT_EQ(view.staleness.Json().Dump(),
+            "{\"0\": 0.61, \"1\": 0.3, \"2-3\": 0.089, \"8-15\": 0.001}");
 }
 
 // The epochs of the lines that a file gets from a job of 5 epochs, which is
@@ -198,9 +197,9 @@ TEST(Progress, LogsEachFifthOfAJobWithoutATerminal) {
 }
 
 TEST(Progress, LogsASlowJobEveryHalfMinute) {
-  EXPECT_THAT(LoggedEpochs(250),
-              ::testing::ElementsAre(0.01, 0.61, 1, 1.6, 2, 2.6, 3, 3.6, 4, 4.6,
-                                     5));
+  EXPECT_THAT(
+      LoggedEpochs(250),
+      ::testing::ElementsAre(0.01, 0.61, 1, 1.6, 2, 2.6, 3, 3.6, 4, 4.6, 5));
 }
 
 TEST(Progress, WritesOneJsonObject) {

@@ -119,13 +119,28 @@ TEST(Value, FindsWhatIsNotText) {
 }
 
 TEST(Value, WritesJsonThatIsAlwaysValid) {
-  EXPECT_EQ(JsonString("a\"b\\c\n\x01"), "\"a\\\"b\\\\c\\u000a\\u0001\"");
+  EXPECT_EQ(JsonString("a\"b\\c\n\x01"), "\"a\\\"b\\\\c\\n\\u0001\"");
   EXPECT_EQ(JsonString("\xff"
                        "ok"),
             "\"\xef\xbf\xbd"
             "ok\"");
   EXPECT_EQ(JsonNumber(0.1), "0.1");
   EXPECT_EQ(JsonNumber(0.0 / 0.0), "null");
+}
+
+TEST(Value, JsonKeepsTheOrderOfMembersAndTheFormOfNumbers) {
+  const JsonValue json = JsonValue::Object(
+      {{"z", 3.0},
+       {"a", JsonValue::Array(std::vector{0.1, 1.0 / 0.0, 1e300})},
+       {"id", UINT64_MAX},
+       {"empty", JsonValue::Object()}});
+  EXPECT_EQ(json.DumpCompact(), R"({"z":3,"a":[0.1,null,1e+300],)"
+                                R"("id":18446744073709551615,"empty":{}})");
+}
+
+TEST(Value, JsonEscapesControlsAndReplacesBrokenText) {
+  EXPECT_EQ(JsonValue::Object({{"\xff", "\xc2\x9b\x7f"}}).Dump(),
+            R"({"\ufffd": "\u009b\u007f"})");
 }
 
 }  // namespace
