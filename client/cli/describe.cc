@@ -340,9 +340,9 @@ Records WorkerRecords(const v1::JobReport& job) {
                  WorkerStatus(worker), progress.clock(),
                  ExamplesCell(progress.examples(), HasStepped(worker)),
                  MeasuredCell(progress.loss()), progress.step_ms_p50(),
-                 progress.step_ms_p99(), input,
-                 progress.pull_ms(), progress.compute_ms(), progress.push_ms(),
-                 progress.wait_ms(), worker.silent_ms(),
+                 progress.step_ms_p99(), input, progress.pull_ms(),
+                 progress.compute_ms(), progress.push_ms(), progress.wait_ms(),
+                 worker.silent_ms(),
                  now.has_rank() ? now.rank() : worker.worker(),
                  Lower(v1::WorkerActivity::State_Name(state), "")});
   }
@@ -366,8 +366,7 @@ std::string LargestPart(const v1::WorkerProgress& progress) {
   return std::max_element(std::begin(parts), std::end(parts))->second;
 }
 
-// Returns the live workers that have reported a step. Those of 0.4.0 count an
-// all-reduce as computing, so they are not compared with later ones.
+// Returns the live workers that have reported a step.
 std::vector<const v1::WorkerReport*> TimedWorkers(const v1::JobReport& job) {
   std::vector<const v1::WorkerReport*> live;
   for (const v1::WorkerReport& worker : job.workers()) {
@@ -375,10 +374,6 @@ std::vector<const v1::WorkerReport*> TimedWorkers(const v1::JobReport& job) {
       live.push_back(&worker);
     }
   }
-  const auto is_old = [](const v1::WorkerReport* worker) {
-    return !worker->progress().has_activity();
-  };
-  if (!std::ranges::all_of(live, is_old)) std::erase_if(live, is_old);
   return live;
 }
 

@@ -50,8 +50,7 @@ Cell BytesCell(uint64_t bytes) {
   return cell;
 }
 
-Cell TrafficCell(bool is_known, uint64_t bytes_per_second) {
-  if (!is_known) return Cell::Unknown();
+Cell TrafficCell(uint64_t bytes_per_second) {
   Cell cell = BytesCell(bytes_per_second);
   cell.text += "/s";
   return cell;
@@ -63,7 +62,7 @@ Cell ServerTrafficCell(const health::Process* server) {
   const std::optional<double> traffic =
       server == nullptr ? std::nullopt : health::ComputeTraffic(*server);
   if (!traffic || !(*traffic >= 0 && *traffic < 0x1p64)) return Cell::Unknown();
-  return TrafficCell(/*is_known=*/true, static_cast<uint64_t>(*traffic));
+  return TrafficCell(static_cast<uint64_t>(*traffic));
 }
 
 Records ServerMemoryRecords(const v1::ClusterState& state,
@@ -100,19 +99,13 @@ Records TableMemoryRecords(const v1::ClusterState& state,
                            const std::vector<health::Process>& processes) {
   Records records({"table", "memory", "resident_rows", "evicted_rows",
                    "hit_rate", "traffic"});
-  // Servers of 0.4.0 and earlier have neither this metric nor the traffic.
-  const bool is_traffic_known =
-      std::ranges::none_of(processes, [](const health::Process& one) {
-        return one.metrics.contains("paramo_memory_limit_bytes") &&
-               !one.metrics.contains("paramo_disk_seconds");
-      });
   for (const v1::Table& table : state.tables()) {
     const health::TableUse use = health::SumTableUse(table.id(), processes);
     if (use.memory_bytes == 0) continue;
     records.Add({table.spec().name(), BytesCell(use.memory_bytes),
                  use.resident_rows, use.evicted_rows,
                  use.hit_rate ? Cell(*use.hit_rate) : Cell::Unknown(),
-                 TrafficCell(is_traffic_known, use.bytes_per_second)});
+                 TrafficCell(use.bytes_per_second)});
   }
   return records;
 }

@@ -199,7 +199,6 @@ class RingGroup final : public RingCalls<Group> {
     std::vector<int32_t> colors(size());
     PARAMO_RETURN_IF_ERROR(AllGather(std::span(&color, 1), colors));
     Topology topology = {++current_.topology.token, 0, {}};
-    topology.doubles = current_.topology.doubles;
     for (uint32_t other = 0; other < size(); ++other) {
       if (colors[other] != color) continue;
       if (other < rank()) ++topology.rank;

@@ -104,8 +104,7 @@ absl::StatusOr<Mesh> Mesh::Connect(const Topology& topology,
   for (uint32_t other = 0; other < size; ++other) {
     PARAMO_RETURN_IF_ERROR(add(other, Hello::kPair, mesh.peers[other]));
   }
-  mesh.doubles = topology.doubles && size > 1;
-  mesh.hops.resize(mesh.doubles ? std::bit_width(size - 1) : 1);
+  mesh.hops.resize(size > 1 ? std::bit_width(size - 1) : 1);
   for (size_t i = 0; i < mesh.hops.size(); ++i) {
     const uint32_t to = (rank + (1U << i)) % size;
     const uint32_t from = (rank + size - (1U << i)) % size;

@@ -15,7 +15,6 @@ struct Topology {
   uint64_t token = 0;  // the same on all ranks, and unique to the generation
   uint32_t rank = 0;
   std::vector<std::string> addresses;  // by rank
-  bool doubles = true;  // false if a member is of 0.4.0 or earlier
 };
 
 // Collectives have links of their own, so that a rank that has entered one does
@@ -35,10 +34,9 @@ struct Mesh {
 
   uint32_t rank = 0;
   std::vector<link::Peer> peers;  // by rank; no link at this rank's index
-  // Hop i spans 2^i ranks, so hop 0 is the ring. It has no links in a group of
-  // one, and is the only hop unless `doubles`.
+  // Hop i spans 2^i ranks, so hop 0 is the ring. A group of one has only that
+  // hop, without links.
   std::vector<Hop> hops;
-  bool doubles = false;  // as in Topology, but false in a group of one
 };
 
 }  // namespace paramo::collective

@@ -33,7 +33,7 @@ Request FirstRequest(const GroupOptions& options, const std::string& address) {
   spec.set_lease_ms(std::max<int64_t>(0, options.lease.count()));
   if (options.lease.count() == 0) {
     spec.set_lease_is_default(true);
-    // Coordinators before 0.8.0 need the lease that their own workers state.
+    // The coordinator replaces this value with its own default.
     spec.set_lease_ms(options.joins_snapshots ? 4500 : 3000);
   }
   spec.set_joins_snapshots(options.joins_snapshots);
@@ -118,7 +118,12 @@ absl::StatusOr<Assignment> Rendezvous::TakeAssignment() {
     if (peer.id() == request_.member().id())
       topology.rank = topology.addresses.size();
     topology.addresses.push_back(peer.address());
-    topology.doubles &= peer.doubles();
+    if (!peer.doubles()) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          "the member at ", peer.address(), " of group ", options_.name,
+          " runs a release of Paramo that is too old; stop all members, and "
+          "upgrade them together"));
+    }
   }
   if (std::max(topology.rank, generation.source()) >=
       topology.addresses.size()) {

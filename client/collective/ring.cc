@@ -119,12 +119,16 @@ absl::Status Ring::Run(const Operation& call, const void* input, void* output) {
 absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
                                                 Bytes input, void* output) {
   const bool is_valid = CheckArguments(call, size()).ok();
-  const bool is_small = mesh_.doubles && input.size() <= kOfferPayloadBytes;
+  const bool is_small = size() > 1 && input.size() <= kOfferPayloadBytes;
   if (agreed_ && is_valid && !is_small && call.kind == Kind::kAllReduce)
     return Reduce(call, input, output);
   Offer own = {call, call.kind == Kind::kAllReduce && output == input.data()};
   if (is_valid && is_small && HasPayload(call, mesh_.rank)) own.payload = input;
-  PARAMO_ASSIGN_OR_RETURN(const std::vector<Offer> offers, GatherOffers(own));
+  std::vector<Offer> offers = {own};
+  if (size() > 1) {
+    PARAMO_ASSIGN_OR_RETURN(offers,
+                            exchange_.Gather(own, mesh_, waiter_, bytes_sent_));
+  }
   std::vector<Operation> calls(size());
   std::ranges::transform(offers, calls.begin(), &Offer::call);
   PARAMO_RETURN_IF_ERROR(CheckCollective(calls));
@@ -133,19 +137,6 @@ absl::StatusOr<Ring::Bytes> Ring::RunCollective(const Operation& call,
   if (size() == 1) return input;
   return call.kind == Kind::kAllGather ? Gather(input)
                                        : Reduce(call, input, output);
-}
-
-absl::StatusOr<std::vector<Offer>> Ring::GatherOffers(const Offer& own) {
-  if (mesh_.doubles) return exchange_.Gather(own, mesh_, waiter_, bytes_sent_);
-  // Members of 0.4.0 and earlier pass only the calls, around the ring.
-  PARAMO_ASSIGN_OR_RETURN(const Bytes all,
-                          Gather(std::as_bytes(std::span(&own.call, 1))));
-  std::vector<Offer> offers(size());
-  for (size_t rank = 0; rank < size(); ++rank) {
-    std::memcpy(&offers[rank].call, &all[rank * sizeof(Operation)],
-                sizeof(Operation));
-  }
-  return offers;
 }
 
 // Computes the result of matching calls from their payloads.

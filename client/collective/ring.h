@@ -29,7 +29,7 @@ class Ring {
   absl::Status Run(const Operation& call, const void* input, void* output);
 
   // As in Group.
-  void set_agreed(bool agreed) { agreed_ = agreed && mesh_.doubles; }
+  void set_agreed(bool agreed) { agreed_ = agreed && size() > 1; }
   bool agreed() const { return agreed_; }
 
  private:
@@ -38,7 +38,6 @@ class Ring {
   // These return the result, which is valid until the next call.
   absl::StatusOr<Bytes> RunCollective(const Operation& call, Bytes input,
                                       void* output);
-  absl::StatusOr<std::vector<Offer>> GatherOffers(const Offer& own);
   absl::StatusOr<Bytes> Combine(std::span<const Offer> offers);
   absl::StatusOr<Bytes> RunPair(const Operation& call, Bytes input);
   absl::StatusOr<Bytes> Gather(Bytes input);

@@ -361,7 +361,7 @@ Future<Result<PushAck>> Core::Push(std::span<const PushPart> pushes,
 
 uint64_t Core::Start(std::shared_ptr<Call> call, bool end_of_clock) {
   const std::shared_ptr<const ShardMap> map = view_->map();
-  MakeParcels({map->shard_count(), end_of_clock, map->takes_bundles()}, *call);
+  MakeParcels({map->shard_count(), end_of_clock}, *call);
   // If it is closed, the Delivery cancels the call and sends nothing.
   const UseCount::Use use(callers_);
   uint64_t number = 0;

@@ -10,7 +10,6 @@
 #include <utility>
 #include <vector>
 
-#include "absl/strings/str_cat.h"
 #include "client/core/calls/errors.h"
 #include "client/core/core.h"
 #include "client/core/lifetime/caller.h"
@@ -137,7 +136,7 @@ bool TopKSearch::StartPage(v1::TopKRequest& request) {
 
 Status TopKSearch::FetchPage(const v1::TopKRequest& request,
                              v1::TopKReply& reply) const {
-  Status fetched = client::AskPrimary(
+  return client::AskPrimary(
       core_, table_,
       {.shard = request.shard(),
        .action = "topk",
@@ -150,29 +149,6 @@ Status TopKSearch::FetchPage(const v1::TopKRequest& request,
         if (answer.ok()) reply.Swap(answer->get());
         return answer.status();
       });
-  if (fetched.ok() && !reply.filtered() &&
-      (request.has_allow() || !request.exclude().empty())) {
-    return {Code::kFailedPrecondition,
-            absl::StrCat("the primary of shard ", request.shard(),
-                         " runs a release before 0.4.0, whose topk has no "
-                         "allow or exclude"),
-            "upgrade every server first"};
-  }
-  if (fetched.ok() && !reply.excluded_each() &&
-      !request.exclude_each().empty()) {
-    return {Code::kFailedPrecondition,
-            absl::StrCat("the primary of shard ", request.shard(),
-                         " runs release 0.4.0 or earlier, which cannot exclude "
-                         "keys per query"),
-            "upgrade every server first"};
-  }
-  if (fetched.code() != Code::kUnimplemented) {
-    return fetched;
-  }
-  return {Code::kFailedPrecondition,
-          absl::StrCat("the server at ", fetched.details().endpoint,
-                       " runs a release before 0.3.0, which has no topk"),
-          "upgrade every server first"};
 }
 
 Status TopKSearch::Merge(const v1::TopKReply& reply) {

@@ -80,13 +80,10 @@ absl::Status Connection::Call(const char* method, const Message& request,
         options_.interrupted);
     unsupported = absl::IsUnimplemented(status) ? unsupported + 1 : 0;
     if (unsupported == channels_.size()) {
-      const absl::string_view name = method;
-      const char* release = name == "StopFederation"   ? "0.5.0"
-                            : name == "ConfigureSites" ? "0.3.0"
-                                                       : "0.2.0";
-      return absl::FailedPreconditionError(
-          absl::StrCat(options_.addresses, " is not a coordinator of ", release,
-                       " or later"));
+      return absl::FailedPreconditionError(absl::StrCat(
+          options_.addresses,
+          " is not a coordinator, or runs a release that is too old; give the "
+          "coordinator's address, or upgrade the cluster"));
     }
     if (unsupported == 0 && !absl::IsUnavailable(status)) return status;
     const absl::Duration waited = clock.Now() - start;
@@ -163,10 +160,6 @@ absl::StatusOr<uint64_t> Connection::FetchModel(v1::FetchModelRequest request,
     if (count == 0 || offset + count > chunk.parameters() ||
         chunk.parameters() > kParametersMax) {
       return absl::DataLossError("the coordinator sent a malformed model");
-    }
-    if (request.has_round() && !chunk.has_round()) {
-      return absl::FailedPreconditionError(
-          "a coordinator of 0.2.0 has only the current model");
     }
     if (offset == 0) {
       model.round = chunk.round();

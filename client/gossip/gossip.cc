@@ -34,7 +34,7 @@ Status ToStatus(const absl::Status& status, const std::string& group) {
 std::string DescribeSettings(const GossipOptions& options, size_t elements) {
   const std::string& definition = options.definition;
   const size_t constants = options.constants.size();
-  // The versions keep out peers of 0.2.0, which use other algorithms there.
+  // Peers compare this text, so the versions keep other algorithms out.
   return absl::StrCat(
       "group ", options.name, ", ", elements, " values, ",
       constants > 0 ? absl::StrCat(constants, " constant bytes, ") : "",

@@ -13,7 +13,7 @@
 namespace paramo::gossip {
 
 // What a peer says about itself after each heartbeat, as the only line of a
-// kAddresses message. Release 0.4.0 ignores a line that is not an address.
+// kAddresses message.
 struct Pace {
   // Returns the default for any other text.
   static Pace Parse(const std::string& line);

@@ -198,10 +198,11 @@ absl::StatusOr<TopKRows> Retrieve(PinnedCall& call,
   request.set_dim(search.dim);
   v1::RetrieveReply reply;
   PARAMO_RETURN_IF_ERROR(call.Send("Retrieve", request, reply));
-  if (!search.exclude_each.empty() && !reply.excluded_each()) {
+  // A serving process does not report its release in any other way.
+  if (!reply.excluded_each()) {
     return absl::FailedPreconditionError(
-        "a serving process runs release 0.4.0, which cannot exclude keys per "
-        "query; upgrade all of them first");
+        "a serving process runs a release that is too old; upgrade all of "
+        "them");
   }
   return RowsOfReply(reply);
 }

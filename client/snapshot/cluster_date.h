@@ -7,8 +7,7 @@
 
 namespace paramo::client {
 
-// Asks the coordinator. Returns this host's date if the coordinator is of
-// release 0.8.0 or earlier. Errors: those of Control.
+// Asks the coordinator. Errors: those of Control.
 absl::StatusOr<Date> FetchClusterDate(Cluster& cluster);
 
 }  // namespace paramo::client

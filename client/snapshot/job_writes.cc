@@ -4,7 +4,6 @@
 #include <string>
 
 #include "client/core/core.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/admin.pb.h"
 #include "paramo/v1/control.pb.h"
 
@@ -21,8 +20,7 @@ WritesByJob FetchJobWrites(Core& core, const v1::ListJobsReply& jobs) {
   bool incomplete = primaries.erase("") > 0;
   for (const std::string& address : primaries) {
     const auto stats = core.control().JobTables(address, core.Deadline({}));
-    incomplete |=
-        !stats.ok() || !HasCapability(**stats, Capability::kScopedHolds);
+    incomplete |= !stats.ok();
     if (stats.ok()) AddJobWrites((*stats)->job_tables(), writes);
   }
   for (const v1::JobReport& job : jobs.jobs()) {

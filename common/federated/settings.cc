@@ -235,15 +235,4 @@ std::string FlowText(const YamlNode& node) {
   return text + "}";
 }
 
-absl::StatusOr<std::string> SettingsForOldSites(const std::string& text) {
-  PARAMO_ASSIGN_OR_RETURN(YamlNode root, ParseYaml(text, "settings"));
-  for (const char* key : {"keep_models", "seed", "server"}) {
-    const auto found = std::find(root.keys.begin(), root.keys.end(), key);
-    if (found == root.keys.end()) continue;
-    root.items.erase(root.items.begin() + (found - root.keys.begin()));
-    root.keys.erase(found);
-  }
-  return FlowText(root);
-}
-
 }  // namespace paramo::federated

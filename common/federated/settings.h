@@ -88,8 +88,5 @@ absl::StatusOr<Settings> ParseSettings(const std::string& text);
 
 // Valid settings as one line of YAML.
 std::string FlowText(const YamlNode& node);
-// Leaves out keys that only the aggregator needs, because a site of 0.2.0
-// refuses any key or value that it does not know.
-absl::StatusOr<std::string> SettingsForOldSites(const std::string& text);
 
 }  // namespace paramo::federated

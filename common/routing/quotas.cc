@@ -33,8 +33,4 @@ absl::Status NewKeysError(const v1::Quota& quota, absl::string_view table) {
                         absl::StrCat("table ", table, " takes no new keys"));
 }
 
-bool IsFullQuotaError(absl::string_view message) {
-  return absl::StartsWith(message, kFullQuotaStart);
-}
-
 }  // namespace paramo

@@ -45,9 +45,4 @@ bool IsFull(const v1::Quota& quota, bool is_bookkeeping);
 absl::Status FullQuotaError(const v1::Quota& quota, absl::string_view refused);
 absl::Status NewKeysError(const v1::Quota& quota, absl::string_view table);
 
-// Recognizes the message of those errors. Use it only for responses of servers
-// before 0.9.0, which lack SectionReply.is_quota_full. Clients of those
-// releases read the message too, so its start must not change.
-bool IsFullQuotaError(absl::string_view message);
-
 }  // namespace paramo

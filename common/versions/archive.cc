@@ -169,7 +169,7 @@ absl::Status AddArchived(BlobStore& store, RegistryFile& file) {
   TakeAllButLast(kHistoryMax, list.history = std::move(old.history));
   for (auto& [alias, stack] : list.aliases) {
     std::vector<uint64_t>& earlier = old.aliases[alias];
-    // The retention of an earlier release does not see the archive.
+    // A stored archive may name versions that have since been deleted.
     std::erase_if(earlier,
                   [&](uint64_t n) { return !list.versions.contains(n); });
     Append(stack, earlier);

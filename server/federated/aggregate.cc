@@ -181,8 +181,6 @@ void Summarize(Samples& samples, v1::MetricSummary& metric) {
 Reduced Aggregate(const Round& round, const ModelParts& parts,
                   const Updates& updates, std::span<const float> state) {
   PARAMO_ASSIGN_OR_RETURN(auto update, Reduce(round, parts, updates, state));
-  // A site of 0.2.0 sends neither values nor masks for the extension.
-  if (!round.AllExtended(v1::PHASE_UPDATE)) update.resize(parts.base_size);
   update.resize(parts.size);
   return update;
 }

@@ -183,7 +183,8 @@ absl::Status Aggregator::Reopen(const v1::CreateFederationRequest& request,
     allowed.quorum = settings.quorum;
   }
   allowed.default_quorum = settings.default_quorum;
-  // An owner or a federation of 0.2.0 has no description. The stored one stays.
+  // An owner or a stored federation may lack a description. The stored one
+  // stays.
   const std::string& description = definition().description();
   const bool same_model = given.layout() == definition().layout() &&
                           given.parameters() == definition().parameters() &&
@@ -317,9 +318,6 @@ Outcome Aggregator::Poll(const v1::SiteId& site,
   if (wants_task && request.definition_id() != definition_id_) {
     *reply.mutable_definition() = definition();
     reply.set_definition_id(definition_id_);
-    if (request.extended()) return absl::OkStatus();
-    PARAMO_ASSIGN_OR_RETURN(*reply.mutable_definition()->mutable_settings(),
-                            SettingsForOldSites(definition().settings()));
     return absl::OkStatus();
   }
   PARAMO_RETURN_IF_ERROR(sites_.Hear(site, now_));

@@ -78,12 +78,6 @@ bool Round::HasData() const {
   });
 }
 
-bool Round::AllExtended(int phase) const {
-  return std::ranges::all_of(Survivors(phase), [&](size_t member) {
-    return contribution(member, phase).extended();
-  });
-}
-
 bool Round::AsksForExcess() const {
   return stored_.first_phase() == v1::PHASE_KEYS && !settings_.privacy &&
          AllSetExcess(v1::PHASE_SHARES);
@@ -95,8 +89,7 @@ bool Round::HasExcess() const {
 
 bool Round::AllSetExcess(int phase) const {
   return std::ranges::all_of(Survivors(phase), [&](size_t member) {
-    const v1::SiteContribution& given = contribution(member, phase);
-    return given.extended() && given.excess();
+    return contribution(member, phase).excess();
   });
 }
 
@@ -218,7 +211,6 @@ absl::Status Round::CheckThreshold() const {
 // Adds a second word per value if the lightest sites that could finish the
 // round would otherwise lose too much precision.
 void Round::ChoosePrecision() {
-  if (!AllExtended(v1::PHASE_SHARES)) return;
   std::vector<double> weights;
   for (const size_t member : Survivors(v1::PHASE_SHARES)) {
     weights.push_back(Weight(member));

@@ -53,13 +53,10 @@ class Round {
   double TotalWeight(int phase) const;
   // Whether a site with data sent an update. Under privacy, others send zeros.
   bool HasData() const;
-  // Whether all survivors of the phase have set SiteContribution::extended.
-  bool AllExtended(int phase) const;
   // Whether the sites are asked for the excess of their statistics. Masks
   // cancel only if all send it. Requires that PHASE_SHARES has ended.
   bool AsksForExcess() const;
-  // Whether all updates have it. A coordinator of an earlier release, which
-  // does not ask for it, may have led a part of the phase.
+  // Whether all updates have it. Those of a stored round may lack it.
   bool HasExcess() const;
   // The stored length of an update of `values`, without the excess.
   size_t Words(size_t values) const {

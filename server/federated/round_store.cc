@@ -54,13 +54,6 @@ absl::Status RoundStore::WriteChunk(const Round& round, size_t member,
   return Write(UpdateKey(round, member, offset), values);
 }
 
-absl::Status RoundStore::Pad(const Round& round, size_t member, size_t values,
-                             size_t size) {
-  const size_t written = BlobTable::RowsFor(values) * BlobTable::kRowValues;
-  if (written >= size) return absl::OkStatus();
-  return WriteChunk(round, member, written, std::vector<float>(size - written));
-}
-
 absl::Status RoundStore::WriteContribution(
     const Round& round, size_t member,
     const v1::SiteContribution& contribution) {

@@ -31,9 +31,6 @@ class RoundStore {
   // `offset` is a multiple of BlobTable::kRowValues.
   absl::Status WriteChunk(const Round& round, size_t member, size_t offset,
                           std::span<const float> values);
-  // Extends the member's update of `values` with zeros to `size` values.
-  absl::Status Pad(const Round& round, size_t member, size_t values,
-                   size_t size);
   // Completes the member's current phase. An update's chunks come first.
   absl::Status WriteContribution(const Round& round, size_t member,
                                  const v1::SiteContribution& contribution);

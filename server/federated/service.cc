@@ -67,12 +67,20 @@ absl::StatusOr<Settings> CheckCreation(
     return absl::InvalidArgumentError("the layout and settings exceed 1 MiB");
   }
   PARAMO_ASSIGN_OR_RETURN(Settings settings, ParseSettings(given.settings()));
-  // Whether the extension moves would reveal that an old site was sampled.
   if (settings.privacy && parts.update_size != parts.base_size) {
     return absl::InvalidArgumentError(
         "with `privacy`, the extension may hold only constants");
   }
   return settings;
+}
+
+// A site that does not set `extended` would ignore its settings and a part of
+// the model.
+absl::Status CheckSiteRelease(const v1::PollRoundRequest& request) {
+  if (request.extended()) return absl::OkStatus();
+  return absl::FailedPreconditionError(
+      "this site runs a release of Paramo that is too old; upgrade it to the "
+      "release of the coordinator");
 }
 
 // One certificate is one site, whatever name the request claims.
@@ -152,9 +160,11 @@ class Service final : public v1::Federations::CallbackService {
   Reactor* PollRound(Context* context, const v1::PollRoundRequest* request,
                      v1::RoundTask* reply) override {
     const auto site = Identify(*context, request->site());
+    absl::Status status = site.status();
+    status.Update(CheckSiteRelease(*request));
     // The role `site` may not learn the names of the other sites.
     const bool sees_names = CallerOf(*context).role != tls::Role::kSite;
-    return Queue(__func__, *context, *request, Kind::kUse, site.status(),
+    return Queue(__func__, *context, *request, Kind::kUse, status,
                  [=](Aggregator& aggregator, absl::Duration waited, Reactor&) {
                    Outcome outcome =
                        aggregator.Poll(*site, *request, waited, *reply);

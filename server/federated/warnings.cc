@@ -43,12 +43,6 @@ void WarnOfRound(const Round& round, v1::FederationCheckpoint& checkpoint) {
     if (!given.ignored_metric().empty()) {
       warn("bad_metric", "at one site, ", given.ignored_metric());
     }
-    if (!given.extended() && (status.definition().extension() != 0 ||
-                              !checkpoint.schedule().from_round().empty())) {
-      warn("old_site",
-           "a site of 0.2.0 took part, which gets neither site settings nor "
-           "integer and bool tensors");
-    }
   }
 }
 

@@ -80,9 +80,7 @@ std::set<uint64_t> PeerWatch::ListNextVersions() const {
   for (const Peer& peer : peers_) {
     const v1::DescribeReplicaReply& reply = peer.reply;
     if (!peer.status.ok() || reply.alias() != self_.alias) continue;
-    // Release 0.4.0 always loads the wanted version.
-    numbers.insert(reply.has_number() ? reply.next_version()
-                                      : reply.wanted_version());
+    numbers.insert(reply.next_version());
   }
   return numbers;
 }
@@ -91,6 +89,10 @@ absl::Status PeerWatch::CheckFlags(const versions::VersionList& list,
                                    const versions::Version& wanted) const {
   for (const Peer& peer : peers_) {
     if (!peer.status.ok()) continue;
+    if (!peer.reply.has_number()) {
+      return absl::FailedPreconditionError(absl::StrCat(
+          peer.address, " runs a release that is too old; upgrade it"));
+    }
     std::string cause = CompareRows(peer);
     if (cause.empty()) cause = CompareSource(peer, list, wanted);
     if (cause.empty()) cause = CompareStorage(peer);
@@ -116,7 +118,7 @@ std::string PeerWatch::CompareSource(const Peer& peer,
                                      const versions::VersionList& list,
                                      const versions::Version& wanted) const {
   const v1::DescribeReplicaReply& reply = peer.reply;
-  if (reply.has_number() && reply.number() != peer.number) {
+  if (reply.number() != peer.number) {
     return absl::StrCat(" has --replica ", reply.number(), ", but is number ",
                         peer.number, " in --peers");
   }
@@ -129,7 +131,7 @@ std::string PeerWatch::CompareSource(const Peer& peer,
   }
   // One store can have several URLs, so another URL alone is no fault.
   const uint32_t differing = reply.store_id() ^ self_.store_id;
-  if (!reply.has_number() || (differing & kStoreUrlBits) == 0) return "";
+  if ((differing & kStoreUrlBits) == 0) return "";
   const auto ours = list.versions.find(reply.wanted_version());
   if (ours != list.versions.end() &&
       ours->second.snapshot_id != reply.wanted_snapshot_id()) {
@@ -142,7 +144,6 @@ std::string PeerWatch::CompareSource(const Peer& peer,
 }
 
 std::string PeerWatch::CompareStorage(const Peer& peer) const {
-  if (!peer.reply.has_number()) return "";
   const uint32_t differing = peer.reply.store_id() ^ self_.store_id;
   if ((differing & kInt8RowsBit) != 0) return " has another --row-format";
   if ((differing & kApproximateBits) != 0) return " has another --approximate";

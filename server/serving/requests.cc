@@ -182,7 +182,6 @@ absl::Status AnswerRetrieve(RequestScope& scope,
     PARAMO_ASSIGN_OR_RETURN(const auto replies, others.get());
     PARAMO_RETURN_IF_ERROR(searched);
     for (const v1::RetrieveReply& other : replies) {
-      if (!other.excluded_each()) reply.set_excluded_each(false);
       PARAMO_RETURN_IF_ERROR(MergeRetrieved(other, best));
     }
   }

@@ -23,7 +23,6 @@ PARAMO_FUZZ_TARGET(federated, const uint8_t* data, size_t size) {
   }
   const auto parsed = fed::ParseSettings(text);
   if (!parsed.ok()) return 0;
-  PARAMO_CHECK(fed::SettingsForOldSites(text).ok());
   PARAMO_CHECK(parsed->quorum >= parsed->reducer.UpdatesMin());
   const std::vector<float> state(fed::StateArrays(*parsed));
   PARAMO_CHECK(fed::ServerStep(*parsed, {}, 0, {1.0}, state).ok());

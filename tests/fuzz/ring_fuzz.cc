@@ -1,6 +1,6 @@
-// The first byte selects the call of rank 0 of 2, and whether its peer is of
-// 0.4.0; the rest is what that peer sends. Oracle: a failed call leaves the
-// output unchanged.
+// The first byte selects the call of rank 0 of 2, and whether the call is large
+// enough to go around the ring; the rest is what the peer sends. Oracle: a
+// failed call leaves the output unchanged.
 #include <algorithm>
 #include <memory>
 #include <vector>
@@ -34,11 +34,10 @@ class ReplayLink final : public link::Link {
   std::span<const std::byte> rest_;
 };
 
-void RunCall(Operation::Kind kind, bool doubles,
+void RunCall(Operation::Kind kind, bool is_large,
              std::span<const std::byte> stream) {
   Mesh mesh;
   mesh.peers.resize(2);
-  mesh.doubles = doubles;
   Mesh::Hop& hop = mesh.hops.emplace_back();
   for (link::Peer* peer : {&hop.to, &hop.from, &mesh.peers[1]}) {
     peer->link = std::make_unique<ReplayLink>(stream);
@@ -46,10 +45,11 @@ void RunCall(Operation::Kind kind, bool doubles,
   link::Waiter waiter(absl::ZeroDuration(), absl::OkStatus);
   uint64_t bytes_sent = 0;
   Ring ring(std::move(mesh), waiter, bytes_sent);
-  const std::vector<int32_t> input(kind == Operation::Kind::kAllGather ? 2 : 4,
-                                   1);
+  const size_t half = is_large ? kOfferPayloadBytes / sizeof(int32_t) + 1 : 2;
+  const std::vector<int32_t> input(
+      kind == Operation::Kind::kAllGather ? half : 2 * half, 1);
   const std::vector<int32_t> before(
-      kind == Operation::Kind::kReduceScatter ? 2 : 4, 7);
+      kind == Operation::Kind::kReduceScatter ? half : 2 * half, 7);
   std::vector<int32_t> output = before;
   const Operation call =
       Operation::Of(kind, input, output, ReduceOp::kSum, /*rank=*/1);
@@ -68,7 +68,7 @@ PARAMO_FUZZ_TARGET(ring, const uint8_t* data, size_t size) {
   if (size == 0) return 0;
   paramo::collective::RunCall(
       static_cast<paramo::collective::Operation::Kind>(data[0] % 6),
-      /*doubles=*/data[0] / 6 % 2 == 1,
+      /*is_large=*/data[0] / 6 % 2 == 1,
       std::as_bytes(std::span(data + 1, size - 1)));
   return 0;
 }

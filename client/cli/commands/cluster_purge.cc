@@ -64,13 +64,7 @@ absl::Status RecordPurgePositions(client::Control& control,
     position.set_history(shard.history());
     position.set_lsn(shard.lsn());
   }
-  absl::Status status = control.RecordErasure(request, timeout);
-  if (!absl::IsUnimplemented(status)) return status;
-  std::fputs(
-      "paramo: a coordinator before 0.9.0 does not record erasures; repeat "
-      "this one after any recovery\n",
-      stderr);
-  return absl::OkStatus();
+  return control.RecordErasure(request, timeout);
 }
 
 // Returns the id of the table's newest loss, or 0.
@@ -141,11 +135,7 @@ class ServerPurge {
   void OnError(const absl::Status& error) {
     const bool may_pass =
         absl::IsUnavailable(error) || absl::IsDeadlineExceeded(error);
-    if (absl::IsUnimplemented(error)) {
-      reason_ =
-          "it runs a release before 0.5.0; upgrade it and repeat this "
-          "command";
-    } else if (!may_pass || clock_.Now() - answered_at_ >= timeout_) {
+    if (!may_pass || clock_.Now() - answered_at_ >= timeout_) {
       reason_ = Printable(error.message(), 1024);
     }
   }

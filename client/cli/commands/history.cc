@@ -132,7 +132,7 @@ Records CurveRecords(const Runs& runs) {
 }
 
 // A label is preferred to a number, and its newest run to earlier ones. A long
-// path, which was the label in release 0.9.0, also selects its run.
+// path, which is the label of runs that 0.9.0 stored, also selects its run.
 std::optional<v1::Run> FindRun(const Runs& runs, const std::string& wanted) {
   const std::string shortened = MakeRunLabel(wanted);
   for (auto run = runs.rbegin(); run != runs.rend(); ++run) {

@@ -124,10 +124,7 @@ absl::Status ImportOrigin::Record(bool complete) {
     return absl::OkStatus();  // RecordStart has erased the record
   }
   const absl::Status status = control_.AlterTable(request, timeout_).status();
-  // An older coordinator finds nothing to alter.
-  return absl::IsInvalidArgument(status)
-             ? absl::OkStatus()
-             : Annotate(status, "recording the import");
+  return Annotate(status, "recording the import");
 }
 
 }  // namespace paramo::cli

@@ -16,9 +16,8 @@
 
 namespace paramo::cli {
 
-// The record is Table.imported of cluster.proto. A coordinator before release
-// 0.3.0 keeps none, so all of its tables are of unknown origin. A record with a
-// snapshot's name but no id means that the table holds other rows as well.
+// The record is Table.imported of cluster.proto. A record with a snapshot's
+// name but no id means that the table holds other rows as well.
 class ImportOrigin {
  public:
   // `origin` is that of the file being imported, if it names one.

@@ -80,7 +80,6 @@ absl::StatusOr<v1::Run> FetchNewestRun(client::Control& control,
   request.set_name(job);
   request.set_only_newest(true);
   const auto reply = control.ListRuns(request, kStatsTime);
-  if (absl::IsUnimplemented(reply.status())) return v1::Run();
   PARAMO_RETURN_IF_ERROR(reply.status());
   const auto& runs = (*reply)->runs();
   const auto newest = std::find_if(runs.rbegin(), runs.rend(),
@@ -124,7 +123,7 @@ absl::Status RunWait::CheckFinished(client::Control& control) {
     }
     end = StoppedEnd("");
   }
-  // Release 0.9.0 neither dates the end of a run nor outdates the run.
+  // A run that release 0.9.0 stored has no end date, and is never outdated.
   if (live == 0 && of_run && !run.is_outdated() &&
       (run.ended() > 0 || !found.ok())) {
     end = of_run;

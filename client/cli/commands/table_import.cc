@@ -116,7 +116,7 @@ absl::Status AssignRowsUnderMark(Cluster& cluster, const Table& table,
   mark.dim = 1;
   mark.seed = kLoadMarkSeed;
   const Status marked = cluster.CreateTable(mark).status();
-  // Under a full quota, a coordinator of 0.6.0 refuses the mark.
+  // If the cluster has no room for another table, the import has no mark.
   if (marked.code() != Code::kAlreadyExists &&
       marked.code() != Code::kResourceExhausted) {
     PARAMO_RETURN_IF_ERROR(FromClient(marked));

@@ -1,7 +1,6 @@
 #include "client/cli/limits/rebuild_limit.h"
 
 #include <cstdint>
-#include <cstdio>
 #include <optional>
 #include <string>
 
@@ -12,7 +11,6 @@
 #include "client/core/control/control.h"
 #include "common/base/status.h"
 #include "common/config/value.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::cli {
@@ -31,19 +29,6 @@ absl::StatusOr<uint64_t> ParseRebuildLimit(const std::string& text) {
   return absl::InvalidArgumentError(
       absl::StrCat("limit: ", bytes.status().message(),
                    "; give bytes per second, such as 50MB, or `none`"));
-}
-
-void WarnOfOldServers(const v1::ClusterState& state) {
-  for (const v1::Server& server : state.servers()) {
-    if (server.status() != v1::SERVER_STATUS_UP ||
-        HasCapability(server, Capability::kRebuildLimit)) {
-      continue;
-    }
-    std::fprintf(stderr,
-                 "paramo: server %u sends without a limit until it is upgraded "
-                 "to 0.5.0\n",
-                 server.id());
-  }
 }
 
 }  // namespace
@@ -81,7 +66,6 @@ int RunClusterRebuildLimit(const Args& args) {
   const auto state = control.State(flags.timeout);
   if (!state.ok()) return Fail(state.status());
   const uint64_t limit = wanted.value_or((*state)->rebuild_bytes_per_second());
-  if (limit > 0) WarnOfOldServers(**state);
   return ShowDone(flags, RebuildLimitText(limit),
                   {{"bytes_per_second", limit}});
 }

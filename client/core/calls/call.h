@@ -63,8 +63,8 @@ struct Part {
   std::shared_ptr<const void> grads_owner;
   std::shared_ptr<const void> pulled_owner;
   std::shared_ptr<const void> rows_owner;  // likewise of rows, slots, counters
-  std::span<float> slots;           // pulls
-  std::span<RowCounters> counters;  // pulls
+  std::span<float> slots;                  // pulls
+  std::span<RowCounters> counters;         // pulls
 
   std::shared_ptr<ShardVersions> versions;  // of `rows`, or null
   bool refreshes = false;                   // `rows` are already filled
@@ -175,12 +175,12 @@ struct Call {
   uint64_t data_position = 0;
   absl::Duration start;
   absl::Duration deadline;
-  bool is_push = false;  // has at least one push parcel
-  bool is_admitted = false;  // as in PushOptions
+  bool is_push = false;       // has at least one push parcel
+  bool is_admitted = false;   // as in PushOptions
   bool repeats_step = false;  // see EndedSteps
   // As in StepOptions.
   bool pulled_ahead = false;
-  bool filler = false;   // settles numbers of a call that gave up
+  bool filler = false;  // settles numbers of a call that gave up
   // Nobody waits for a filler.
   std::variant<std::monostate, Promise<Status>, Promise<Result<PushAck>>>
       promise;
@@ -245,12 +245,11 @@ struct ParcelOptions {
   // The last push parcel of every shard carries the mark, and shards that no
   // push touches get an empty one.
   bool end_of_clock = false;
-  // The slices of one shard share a parcel where they can: pulls do, and so do
-  // the gradients of different tables of one durability.
-  bool bundles = false;
 };
 
-// Cuts call.parts into call.parcels and call.slices (parcels.cc).
+// Cuts call.parts into call.parcels and call.slices (parcels.cc). The slices of
+// one shard share a parcel where they can: pulls do, and so do the gradients of
+// different tables of one durability.
 void MakeParcels(const ParcelOptions& options, Call& call);
 
 }  // namespace paramo::client

@@ -17,7 +17,6 @@
 #include "client/core/job/ended_steps.h"
 #include "common/base/status.h"
 #include "common/health/outage.h"
-#include "common/routing/quotas.h"
 
 namespace paramo::client {
 namespace {
@@ -262,10 +261,10 @@ std::string DescribeWaitFor(const Call& call, absl::Duration now,
     queued += progress.state == ParcelState::kQueued;
     if (failed == nullptr && !progress.error.ok()) failed = &progress.error;
   }
-  std::string text = absl::StrFormat(
-      "%s has waited %.1f s for %d of %d sections: shard %s", What(call),
-      absl::ToDoubleSeconds(now - call.start), call.open, call.parcels.size(),
-      JoinFirst(shards));
+  std::string text =
+      absl::StrFormat("%s has waited %.1f s for %d of %d sections: shard %s",
+                      What(call), absl::ToDoubleSeconds(now - call.start),
+                      call.open, call.parcels.size(), JoinFirst(shards));
   if (!endpoints.empty()) absl::StrAppend(&text, " at ", JoinFirst(endpoints));
   if (call.clock > 0) absl::StrAppend(&text, ", clock ", call.clock);
   if (queued > 0) {
@@ -345,8 +344,7 @@ Status MakeStatus(const Call& call, absl::Duration now, bool of_pulls) {
       progress.answer.code == static_cast<uint32_t>(progress.error.code());
   const uint32_t reason = is_named ? named->reason : progress.answer.reason;
   details.hint = HintFor(code, answered ? reason : 0);
-  details.is_quota_full =
-      (answered && progress.answer.is_quota_full) || IsFullQuotaError(message);
+  details.is_quota_full = answered && progress.answer.is_quota_full;
   if (details.is_quota_full) details.hint = kFullQuotaHint;
   if (answered) details.reason = wire::ReasonName(static_cast<Reason>(reason));
   const auto remedy = progress.error.GetPayload(kRemedyUrl);

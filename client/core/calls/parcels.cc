@@ -47,7 +47,7 @@ bool RecordsPosition(std::span<const Part> parts) {
   });
 }
 
-Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
+Shapes ShapesOf(std::span<const Part> parts) {
   Shapes shapes(parts.size());
   absl::flat_hash_map<TableId, uint32_t> pushed;
   const bool whole = RecordsPosition(parts);
@@ -62,7 +62,7 @@ Shapes ShapesOf(std::span<const Part> parts, bool bundles) {
     if (whole && !part.is_pull) shape.parcel_bytes_max = kWholeStepBytesMax;
     shape.rows_max = static_cast<uint32_t>(
         std::max<size_t>(1, shape.parcel_bytes_max / shape.row_bytes));
-    if (!bundles || parts.size() == 1) continue;
+    if (parts.size() == 1) continue;
     if (part.is_pull) {
       shape.group = part.refreshes ? kRefreshGroup : kPullGroup;
       continue;
@@ -177,7 +177,7 @@ void AddReturnedOnly(const Shapes& shapes, const Call& call, Parcel& push) {
 }  // namespace
 
 void MakeParcels(const ParcelOptions& options, Call& call) {
-  const Shapes shapes = ShapesOf(call.parts, options.bundles);
+  const Shapes shapes = ShapesOf(call.parts);
   const Indices ends = CutSlices(shapes, options.shard_count, call);
   uint32_t first = 0;
   for (ShardId shard = 0; shard < options.shard_count; ++shard) {

@@ -297,20 +297,6 @@ SectionResult ReadSection(const wire::ReplyView& reply,
     return Failed(absl::StatusCode::kInternal, Reason::kMalformed,
                   "the server answered for a part that was not sent");
   }
-  if (section.header.reason == static_cast<uint32_t>(Reason::kCodec) &&
-      !parcel.is_bundle() && parcel.part != Parcel::kNoPart &&
-      (!call.parts[parcel.part].form.plain() ||
-       call.parts[parcel.part].feedback != nullptr)) {
-    result.header.code =
-        static_cast<uint32_t>(absl::StatusCode::kFailedPrecondition);
-    result.message =
-        call.parts[parcel.part].form.has(wire::Form::kTags)
-            ? "the server runs a release before 0.8.0, which lacks the tags of "
-              "rows; upgrade every server first"
-            : "the server runs release 0.1.0, which lacks assign, delete, "
-              "read, scan, compression and lr_scale; upgrade every server "
-              "first";
-  }
   if (section.header.code != 0) return result;
   if (section.header.shard != parcel.shard) {
     return Failed(

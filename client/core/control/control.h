@@ -159,8 +159,7 @@ class Control {
   Answer<v1::CreateTableReply> CreateTable(const v1::TableSpec& spec,
                                            absl::Duration timeout);
   // Creates all tables in one state change, or none. The response has the
-  // first table, and the others in `further_tables`. A coordinator before 0.5.0
-  // gets one request per table, so an error may leave some of them there.
+  // first table, and the others in `further_tables`.
   // `specs` is not empty. An error about one of several tables begins with
   // "table NAME".
   Answer<v1::CreateTableReply> CreateTables(
@@ -170,13 +169,11 @@ class Control {
   Answer<v1::Table> AlterTable(const v1::AlterTableRequest& request,
                                absl::Duration timeout);
   absl::Status DropTable(const std::string& name, absl::Duration timeout);
-  // Drops those of the tables that ListTables shows, in one state change. A
-  // coordinator before 0.5.0 gets one request per table.
+  // Drops those of the tables that ListTables shows, in one state change.
   absl::Status DropTables(const std::vector<std::string>& names,
                           absl::Duration timeout);
   Answer<v1::ListTablesReply> ListTables(absl::Duration timeout);
 
-  // Errors: FAILED_PRECONDITION  the coordinator is of a release before 0.9.0
   Answer<v1::ClusterDate> ReadDate(absl::Duration timeout);
 
   Answer<v1::OpenSessionReply> OpenSession(absl::Duration timeout);
@@ -188,8 +185,7 @@ class Control {
 
   Answer<v1::CreateJobReply> CreateJob(const v1::JobSpec& spec,
                                        absl::Duration timeout);
-  // Repeated only for outage_wait(), because on a coordinator before 0.5.0 each
-  // request makes a member.
+  // Repeated only for outage_wait().
   Answer<v1::JoinJobReply> JoinJob(const std::string& job,
                                    const std::string& host, int64_t pid,
                                    absl::Duration timeout);
@@ -207,8 +203,7 @@ class Control {
   Answer<v1::JobReport> DescribeStoredJob(const std::string& name,
                                           absl::Duration timeout);
   Answer<v1::ListJobsReply> ListJobs(absl::Duration timeout);
-  // The same with only the newest `finished_max` finished jobs, unless the
-  // coordinator is of release 0.5.0 or earlier.
+  // The same with only the newest `finished_max` finished jobs.
   Answer<v1::ListJobsReply> ListRecentJobs(uint32_t finished_max,
                                            absl::Duration timeout);
   absl::Status StopJob(const std::string& name, absl::Duration timeout);
@@ -225,7 +220,6 @@ class Control {
                                                absl::Duration timeout);
   absl::Status AcknowledgeLosses(const std::vector<uint64_t>& ids,
                                  absl::Duration timeout);
-  // Errors: also UNIMPLEMENTED, from a coordinator before 0.9.0
   absl::Status RecordErasure(const v1::RecordErasureRequest& request,
                              absl::Duration timeout);
   // Sent at most once.
@@ -234,13 +228,10 @@ class Control {
   // Or, with `undo`, lets it take part again. Returns when that is known.
   absl::Status DrainServer(uint32_t server, bool undo, absl::Duration timeout);
   // Sets the bandwidth of rebuilds and moves per server; 0 removes the limit.
-  // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.5.0
   absl::Status LimitRebuilds(uint64_t bytes_per_second, absl::Duration timeout);
-  // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.6.0
   Answer<v1::Quota> SetQuota(const v1::SetQuotaRequest& request,
                              absl::Duration timeout);
   Answer<v1::ListQuotasReply> ListQuotas(absl::Duration timeout);
-  // Errors: UNIMPLEMENTED  the coordinator is of a release before 0.9.0
   Answer<v1::ListRunsReply> ListRuns(const v1::ListRunsRequest& request,
                                      absl::Duration timeout);
   Answer<v1::ListEventsReply> ListEvents(absl::Duration timeout);
@@ -307,9 +298,6 @@ class Control {
  private:
   // kWithinTimeout: as kYes, but outage_wait() does not prolong it.
   enum class Repeat { kYes, kWithinTimeout, kNo };
-
-  // Fails if an older coordinator would ignore an option of `spec`.
-  absl::Status CheckOptions(const v1::TableSpec& spec, absl::Duration timeout);
 
   // Calls `method` of the Coordinator's stub; an error knows what was tried.
   // Defined in control_internal.h.

@@ -1,15 +1,11 @@
 // The methods of Control that wrap one RPC each.
 #include <grpcpp/generic/generic_stub.h>
 
-#include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "client/core/control/control_internal.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
-#include "common/routing/capabilities.h"
-#include "common/routing/features.h"
-#include "common/routing/storage_formats.h"
 #include "paramo/v1/search.grpc.pb.h"
 
 namespace paramo::client {
@@ -18,76 +14,11 @@ namespace paramo::client {
 
 using Coordinator = v1::Coordinator::Stub;
 
-namespace {
-
-constexpr char kNoHistory[] =
-    "this coordinator keeps no history; upgrade it to 0.9.0";
-
-// An older coordinator would ignore the fields. Call it after a request that
-// has found the leader.
-absl::Status CheckRowLimits(Control& control, const std::string& leader,
-                            absl::Duration timeout) {
-  PARAMO_ASSIGN_OR_RETURN(const auto stats, control.Stats(leader, timeout));
-  if (HasCapability(*stats, Capability::kRowLimits)) return absl::OkStatus();
-  return absl::FailedPreconditionError(absl::StrCat(
-      "the coordinator runs ", stats->build(),
-      ", which lacks max_rows and alterable admission and expiry; upgrade the "
-      "coordinator and the servers to 0.4.0 or later"));
-}
-
-}  // namespace
-
-absl::Status Control::CheckOptions(const v1::TableSpec& spec,
-                                   absl::Duration timeout) {
-  if (HasRowLifecycle(spec)) {  // a 0.1.0 coordinator does not check this
-    auto found = State(timeout);
-    // Unlike State, ListTables waits out an outage.
-    if (!found.ok() && outage_wait_ != nullptr && outage_wait_->is_set()) {
-      PARAMO_RETURN_IF_ERROR(ListTables(timeout).status());
-      found = State(timeout);
-    }
-    PARAMO_ASSIGN_OR_RETURN(const auto state, std::move(found));
-    PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(*state));
-  }
-  if (spec.storage() != v1::STORAGE_F32) {
-    // An older coordinator accepts the field without checking it, and may even
-    // return it. ListTables points `preferred_` at the coordinator that leads.
-    PARAMO_RETURN_IF_ERROR(ListTables(timeout).status());
-    const size_t leader = preferred_.load(std::memory_order_relaxed);
-    PARAMO_ASSIGN_OR_RETURN(const auto stats,
-                            Stats(addresses_[leader], timeout));
-    if (!HasCapability(*stats, Capability::k16BitStorage)) {
-      return absl::FailedPreconditionError(absl::StrCat(
-          "the coordinator runs ", stats->build(), ", which lacks storage ",
-          StorageFormatName(spec.storage()),
-          "; upgrade the coordinator and the servers to 0.3.0 or later"));
-    }
-  }
-  if (spec.max_rows() > 0) {
-    PARAMO_RETURN_IF_ERROR(ListTables(timeout).status());
-    PARAMO_RETURN_IF_ERROR(
-        CheckRowLimits(*this, addresses_[preferred_], timeout));
-  }
-  return absl::OkStatus();
-}
-
 Answer<v1::CreateTableReply> Control::CreateTable(const v1::TableSpec& spec,
                                                   absl::Duration timeout) {
-  PARAMO_RETURN_IF_ERROR(CheckOptions(spec, timeout));
   v1::CreateTableRequest request;
   *request.mutable_spec() = spec;
-  PARAMO_ASSIGN_OR_RETURN(
-      auto reply,
-      Ask<v1::CreateTableReply>(&Coordinator::CreateTable, request, timeout));
-  // An older coordinator may have taken over since the check above.
-  if (const int storage = reply->table().spec().storage();
-      storage != spec.storage()) {
-    return absl::FailedPreconditionError(absl::StrCat(
-        "table ", spec.name(), " has storage ", StorageFormatName(storage),
-        " instead of ", StorageFormatName(spec.storage()),
-        "; upgrade every coordinator to 0.3.0 or later"));
-  }
-  return reply;
+  return Ask<v1::CreateTableReply>(&Coordinator::CreateTable, request, timeout);
 }
 
 Answer<v1::Table> Control::DescribeTable(const std::string& name,
@@ -99,11 +30,6 @@ Answer<v1::Table> Control::DescribeTable(const std::string& name,
 
 Answer<v1::Table> Control::AlterTable(const v1::AlterTableRequest& request,
                                       absl::Duration timeout) {
-  if (AltersRowLimits(request)) {
-    PARAMO_RETURN_IF_ERROR(DescribeTable(request.name(), timeout).status());
-    PARAMO_RETURN_IF_ERROR(
-        CheckRowLimits(*this, addresses_[preferred_], timeout));
-  }
   return Ask<v1::Table>(&Coordinator::AlterTable, request, timeout);
 }
 
@@ -287,19 +213,9 @@ absl::Status Control::AcknowledgeLosses(const std::vector<uint64_t>& ids,
 
 absl::Status Control::RecordErasure(const v1::RecordErasureRequest& request,
                                     absl::Duration timeout) {
-  absl::Status status =
-      Ask<v1::RecordErasureReply>(&Coordinator::RecordErasure, request, timeout)
-          .status();
-  // Ask takes a process that lacks the method for a server. With TLS, such a
-  // process denies the method to every role.
-  const bool is_unknown =
-      absl::IsPermissionDenied(status)
-          ? absl::StrContains(status.message(), "no role may call it")
-          : absl::IsFailedPrecondition(status);
-  if (is_unknown && ListTables(timeout).ok()) {
-    return absl::UnimplementedError("this coordinator records no erasures");
-  }
-  return status;
+  return Ask<v1::RecordErasureReply>(&Coordinator::RecordErasure, request,
+                                     timeout)
+      .status();
 }
 
 absl::Status Control::ReportUnreachable(
@@ -322,25 +238,14 @@ absl::Status Control::LimitRebuilds(uint64_t bytes_per_second,
                                     absl::Duration timeout) {
   v1::LimitRebuildsRequest request;
   request.set_bytes_per_second(bytes_per_second);
-  absl::Status status =
-      Ask<v1::LimitRebuildsReply>(&Coordinator::LimitRebuilds, request, timeout)
-          .status();
-  // Ask takes a process that lacks the method for a server.
-  if (absl::IsFailedPrecondition(status) && ListTables(timeout).ok()) {
-    return absl::UnimplementedError(
-        "this coordinator cannot limit rebuilds; upgrade it to 0.5.0");
-  }
-  return status;
+  return Ask<v1::LimitRebuildsReply>(&Coordinator::LimitRebuilds, request,
+                                     timeout)
+      .status();
 }
 
 Answer<v1::Quota> Control::SetQuota(const v1::SetQuotaRequest& request,
                                     absl::Duration timeout) {
-  // The coordinator's own refusals have the code that Ask gives to a process
-  // without the method, so ListQuotas tells the two apart.
-  auto reply = Ask<v1::Quota>(&Coordinator::SetQuota, request, timeout);
-  if (!absl::IsFailedPrecondition(reply.status())) return reply;
-  const absl::Status listed = ListQuotas(timeout).status();
-  return absl::IsUnimplemented(listed) ? listed : reply.status();
+  return Ask<v1::Quota>(&Coordinator::SetQuota, request, timeout);
 }
 
 Answer<v1::ClusterDate> Control::ReadDate(absl::Duration timeout) {
@@ -349,31 +254,18 @@ Answer<v1::ClusterDate> Control::ReadDate(absl::Duration timeout) {
 }
 
 Answer<v1::ListQuotasReply> Control::ListQuotas(absl::Duration timeout) {
-  auto reply = Ask<v1::ListQuotasReply>(&Coordinator::ListQuotas,
-                                        v1::ListQuotasRequest(), timeout);
-  if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
-    return absl::UnimplementedError(
-        "this coordinator has no quotas; upgrade it to 0.6.0");
-  }
-  return reply;
+  return Ask<v1::ListQuotasReply>(&Coordinator::ListQuotas,
+                                  v1::ListQuotasRequest(), timeout);
 }
 
 Answer<v1::ListRunsReply> Control::ListRuns(const v1::ListRunsRequest& request,
                                             absl::Duration timeout) {
-  auto reply = Ask<v1::ListRunsReply>(&Coordinator::ListRuns, request, timeout);
-  if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
-    return absl::UnimplementedError(kNoHistory);
-  }
-  return reply;
+  return Ask<v1::ListRunsReply>(&Coordinator::ListRuns, request, timeout);
 }
 
 Answer<v1::ListEventsReply> Control::ListEvents(absl::Duration timeout) {
-  auto reply = Ask<v1::ListEventsReply>(&Coordinator::ListEvents,
-                                        v1::ListEventsRequest(), timeout);
-  if (absl::IsFailedPrecondition(reply.status()) && ListTables(timeout).ok()) {
-    return absl::UnimplementedError(kNoHistory);
-  }
-  return reply;
+  return Ask<v1::ListEventsReply>(&Coordinator::ListEvents,
+                                  v1::ListEventsRequest(), timeout);
 }
 
 Answer<v1::RecoverClusterReply> Control::RecoverCluster(
@@ -499,15 +391,7 @@ Answer<v1::ListKeysReply> Control::ListKeys(const std::string& address,
       auto reply,
       AskWhile<v1::ListKeysReply>(address, &v1::Admin::Stub::AsyncListKeys,
                                   request, timeout, keep_waiting));
-  if (!reply->more()) return reply;
-  const std::string& keys = reply->keys();
-  // Releases up to 0.3.0 do not set `next`.
-  if (uint64_t last = 0; !reply->has_next() && keys.size() >= sizeof(last)) {
-    keys.copy(reinterpret_cast<char*>(&last), sizeof(last),
-              keys.size() - sizeof(last));
-    reply->set_next(last + 1);
-  }
-  if (reply->next() > request.from()) return reply;
+  if (!reply->more() || reply->next() > request.from()) return reply;
   return absl::DataLossError(
       absl::StrCat(address, " sent a list of keys that does not advance"));
 }

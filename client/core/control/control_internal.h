@@ -216,18 +216,11 @@ Answer<Reply> Control::AskInTurn(Method method, const Request& request,
       }
       if (repeat == Repeat::kNo) return last;
     }
-    // The date is optional, so nobody waits for a leader of a later release.
-    const bool is_optional = std::is_same_v<Reply, v1::ClusterDate>;
-    if (not_coordinators >= (is_optional ? 1 : addresses_.size())) {
+    if (not_coordinators == addresses_.size()) {
       return absl::FailedPreconditionError(
           absl::StrCat("none of the addresses is a coordinator's (",
                        addresses_[0], addresses_.size() > 1 ? ", ..." : "",
-                       "): add the coordinator's host:port to PARAMO_ADDRESS",
-                       std::is_same_v<Stub, v1::Snapshots::Stub>
-                           ? "; snapshots need version 0.2.0 or later"
-                       : std::is_same_v<Stub, v1::Rendezvous::Stub>
-                           ? "; groups need version 0.2.0 or later"
-                           : ""));
+                       "): add the coordinator's host:port to PARAMO_ADDRESS"));
     }
     if (is_patient && tried.was_away) {
       outage_wait_->Log(clock_.Now() - began, last);

@@ -146,7 +146,7 @@ void ReachReporter::ProbeAndReport() {
     wait.set_waited_ms(static_cast<uint32_t>(
         absl::ToInt64Milliseconds(std::min(waited, absl::Hours(24)))));
   }
-  // The next round reports again. Coordinators before 0.5.0 lack the method.
+  // The next round reports again.
   control_.ReportUnreachable(request, kReachTimeout).IgnoreError();
 }
 

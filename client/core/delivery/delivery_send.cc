@@ -327,9 +327,6 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
   if (parcel.is_bundle()) {
     header.codec = wire::kBundleCodec;
   } else if (!call.parts.empty()) {
-    if (parcel.end - parcel.begin >= kKeyListKeysMin) {
-      header.flags |= wire::kFlagNoKeyList;
-    }
     const bool empty = parcel.part == Parcel::kNoPart;
     const Part& part = call.parts[empty ? 0 : parcel.part];
     header.table = part.handle->info.id;
@@ -353,7 +350,7 @@ wire::SectionHeader Delivery::MakeHeader(const Call& call,
 
 void Delivery::Launch(Outgoing out, Effects& effects) {
   const Call& call = *out.call;
-  if (call.is_push && map_->takes_bundles()) ReturnPullsWithPushes(out);
+  if (call.is_push) ReturnPullsWithPushes(out);
   Flight flight;
   flight.call = out.call;
   for (const Outgoing::Section& section : out.sections) {

@@ -7,7 +7,6 @@ namespace paramo::client {
 
 // Where a pull of `out` asks for keys that the push before it carries, marks
 // both, and moves the pull to the end, which is the order of the responses.
-// Requires servers that take bundles.
 void ReturnPullsWithPushes(Outgoing& out);
 
 }  // namespace paramo::client

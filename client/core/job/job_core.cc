@@ -167,8 +167,6 @@ std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
   return job;
 }
 
-// A coordinator of an earlier release ignores the last heartbeat of a worker
-// that it has not listed.
 Status JobCore::ReportEnd(Core& core, const std::string& name,
                           const RunName& run, const std::string& error) {
   if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;

@@ -137,7 +137,7 @@ class Cluster {
   // change of the cluster's state. The results are in the order of `specs`.
   //
   // Effects: if a spec is refused, the error names its table and no table is
-  //          created. A coordinator before 0.5.0 creates them one by one.
+  //          created.
   // Errors:  also INVALID_ARGUMENT when a name occurs twice
   Result<std::vector<CreatedTable>> CreateTables(
       std::span<const TableSpec> specs);
@@ -203,12 +203,14 @@ class Cluster {
   // all of them or none. It copies the keys.
   //
   // Errors: RESOURCE_EXHAUSTED  with the quota and the table; others as Pull
-  // Cost:   one pull of the parts whose quota is full, and no request otherwise.
+  // Cost:   one pull of the parts whose quota is full, and no request
+  // otherwise.
   Future<Status> CheckQuotasAsync(std::span<const PushPart> parts);
 
   // Decides whether a training step may begin to push `parts`, so that a lack
   // of room stops a trainer between two steps. Push an admitted step with
-  // PushOptions::is_admitted, and do not push a refused one. It copies the keys.
+  // PushOptions::is_admitted, and do not push a refused one. It copies the
+  // keys.
   //
   // Errors: RESOURCE_EXHAUSTED  a full quota would refuse a key, or an earlier
   //                             step has exceeded a server's memory limit

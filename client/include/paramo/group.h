@@ -120,9 +120,8 @@ class Group : public Collective {
   // on NCCL, confirms their success. All ranks set and clear it at the same
   // points. They must know that their all-reduces match, and trust the results
   // only after a later collective of another kind has succeeded on the group.
-  // Effects: none in a generation with one rank, or with a member of 0.4.0 or
-  //          earlier. A failure and Reform clear it. Leaving while it is set
-  //          ends the generation.
+  // Effects: none in a generation with one rank. A failure and Reform clear it.
+  //          Leaving while it is set ends the generation.
   virtual void set_agreed(bool /*agreed*/) {}
   virtual bool agreed() const { return false; }
 };

@@ -107,7 +107,7 @@ struct WorkerProgress {
   double step_ms_p50 = 0;  // of the last second
   double step_ms_p99 = 0;
   std::string metric_name = {};  // set by the worker that evaluates
-  double metric = 0;        // on held-out data, after `metric_epoch` epochs
+  double metric = 0;  // on held-out data, after `metric_epoch` epochs
   double metric_epoch = 0;
   // Where a step's time goes, means of the last second: waiting for the batch,
   // for parameters to be read and sent, computing, waiting for the answer to
@@ -222,7 +222,7 @@ struct JobReport {
   uint64_t push_bytes = 0;
   uint64_t pull_bytes = 0;
   uint64_t examples = 0;
-  bool resumes = false;  // new workers skip data that is done
+  bool resumes = false;    // new workers skip data that is done
   bool suspended = false;  // stopped, and kept by Job::KeepProgress
 };
 
@@ -259,7 +259,7 @@ class Job {
                                            const std::string& name);
   // Shows a worker that needs no job in the list of jobs, so that it can report
   // its progress and be stopped. The result cannot pull, push, lease data or
-  // meet peers. Returns at once; a coordinator before 0.5.0 lists nothing.
+  // meet peers. Returns at once.
   static std::unique_ptr<Job> List(Cluster& cluster, const std::string& name);
   // Removes a job with its clock and data position. Tables are not affected.
   // Errors: NOT_FOUND; FAILED_PRECONDITION  it has live members

@@ -84,7 +84,7 @@ enum class Durability {
 
 struct TableSpec {
   std::string name = {};  // [a-z0-9][a-z0-9._-]{0,127}
-  uint32_t dim = 0;  // floats of one row, 1 to 65,536
+  uint32_t dim = 0;       // floats of one row, 1 to 65,536
   // Set for a dense tensor, row-major: its rows are blocks of `dim` elements,
   // key = block number; the last block may be partly unused. Empty: sparse.
   std::vector<uint64_t> shape = {};
@@ -115,11 +115,10 @@ struct TableSpec {
   // The number format of a row's value on the servers: "f32", "f16" or "bf16".
   // Optimizer state stays float32. Updates are computed in float32 and rounded
   // stochastically; initial and assigned values are rounded to the nearest.
-  // Sparse tables only; fixed at creation. The 16-bit formats need release
-  // 0.3.0 on the coordinator and on all servers.
+  // Sparse tables only; fixed at creation.
   std::string storage = "f32";
   // Beyond this many rows, the least recently trained ones are deleted; 0 = no
-  // limit (docs/train/tables.md). Sparse tables only. Needs release 0.4.0.
+  // limit (docs/train/tables.md). Sparse tables only.
   uint64_t max_rows = 0;
 };
 
@@ -133,7 +132,6 @@ struct TableChanges {
   std::optional<bool> staleness_scaling = {};
   std::optional<double> delay_compensation = {};
   std::optional<uint64_t> memory_budget = {};
-  // These need release 0.4.0 on the coordinator and on all servers.
   std::optional<uint32_t> admit_after = std::nullopt;
   std::optional<uint32_t> expire_after_seconds = std::nullopt;
   std::optional<uint64_t> max_rows = std::nullopt;

@@ -105,7 +105,6 @@ class Table {
   // Effects: logged and exactly once, as Push; never waits for a round.
   // Errors:  INVALID_ARGUMENT     sizes, a duplicate key, a NaN, an infinity
   //                               or a value outside the range of the storage
-  //          FAILED_PRECONDITION  a server of the shard runs release 0.1.0
   //          others as Push
   Result<PushAck> Assign(std::span<const uint64_t> keys,
                          std::span<const float> values,
@@ -133,7 +132,6 @@ class Table {
   // Shapes:  queries [q, dim] f32 row-major. k is 1 to 4,096, q is at most
   //          4,096, and q * max(k, dim) is at most 524,288.
   // Errors:  INVALID_ARGUMENT     sizes, a limit, a NaN or an infinity
-  //          FAILED_PRECONDITION  a primary runs a release before 0.3.0
   //          RESOURCE_EXHAUSTED   a server was busy with other searches until
   //                               the deadline
   //          CANCELLED            see TopKOptions::cancelled

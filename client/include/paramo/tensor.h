@@ -102,7 +102,7 @@ struct PullPart {
   // Transfers only the rows that have changed. `rows` must be the unmodified
   // result of a successful pull of the same keys, in the same codec, that was
   // Recording `row_versions`. The result equals that of a plain pull, which is
-  // used for a tensor, with WithState, after a failover and before 0.4.0.
+  // used for a tensor, with WithState and after a failover.
   PullPart& Refreshing(const RowVersions& row_versions) {
     refreshes = true;
     return Recording(row_versions);
@@ -175,7 +175,6 @@ struct PushPart {
   // Sends a tensor's gradient in compressed form (paramo/compression.h),
   // whatever the call's codec.
   // Errors: INVALID_ARGUMENT     not a tensor's gradient, or another size
-  //         FAILED_PRECONDITION  a server of the shard runs release 0.1.0
   PushPart& Compressed(const PushCompressor& compressor);
 
   // `grads` are values that overwrite the rows, as in Table::Assign.
@@ -197,7 +196,6 @@ struct PushPart {
   // Effects: skips keys without a row, and changes no row's counters.
   // Errors:  INVALID_ARGUMENT     a duplicate key, or a tag that is negative or
   //                               not finite
-  //          FAILED_PRECONDITION  a server of the shard is older than 0.8.0
   PushPart& AsTags() {
     kind = Kind::kTags;
     return *this;

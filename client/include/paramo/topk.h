@@ -26,12 +26,11 @@ struct TopKOptions {
   // the call fails with CANCELLED. May be empty.
   std::function<bool()> cancelled = nullptr;
   // Only the keys in `allow`, if it is set, and not in `exclude` are
-  // candidates. Both together have at most 131,072 keys, in any order. With a
-  // server before release 0.4.0, they fail the call with FAILED_PRECONDITION.
+  // candidates. Both together have at most 131,072 keys, in any order.
   std::optional<std::vector<uint64_t>> allow = std::nullopt;
   std::vector<uint64_t> exclude = {};
   // [q], or empty: the keys that are not candidates for one query. They count
-  // towards the same limit, and need servers of a release after 0.4.0.
+  // towards the same limit.
   std::vector<std::vector<uint64_t>> exclude_each = {};
 };
 

@@ -252,7 +252,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         Raises:
             NotFound: no such table.
             InvalidArgument: nothing to change, or the table is a dense tensor.
-            FailedPrecondition: the coordinator or a server is older than 0.4.0.
         """
         given = {"admit_after": admit_after, "expire_after": expire_after,
                  "max_rows": max_rows}

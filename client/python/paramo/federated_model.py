@@ -1,7 +1,7 @@
 """Maps a ModelState to the float32 vector of a federation.
 
     | floating-point tensors | integer statistics | exact bytes |
-    `-- as in release 0.2.0 -'`--------- the extension ---------'
+    `--- the first section --'`--------- the extension ---------'
 
 The layout lists the first section in lines of `NAME 2x3`. The description is
 JSON with the kinds, and with the tensors that float32 cannot hold. Their

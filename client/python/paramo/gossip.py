@@ -213,7 +213,7 @@ class _PeerModel:
                  if entry.kind == "constant" or entry.itemsize > 4]
         if [entry.name for entry in parameters.entries] == [
                 str(index) for index in range(len(state.entries))]:
-            # A plain list of floats is defined as peers of 0.2.0 define it.
+            # A plain list of floats is defined by its shapes alone.
             self.definition = str([entry.shape for entry in state.entries])
             exact = []
         self._copied = state.select(names=[

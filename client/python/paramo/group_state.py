@@ -17,7 +17,7 @@ from paramo.errors import InvalidArgument
 from paramo.instances import instances_of
 from paramo.model_state import ModelState
 
-# Members of 0.2.0 broadcast each array with its type, which is one of these.
+# Arrays of these types are broadcast with their type, and others as bytes.
 _TYPED = ("float32", "float64", "int32", "int64", "uint8")
 
 

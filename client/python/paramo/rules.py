@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import ClassVar
 
-# Clusters before release 0.5.0 refuse these, unless their default is not 0.
+# A table's spec leaves these out if both the value and the default are 0.
 _OMITTED_IF_ZERO = ("weight_decay", "initial_accumulator_value")
 
 

@@ -263,8 +263,7 @@ class Replicas:
                 which the serving process tunes for a recall of at least 0.95.
 
         Raises:
-            FailedPrecondition: the table has no index for this metric, or
-                `exclude` has a list for each query and a process runs 0.4.0.
+            FailedPrecondition: the table has no index for this metric.
         """
         context = Context("topk", *_names([table]))
         if hasattr(queries, "detach"):  # a model's output requires a gradient

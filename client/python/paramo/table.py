@@ -241,8 +241,6 @@ class Table:
 
         Raises:
             InvalidArgument: the array, a NaN or an infinity, or a limit.
-            FailedPrecondition: a server runs a release before 0.3.0, or one
-                that would ignore `allow` or this form of `exclude`.
             ResourceExhausted: other searches kept a server busy until the
                 deadline.
             NotFound, DeadlineExceeded: as for `pull`.

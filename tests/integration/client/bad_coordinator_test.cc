@@ -62,7 +62,6 @@ class LyingCoordinator final : public v1::Admin::Service,
   // Changed before anybody asks.
   v1::ClusterState& state() { return state_; }
   v1::TableSpec& spec() { return *state_.mutable_tables(0)->mutable_spec(); }
-  void set_build(const std::string& build) { build_ = build; }
   // What it says when asked from now on.
   void Alter(uint32_t dim, uint64_t extent) {
     v1::Table& table = *state_.mutable_tables(0);
@@ -86,11 +85,6 @@ class LyingCoordinator final : public v1::Admin::Service,
                           v1::ListTablesReply*) override {
     return grpc::Status::OK;
   }
-  grpc::Status Stats(grpc::ServerContext*, const v1::StatsRequest*,
-                     v1::StatsReply* reply) override {
-    reply->set_build(build_);
-    return grpc::Status::OK;
-  }
   // It never answers.
   grpc::Status OpenSession(grpc::ServerContext*, const v1::OpenSessionRequest*,
                            v1::OpenSessionReply*) override {
@@ -103,38 +97,8 @@ class LyingCoordinator final : public v1::Admin::Service,
   const std::shared_future<void> ended_ = over_.get_future().share();
   std::unique_ptr<grpc::Server> server_;
   std::string address_;
-  std::string build_;
   v1::ClusterState state_;
 };
-
-TEST(BadCoordinatorTest, AnOlderCoordinatorCannotCreateA16BitTable) {
-  struct Case {
-    const char* build;
-    v1::Storage returned;
-  };
-  // In the last case an older coordinator takes over after the version check.
-  for (const Case& c : {Case{"paramo 0.1.0", v1::STORAGE_F32},
-                        Case{"paramo 0.2.1", v1::STORAGE_BF16},
-                        Case{"paramo 0.3.0", v1::STORAGE_F32}}) {
-    SCOPED_TRACE(c.build);
-    LyingCoordinator coordinator;
-    coordinator.set_build(c.build);
-    coordinator.spec().set_dim(4);
-    coordinator.spec().set_storage(c.returned);
-    ConnectOptions options;
-    options.addresses = coordinator.address();
-    auto cluster = Cluster::Connect(options);
-    ASSERT_TRUE(cluster.ok()) << cluster.status().ToString();
-    TableSpec spec;
-    spec.name = "t";
-    spec.dim = 4;
-    spec.storage = "bf16";
-    const Status created = (*cluster)->CreateTable(spec).status();
-    EXPECT_EQ(created.code(), Code::kFailedPrecondition);
-    EXPECT_NE(created.ToString().find("upgrade"), std::string::npos)
-        << created.ToString();
-  }
-}
 
 TEST(BadCoordinatorTest, TablesThatCannotBeAreErrors) {
   struct Case {

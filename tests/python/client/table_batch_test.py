@@ -1,6 +1,5 @@
 """Tables are created, listed and dropped in a fixed number of requests."""
 
-import concurrent.futures
 import contextlib
 
 import grpc
@@ -8,7 +7,7 @@ import numpy as np
 import pytest
 import torch
 from support.storage_cluster import FAILOVER, StorageCluster
-from support.tls import TlsCluster, call, messages
+from support.tls import TlsCluster, call
 
 import paramo
 import paramo.torch
@@ -268,52 +267,3 @@ def test_the_audit_log_has_every_table_of_a_batch(nodes, admin, name):
     for method in ("CreateTable", "DropTable"):
         own = [x for x in lines if f"method={method} result=OK" in x]
         assert all(any(f'"{name}.{i}"' in x for x in own) for i in range(40))
-
-
-class WithoutBatches(grpc.GenericRpcHandler):
-    """Forwards calls without the fields that release 0.4.0 ignores."""
-
-    FIELDS = {"CreateTable": "further_specs", "DropTable": "further_tables"}
-
-    def __init__(self, channel):
-        self._channel = channel
-
-    def service(self, details):
-        def forward(data, context):
-            method = details.method.rpartition("/")[2]
-            if method in self.FIELDS:
-                kind = messages()[f"paramo.v1.{method}Request"]
-                request = kind.FromString(data)
-                request.ClearField(self.FIELDS[method])
-                data = request.SerializeToString()
-            responses = self._channel.unary_stream(details.method)(data)
-            context.add_callback(responses.cancel)
-            try:
-                yield from responses
-            except grpc.RpcError as error:
-                context.abort(error.code(), error.details())
-
-        return grpc.unary_stream_rpc_method_handler(forward)
-
-
-def test_an_earlier_coordinator_gets_one_request_per_table(address, name):
-    direct = [("grpc.enable_http_proxy", 0)]
-    with (
-        grpc.insecure_channel(address, direct) as channel,
-        concurrent.futures.ThreadPoolExecutor(16) as threads,
-    ):
-        relay = grpc.server(threads, [WithoutBatches(channel)])
-        port = relay.add_insecure_port("127.0.0.1:0")
-        relay.start()
-        try:
-            with paramo.connect(f"127.0.0.1:{port}") as cluster:
-                values = {str(i): np.full(i + 1, i) for i in range(5)}
-                dense = cluster.dense(name, values)
-                np.testing.assert_equal(dense.pull(), values)
-                with pytest.raises(paramo.SchemaMismatch) as raised:
-                    cluster.dense(name, values | {"3": np.zeros(9)})
-                assert raised.value.table == f"{name}.3"
-                cluster._core.drop_tables([f"{name}.{i}" for i in range(9)])
-                assert not names(cluster, f"{name}.")
-        finally:
-            relay.stop(0).wait()

@@ -226,8 +226,9 @@ def test_a_site_certificate_contributes_once_and_does_nothing_else(tmp_path):
             with pytest.raises(paramo.PermissionDenied):
                 forbidden()
         with site.join(model) as joined:
-            known = request("PollRound", "x").definition_id
-            task = request("PollRound", "x", wait_ms=5000, definition_id=known)
+            known = request("PollRound", "x", extended=True).definition_id
+            task = request("PollRound", "x", wait_ms=5000, definition_id=known,
+                           extended=True)
             for alias, value in ("x", 4), ("y", 100):
                 request("Contribute", alias, round_id=task.round_id,
                         phase=task.phase, contribution={"weight": 1},

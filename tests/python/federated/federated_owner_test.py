@@ -206,31 +206,13 @@ def test_python_exits_while_a_site_runs_in_a_daemon_thread(address, name):
                    check=True, timeout=300)
 
 
-def test_a_site_of_0_2_0_sees_only_what_it_knows(address, name):
-    def request(method, **fields):
-        return call(channel, f"Federations/{method}", federation=name, **fields)
-
-    # The count of batches starts a new row of the table.
-    model = {"running_mean": np.zeros(1), "w": np.zeros(4095),
-             "num_batches_tracked": np.array(7)}
-    owner = paramo.Federation(name, address).create(
-        model, sites=1, rounds=1, seed=1, server={"lr": 2})
-    site = {"name": "old", "incarnation": 1}
-    with grpc.insecure_channel(
-            address, [("grpc.enable_http_proxy", 0)]) as channel:
-        known = request("PollRound", site=site)
-        assert known.definition.layout == "running_mean 1\nw 4095\n"
-        assert known.definition.settings == "{sites: 1, rounds: 1}"
-        assert len(request("FetchModel").values) == 4 * 4096
-        while not (task := request("PollRound", site=site, wait_ms=5000,
-                                   definition_id=known.definition_id)).phase:
-            pass
-        request("Contribute", site=site, round_id=task.round_id,
-                phase=task.phase, contribution={"weight": 1}, parameters=4096,
-                values=np.ones(4096, np.float32).tobytes())
-    wait_until(lambda: "old_site" in owner.describe().warnings)
-    owner.load(model)
-    assert [one.max() for one in model.values()] == [1, 2, 7]
+def test_a_site_that_would_ignore_the_extension_is_refused(address, name):
+    paramo.Federation(name, address).create(np.zeros(1), sites=1, rounds=1)
+    with (grpc.insecure_channel(
+            address, [("grpc.enable_http_proxy", 0)]) as channel,
+          pytest.raises(grpc.RpcError, match="too old; upgrade it")):
+        call(channel, "Federations/PollRound", federation=name,
+             site={"name": "old", "incarnation": 1})
 
 
 def test_a_seed_fixes_the_cohorts(address, name):

@@ -84,18 +84,6 @@ TEST(StepVerdictTest, ALongWaitForTheServersReplacesTheOldTimes) {
   EXPECT_THAT(StepVerdict(job), HasSubstr("a step takes"));
 }
 
-TEST(StepVerdictTest, AnOldWorkerIsNotComparedWithANewOne) {
-  v1::JobReport job = Job(v1::Sync::BSP);
-  AddWorker(job, 0, 0, 1, 30, 1);  // with its all-reduce
-  AddWorker(job, 1, 3, 1, 7, 1, 20);
-  job.mutable_workers(1)->mutable_progress()->mutable_activity();
-  EXPECT_THAT(StepVerdict(job), Not(HasSubstr("slow")));
-  const StepParts parts = MeanStepParts(job);
-  EXPECT_EQ(parts.compute_ms, 3 + 7);
-  EXPECT_EQ(parts.servers_ms, 1 + 1);
-  EXPECT_EQ(parts.workers_ms, 20);
-}
-
 TEST(StepVerdictTest, SaysNothingBeforeTheFirstStep) {
   v1::JobReport job = Job(v1::Sync::BSP);
   EXPECT_EQ(StepVerdict(job), "");
@@ -106,9 +94,11 @@ TEST(StepVerdictTest, SaysNothingBeforeTheFirstStep) {
 TEST(TableRecordsTest, NameTheCodecOrTheNumberOfOneThatIsUnknown) {
   v1::ClusterState state;
   state.add_tables()->mutable_spec()->set_codec(2);
-  EXPECT_THAT(TableRecords(state).Json(), HasSubstr("\"codec\": \"bf16\""));
+  EXPECT_THAT(TableRecords(state).Json().Dump(),
+              HasSubstr("\"codec\": \"bf16\""));
   state.mutable_tables(0)->mutable_spec()->set_codec(250);
-  EXPECT_THAT(TableRecords(state).Json(), HasSubstr("\"codec\": \"250\""));
+  EXPECT_THAT(TableRecords(state).Json().Dump(),
+              HasSubstr("\"codec\": \"250\""));
 }
 
 }  // namespace

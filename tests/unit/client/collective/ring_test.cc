@@ -82,8 +82,7 @@ struct Rank {
   const int& depth;
 };
 
-void OnRanks(uint32_t size, bool doubles,
-             const std::function<void(Rank)>& body) {
+void OnRanks(uint32_t size, const std::function<void(Rank)>& body) {
   rlimit files = {};  // 32 ranks have 1,312 sockets
   ASSERT_EQ(getrlimit(RLIMIT_NOFILE, &files), 0);
   files.rlim_cur = files.rlim_max;
@@ -98,8 +97,7 @@ void OnRanks(uint32_t size, bool doubles,
   const auto run = [&](uint32_t rank) {
     link::Waiter waiter(absl::Minutes(2), absl::OkStatus);
     Mesh mesh =
-        Mesh::Connect({1, rank, addresses, doubles}, endpoints[rank], waiter)
-            .value();
+        Mesh::Connect({1, rank, addresses}, endpoints[rank], waiter).value();
     int depth = 0;
     for (size_t i = 0; i < mesh.hops.size(); ++i) {
       auto& [to, from] = mesh.hops[i];
@@ -119,34 +117,26 @@ void OnRanks(uint32_t size, bool doubles,
 }
 
 // Small calls take one agreement. A large all-reduce then has 2 x 31 hops.
-void ExpectDepthOf32Ranks(bool doubles, int agreement, int lap) {
-  OnRanks(32, doubles, [&](Rank rank) {
+TEST(RingTest, SmallCallsOf32RanksTakeFiveHops) {
+  constexpr int kAgreement = 5;
+  OnRanks(32, [&](Rank rank) {
     std::vector<int32_t> small(32, static_cast<int32_t>(rank.index) + 1);
     std::vector<int32_t> all(32 * small.size());
-    EXPECT_EQ(rank.Hops(Kind::kAllGather, small, all), agreement + lap);
+    EXPECT_EQ(rank.Hops(Kind::kAllGather, small, all), kAgreement);
     for (size_t i = 0; i < all.size(); ++i) ASSERT_EQ(all[i], i / 32 + 1);
-    EXPECT_EQ(rank.Hops(Kind::kAllReduce, small, small), agreement + 2 * lap);
+    EXPECT_EQ(rank.Hops(Kind::kAllReduce, small, small), kAgreement);
     EXPECT_THAT(small, Each(32 * 33 / 2));
-    rank.ring.set_agreed(!doubles);  // has no effect with an earlier release
     std::vector<float> large(kOfferPayloadBytes / sizeof(float) + 1);
-    EXPECT_EQ(rank.Hops(Kind::kAllReduce, large, large), agreement + 62);
+    EXPECT_EQ(rank.Hops(Kind::kAllReduce, large, large), kAgreement + 62);
     small[0] = static_cast<int32_t>(rank.index);
-    EXPECT_LE(rank.Hops(Kind::kBroadcast, small, small), agreement + lap);
+    EXPECT_LE(rank.Hops(Kind::kBroadcast, small, small), kAgreement);
     EXPECT_EQ(small[0], 0);
   });
 }
 
-TEST(RingTest, SmallCallsOf32RanksTakeFiveHops) {
-  ExpectDepthOf32Ranks(/*doubles=*/true, /*agreement=*/5, /*lap=*/0);
-}
-
-TEST(RingTest, CallsGoAroundTheRingWithAnEarlierRelease) {
-  ExpectDepthOf32Ranks(/*doubles=*/false, /*agreement=*/31, /*lap=*/31);
-}
-
 // A hybrid step has two rounds, each with a header and a trailer.
 TEST(RingTest, ControlDepthOfAStepDoesNotGrowWithItsBuckets) {
-  OnRanks(32, /*doubles=*/true, [](Rank rank) {
+  OnRanks(32, [](Rank rank) {
     const std::vector<uint8_t> note(200);
     std::vector<uint8_t> notes(32 * note.size());
     for (const int buckets : {1, 8}) {
@@ -183,47 +173,63 @@ std::vector<uint8_t> AwkwardValues(ElementType type, size_t count,
   return bytes;
 }
 
-// Returns the results of many reductions, by rank. Odd ranks work in place.
-std::vector<std::vector<uint8_t>> Reductions(uint32_t size, bool doubles) {
-  std::vector<std::vector<uint8_t>> results(size);
-  OnRanks(size, doubles, [&](Rank rank) {
-    std::mt19937 random(rank.index);
-    const auto reduce = [&](Kind kind, ElementType type, ReduceOp op,
-                            size_t count) {
-      const bool scatter = kind == Kind::kReduceScatter;
-      const size_t input_count = scatter ? count * size : count;
-      std::vector<uint8_t> input = AwkwardValues(type, input_count, random);
-      std::vector<uint8_t> other(input.size());
-      uint8_t* output = rank.index % 2 == 1 ? input.data() : other.data();
-      EXPECT_EQ(rank.Call(kind, {input.data(), input_count, type},
-                          {output, count, type}, op),
-                absl::OkStatus());
-      std::copy_n(output, count * ElementBytes(type),
-                  std::back_inserter(results[rank.index]));
-    };
-    for (const auto type : {ElementType::kF32, ElementType::kBf16}) {
-      for (const auto op :
-           {ReduceOp::kSum, ReduceOp::kMean, ReduceOp::kMin, ReduceOp::kMax}) {
-        for (const size_t count : {0, 1, 4, 101}) {
-          reduce(Kind::kAllReduce, type, op, count);
-          reduce(Kind::kReduceScatter, type, op, count);
-        }
-      }
+// Reduces `values`, which have the same number of elements for each rank, and
+// returns the result. Zeros extend each segment to `segment_bytes`, which
+// selects the algorithm. Odd ranks work in place.
+std::vector<uint8_t> ReduceInSegments(Rank rank, uint32_t size, Kind kind,
+                                      ElementType type, ReduceOp op,
+                                      const std::vector<uint8_t>& values,
+                                      size_t segment_bytes) {
+  const size_t used = values.size() / size;
+  std::vector<uint8_t> input(size * segment_bytes);
+  for (size_t i = 0; i < size; ++i) {
+    std::copy_n(values.data() + i * used, used,
+                input.data() + i * segment_bytes);
+  }
+  std::vector<uint8_t> other(input.size());
+  uint8_t* output = rank.index % 2 == 1 ? input.data() : other.data();
+  const size_t segments = kind == Kind::kReduceScatter ? 1 : size;
+  const size_t count = segment_bytes / ElementBytes(type);
+  EXPECT_EQ(rank.Call(kind, {input.data(), size * count, type},
+                      {output, segments * count, type}, op),
+            absl::OkStatus());
+  std::vector<uint8_t> result;
+  for (size_t i = 0; i < segments; ++i) {
+    std::copy_n(output + i * segment_bytes, used, std::back_inserter(result));
+  }
+  return result;
+}
+
+void ExpectSameBits(Rank rank, uint32_t size, ElementType type, ReduceOp op,
+                    std::mt19937& random) {
+  for (const size_t count : {0, 1, 4, 101}) {
+    const auto values = AwkwardValues(type, size * count, random);
+    for (const Kind kind : {Kind::kAllReduce, Kind::kReduceScatter}) {
+      const auto small = ReduceInSegments(rank, size, kind, type, op, values,
+                                          values.size() / size);
+      const auto large = ReduceInSegments(rank, size, kind, type, op, values,
+                                          kOfferPayloadBytes);
+      EXPECT_TRUE(small == large) << size << " ranks, " << count;
     }
-    reduce(Kind::kAllReduce, ElementType::kF32, ReduceOp::kSum,
-           kOfferPayloadBytes / sizeof(float));
-  });
-  return results;
+  }
 }
 
 TEST(RingTest, SmallReductionsHaveTheBitsOfTheRing) {
   for (const uint32_t size : {2, 3, 4, 7}) {
-    EXPECT_TRUE(Reductions(size, true) == Reductions(size, false)) << size;
+    OnRanks(size, [&](Rank rank) {
+      std::mt19937 random(rank.index);
+      for (const auto type : {ElementType::kF32, ElementType::kBf16}) {
+        for (const auto op : {ReduceOp::kSum, ReduceOp::kMean, ReduceOp::kMin,
+                              ReduceOp::kMax}) {
+          ExpectSameBits(rank, size, type, op, random);
+        }
+      }
+    });
   }
 }
 
 TEST(RingTest, SmallAndLargeCallsMismatchAndLeaveTheLinksUsable) {
-  OnRanks(6, /*doubles=*/true, [](Rank rank) {
+  OnRanks(6, [](Rank rank) {
     std::vector<int32_t> values(rank.index == 4 ? 5000 : 3, 1);
     const absl::Status status = rank.Call(Kind::kAllReduce, values, values);
     EXPECT_TRUE(absl::IsInvalidArgument(status));

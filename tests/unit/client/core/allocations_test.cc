@@ -112,7 +112,7 @@ class AllocationsTest : public testing::Test {
       part.rows = rows_;
     }
     part.key_split = SplitKeys(/*table=*/1, keys_, kShards);
-    MakeParcels({.shard_count = kShards, .bundles = true}, *call);
+    MakeParcels({.shard_count = kShards}, *call);
     return call;
   }
 

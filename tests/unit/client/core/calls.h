@@ -99,7 +99,7 @@ inline std::shared_ptr<Call> MakeCall(
   call->session = std::move(session);
   call->start = start;
   call->deadline = deadline;
-  MakeParcels({shards, end_of_clock, /*bundles=*/true}, *call);
+  MakeParcels({shards, end_of_clock}, *call);
   call->is_push = !std::ranges::all_of(call->parcels, &Parcel::is_pull);
   return call;
 }

@@ -24,8 +24,8 @@ class BundlesTest : public ::testing::Test {
     call_.parts.push_back(PullOf(MakeHandle(table, 1), keys_, values_, shards));
   }
   // The parts in each parcel.
-  std::vector<std::vector<uint32_t>> Parcels(bool bundles = true) {
-    MakeParcels({.bundles = bundles}, call_);
+  std::vector<std::vector<uint32_t>> Parcels() {
+    MakeParcels({}, call_);
     std::vector<std::vector<uint32_t>> parts;
     for (const Parcel& parcel : call_.parcels) {
       parts.emplace_back();
@@ -44,8 +44,7 @@ class BundlesTest : public ::testing::Test {
 TEST_F(BundlesTest, TwoHundredTablesTakeOnePushAndOnePullPerShard) {
   for (uint32_t table = 1; table <= 200; ++table) Push(table, 64);
   for (uint32_t table = 1; table <= 200; ++table) Pull(table, 64);
-  MakeParcels({.shard_count = 64, .end_of_clock = true, .bundles = true},
-              call_);
+  MakeParcels({.shard_count = 64, .end_of_clock = true}, call_);
   ASSERT_EQ(call_.parcels.size(), 128U);
   size_t keys = 0;
   for (size_t i = 0; i < 128; ++i) {
@@ -58,13 +57,6 @@ TEST_F(BundlesTest, TwoHundredTablesTakeOnePushAndOnePullPerShard) {
     }
   }
   EXPECT_EQ(keys, 400 * keys_.size());
-}
-
-TEST_F(BundlesTest, EarlierServersGetASectionPerTable) {
-  Push(1);
-  Push(2);
-  EXPECT_THAT(Parcels(/*bundles=*/false),
-              ElementsAre(ElementsAre(0), ElementsAre(1)));
 }
 
 TEST_F(BundlesTest, ASectionNeedsAtMost16MiBOfRowsOnItsServer) {
@@ -114,20 +106,6 @@ TEST_F(BundlesTest, HaveAtMostTheLimitOfParts) {
   for (uint32_t table = 1; table <= kBundlePartsMax + 2; ++table) Push(table);
   EXPECT_THAT(Parcels(), ElementsAre(::testing::SizeIs(kBundlePartsMax),
                                      ::testing::SizeIs(2)));
-}
-
-TEST(BundleNegotiation, AServerOfAnEarlierReleaseTurnsThemOffWhileItIsInUse) {
-  v1::ClusterState state = MakeState(1, 4, 1);
-  EXPECT_TRUE(MakeMap(state)->takes_bundles());
-  v1::Server& old = *state.add_servers();
-  old.set_id(3);
-  old.set_build("paramo 0.2.0");
-  old.set_status(v1::SERVER_STATUS_UP);
-  EXPECT_FALSE(MakeMap(state)->takes_bundles());
-  old.set_status(v1::SERVER_STATUS_DOWN);
-  EXPECT_TRUE(MakeMap(state)->takes_bundles());
-  state.mutable_shards(2)->add_in_sync()->set_server(3);
-  EXPECT_FALSE(MakeMap(state)->takes_bundles());
 }
 
 }  // namespace

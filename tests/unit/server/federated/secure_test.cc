@@ -64,7 +64,6 @@ struct Cohort {
         if (!round.Awaits(i) || silent_from[i] == phase) continue;
         v1::SiteContribution out;
         out.set_weight(1);
-        out.set_extended(true);
         out.set_excess(lacks_excess_in[i] != phase);
         PARAMO_RETURN_IF_ERROR(Respond(i, out));
         EXPECT_EQ(round.Check(i, phase, out), v1::UploadReply::ACCEPTED);
