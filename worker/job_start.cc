@@ -30,12 +30,11 @@ bool IsAttended(const JobReport& report) {
 // Whether the coordinator will refuse a worker of `job`, whatever its data is.
 // A job that has trained all its data is about to give up its name.
 bool IsUnderWayWithOtherFile(const JobReport& report, const JobFile& job) {
-  const std::string& stored = report.spec.definition;
   const bool is_ending = report.data_shards > 0 &&
                          report.data_shards_finished == report.data_shards;
   return report.phase <= JobPhase::kRunning && !is_ending &&
          (report.resumes || report.examples > 0 || IsAttended(report)) &&
-         stored.substr(0, stored.rfind("\n# data fingerprint ")) != job.text;
+         !HasSettings(report, job);
 }
 
 // Asks the coordinator, which names the differences and their remedies.
@@ -92,6 +91,11 @@ absl::Status CheckBeforeReading(Cluster& cluster, const JobFile& job,
   return CheckJobFile(cluster, work);
 }
 
+bool HasLiveWorkers(Cluster& cluster, const JobFile& job) {
+  const Result<JobReport> report = Job::Find(cluster, job.job);
+  return report.ok() && IsAttended(*report);
+}
+
 JobSpec JobSpecOf(const Workload& work) {
   const JobFile& file = work.job;
   JobSpec spec;
@@ -135,7 +139,7 @@ void ReportFailedStart(const WorkerOptions& options,
 bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job) {
   const Result<JobReport> report = Job::Find(cluster, job.job);
   if (!report.ok() || report->phase > JobPhase::kRunning ||
-      !report->spec.definition.starts_with(job.text) || IsAttended(*report) ||
+      !HasSettings(*report, job) || IsAttended(*report) ||
       HasProgress(*report) || MayHaveCheckpoint(cluster, job)) {
     return false;
   }
@@ -150,7 +154,7 @@ bool TryDeleteUntrainedJob(Cluster& cluster, const JobFile& job) {
 
 absl::Status RecreateJob(Cluster& cluster, const Workload& work) {
   JobSpec spec = JobSpecOf(work);
-  PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
+  PARAMO_ASSIGN_OR_RETURN(spec.definition, ChooseDefinition(cluster, work));
   return FromClient(cluster.CreateJob(spec).status());
 }
 

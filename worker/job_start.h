@@ -22,6 +22,9 @@ absl::Status CheckTrainingFlags(const WorkerOptions& options);
 absl::Status CheckBeforeReading(Cluster& cluster, const JobFile& job,
                                 uint64_t start_fingerprint);
 
+// Also returns false after an error.
+bool HasLiveWorkers(Cluster& cluster, const JobFile& job);
+
 // The result has no definition. Until its data is surveyed, a job has no
 // examples and no batch.
 JobSpec JobSpecOf(const Workload& work);

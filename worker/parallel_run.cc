@@ -6,6 +6,7 @@
 #include "worker/parallel/parallel_trainer.h"
 #include "worker/step/client_status.h"
 #include "worker/step/dense_tensors.h"
+#include "worker/step/stored/released_job.h"
 #include "worker/step/trace.h"
 #include "worker/worker.h"
 
@@ -38,9 +39,12 @@ absl::Status RunParallel(const WorkerOptions& options,
   PARAMO_ASSIGN_OR_RETURN(const auto cluster, ConnectTrainer(options, stop));
   PARAMO_ASSIGN_OR_RETURN(const JobClaim claim,
                           JobClaim::Open(*cluster, options.job, stop));
+  JobFile file = options.job;
   PARAMO_RETURN_IF_ERROR(
-      CheckBeforeReading(*cluster, options.job, /*start_fingerprint=*/0));
-  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(options.job));
+      AdoptReleasedSettings(*cluster, StoppedJob::kContinue, file));
+  PARAMO_RETURN_IF_ERROR(
+      CheckBeforeReading(*cluster, file, /*start_fingerprint=*/0));
+  PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(std::move(file)));
   PARAMO_ASSIGN_OR_RETURN(const bool created,
                           CreateWorkerJob(*cluster, work, claim));
   PARAMO_ASSIGN_OR_RETURN(const Checkpoint checkpoint,

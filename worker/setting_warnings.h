@@ -1,5 +1,5 @@
 // Warns about settings that the worker accepts but that may not do what their
-// author expects, mostly because their meaning differs between releases.
+// author expects.
 #pragma once
 
 #include "worker/worker.h"

@@ -25,6 +25,7 @@
 #include "worker/step/membership.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/cluster_model.h"
+#include "worker/step/stored/released_job.h"
 #include "worker/step/stored/stored_summary.h"
 #include "worker/step/stored/schema_table.h"
 #include "worker/step/stored/staged_weights.h"
@@ -172,7 +173,7 @@ absl::StatusOr<Workload> ListForCluster(Cluster& cluster,
     PARAMO_ASSIGN_OR_RETURN(
         model, ClusterModel::Adopt(cluster, options.load_file, stopped, file));
   }
-  PARAMO_RETURN_IF_ERROR(KeepOrderOfUnfinishedJob(cluster, stopped, file));
+  PARAMO_RETURN_IF_ERROR(AdoptReleasedSettings(cluster, stopped, file));
   const uint64_t start_fingerprint = model ? model->ComputeFingerprint() : 0;
   PARAMO_RETURN_IF_ERROR(CheckBeforeReading(cluster, file, start_fingerprint));
   auto work = ListWorkload(std::move(file), options.device);
@@ -225,12 +226,16 @@ absl::Status RunDataParallel(const WorkerOptions& options,
     PARAMO_RETURN_IF_ERROR(
         EarlyStopping::DropAbandonedCopies(*cluster, work.job));
   }
+  // Live workers have published the model. If they have another release, this
+  // worker is refused when it joins, and must have changed nothing until then.
+  bool defers_publish =
+      model && work.shares == nullptr && HasLiveWorkers(*cluster, work.job);
   // Needs the data, which a job in shares has only after its survey.
   const auto open_model = [&]() -> absl::Status {
     if (step != nullptr) return absl::OkStatus();
     step = MakeStepWork(work);
     absl::Status opened = step->Open(*cluster);
-    if (opened.ok() && model) opened = model->Publish(work);
+    if (opened.ok() && model && !defers_publish) opened = model->Publish(work);
     if (!opened.ok()) step = nullptr;  // nothing has been pulled into it
     return opened;
   };
@@ -263,6 +268,11 @@ absl::Status RunDataParallel(const WorkerOptions& options,
       }
       if (!opened.ok()) return LeaveJob(job, EndingOf(opened));
       common.step = step.get();
+    }
+    if (defers_publish) {
+      const absl::Status published = model->Publish(work);
+      if (!published.ok()) return LeaveJob(job, EndingOf(published));
+      defers_publish = false;
     }
     absl::Status loaded =
         model ? StartModel(*model, work, job, stop, *step) : absl::OkStatus();
@@ -341,12 +351,13 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
                                      const JobClaim& claim,
                                      const ClusterModel* model) {
   JobSpec spec = JobSpecOf(work);
-  PARAMO_ASSIGN_OR_RETURN(spec.definition, DefinitionWithFingerprint(work));
+  PARAMO_ASSIGN_OR_RETURN(spec.definition, ChooseDefinition(cluster, work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
   PARAMO_ASSIGN_OR_RETURN(const auto missing, FindMissingTables(cluster, work));
   DeferStops();
   PARAMO_RETURN_IF_ERROR(claim.Take(spec.definition));
+  PARAMO_RETURN_IF_ERROR(ConvertReleasedJob(cluster, work));
   if (model != nullptr) {
     PARAMO_RETURN_IF_ERROR(model->PrepareIfNewJob(work.job));
   }

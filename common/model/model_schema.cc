@@ -34,7 +34,7 @@ constexpr std::array kSplitNames = {"order", "undecided", "values", "place",
                                     "id"};
 
 // Whether a job file must agree with an entry. An optional one is free, and
-// release 0.3.0 did not write it.
+// a stored schema may lack it.
 enum class Entry { kBinding, kFree, kOptional };
 
 template <typename Schema, typename Visit>
@@ -284,7 +284,7 @@ std::string EncodeSchema(const ModelSchema& schema) {
   ForEachEntry(schema, [&](const char* key, const auto& value, Entry) {
     json[key] = ToJson(value);
   });
-  // Workers of mixed releases write a job's schema at once, so they must agree.
+  // These entries are absent while they have their defaults.
   if (schema.job_version == 1) json.erase("job_version");
   if (!schema.model.is_joined) json.erase("model.joined");
   if (schema.statistics.columns.empty()) json.erase("profiles");

@@ -26,7 +26,8 @@ struct ModelSchema {
   ScalingStatistics statistics = {};
   std::vector<float> unseen = {};  // by field, in held-out data; may be empty
   std::string rule = {};           // whose state a saved file holds, if any
-  uint64_t job_version = 1;        // of the job file of the latest run
+  // The version of the job file whose gradient scale the optimizer state has.
+  uint64_t job_version = 1;
 };
 
 // Returns JSON in ASCII. Equal schemas give equal text.

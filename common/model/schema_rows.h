@@ -26,8 +26,7 @@ enum Area : uint64_t {
   kProfileArea
 };
 
-// Returns the contents of kProfileArea. They are not part of the text, because
-// workers of earlier releases must write the same text.
+// Returns the contents of kProfileArea, which are not part of the text.
 std::vector<float> PackProfiles(const ModelSchema& schema);
 
 // Returns the keys of the rows that hold the first `floats` of an area.

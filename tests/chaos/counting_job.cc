@@ -31,8 +31,7 @@ CountingJob::CountingJob(cli::Workplace& workplace, std::string address,
   WriteExamples(PathOf(".csv"), kJobExamples);
   WriteExamples(PathOf(".test.csv"), kJobBatch);
   std::ofstream(PathOf(".yaml"))
-      << "version: 1\njob: " << name_ << "\nworkers: " << kWorkers
-      << "\nsync: " << sync
+      << "job: " << name_ << "\nworkers: " << kWorkers << "\nsync: " << sync
       << "\nepochs: 1\ndata:\n  format: csv\n  file: " << PathOf(".csv")
       << "\n  test_file: " << PathOf(".test.csv")
       << "\n  label: clicked\n  categorical: [user]\n  global_batch: "

@@ -30,7 +30,7 @@ class TrainingTest : public ::testing::Test {
   std::string Job(const std::string& name, const std::string& rest) {
     return dir_.Write(
         name + ".yaml",
-        absl::StrCat("version: 1\njob: ", name,
+        absl::StrCat("job: ", name,
                      "\nsync: bsp\nepochs: 1\nseed: 3\nworkers: 2\n"
                      "data: {format: idx, dir: ",
                      dir_.path(),

@@ -71,7 +71,7 @@ inline std::vector<JobShape> ValidJobs() {
   for (const std::string& job : jobs) {
     JobShape& shape = shapes.emplace_back();
     for (const absl::string_view setting : absl::StrSplit(
-             "version=1 job=j optimizer.rule=sgd optimizer.lr=1 " + job, ' ')) {
+             "job=j optimizer.rule=sgd optimizer.lr=1 " + job, ' ')) {
       shape.insert(
           std::pair<std::string, std::string>(absl::StrSplit(setting, '=')));
     }

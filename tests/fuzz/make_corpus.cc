@@ -32,16 +32,16 @@ Seeds Yaml() {
 
 Seeds JobFiles() {
   return {
-      "version: 1\njob: f\nsync: bsp\nepochs: 2\nseed: 7\nworkers: 2\n"
+      "job: f\nsync: bsp\nepochs: 2\nseed: 7\nworkers: 2\n"
       "data:\n  format: idx\n  dir: /d\n  partition: stratified\n"
       "  global_batch: 256\n  batches_per_data_shard: 8\n"
       "model:\n  kind: mlp\n  layers: [784, 128, 10]\n"
       "optimizer:\n  rule: adam\n  lr: 0.001\ntables:\n  prefix: p\n"
       "  block: 512\n",
-      "version: 1\njob: g\nsync: ssp:3\nepochs: 1\nworkers: 1\n"
+      "job: g\nsync: ssp:3\nepochs: 1\nworkers: 1\n"
       "data: {format: libsvm, file: /f, global_batch: 8}\n"
       "model: {kind: logistic}\noptimizer: {rule: ftrl, lr: 0.1}\n",
-      "version: 1\njob: h\nsync: async\nepochs: 1\nworkers: 4\n"
+      "job: h\nsync: async\nepochs: 1\nworkers: 4\n"
       "data: {format: debgraph, file: /f, global_batch: 64}\n"
       "model: {kind: link, dim: 16, negatives: 3}\n"
       "optimizer: {rule: adagrad, lr: 0.1}\n",

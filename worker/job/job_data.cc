@@ -293,7 +293,6 @@ void ReadEarlyStopping(YamlMap& map, JobFile& job) {
     std::string keep;
     part.Choice("keep", keep, {"best", "last"});
     job.keep_best = keep != "last";
-    job.keep_is_default = keep.empty();
   });
 }
 

@@ -182,79 +182,47 @@ void ReadTables(YamlMap& tables, JobFile& job) {
   ReadDurability(tables, job);
 }
 
-}  // namespace
-
-const ModelKind& JobFile::kind() const {
-  static constexpr ModelKind kUnknown;
-  const ModelKind* found = FindModelKind(model_kind);
-  return found != nullptr ? *found : kUnknown;
-}
-
-BatchPlan JobFile::Plan(size_t examples) const {
-  BatchPlan plan;
-  plan.seed = seed;
-  plan.examples = examples;
-  plan.batch_examples = worker_batch();
-  plan.batches_per_data_shard = batches_per_data_shard;
-  plan.epochs = epochs;
-  plan.partition = partition;
-  return plan;
-}
-
-uint64_t JobFile::TensorSeed(size_t index) const {
-  const uint64_t mixed = Mix64(Mix64(seed) + index);
-  return mixed != 0 ? mixed : 1;
-}
-
-float JobFile::LocalRate(uint64_t clock) const {
-  return static_cast<float>(rule_params.at("lr") *
-                            ScheduleFactor(schedule, clock));
-}
-
-UpdateRule JobFile::TableRule() const {
-  if (version >= 2 && rule == "ftrl" && dense()) {
-    // The settings are for sums of gradients, and dense models push means.
-    UpdateRule for_means{rule, rule_params};
-    for_means.params.try_emplace("beta", 1);
-    for (const char* name : {"beta", "l1", "l2"}) {
-      for_means.params[name] /= static_cast<double>(global_batch);
-    }
-    return for_means;
+// Compares the text, because Compose files have taught users to write "3".
+void CheckVersion(YamlMap& map) {
+  const YamlNode* node = map.Find("version");
+  if (node == nullptr || node->text == absl::StrCat(kJobFileVersion)) return;
+  if (node->text != "1" && node->text != "2") {
+    return map.Fail(
+        node->Error("must be 3; the key is optional, so delete it"));
   }
-  if (averaging.rule.empty()) return {rule, rule_params};
-  UpdateRule outer{averaging.rule, averaging.rule_params};
-  outer.params["lr"] *= rule_params.at("lr");
-  return outer;
+  map.Fail(node->Error(absl::StrCat(
+      node->text,
+      " is no longer supported; delete this line. Stored models and unfinished "
+      "jobs then continue",
+      node->text == "1"
+          ? ". Steps under ssp and async are now scaled for the number of "
+            "workers, so give new jobs the optimizer.lr that suits one worker"
+          : "")));
 }
 
-TableSpec JobFile::SpecOf(const std::string& name, size_t index) const {
-  TableSpec spec;
-  spec.name = absl::StrCat(table_prefix, ".", name);
-  spec.rule = TableRule();
-  spec.clipping = clipping;
-  spec.schedule = schedule;
-  spec.seed = TensorSeed(index);
-  spec.durability = durability;
-  return spec;
+// Removes the key `version` and returns its value, which is empty without one.
+std::string TakeVersion(YamlNode& root) {
+  const auto key = std::ranges::find(root.keys, "version");
+  if (key == root.keys.end()) return "";
+  const auto item = root.items.begin() + (key - root.keys.begin());
+  std::string version = std::move(item->text);
+  root.keys.erase(key);
+  root.items.erase(item);
+  return version;
 }
 
-sdk::Durability JobFile::BookkeepingDurability() const {
-  return durability == sdk::Durability::kSynced ? durability
-                                                : sdk::Durability::kLogged;
+bool AreEqual(const YamlNode& first, const YamlNode& second) {
+  return first.kind == second.kind && first.text == second.text &&
+         first.keys == second.keys &&
+         std::ranges::equal(first.items, second.items, AreEqual);
 }
 
-absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
-                                     absl::string_view file) {
-  PARAMO_ASSIGN_OR_RETURN(YamlNode root, ParseYaml(text, file));
-  // Compose files have taught users to write `version: "3"`.
-  for (size_t i = 0; i < root.keys.size(); ++i) {
-    if (root.keys[i] == "version") root.items[i].quoted = false;
-  }
+absl::StatusOr<JobFile> ReadJob(const YamlNode& root, absl::string_view text) {
   JobFile job;
   job.text = std::string(text.data(), text.size());
   std::string sync = "bsp";
   YamlMap map(root);
-  map.Int("version", job.version, {1, 3}).Required();
+  CheckVersion(map);
   map.Text("job", job.job).Required();
   CheckName(map, "job", job.job, kTableNameBytesMax);
   map.Text("sync", sync);
@@ -303,6 +271,91 @@ absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
     }
   }
   return job;
+}
+
+}  // namespace
+
+const ModelKind& JobFile::kind() const {
+  static constexpr ModelKind kUnknown;
+  const ModelKind* found = FindModelKind(model_kind);
+  return found != nullptr ? *found : kUnknown;
+}
+
+BatchPlan JobFile::Plan(size_t examples) const {
+  BatchPlan plan;
+  plan.seed = seed;
+  plan.examples = examples;
+  plan.batch_examples = worker_batch();
+  plan.batches_per_data_shard = batches_per_data_shard;
+  plan.epochs = epochs;
+  plan.partition = partition;
+  return plan;
+}
+
+uint64_t JobFile::TensorSeed(size_t index) const {
+  const uint64_t mixed = Mix64(Mix64(seed) + index);
+  return mixed != 0 ? mixed : 1;
+}
+
+float JobFile::LocalRate(uint64_t clock) const {
+  return static_cast<float>(rule_params.at("lr") *
+                            ScheduleFactor(schedule, clock));
+}
+
+UpdateRule JobFile::TableRule() const {
+  if (rule == "ftrl" && dense() && !ftrl_takes_means) {
+    // The settings are for sums of gradients, and dense models push means.
+    UpdateRule for_means{rule, rule_params};
+    for_means.params.try_emplace("beta", 1);
+    for (const char* name : {"beta", "l1", "l2"}) {
+      for_means.params[name] /= static_cast<double>(global_batch);
+    }
+    return for_means;
+  }
+  if (averaging.rule.empty()) return {rule, rule_params};
+  UpdateRule outer{averaging.rule, averaging.rule_params};
+  outer.params["lr"] *= rule_params.at("lr");
+  return outer;
+}
+
+TableSpec JobFile::SpecOf(const std::string& name, size_t index) const {
+  TableSpec spec;
+  spec.name = absl::StrCat(table_prefix, ".", name);
+  spec.rule = TableRule();
+  spec.clipping = clipping;
+  spec.schedule = schedule;
+  spec.seed = TensorSeed(index);
+  spec.durability = durability;
+  return spec;
+}
+
+sdk::Durability JobFile::BookkeepingDurability() const {
+  return durability == sdk::Durability::kSynced ? durability
+                                                : sdk::Durability::kLogged;
+}
+
+absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
+                                     absl::string_view file) {
+  PARAMO_ASSIGN_OR_RETURN(const YamlNode root, ParseYaml(text, file));
+  return ReadJob(root, text);
+}
+
+absl::StatusOr<JobFile> ParseStoredJobFile(absl::string_view definition,
+                                           absl::string_view name) {
+  PARAMO_ASSIGN_OR_RETURN(YamlNode root, ParseYaml(definition, name));
+  const std::string version = TakeVersion(root);
+  PARAMO_ASSIGN_OR_RETURN(JobFile job, ReadJob(root, definition));
+  job.ftrl_takes_means = version == "1" && job.rule == "ftrl";
+  return job;
+}
+
+bool HaveSameSettings(absl::string_view first, absl::string_view second) {
+  auto first_root = ParseYaml(first, "first");
+  auto second_root = ParseYaml(second, "second");
+  if (!first_root.ok() || !second_root.ok()) return false;
+  TakeVersion(*first_root);
+  TakeVersion(*second_root);
+  return AreEqual(*first_root, *second_root);
 }
 
 absl::StatusOr<JobFile> ReadJobFile(const std::string& file) {

@@ -42,8 +42,10 @@ enum class Strategy {
   kTensor,
 };
 
+// The only value of the optional key `version`.
+inline constexpr int kJobFileVersion = 3;
+
 struct JobFile {
-  int version = 1;  // selects the arithmetic; see worker/job/step_scale.h
   std::string job;
   Sync sync;
   // How many of its own latest steps a worker's parameters may lack.
@@ -74,16 +76,17 @@ struct JobFile {
   std::string test_file;
   ExampleFormat example_format;
   FeatureModelOptions feature_model;
-  double l2 = 0;                 // model.l2
-  size_t patience = 0;           // early_stopping.patience, in epochs; 0 is off
-  bool keep_best = false;        // early_stopping.keep
-  bool keep_is_default = false;  // early_stopping has no `keep`
+  double l2 = 0;           // model.l2
+  size_t patience = 0;     // early_stopping.patience, in epochs; 0 is off
+  bool keep_best = false;  // early_stopping.keep
   std::string cache_dir = "/var/tmp";  // from --cache-dir
   std::chrono::milliseconds lease{0};  // from --lease; 0: the job's
   Threads threads;                     // from --threads
 
   std::string rule;
   std::map<std::string, double> rule_params;  // what the file sets
+  // Set for a stored model whose ftrl state has the scale of version 1.
+  bool ftrl_takes_means = false;
   Clipping clipping;
   Schedule schedule;
   Averaging averaging;
@@ -141,6 +144,15 @@ struct JobFile {
 // Errors: INVALID_ARGUMENT  "file:line:column: what is wrong and what to do"
 absl::StatusOr<JobFile> ParseJobFile(absl::string_view text,
                                      absl::string_view file);
+
+// Parses the definition of the stored job `name`, whose job file may have any
+// version. Errors: as ParseJobFile.
+absl::StatusOr<JobFile> ParseStoredJobFile(absl::string_view definition,
+                                           absl::string_view name);
+
+// Whether two job files have the same keys and values, apart from `version`.
+// Text that is not YAML has no settings.
+bool HaveSameSettings(absl::string_view first, absl::string_view second);
 
 // Errors: those of the file system, and of ParseJobFile.
 absl::StatusOr<JobFile> ReadJobFile(const std::string& file);

@@ -36,11 +36,6 @@ absl::Status CheckPrefetch(const YamlNode& root, const JobFile& job) {
         "ssp:",
         job.prefetch_staleness));
   }
-  if (job.version < 2) {
-    return node.Error(
-        "version 1 does not adapt the learning rate to stale steps; train a "
-        "new model with `version: 3`, or remove the key");
-  }
   return absl::OkStatus();
 }
 

@@ -16,7 +16,7 @@ inline constexpr size_t kPrefetchStalenessMax = 8;
 
 void ReadPrefetch(YamlMap& map, JobFile& job);
 
-// Refuses a staleness that the job's version or policy does not allow.
+// Refuses a staleness that the job's strategy or policy does not allow.
 absl::Status CheckPrefetch(const YamlNode& root, const JobFile& job);
 
 }  // namespace paramo

@@ -15,8 +15,7 @@ std::string AdviseLowerRate(const JobFile& job, const Sync& sync) {
   if (!sync.has_rounds() && job.prefetch_staleness > 0) {
     absl::StrAppend(&advice, " or prefetch.staleness");
   } else if (!sync.has_rounds() && job.workers > 1) {
-    absl::StrAppend(&advice, ", or set ",
-                    job.version < 2 ? "`version: 3` or " : "", "`sync: bsp`");
+    absl::StrAppend(&advice, ", or set `sync: bsp`");
   }
   return advice;
 }

@@ -2,9 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
-#include <utility>
 
-#include "absl/strings/str_format.h"
 #include "common/base/log.h"
 #include "common/rules/rule_table.h"
 
@@ -37,7 +35,7 @@ StepScale::StepScale(const JobFile& job, const Sync& sync, size_t examples)
 
 float StepScale::ComputeGradientFactor(const Batch& batch) {
   // The rounds of a dense model stay equal to those of the other strategies.
-  if (job_.version < 2 || (has_rounds_ && job_.dense())) return 1;
+  if ((has_rounds_ && job_.dense()) || job_.ftrl_takes_means) return 1;
   size_t examples = batch.size;
   if (has_rounds_) {
     // The planned round, because clocks leave the plan when a worker fails.
@@ -57,7 +55,7 @@ float StepScale::ComputeGradientFactor(const Batch& batch) {
 }
 
 double StepScale::ComputeRateFactor(uint64_t clock) const {
-  if (job_.version < 2 || has_rounds_) return 1;
+  if (has_rounds_) return 1;
   const double share = 1 / static_cast<double>(job_.workers);
   if (IsLinearRule(job_)) return share / steps_in_flight_;
   if (FindRule(job_.rule)->step_size == StepSize::kFixed) {
@@ -82,31 +80,28 @@ double StepScale::ComputeTensorRateFactor(uint64_t clock) const {
 
 // A row that few workers update at once takes as many steps as with one worker.
 bool StepScale::SparesRareRows() const {
-  return job_.version >= 3 && !has_rounds_ && job_.workers > 1 &&
+  return !has_rounds_ && job_.workers > 1 &&
          FindRule(job_.rule)->step_size == StepSize::kFixed;
 }
 
-absl::Status CheckVersionChange(uint64_t trained, const JobFile& job) {
+void AdoptGradientScale(uint64_t trained, JobFile& job) {
   // Versions 2 and 3 differ only in rates, which leave no trace in the state.
-  const uint64_t scale = trained == 3 ? 2 : trained;
-  if (std::cmp_equal(scale, std::min(job.version, 2))) return absl::OkStatus();
+  if (trained != 1) return;
+  if (job.rule == "ftrl") {
+    job.ftrl_takes_means = true;
+    LogInfo(
+        "the model was trained with version 1 of the job file, so ftrl keeps "
+        "getting the mean gradient of a batch, and not the sum");
+    return;
+  }
   const bool divides_gradients = !job.sync.has_rounds() && job.workers > 1 &&
                                  !IsLinearRule(job) && !HasCoupledDecay(job);
-  if (job.rule == "ftrl" || (divides_gradients && job.version < 2)) {
-    return absl::FailedPreconditionError(absl::StrFormat(
-        "version: the model was trained with version %d, and its optimizer "
-        "state has the wrong scale for %s in version %d; to continue the "
-        "model, set `version: %d`",
-        trained, job.rule, job.version, trained));
-  }
-  if (divides_gradients) {
-    LogWarning(
-        "version: the model was trained with version %d. If that was under ssp "
-        "or async too, its optimizer state makes the steps of existing rows up "
-        "to %d times smaller; train a new model if this one learns too slowly",
-        trained, job.workers);
-  }
-  return absl::OkStatus();
+  if (!divides_gradients) return;
+  LogWarning(
+      "the model was trained with version 1 of the job file. If that was under "
+      "ssp or async too, its optimizer state makes the steps of existing rows "
+      "up to %d times smaller; train a new model if this one learns too slowly",
+      job.workers);
 }
 
 }  // namespace paramo

@@ -1,12 +1,11 @@
 // Scales the steps of a job file, so that the optimizer's settings mean the
-// same for any number of workers. In version 1, every factor is 1.
-// docs/internals/arithmetic.md lists the factors.
+// same for any number of workers. docs/internals/arithmetic.md lists the
+// factors.
 #pragma once
 
 #include <cstddef>
 #include <cstdint>
 
-#include "absl/status/status.h"
 #include "absl/types/span.h"
 #include "worker/data/dataset.h"
 #include "worker/data/shares/lanes.h"
@@ -39,10 +38,9 @@ class StepScale {
   Lanes lanes_;
 };
 
-// Checks that `job` can continue with optimizer state that a job file of
-// version `trained` has left, and warns if the job will only learn more slowly.
-// Errors: FAILED_PRECONDITION if the scale of the state would harm the model.
-absl::Status CheckVersionChange(uint64_t trained, const JobFile& job);
+// Makes `job` continue with optimizer state that a job file of version
+// `trained` has left, and warns if the job will learn more slowly.
+void AdoptGradientScale(uint64_t trained, JobFile& job);
 
 inline void ScaleGradients(float factor,
                            absl::Span<const absl::Span<float>> tables) {

@@ -5,7 +5,7 @@ paramo_library(worker/step
     idle_gpu_warning.cc push_queue.cc
     peer_wait_log.cc sparse_work.cc step_rows.cc step_meter.cc trace.cc trainer.cc trainer_finish.cc
     training_progress.cc read_ahead.cc recent_keys.cc step_pull.cc two_rates.cc whole_step.cc workload.cc
-    stored/cluster_model.cc stored/continuation.cc stored/released_survey.cc
+    stored/cluster_model.cc stored/continuation.cc stored/released_job.cc
     stored/residual_store.cc stored/saved_tables.cc stored/schema_table.cc
     stored/staged_weights.cc stored/start_loss.cc stored/survey_table.cc stored/table_rows.cc
     stored/weights_file.cc stored/job_claim.cc stored/use_tags.cc

@@ -143,10 +143,8 @@ absl::StatusOr<std::vector<uint64_t>> ClusterTables::FetchExisting(
   const Table& table = std::get<Table>(tables_[0]);
   const uint32_t admitted = std::max(table.info().spec.admit_after, 1U);
   const Result<RowBatch> rows = table.Read(keys);
-  std::vector<uint64_t> existing;
-  // A server of release 0.1.0 cannot tell.
-  if (rows.status().code() == Code::kFailedPrecondition) return existing;
   PARAMO_RETURN_IF_ERROR(FromClient(rows.status()));
+  std::vector<uint64_t> existing;
   for (size_t i = 0; i < keys.size(); ++i) {
     if (rows->counters[i].count >= admitted) existing.push_back(keys[i]);
   }

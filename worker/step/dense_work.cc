@@ -7,7 +7,6 @@
 #include "worker/step/client_status.h"
 #include "worker/step/dense_tensors.h"
 #include "worker/step/evaluate.h"
-#include "worker/step/step_pull.h"
 #include "worker/step/step_work.h"
 #include "worker/step/stored/weights_file.h"
 
@@ -21,7 +20,7 @@ class DenseWork final : public StepWork {
         steps_(*work.model, work.job.step_examples()),
         scale_(work.job, work.job.sync, work.train->examples()),
         sides_(CountSides(work.job)),
-        values_(CountStepsPulledAhead(work.job) > 0 ? sides_ : 1,
+        values_(work.job.prefetch_staleness > 0 ? sides_ : 1,
                 TensorBuffer(work.devices.get())),
         gradients_(sides_, TensorBuffer(work.devices.get())) {
     std::vector<size_t> sizes;

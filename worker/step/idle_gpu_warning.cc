@@ -57,11 +57,11 @@ std::string IdleGpuWarning::AdviseOnServers() const {
   }
   const size_t deeper =
       std::clamp<size_t>(2 * staleness, 2, kPrefetchStalenessMax);
-  std::string needs = job_.version < 2 ? " and `version: 3`" : "";
+  std::string needs;
   if (job_.sync.has_rounds()) {
-    absl::StrAppend(&needs, " and `sync: async`");
+    needs = " and `sync: async`";
   } else if (job_.sync.kind == Sync::kSsp && job_.sync.staleness < deeper) {
-    absl::StrAppend(&needs, " and `sync: ssp:", deeper, "`");
+    needs = absl::StrCat(" and `sync: ssp:", deeper, "`");
   }
   return absl::StrCat("set `prefetch: {staleness: ", deeper, "}`", needs,
                       " in the next job, or add servers if they are busy");

@@ -1,8 +1,8 @@
 #include "worker/step/job_identity.h"
 
-#include "absl/strings/match.h"
+#include <utility>
+
 #include "absl/strings/str_cat.h"
-#include "absl/strings/strip.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
 #include "common/hash/hash128.h"
@@ -11,7 +11,7 @@
 namespace paramo {
 namespace {
 
-constexpr char kSplitByRowMark[] = ", split by row";
+constexpr char kFingerprintMark[] = "\n# data fingerprint ";
 
 absl::StatusOr<uint64_t> ComputeFingerprint(const Workload& work) {
   if (work.shares != nullptr) return work.shares->layout().fingerprint;
@@ -36,7 +36,7 @@ absl::StatusOr<uint64_t> ComputeFingerprint(const Workload& work) {
   return hasher.Digest().low;
 }
 
-// Follows the fingerprint if earlier releases do not have the data's order.
+// Follows the fingerprint, so that all workers have the same order of the data.
 // The coordinator reads it too (server/coordinator/jobs/definition.h).
 std::string DescribeOrder(const Workload& work) {
   if (work.shares != nullptr) {
@@ -47,18 +47,31 @@ std::string DescribeOrder(const Workload& work) {
   return blocks ? " in blocks" : "";
 }
 
-bool IsSuspendedWithFile(const JobReport& report, const JobFile& job) {
-  return report.suspended &&
-         report.spec.definition.starts_with(job.text + "\n# data fingerprint ");
+absl::string_view JobFileOf(absl::string_view definition) {
+  return definition.substr(0, definition.rfind(kFingerprintMark));
 }
 
-bool IsUnfinished(const JobReport& report, StoppedJob stopped,
-                  const JobFile& job) {
-  return report.phase <= JobPhase::kRunning ||
-         (stopped == StoppedJob::kContinue && IsSuspendedWithFile(report, job));
+bool IsSuspendedWithFile(const JobReport& report, const JobFile& job) {
+  return report.suspended && !FingerprintOf(report.spec.definition).empty() &&
+         HasSettings(report, job);
 }
 
 }  // namespace
+
+absl::string_view FingerprintOf(absl::string_view definition) {
+  return definition.substr(JobFileOf(definition).size());
+}
+
+bool HasSettings(const JobReport& report, const JobFile& job) {
+  return HaveSameSettings(JobFileOf(report.spec.definition), job.text);
+}
+
+absl::StatusOr<bool> IsStoppedWithWork(const JobReport& report,
+                                       const Workload& work) {
+  if (!IsSuspendedWithFile(report, work.job)) return false;
+  PARAMO_ASSIGN_OR_RETURN(const auto own, DefinitionWithFingerprint(work));
+  return FingerprintOf(own) == FingerprintOf(report.spec.definition);
+}
 
 absl::StatusOr<bool> HasStoppedJobOtherData(Cluster& cluster,
                                             const Workload& work) {
@@ -66,8 +79,8 @@ absl::StatusOr<bool> HasStoppedJobOtherData(Cluster& cluster,
   if (report.status().code() == Code::kNotFound) return false;
   PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
   if (!IsSuspendedWithFile(*report, work.job)) return false;
-  PARAMO_ASSIGN_OR_RETURN(const auto own, DefinitionWithFingerprint(work));
-  return own != report->spec.definition;
+  PARAMO_ASSIGN_OR_RETURN(const bool is_same, IsStoppedWithWork(*report, work));
+  return !is_same;
 }
 
 void WarnIfStoppedJobIsReplaced(Cluster& cluster, const JobFile& job,
@@ -79,23 +92,6 @@ void WarnIfStoppedJobIsReplaced(Cluster& cluster, const JobFile& job,
       "job %s was stopped with %s, so a new job starts at the first example "
       "instead of continuing the stopped job",
       job.job, has_other_data ? "other data" : "another job file");
-}
-
-absl::Status KeepOrderOfUnfinishedJob(Cluster& cluster, StoppedJob stopped,
-                                      JobFile& job) {
-  if (job.partition != Partition::kBlocks) return absl::OkStatus();
-  const Result<JobReport> report = Job::Find(cluster, job.job);
-  if (report.status().code() == Code::kNotFound) return absl::OkStatus();
-  PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-  absl::string_view rest = report->spec.definition;
-  if (IsUnfinished(*report, stopped, job) &&
-      absl::ConsumePrefix(&rest, job.text) &&
-      !absl::StrContains(rest, kSplitByRowMark) &&
-      !absl::StrContains(rest, " in ")) {
-    job.partition =
-        job.example_format.csv() ? Partition::kWindowed : Partition::kRandom;
-  }
-  return absl::OkStatus();
 }
 
 absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work) {
@@ -110,18 +106,31 @@ absl::StatusOr<std::string> DefinitionWithFingerprint(const Workload& work) {
   return absl::StrCat(work.job.text, "\n# ", fingerprint, "\n");
 }
 
-absl::StatusOr<UnfinishedJob> FindUnfinishedJob(Cluster& cluster,
-                                                StoppedJob stopped,
-                                                const JobFile& job) {
-  const Result<JobReport> report = Job::Find(cluster, job.job);
-  if (report.status().code() == Code::kNotFound) return UnfinishedJob::kNone;
+absl::StatusOr<std::string> ChooseDefinition(Cluster& cluster,
+                                             const Workload& work) {
+  PARAMO_ASSIGN_OR_RETURN(std::string own, DefinitionWithFingerprint(work));
+  PARAMO_ASSIGN_OR_RETURN(
+      const auto report,
+      FindUnfinishedJob(cluster, StoppedJob::kContinue, work.job));
+  if (!report.has_value() || !HasSettings(*report, work.job)) return own;
+  const std::string& stored = report->spec.definition;
+  const bool is_replaced =
+      report->suspended && FingerprintOf(stored) != FingerprintOf(own);
+  if (is_replaced) return own;
+  return absl::StrCat(JobFileOf(stored), FingerprintOf(own));
+}
+
+absl::StatusOr<std::optional<JobReport>> FindUnfinishedJob(Cluster& cluster,
+                                                           StoppedJob stopped,
+                                                           const JobFile& job) {
+  Result<JobReport> report = Job::Find(cluster, job.job);
+  if (report.status().code() == Code::kNotFound) return std::nullopt;
   PARAMO_RETURN_IF_ERROR(FromClient(report.status()));
-  if (!IsUnfinished(*report, stopped, job)) return UnfinishedJob::kNone;
-  absl::string_view rest = report->spec.definition;
-  return absl::ConsumePrefix(&rest, job.text) &&
-                 !absl::StrContains(rest, kSplitByRowMark)
-             ? UnfinishedJob::kSplitByOrder
-             : UnfinishedJob::kSplitByRow;
+  const bool is_unfinished =
+      report->phase <= JobPhase::kRunning ||
+      (stopped == StoppedJob::kContinue && IsSuspendedWithFile(*report, job));
+  if (!is_unfinished) return std::nullopt;
+  return *std::move(report);
 }
 
 }  // namespace paramo

@@ -55,10 +55,8 @@ bool IsBuiltIn(absl::string_view name) {
 }
 
 bool ContinuesStoppedJob(const JobReport& job, const Workload& work) {
-  if (!job.suspended) return false;
   if (work.train == nullptr && work.shares == nullptr) return false;
-  const absl::StatusOr<std::string> own = DefinitionWithFingerprint(work);
-  return own.ok() && *own == job.spec.definition;
+  return IsStoppedWithWork(job, work).value_or(false);
 }
 
 absl::Status ExplainDifference(Cluster& cluster, const JobFile& job,
@@ -152,7 +150,7 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
   }
   const bool resumes = report.ok() && (HasProgress(*report) ||
                                        ContinuesStoppedJob(*report, work));
-  if (resumes && !report->spec.definition.starts_with(job.text)) {
+  if (resumes && !HasSettings(*report, job)) {
     return absl::OkStatus();  // the coordinator names the differences
   }
   const std::vector<TableSpec> specs = ModelSpecs(work);

@@ -15,24 +15,12 @@
 
 namespace paramo {
 
-// Whether the servers answer a pull that overtakes the worker's previous push.
-// With replicas, a later request overtakes a push until that is acknowledged.
-inline bool LetsPullsOvertake(const Sync& sync) {
-  return sync.kind == Sync::kAsync ||
-         (sync.kind == Sync::kSsp && sync.staleness > 0);
-}
-
-// Returns how many of the following steps may have their pull under way while a
-// step is computed. Their parameters lack that step.
-inline size_t CountStepsPulledAhead(const JobFile& job) {
-  if (!LetsPullsOvertake(job.sync)) return 0;
-  return job.version < 2 ? 1 : job.prefetch_staleness;
-}
-
 // Whether the worker itself must keep the pull of step t behind the push of
-// step t - 1 - prefetch.staleness.
+// step t - 1 - prefetch.staleness, because the servers would answer that pull.
+// With replicas, a later request overtakes a push until that is acknowledged.
 inline bool MustOrderPulls(const JobFile& job) {
-  return job.version >= 2 && LetsPullsOvertake(job.sync);
+  return job.sync.kind == Sync::kAsync ||
+         (job.sync.kind == Sync::kSsp && job.sync.staleness > 0);
 }
 
 // Whether such a pull can travel with that push. A call has one codec, and a

@@ -155,7 +155,7 @@ absl::Status Trainer::Step(BatchId id) {
   PARAMO_RETURN_IF_ERROR(Pull());
   if (stops_early()) return absl::OkStatus();
   PARAMO_RETURN_IF_ERROR(EvaluateAtNewEpoch(id));
-  if (steps_ahead_ == 0) PullEarly();
+  if (staleness_ == 0) PullEarly();
   PARAMO_RETURN_IF_ERROR(PullAhead());
   PARAMO_ASSIGN_OR_RETURN(const double loss, Compute());
   PARAMO_RETURN_IF_ERROR(Push(id));
@@ -192,7 +192,7 @@ absl::Status Trainer::Pull() {
     StartPull(input_, side_, clock_);
   }
   // The pulls that can start now share this wait.
-  if (orders_pulls_) PARAMO_RETURN_IF_ERROR(PullAhead());
+  PARAMO_RETURN_IF_ERROR(PullAhead());
   PARAMO_RETURN_IF_ERROR(AwaitPull(side_));
   FaultPoint("worker.pull.after");
   if (options_.early_stopping != nullptr) {
@@ -214,14 +214,12 @@ absl::Status Trainer::EvaluateAtNewEpoch(BatchId id) {
 
 // Each pull has the clock of its own step, so the servers enforce ssp's bound.
 absl::Status Trainer::PullAhead() {
-  for (size_t ahead = 1; ahead <= steps_ahead_; ++ahead) {
+  for (size_t ahead = 1; ahead <= staleness_; ++ahead) {
     const int side = SideOf(ahead);
     if (pulls_[side].is_pending()) continue;
-    if (orders_pulls_) {
-      PARAMO_RETURN_IF_ERROR(TakeAcks());
-      // The step would lack the pushes in flight, and the steps up to itself.
-      if (pushes_.size() + ahead > staleness_) break;
-    }
+    PARAMO_RETURN_IF_ERROR(TakeAcks());
+    // The step would lack the pushes in flight, and the steps up to itself.
+    if (pushes_.size() + ahead > staleness_) break;
     const StepInput* input = Peek(ahead);
     if (input == nullptr) break;
     is_pulled_ahead_.set(side);

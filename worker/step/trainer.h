@@ -5,11 +5,11 @@
 //   network       |              | push t-1, and pull t+1 |         |
 //
 // Under async and ssp, a worker may pull ahead: the pulls of steps t+1 to t+k
-// are then under way, where k is prefetch.staleness, or 1 in a job file of
-// version 1. Otherwise step t+1 must see step t. The pull is then an early one,
-// and step t+1 fetches the rows again that have changed (StepPull). Where the
-// servers would not hold a pull for the push that it must see, it travels with
-// that push or waits for the response (docs/internals/worker.md).
+// are then under way, where k is prefetch.staleness. Otherwise step t+1 must
+// see step t. The pull is then an early one, and step t+1 fetches the rows
+// again that have changed (StepPull). Where the servers would not hold a pull
+// for the push that it must see, it travels with that push or waits for the
+// response (docs/internals/worker.md).
 //
 // Under bsp a worker without data contributes empty steps, so that nobody
 // waits for it and it is there to take over the data of one that dies.
@@ -125,7 +125,6 @@ class Trainer {
   StepWork& work_;
   Membership& job_;
   const bool orders_pulls_ = MustOrderPulls(file_);
-  const size_t steps_ahead_ = CountStepsPulledAhead(file_);
   const size_t staleness_ = file_.prefetch_staleness;
   const BatchPlan plan_ = file_.Plan(options_.work->train->examples());
   const SteadyClock time_;

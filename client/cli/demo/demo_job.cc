@@ -54,7 +54,6 @@ absl::Status CheckImages(const std::string& dir) {
 // What both jobs have in common.
 std::string Head(const DemoJob& job) {
   return absl::StrFormat(
-      "version: 3\n"
       "job: %s\n"
       "sync: %s\n"
       "epochs: %d\n"

@@ -172,7 +172,7 @@ TEST(Config, C1_HostileJobFilesNameTheirLine) {
         "model: {kind: mlp, layers: [784, 99999999999]}",
         "data: {format: idx, dir: /tmp, global_batch: 0}"}) {
     std::string text =
-        absl::StrCat("version: 1\nsync: bsp\nseed: 1\n", line, "\n");
+        absl::StrCat("version: 3\nsync: bsp\nseed: 1\n", line, "\n");
     const std::string key(line, std::string(line).find(':'));
     for (const char* rest :
          {"job: fine", "epochs: 1", "workers: 1",

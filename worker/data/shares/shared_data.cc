@@ -23,8 +23,8 @@ constexpr uint64_t kHeldOutFeaturesMax = uint64_t{1} << 23;
 constexpr uint64_t kHeldOutStride = 20;
 // How far a share's fraction of positive examples may be from that of all.
 constexpr double kSkewMax = 0.25;
-// Ends the moments of a job with model.l2. A worker before release 0.8.0
-// expects the uses among them, and refuses the record because of this suffix.
+// Releases 0.8.0 to 0.10.0 have stored this after the moments of a job with
+// model.l2.
 constexpr char kLacksUses[] = "the uses have their own record";
 
 // The position of a label that another worker has read.
@@ -105,7 +105,6 @@ absl::StatusOr<LabelledData> SharedData::Survey(
   const auto summarize = [&](size_t share) -> absl::StatusOr<std::string> {
     std::string held_out;
     PARAMO_ASSIGN_OR_RETURN(auto summary, Summarize(share, held_out));
-    if (format_.count_keys) summary.moments += kLacksUses;
     PARAMO_RETURN_IF_ERROR(
         exchange.put(SurveyTopic::kHeldOut, share, held_out));
     PARAMO_RETURN_IF_ERROR(PublishProfiles(share, exchange));
@@ -329,7 +328,7 @@ absl::Status SharedData::PublishProfiles(size_t share,
   return exchange.put(SurveyTopic::kProfiles, share, EncodeProfiles(profiles));
 }
 
-// A worker before release 0.9.0 publishes none, so its share is left out.
+// A survey from before release 0.9.0 has no profiles.
 absl::Status SharedData::FetchProfiles(const SurveyExchange& exchange) {
   ColumnProfiles profiles;
   for (size_t share = 0; share < layout_.shares.size(); ++share) {

@@ -14,8 +14,7 @@ using record_bytes::PutList;
 using record_bytes::Take;
 using record_bytes::TakeList;
 
-// Added to the label's id if a group follows the features. The examples of a
-// job without groups thus have the bytes that earlier releases expect.
+// Added to the label's id if a group follows the features.
 constexpr uint32_t kHasGroup = 2;
 
 absl::Status Malformed() {

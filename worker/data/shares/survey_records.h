@@ -22,7 +22,7 @@ enum class SurveyTopic {
   kHeldOut = 2,
   kWhole = 3,
   kRows = 4,
-  // Workers of releases 0.8.0 and 0.9.0 use 5.
+  // Stored surveys may have records of topic 5, which are not read.
   kProfiles = 6
 };
 

@@ -20,7 +20,7 @@ std::string EncodeTrainingSummary(const TrainingSummary& summary) {
   record_bytes::Put(summary.totals, bytes);
   record_bytes::PutList(summary.files, bytes);
   record_bytes::PutList(summary.sample, bytes);
-  // A release before 0.8.0 would ignore the tags, so it gets no list to accept.
+  // A summary whose uses are in the tags ends before the list.
   if (summary.totals.examples == 0 || !summary.keys.empty()) {
     record_bytes::PutList(summary.keys, bytes);
   }

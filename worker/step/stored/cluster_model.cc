@@ -65,12 +65,12 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
   model.stopped_ = stopped;
   // Asked first, because a peer creates the job and the schema before rows.
   PARAMO_ASSIGN_OR_RETURN(model.has_rows_, IsTrained(cluster, job));
-  PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
+  PARAMO_ASSIGN_OR_RETURN(const auto unfinished,
                           FindUnfinishedJob(cluster, stopped, job));
   // In one read, because a peer may be moving the second record to the first.
   auto summaries = model.records_.Get({kSummaryRecord, kFinalSummaryRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(summaries.status()));
-  if (unfinished == UnfinishedJob::kNone) {
+  if (!unfinished.has_value()) {
     PARAMO_RETURN_IF_ERROR(model.CheckMayReplaceOrContinue(job));
     model.final_version_ = (*summaries)[kFinalSummaryRecord].version;
   }
@@ -87,11 +87,6 @@ absl::StatusOr<ClusterModel> ClusterModel::Adopt(Cluster& cluster,
   PARAMO_RETURN_IF_ERROR(
       model.AddAdvice(ChooseLayout(layout, saved, job), job));
   ForgetListedKeys(job.example_format);
-  if (unfinished == UnfinishedJob::kSplitByOrder) {
-    job.example_format.split = SplitRule::kOrder;
-    job.example_format.split_id.clear();
-    job.example_format.reading_version = 1;
-  }
   return model;
 }
 
@@ -114,9 +109,9 @@ absl::Status ClusterModel::CheckMayReplaceOrContinue(const JobFile& job) const {
 
 absl::Status ClusterModel::PrepareIfNewJob(const JobFile& job) const {
   // Asked again, because a peer may have created the job since Adopt.
-  PARAMO_ASSIGN_OR_RETURN(const UnfinishedJob unfinished,
+  PARAMO_ASSIGN_OR_RETURN(const auto unfinished,
                           FindUnfinishedJob(*cluster_, stopped_, job));
-  if (unfinished != UnfinishedJob::kNone) return absl::OkStatus();
+  if (unfinished.has_value()) return absl::OkStatus();
   auto found =
       records_.Get({"manifest", kFinalSummaryRecord, kReplaceableRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
@@ -159,10 +154,8 @@ absl::Status ClusterModel::AdoptStored(JobFile& job, std::string summary) {
   auto schema = FetchSchema(*cluster_, job.table_prefix);
   PARAMO_RETURN_IF_ERROR(AddAdvice(schema.status(), job));
   state.schema = *std::move(schema);
-  if (state.schema) {
-    PARAMO_RETURN_IF_ERROR(
-        AddAdvice(CheckVersionChange(state.schema->job_version, job), job));
-  }
+  // Only version 1 has left models without a schema.
+  AdoptGradientScale(state.schema ? state.schema->job_version : 1, job);
   const ModelState with_summary = {state.schema, {}, std::move(summary)};
   return AddAdvice(AdoptModel(&with_summary, job), job);
 }

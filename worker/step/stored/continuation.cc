@@ -60,10 +60,10 @@ absl::Status AdoptSchema(const ModelSchema& schema, JobFile& job) {
   return absl::OkStatus();
 }
 
-absl::Status FitOptimizerState(const JobFile& job, ModelState& state) {
+absl::Status FitOptimizerState(JobFile& job, ModelState& state) {
   const bool kept = state.schema && state.schema->rule == job.rule;
   if (kept) {
-    PARAMO_RETURN_IF_ERROR(CheckVersionChange(state.schema->job_version, job));
+    AdoptGradientScale(state.schema->job_version, job);
   } else if (job.rule != "sgd") {
     LogWarning(
         "the saved model has no state of the rule %s, so the first steps are "

@@ -15,6 +15,7 @@
 #include "paramo/job.h"
 #include "paramo/records.h"
 #include "worker/step/client_status.h"
+#include "worker/step/job_identity.h"
 #include "worker/step/stored/survey_table.h"
 #include "worker/step/stored/worker_manifest.h"
 
@@ -107,9 +108,8 @@ absl::Status CheckNotReplaced(Cluster& cluster, const JobFile& job,
                               const JobReport& own, const StoredClaim& claim) {
   if (claim.replaced.contains(job.job)) return ReplacedError(job, claim.job);
   // A job writes the manifest before it has both data and workers. That record
-  // also shows a successor of an earlier release, and a resume to an old claim.
-  const bool has_begun = own.spec.definition.starts_with(job.text) &&
-                         own.spec.examples > 0 &&
+  // also shows a successor without a claim, and a resume to an old claim.
+  const bool has_begun = HasSettings(own, job) && own.spec.examples > 0 &&
                          (own.resumes || !own.workers.empty());
   if (!has_begun || !job.classifier()) return absl::OkStatus();
   const auto manifest = FetchWorkerManifest(cluster, job.table_prefix);
@@ -135,7 +135,7 @@ absl::StatusOr<std::set<std::string>> FindIdleRivals(Cluster& cluster,
                                                      const StoredClaim& claim) {
   std::set<std::string> names = claim.replaced;
   if (!claim.job.empty()) names.insert(claim.job);
-  // These have no claim if they are of an earlier release, or do not need one.
+  // These jobs may not have stored a claim.
   names.insert(job.table_prefix);
   if (const auto manifest = FetchWorkerManifest(cluster, job.table_prefix)) {
     names.insert(manifest->worker_job);
@@ -147,7 +147,7 @@ absl::StatusOr<std::set<std::string>> FindIdleRivals(Cluster& cluster,
     if (!report.has_value()) continue;
     // A copy has the records of its source, and a job's name can be reused. A
     // later release may have written a job file that this one cannot read.
-    const auto file = ParseJobFile(report->spec.definition, name);
+    const auto file = ParseStoredJobFile(report->spec.definition, name);
     const bool is_rival =
         file.ok() ? file->table_prefix == job.table_prefix : name == claim.job;
     if (!is_rival) continue;

@@ -16,7 +16,7 @@ namespace {
 // In one row, a row-wise rule or a bound on the norm would scale the embedding
 // by the weight's larger gradient, and 16 bits would round the weight.
 bool PrefersOneRow(const JobFile& job) {
-  return job.version >= 3 && job.continues() && job.kind().has_embeddings &&
+  return job.continues() && job.kind().has_embeddings &&
          job.feature_model.dim < kDimMax && job.table_storage == "f32" &&
          job.clipping.norm == 0 && !FindRule(job.rule)->IsRowwise();
 }

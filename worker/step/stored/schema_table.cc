@@ -8,6 +8,7 @@
 #include "common/base/status.h"
 #include "common/codec/byte_floats.h"
 #include "common/model/schema_rows.h"
+#include "worker/job/step_scale.h"
 #include "worker/step/client_status.h"
 #include "worker/step/cluster_tables.h"
 #include "worker/step/stored/row_layout.h"
@@ -111,7 +112,7 @@ absl::Status StoreSchema(Cluster& cluster, const Workload& work) {
 
 ModelSchema SchemaOf(const JobFile& job) {
   ModelSchema schema = {job.example_format, job.feature_model};
-  schema.job_version = static_cast<uint64_t>(job.version);
+  schema.job_version = job.ftrl_takes_means ? 1 : kJobFileVersion;
   if (job.strategy == Strategy::kFederated) {
     schema.buckets = job.federated.buckets;
   }
@@ -131,7 +132,7 @@ ModelSchema SchemaOf(const Workload& work, std::vector<float> unseen) {
 absl::StatusOr<std::optional<ModelSchema>> FetchSchema(
     Cluster& cluster, const std::string& prefix) {
   PARAMO_ASSIGN_OR_RETURN(auto schema, FindSchema(cluster, prefix));
-  // Otherwise the model would be read with the key function of release 0.2.0.
+  // Otherwise the model would be read with version 1 of the key function.
   if (!schema.has_value() && ManifestListsSchema(cluster, prefix)) {
     return absl::FailedPreconditionError(absl::StrCat(
         "model ", prefix, " has lost its schema, the table ", prefix,
@@ -163,6 +164,7 @@ absl::Status RecordSchema(Cluster& cluster, JobFile job) {
         " is not a logistic or deepfm model of release 0.2.0 or earlier"));
   }
   PARAMO_RETURN_IF_ERROR(AssumeEarlierRelease(job.example_format));
+  AdoptGradientScale(/*trained=*/1, job);
   PARAMO_RETURN_IF_ERROR(
       ClusterTables().Open(cluster, job, job.feature_model.Tables()));
   PARAMO_ASSIGN_OR_RETURN(const Workload work, OpenWorkload(std::move(job)));

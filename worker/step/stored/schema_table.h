@@ -37,7 +37,7 @@ absl::StatusOr<bool> IsTrained(Cluster& cluster, const JobFile& job);
 // Stores SchemaOf(work). Errors: those of the cluster.
 absl::Status StoreSchema(Cluster& cluster, const Workload& work);
 
-// Gives a model of an earlier release the schema of `job` and its data.
+// Gives a model of release 0.2.0 or earlier the schema of `job` and its data.
 // Errors: FAILED_PRECONDITION for any other model; those of OpenWorkload.
 absl::Status RecordSchema(Cluster& cluster, JobFile job);
 

@@ -24,8 +24,8 @@ constexpr uint64_t kSettled = UINT64_MAX;
 
 // The bytes of the record, as docs/formats/model.md lists them.
 struct StartEntry {
-  // A hash of the job's definition. An earlier release does not delete the
-  // record, and neither does a job that replaces one that never started.
+  // A hash of the job's definition. A job that replaces one that never started
+  // does not delete the record.
   uint64_t job = 0;
   uint64_t claimant = kSettled;  // the rank that is evaluating
   HeldOutLoss loss = {};

@@ -24,8 +24,8 @@ inline constexpr char kStartLossRecord[] = "worker/start_loss";
 
 // Returns the job's starting loss. Every member calls this before its first
 // barrier, once the tables hold the starting model. If no worker has stored a
-// loss yet, it is unknown unless `has_model`. It is also unknown if workers of
-// an earlier release have already trained.
+// loss yet, it is unknown unless `has_model`. It is also unknown if the job
+// has already trained.
 // Errors: those of CheckMember, the cluster and the data.
 absl::StatusOr<HeldOutLoss> AgreeOnStartLoss(Cluster& cluster, Job& job,
                                              const Workload& work,

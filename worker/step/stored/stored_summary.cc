@@ -26,8 +26,6 @@ namespace {
 // Exists from the first step of a job with model.l2 until its end, and has
 // the salt of its lists.
 constexpr char kTaggingRecord[] = "worker/tagging";
-// Exists while a worker of release 0.8.0 or 0.9.0 sets the tags.
-constexpr char kCommittingRecord[] = "worker/committing";
 
 // The same for all workers and restarts of a job.
 uint64_t ComputeSalt(const Job& job, const TrainingSummary& summary) {
@@ -42,43 +40,6 @@ uint64_t ComputeSalt(const Job& job, const TrainingSummary& summary) {
 uint64_t SaltOf(const Record& mark) {
   uint64_t salt = 0;
   return absl::SimpleAtoi(mark.value, &salt) ? salt : 0;
-}
-
-// A peer removes a mark before it drops the table that belongs to the mark.
-absl::StatusOr<bool> IsStillSet(const Records& records, const char* name,
-                                const Record& mark) {
-  PARAMO_ASSIGN_OR_RETURN(const Record later, FetchRecord(records, name));
-  return later.version == mark.version;
-}
-
-// Completes the last job, if a worker of an earlier release died at its end.
-absl::Status FinishReleasedCommit(Cluster& cluster, const JobFile& job) {
-  const Records records = RecordsOf(cluster, job);
-  PARAMO_ASSIGN_OR_RETURN(const Record mark,
-                          FetchRecord(records, kCommittingRecord));
-  if (mark.version == 0) return absl::OkStatus();
-  const auto tags = UseTags::Open(cluster, job);
-  if (!absl::IsNotFound(tags.status())) {
-    PARAMO_RETURN_IF_ERROR(tags.status());
-    PARAMO_ASSIGN_OR_RETURN(const bool has_uses,
-                            ReleasedUses(cluster, job).Commit(*tags));
-    PARAMO_ASSIGN_OR_RETURN(const bool is_set,
-                            IsStillSet(records, kCommittingRecord, mark));
-    if (!has_uses && is_set) {
-      LogWarning(
-          "model.l2: model %s was copied, or lost its table of uses, while a "
-          "job was ending, so some keys lack that job's uses and this run "
-          "may shrink their weights; copy the finished model, or train once on "
-          "all of the data",
-          job.table_prefix);
-    }
-  }
-  const std::string run =
-      model::FormatRun(model::RunPhase::kFinished, /*label=*/"");
-  const RecordChanges changes = {{kCommittingRecord, std::nullopt},
-                                 {"run", run}};
-  return FromClient(
-      records.Commit(changes, {{kCommittingRecord, mark.version}}).status());
 }
 
 void WarnOfUnfinishedUses(const JobFile& job) {
@@ -97,7 +58,7 @@ absl::Status UndoAbandonedJob(Cluster& cluster, const JobFile& job) {
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   const Record mark = (*found)[kTaggingRecord];
   if (mark.version == 0) return absl::OkStatus();
-  // A peer of an earlier release ends a job without removing the mark.
+  // A job that release 0.9.0 ended has both records, and its tags are final.
   const absl::Status undone = found->contains(kFinalSummaryRecord)
                                   ? absl::OkStatus()
                                   : UndoStoredTags(cluster, job, SaltOf(mark));
@@ -115,23 +76,11 @@ absl::Status UndoAbandonedJob(Cluster& cluster, const JobFile& job) {
       records.Commit(changes, {{kTaggingRecord, mark.version}}).status());
 }
 
-absl::Status DropCounts(Cluster& cluster, const JobFile& job) {
-  PARAMO_RETURN_IF_ERROR(ReleasedUses(cluster, job).Drop());
-  return UseLists::Drop(cluster, job);
-}
-
-// An old server must fail the job now, with one clear error.
-absl::Status CheckServersHaveTags(Cluster& cluster, const Table& table) {
-  const std::vector<uint64_t> keys = table.KeyPerShard();
-  const std::vector<float> zeros(keys.size());
-  PushPart part(table, keys, zeros);
-  return FromClient(cluster.Push({&part.AsTags(), 1}).status());
-}
-
 absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
     Cluster& cluster, const Workload& work, Job& job,
     const std::atomic<bool>& stop, const UseTags& keys,
-    const TrainingSummary& summary) {
+    const ReleasedUses& released) {
+  const TrainingSummary& summary = released.summary();
   const Records records = RecordsOf(cluster, work.job);
   const auto found = records.List("worker/");
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
@@ -144,8 +93,6 @@ absl::StatusOr<std::unique_ptr<StepUses>> CountAndBeginTagging(
   if (has_begun && absl::IsNotFound(lists.FetchPlan().status())) {
     WarnOfUnfinishedUses(work.job);
   }
-  PARAMO_RETURN_IF_ERROR(CheckServersHaveTags(cluster, lists.table()));
-  const ReleasedUses released(cluster, work.job, summary.keys);
   const bool has_tags = summary.totals.examples > 0;
   PARAMO_ASSIGN_OR_RETURN(
       const UsePlan plan,
@@ -176,10 +123,16 @@ absl::StatusOr<Record> FetchRecord(const Records& records, const char* name) {
   return std::move((*found)[name]);
 }
 
+absl::StatusOr<bool> IsStillSet(const Records& records, const char* name,
+                                const Record& mark) {
+  PARAMO_ASSIGN_OR_RETURN(const Record later, FetchRecord(records, name));
+  return later.version == mark.version;
+}
+
 absl::Status SettleLastJob(Cluster& cluster, const JobFile& job) {
-  PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, job));
+  PARAMO_RETURN_IF_ERROR(DropReleasedUses(cluster, job));
   PARAMO_RETURN_IF_ERROR(UndoAbandonedJob(cluster, job));
-  return DropCounts(cluster, job);
+  return UseLists::Drop(cluster, job);
 }
 
 absl::Status ReviewUseTags(Cluster& cluster, const JobFile& job,
@@ -195,9 +148,8 @@ absl::Status ReviewUseTags(Cluster& cluster, const JobFile& job,
   if (is_empty) {
     LogWarning(
         "model.l2: the rows of model %s have lost their counts of uses, so "
-        "this run may shrink their weights; an import does that, and so does a "
-        "restore by a release before 0.8.0. Restore the model with this "
-        "release, or train once on all of the data",
+        "this run may shrink their weights; an import does that. Restore the "
+        "model, or train once on all of the data",
         job.table_prefix);
   }
   return absl::OkStatus();
@@ -224,30 +176,15 @@ absl::StatusOr<std::unique_ptr<StepUses>> StartUses(
   if (work.job.l2 == 0) return nullptr;
   // Until it has joined, a peer may still drop the counts of the previous job.
   PARAMO_RETURN_IF_ERROR(AwaitJobStart(job, stop));
-  PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, work.job));
-  const Records records = RecordsOf(cluster, work.job);
   PARAMO_ASSIGN_OR_RETURN(const auto keys, UseTags::Open(cluster, work.job));
-  PARAMO_ASSIGN_OR_RETURN(Record record, FetchRecord(records, kSummaryRecord));
-  PARAMO_ASSIGN_OR_RETURN(
-      TrainingSummary summary,
-      DecodeTrainingSummary(std::exchange(record.value, {})));
-  const bool migrates = !summary.keys.empty();
-  if (migrates) {
-    LogInfo("moving the uses of %d keys into their rows", summary.keys.size());
-    PARAMO_RETURN_IF_ERROR(keys.Store(summary.keys));
-  }
+  PARAMO_ASSIGN_OR_RETURN(const auto released,
+                          ReleasedUses::Open(cluster, work.job, keys));
   std::unique_ptr<StepUses> uses;
   if (work.files.mode != RunFiles::Mode::kRepeat) {
     PARAMO_ASSIGN_OR_RETURN(
-        uses, CountAndBeginTagging(cluster, work, job, stop, keys, summary));
+        uses, CountAndBeginTagging(cluster, work, job, stop, keys, released));
   }
-  if (!migrates) return uses;
-  summary.keys.clear();
-  const std::string rest = EncodeTrainingSummary(summary);
-  // If the expectation fails, a peer has done the same.
-  const auto stored = records.Commit({{kSummaryRecord, rest}},
-                                     {{kSummaryRecord, record.version}});
-  PARAMO_RETURN_IF_ERROR(FromClient(stored.status()));
+  PARAMO_RETURN_IF_ERROR(released.Remove());
   return uses;
 }
 
@@ -274,13 +211,12 @@ absl::Status StoreFinalSummary(Cluster& cluster, const Workload& work,
   PARAMO_RETURN_IF_ERROR(
       FromClient(records.Commit(changes, {{kFinalSummaryRecord, 0}}).status()));
   FaultPoint("worker.uses.committed");
-  return FinishReleasedCommit(cluster, job);
+  return absl::OkStatus();
 }
 
 absl::StatusOr<std::string> FetchFinalSummary(Cluster& cluster,
                                               const JobFile& job,
                                               const TableState& weights) {
-  PARAMO_RETURN_IF_ERROR(FinishReleasedCommit(cluster, job));
   auto found = RecordsOf(cluster, job)
                    .Get({kFinalSummaryRecord, kSummaryRecord, kTaggingRecord});
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
@@ -318,9 +254,8 @@ absl::Status DropCountsIfDone(Cluster& cluster, const JobFile& job) {
   const auto found = RecordsOf(cluster, job).List("worker/");
   PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
   const bool is_done = report->phase > JobPhase::kRunning &&
-                       found->contains(kFinalSummaryRecord) &&
-                       !found->contains(kCommittingRecord);
-  return is_done ? DropCounts(cluster, job) : absl::OkStatus();
+                       found->contains(kFinalSummaryRecord);
+  return is_done ? UseLists::Drop(cluster, job) : absl::OkStatus();
 }
 
 }  // namespace paramo

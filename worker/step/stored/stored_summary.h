@@ -25,6 +25,10 @@ inline constexpr char kFinalSummaryRecord[] = "worker/final-history";
 Records RecordsOf(Cluster& cluster, const JobFile& job);
 // An absent record is empty, and has version 0.
 absl::StatusOr<Record> FetchRecord(const Records& records, const char* name);
+// Whether the record `name` is still `mark`. A worker removes a mark before it
+// drops the table that belongs to the mark.
+absl::StatusOr<bool> IsStillSet(const Records& records, const char* name,
+                                const Record& mark);
 
 // Before a new job: gives the tags the uses of exactly the finished jobs, and
 // drops what the last job stored for model.l2.
@@ -38,8 +42,8 @@ absl::Status ReviewUseTags(Cluster& cluster, const JobFile& job,
 absl::StatusOr<std::string> LoadUseTags(Cluster& cluster, const JobFile& job,
                                         const ModelState& file);
 
-// With model.l2, migrates the summary of an earlier release, and counts the
-// uses of the keys. Returns null if the job has nothing to learn with model.l2.
+// Counts the uses of the keys. Returns null if the job has nothing to learn
+// with model.l2.
 // Errors: also those of AwaitJobStart and CountUses.
 absl::StatusOr<std::unique_ptr<StepUses>> StartUses(
     Cluster& cluster, const Workload& work, Job& job,

@@ -13,12 +13,13 @@
 #include "paramo/records.h"
 #include "worker/step/client_status.h"
 #include "worker/step/peer_wait_log.h"
-#include "worker/step/stored/released_survey.h"
+#include "worker/step/stored/table_rows.h"
 
 namespace paramo {
 namespace {
 
 constexpr size_t kJobNameBytes = 120;
+constexpr uint32_t kReleasedSurveyDim = 1024;
 constexpr absl::Duration kPoll = absl::Milliseconds(50);
 
 std::string TableNameOf(const std::string& job) {
@@ -38,19 +39,13 @@ class SurveyRecords {
   static absl::StatusOr<SurveyRecords> Open(Cluster& cluster, const Job& job,
                                             sdk::Durability durability) {
     SurveyRecords records(cluster, job, durability);
-    const Result<Table> table = cluster.OpenTable(TableNameOf(job.spec().name));
-    if (table.ok() && IsReleasedSurvey(*table)) {
-      records.released_ = *table;
-    } else {
-      PARAMO_RETURN_IF_ERROR(
-          FromClient(records.mailbox_.Write(records.OpenedSlot(), "")));
-    }
+    PARAMO_RETURN_IF_ERROR(
+        FromClient(records.mailbox_.Write(records.OpenedSlot(), "")));
     return records;
   }
 
   absl::Status Put(SurveyTopic topic, size_t share,
                    const std::string& record) const {
-    if (released_.has_value()) return absl::OkStatus();
     // A write would create a dropped table again.
     const auto opened = mailbox_.Read({OpenedSlot()});
     if (!opened.ok() || opened->empty()) return FromClient(opened.status());
@@ -60,11 +55,6 @@ class SurveyRecords {
 
   absl::StatusOr<Lookup> Find(SurveyTopic topic, size_t share) const {
     Lookup lookup;
-    if (released_.has_value()) {
-      PARAMO_ASSIGN_OR_RETURN(
-          lookup.record, ReadReleasedSurvey(*released_, job_, topic, share));
-      return lookup;
-    }
     const uint64_t slot = SlotOf(static_cast<uint64_t>(topic), share);
     auto found = mailbox_.Read({slot, OpenedSlot()});
     PARAMO_RETURN_IF_ERROR(FromClient(found.status()));
@@ -100,7 +90,6 @@ class SurveyRecords {
   Mailbox mailbox_;
   uint64_t job_;  // a hash of its definition
   uint64_t rank_;
-  std::optional<Table> released_;  // read instead of the mailbox
 };
 
 absl::StatusOr<std::vector<std::string>> Gather(
@@ -121,6 +110,25 @@ absl::StatusOr<std::vector<std::string>> Gather(
   };
   PARAMO_RETURN_IF_ERROR(RunSharedTasks(job, stop, {"read share", find, run}));
   return all;
+}
+
+bool IsReleasedSurvey(const Table& table) {
+  return table.dim() == kReleasedSurveyDim;
+}
+
+// Any other table of that name is a user's.
+bool IsSurvey(const Table& table) {
+  return IsReleasedSurvey(table) ||
+         IsMailbox(table.dim(), table.info().spec.seed);
+}
+
+absl::Status DropSurveyIf(Cluster& cluster, const std::string& job,
+                          bool (*matches)(const Table&)) {
+  const Result<Table> table = cluster.OpenTable(TableNameOf(job));
+  if (table.status().code() == Code::kNotFound) return absl::OkStatus();
+  PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
+  return matches(*table) ? DropIfPresent(cluster, table->name())
+                         : absl::OkStatus();
 }
 
 }  // namespace
@@ -155,14 +163,11 @@ absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
 }
 
 absl::Status DropSurveyTable(Cluster& cluster, const std::string& job) {
-  const Result<Table> table = cluster.OpenTable(TableNameOf(job));
-  absl::Status status = FromClient(table.status());
-  // Any other table of that name is a user's.
-  if (status.ok() && (IsReleasedSurvey(*table) ||
-                      IsMailbox(table->dim(), table->info().spec.seed))) {
-    status = FromClient(cluster.DropTable(table->name()));
-  }
-  return absl::IsNotFound(status) ? absl::OkStatus() : status;
+  return DropSurveyIf(cluster, job, IsSurvey);
+}
+
+absl::Status DropReleasedSurveyTable(Cluster& cluster, const std::string& job) {
+  return DropSurveyIf(cluster, job, IsReleasedSurvey);
 }
 
 }  // namespace paramo

@@ -26,5 +26,7 @@ absl::StatusOr<SurveyExchange> OpenSurveyTable(Cluster& cluster, Job& job,
 
 // Drops the table if there is one. Errors: those of the cluster.
 absl::Status DropSurveyTable(Cluster& cluster, const std::string& job);
+// Drops only a table of release 0.3.0, which is not a mailbox.
+absl::Status DropReleasedSurveyTable(Cluster& cluster, const std::string& job);
 
 }  // namespace paramo

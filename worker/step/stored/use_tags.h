@@ -21,7 +21,7 @@ std::vector<uint64_t> KeysOf(std::span<const UsedKey> keys);
 
 // Several workers may call the same method at once, and repeat it after any
 // failure. Borrows the cluster. Threads: one.
-// Errors: those of the cluster; FAILED_PRECONDITION if a server is too old.
+// Errors: those of the cluster.
 class UseTags {
  public:
   static absl::StatusOr<UseTags> Open(Cluster& cluster, const JobFile& job);

@@ -177,13 +177,11 @@ class PartSummer {
   uint64_t summed_keys_ = 0;
 };
 
-// A worker of an earlier release never writes the lists, so none waits for it.
 absl::StatusOr<TaskState> FindTask(const UseCount& count, Milestone milestone,
                                    uint32_t index) {
   PARAMO_ASSIGN_OR_RETURN(const bool is_done,
                           count.lists.HasReached(milestone, index));
-  if (is_done) return TaskState::kDone;
-  return count.released.HasTable() ? TaskState::kUnshared : TaskState::kOpen;
+  return is_done ? TaskState::kDone : TaskState::kOpen;
 }
 
 }  // namespace

@@ -1,8 +1,12 @@
-// What an unfinished job of an earlier release has stored for model.l2
-// (docs/formats/model.md).
+// Converts what an earlier release has stored for model.l2
+// (docs/formats/model.md). Releases 0.8.0 and 0.9.0 keep the uses of a job in
+// the table PREFIX.uses, and earlier ones list all keys in the model's training
+// summary. Several workers may convert at once, and may be killed at any point.
+// Errors: those of the cluster.
 #pragma once
 
 #include <span>
+#include <utility>
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
@@ -13,37 +17,45 @@
 
 namespace paramo {
 
-// Releases 0.8.0 and 0.9.0 write the table PREFIX.uses, and earlier ones list
-// the keys in the model's training summary.
-// Borrows its arguments. Errors: those of the cluster. Threads: one.
+// Adds the uses of the last job to the tags, if its worker died while it was
+// doing so. Cost: a scan of PREFIX.uses, and a write of each of its keys.
+absl::Status FinishReleasedCommit(Cluster& cluster, const JobFile& job);
+
+// Drops PREFIX.uses if it exists.
+absl::Status DropReleasedUses(Cluster& cluster, const JobFile& job);
+
+// The conversion by the members of a job. They call Open, count the uses with
+// KeepStartWeights, and call Remove before their first step.
+// Borrows the cluster and the job file. Threads: one.
 class ReleasedUses {
  public:
-  // `listed` has keys only if a release before 0.8.0 wrote it.
-  ReleasedUses(Cluster& cluster, const JobFile& job,
-               std::span<const TrainingSummary::Key> listed = {})
-      : cluster_(cluster), job_(job), listed_(listed) {}
+  // Reads the summary, and moves the uses that it lists into the tags.
+  // Errors: also DATA_LOSS.
+  static absl::StatusOr<ReleasedUses> Open(Cluster& cluster, const JobFile& job,
+                                           const UseTags& tags);
 
-  // Also returns false after an error.
-  bool HasTable() const { return OpenTable().ok(); }
+  // The summary that the job starts from.
+  const TrainingSummary& summary() const { return summary_; }
 
   // Replaces present weights with those at the start of the job, of which the
   // earlier release may have trained a part.
   absl::Status KeepStartWeights(std::span<UsedKey> keys) const;
 
-  // Adds the uses of a finished job to the tags, which the earlier release did
-  // after its last step. Returns false without the table.
-  // Cost: a scan of the table, and a write of each of its keys.
-  absl::StatusOr<bool> Commit(const UseTags& use_tags) const;
-
-  // Drops the table if it exists.
-  absl::Status Drop() const;
+  // Removes the list and the table, once the job's UseLists are complete.
+  absl::Status Remove() const;
 
  private:
-  absl::StatusOr<Table> OpenTable() const;
+  ReleasedUses(Cluster& cluster, const JobFile& job, TrainingSummary summary,
+               uint64_t summary_version)
+      : cluster_(&cluster),
+        job_(&job),
+        summary_(std::move(summary)),
+        summary_version_(summary_version) {}
 
-  Cluster& cluster_;
-  const JobFile& job_;
-  const std::span<const TrainingSummary::Key> listed_;
+  Cluster* cluster_;
+  const JobFile* job_;
+  TrainingSummary summary_;
+  uint64_t summary_version_;  // of its record
 };
 
 }  // namespace paramo

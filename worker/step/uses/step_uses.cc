@@ -21,8 +21,7 @@ StepUses::StepUses(Cluster& cluster, const Workload& work, Table weights,
       rule_(plan.rule),
       shares_(lists, plan, FindShareEnds(work), work.job.cache_dir),
       writer_(cluster, std::move(weights), lists, plan.rule,
-              work.job.prefetch_staleness),
-      released_(cluster, work.job) {}
+              work.job.prefetch_staleness) {}
 
 absl::Status StepUses::Prepare(StepInput& input) {
   return shares_.Find(input.batch.indices, input.keys.parts[kWeightTable].keys,
@@ -54,10 +53,7 @@ const std::vector<KeyUses>& StepUses::Collect(const StepInput& input,
     const auto [data_shard, batch] = BatchId::Of(input.batch);
     number = data_shard * batches_.batches_per_data_shard + batch;
   }
-  // A peer of an earlier release takes every tag for the earlier uses. It has
-  // created its table before the first step, and the job's end sets the tags.
-  if (!writes_tags_.has_value()) writes_tags_ = !released_.HasTable();
-  if (*writes_tags_) writer_.Add(clock, number, std::move(untagged));
+  if (writes_tags_) writer_.Add(clock, number, std::move(untagged));
   writer_.Advance(clock);
   return collected_;
 }

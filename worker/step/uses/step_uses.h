@@ -3,7 +3,6 @@
 #pragma once
 
 #include <cstdint>
-#include <optional>
 #include <vector>
 
 #include "absl/functional/function_ref.h"
@@ -11,7 +10,6 @@
 #include "paramo/cluster.h"
 #include "worker/step/sides.h"
 #include "worker/step/step_input.h"
-#include "worker/step/uses/released_uses.h"
 #include "worker/step/uses/share_uses.h"
 #include "worker/step/uses/tag_writer.h"
 #include "worker/step/workload.h"
@@ -61,8 +59,7 @@ class StepUses {
   const TagRule rule_;
   ShareUses shares_;
   TagWriter writer_;
-  const ReleasedUses released_;
-  std::optional<bool> writes_tags_;  // decided at the first step
+  bool writes_tags_ = true;
   // By side, in the order of the step's plan.
   std::vector<float> tags_[kSidesMax];
   std::vector<KeyUses> collected_;

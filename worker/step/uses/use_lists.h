@@ -43,8 +43,8 @@ class UseLists {
     kUndone = 6    // of a part: its keys have their tags from before the job
   };
 
-  // `salt` identifies the job, and is part of every row's key. A worker of an
-  // earlier release can create a job without dropping the last job's rows.
+  // `salt` identifies the job, and is part of every row's key, so that the rows
+  // of another job never count.
   static absl::StatusOr<UseLists> Create(Cluster& cluster, const JobFile& job,
                                          uint64_t salt);
   // Errors: also NOT_FOUND.

@@ -109,7 +109,6 @@ TEST(JobData, ReadsTheKeysForDirtyLogs) {
                  {"data.max_bad_rows", "0.5%"}});
   ASSERT_TRUE(job.ok()) << job.status();
   const ExampleFormat& format = job->example_format;
-  EXPECT_EQ(job->version, 3);
   EXPECT_EQ(format.dates.at("a1"), DateOrder::kDayFirst);
   EXPECT_EQ(format.dates.at("b1"), DateOrder::kMonthFirst);
   EXPECT_EQ(format.negative, "view");

@@ -17,10 +17,7 @@ using ::testing::Not;
 
 class IdleGpuWarningTest : public ::testing::Test {
  protected:
-  IdleGpuWarningTest() {
-    job_.version = 3;
-    job_.sync = Sync::kAsync;
-  }
+  IdleGpuWarningTest() { job_.sync = Sync::kAsync; }
 
   // Adds windows of 50 steps of 100 ms, and returns the warnings.
   std::vector<std::string> AddWindows(int count, StepPhase phase, int wait_ms) {
@@ -56,11 +53,10 @@ TEST_F(IdleGpuWarningTest, IgnoresSingleStallsAndShortWaits) {
   }
 }
 
-TEST_F(IdleGpuWarningTest, NamesTheVersionAndThePolicyThatTheKeyNeeds) {
-  job_.version = 1;
+TEST_F(IdleGpuWarningTest, NamesThePolicyThatTheKeyNeeds) {
   job_.sync = Sync::kBsp;
   EXPECT_THAT(WarningAbout(StepPhase::kPush),
-              HasSubstr("2}` and `version: 3` and `sync: async`"));
+              HasSubstr("2}` and `sync: async`"));
 }
 
 TEST_F(IdleGpuWarningTest, RaisesTheBoundOfSspWithTheStaleness) {

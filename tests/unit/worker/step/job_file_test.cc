@@ -18,7 +18,7 @@ using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using ::testing::Pair;
 
-const char kGood[] = R"(version: 1
+const char kGood[] = R"(version: 3
 job: fashion
 sync: bsp
 epochs: 5
@@ -54,24 +54,57 @@ std::string ErrorOf(const std::string& text) {
   return std::string(job.status().message());
 }
 
-TEST(JobFile, PrefetchNeedsAPolicyAndAVersionThatAllowIt) {
-  const auto text = [](int version, const char* sync, int staleness) {
-    return With("version: 1\njob: fashion\nsync: bsp",
-                absl::StrCat("version: ", version, "\njob: fashion\nsync: ",
-                             sync, "\nprefetch: {staleness: ", staleness, "}"));
+TEST(JobFile, TheVersionIsOptionalAndOlderOnesNameTheUpgradeStep) {
+  EXPECT_TRUE(ParseJobFile(With("version: 3\n", ""), "job.yaml").ok());
+  EXPECT_THAT(ErrorOf(With("version: 3", "version: 1")),
+              AllOf(HasSubstr("job.yaml:1:"), HasSubstr("delete this line"),
+                    HasSubstr("optimizer.lr")));
+  EXPECT_THAT(ErrorOf(With("version: 3", "version: '2'")),
+              HasSubstr("2 is no longer supported; delete this line"));
+  EXPECT_THAT(ErrorOf(With("version: 3", "version: [3]")),
+              HasSubstr("must be 3"));
+}
+
+TEST(JobFile, SettingsAreComparedWithoutTheVersion) {
+  const std::string first = With("version: 3", "version: 1  # the first");
+  EXPECT_TRUE(HaveSameSettings(first, kGood));
+  EXPECT_TRUE(HaveSameSettings(first, With("version: 3\n", "")));
+  EXPECT_TRUE(HaveSameSettings(R"({"a": 1, "version": 2})", R"({"a": 1})"));
+  EXPECT_FALSE(HaveSameSettings(first, With("lr: 0.05", "lr: 0.5")));
+  EXPECT_FALSE(HaveSameSettings(first, With("seed: 1\n", "")));
+  EXPECT_FALSE(HaveSameSettings(first, With("128, 10]", "128, 10, 10]")));
+  EXPECT_FALSE(HaveSameSettings("a: {version: 1}", "a: {}"));
+  EXPECT_FALSE(HaveSameSettings("{", kGood));
+}
+
+TEST(JobFile, AStoredFtrlJobOfVersion1KeepsItsSettings) {
+  const auto beta_of = [](const char* version) {
+    const std::string text = absl::StrReplaceAll(
+        kGood, {{"version: 3", version}, {"momentum", "ftrl\n  beta: 64"}});
+    return ParseStoredJobFile(text, "job").value().TableRule().params["beta"];
+  };
+  EXPECT_EQ(beta_of("version: 1"), 64);
+  EXPECT_EQ(beta_of("version: 2"), 64.0 / 128);
+  EXPECT_EQ(beta_of(""), 64.0 / 128);
+}
+
+TEST(JobFile, PrefetchNeedsAPolicyThatAllowsIt) {
+  const auto text = [](const char* sync, int staleness) {
+    return With("sync: bsp",
+                absl::StrCat("sync: ", sync,
+                             "\nprefetch: {staleness: ", staleness, "}"));
   };
   const auto staleness_of = [](const std::string& file) {
     return ParseJobFile(file, "job.yaml").value().prefetch_staleness;
   };
   EXPECT_EQ(staleness_of(kGood), 0u);
-  EXPECT_EQ(staleness_of(text(1, "bsp", 0)), 0u);
-  EXPECT_EQ(staleness_of(text(2, "ssp:3", 3)), 3u);
-  EXPECT_EQ(staleness_of(text(3, "async", 8)), 8u);
-  EXPECT_THAT(ErrorOf(text(3, "async", 9)), HasSubstr("prefetch.staleness"));
-  EXPECT_THAT(ErrorOf(text(3, "bsp", 2)), HasSubstr("async or ssp:2"));
-  EXPECT_THAT(ErrorOf(text(3, "ssp:2", 3)), HasSubstr("set sync to ssp:3"));
-  EXPECT_THAT(ErrorOf(text(1, "async", 1)), HasSubstr("`version: 3`"));
-  EXPECT_THAT(ErrorOf(text(3, "bsp", 1) + "strategy: allreduce\n"),
+  EXPECT_EQ(staleness_of(text("bsp", 0)), 0u);
+  EXPECT_EQ(staleness_of(text("ssp:3", 3)), 3u);
+  EXPECT_EQ(staleness_of(text("async", 8)), 8u);
+  EXPECT_THAT(ErrorOf(text("async", 9)), HasSubstr("prefetch.staleness"));
+  EXPECT_THAT(ErrorOf(text("bsp", 2)), HasSubstr("async or ssp:2"));
+  EXPECT_THAT(ErrorOf(text("ssp:2", 3)), HasSubstr("set sync to ssp:3"));
+  EXPECT_THAT(ErrorOf(text("bsp", 1) + "strategy: allreduce\n"),
               HasSubstr("requires strategy ps"));
 }
 
@@ -108,7 +141,7 @@ TEST(JobFile, TheExampleOfTheReferenceIsValid) {
 
 TEST(JobFile, DefaultsAreThoseOfTheReference) {
   auto job = ParseJobFile(
-      "version: 1\njob: a\nepochs: 1\nworkers: 1\n"
+      "job: a\nepochs: 1\nworkers: 1\n"
       "data: {format: idx, dir: /d, global_batch: 8}\n"
       "model: {kind: softmax, layers: [4, 2]}\n"
       "optimizer: {rule: sgd, lr: 1}\n",
@@ -261,7 +294,7 @@ TEST(JobFile, ErrorsNameLineAndSuggestion) {
 TEST(JobFile, RefusesValuesOutsideTheirRange) {
   for (const auto& [from, to] :
        std::vector<std::pair<std::string, std::string>>{
-           {"version: 1", "version: 4"},
+           {"version: 3", "version: 4"},
            {"epochs: 5", "epochs: 0"},
            {"seed: 1", "seed: -1"},
            {"workers: 2", "workers: 0"},
@@ -304,7 +337,7 @@ TEST(JobFile, RefusesWhatIsNotAMap) {
 }
 
 const char kLink[] =
-    "version: 1\njob: g\nsync: async\nepochs: 1\nworkers: 1\n"
+    "job: g\nsync: async\nepochs: 1\nworkers: 1\n"
     "data: {format: debgraph, file: /d, global_batch: 8, partition: "
     "contiguous}\n"
     "model: {kind: link, dim: 16, negatives: 3}\n"

@@ -35,8 +35,8 @@ class SparseReferenceTest : public ::testing::Test {
                                 const std::string& model, int workers = 2) {
     return OpenWorkload(*ReadJobFile(Write(
         "job.yaml",
-        absl::StrCat("version: 1\njob: a\nsync: async\nepochs: 4\nworkers: ",
-                     workers, "\ndata: {format: ", format, ", file: ",
+        absl::StrCat("job: a\nsync: async\nepochs: 4\nworkers: ", workers,
+                     "\ndata: {format: ", format, ", file: ",
                      Write("data", data), ", global_batch: 32}\nmodel: ", model,
                      "\noptimizer: {rule: adagrad, lr: 0.2}\n"))));
   }

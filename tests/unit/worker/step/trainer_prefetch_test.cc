@@ -20,7 +20,6 @@ class PrefetchTest : public TrainerTest,
  protected:
   PrefetchTest() {
     step_.dense = GetParam();
-    work_.job.version = 3;
     work_.job.sync = Sync::kAsync;
     work_.job.prefetch_staleness = 2;
   }

@@ -110,34 +110,6 @@ TEST_F(TrainerTest, ThePushOfAStepIsOnItsWayWhileTheNextIsComputed) {
   EXPECT_EQ(Count("push"), 5u);
 }
 
-TEST_F(TrainerTest, AsyncPullsTheNextStepBeforeItComputes) {
-  step_.dense = false;
-  work_.job.sync = Sync::kAsync;
-  std::vector<bool> pulled_ahead;
-  job_.push_answer = [&](const StepOptions& step) {
-    pulled_ahead.push_back(step.pulled_ahead);
-    return std::optional<Result<PushAck>>(PushAck{});
-  };
-  ExpectEnding(Ending::kDone);
-  EXPECT_THAT(events_,
-              ElementsAre("barrier start", "pull 0",                  //
-                          "pull 1", "compute 0 on 0", "push 0 of 2",  //
-                          "pull 2", "compute 1 on 1", "push 1 of 2",  //
-                          "pull 3", "compute 2 on 0", "push 2 of 2",  //
-                          "compute 3 on 1", "push 3 of 2",            //
-                          "barrier finished", "evaluate"));
-  EXPECT_THAT(pulled_ahead, ElementsAre(false, true, true, true));
-}
-
-// The servers hold the pull of clock 1 until the bound allows it.
-TEST_F(TrainerTest, SspPullsAheadWithTheClockOfTheNextStep) {
-  work_.job.sync = Sync::kSsp;
-  work_.job.sync.staleness = 1;
-  ExpectEnding(Ending::kDone);
-  EXPECT_THAT(Events(events_.begin() + 1, events_.begin() + 5),
-              ElementsAre("pull 0", "pull 1", "compute 0 on 0", "push 0 of 2"));
-}
-
 TEST_F(TrainerTest, SspWithoutStalenessPullsAfterItsPush) {
   work_.job.sync = Sync::kSsp;
   ExpectEnding(Ending::kDone);
@@ -174,7 +146,6 @@ class OrderedPullTest
   OrderedPullTest() {
     step_.dense = std::get<0>(GetParam());
     work_.job.sync = *Sync::Parse(std::get<1>(GetParam()));
-    work_.job.version = 2;
   }
 };
 

@@ -34,11 +34,10 @@ class WorkloadTest : public ::testing::Test {
     std::ofstream(directory_ + "/" + name, std::ios::binary) << bytes;
   }
   absl::StatusOr<Workload> Open(const std::string& layers) {
-    Write(
-        "job.yaml",
-        "version: 1\njob: a\nepochs: 1\nworkers: 1\ndata: {format: idx, dir: " +
-            directory_ + ", global_batch: 1}\nmodel: {kind: mlp, layers: " +
-            layers + "}\noptimizer: {rule: sgd, lr: 0.1}\n");
+    Write("job.yaml",
+          "job: a\nepochs: 1\nworkers: 1\ndata: {format: idx, dir: " +
+              directory_ + ", global_batch: 1}\nmodel: {kind: mlp, layers: " +
+              layers + "}\noptimizer: {rule: sgd, lr: 0.1}\n");
     return OpenWorkload(*ReadJobFile(directory_ + "/job.yaml"));
   }
 
