@@ -19,8 +19,8 @@ using WorkerId = uint32_t;     // a member's rank within its job
 
 inline constexpr SessionId kNoSession = 0;
 
-// The session epoch of job members that join a coordinator of release 0.7.0 or
-// later. It lets a shard refuse a former member without keeping a list of them.
+// The session epoch that job members get when they join. It lets a shard refuse
+// a former member without keeping a list of them.
 inline constexpr uint32_t kMemberSessionEpoch = uint32_t{1} << 30;
 
 }  // namespace paramo

@@ -94,12 +94,6 @@ inline constexpr size_t kBundlePartsMax = 1024;
 // A takeover must apply them first, which takes about a millisecond per shard.
 inline constexpr size_t kUnappliedBytesMax = size_t{1} << 20;
 
-// ---- Key lists --------------------------------------------------------------
-
-// Servers before 0.4.0 cache lists of so many keys, unless the section has
-// kFlagNoKeyList.
-inline constexpr size_t kKeyListKeysMin = 256;
-
 // ---- Sessions ---------------------------------------------------------------
 
 // Pushes of one session in flight per shard. The window of remembered answers

@@ -272,7 +272,7 @@ Result Damage(const Observation& seen) {
              damaged(/*repairable=*/true),
              "keep the other servers running until the repair ends, and check "
              "this server's disk");
-  // The coordinator may not have heard of it yet, or be of an earlier release.
+  // The coordinator may not have heard of it yet.
   if (finding.verdict == Verdict::kGood) {
     AddProblem(finding, Verdict::kCare, "damaged replicas on",
                AddressesWhere(seen,

@@ -50,7 +50,7 @@ std::string DescribeDates(const v1::ClusterState& state) {
 
 Result CheckDates(const Observation& seen) {
   if (!seen.state.has_dates()) {
-    // A coordinator of an earlier release compares no dates.
+    // Without the coordinator's metrics, nothing is known of the dates.
     if (!ReportsMetric(seen, "paramo_coordinator_clocks_wrong")) {
       return std::nullopt;
     }

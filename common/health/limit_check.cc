@@ -80,8 +80,7 @@ Result AgeLimits(const Observation& seen) {
   }
   CheckClusterLimit("sessions of a shard", sessions, kSessionsPerShardMax,
                     "reuse connections, or shorten the coordinator's "
-                    "--session-lease; servers forget clients only once all of "
-                    "them run release 0.6.0",
+                    "--session-lease",
                     finding);
   return finding;
 }

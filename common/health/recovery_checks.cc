@@ -14,7 +14,7 @@
 namespace paramo::health {
 namespace {
 
-// A coordinator of an earlier release records neither losses nor conflicts.
+// Reports nothing if the coordinator's metrics were not observed.
 Result GoodIfRecorded(const Observation& seen, const char* found) {
   if (!ReportsMetric(seen, "paramo_coordinator_losses")) return std::nullopt;
   return Good(found);

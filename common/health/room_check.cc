@@ -2,7 +2,6 @@
 
 #include "absl/strings/str_cat.h"
 #include "common/health/shard_health.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo::health {
@@ -48,16 +47,10 @@ std::string DescribeGraces(const v1::ClusterState& state) {
   return names.empty() ? "" : "the repair waits for " + JoinNames(names);
 }
 
-// The coordinator publishes only problems, and an earlier release none at all.
+// The coordinator publishes only problems.
 Result CheckRoom(const Observation& seen) {
   Finding finding =
       Good("no replica would lack disk space after a server's loss");
-  for (const v1::Server& server : seen.state.servers()) {
-    if (IsUpAndReachable(server) &&
-        !HasCapability(server, Capability::kStorageReport)) {
-      finding.found = "not checked on the servers of an earlier release";
-    }
-  }
   AddProblem(finding, Verdict::kCare, "replicas fit on no disk",
              ListLackingRoom(seen.state),
              "start any server that is down, add a server, enlarge these disks "

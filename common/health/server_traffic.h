@@ -8,8 +8,7 @@
 namespace paramo::health {
 
 // Bytes per second of the rows that were pulled from or pushed to the server's
-// replicas in the last 10 s. Nothing if the server sent no metrics, or if its
-// release (0.4.0 or earlier) does not measure traffic.
+// replicas in the last 10 s. Nothing if the server sent no metrics.
 std::optional<double> ComputeTraffic(const Process& server);
 
 Result CheckServerTraffic(const Observation& seen);

@@ -1,5 +1,5 @@
 paramo_library(common/routing
-  SOURCES capabilities.cc features.cc lineage.cc missing_servers.cc quotas.cc
+  SOURCES features.cc lineage.cc missing_servers.cc quotas.cc
           commit_position.cc losses.cc returning_copy.cc routing.cc
           server_releases.cc shard_map.cc
   DEPS paramo::common_base

@@ -50,7 +50,7 @@ struct CopyPosition {
 struct UncheckedTakeover {
   Epoch term = 0;
   Lsn lsn = 0;
-  // A coordinator of release 0.9.0 sets neither of these.
+  // A stored entry may lack both of these.
   Epoch last_epoch = 0;      // of record `lsn`
   bool is_unproven = false;  // the primary may lack acknowledged records
 

@@ -9,8 +9,7 @@ class ClusterState;
 }  // namespace v1
 
 // Returns a text such as "2 of 3 servers have registered; start 1 more, or
-// lower the coordinator's --servers". It is empty if no server is awaited, and
-// for coordinators before 0.6.0.
+// lower the coordinator's --servers". It is empty if no server is awaited.
 std::string DescribeMissingServers(const v1::ClusterState& state);
 
 }  // namespace paramo

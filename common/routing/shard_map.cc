@@ -5,24 +5,10 @@
 
 #include "absl/strings/str_format.h"
 #include "common/base/check.h"
-#include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
-namespace {
-
-bool IsInUse(const v1::ClusterState& state, const v1::Server& server) {
-  if (server.status() != v1::SERVER_STATUS_DOWN) return true;
-  for (const v1::Shard& shard : state.shards()) {
-    for (const v1::Replica& replica : shard.in_sync()) {
-      if (replica.server() == server.id()) return true;
-    }
-  }
-  return false;
-}
-
-}  // namespace
 
 absl::StatusOr<std::shared_ptr<const ShardMap>> ShardMap::FromState(
     const v1::ClusterState& state) {
@@ -59,14 +45,6 @@ absl::StatusOr<std::shared_ptr<ShardMap>> ShardMap::Build(
     location.incarnation = server.incarnation();
     location.address = server.address();
     map->servers_.push_back(std::move(location));
-    if (!HasCapability(server, Capability::kBundles) &&
-        IsInUse(state, server)) {
-      map->takes_bundles_ = false;
-    }
-    if (!HasCapability(server, Capability::kRefresh) &&
-        IsInUse(state, server)) {
-      map->takes_refreshes_ = false;
-    }
   }
   auto by_id = [](const ServerLocation& a, const ServerLocation& b) {
     return a.id < b.id;

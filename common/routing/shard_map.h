@@ -51,14 +51,9 @@ class ShardMap {
   uint32_t shard_count() const { return static_cast<uint32_t>(shards_.size()); }
   // False while some shard has no primary: the cluster is still starting.
   bool complete() const { return complete_; }
-  // Whether a section may have several tables: no server of an earlier release
-  // is up or holds a replica.
-  bool takes_bundles() const { return takes_bundles_; }
-  // The same for pulls of only the changed rows.
-  bool takes_refreshes() const { return takes_refreshes_; }
   // Whether the tables of some prefix exceed its quota of stored bytes.
   bool has_full_quota() const { return has_full_quota_; }
-  // The coordinator's --failure-timeout, or 0 if its release does not tell.
+  // The coordinator's --failure-timeout.
   uint32_t failure_timeout_ms() const { return failure_timeout_ms_; }
 
   const ShardLocation& shard(ShardId id) const { return shards_[id]; }
@@ -81,8 +76,6 @@ class ShardMap {
   uint64_t cluster_incarnation_ = 0;
   uint32_t failure_timeout_ms_ = 0;
   bool complete_ = true;
-  bool takes_bundles_ = true;
-  bool takes_refreshes_ = true;
   bool has_full_quota_ = false;
   std::vector<ServerLocation> servers_;  // ascending by id
   std::vector<ShardLocation> shards_;    // index = shard id

@@ -27,8 +27,8 @@ RuleParam KeptShare(const char* name, double default_value, const char* help) {
           .help = help};
 }
 
-RuleParam Since(Capability capability, RuleParam param) {
-  param.needs = capability;
+RuleParam Optional(RuleParam param) {
+  param.is_optional = true;
   return param;
 }
 
@@ -48,8 +48,7 @@ RuleParam Epsilon(double default_value) {
 
 // The coupled (L2) form of weight decay.
 RuleParam WeightDecay() {
-  return Since(
-      Capability::kRuleOptions,
+  return Optional(
       NonNegative("weight_decay", 0,
                   "times the value, added to the gradient of each step"));
 }
@@ -66,7 +65,7 @@ RuleParam InitialAccumulator() {
           .min = 0,
           .max = 1e30,
           .help = "what the sum of squares starts from",
-          .needs = Capability::kRuleOptions};
+          .is_optional = true};
 }
 
 std::vector<RuleParam> AdamParams(const RuleParam& decay) {
@@ -137,10 +136,9 @@ const std::vector<RuleInfo>& ListRules() {
            "m' = beta1 m + (1 - beta1) g; v' = beta2 v + (1 - beta2) (sum of "
            "g^2) / dim, one number per row; w' as in adamw",
        .slots = {{.name = "mean"}, {.name = "mean_square", .per_row = true}},
-       .params = AdamParams(Since(Capability::kRuleOptions, DecoupledDecay(0))),
+       .params = AdamParams(Optional(DecoupledDecay(0))),
        .step_size = StepSize::kFixed,
-       .decouples_decay = true,
-       .needs = Capability::kRuleOptions},
+       .decouples_decay = true},
       {.name = "rmsprop",
        .help = "s' = rho s + (1 - rho) g^2; w' = w - lr g / (sqrt(s') + eps)",
        .slots = {{.name = "mean_square"}},
@@ -167,8 +165,7 @@ const std::vector<RuleInfo>& ListRules() {
        .slots = {{.name = "mean"}, {.name = "mean_square"}},
        .params = AdamParams(WeightDecay()),
        .step_size = StepSize::kFixed,
-       .is_sdk_only = true,
-       .needs = Capability::kUncorrectedAdam},
+       .is_sdk_only = true},
   };
   return *kRules;
 }

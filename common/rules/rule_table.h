@@ -1,15 +1,13 @@
-// The one table of update rules: their names, parameters and slots, and the
-// releases that have them. The arithmetic is in common/update.
+// The one table of update rules: their names, parameters and slots. The
+// arithmetic is in common/update.
 #pragma once
 
 #include <cstddef>
 #include <cstdint>
-#include <optional>
 #include <string>
 #include <vector>
 
 #include "absl/strings/string_view.h"
-#include "common/routing/capabilities.h"
 
 namespace paramo {
 
@@ -23,9 +21,8 @@ struct RuleParam {
   double max = 0;
   bool below_max = false;
   std::string help;
-  // Servers without this capability refuse the parameter's name, so a stored
-  // table spec omits the parameter while it is 0.
-  std::optional<Capability> needs = std::nullopt;
+  // A stored table spec omits the parameter while it is 0.
+  bool is_optional = false;
 };
 
 // Optimizer state that follows a row's value: f32 that start at 0, one per
@@ -53,8 +50,6 @@ struct RuleInfo {
   bool decouples_decay = false;
   // Job files and the CLI do not offer a rule that needs a program's help.
   bool is_sdk_only = false;
-  // Empty for the rules of the first release.
-  std::optional<Capability> needs = std::nullopt;
 
   // Floats of all slots of a row.
   size_t SlotFloats(uint32_t dim) const;

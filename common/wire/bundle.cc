@@ -107,9 +107,4 @@ absl::Status ForEachPart(const Rope& rope, const SectionView& section,
   });
 }
 
-bool IsBundle(const Rope& payload) {
-  const absl::StatusOr<SectionView> section = ParseSection(payload);
-  return section.ok() && section->header.is_bundle();
-}
-
 }  // namespace paramo::wire

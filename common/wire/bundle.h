@@ -56,7 +56,4 @@ absl::Status ForEachEntry(const Rope& rope, const SectionView& section,
 absl::Status ForEachPart(const Rope& rope, const SectionView& section,
                          absl::FunctionRef<void(const PartView&)> visit);
 
-// Whether `payload`, a push section as a log record carries it, is a bundle.
-bool IsBundle(const Rope& payload);
-
 }  // namespace paramo::wire

@@ -141,18 +141,6 @@ void ToProto(const Hello& hello, v1::Hello& proto) {
   proto.set_shm_token(hello.shm_token);
 }
 
-// Keys themselves, or all that stands for them.
-absl::Status CheckKeyList(const v1::Section& section) {
-  const int fields = section.has_key_list_low() + section.has_key_list_high() +
-                     section.has_key_list_count();
-  if (fields == 0 || (fields == 3 && !section.has_keys())) {
-    return absl::OkStatus();
-  }
-  return absl::InvalidArgumentError(
-      "a section has either keys or key_list_low, key_list_high and "
-      "key_list_count");
-}
-
 SectionView FromProto(const v1::Section& proto, BlockCollector& blocks) {
   SectionView view;
   SectionHeader& h = view.header;
@@ -188,7 +176,6 @@ SectionView FromProto(const v1::Section& proto, BlockCollector& blocks) {
        proto.payload_hash_high(), h.payload_hash_high);
   take(proto.has_crc32c(), kCrc32c, proto.crc32c(), h.crc32c);
   view.keys = blocks.Add(proto.keys());
-  view.keys_by_hash = proto.has_key_list_low();
   view.values = blocks.Add(proto.values());
   return view;
 }
@@ -246,11 +233,9 @@ absl::Status ParseGenerated(const Rope& rope, RequestView& view) {
   if (proto.has_hello()) view.hello = FromProto(proto.hello());
   BlockCollector blocks;
   for (const v1::Section& section : proto.push()) {
-    PARAMO_RETURN_IF_ERROR(CheckKeyList(section));
     view.push.push_back(FromProto(section, blocks));
   }
   for (const v1::Section& section : proto.pull()) {
-    PARAMO_RETURN_IF_ERROR(CheckKeyList(section));
     view.pull.push_back(FromProto(section, blocks));
   }
   view.rope = blocks.Take();

@@ -58,8 +58,6 @@ const char* ReasonName(Reason reason) {
       return "replicas";
     case Reason::kStore:
       return "store";
-    case Reason::kNeedKeys:
-      return "need_keys";
   }
   return "unknown";
 }

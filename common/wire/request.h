@@ -20,9 +20,8 @@ namespace paramo::wire {
 
 struct SectionView {
   SectionHeader header;
-  ByteRange keys;             // within the rope, n x 8 bytes
-  bool keys_by_hash = false;  // a client before 0.3.0 sent a hash instead
-  ByteRange values;           // within the rope
+  ByteRange keys;    // within the rope, n x 8 bytes
+  ByteRange values;  // within the rope
 };
 
 // A parsed Request. Canonical messages are read in place; anything else that

@@ -23,9 +23,9 @@ absl::StatusOr<Parts> ReturnedParts(const Rope& rope, const SectionView& push) {
   PARAMO_RETURN_IF_ERROR(ForEachEntry(rope, push, [&](const PartView& part) {
     if (index++ >= first && parts.size() < count) parts.push_back(part);
   }));
-  if (parts.size() < count || push.keys_by_hash) {
+  if (parts.size() < count) {
     return absl::InvalidArgumentError(
-        "a push returns parts or keys that it does not carry; see "
+        "a push returns parts that it does not carry; see "
         "docs/formats/wire.md");
   }
   return parts;
@@ -77,7 +77,7 @@ absl::Status AddReturnedPulls(RequestView& request) {
     header.present &= ~(kCrc32c | kPayloadHashLow | kPayloadHashHigh);
     header.seq = 0;
     header.clock = ReturnedClock(push.header);
-    header.flags = kFlagNoKeyList;
+    header.flags = 0;
     if (parts.size() == 1) {
       header.table = parts[0].entry.table;
       header.table_version = parts[0].entry.table_version;

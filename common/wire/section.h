@@ -35,11 +35,10 @@ enum SectionField : uint32_t {
 };
 inline constexpr uint32_t kAllSectionFields = ((1u << 20) - 1) & ~1u;
 
-// Bits 8 to 31 of the flags belong to returned.h.
+// Bits 8 to 31 of the flags belong to returned.h. The value 8 is reserved.
 inline constexpr uint32_t kFlagEndOfClock = 1;
 inline constexpr uint32_t kFlagWithPulled = 2;
 inline constexpr uint32_t kFlagInitial = 4;
-inline constexpr uint32_t kFlagNoKeyList = 8;
 inline constexpr uint32_t kFlagRefresh = 32;
 inline constexpr uint32_t kFlagAdmitted = 128;
 inline constexpr uint32_t kFlagPulledAhead = 16;
@@ -134,9 +133,8 @@ enum class Reason : uint32_t {
   kUnsupported = 24,
   kReplicas = 25,
   kStore = 26,
-  kNeedKeys = 27,
 };
-inline constexpr size_t kReasonCount = 28;
+inline constexpr size_t kReasonCount = 27;
 
 // "checksum", "wrong_epoch", ...: label of the refusal counters.
 const char* ReasonName(Reason reason);

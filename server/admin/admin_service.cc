@@ -15,7 +15,6 @@
 #include "common/base/limits.h"
 #include "common/base/status.h"
 #include "common/clock/clock.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/admin.pb.h"
 #include "server/admin/list_keys.h"
 #include "server/admin/table_memory.h"
@@ -64,9 +63,6 @@ absl::Status AdminService::Stats(const v1::StatsRequest& request,
                                  v1::StatsReply& reply,
                                  const tls::Identity& caller) {
   reply.set_build(kBuild);
-  for (const std::string& name : AdvertisedCapabilities()) {
-    reply.add_capabilities(name);
-  }
   reply.set_pid(getpid());
   reply.set_uptime_s(absl::ToDoubleSeconds(SteadyClock().Now() - started_));
   for (const MetricSample& sample : metrics_.Collect()) {

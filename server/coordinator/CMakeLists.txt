@@ -38,7 +38,7 @@ paramo_library(server/coordinator COLD
     snapshots/cluster_cut.cc snapshots/copy_driver.cc snapshots/coverage.cc
     snapshots/group_pauses.cc snapshots/laggards.cc snapshots/losses.cc
     snapshots/outcomes.cc snapshots/snapshot_driver.cc snapshots/take_snapshot.cc
-    tables/catalogue.cc tables/gradient_options.cc tables/storage_support.cc tables/table_spec.cc
+    tables/catalogue.cc tables/gradient_options.cc tables/table_spec.cc
     tables/quotas.cc
   DEPS paramo::common_base paramo::common_clock paramo::common_codec paramo::common_etcd paramo::common_metrics
        paramo::common_health paramo::common_snapshot paramo::common_transport paramo::common_wire

@@ -218,8 +218,9 @@ absl::Status Core::LoadEntry(const std::string& key, const std::string& value) {
   if (absl::StartsWith(key, Schedules::kKeyPrefix)) {
     return schedules_.Load(value);
   }
-  if (absl::ConsumePrefix(&rest, Catalogue::kAdmissionPrefix)) {
-    return catalogue_->LoadAlteredAdmission(rest);
+  if (key.starts_with("altered_admission/")) {  // obsolete, in older stores
+    changes_.Delete(key);
+    return absl::OkStatus();
   }
   if (key == SnapshotOutcomes::kKey) return snapshot_outcomes_.Load(value);
   if (key == kClusterKey) return absl::OkStatus();
@@ -538,8 +539,7 @@ void Core::RecordLosses(const std::vector<ShardLoss>& losses,
   PublishCluster();
 }
 
-// The leases are part of the cluster's entry, because an earlier release
-// refuses a store with unknown keys.
+// The leases are part of the cluster's entry.
 void Core::TickSessionLeases(absl::Duration now) {
   using Change = SessionLeases::Change;
   const Change change =
@@ -573,9 +573,6 @@ void Core::OnReports(const v1::HeartbeatRequest& beat, absl::Duration now) {
   // Of another life, or of a server that looks dead: it will say it again.
   const v1::Server* server = membership_->Find(beat.server_id());
   if (server == nullptr || server->incarnation() != beat.incarnation()) return;
-  for (const SessionId session : beat.active_sessions()) {
-    session_leases_.Renew(session);
-  }
   membership_->OnReports(beat, now);
 }
 

@@ -4,16 +4,12 @@
 #include "common/base/limits.h"
 #include "common/base/release.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
-#include "common/routing/features.h"
-#include "common/routing/table_error.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "paramo/v1/snapshot.pb.h"
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/core.h"
 #include "server/coordinator/snapshots/publish.h"
-#include "server/coordinator/tables/storage_support.h"
 
 namespace paramo {
 
@@ -33,19 +29,6 @@ void Core::RegisterServer(const v1::RegisterServerRequest& request,
   if (status.ok() && request.cluster_id() != 0 &&
       request.cluster_id() != cluster_id()) {
     foreign_servers_.NoteRefused(request, now);  // by Membership::Register
-  }
-  if (status.ok() && !SupportsAllTables(request)) {
-    // The published state lacks a table that was created in this step.
-    v1::ClusterState state;
-    catalogue_->FillState(&state);
-    status = CheckServerSupportsTables(state, request);
-    const v1::Table* altered = catalogue_->FindAlteredAdmission();
-    if (altered != nullptr && !HasCapability(request, Capability::kRowLimits)) {
-      status.Update(absl::FailedPreconditionError(
-          absl::StrCat("table ", altered->spec().name(),
-                       " has an altered admit_after, which ", request.build(),
-                       " lacks; upgrade this server to 0.4.0 or later")));
-    }
   }
   if (status.ok()) status = membership_->Register(request, reply, now);
   if (status.ok()) {
@@ -110,38 +93,10 @@ void Core::RecordErasure(const v1::RecordErasureRequest& request,
 
 namespace {
 
-// Fails if a server lacks an option of `spec`. `servers` is filled when it is
-// first needed.
-absl::Status CheckServersSupport(const Membership& membership,
-                                 const Catalogue& catalogue,
-                                 const v1::TableSpec& spec,
-                                 std::optional<v1::ClusterState>& servers) {
-  const auto state = [&]() -> const v1::ClusterState& {
-    if (!servers) membership.FillState(&servers.emplace());
-    return *servers;
-  };
-  if (HasRowLifecycle(spec)) {
-    PARAMO_RETURN_IF_ERROR(CheckRowLifecycleSupport(state()));
-  }
-  if (v1::Table existing;
-      NeedsNewServers(spec) &&
-      absl::IsNotFound(catalogue.Describe(spec.name(), &existing))) {
-    return CheckServersSupportStorage(state(), spec);
-  }
-  return absl::OkStatus();
-}
-
 // Creates all tables of the request, or none.
-absl::Status CreateAllTables(const Membership& membership, Catalogue& catalogue,
+absl::Status CreateAllTables(Catalogue& catalogue,
                              const v1::CreateTableRequest& request,
                              v1::CreateTableReply& reply) {
-  std::optional<v1::ClusterState> servers;
-  const auto check = [&](const v1::TableSpec& spec) {
-    const absl::Status status =
-        CheckServersSupport(membership, catalogue, spec, servers);
-    return request.further_specs().empty() ? status
-                                           : AboutTable(status, spec.name());
-  };
   const auto create = [&](const v1::TableSpec& spec,
                           v1::CreateTableReply& one) {
     const absl::StatusOr<bool> created =
@@ -149,10 +104,6 @@ absl::Status CreateAllTables(const Membership& membership, Catalogue& catalogue,
     one.set_created(created.ok() && *created);
     return created.status();
   };
-  PARAMO_RETURN_IF_ERROR(check(request.spec()));
-  for (const v1::TableSpec& spec : request.further_specs()) {
-    PARAMO_RETURN_IF_ERROR(check(spec));
-  }
   if (!request.further_specs().empty()) {
     PARAMO_RETURN_IF_ERROR(catalogue.CheckBatch(request));
   }
@@ -173,7 +124,7 @@ void Core::CreateTable(const v1::CreateTableRequest& request,
   if (!room.ok()) return Reply(std::move(done), room);
   Answer answer;
   answer.done = std::move(done);
-  answer.status = CreateAllTables(*membership_, *catalogue_, request, *reply);
+  answer.status = CreateAllTables(*catalogue_, request, *reply);
   answer.set_version = [reply](uint64_t version) {
     reply->set_state_version(version);
   };
@@ -187,16 +138,6 @@ void Core::DescribeTable(const v1::DescribeTableRequest& request,
 
 void Core::AlterTable(const v1::AlterTableRequest& request, v1::Table* reply,
                       absl::Duration, Done done) {
-  v1::TableSpec wanted;
-  *wanted.mutable_rule() = request.rule();
-  // Altering any limit needs the capability that max_rows needs.
-  if (AltersRowLimits(request)) wanted.set_max_rows(1);
-  if (NeedsNewServers(wanted)) {
-    v1::ClusterState state;
-    membership_->FillState(&state);
-    const absl::Status support = CheckServersSupportStorage(state, wanted);
-    if (!support.ok()) return Reply(std::move(done), support);
-  }
   Answer answer;
   answer.done = std::move(done);
   answer.status = catalogue_->Alter(request, reply);
@@ -525,7 +466,7 @@ void Core::SetQuota(const v1::SetQuotaRequest& request, v1::Quota* reply,
                     absl::Duration, Done done) {
   Answer answer;
   answer.done = std::move(done);
-  answer.status = quotas_.Set(request, *published_, *reply);
+  answer.status = quotas_.Set(request, *reply);
   ReplyWhenApplied(std::move(answer));
 }
 

@@ -13,7 +13,6 @@
 #include "common/base/release.h"
 #include "common/base/status.h"
 #include "common/health/shard_count.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/membership_messages.h"
@@ -148,11 +147,7 @@ void Membership::MarkOldServersDown(absl::Duration now) {
 
 void Membership::ServerUp(const v1::Server& server, absl::Duration now,
                           uint64_t continues, uint64_t capacity_bytes) {
-  if (HasCapability(server, Capability::kStorageReport)) {
-    sets_.ExpectStorage(server.id(), ReadByteCount(capacity_bytes), now);
-  } else {
-    sets_.SetStorage(server.id(), std::nullopt);
-  }
+  sets_.ExpectStorage(server.id(), ReadByteCount(capacity_bytes), now);
   sets_.SetZone(server.id(), server.zone());
   sets_.evidence().NoteStart(server.id(), ReadClaimedLosses(server));
   warned_outdated_.erase(server.id());
@@ -230,7 +225,9 @@ absl::Status Membership::Register(const v1::RegisterServerRequest& request,
   server->set_address(request.address());
   server->set_metrics_address(request.metrics_address());
   server->set_build(request.build());
-  *server->mutable_capabilities() = request.capabilities();
+  // The last release would take a stored list in the reserved field 15 for the
+  // features of this process.
+  server->DiscardUnknownFields();
   server->set_incarnation(request.incarnation());
   server->set_status(v1::SERVER_STATUS_UP);
   server->clear_out_of_reach();

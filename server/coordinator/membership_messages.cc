@@ -6,7 +6,6 @@
 
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/validate.h"
@@ -28,17 +27,6 @@ void ToProto(const ServerLife& life, v1::Replica* replica) {
   replica->set_incarnation(life.incarnation);
 }
 
-absl::Status ValidateCapabilities(const v1::RegisterServerRequest& request) {
-  PARAMO_RETURN_IF_ERROR(ValidateRange("the number of capabilities",
-                                       request.capabilities_size(), 0,
-                                       kCapabilitiesMax));
-  for (const std::string& name : request.capabilities()) {
-    PARAMO_RETURN_IF_ERROR(
-        ValidateText("capability", name, kCapabilityBytesMax));
-  }
-  return absl::OkStatus();
-}
-
 }  // namespace
 
 absl::Status ValidateRegistration(const v1::RegisterServerRequest& request) {
@@ -52,7 +40,6 @@ absl::Status ValidateRegistration(const v1::RegisterServerRequest& request) {
   }
   PARAMO_RETURN_IF_ERROR(
       ValidateText("build", request.build(), kBuildBytesMax));
-  PARAMO_RETURN_IF_ERROR(ValidateCapabilities(request));
   constexpr size_t kLabelBytesMax = 253;  // of a DNS name
   PARAMO_RETURN_IF_ERROR(
       ValidateText("--name", request.name(), kLabelBytesMax));

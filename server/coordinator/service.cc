@@ -162,8 +162,7 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     if (advanced.ok() &&
         (request->stopping() || request->has_damage() ||
          request->has_progress() || !request->replicas().empty() ||
-         request->has_storage() || request->has_positions() ||
-         !request->active_sessions().empty())) {
+         request->has_storage() || request->has_positions())) {
       // Dropped when the inbox is full: replicas say it again.
       (void)term.loop->Post([beat = *request](Core& core, absl::Duration now) {
         core.OnReports(beat, now);
@@ -181,9 +180,6 @@ class CoordinatorService final : public v1::Coordinator::CallbackService,
     if (advanced.ok()) {
       parts_.dates.Cast({request->server_id()}, request->date());
       parts_.dates.Fill(*reply->mutable_date());
-    }
-    // A server of release 0.6.0 or earlier has no cursor to advance.
-    if (advanced.ok() && request->closed_sessions_cursor() != 0) {
       term.core->closed_sessions().Read(request->closed_sessions_cursor(),
                                         *reply);
     }

@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "common/base/limits.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/stored.pb.h"
 
@@ -12,16 +11,9 @@ namespace paramo {
 namespace {
 
 constexpr int kPeriodsPerLease = 16;
-// Servers repeat a renewal for much longer than this delay, so a failover of
-// the coordinator loses no renewal.
+// A failover of the coordinator loses the renewals of at most this time. A
+// client renews its session at least eight times per lease.
 constexpr absl::Duration kRenewalStoreDelay = absl::Seconds(10);
-
-bool AllServersReportSessions(const v1::ClusterState& state) {
-  return std::ranges::all_of(state.servers(), [](const v1::Server& server) {
-    return server.status() != v1::SERVER_STATUS_UP ||
-           HasCapability(server, Capability::kSessionLeases);
-  });
-}
 
 }  // namespace
 
@@ -80,7 +72,6 @@ SessionLeases::Change SessionLeases::Tick(absl::Duration now,
   Change change = Change::kNone;
   if (now - period_began_ >= lease_ / kPeriodsPerLease) {
     period_began_ = now;
-    if (!AllServersReportSessions(state)) return change;
     for (const v1::JobState& job : state.jobs()) {
       for (const v1::Member& member : job.members()) {
         if (!member.left()) Renew(member.session());

@@ -37,9 +37,8 @@ class SessionLeases {
   void Renew(SessionId session);
 
   enum class Change { kNone, kStore, kStoreAndPublish };
-  // Renews the live members of jobs, and ends a period if it is time. The
-  // leases stand still while a server does not report the sessions that push to
-  // it. `last_opened` is the highest session id so far.
+  // Renews the live members of jobs, and ends a period if it is time.
+  // `last_opened` is the highest session id so far.
   Change Tick(absl::Duration now, SessionId last_opened,
               const v1::ClusterState& state);
 

@@ -4,7 +4,6 @@
 
 #include "common/base/build.h"
 #include "common/clock/clock.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/admin.grpc.pb.h"
 #include "server/coordinator/service.h"
 
@@ -20,9 +19,6 @@ class StatsService final : public v1::Admin::CallbackService {
                                   const v1::StatsRequest*,
                                   v1::StatsReply* reply) override {
     reply->set_build(kBuild);
-    for (const std::string& name : AdvertisedCapabilities()) {
-      reply->add_capabilities(name);
-    }
     reply->set_pid(getpid());
     reply->set_uptime_s(absl::ToDoubleSeconds(SteadyClock().Now() - started_));
     for (const MetricSample& sample : metrics_.Collect()) {

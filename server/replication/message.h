@@ -67,8 +67,7 @@ struct PeerMessage {
   uint32_t last_crc = 0;
   // Append: checksum of the applied state at sum_lsn.
   // Ack:    `sum` is the storage pressure of the sender's server, and `sum_lsn`
-  //         its LogBudget::urgency, both in millionths. Releases before 0.3.0
-  //         and 0.5.0, respectively, send 0 and ignore them.
+  //         its LogBudget::urgency, both in millionths.
   Lsn sum_lsn = 0;
   uint64_t sum = 0;
   std::vector<SentRecord> records;
@@ -76,8 +75,8 @@ struct PeerMessage {
   bool has(Flag flag) const { return (flags & flag) != 0; }
 
   // The primary numbers its attempts to send from a position, and a follower
-  // returns the number of the last append that it received. Releases before
-  // 0.7.0 send 0. The number takes the crc field that the kind does not use.
+  // returns the number of the last append that it received. The number takes
+  // the crc field that the kind does not use.
   uint32_t attempt() const {
     return kind == Kind::kAck ? position_crc : last_crc;
   }

@@ -74,11 +74,6 @@ class ReplicaListener {
   virtual bool MayCatchUp() const { return true; }
   // The last applied record that dropped a table; 0 if none is known.
   virtual Lsn NewestDrop() const { return 0; }
-  // Whether `peer` can apply the record. If not, it gets a checkpoint.
-  virtual bool IsReadableBy(const ReplicaId& /*peer*/,
-                            const Record& /*record*/) const {
-    return true;
-  }
   // Whether the applied records kept for lagging peers must be released. Those
   // peers are then served from the log.
   virtual bool IsShortOfMemory() const { return false; }
@@ -290,8 +285,6 @@ class Replica {
   // Whether the peer could take a checkpoint in place of records. One that has
   // had a checkpoint follows the log from there.
   bool MayCopyTo(const ReplicaId& peer) const;
-  // Whether records commit only once the replica on `server` holds them.
-  bool CommitNeeds(uint32_t server) const;
   // No timeout is running, so one Tick a second is enough until the next event.
   bool IsIdle() const;
   // Its role or its set of peers is changing, and frequent ticks speed that up.
@@ -340,7 +333,7 @@ class Replica {
   void AdvanceCommit();
   void Pump(Peer& peer, absl::Duration now);
   size_t NextBatchBytes(Peer& peer);
-  bool IsFor(const Peer& peer, const Record& record) const;
+  bool IsSendable(const Record& record) const;
   void SendRecords(Peer& peer, std::vector<SentRecord> records,
                    absl::Duration now);
   void SendHeartbeat(Peer& peer, std::optional<uint64_t> sum,

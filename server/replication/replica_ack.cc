@@ -133,10 +133,6 @@ void Replica::OnLogRead(const ReplicaId& id, std::vector<Record> records,
     if (sent.size() == kPeerRecordsMax) break;  // the rest is read again
     if (record.lsn() != peer->next + sent.size()) break;
     if (record.lsn() > committed_) break;
-    if (!listener_.IsReadableBy(id, record)) {
-      if (sent.empty()) return SendState(*peer);
-      break;
-    }
     sent.push_back({std::move(record), Durability::kSynced});
   }
   if (!sent.empty()) SendRecords(*peer, std::move(sent), now);

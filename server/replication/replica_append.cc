@@ -66,10 +66,9 @@ void Replica::AdvanceCommit() {
 }
 
 // Whether a peer that has all before it comes to our state by it.
-bool Replica::IsFor(const Peer& peer, const Record& record) const {
+bool Replica::IsSendable(const Record& record) const {
   return record.header.history == history_ && record.whole() &&
-         record.kind() != RecordKind::kLoss &&
-         listener_.IsReadableBy(peer.id, record);
+         record.kind() != RecordKind::kLoss;
 }
 
 void Replica::Pump(Peer& peer, absl::Duration now) {
@@ -87,15 +86,14 @@ void Replica::Pump(Peer& peer, absl::Duration now) {
       effects_.ReadLog(peer.id, peer.next, bytes_max);
       return;
     }
-    if (!IsFor(peer, tail_.at(peer.next).record)) return SendState(peer);
+    if (!IsSendable(tail_.at(peer.next).record)) return SendState(peer);
     std::vector<SentRecord> records;
     size_t bytes = 0;
     for (Lsn lsn = peer.next; lsn <= last() && records.size() < kPeerRecordsMax;
          ++lsn) {
       const SentRecord& sent = tail_.at(lsn);
       bytes += sent.record.bytes();
-      if (!records.empty() &&
-          (bytes > bytes_max || !IsFor(peer, sent.record))) {
+      if (!records.empty() && (bytes > bytes_max || !IsSendable(sent.record))) {
         break;
       }
       records.push_back(sent);

@@ -217,13 +217,6 @@ bool Replica::MayCopyTo(const ReplicaId& id) const {
          !peer->second.member && !peer->second.required && !peer->second.copied;
 }
 
-bool Replica::CommitNeeds(uint32_t server) const {
-  return std::any_of(peers_.begin(), peers_.end(), [server](const auto& entry) {
-    const Peer& peer = entry.second;
-    return peer.id.server == server && (peer.member || peer.required);
-  });
-}
-
 // Whose acknowledgements are needed must give them.
 void Replica::JudgePeer(Peer& peer, absl::Duration now) {
   if (!IsBad(peer, now) || peer.leaving) return;

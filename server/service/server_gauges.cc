@@ -103,14 +103,6 @@ std::vector<MetricsRegistry::Token> ExportServerGauges(
   gauge("paramo_longest_task_cpu_seconds",
         "Most processor time of one task in the last minute or two",
         [] { return absl::ToDoubleSeconds(LongestTaskTimes().processor); });
-  // Dashboards and alerts for release 0.3.0 name these two.
-  metrics.AddCounter("paramo_key_lists_expanded_total",
-                     "Always 0: servers do not offer key-list hashing");
-  metrics.AddGauge("paramo_key_list_bytes",
-                   "Always 0: servers do not offer key-list hashing");
-  // Dashboards for release 0.2.0 name this one.
-  metrics.AddCounter("paramo_rows_recalled_total",
-                     "Always 0: evicted rows have no spill file");
   return gauges;
 }
 

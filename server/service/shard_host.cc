@@ -564,7 +564,7 @@ void ShardHost::TickShard(Shard& shard, bool waiting) {
     stopped_.insert(shard.id());
   }
   if (waiting) shard.ExpireNow();
-  active_sessions_.Add(shard.AgeSessions(clock_.Now(), closed_sessions_));
+  shard.AgeSessions(clock_.Now(), closed_sessions_);
   shard.ExpireRows(calendar_.Now());
   if (!shard.replica().AwaitsLog()) log_->StopExpecting(shard.id());
   schedule_->NoteTick(shard.id(), shard.NeedOfTicks(),

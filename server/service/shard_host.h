@@ -17,7 +17,6 @@
 #include "common/base/mutex.h"
 #include "common/clock/calendar.h"
 #include "common/clock/clock.h"
-#include "server/service/control/active_sessions.h"
 #include "server/service/control/position_reporter.h"
 #include "server/service/control/shard_watch.h"
 #include "server/service/peers/replica_port.h"
@@ -104,7 +103,6 @@ class ShardHost {
     return round_board_.Snapshot();
   }
 
-  ActiveSessions& active_sessions() { return active_sessions_; }
   ClosedSessions& closed_sessions() { return closed_sessions_; }
 
   // The newest cluster state that is stored, and in force on every shard. Never
@@ -188,7 +186,6 @@ class ShardHost {
   ShardWatch watch_;
   std::atomic<size_t> parked_{0};  // shared by all shards
   RoundBoard round_board_;         // likewise
-  ActiveSessions active_sessions_;
   ClosedSessions closed_sessions_;
 
   absl::Duration drop_again_at_ = -absl::InfiniteDuration();  // after a failure

@@ -2,13 +2,11 @@
 
 #include <algorithm>
 #include <cmath>
-#include <set>
 #include <utility>
 
 #include "absl/strings/str_cat.h"
 #include "common/base/limits.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "common/routing/routing.h"
 #include "common/snapshot/manifest.h"
 #include "common/update/last_block.h"
@@ -86,29 +84,6 @@ ShardConfig ConfigOf(const v1::Shard& shard) {
     config.unchecked_takeovers.push_back(ReadUncheckedTakeover(takeover));
   }
   return config;
-}
-
-std::set<uint32_t> ServersWithout(const v1::ClusterState& state,
-                                  Capability capability) {
-  std::set<uint32_t> servers;
-  for (const v1::Server& server : state.servers()) {
-    if (!HasCapability(server, capability)) servers.insert(server.id());
-  }
-  return servers;
-}
-
-// Returns those of `servers` that hold a replica of `shard`.
-std::vector<uint32_t> HoldersAmong(const std::set<uint32_t>& servers,
-                                   const v1::Shard& shard) {
-  std::vector<uint32_t> holders;
-  for (const auto* replicas : {&shard.in_sync(), &shard.learners()}) {
-    for (const v1::Replica& replica : *replicas) {
-      if (servers.contains(replica.server())) {
-        holders.push_back(replica.server());
-      }
-    }
-  }
-  return holders;
 }
 
 // One entry per shard, in order: keys are routed by their number.
@@ -309,23 +284,8 @@ absl::StatusOr<std::shared_ptr<const ClusterView>> MakeClusterView(
     addresses[server.id()] = server.address();
   }
   PARAMO_RETURN_IF_ERROR(CheckShards(*state));
-  const std::set<uint32_t> without_lifecycle =
-      ServersWithout(*state, Capability::kRowLifecycle);
-  const std::set<uint32_t> without_bundles =
-      ServersWithout(*state, Capability::kBundles);
-  const std::set<uint32_t> without_leases =
-      ServersWithout(*state, Capability::kSessionLeases);
-  const std::set<uint32_t> without_removal =
-      ServersWithout(*state, Capability::kMemberRemoval);
-  const std::set<uint32_t> without_tags =
-      ServersWithout(*state, Capability::kRowTags);
   for (const v1::Shard& shard : state->shards()) {
-    view->shards.push_back({ConfigOf(shard), addresses[shard.primary()],
-                            !HoldersAmong(without_lifecycle, shard).empty(),
-                            HoldersAmong(without_bundles, shard),
-                            HoldersAmong(without_leases, shard),
-                            HoldersAmong(without_removal, shard),
-                            HoldersAmong(without_tags, shard)});
+    view->shards.push_back({ConfigOf(shard), addresses[shard.primary()]});
   }
   view->newest_session = state->newest_session();
   view->ended_sessions = EndedSessionsOf(state->ended_sessions());

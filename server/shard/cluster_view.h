@@ -33,10 +33,7 @@ class QuotaView;
 struct ShardView {
   ShardConfig config;
   std::string address;  // of the primary
-  // A replica runs release 0.1.0, which would misread newer log records.
-  bool has_old_replica = false;
-  // The servers with a replica that cannot read a bundle.
-  std::vector<uint32_t> without_bundles = {};
+};
   // Those that would ignore SessionRecord.released.
   std::vector<uint32_t> without_session_leases = {};
   // Those that would ignore MembershipRecord.removed.

@@ -80,24 +80,6 @@ Refusal PushChecker::Check(SectionTask& task, TablePart& part) const {
 // compensate. And a mean of first values is none.
 Refusal PushChecker::CheckForm(const SectionTask& task, const TablePart& part,
                                const TableConfig& config) const {
-  const uint32_t codec = part.entry.codec;
-  if ((!part.form().plain() || codec == kCodecTopK || codec == kCodecSign ||
-       config.admit_after > 1) &&
-      view.shards[shard].has_old_replica) {
-    return {absl::FailedPreconditionError(absl::StrCat(
-                "a replica of shard ", shard,
-                " runs release 0.1.0, which lacks assign, delete, admission, "
-                "compression and lr_scale; upgrade every server first")),
-            wire::Reason::kUnsupported};
-  }
-  const std::vector<uint32_t>& without_tags = view.shards[shard].without_tags;
-  if (part.form().has(wire::Form::kTags) && !without_tags.empty()) {
-    return {absl::FailedPreconditionError(absl::StrCat(
-                "server ", without_tags.front(),
-                " runs a release before 0.8.0, which lacks the tags of rows; "
-                "upgrade every server first")),
-            wire::Reason::kUnsupported};
-  }
   const DecodeError error = CheckExtras(part, config);
   if (!error.status.ok()) return {error.status, error.reason};
   if (part.form().edits()) {

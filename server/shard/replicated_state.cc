@@ -291,7 +291,7 @@ absl::Status ReplicatedState::ApplyMembership(const Record& record,
   changes.job = &jobs_.ApplyMembers(view);
   for (const SessionId session : proto.removed()) {
     const auto member = jobs_.RemoveMember(*changes.job, session);
-    // Nothing in its requests marks a member that joined before release 0.7.0.
+    // A stored job may have members whose requests lack that epoch.
     if (member && member->session_epoch != kMemberSessionEpoch) {
       sessions_.Retire(session);
     }

@@ -203,10 +203,8 @@ class Shard final : public ReplicaListener, public FlushSource {
   // max_rows. Called every tick. Rows expire only if `now` is agreed.
   void ExpireRows(Date now);
 
-  // Shrinks the sessions that have become idle. Called every tick; now and then
-  // it returns the active ones.
-  std::vector<SessionId> AgeSessions(absl::Duration now,
-                                     const ClosedSessions& closed = {});
+  // Shrinks the sessions that have become idle. Called every tick.
+  void AgeSessions(absl::Duration now, const ClosedSessions& closed = {});
 
   TickNeed NeedOfTicks() const;
 
@@ -282,7 +280,6 @@ class Shard final : public ReplicaListener, public FlushSource {
   bool HasRoomFor(const Record& record) const override;
   bool MayCatchUp() const override;
   Lsn NewestDrop() const override { return state_.tables().newest_drop(); }
-  bool IsReadableBy(const ReplicaId& peer, const Record& record) const override;
   // A record keeps its whole request charged to the budget for requests.
   bool IsShortOfMemory() const override {
     return options_.round_memory->IsNearlyFull();

@@ -135,10 +135,7 @@ void Shard::ProposeEndOfSessions(const ShardConfig& config) {
 }
 
 void Shard::ProposeRelease() {
-  if (!view_->shards[options_.id].without_session_leases.empty() ||
-      !state_.sessions().WouldRelease(view_->ended_sessions)) {
-    return;
-  }
+  if (!state_.sessions().WouldRelease(view_->ended_sessions)) return;
   v1::SessionRecord record;
   ToProto(view_->ended_sessions, *record.mutable_released());
   Propose(RecordKind::kSession, record.SerializeAsString());
@@ -146,18 +143,17 @@ void Shard::ProposeRelease() {
 
 // Answers are kept for longer than the longest deadline of a push, unless the
 // operator has chosen a short lease. Rule 2.13 covers pushes without deadlines.
-std::vector<SessionId> Shard::AgeSessions(absl::Duration now,
-                                          const ClosedSessions& closed) {
+void Shard::AgeSessions(absl::Duration now, const ClosedSessions& closed) {
   constexpr absl::Duration kPatience =
       absl::Milliseconds(kDeadlineMaxMs / 2 * 3);
-  if (view_ == nullptr || now < age_sessions_at_) return {};
+  if (view_ == nullptr || now < age_sessions_at_) return;
   const absl::Duration lease = view_->session_lease;
   age_sessions_at_ = now + std::min(absl::Seconds(1), lease / 16);
-  return state_.sessions().Age(now, std::min(kPatience, lease / 2), closed);
+  state_.sessions().Age(now, std::min(kPatience, lease / 2), closed);
 }
 
 void Shard::ProposeMembers(const JobView& view) {
-  if (auto record = PlanMembership(jobs(), view, view_->shards[options_.id])) {
+  if (auto record = PlanMembership(jobs(), view)) {
     Propose(RecordKind::kMembership, *std::move(record));
   }
 }
@@ -178,7 +174,7 @@ void Shard::RetireJobs() {
     if (job == nullptr || job->draining()) continue;
     if (!job->deserted()) {
       ProposeMembers(job->WithoutMembers());
-    } else if (!view_->shards[options_.id].has_old_replica) {
+    } else {
       v1::MembershipRecord record;
       record.set_job(id);
       record.set_forget(true);
@@ -307,8 +303,7 @@ void Shard::Announce(const Announcement& announcement) {
 // A proposed record may lift the limit that a deletion would be based on.
 void Shard::ExpireRows(Date now) {
   if (serving_ != Serving::kAll || stopping_ ||
-      applied() < std::max(expiring_, proposed_) ||
-      view_->shards[options_.id].has_old_replica) {
+      applied() < std::max(expiring_, proposed_)) {
     return;
   }
   residency_.ChooseDeletions(

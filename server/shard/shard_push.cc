@@ -146,48 +146,12 @@ Refusal Shard::Validate(SectionTask& task) {
   return CheckLogRoom(task);
 }
 
-// An earlier release cannot read the record. A learner that no commit waits for
-// gets a checkpoint instead (IsReadableBy).
 Refusal Shard::ListBundle(SectionTask& task) const {
-  for (const uint32_t server : view_->shards[options_.id].without_bundles) {
-    if (!replica_->CommitNeeds(server)) continue;
-    return {absl::FailedPreconditionError(absl::StrCat(
-                "server ", server, " has joined shard ", options_.id,
-                " with a release before 0.3.0 while this push was under way; "
-                "push again, or upgrade that server")),
-            wire::Reason::kUnsupported};
-  }
   if (!task.parts.empty()) return {};
   DecodeError error = ListParts(task);
   if (error.status.ok()) error = CheckPushedBundle(task);
   if (!error.status.ok()) return {error.status, error.reason};
   return {};
-}
-
-bool Shard::IsReadableBy(const ReplicaId& peer, const Record& record) const {
-  if (view_ == nullptr) return true;
-  const ShardView& shard = view_->shards[options_.id];
-  if (absl::c_linear_search(shard.without_member_removal, peer.server) &&
-      RemovesMembers(record)) {
-    return false;
-  }
-  if (record.kind() == RecordKind::kSession) {
-    v1::SessionRecord proto;
-    return !absl::c_linear_search(shard.without_session_leases, peer.server) ||
-           !proto.ParseFromString(record.payload.Flatten()) ||
-           !proto.has_released();
-  }
-  if (record.kind() == RecordKind::kPush &&
-      absl::c_linear_search(shard.without_tags, peer.server)) {
-    const auto section = wire::ParseSection(record.payload);
-    if (section.ok() &&
-        wire::Form(section->header.codec).has(wire::Form::kTags)) {
-      return false;
-    }
-  }
-  return record.kind() != RecordKind::kPush ||
-         !absl::c_linear_search(shard.without_bundles, peer.server) ||
-         !wire::IsBundle(record.payload);
 }
 
 // The strongest durability of its tables.

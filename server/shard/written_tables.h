@@ -25,7 +25,7 @@ class WrittenTables {
 
   // Adds its contents to those of `proto`.
   void MergeInto(v1::WrittenTables& proto) const;
-  // `saved` is null if an earlier release stored the state.
+  // `saved` is null if the stored state has no such list.
   void Restore(const v1::WrittenTables* saved);
 
   size_t heap_bytes() const {

@@ -32,7 +32,6 @@ void CheckSame(const Rope& a_rope, const std::vector<SectionView>& a,
     PARAMO_CHECK(a[i].header.present == b[i].header.present);
     PARAMO_CHECK(Packed(a[i].header) == Packed(b[i].header));
     PARAMO_CHECK(BytesOf(a_rope, a[i].keys) == BytesOf(b_rope, b[i].keys));
-    PARAMO_CHECK(a[i].keys_by_hash == b[i].keys_by_hash);
     PARAMO_CHECK(BytesOf(a_rope, a[i].values) == BytesOf(b_rope, b[i].values));
     PARAMO_CHECK(CheckCrc(a_rope, a[i]).ok() == CheckCrc(b_rope, b[i]).ok());
   }

@@ -29,7 +29,7 @@ area(libraries "common_(base|clock|config|fault|hash|mem|strand|text)"
 area(replication chaos model sim server_operations
   "cluster.*(Balance|Failover|Kill|LostShard|Move|Repair|Replicas|Promote)"
   bad_input.Divergence bad_input.Replication python.rows_fault
-  "[a-z0-9_.]*(capabilit|mixed|upgrade)")
+  "[a-z0-9_.]*(mixed|upgrade)")
 area(requests rows/ bad_input cluster common_codec common_ranking
   "server_(allocations|compression|pacing|service|shard|step|table)" common_update
   "fuzz.(compressed|data_service|decode|hints)")

@@ -28,10 +28,7 @@ void ForEachVersions(const Call& call, const Parcel& parcel, Visit visit) {
 
 std::optional<Lsn> RefreshBase(const Call& call, const Parcel& parcel,
                                const ShardMap& map) {
-  if (!parcel.is_pull || !call.parts[parcel.part].refreshes ||
-      !map.takes_refreshes()) {
-    return {};
-  }
+  if (!parcel.is_pull || !call.parts[parcel.part].refreshes) return {};
   const ShardLocation& shard = map.shard(parcel.shard);
   std::optional<Lsn> base = std::numeric_limits<Lsn>::max();
   ForEachVersions(call, parcel, [&](ShardVersions& versions) {

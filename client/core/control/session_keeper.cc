@@ -11,10 +11,10 @@ namespace {
 // Closing the client waits for a renewal that is in progress.
 constexpr absl::Duration kRenewalTimeout = absl::Seconds(1);
 
-// A client learns of a shortened lease within an hour.
+// The upper bound lets a client learn in time of a lease that an operator has
+// shortened to a few minutes.
 absl::Duration RenewalPeriod(absl::Duration lease) {
-  if (lease == absl::ZeroDuration()) return absl::Hours(1);
-  return std::clamp(lease / 8, absl::Milliseconds(50), absl::Hours(1));
+  return std::clamp(lease / 8, absl::Milliseconds(50), absl::Minutes(1));
 }
 
 }  // namespace

@@ -11,13 +11,12 @@ namespace paramo::client {
 class Control;
 
 // Owned by the Core. Its thread starts with the session, and sends nothing
-// during the first eighth of a lease. Threads: one at a time.
+// during the first minute, or eighth of a lease. Threads: one at a time.
 class SessionKeeper {
  public:
   explicit SessionKeeper(Control& control) : control_(control) {}
 
-  // Call it at most once. `lease` is zero if the coordinator has no leases; it
-  // may still be upgraded later.
+  // Call it at most once.
   void Start(SessionId session, absl::Duration lease);
   // Joins the thread.
   void Stop() { thread_.Stop(); }

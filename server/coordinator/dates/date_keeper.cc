@@ -11,7 +11,7 @@ namespace paramo {
 namespace {
 
 constexpr absl::Duration kDateCountPeriod = absl::Milliseconds(500);
-// A leader of release 0.8.0 has no such method, and may log each call.
+// A leader that denies the vote logs each call.
 constexpr absl::Duration kRefusedVotePause = absl::Minutes(1);
 
 }  // namespace
@@ -111,8 +111,7 @@ void DateKeeper::VoteAtLeader() {
                                 ->ReadDate(&context, request, &reply);
   const absl::Status status = channel_->Report(
       {static_cast<absl::StatusCode>(sent.error_code()), sent.error_message()});
-  const bool is_refused =
-      absl::IsUnimplemented(status) || absl::IsPermissionDenied(status);
+  const bool is_refused = absl::IsPermissionDenied(status);
   next_vote_at_ = is_refused ? sent_at + kRefusedVotePause : sent_at;
   if (!status.ok()) return;
   const MutexLock lock(mu_);

@@ -41,7 +41,7 @@ class DateKeeper {
   // `leader` is the address of the leading coordinator, or empty if unknown.
   void Follow(const std::string& leader);
 
-  // An empty `date`, as from release 0.8.0, is an abstention.
+  // An empty `date` is an abstention.
   void Cast(const DateVote::Voter& voter, const v1::LocalDate& date);
   void Fill(v1::ClusterDate& reply) const;
 

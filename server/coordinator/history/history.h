@@ -31,8 +31,7 @@ struct HistoryChanges {
 // changes, so that a slow or full store delays no request. Threads: one.
 class History {
  public:
-  // No job has the id 0. Earlier releases refuse unknown keys, but delete the
-  // entries of a job that does not exist.
+  // No job has the id 0.
   static constexpr char kKeyPrefix[] = "jobs/0/";
   static std::string KeyOfRun(uint64_t id);
   static std::string KeyOfEvents();

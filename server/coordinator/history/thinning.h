@@ -22,7 +22,7 @@ void AppendMetric(v1::RunMetric metric, v1::Run& run);
 // metric has more than its first and its last value.
 bool HalveLongestMetric(v1::Run& run);
 
-// Numbers the values of a run that release 0.9.0 has stored.
+// Numbers the values of a run that was stored without numbers.
 void NumberMetrics(v1::Run& run);
 
 }  // namespace paramo

@@ -245,7 +245,7 @@ absl::Status DataShards::Load(absl::string_view bytes) {
   v1::StoredDataShards stored;
   const bool parsed =
       stored.ParseFromArray(bytes.data(), static_cast<int>(bytes.size()));
-  // A coordinator before 0.3.0 gives a free plan in shares a single owner.
+  // A stored entry may give a free plan in shares a single owner.
   if (!plan_.owned && stored.next_size() == 1) next_.resize(1);
   if (!parsed || static_cast<size_t>(stored.next_size()) != next_.size()) {
     return absl::DataLossError("unreadable data shard entry");

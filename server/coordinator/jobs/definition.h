@@ -7,7 +7,7 @@
 namespace paramo {
 
 // paramo-worker appends the fingerprint (worker/step/job_identity.h). Other
-// clients and version 0.1.0 send none, which matches any data.
+// clients send none, and a stored job may lack it. That matches any data.
 struct Definition {
   std::string_view text;
   std::string_view fingerprint;

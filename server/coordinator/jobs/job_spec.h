@@ -12,8 +12,7 @@ namespace v1 {
 class JobSpec;
 }
 
-// The lease of listings, and the one that workers of release 0.7.0 and earlier
-// state unless their program has another.
+// The lease of listings, and the shortest one that may replace a default lease.
 inline constexpr absl::Duration kBaseWorkerLease = absl::Seconds(3);
 
 // Checks every field and fills in defaults (lease, sync).

@@ -82,9 +82,9 @@ void CopyLease(const v1::JobSpec& from, v1::JobSpec& to) {
   to.set_lease_is_default(from.lease_is_default());
 }
 
-// Whether `wanted` only shortens the default lease of `job`, as a worker of
-// release 0.7.0 does. Running workers keep their heartbeat interval, hence the
-// lower bound. A longer lease would prolong the wait for dead workers.
+// Whether `wanted` only shortens the default lease of `job`. Running workers
+// keep their heartbeat interval, hence the lower bound. A longer lease would
+// prolong the wait for dead workers.
 bool ReplacesDefaultLease(const Job& job, const v1::JobSpec& wanted) {
   if (job.over() || !job.spec().lease_is_default() ||
       wanted.lease_is_default() || wanted.lease_ms() > job.spec().lease_ms() ||

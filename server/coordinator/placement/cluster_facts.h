@@ -43,7 +43,7 @@ struct ServerFacts {
   absl::Duration flapped_at = -absl::InfiniteDuration();
   absl::Duration held_down_until = -absl::InfiniteDuration();
   std::set<ShardId> damaged;
-  // Empty for a server of release 0.7.0 or earlier.
+  // Empty while nothing is known of its disk.
   std::optional<StorageNews> storage;
   // Set from a registration or an election until the next report.
   std::optional<absl::Duration> unreported_since;

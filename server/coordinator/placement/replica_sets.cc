@@ -127,7 +127,7 @@ void ReplicaSets::ExpectStorage(uint32_t server, int64_t capacity_bytes,
   entry.unreported_since = now;
 }
 
-void ReplicaSets::SetStorage(uint32_t server, std::optional<StorageNews> news) {
+void ReplicaSets::SetStorage(uint32_t server, StorageNews news) {
   ServerFacts& entry = facts_.servers[server];
   entry.storage = std::move(news);
   entry.unreported_since.reset();

@@ -66,8 +66,8 @@ struct ReplicaNews {
   ServerLife peer;       // kJoin, kDrop
   Epoch last_epoch = 0;  // of its last record
   Lsn last_lsn = 0;
-  // kDrop: since `peer` last made progress. Without it, as from release 0.4.0,
-  // the request is not weighed.
+  // kDrop: since `peer` last made progress. Without it, the request is not
+  // weighed.
   std::optional<absl::Duration> waited;
   CommitPosition committed = {};
   bool unconfirmed = false;      // it has restarted, and may have gone back
@@ -134,8 +134,7 @@ class ReplicaSets {
   // `capacity_bytes` is 0 if unknown.
   void ExpectStorage(uint32_t server, int64_t capacity_bytes,
                      absl::Duration now);
-  // Without `news`, the server is of a release that reports none.
-  void SetStorage(uint32_t server, std::optional<StorageNews> news);
+  void SetStorage(uint32_t server, StorageNews news);
   void OnNews(const ReplicaNews& news, absl::Duration now);
   // Takes the waits of servers and clients. Tick acts on its verdicts.
   ProgressJudge& progress() { return facts_.progress; }

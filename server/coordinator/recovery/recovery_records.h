@@ -22,8 +22,8 @@ class StoredCluster;
 std::vector<ShardLoss> ListShardsOfMissing(const v1::ClusterState& state,
                                            absl::Span<const uint32_t> missing);
 
-// Edits its own fields of the cluster's entry, because an earlier release
-// refuses a store with unknown keys. The owner stores the entry after a change.
+// Edits its own fields of the cluster's entry. The owner stores the entry after
+// a change.
 //
 // Invariants
 //   1. A loss stays until it is acknowledged.

@@ -8,7 +8,6 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "common/transport/grpc_time.h"
 #include "common/transport/settings.h"
 #include "paramo/v1/cluster.pb.h"
@@ -26,7 +25,6 @@ absl::Status ToStatus(const grpc::Status& status) {
     case grpc::UNAVAILABLE:
     case grpc::DEADLINE_EXCEEDED:
     case grpc::CANCELLED:
-    case grpc::UNIMPLEMENTED:  // from a 0.3.0 server that is starting
       return absl::AbortedError(status.error_message());
     default:
       return {static_cast<absl::StatusCode>(status.error_code()),
@@ -41,13 +39,6 @@ v1::AttemptId IdOf(uint64_t attempt) {
 }
 
 }  // namespace
-
-bool TakesScopedHolds(const v1::ClusterState& state) {
-  return std::ranges::all_of(state.servers(), [](const v1::Server& server) {
-    return server.status() != v1::SERVER_STATUS_UP ||
-           HasCapability(server, Capability::kScopedHolds);
-  });
-}
 
 template <typename Reply, typename Method, typename Request>
 absl::StatusOr<std::vector<Reply>> Agents::CallAll(Method method,
@@ -102,11 +93,6 @@ absl::StatusOr<std::unique_ptr<Agents>> Agents::Connect(
   }
   for (auto& [id, agent] : agents->agents_) {
     agent.address = up[id]->address();
-    if (!HasCapability(*up[id], Capability::kSnapshots)) {
-      return absl::FailedPreconditionError(absl::StrCat(
-          "server ", id, " (", agent.address,
-          "): this version does not support snapshots; upgrade all servers"));
-    }
     agent.channel = MakeControlChannel(agent.address, tls);
   }
   v1::AttemptId probe;

@@ -27,17 +27,12 @@ class HoldRequest;
 class PollReply;
 }  // namespace v1
 
-// Whether all live servers can limit a hold to some tables, and can write
-// several snapshots to one store.
-bool TakesScopedHolds(const v1::ClusterState& state);
-
 // The primaries of one cluster state, for one attempt. Each method calls all of
 // them in parallel and waits. A server gets the request with the plan reduced
 // to its own shards. The destructor cancels the attempt on the servers.
 //
-// Errors: ABORTED              a server is unreachable or has changed; retry
-//         FAILED_PRECONDITION  a server is too old to take snapshots
-//         others               as returned by a server, with its address
+// Errors: ABORTED  a server is unreachable or has changed; retry
+//         others   as returned by a server, with its address
 class Agents {
  public:
   // Checks that every shard has a primary that responds, so that no push is

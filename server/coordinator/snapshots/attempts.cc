@@ -6,9 +6,8 @@ namespace paramo {
 namespace {
 
 bool ShareATable(const Attempts::Turn& a, const Attempts::Turn& b) {
-  return !a.tables || !b.tables ||
-         std::ranges::any_of(
-             *a.tables, [&](TableId id) { return b.tables->contains(id); });
+  return std::ranges::any_of(a.tables,
+                             [&](TableId id) { return b.tables.contains(id); });
 }
 
 }  // namespace

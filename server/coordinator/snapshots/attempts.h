@@ -3,7 +3,6 @@
 
 #include <cstdint>
 #include <map>
-#include <optional>
 #include <set>
 #include <string>
 
@@ -19,8 +18,8 @@ namespace paramo {
 class Attempts {
  public:
   struct Turn {
-    std::string owner;                        // such as "snapshot monday"
-    std::optional<std::set<TableId>> tables;  // all if absent
+    std::string owner;  // such as "snapshot monday"
+    std::set<TableId> tables;
   };
 
   // Registers an attempt for its lifetime. Threads: one.

@@ -166,17 +166,16 @@ absl::Status ClusterCut::TryHold() {
   PARAMO_ASSIGN_OR_RETURN(const CutLevel level, LevelShards());
   was_level_ = true;
   return context_.with_core([&](Core& core) {
-    const auto state = coverage_.tables() ? core.published() : state_;
-    if (!core.IsAt(state->version()) ||
-        (coverage_.tables() && !Matches(*state))) {
+    const auto state = core.published();
+    if (!core.IsAt(state->version()) || !Matches(*state)) {
       return CutStateChanged();
     }
     const Groups::Pauses pauses =
         groups_.Request(core.groups(), [&](const std::string& group) {
-          return coverage_.CoversGroup(group, core.jobs());
+          return coverage_->CoversGroup(group, core.jobs());
         });
-    coverage_.IgnoreLaterJobs(core.jobs());
-    return subject_.Accept(core, {.coverage = coverage_,
+    coverage_->IgnoreLaterJobs(core.jobs());
+    return subject_.Accept(core, {.coverage = *coverage_,
                                   .level = level,
                                   .pauses = pauses,
                                   .waited = Now() - first_held_at_});
@@ -193,26 +192,22 @@ absl::Status ClusterCut::Survey() {
   request_ = std::make_unique<v1::CutRequest>();
   request_->set_state_version(state_->version());
   PARAMO_RETURN_IF_ERROR(subject_.Plan(*state_, *request_));
-  const bool scoped = TakesScopedHolds(*state_);
   WritesByJob writes;
-  auto agents =
-      Agents::Connect(*state_, context_.tls, scoped ? &writes : nullptr);
+  auto agents = Agents::Connect(*state_, context_.tls, &writes);
   if (!agents.ok()) leveler_.ExcuseDelay();
   PARAMO_ASSIGN_OR_RETURN(agents_, std::move(agents));
   std::set<TableId> tables;
   for (const auto& [id, changes] : request_->plan().tables()) tables.insert(id);
-  coverage_ = scoped
-                  ? Coverage(context_.caller, *state_, std::move(tables),
-                             std::move(writes),
-                             std::bind_front(&CutSubject::WantsJob, &subject_))
-                  : Coverage(context_.caller);
+  coverage_.emplace(context_.caller, *state_, std::move(tables),
+                    std::move(writes),
+                    std::bind_front(&CutSubject::WantsJob, &subject_));
   return absl::OkStatus();
 }
 
 bool ClusterCut::Matches(const v1::ClusterState& state) const {
-  return coverage_.Matches(state, request_->skips_dropped_tables()
-                                      ? Coverage::Drops::kIgnore
-                                      : Coverage::Drops::kCount);
+  return coverage_->Matches(state, request_->skips_dropped_tables()
+                                       ? Coverage::Drops::kIgnore
+                                       : Coverage::Drops::kCount);
 }
 
 // Waits for workers that hold parameters to write them to their tables. Returns
@@ -224,7 +219,7 @@ absl::StatusOr<bool> ClusterCut::PauseGroups() {
     std::string running;
     PARAMO_RETURN_IF_ERROR(context_.with_core([&](Core& core) {
       const auto covered = [&](const std::string& group) {
-        return coverage_.CoversGroup(group, core.jobs());
+        return coverage_->CoversGroup(group, core.jobs());
       };
       running = groups_.Advance(core.groups(), covered, early, Now());
       return absl::OkStatus();
@@ -247,7 +242,7 @@ void ClusterCut::ResumeGroups() const {
 
 absl::Status ClusterCut::AwaitTurn() {
   const absl::Duration began = Now();
-  const Attempts::Turn turn = {context_.description, coverage_.tables()};
+  const Attempts::Turn turn = {context_.description, coverage_->tables()};
   for (std::string other; !(other = entry_.TryTakeTurn(turn)).empty();) {
     PARAMO_RETURN_IF_ERROR(WaitFor("the cut of " + other, kTurnPoll));
   }
@@ -258,15 +253,11 @@ absl::Status ClusterCut::AwaitTurn() {
 // Returns whether all shards serve the state and have applied their records.
 absl::StatusOr<bool> ClusterCut::CheckSettled(
     const std::vector<v1::HoldReply>& reports) const {
-  const bool scoped = coverage_.tables().has_value();
   bool settled = true;
   for (const v1::HoldReply& report : reports) {
-    if (!scoped && report.state_version() > state_->version()) {
-      return CutStateChanged();
-    }
     settled &= report.state_version() >= state_->version();
     for (const auto& [id, job] : report.jobs()) {
-      if (scoped && job.involved() && !coverage_.held_jobs().contains(id)) {
+      if (job.involved() && !coverage_->held_jobs().contains(id)) {
         return absl::AbortedError("another job has begun to train the tables");
       }
     }
@@ -277,11 +268,9 @@ absl::StatusOr<bool> ClusterCut::CheckSettled(
 // Holds the shards and lets those that lag catch up.
 absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
   v1::HoldRequest request;
-  const std::set<uint32_t>& jobs = coverage_.held_jobs();
-  if (coverage_.tables()) {
-    request.mutable_scope()->mutable_jobs()->Add(jobs.begin(), jobs.end());
-  }
-  leveler_.BeginHold(request.has_scope() ? std::optional(jobs) : std::nullopt);
+  const std::set<uint32_t>& jobs = coverage_->held_jobs();
+  request.mutable_scope()->mutable_jobs()->Add(jobs.begin(), jobs.end());
+  leveler_.BeginHold(jobs);
   CutLevel level;
   bool is_current = false;  // `level` describes the last reports, which settled
   do {
@@ -297,7 +286,7 @@ absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
     auto reports = agents_->Hold(request);
     if (!reports.ok()) leveler_.ExcuseDelay();
     PARAMO_RETURN_IF_ERROR(reports.status());
-    if (request.has_scope()) request.mutable_scope()->set_continues(true);
+    request.mutable_scope()->set_continues(true);
     PARAMO_ASSIGN_OR_RETURN(const bool settled, CheckSettled(*reports));
     subject_.Revise(*reports, *request_->mutable_plan());
     is_current = false;
@@ -312,7 +301,7 @@ absl::StatusOr<CutLevel> ClusterCut::LevelShards() {
   const CutLevel awaited =
       subject_.IsBackup() ? laggards_.WithoutAbandoned(level) : level;
   if (is_current && awaited.consistent()) return level;
-  if (coverage_.tables() && !awaited.consistent()) lag_ = awaited;
+  if (!awaited.consistent()) lag_ = awaited;
   if (!lag_ || laggards_.waits() >= kLaggardWaitsBeforeDoubling) {
     hold_limit_ = std::min(2 * hold_limit_, kHoldMax);
   }
@@ -358,8 +347,7 @@ bool ClusterCut::WantMoreSessions(const std::vector<v1::HoldReply>& reports) {
   const size_t before = wanted_sessions_.size();
   for (const v1::HoldReply& report : reports) {
     for (const auto& [id, session] : report.sessions()) {
-      if (session.involved() || !coverage_.tables())
-        wanted_sessions_.insert(id);
+      if (session.involved()) wanted_sessions_.insert(id);
     }
   }
   return wanted_sessions_.size() > before;
@@ -370,12 +358,10 @@ absl::Status ClusterCut::Cut() {
   PARAMO_ASSIGN_OR_RETURN(const auto cuts, agents_->Cut(*request_));
   progress_.set_pause_seconds(absl::ToDoubleSeconds(Now() - held_at_));
   entry_.EndTurn();
-  // With a scope, the servers also cut in a later state.
-  if (coverage_.tables()) {
-    PARAMO_RETURN_IF_ERROR(context_.with_core([this](Core& core) {
-      return Matches(*core.published()) ? absl::OkStatus() : CutStateChanged();
-    }));
-  }
+  // The servers also cut in a later state.
+  PARAMO_RETURN_IF_ERROR(context_.with_core([this](Core& core) {
+    return Matches(*core.published()) ? absl::OkStatus() : CutStateChanged();
+  }));
   FaultPoint("coordinator.snapshot.cut");
   subject_.OnCut(cuts);
   return absl::OkStatus();

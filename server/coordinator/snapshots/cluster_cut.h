@@ -136,7 +136,7 @@ class ClusterCut {
   // Replaced by each TryHold.
   std::shared_ptr<const v1::ClusterState> state_;  // shared with the Core
   std::unique_ptr<v1::CutRequest> request_;
-  Coverage coverage_{context_.caller};
+  std::optional<Coverage> coverage_;  // from the first Survey on
   std::unique_ptr<Agents> agents_;
   absl::Duration held_at_;
   bool was_level_ = false;       // the hold got as far as CutSubject::Accept

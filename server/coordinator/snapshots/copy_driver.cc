@@ -12,7 +12,6 @@
 #include "common/base/log.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "common/snapshot/manifest.h"
 #include "paramo/v1/snapshot.pb.h"
 
@@ -60,19 +59,6 @@ absl::Status CheckCopiedTables(const tls::Identity& caller,
   return absl::OkStatus();
 }
 
-absl::Status CheckServersCopy(const v1::ClusterState& state) {
-  for (const v1::Server& server : state.servers()) {
-    if (server.status() != v1::SERVER_STATUS_UP ||
-        HasCapability(server, Capability::kTableCopies)) {
-      continue;
-    }
-    return absl::FailedPreconditionError(absl::StrCat(
-        "server ", server.id(), " (", server.address(), ") runs ",
-        server.build(), ", which cannot copy tables; upgrade all servers"));
-  }
-  return absl::OkStatus();
-}
-
 class CopySubject final : public CutSubject {
  public:
   CopySubject(const tls::Identity& caller, const v1::StartCopyRequest& request,
@@ -81,7 +67,6 @@ class CopySubject final : public CutSubject {
 
   absl::Status Plan(const v1::ClusterState& state,
                     v1::CutRequest& request) override {
-    PARAMO_RETURN_IF_ERROR(CheckServersCopy(state));
     PARAMO_RETURN_IF_ERROR(CheckCopiedTables(caller_, request_, state));
     v1::CapturePlan& plan = *request.mutable_plan();
     for (const v1::Shard& shard : state.shards()) {

@@ -10,8 +10,6 @@
 
 namespace paramo {
 
-Coverage::Coverage(tls::Identity caller) : caller_(std::move(caller)) {}
-
 Coverage::Coverage(tls::Identity caller, const v1::ClusterState& state,
                    std::set<TableId> tables, WritesByJob writes,
                    JobFilter filter)
@@ -47,10 +45,9 @@ bool Coverage::CoversJob(uint32_t id, const std::string& name) const {
       (existing_jobs_ && !existing_jobs_->contains(name))) {
     return false;
   }
-  if (!scope_) return true;
   const auto found = writes_.find(id);
   if (found == writes_.end()) return !scope_->IsForeign(name, {});
-  // Despite its name, a job that last ran in 0.4.0 may share one of the tables.
+  // Despite its name, a job with an incomplete list may share a table.
   const JobWrites& writes = found->second;
   return (writes.incomplete && writes.tables.empty()) ||
          !scope_->IsForeign(name, writes);

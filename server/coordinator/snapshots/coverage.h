@@ -25,8 +25,6 @@ class Coverage {
  public:
   using JobFilter = std::function<bool(const std::string& name)>;
 
-  // A cut that holds all pushes, as servers of release 0.4.0 need it.
-  explicit Coverage(tls::Identity caller);
   // A cut of `tables`, which are in `state`. It covers no job that `filter`
   // rejects.
   Coverage(tls::Identity caller, const v1::ClusterState& state,
@@ -36,17 +34,16 @@ class Coverage {
   // From now on it covers no job that is not among `jobs`.
   void IgnoreLaterJobs(const Jobs& jobs);
 
-  // Absent for the whole cluster.
-  const std::optional<std::set<TableId>>& tables() const { return tables_; }
-  // With tables(): the jobs whose rounds and pushes are held.
+  const std::set<TableId>& tables() const { return tables_; }
+  // The jobs whose rounds and pushes are held.
   const std::set<uint32_t>& held_jobs() const { return held_jobs_; }
 
   // Whether a snapshot saves the job.
   bool CoversJob(uint32_t id, const std::string& name) const;
   // Whether the group pauses for the cut.
   bool CoversGroup(const std::string& name, const Jobs& jobs) const;
-  // With tables(): whether `state` has the same primaries, and the same covered
-  // tables and jobs, as that of the constructor.
+  // Whether `state` has the same primaries, and the same covered tables and
+  // jobs, as that of the constructor.
   enum class Drops { kCount, kIgnore };  // of covered tables
   bool Matches(const v1::ClusterState& state,
                Drops drops = Drops::kCount) const;
@@ -55,8 +52,8 @@ class Coverage {
   std::string Digest(const v1::ClusterState& state) const;
 
   tls::Identity caller_;
-  std::optional<std::set<TableId>> tables_;
-  std::optional<JobScope> scope_;  // with tables_
+  std::set<TableId> tables_;
+  std::optional<JobScope> scope_;  // set by the constructor
   WritesByJob writes_;
   std::set<uint32_t> held_jobs_;
   JobFilter filter_;  // may be null

@@ -28,8 +28,7 @@ constexpr absl::Duration kRetryDelayMax = absl::Minutes(1);
 constexpr double kMtbfDefaultSeconds = 24 * 3600;
 constexpr absl::Duration kRewriteAfterDefault = absl::Hours(7 * 24);
 constexpr size_t kWarningsMax = 16;
-// Stored for the tables of a prefix. Release 0.4.0 ignores the prefix, and then
-// finds no such table instead of saving those of all teams.
+// Stored in place of the names for all tables of a prefix.
 constexpr char kAllOfPrefix[] = "*";
 constexpr absl::Duration kEventLife = absl::Hours(7 * 24);
 constexpr char kEventTimeFormat[] = "%Y-%m-%dT%H:%M:%SZ";

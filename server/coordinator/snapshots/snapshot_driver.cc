@@ -251,7 +251,6 @@ void SnapshotDriver::Watch() {
   Schedules::Delays delays;
   while (true) {
     v1::ListSchedulesReply schedules;
-    bool one_per_store = true;
     std::map<MetricLabels, double> missing;
     TryWithCore(leadership_, [&](Core& core) {
       const v1::StoredSnapshots outcomes = core.snapshot_outcomes().Read();
@@ -260,15 +259,10 @@ void SnapshotDriver::Watch() {
       }
       core.schedules().SetDelays(delays);
       core.schedules().FillList(&schedules);
-      const auto state = core.published();
-      one_per_store = state == nullptr || !TakesScopedHolds(*state);
     });
     missing_.Set(std::move(missing));
     MutexLock lock(mu_);
     if (stopping_) return;
-    if (std::exchange(one_per_store_, one_per_store) != one_per_store) {
-      changed_.NotifyAll();
-    }
     ended_.clear();
     QueueDueSchedules(schedules);
     delays = FindDelays(schedules);
@@ -333,8 +327,7 @@ const SnapshotDriver::Task* SnapshotDriver::FindBlocker(
     const StoreQueue& queue, const Task& task) const {
   for (const Task& earlier : queue.tasks) {
     if (task.started || &earlier == &task) break;
-    if (one_per_store_ || earlier.Overlaps(task) ||
-        earlier.description == task.description) {
+    if (earlier.Overlaps(task) || earlier.description == task.description) {
       return &earlier;
     }
   }
@@ -371,10 +364,7 @@ absl::Status SnapshotDriver::AwaitEarlierTasks(const StoreQueue& queue,
   while (const Task* earlier = FindBlocker(queue, task)) {
     if (task.cancelled || stopping_) break;
     task.progress.set_waiting_for(
-        earlier->description +
-        (one_per_store_ ? ", because a server of an earlier release writes one "
-                          "snapshot to a store at a time"
-                        : ", which writes the same tables to this store"));
+        earlier->description + ", which writes the same tables to this store");
     changed_.Wait(mu_);
   }
   task.deposed = stopping_;

@@ -94,8 +94,6 @@ class SnapshotDriver {
   CondVar changed_;
   bool stopping_ ABSL_GUARDED_BY(mu_) = false;
   std::string description_ ABSL_GUARDED_BY(mu_);  // of this coordinator
-  // A server of 0.4.0 stops one writer of a store when it starts another.
-  bool one_per_store_ ABSL_GUARDED_BY(mu_) = true;
   // By normalized URL.
   std::map<std::string, std::unique_ptr<StoreQueue>> queues_
       ABSL_GUARDED_BY(mu_);

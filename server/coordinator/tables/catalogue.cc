@@ -2,7 +2,6 @@
 
 #include <algorithm>
 
-#include "absl/strings/numbers.h"
 #include "absl/strings/str_cat.h"
 #include "common/base/ids.h"
 #include "common/base/limits.h"
@@ -82,22 +81,6 @@ Catalogue::~Catalogue() = default;
 absl::Status Catalogue::LoadDropped(absl::string_view value) {
   if (dropped_->ParseFromString(std::string(value))) return absl::OkStatus();
   return absl::DataLossError("unreadable list of dropped tables");
-}
-
-absl::Status Catalogue::LoadAlteredAdmission(absl::string_view id) {
-  TableId table = 0;
-  if (!absl::SimpleAtoi(id, &table)) {
-    return absl::DataLossError("unreadable table id");
-  }
-  altered_admission_.insert(table);
-  return absl::OkStatus();
-}
-
-const v1::Table* Catalogue::FindAlteredAdmission() const {
-  for (const auto& [name, table] : tables_) {
-    if (altered_admission_.contains(table->id())) return table.get();
-  }
-  return nullptr;
 }
 
 void Catalogue::InferDropped() {
@@ -257,10 +240,6 @@ absl::Status Catalogue::Alter(const v1::AlterTableRequest& request,
   PARAMO_RETURN_IF_ERROR(ValidateGradientOptions(spec));
   PARAMO_RETURN_IF_ERROR(ValidateImported(request.imported()));
   PARAMO_RETURN_IF_ERROR(AlterRowLimits(request, spec));
-  if (spec.admit_after() != found->spec().admit_after() &&
-      altered_admission_.insert(found->id()).second) {
-    changes_.Reserve(absl::StrCat(kAdmissionPrefix, found->id()), "1");
-  }
   bool changed = !DescribeDifference(found->spec(), spec).empty();
   if (changed) {
     *found->mutable_spec() = std::move(spec);
@@ -287,9 +266,6 @@ absl::Status Catalogue::Drop(absl::string_view name, TableId id) {
   std::string key = (*found)->spec().name();
   InsertId(*dropped_, (*found)->id());
   changes_.Reserve(kDroppedKey, dropped_->SerializeAsString());
-  if (altered_admission_.erase((*found)->id()) > 0) {
-    changes_.Delete(absl::StrCat(kAdmissionPrefix, (*found)->id()));
-  }
   tables_.erase(key);
   changes_.Delete(KeyOf(key));
   changes_.MarkStateChanged();

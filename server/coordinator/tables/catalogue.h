@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <map>
 #include <memory>
-#include <set>
 #include <string>
 
 #include "absl/status/status.h"
@@ -32,8 +31,6 @@ class TableSpec;
 class Catalogue {
  public:
   static constexpr const char* kDroppedKey = "dropped";
-  // Followed by the id of a table whose admit_after was ever altered.
-  static constexpr const char* kAdmissionPrefix = "altered_admission/";
 
   // `seed_base` makes the seeds of tables that ask for none differ between
   // clusters.
@@ -43,7 +40,6 @@ class Catalogue {
   // The drop records are loaded first, or inferred last if the store has none.
   absl::Status LoadDropped(absl::string_view value);
   absl::Status LoadTable(absl::string_view value);
-  absl::Status LoadAlteredAdmission(absl::string_view id);
   void InferDropped();
   IdCounter& ids() { return ids_; }
 
@@ -77,10 +73,6 @@ class Catalogue {
   // that has that name.
   void Rename(const std::string& from, const std::string& to);
 
-  // A table whose admit_after was ever altered, or null. A server before 0.4.0
-  // would mistake some of its rows for pending keys.
-  const v1::Table* FindAlteredAdmission() const;
-
   void FillState(v1::ClusterState* state) const;
   void FillList(v1::ListTablesReply* reply) const;  // in order of name
 
@@ -97,7 +89,6 @@ class Catalogue {
   Changes& changes_;
   IdCounter ids_;
   std::unique_ptr<v1::IdRanges> dropped_;
-  std::set<TableId> altered_admission_;
   std::map<std::string, std::unique_ptr<v1::Table>, std::less<>> tables_;
 };
 

@@ -8,7 +8,6 @@
 #include "absl/strings/str_cat.h"
 #include "common/base/log.h"
 #include "common/base/status.h"
-#include "common/routing/capabilities.h"
 #include "common/routing/quotas.h"
 #include "common/routing/table_error.h"
 #include "common/routing/write_mark.h"
@@ -36,29 +35,6 @@ bool IsBookkeeping(const v1::TableSpec& spec) {
 // rows with it. Such a table stays empty, and a full quota gives it no keys.
 bool IsScratchTable(const std::string& name) {
   return absl::StrContains(name, ".initial-") || IsWriteMark(name);
-}
-
-absl::Status CheckServersHaveQuotas(const v1::ClusterState& state) {
-  for (const v1::Server& server : state.servers()) {
-    if (server.status() == v1::SERVER_STATUS_UP &&
-        !HasCapability(server, Capability::kQuotas)) {
-      return absl::FailedPreconditionError(absl::StrCat(
-          "server ", server.id(), " (", server.address(), ") runs ",
-          server.build(), ", which has no quotas; upgrade all servers"));
-    }
-  }
-  return absl::OkStatus();
-}
-
-// A server that was rolled back never reports, and must not keep a quota full.
-uint32_t CountReportableShards(const v1::ClusterState& state) {
-  std::set<uint32_t> old;
-  for (const v1::Server& server : state.servers()) {
-    if (!HasCapability(server, Capability::kQuotas)) old.insert(server.id());
-  }
-  return std::ranges::count_if(state.shards(), [&](const v1::Shard& shard) {
-    return !old.contains(shard.primary());
-  });
 }
 
 // A report with a shard that has moved since would count that shard twice.
@@ -97,15 +73,12 @@ Quotas::Quotas(v1::StoredCluster& cluster, std::function<void()> store)
 Quotas::~Quotas() = default;
 
 absl::Status Quotas::Set(const v1::SetQuotaRequest& request,
-                         const v1::ClusterState& state, v1::Quota& result) {
+                         v1::Quota& result) {
   const std::string& prefix = request.prefix();
   PARAMO_RETURN_IF_ERROR(ValidateName("prefix", prefix));
   if (!request.has_stored_bytes() && !request.has_bytes_per_second()) {
     return absl::InvalidArgumentError(
         "nothing to change: set stored_bytes or bytes_per_second");
-  }
-  if (request.stored_bytes() > 0 || request.bytes_per_second() > 0) {
-    PARAMO_RETURN_IF_ERROR(CheckServersHaveQuotas(state));
   }
   auto& quotas = *cluster_.mutable_quotas();
   const auto old = std::ranges::find(quotas, prefix, &v1::Quota::prefix);
@@ -188,9 +161,8 @@ void Quotas::SumReports(const v1::ClusterState& state) {
            !IsCurrentReport(*entry.second, entry.first, state);
   });
   uses_.clear();
-  const uint32_t shards = CountReportableShards(state);
   for (const v1::Quota& quota : cluster_.quotas()) {
-    uses_[quota.prefix()].uncounted_shards = shards;
+    uses_[quota.prefix()].uncounted_shards = state.shards_size();
   }
   absl::flat_hash_map<uint32_t, uint64_t> table_bytes;
   for (const auto& [server, report] : reports_) {

@@ -23,8 +23,8 @@ class SetQuotaRequest;
 class StoredCluster;
 }  // namespace v1
 
-// From CLOSING to CLOSED. Clients of release 0.6.0 do not mark their steps as
-// admitted, and need this time to finish the steps that they have sent.
+// From CLOSING to CLOSED. Pushes that are not marked as admitted have this time
+// to reach all their shards.
 inline constexpr absl::Duration kQuotaClosingTime = absl::Milliseconds(500);
 
 // Admitted steps may add a tenth of the limit to a full quota, and at least
@@ -32,6 +32,7 @@ inline constexpr absl::Duration kQuotaClosingTime = absl::Milliseconds(500);
 inline constexpr uint64_t kStepAllowanceBytesMin = uint64_t{256} << 20;
 
 // Owns the servers' reports. The quotas themselves are in the StoredCluster.
+// Each `state` argument is the published cluster state.
 //
 // Invariants: (1) the quotas are ascending by prefix, and no prefix starts with
 // another; (2) a count that lacks shards can fill a quota, but not open it.
@@ -41,10 +42,8 @@ class Quotas {
   Quotas(v1::StoredCluster& cluster, std::function<void()> store);
   ~Quotas();
 
-  // `state` is the published one, here and below.
   // Errors: those of Coordinator.SetQuota
-  absl::Status Set(const v1::SetQuotaRequest& request,
-                   const v1::ClusterState& state, v1::Quota& result);
+  absl::Status Set(const v1::SetQuotaRequest& request, v1::Quota& result);
 
   void OnReport(uint32_t server, const v1::QuotaReport& report);
 

@@ -154,7 +154,7 @@ std::vector<std::string> OptionalRuleParams(const std::string& name) {
   std::vector<std::string> names;
   if (const RuleInfo* rule = FindRule(name)) {
     for (const RuleParam& param : rule->params) {
-      if (param.needs) names.push_back(param.name);
+      if (param.is_optional) names.push_back(param.name);
     }
   }
   return names;

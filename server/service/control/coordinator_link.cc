@@ -15,7 +15,6 @@
 #include "common/clock/deadline.h"
 #include "common/clock/failure_slack.h"
 #include "common/clock/reminder.h"
-#include "common/routing/capabilities.h"
 #include "common/routing/lineage.h"
 #include "common/transport/client/control_channel.h"
 #include "common/transport/client/data_client.h"
@@ -198,9 +197,6 @@ absl::StatusOr<CoordinatorLink::Registration> CoordinatorLink::Register(
     request.set_restored(options_.restored);
     request.set_capacity_bytes(options_.capacity_bytes);
     request.set_build(kBuild);
-    for (const std::string& name : AdvertisedCapabilities()) {
-      request.add_capabilities(name);
-    }
     const Damage damage = options_.damage();
     for (const uint32_t shard : damage.shards) {
       request.add_damaged_shards(shard);
@@ -374,9 +370,7 @@ absl::StatusOr<uint64_t> CoordinatorLink::SendHeartbeat(size_t coordinator,
 void CoordinatorLink::FollowDate(const v1::ClusterDate& date,
                                  absl::Duration asked_at) {
   if (options_.calendar == nullptr) return;
-  Date told = {absl::FromUnixMillis(date.unix_ms()), date.has_majority()};
-  // A coordinator of release 0.8.0 holds no vote, and rows must still expire.
-  if (date.unix_ms() == 0) told = {ReadHostDate().time, /*agreed=*/true};
+  const Date told = {absl::FromUnixMillis(date.unix_ms()), date.has_majority()};
   options_.calendar->Set(told, clock_.Now() - asked_at);
 }
 

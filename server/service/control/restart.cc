@@ -62,7 +62,6 @@ Others SurveyOthers(const v1::ClusterState& state, uint32_t self, Await await) {
 
 size_t CountShardsToHandOver(const v1::ClusterState& state,
                              const ReplicaId& self) {
-  if (!state.has_failure_detection()) return 0;  // a 0.1.0 coordinator
   std::set<ReplicaId> others;
   for (const v1::Server& server : state.servers()) {
     if (IsRunning(server) && !server.drained() && server.id() != self.server) {

@@ -178,8 +178,7 @@ absl::Status CheckpointTaker::AddRows(Incoming& incoming,
   return absl::OkStatus();
 }
 
-// The writers share the buffer evenly. A server of release 0.2.0 sends all its
-// shards at once.
+// The writers share the buffer evenly.
 bool CheckpointTaker::ShouldWrite(const Incoming& incoming) const {
   const size_t bytes_max = options_.buffer_bytes / 4 * writers_max_;
   size_t bytes = 0;
@@ -235,8 +234,7 @@ absl::Status CheckpointTaker::AwaitRoom(uint64_t bytes,
   return absl::ResourceExhaustedError("the copy would fill the disk");
 }
 
-// The tables are loaded from the files, because a server of release 0.2.0 may
-// send a key twice.
+// The tables are loaded from the files, which have each key only once.
 absl::Status CheckpointTaker::Load(const Shard& shard, Incoming& incoming) {
   std::vector<std::pair<TableShard*, const RunSet*>> tables;
   for (const auto& [id, runs] : incoming.staged) {

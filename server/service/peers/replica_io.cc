@@ -21,8 +21,7 @@ std::string PromiseKey(ShardId shard) {
   return absl::StrCat("promise/", shard);
 }
 
-// The value is empty, or one of the two below. Releases up to 0.6.0 read
-// kLeftoverNote as empty.
+// The value is empty, or one of the two below.
 constexpr absl::string_view kStoppedPrefix = "stopped/";
 std::string StoppedKey(ShardId shard) {
   return absl::StrCat(kStoppedPrefix, shard);

@@ -74,11 +74,9 @@ class Planner {
 
     wire::SectionReply& refused = replies.emplace_back();
     const DecodeError error = is_pull ? ReserveRows(whole) : DecodeError();
-    if (section.header.is_bundle() &&
-        (section.keys_by_hash || !section.header.has(wire::kShard))) {
+    if (section.header.is_bundle() && !section.header.has(wire::kShard)) {
       RefuseWhole(section,
-                  absl::InvalidArgumentError(
-                      "a bundle must name its shard and carry its keys"),
+                  absl::InvalidArgumentError("a bundle must name its shard"),
                   wire::Reason::kMalformed, refused);
     } else if (is_pull && section.header.is_refresh() &&
                !section.header.has(wire::kShard)) {
@@ -88,11 +86,6 @@ class Planner {
                   wire::Reason::kUnsupported, refused);
     } else if (!error.status.ok()) {
       RefuseWhole(section, error.status, error.reason, refused);
-    } else if (section.keys_by_hash) {
-      Refuse(refused,
-             absl::AbortedError("this server takes no keys by hash: send the "
-                                "section again with its keys"),
-             wire::Reason::kNeedKeys);
     } else if (!section.header.has(wire::kShard)) {
       Split(std::move(whole), refused);
     } else if (section.header.shard >= context_.shards.size()) {

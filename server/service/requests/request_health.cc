@@ -33,7 +33,6 @@ bool IsCallersMistakeOrRouting(absl::StatusCode code, wire::Reason reason) {
     case wire::Reason::kWrongEpoch:
     case wire::Reason::kWrongHistory:
     case wire::Reason::kSeqGap:
-    case wire::Reason::kNeedKeys:
       return true;
     case wire::Reason::kStore:  // passes on the store's code, whatever it is
       return false;

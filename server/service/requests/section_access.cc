@@ -37,9 +37,7 @@ absl::Status CheckOneSection(const tls::Identity& caller,
   }
   // A section without keys touches no row. Clients send one to end a step, and
   // to use up the sequence number of a denied push.
-  if (section.keys.size == 0 && !section.keys_by_hash) {
-    return absl::OkStatus();
-  }
+  if (section.keys.size == 0) return absl::OkStatus();
   for (const ListedPart& part : directory.parts) {
     PARAMO_RETURN_IF_ERROR(CheckTable(caller, part, view));
   }

@@ -5,7 +5,6 @@
 
 #include "common/base/fault_point.h"
 #include "common/health/shard_health.h"
-#include "common/routing/capabilities.h"
 #include "common/routing/lineage.h"
 #include "paramo/v1/cluster.pb.h"
 #include "server/service/run_on.h"
@@ -61,9 +60,7 @@ bool IsCopyUnneeded(const v1::ClusterState& state, ShardId shard,
          std::ranges::count(set.learners(), server, &v1::Replica::server) ==
              0 &&
          std::cmp_greater_equal(set.in_sync_size(), needed) &&
-         std::ranges::all_of(set.in_sync(), is_healthy_elsewhere) &&
-         HasCapability(ServerOrDefault(state, set.primary()),
-                       Capability::kDeletedCopies);
+         std::ranges::all_of(set.in_sync(), is_healthy_elsewhere);
 }
 
 void StateConfirmation::Note(uint64_t newest_version, absl::Duration sent_at) {

@@ -27,7 +27,7 @@ std::vector<MemberView> ListOmittedMembers(const ShardJob& job,
 }
 
 void AddOmittedMembers(const ShardJob& job, const JobView& view,
-                       const ShardView& shard, v1::MembershipRecord& record) {
+                       v1::MembershipRecord& record) {
   for (MemberView member : ListOmittedMembers(job, view)) {
     if (!member.gone()) {
       // The shard had applied the departure, but has lost that record, as after
@@ -35,7 +35,7 @@ void AddOmittedMembers(const ShardJob& job, const JobView& view,
       member.left = true;
       member.left_clock = job.policy().open_round();
       ToProto(member, *record.add_members());
-    } else if (shard.without_member_removal.empty()) {
+    } else {
       record.add_removed(member.session);
     }
   }
@@ -44,11 +44,10 @@ void AddOmittedMembers(const ShardJob& job, const JobView& view,
 }  // namespace
 
 std::optional<std::string> PlanMembership(const JobTable& jobs,
-                                          const JobView& view,
-                                          const ShardView& shard) {
+                                          const JobView& view) {
   const ShardJob* job = jobs.Find(view.id);
   v1::MembershipRecord record;
-  if (job != nullptr) AddOmittedMembers(*job, view, shard, record);
+  if (job != nullptr) AddOmittedMembers(*job, view, record);
   // A removal waits for the next change, so that it needs no record of its own.
   if (record.members().empty() && !jobs.DiffersFrom(view)) return std::nullopt;
   record.set_job(view.id);
@@ -56,19 +55,12 @@ std::optional<std::string> PlanMembership(const JobTable& jobs,
   ToProto(view.sync, *record.mutable_sync());
   record.set_gathering(view.gathering);
   for (const MemberView& member : view.members) {
-    // Every release pauses the rounds if the record has an undecided member.
+    // A replica pauses the rounds if the record has an undecided member.
     if (job == nullptr || member.undecided() || !job->HasApplied(member)) {
       ToProto(member, *record.add_members());
     }
   }
   return record.SerializeAsString();
-}
-
-bool RemovesMembers(const Record& record) {
-  v1::MembershipRecord proto;
-  return record.kind() == RecordKind::kMembership &&
-         proto.ParseFromString(record.payload.Flatten()) &&
-         !proto.removed().empty();
 }
 
 bool IsFromRemovedMember(const wire::SectionHeader& header,

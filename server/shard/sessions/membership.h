@@ -17,11 +17,7 @@ class JobTable;
 // no member has changed. Records that are appended but not yet applied do no
 // harm, because a member's state only advances.
 std::optional<std::string> PlanMembership(const JobTable& jobs,
-                                          const JobView& view,
-                                          const ShardView& shard);
-
-// Whether applying the record needs the capability `member_removal`.
-bool RemovesMembers(const Record& record);
+                                          const JobView& view);
 
 // Whether the section is from a former member of a job. Call it only for a
 // session that the shard does not know as a member.

@@ -37,7 +37,6 @@ void Session::Record(SeqNo seq, const Answer& answer) {
   Recent& recent = Wake();
   last_ = seq;
   used_ = answer.lsn;
-  recent.dormant = false;
   recent.used_since_aging = true;
   if (recent.answers.size() < kSessionWindow) {
     recent.answers.push_back(answer);
@@ -68,10 +67,6 @@ std::vector<wire::PartReply> Session::PartsOf(SeqNo seq) const {
   return found->second;
 }
 
-void Session::MarkRestored() {
-  if (!idle()) recent_->dormant = true;
-}
-
 void Session::Age(absl::Duration now, absl::Duration patience) {
   if (idle()) return;
   if (std::exchange(recent_->used_since_aging, false)) {
@@ -79,7 +74,6 @@ void Session::Age(absl::Duration now, absl::Duration patience) {
     return;
   }
   if (now - recent_->unused_since < patience) return;
-  recent_->dormant = true;
   const bool has_parts = recent_->parts != nullptr && !recent_->parts->empty();
   if (has_parts || std::ranges::any_of(recent_->answers, ReportsProblem)) {
     return;

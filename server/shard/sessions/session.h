@@ -77,11 +77,8 @@ class Session {
   std::vector<wire::PartReply> PartsOf(SeqNo seq) const;
 
   bool idle() const { return recent_ == nullptr; }
-  // Whether it has pushed lately, and since it was restored.
-  bool active() const { return !idle() && !recent_->dormant; }
-  void MarkRestored();
-  // Ends its activity once calls have found no new answer for `patience`. It
-  // then becomes idle, unless a retry would have to learn of a refusal.
+  // Makes the session idle once calls have found no new answer for `patience`,
+  // unless a retry would have to learn of a refusal.
   void Age(absl::Duration now, absl::Duration patience);
   void MakeIdle() {
     recent_ = nullptr;
@@ -96,7 +93,6 @@ class Session {
     absl::InlinedVector<Answer, 1> answers;  // a ring of up to kSessionWindow
     std::unique_ptr<Parts> parts;            // nearly always null
     WrittenTables written;
-    bool dormant = false;
     bool used_since_aging = true;
     absl::Duration unused_since;
   };

@@ -26,7 +26,7 @@ v1::SessionState SaveSession(SessionId id, const Session& session) {
   proto.set_applied(session.applied());
   v1::WrittenTables& written = *proto.mutable_written();
   if (session.idle()) {
-    // Release 0.5.0 reads used() from the last answer.
+    // The format keeps used() in the last answer.
     if (session.last() > 0) proto.add_answers()->set_lsn(session.used());
     proto.set_idle(true);
     return proto;
@@ -80,7 +80,6 @@ Session RestoreSession(const v1::SessionState& proto) {
       session.RecordParts(seq, {&reply, 1});
     }
   }
-  session.MarkRestored();
   return session;
 }
 
@@ -295,27 +294,23 @@ bool SessionTable::HasEnded(SessionId session,
   return ended.Contains(session) && !options_.is_member(session);
 }
 
-std::vector<SessionId> SessionTable::Age(absl::Duration now,
-                                         absl::Duration patience,
-                                         const ClosedSessions& closed) {
+void SessionTable::Age(absl::Duration now, absl::Duration patience,
+                       const ClosedSessions& closed) {
   absl::erase_if(gates_, [](auto& gate) { return gate.second.TakeUnused(); });
   if (gates_.capacity() > 4 * gates_.size()) gates_.rehash(0);
   size_t bytes = gates_.capacity() * sizeof(*gates_.begin()) +
                  sessions_.size() * sizeof(*sessions_.begin()) * 6 / 5;
-  std::vector<SessionId> active;
   for (auto& [id, session] : sessions_) {
     if (session.idle()) continue;
     // A member may repeat a push after an outage of any length.
     if (!options_.is_member(id)) {
       closed.Contains(id) ? session.MakeIdle() : session.Age(now, patience);
     }
-    if (session.active()) active.push_back(id);
     bytes += session.heap_bytes();
   }
   const auto now_counted = static_cast<int64_t>(bytes);
   counters_.session_bytes.Add(now_counted -
                               std::exchange(counted_bytes_, now_counted));
-  return active;
 }
 
 void SessionTable::Retire(SessionId session) {

@@ -86,10 +86,9 @@ class SessionTable {
   // On every replica, about once a second.
 
   // Makes the sessions idle that are `closed` or have not pushed for
-  // `patience`, drops unused gates, and counts the memory. Returns the active
-  // sessions.
-  std::vector<SessionId> Age(absl::Duration now, absl::Duration patience,
-                             const ClosedSessions& closed);
+  // `patience`, drops unused gates, and counts the memory.
+  void Age(absl::Duration now, absl::Duration patience,
+           const ClosedSessions& closed);
 
   uint64_t Checksum() const;
   void Save(v1::ShardState& state) const;

@@ -1,7 +1,7 @@
 # Bad input, each case against a real server over a real socket.
 paramo_test(bad_input
   SOURCES bad_input_testing.cc command_line_test.cc connection_test.cc
-    deadline_test.cc epoch_test.cc flood_test.cc key_list_test.cc message_test.cc
+    deadline_test.cc epoch_test.cc flood_test.cc message_test.cc
     overload_test.cc replication_test.cc section_test.cc session_test.cc shm_test.cc
     store_test.cc value_test.cc ../transport/transport_testing.cc
   ALONE replication_test.cc

@@ -109,7 +109,7 @@ function showWorkers(job) {
 
   const live = workers.filter(worker => worker.live);
   let timed = (live.length ? live : workers).filter(worker => step(worker) > 0);
-  // Release 0.4.0 reports no activity, and counts an all-reduce as compute.
+  // A worker that reports no activity counts an all-reduce as compute.
   if (timed.some(activity)) timed = timed.filter(activity);
   const standstill = job?.holdup?.kind === 'BLOCKED' ? holdupText(job.holdup) : requestWait(live);
   if (!timed.length && !standstill) return show('bottleneck');

@@ -97,7 +97,7 @@ TEST(SpeedChecks, AClientsOwnRoundTripsCount) {
 TEST(SpeedChecks, ServersThatAreDownOrReportNothingAreNotCompared) {
   TimedCluster cluster(3);
   cluster.SetAll([] { return 0.2; });
-  cluster.seen.processes[1].metrics.clear();  // as release 0.4.0
+  cluster.seen.processes[1].metrics.clear();  // it did not answer
   cluster.probe(3) = cluster.disk(3) = cluster.link(2, 3) = 5;
   cluster.server(3).set_status(v1::SERVER_STATUS_DOWN);
   EXPECT_THAT(cluster.Slow(), IsEmpty());

@@ -1,4 +1,4 @@
 paramo_test(common_routing
-  SOURCES capabilities_test.cc returning_copy_test.cc routing_test.cc shard_map_test.cc
+  SOURCES returning_copy_test.cc routing_test.cc shard_map_test.cc
   DEPS paramo::common_routing paramo::proto
   LABELS unit)

@@ -2,7 +2,6 @@
 
 #include <gtest/gtest.h>
 
-#include "common/routing/features.h"
 #include "paramo/v1/cluster.pb.h"
 
 namespace paramo {
@@ -28,14 +27,6 @@ v1::ClusterState MakeState() {
     shard->set_primary(id % 2 == 0 ? 3 : 7);
   }
   return state;
-}
-
-TEST(FeaturesTest, TheRowLifecycleNeedsEveryServerUpgraded) {
-  v1::ClusterState state;
-  state.add_servers()->set_build("paramo 0.2.0");
-  EXPECT_TRUE(CheckRowLifecycleSupport(state).ok());
-  state.add_servers()->set_build("paramo 0.1.0");
-  EXPECT_TRUE(absl::IsFailedPrecondition(CheckRowLifecycleSupport(state)));
 }
 
 TEST(ShardMap, TellsWhereEachShardIs) {

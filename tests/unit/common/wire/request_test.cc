@@ -160,35 +160,7 @@ TEST(RequestTest, GeneratedCodeGivesTheBytesOfTheWriter) {
   s.set_keys(payload.keys);
   s.set_values(payload.values);
   EXPECT_EQ(proto.SerializeAsString(), bytes);
-
-  // A request may have a hash instead of the keys, but a log record may not.
   EXPECT_TRUE(ParseSection(Rope::FromString(s.SerializeAsString())).ok());
-  s.clear_keys();
-  s.set_key_list_low(1);
-  s.set_key_list_high(2);
-  s.set_key_list_count(2);
-  EXPECT_FALSE(ParseSection(Rope::FromString(s.SerializeAsString())).ok());
-  parsed = ParseRequest(Rope::FromString(proto.SerializeAsString()));
-  ASSERT_TRUE(parsed.ok()) << parsed.status();
-  EXPECT_TRUE(parsed->push[0].keys_by_hash);
-}
-
-TEST(RequestTest, RefusesKeysTwiceAndHalfAHash) {
-  const auto parse = [](const v1::Request& request) {
-    return ParseRequest(Rope::FromString(request.SerializeAsString())).status();
-  };
-  for (const bool is_pull : {false, true}) {
-    v1::Request request;
-    v1::Section& section = is_pull ? *request.add_pull() : *request.add_push();
-    section.set_key_list_low(1);
-    EXPECT_EQ(parse(request).code(), absl::StatusCode::kInvalidArgument);
-    section.set_key_list_high(2);
-    EXPECT_EQ(parse(request).code(), absl::StatusCode::kInvalidArgument);
-    section.set_key_list_count(3);
-    EXPECT_TRUE(parse(request).ok());
-    section.set_keys("");
-    EXPECT_EQ(parse(request).code(), absl::StatusCode::kInvalidArgument);
-  }
 }
 
 // The seam path: every cut of a message reads the same.

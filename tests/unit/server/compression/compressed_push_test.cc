@@ -80,13 +80,6 @@ TEST_F(CompressedPushTest, RefusesInitialValuesDuplicateKeysAndPulls) {
   EXPECT_FALSE(CodecOf(kCodecTopK, /*is_pull=*/true).ok());
 }
 
-TEST_F(CompressedPushTest, RefusesWhileAReplicaRunsTheFirstRelease) {
-  h_.view().shards[2].has_old_replica = true;
-  h_.Apply();
-  EXPECT_EQ(Push(kCodecTopK, {0, 0, kOne, 0, 0, kOne}), Reason::kUnsupported);
-  EXPECT_EQ(PushSign(kOne, 3), Reason::kUnsupported);
-}
-
 TEST(CompressedFormatTest, BoundsTheExpansion) {
   const uint8_t one_value[TopKRowBytes(1)] = {};
   EXPECT_TRUE(TopKCodec().valid(one_value, kTopKSparsityMax));

@@ -2,12 +2,30 @@
 
 #include "common/base/limits.h"
 #include "gmock/gmock.h"
+#include "server/coordinator/state_store.h"
 #include "tests/unit/server/coordinator/core_test_util.h"
 
 namespace paramo {
 namespace {
 
 using testing::HasSubstr;
+
+TEST_F(CoreTest, RefusesAnUnknownStorage) {
+  v1::CreateTableRequest request = Table();
+  request.mutable_spec()->set_storage(static_cast<v1::Storage>(3));
+  v1::CreateTableReply reply;
+  EXPECT_CODE(kInvalidArgument, Do(&Core::CreateTable, request, &reply));
+}
+
+TEST_F(CoreTest, OpensAStoreWithObsoleteKeysOfAlteredAdmission) {
+  StateStore store(kv_);
+  ASSERT_TRUE(store.Load().ok());
+  Changes changes;
+  changes.Put("altered_admission/1", "1");
+  ASSERT_TRUE(store.Commit(changes).ok());
+  ASSERT_TRUE(Open().ok());
+  EXPECT_FALSE(StateStore(kv_).Load()->contains("altered_admission/1"));
+}
 
 TEST_F(CoreTest, PublishesANewClusterWithADefaultOfShards) {
   ASSERT_NE(published_, nullptr);

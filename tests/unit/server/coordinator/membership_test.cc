@@ -4,7 +4,6 @@
 #include <set>
 
 #include "common/base/limits.h"
-#include "common/routing/capabilities.h"
 #include "paramo/v1/cluster.pb.h"
 #include "paramo/v1/control.pb.h"
 #include "tests/unit/server/coordinator/test_util.h"
@@ -178,23 +177,6 @@ TEST_F(MembershipTest, RefusesBadFields) {
   EXPECT_CODE(kInvalidArgument,
               membership->Register(request, &reply_, absl::ZeroDuration()));
   EXPECT_TRUE(changes_.empty());
-}
-
-TEST_F(MembershipTest, LimitsTheListOfCapabilities) {
-  auto membership = Make(/*expected=*/1);
-  v1::RegisterServerRequest request = New(11);
-  request.add_capabilities(std::string(kCapabilityBytesMax + 1, 'c'));
-  EXPECT_CODE(kInvalidArgument,
-              membership->Register(request, &reply_, absl::ZeroDuration()));
-  request = New(11);
-  for (size_t i = 0; i < kCapabilitiesMax; ++i) {
-    request.add_capabilities(std::string(kCapabilityBytesMax, 'c'));
-  }
-  EXPECT_TRUE(
-      membership->Register(request, &reply_, absl::ZeroDuration()).ok());
-  request.add_capabilities("c");
-  EXPECT_CODE(kInvalidArgument,
-              membership->Register(request, &reply_, absl::ZeroDuration()));
 }
 
 TEST_F(MembershipTest, RefusesMoreServersThanTheLimit) {

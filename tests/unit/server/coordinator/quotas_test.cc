@@ -58,7 +58,7 @@ class QuotasTest : public ::testing::Test {
     request.set_prefix(prefix);
     request.set_stored_bytes(bytes);
     v1::Quota unused;
-    return quotas_.Set(request, state_, unused);
+    return quotas_.Set(request, unused);
   }
 
   void Report(uint32_t server, const std::map<uint32_t, uint64_t>& bytes) {
@@ -194,15 +194,6 @@ TEST_F(QuotasTest, AdmittedStepsHaveAnAllowanceAboveTheUseWhenItFilled) {
   EXPECT_FALSE(closes_steps_at(0));
   ASSERT_TRUE(Set("ads.", 1200).ok());
   EXPECT_FALSE(closes_steps_at(2 * kStepAllowanceBytesMin));  // it fills anew
-}
-
-TEST_F(QuotasTest, AnOldServerPreventsNewLimitsButKeepsNoQuotaFull) {
-  Fill();
-  state_.mutable_servers(1)->set_build("paramo 0.5.0");
-  quotas_.OnReport(2, {});
-  EXPECT_EQ(StageAfter(), v1::Quota::OPEN);
-  EXPECT_TRUE(absl::IsFailedPrecondition(Set("feed.", 1)));
-  EXPECT_TRUE(Set("ads.", 0).ok());
 }
 
 }  // namespace

@@ -221,18 +221,6 @@ TEST_F(RecoveryTest, AForgottenServerIsNotBroughtBack) {
   EXPECT_EQ(rebuilt->servers(1).id(), 2000U);
 }
 
-TEST_F(RecoveryTest, KeepsTheCapabilitiesOfServersThatAreDown) {
-  v1::ClusterState seen = *published_;
-  v1::Server& absent = *seen.add_servers();
-  absent.set_id(2);
-  absent.add_capabilities("bundles");
-  RestoreBackup({});
-  EXPECT_CODE(kAborted, Report(seen));
-  ASSERT_TRUE(Recover().ok());
-  ASSERT_EQ(published_->servers_size(), 2);
-  EXPECT_THAT(published_->servers(1).capabilities(), ElementsAre("bundles"));
-}
-
 TEST_F(RecoveryTest, TakesReportsFromAnyIdButOnlySoMany) {
   v1::RegisterServerRequest request;
   request.set_cluster_id(published_->cluster_id());

@@ -68,16 +68,6 @@ TEST_F(SessionLeasesTest, AnotherCoordinatorContinuesTheLeases) {
   EXPECT_THAT(Pass(1).except(), ElementsAre(7));
 }
 
-TEST_F(SessionLeasesTest, LeasesStandStillBesideAnEarlierServer) {
-  v1::Server& server = *state_.add_servers();
-  server.set_build("paramo 0.5.0");
-  server.set_status(v1::SERVER_STATUS_UP);
-  EXPECT_EQ(Pass(100).up_to(), 0u);
-  server.add_capabilities("session_leases");
-  EXPECT_EQ(Pass(16).up_to(), 0u);
-  EXPECT_EQ(Pass(1).up_to(), 10u);
-}
-
 TEST_F(SessionLeasesTest, TooManyRenewalsEndNoSession) {
   last_opened_ = 2 * kSessionsPerShardMax;
   Pass(10);

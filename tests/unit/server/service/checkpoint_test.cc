@@ -183,7 +183,6 @@ class CheckpointTakerTest : public ::testing::Test {
        .may_copy = [this](uint64_t) { return --refusals_ < 0; }}};
 };
 
-// Release 0.2.0 sends rows in this way.
 TEST_F(CheckpointTakerTest, KeepsTheNewestOfUnsortedAndRepeatedRows) {
   const std::string older = PrimaryRows();
   ASSERT_EQ(Take(Part(0)), absl::OkStatus());

@@ -15,7 +15,6 @@
 #include <vector>
 
 #include "common/base/limits.h"
-#include "common/hash/hash128.h"
 #include "common/routing/routing.h"
 #include "common/wire/layout.h"
 #include "common/wire/reply.h"
@@ -191,64 +190,18 @@ TEST_F(DataServiceTest, PushAndPullGoToTheirShard) {
   EXPECT_EQ(replies_.held(), 0u);
 }
 
-// Gives the push the form in which clients before 0.3.0 may send it.
-void ReplaceKeysByHash(Buffer& block) {
-  v1::Request request;
-  ASSERT_TRUE(request.ParseFromArray(block.data(), block.size()));
-  v1::Section& push = *request.mutable_push(0);
-  const Hash128 hash = HashBytes128(push.keys().data(), push.keys().size());
-  push.set_key_list_low(hash.low);
-  push.set_key_list_high(hash.high);
-  push.set_key_list_count(push.keys().size() / sizeof(Key));
-  push.clear_keys();
-  block = Buffer(request.ByteSizeLong());
-  ASSERT_TRUE(request.SerializeToArray(block.data(), block.size()));
-}
-
-// The number is not consumed, and what is logged has the keys.
-TEST_F(DataServiceTest, Rule2_4_AsksForHashedKeysAndLogsThem) {
-  std::vector<Key> keys;
-  for (Key key = 0; keys.size() < kKeyListKeysMin; ++key) {
-    if (ShardOf(kTable, key, kShards) == 0) keys.push_back(key);
-  }
-  const std::vector<float> ones(keys.size() * kDim, 1);
-  const auto push = [&](uint64_t seq, bool as_hash) {
-    wire::RequestWriter writer(/*id=*/3, 0, 0);
-    wire::SectionHeader header;
-    header.epoch = 1;
-    header.history = 7;
-    header.table = kTable;
-    header.session = 600;
-    header.seq = seq;
-    writer.AddPush(header, keys.size(), ones.size() * 4);
-    writer.Allocate();
-    memcpy(writer.keys(0), keys.data(), keys.size() * sizeof(Key));
-    memcpy(writer.values(0), ones.data(), ones.size() * 4);
-    writer.Seal(0);
-    Message message = writer.Take();
-    if (as_hash) ReplaceKeysByHash(message[0]);
-    return Send(std::move(message))->reply->push[0];
-  };
-  const auto needs = push(1, true);
-  EXPECT_EQ(needs.header.code,
-            static_cast<uint32_t>(absl::StatusCode::kAborted));
-  EXPECT_EQ(needs.header.reason, static_cast<uint32_t>(Reason::kNeedKeys));
-  EXPECT_EQ(Refused(Reason::kNeedKeys), 1u);
-  EXPECT_EQ(push(1, false).header.code, 0u);
-  EXPECT_EQ(push(2, true).header.reason, needs.header.reason);
-  EXPECT_EQ(push(2, false).header.code, 0u);
-
+TEST_F(DataServiceTest, Rule2_4_ALoggedPushHasItsKeys) {
+  const std::vector<Key> keys = {KeyOn(0)};
+  ASSERT_EQ(Send(Push(keys, 1))->reply->push[0].header.code, 0u);
+  int pushes = 0;
   for (const Record& record : ports_[0]->log()) {
     if (record.kind() != RecordKind::kPush) continue;
     const auto section = wire::ParseSection(record.payload);
     ASSERT_TRUE(section.ok()) << section.status();
     EXPECT_EQ(section->keys.size, keys.size() * sizeof(Key));
+    ++pushes;
   }
-  auto pull = Send(Pull(keys));
-  float row[kDim];
-  pull->reply->rope.Copy(pull->reply->pull[0].values.offset, sizeof(row), row);
-  EXPECT_THAT(row, Each(-2));
-  EXPECT_EQ(held_.held(), 0u);
+  EXPECT_EQ(pushes, 1);
 }
 
 TEST_F(DataServiceTest, RepliesHaveABudgetOfTheirOwn) {

@@ -23,7 +23,6 @@ class LeftoverTest : public ::testing::Test {
       v1::Server& added = *state_.add_servers();
       added.set_id(id);
       added.set_status(v1::SERVER_STATUS_UP);
-      added.set_build("paramo 0.7.0");
       if (id < 3) shard().add_in_sync()->set_server(id);
     }
   }
@@ -46,7 +45,6 @@ TEST_F(LeftoverTest, AnyDoubtKeepsTheCopy) {
       [&] { shard().add_learners()->set_server(3); },
       [&] { shard().mutable_in_sync()->RemoveLast(); },
       [&] { shard().set_fencing(true); },
-      [&] { server(1).set_build("paramo 0.6.0"); },
       [&] { server(2).set_status(v1::SERVER_STATUS_DOWN); },
       [&] { server(2).set_out_of_reach(true); },
       [&] { server(2).set_incarnation(9); },

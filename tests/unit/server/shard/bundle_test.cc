@@ -149,19 +149,6 @@ TEST_F(BundleTest, ADirectoryThatDoesNotFitIsRejected) {
   EXPECT_THAT(Values(), Each(0));
 }
 
-TEST_F(BundleTest, AnOldLearnerDoesNotStopThemAndIsNotSentTheirRecords) {
-  const ReplicaId old = {2, 92};
-  ShardView& shard = h_.view().shards[2];
-  shard.config.learners = {old};
-  ++shard.config.epoch;
-  shard.without_bundles = {old.server};
-  h_.Apply();
-  EXPECT_EQ(Push(1, 1, 10)->code(), Code::kOk);
-  EXPECT_FALSE(h_.shard().IsReadableBy(old, h_.port().log().back()));
-  EXPECT_TRUE(h_.shard().IsReadableBy({3, 93}, h_.port().log().back()));
-  EXPECT_TRUE(h_.shard().replica().AwaitsCheckpoint(old));
-}
-
 class BundleRoundTest : public BundleTest {
  protected:
   BundleRoundTest() : BundleTest(SyncKind::kBsp) { h_.Join(0, 5); }

@@ -227,18 +227,6 @@ TEST(EditTest, RefusesMalformedForms) {
   EXPECT_EQ(h.table().rows(), 0U);
 }
 
-TEST(EditTest, LogsNoNewFormWhileAReplicaRunsTheFirstRelease) {
-  EditHarness h;
-  const Key key = KeysOf(2, 1)[0];
-  h.view().shards[2].has_old_replica = true;
-  h.Apply();
-  h.Send(0, key, {1, 1, 1});
-  EXPECT_EQ(h.Send(Form::kDelete, key)->code(),
-            absl::StatusCode::kFailedPrecondition);
-  h.ExpireRows(Now() + 2 * kHour);
-  EXPECT_THAT(h.Row(key), Each(-1));
-}
-
 RowHeader StoredHeader(EditHarness& h, Key key) {
   return CopyHeader(h.table().FindRecord(key).value());
 }
@@ -277,7 +265,7 @@ TEST(TagTest, LastsUntilItsRowIsDeletedOrReplaced) {
   EXPECT_EQ(StoredHeader(h, key).tag, 0U);
 }
 
-TEST(TagTest, RefusesBadTagsAndOldReplicas) {
+TEST(TagTest, RefusesBadTags) {
   EditHarness h;
   const Key key = KeysOf(2, 1)[0];
   EXPECT_EQ(h.Send(Form::kTags, key, {-1})->reason(), Reason::kNonFinite);
@@ -285,10 +273,6 @@ TEST(TagTest, RefusesBadTagsAndOldReplicas) {
   EXPECT_EQ(h.Send(Form::kTags, key, {1, 1, 1})->reason(), Reason::kDimensions);
   EXPECT_EQ(h.Send(Form::kTags | Form::kAssign, key, {1})->reason(),
             Reason::kCodec);
-  h.view().shards[2].without_tags = {9};
-  h.Apply();
-  EXPECT_EQ(h.Send(Form::kTags, key, {1})->code(),
-            absl::StatusCode::kFailedPrecondition);
 }
 
 TEST(ExpiryTest, DeletesResidentEvictedAndPendingKeysButNotEarly) {

@@ -77,12 +77,5 @@ TEST_F(JobEndTest, DeletedJobKeepsItsStepsAndRefusesItsWorkers) {
   EXPECT_THAT(h_.Row(key_), Each(-3));
 }
 
-TEST_F(JobEndTest, JobIsKeptWhileAReplicaRunsTheOldRelease) {
-  h_.view().shards[2].has_old_replica = true;
-  DeleteJob();
-  EXPECT_THAT(h_.Row(key_), Each(-3));
-  EXPECT_EQ(StoredJobs(), 1);
-}
-
 }  // namespace
 }  // namespace paramo

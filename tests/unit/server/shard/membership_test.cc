@@ -110,7 +110,7 @@ TEST_F(ShardMembersTest, Rule5_8_AReplacementCostsTheSameAfterTenThousand) {
   EXPECT_EQ(KnownMembers(), 3u);
 }
 
-// An earlier release takes the pause of rounds from the record alone.
+// A replica takes the pause of rounds from the record alone.
 TEST_F(ShardMembersTest, ARecordRepeatsTheUndecidedMembers) {
   Add(0);
   const SessionId dying = Add(1);
@@ -151,22 +151,6 @@ TEST_F(ShardMembersTest, Rule5_8_AShardThatLostADepartureDoesNotWait) {
   h_.Apply();
   EXPECT_THAT(h_.Row(key_), Each(-2));
   ExpectRefused(lost);
-}
-
-TEST_F(ShardMembersTest, RemovalWaitsUntilEveryReplicaKnowsTheRecord) {
-  std::vector<uint32_t>& old = h_.view().shards[2].without_member_removal;
-  old = {2};
-  const SessionId session = Replace(Replace(Add(0)));
-  EXPECT_EQ(KnownMembers(), 3u);
-  EXPECT_TRUE(h_.shard().IsReadableBy({2, 1}, h_.port().log().back()));
-  old = {};
-  Depart(session, kUndecidedRound);
-  EXPECT_EQ(KnownMembers(), 1u);
-  const Record record = h_.port().log().back();
-  old = {2};
-  h_.Apply();
-  EXPECT_FALSE(h_.shard().IsReadableBy({2, 1}, record));
-  EXPECT_TRUE(h_.shard().IsReadableBy({3, 1}, record));
 }
 
 }  // namespace

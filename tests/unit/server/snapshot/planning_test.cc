@@ -124,12 +124,12 @@ TEST(AttemptsTest, OnlyAHoldOfTheSameTablesIsInTheWay) {
   Attempts::Entry b(attempts, 2);
   Attempts::Entry all(attempts, 3);
   EXPECT_EQ(a.TryTakeTurn({"a", std::set<TableId>{1, 2}}), "");
-  EXPECT_EQ(all.TryTakeTurn({"all", std::nullopt}), "a");
+  EXPECT_EQ(all.TryTakeTurn({"all", std::set<TableId>{1, 2, 3}}), "a");
   EXPECT_EQ(b.TryTakeTurn({"b", std::set<TableId>{2, 3}}), "a");
   EXPECT_EQ(b.TryTakeTurn({"b", std::set<TableId>{3}}), "");
   a.EndTurn();
   b.EndTurn();
-  EXPECT_EQ(all.TryTakeTurn({"all", std::nullopt}), "");
+  EXPECT_EQ(all.TryTakeTurn({"all", std::set<TableId>{1, 2, 3}}), "");
   EXPECT_EQ(b.TryTakeTurn({"b", std::set<TableId>{3}}), "all");
 }
 
