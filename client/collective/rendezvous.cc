@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "absl/strings/str_cat.h"
+#include "common/base/build.h"
 #include "common/base/random.h"
 #include "common/clock/deadline.h"
 #include "common/hash/hash128.h"
@@ -39,6 +40,7 @@ Request FirstRequest(const GroupOptions& options, const std::string& address) {
   spec.set_joins_snapshots(options.joins_snapshots);
   request.mutable_member()->set_id(MakeRandomId());
   request.mutable_member()->set_address(address);
+  request.mutable_member()->set_build(kBuild);
   request.mutable_member()->set_doubles(true);
   request.set_order(options.rank.value_or(UINT32_MAX));
   request.set_step(options.step);

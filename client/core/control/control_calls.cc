@@ -3,6 +3,7 @@
 
 #include "absl/strings/str_cat.h"
 #include "client/core/control/control_internal.h"
+#include "common/base/build.h"
 #include "common/base/random.h"
 #include "common/base/status.h"
 #include "common/clock/deadline.h"
@@ -90,6 +91,7 @@ Answer<v1::JoinJobReply> Control::JoinJob(const std::string& job,
   request.set_pid(pid);
   request.set_request_id(MakeRandomId());
   request.set_accepts_omitted_members(true);
+  request.set_build(kBuild);
   const bool waits = outage_wait_ != nullptr && outage_wait_->is_set();
   return Ask<v1::JoinJobReply>(&Coordinator::JoinJob, request, timeout,
                                waits ? Repeat::kYes : Repeat::kNo);
