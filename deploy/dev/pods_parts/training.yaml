@@ -4,7 +4,6 @@ server: {replicas: 2}
 snapshots: {claim: store}
 worker:
   job:
-    version: 3
     job: clicks
     workers: 2
     epochs: 1000000
