@@ -13,7 +13,7 @@ from support.tls import call
 import paramo
 from paramo.local import binary
 
-JOB = {"version": 1, "strategy": "federated",
+JOB = {"strategy": "federated",
        "data": {"format": "csv", "file": "data.csv", "test_file": "data.csv",
                 "label": "y", "categorical": ["x"]},
        "model": {"kind": "logistic", "buckets": 1000},
@@ -60,9 +60,7 @@ def test_the_owner_gets_a_model_of_all_sites_files(worker, kind):
         assert no < 0.3 and yes > 0.7
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_fedprox_local_tensors_and_fine_tuning(worker, tmp_path, address, name,
-                                               version):
+def test_fedprox_local_tensors_and_fine_tuning(worker, tmp_path, address, name):
     def descend(start, steps):
         w = start  # of the positive category, which half of the batch has
         for _ in range(steps):
@@ -71,8 +69,8 @@ def test_fedprox_local_tensors_and_fine_tuning(worker, tmp_path, address, name,
 
     local = {"epochs": 3, "proximal": 0.25, "tensors": ["bias"],
              "fine_tune_epochs": 2}
-    site = worker("a", "--save-weights=m.npz", local=local, version=version)
-    owner = worker("", local=local, version=version)
+    site = worker("a", "--save-weights=m.npz", local=local)
+    owner = worker("", local=local)
     assert "fine_tuned_held_out_auc" in output(owner)
     output(site)
     shared = paramo.Federation(name, address).weights()
