@@ -10,6 +10,7 @@
 #include "paramo/v1/stored.pb.h"
 #include "server/coordinator/core.h"
 #include "server/coordinator/snapshots/publish.h"
+#include "server/coordinator/validate.h"
 
 namespace paramo {
 

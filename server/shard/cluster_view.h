@@ -34,13 +34,6 @@ struct ShardView {
   ShardConfig config;
   std::string address;  // of the primary
 };
-  // Those that would ignore SessionRecord.released.
-  std::vector<uint32_t> without_session_leases = {};
-  // Those that would ignore MembershipRecord.removed.
-  std::vector<uint32_t> without_member_removal = {};
-  // Those that cannot read a push of tags.
-  std::vector<uint32_t> without_tags = {};
-};
 
 // One incarnation of a worker. A rank that changed hands has several, in order
 // of session.
