@@ -201,6 +201,125 @@ absl::Status RoundDriver::Apply() {
     state_.KeepModel(parts_.size, settings_.ModelsKept(parts_.size));
     return absl::OkStatus();
   }
+  size_t words = round_->Words(parts_.update_size);
+  if (round_->HasExcess()) words += ExcessDigits::WordsFor(parts_);
+  const Updates updates =
+      store_.Read(*round_, words, [this] { return state_.CheckCurrent(); });
+  PARAMO_ASSIGN_OR_RETURN(std::vector<double> update,
+                          Aggregate(*round_, parts_, updates, state_.values));
+  PARAMO_ASSIGN_OR_RETURN(state_.values,
+                          ServerStep(settings_, parts_, status().rounds(),
+                                     std::move(update), state_.values));
+  return absl::OkStatus();
+}
+
+absl::Status RoundDriver::EndRound(const absl::Status& outcome) {
+  if (round_->phase() == v1::PHASE_EVALUATE) {
+    state_.checkpoint.set_evaluation_due(!outcome.ok());
+  } else {
+    Summarize(outcome);
+  }
+  if (outcome.ok()) WarnOfRound(*round_, state_.checkpoint);
+  idle_since_ = now_;
+  previous_ = std::exchange(round_, std::nullopt);
+  state_.record.clear_round();
+  PARAMO_RETURN_IF_ERROR(state_.Checkpoint());
+  return store_.Clear();
+}
+
+void RoundDriver::Summarize(const absl::Status& outcome) {
+  status().clear_state();
+  auto& history = *status().mutable_history();
+  if (history.size() >= kHistoryMax) history.erase(history.begin());
+  const uint64_t number = status().rounds() + 1;
+  v1::RoundSummary& summary = *history.Add();
+  summary.set_round(number);
+  summary.set_sampled(round_->size());
+  summary.set_accepted(round_->Survivors(v1::PHASE_UPDATE).size());
+  summary.set_error(std::string(outcome.message()));
+  if (!outcome.ok()) {
+    LogWarning("federation %s aborted round %d: %s", state_.name(), number,
+               outcome.message());
+    status().set_aborted(status().aborted() + 1);
+    next_round_at_ = now_ + kPauseAfterAbort;
+    return;
+  }
+  status().set_rounds(number);
+  if (!round_->HasData()) {
+    state_.checkpoint.set_empty_rounds(state_.checkpoint.empty_rounds() + 1);
+  }
+  const size_t every = settings_.evaluate_every;
+  state_.checkpoint.set_evaluation_due(
+      !settings_.privacy &&
+      (number >= settings_.rounds || (every != 0 && number % every == 0)));
+}
+
+bool RoundDriver::FillTask(const v1::SiteId& site, v1::RoundTask& task) const {
+  const auto member = round_ ? round_->Find(site) : std::nullopt;
+  if (!member || !round_->Awaits(*member)) return false;
+  round_->FillTask(*member, task);
+  task.set_round(status().rounds() + (task.phase() != v1::PHASE_EVALUATE));
+  return true;
+}
+
+bool RoundDriver::uploads_full() const {
+  return uploading_.size() >= kUploadsMax;
+}
+
+absl::Status RoundDriver::Contribute(const v1::SiteId& site,
+                                     const v1::ContributeRequest& request,
+                                     v1::UploadReply& reply) {
+  if (const std::optional<Verdict> refusal = Screen(site, request)) {
+    reply.set_verdict(*refusal);
+    return absl::OkStatus();
+  }
+  const size_t member = *round_->Find(site);
+  v1::SiteContribution given = request.contribution();
+  DropBadMetrics(given);
+  reply.set_warning(given.ignored_metric());
+  PARAMO_ASSIGN_OR_RETURN(const Verdict verdict,
+                          Receive(member, request, given));
+  reply.set_verdict(verdict);
+  uploading_.erase(member);
+  if (verdict == v1::UploadReply::CONTINUE) {
+    reply.set_offset(received_[member]);
+    uploading_[member] = now_;
+  } else if (verdict == v1::UploadReply::ACCEPTED) {
+    round_->Record(member, round_->phase(), given);
+    return store_.WriteContribution(*round_, member, given);
+  } else {
+    round_->Drop(member);
+  }
+  return absl::OkStatus();
+}
+
+// Returns a verdict unless the current phase waits for this request.
+std::optional<Verdict> RoundDriver::Screen(
+    const v1::SiteId& site, const v1::ContributeRequest& request) const {
+  const bool current = round_ && round_->id() == request.round_id();
+  const std::optional<Round>& round = current ? round_ : previous_;
+  if (!round || round->id() != request.round_id()) return v1::UploadReply::LATE;
+  const std::optional<size_t> member = round->Find(site);
+  if (!member) return v1::UploadReply::NOT_SAMPLED;
+  if (round->Passed(*member, request.phase())) {
+    return v1::UploadReply::DUPLICATE;
+  }
+  if (current && request.phase() == round->phase() && round->Awaits(*member)) {
+    return std::nullopt;
+  }
+  return v1::UploadReply::LATE;
+}
+
+absl::StatusOr<Verdict> RoundDriver::Receive(
+    size_t member, const v1::ContributeRequest& request,
+    const v1::SiteContribution& given) {
+  using Reply = v1::UploadReply;
+  if (request.withdraw() == Reply::NON_FINITE) return Reply::NON_FINITE;
+  if (request.withdraw() != Reply::CONTINUE) return Reply::WITHDRAWN;
+  const Verdict verdict = round_->Check(member, round_->phase(), given);
+  if (verdict != Reply::ACCEPTED || round_->phase() != v1::PHASE_UPDATE) {
+    return verdict;
+  }
   size_t parameters = round_->Words(parts_.update_size);
   if (given.excess()) parameters += ExcessDigits::WordsFor(parts_);
   if (request.parameters() != parameters) return Reply::MISSHAPEN;
