@@ -34,13 +34,17 @@ def count(local, tmp_path_factory):
     return count
 
 
+# With a bound on the norm, weights and embeddings have a table each.
+TWO_TABLES = {"rule": "adagrad", "lr": 0.05, "clipping": {"norm": 1e9}}
+
+
 # The start and the evaluation add less than one step to the eight of a run.
 @pytest.mark.parametrize(
     "model, options, uploads, downloads",
     [
         ("logistic", {}, 5, 2),
         ("deepfm", {}, 7, 3),
-        ("deepfm", {"version": 1}, 7, 3),
+        ("deepfm", {"optimizer": TWO_TABLES}, 7, 3),
         ("deepfm", {"strategy": "hybrid", "sync": "bsp"}, 7, 3),
         ("wide", {}, 7, 3),
     ],

@@ -68,17 +68,9 @@ def test_training_matches_the_cpu_reference(cuda, local, model, extra):
     np.testing.assert_allclose(actual, expected, atol=training.DIFFERENCE_MAX)
 
 
-def test_one_row_for_each_key_matches_the_cpu_reference(cuda, local):
-    write_job("deepfm", workers=2, extra="strategy: hybrid")
-    job = Path("job.yaml")
-    job.write_text(job.read_text().replace("version: 1", "version: 3"))
-    actual = train(["auto", all_gpus(cuda)], "--address", local.address)
-    expected = train(["cpu"], "--reference")
-    np.testing.assert_allclose(actual, expected, atol=training.DIFFERENCE_MAX)
-
-
-@pytest.mark.parametrize("version", [2, 3])
-def test_second_day_with_l2_matches_the_cpu(cuda, local, version):
+# With a bound on the norm, weights and embeddings have a table each.
+@pytest.mark.parametrize("clipping", ["value", "norm"])
+def test_second_day_with_l2_matches_the_cpu(cuda, local, clipping):
     """The rows' tags and the model's keys must have the same order."""
     days = [Path.cwd() / "first", Path.cwd() / "second"]
     for folder, rows in zip(days, [300, 200], strict=True):
@@ -91,9 +83,8 @@ def test_second_day_with_l2_matches_the_cpu(cuda, local, version):
                 folder,
                 {"kind": "deepfm", "dim": 4, "hidden": [8], "l2": 3},
                 batch=100,
-                version=version,
-                optimizer={"rule": "sgd", "lr": 0.3},
-                tables={"prefix": f"days{version}{device}"},
+                optimizer={"rule": "sgd", "lr": 0.3, "clipping": {clipping: 9}},
+                tables={"prefix": f"days{clipping}{device}"},
             )
             weights = training.train(job, device, "--address", local.address)
         return weights

@@ -138,7 +138,6 @@ def test_the_worker_reads_parquet_with_pyarrow():
     rows = pa.table({"x": ["a", "b"] * 500, "y": [0, 1] * 500})
     pq.write_table(rows, "d.parquet")
     Path("job.yaml").write_text("""
-version: 1
 job: j
 epochs: 3
 workers: 1

@@ -35,7 +35,7 @@ def write_data(root: Path, examples: int) -> None:
 
 def measure(root: Path, address: str, schedule: str, m: int) -> None:
     (root / "job.yaml").write_text(
-        f"version: 1\njob: {schedule}-{m}\nepochs: 1\nworkers: 2\n"
+        f"job: {schedule}-{m}\nepochs: 1\nworkers: 2\n"
         "strategy: pipeline\n"
         f"pipeline: {{schedule: {schedule}, micro_batches: {m}}}\n"
         f"data: {{format: idx, dir: ., global_batch: {m * MICRO_BATCH}}}\n"

@@ -97,7 +97,6 @@ class Split:
         """A job file without `epochs` and `optimizer`."""
         task = "regression" if self.regression else "classification"
         return {
-            "version": 3,
             "job": "quality",
             "workers": 1,
             "data": {

@@ -91,7 +91,7 @@ def await_examples(local: paramo.LocalCluster, job: str, count: int) -> None:
 def write_job(data: Split, name: str, case: dict[str, Any]) -> Path:
     job = data.job(2048, kind="deepfm", l2=1) | {"job": name, "epochs": EPOCHS}
     job["optimizer"] = {"rule": case["rule"], "lr": RATES[case["rule"]]}
-    job |= {key: case[key] for key in ("version", "sync", "workers", "seed")}
+    job |= {key: case[key] for key in ("sync", "workers", "seed")}
     if case["staleness"]:
         job["prefetch"] = {"staleness": case["staleness"]}
     job["data"]["partition"] = ORDERS[case["order"]]
@@ -150,7 +150,6 @@ def parse_options() -> dict[str, Any]:
     add("--sync", default=["bsp", "ssp:4", "async"])
     add("--workers", type=int, default=[1, 4, 16, 32])
     add("--staleness", type=int, default=[0], help="of the key `prefetch`")
-    add("--version", type=int, default=[3])
     add(
         "--order",
         choices=ORDERS,

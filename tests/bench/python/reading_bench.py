@@ -30,7 +30,6 @@ def read_seconds(folder: Path, kind: str) -> float:
         "global_batch": 1024,
     }
     job = {
-        "version": 1,
         "job": "reading",
         "epochs": 1,
         "workers": 1,

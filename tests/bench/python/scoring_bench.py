@@ -47,7 +47,6 @@ def write_data(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 def publish(folder: Path, options: argparse.Namespace) -> None:
     job = {
-        "version": 3,
         "job": "clicks",
         "workers": 1,
         "epochs": 1,

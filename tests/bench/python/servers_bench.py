@@ -120,16 +120,10 @@ def parse_arguments() -> argparse.Namespace:
         "--save", action="store_true", help="also measure saving and loading"
     )
     parser.add_argument(
-        "--job-version", type=int, default=3, help="of the worker's job file"
-    )
-    parser.add_argument(
         "--compare",
         type=Path,
         metavar="DIR",
         help="the programs of another build; `torch` needs DIR/../python too",
-    )
-    parser.add_argument(
-        "--compare-job-version", type=int, default=2, help="for that build"
     )
     args = parser.parse_args()
     if min(args.rows, args.rounds) < 1:
@@ -146,10 +140,9 @@ def parse_arguments() -> argparse.Namespace:
 
 def choose_systems(args: argparse.Namespace) -> dict[str, MakeSystem]:
     programs = Path(binary("paramo-worker")).absolute().parent
-    builds = {"": Build(programs, args.job_version)}
+    builds = {"": Build(programs)}
     if args.compare:
-        other = Build(args.compare.absolute(), args.compare_job_version)
-        builds[OTHER_BUILD] = other
+        builds[OTHER_BUILD] = Build(args.compare.absolute())
     systems: dict[str, MakeSystem] = {}
     for name in args.systems:
         if name in PEERS:

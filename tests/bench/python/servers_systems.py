@@ -129,7 +129,6 @@ class Paddle(System):
 @dataclasses.dataclass
 class Build:
     programs: Path
-    job_version: int
 
     @property
     def python(self) -> Path:
@@ -187,7 +186,7 @@ class ParamoWorker(Paramo):
 
     def start(self) -> None:
         job = {
-            "version": self.build.job_version,
+            "version": 3,  # which a build of the last release requires
             "job": "clicks",
             "workers": 1,
             "epochs": 1,

@@ -14,8 +14,7 @@ The systems are:
     far+SYNC      DeepFM's mean step with a round trip of 10 ms, and without a
                   delay; needs root
 
-The job files have version 3, except that of `delayed`, which has version 1. A
-policy such as `async/2` also sets prefetch.staleness.
+A policy such as `async/2` also sets prefetch.staleness.
 
 Prints one JSON line for each run. The systems take turns in each of --rounds,
 and the last line has the ratios of their seconds to the first system's.
@@ -96,12 +95,11 @@ def write_job(
     sync: str,
     files=("train.tsv", "test.tsv"),
     batch=BATCH,
-    version=3,
 ) -> str:
     """Returns the worker's flag for the job file."""
     train, test = map(os.path.abspath, files)
     sync, _, staleness = sync.partition("/")
-    head = f"version: {version}"
+    head = "version: 3"  # which a build of the last release requires
     if staleness:
         head += f"\nprefetch: {{staleness: {staleness}}}"
     Path("job.yaml").write_text(
@@ -162,18 +160,18 @@ def trace_worker(
     }
 
 
-def write_short_job(sync: str, steps: int, batch: int, version: int) -> str:
+def write_short_job(sync: str, steps: int, batch: int) -> str:
     files = "few.tsv", "few_test.tsv"
     draw(steps * batch, seed=1).write_criteo(Path(files[0]))
     draw(128, seed=2).write_criteo(Path(files[1]))
-    return write_job("deepfm", sync, files, batch, version)
+    return write_job("deepfm", sync, files, batch)
 
 
 def run_delayed(worker: str, sync: str) -> Figures:
     """The worker sleeps for most of its computation, as it would with a GPU.
     The batches are small, so that a request takes little more than the delay.
     """
-    job = write_short_job(sync, steps=48, batch=128, version=1)
+    job = write_short_job(sync, steps=48, batch=128)
     with distant_cluster() as network:
         figures = {"compute_ms": 0.0}
         # Without a delay, the server's work slows the computation. The last
@@ -189,7 +187,7 @@ def run_delayed(worker: str, sync: str) -> Figures:
 def run_far(worker: str, sync: str) -> Figures:
     """The first run creates the rows, and the first steps of each run open the
     connections' windows, so neither counts."""
-    job = write_short_job(sync, steps=100, batch=BATCH, version=3)
+    job = write_short_job(sync, steps=100, batch=BATCH)
     means = collections.defaultdict(list)
     with distant_cluster() as network:
         for rtt_ms in 0, 0, 10, 10, 0:

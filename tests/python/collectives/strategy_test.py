@@ -103,7 +103,6 @@ class Job:
         checkpoint_steps=7,
         workers=WORKERS,
         batch=48,
-        version=1,
     ):
         self.strategy, self.size = strategy, workers
         source = f"format: idx, dir: {self.data}"
@@ -112,7 +111,7 @@ class Job:
             source = f"format: libsvm, file: {self.data}/clicks.svm"
             model = "kind: deepfm, dim: 4, hidden: [8]"
         (self.root / "job.yaml").write_text(
-            f"version: {version}\njob: {self.name}\nstrategy: {strategy}\n"
+            f"job: {self.name}\nstrategy: {strategy}\n"
             f"epochs: {epochs}\nworkers: {workers}\n"
             f"checkpoint_steps: {checkpoint_steps}\n"
             f"data: {{{source}, global_batch: {batch}}}\n"
@@ -247,14 +246,26 @@ def test_derived_blocks_match_the_reference(job, cluster, strategy):
 
 
 @pytest.mark.parametrize("strategy", ["ps", "allreduce", "pipeline", "tensor"])
-def test_version_2_gives_ftrl_the_settings_for_sums(job, strategy):
+def test_ftrl_has_settings_for_sums_unless_stored_otherwise(
+    job, cluster, name, strategy
+):
+    """Version 1 of the job file stored its settings as those for means."""
     write = functools.partial(
         job.write, strategy, workers=2, epochs=1, batch=200, layers=(16, 8, 3)
     )
-    write(version=2, rule="rule: ftrl, lr: 0.1, l1: 0.2, l2: 2")
-    job.finish(workers := job.start())
-    write(rule="rule: ftrl, lr: 0.1, l1: 0.001, l2: 0.01, beta: 0.005")
-    job.check(workers)
+    for_sums = "rule: ftrl, lr: 0.1, l1: 0.2, l2: 2"
+    for_means = "rule: ftrl, lr: 0.1, l1: 0.001, l2: 0.01, beta: 0.005"
+    results = []
+    for model, second in ("a", for_sums), ("b", for_means):
+        job.name = f"{name}-{model}"
+        write(rule=for_sums)
+        job.check(job.start())
+        stored = cluster.table(f"{job.name}.w0").rule_params
+        wanted = {"lr": 0.1, "l1": 0.001, "l2": 0.01, "beta": 0.005}
+        assert stored == pytest.approx(wanted)
+        write(rule=second)
+        results.append(job.finish(job.start()))
+    np.testing.assert_equal(*results)
 
 
 @pytest.mark.parametrize("first", ["auto", 4096])
@@ -424,7 +435,7 @@ def test_invalid_combinations_are_refused(job, options, text):
     job.write("allreduce", **options)
     (worker,) = job.start(count=1)
     assert worker.wait(TIMEOUT) != 0
-    assert re.search(rf"job.yaml:3:.*{text}", job.log(worker))
+    assert re.search(rf"job.yaml:2:.*{text}", job.log(worker))
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,6 @@ def write_job(root):
             for i in range(examples):
                 out.write(f"{i % 2}{f',v{i}' * COLUMNS}\n")
     (root / "job.yaml").write_text(f"""
-version: 1
 job: big
 workers: 2
 epochs: {EPOCHS}
@@ -122,9 +121,8 @@ def test_training_continues_and_little_is_copied(tmp_path):
 
         assert [worker.wait() for worker in workers] == [0, 0]
         with paramo.connect(nodes.address) as client:
-            for name in "big.weight", "big.embedding":
-                batches = client.table(name).scan(state=True)
-                counts = [x.state["count"] for x in batches]
-                assert sum(map(len, counts)) == KEYS
-                assert all((x == EPOCHS).all() for x in counts)
+            batches = client.table("big.key_rows").scan(state=True)
+            counts = [x.state["count"] for x in batches]
+            assert sum(map(len, counts)) == KEYS
+            assert all((x == EPOCHS).all() for x in counts)
         assert copies < 100  # a server holds about 360 MB

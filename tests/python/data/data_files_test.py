@@ -49,7 +49,6 @@ def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def write_job(workers: int = 1, job: str = "files", **keys: object) -> None:
     data = {"format": "csv", "file": "train.csv", "global_batch": 50}
     spec = {
-        "version": 1,
         "job": job,
         "epochs": 1,
         "workers": workers,

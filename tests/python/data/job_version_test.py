@@ -1,4 +1,4 @@
-"""Version 2 of the job file, and the warnings about poor settings."""
+"""The arithmetic of a job file, and what earlier versions of it have stored."""
 
 import contextlib
 import json
@@ -7,12 +7,17 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from support.fault_points import FaultPoints
+from support.jobs import summary
 from support.processes import finish
+from support.snapshots import cli
+from support.waiting import wait_until
 from support.worker_runs import JOB, predict, run, started, train, write_job
 
 from paramo.local import binary
 
 BATCH = 16
+LOAD = "--load-weights=m.npz"
 WORSE = "worse than a constant"
 
 
@@ -27,7 +32,7 @@ def distinct_users(tmp_path, monkeypatch):
 def write(optimizer, batch=BATCH, **keys):
     data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
     data |= {"categorical": "*", "global_batch": batch}
-    write_job(data, optimizer=optimizer, **{"version": 2, "epochs": 1} | keys)
+    write_job(data, optimizer=optimizer, **{"epochs": 1} | keys)
 
 
 def train_together(address):
@@ -54,7 +59,7 @@ def assert_weights_have_size(size):
 @pytest.mark.parametrize("sync", ["bsp", "ssp:2", "async"])
 def test_every_example_has_the_same_weight(address, name, sync):
     write({"rule": "sgd", "lr": 1e-3}, job=name, workers=4, sync=sync)
-    assert "version:" not in train_together(address)
+    train_together(address)
     assert_weights_have_size(1e-3 * 0.5 / BATCH)
     train()
     assert_weights_have_size(1e-3 * 0.5 / BATCH)
@@ -63,7 +68,11 @@ def test_every_example_has_the_same_weight(address, name, sync):
 def test_adam_has_its_factors(address, name):
     write({"rule": "adam", "lr": 1e-4}, job=name, workers=4, sync="async")
     train_together(address)
-    assert_weights_have_size(1e-4 / 4**0.75)  # a first step equals the rate
+    # A first step equals the rate, which is reduced in a worker's first batch.
+    factors = abs(np.load("m.npz")["weight_values"].ravel()) / 1e-4
+    is_reduced = np.isclose(factors, 4**-0.75, rtol=0.01)
+    assert BATCH // 4 <= is_reduced.sum() <= BATCH
+    np.testing.assert_allclose(factors[~is_reduced], 1, rtol=0.01)
     means = np.load("m.npz")["weight_slots"][:, 0]
     np.testing.assert_allclose(abs(means), 0.1 * 0.5 / BATCH, rtol=0.01)
 
@@ -84,56 +93,101 @@ def test_adagrad_warms_up(address, name, users, warmup):
     np.testing.assert_allclose(squares, (0.5 / 4) ** 2, rtol=0.01)
 
 
-@pytest.mark.parametrize("first, second", [(1, 2), (2, 1)])
-def test_an_ftrl_model_keeps_its_version(address, name, first, second):
-    ftrl, load = {"rule": "ftrl", "lr": 0.1}, "--load-weights=m.npz"
-    write(ftrl, job=name, version=first)
-    train_together(address)
-    write(ftrl, job=name, version=second)
-    remedy = f"to continue the model, set `version: {first}`"
-    assert remedy in run(JOB, f"--address={address}", status=1)[1]
-    assert remedy in train(load, status=1)
-    write(ftrl, job=name, version=first)
-    train_together(address)
-    train(load)
+def read_job_version():
+    schema = json.loads(np.load("m.npz")["schema"].tobytes())
+    return schema.get("job_version", 1)
 
 
-def test_an_asynchronous_adam_model_only_moves_to_version_2():
-    adam, load = {"rule": "adam", "lr": 0.01}, "--load-weights=m.npz"
-    write(adam, workers=2, sync="async", version=1)
+def save_untrained_model(optimizer, version, **keys):
+    """Writes m.npz with the schema that a job file of `version` has left."""
+    write(optimizer, **keys)
     train()
-    write(adam, workers=2, sync="async")
-    assert "up to 2 times smaller" in train(load)
-    assert "version:" not in train(load)
-    write(adam, workers=2, sync="async", version=1)
-    assert "set `version: 2`" in train(load, status=1)
-    write(adam, workers=2, version=1)
-    assert "version:" not in train(load)
+    arrays = dict(np.load("m.npz"))
+    for name in "weight_values", "weight_slots", "bias_values", "bias_slots":
+        arrays[name][:] = 0
+    schema = json.loads(arrays["schema"].tobytes())
+    del schema["job_version"]
+    schema |= {"job_version": version} if version > 1 else {}
+    arrays["schema"] = np.frombuffer(json.dumps(schema).encode(), np.uint8)
+    np.savez("m.npz", **arrays)
 
 
-def test_version_1_warns_and_its_model_continues_in_version_2(address, name):
-    sgd = {"rule": "sgd", "lr": 1e-4}
-    write(sgd, 4, job=name, version=1, workers=2, sync="async")
-    assert "`version: 3`" in train_together(address)
-    assert_weights_have_size(1e-4 * 0.5 / 2)
-    write(sgd, 4, job=name, workers=4, sync="async")
-    train_together(address)
-    assert_weights_have_size(1e-4 * (0.5 / 2 + 0.5 / 4))
+@pytest.mark.parametrize("version", [1, 2])
+def test_an_earlier_version_is_refused_with_the_upgrade_step(version):
+    write({"rule": "sgd", "lr": 0.1}, version=version)
+    _, error = run(JOB, "--reference", status=78)
+    assert f"version: {version} is no longer supported; delete" in error
+
+
+@pytest.mark.leases_expire
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.parametrize("first, second", [(3, None), (None, "3")])
+def test_a_job_continues_after_its_version_was_edited(
+    local, cluster, name, monkeypatch, end, first, second
+):
+    def write_with(version):
+        keys = {"version": version} if version else {}
+        write({"rule": "sgd", "lr": 1e-3}, 2, job=name, **keys)
+
+    flags = JOB, f"--address={local.address}", "--lease=2s"
+    write_with(first)
+    with (
+        FaultPoints() as faults,
+        monkeypatch.context() as patch,
+        faults.hold("worker.push.before", allowed=20) as hold,
+    ):
+        patch.setenv("PARAMO_FAULT_DIR", str(faults.directory))
+        with started(*flags) as worker:
+            hold.wait()
+            if end == "kill":
+                worker.kill()
+                worker.wait()
+                wait_until(lambda: summary(local.address, name)["live"] == 0)
+            else:
+                cli(local, "job", "stop", name)
+                hold.release()
+                finish(worker)
+    write_with(second)
+    _, log = run(*flags)
+    assert "new job" not in log
+    batches = cluster.table(f"{name}.weight").scan(state=True)
+    counts = [x for _, _, state in batches for x in state["count"]]
+    assert counts == [1] * 82
+
+
+@pytest.mark.parametrize("version, gradient", [(1, 0.25), (2, 0.5), (3, 0.5)])
+def test_an_ftrl_model_keeps_its_gradient_scale(
+    address, name, version, gradient
+):
+    """Version 1 gave ftrl the mean gradient of a batch, and not the sum."""
+    ftrl = {"rule": "ftrl", "lr": 1e-3}
+    kept = 1 if version == 1 else 3
+    for where in "--reference", f"--address={address}":
+        save_untrained_model(ftrl, version, batch=2, job=name)
+        run(JOB, where, LOAD, "--save-weights=m.npz")
+        assert_weights_have_size(gradient / ((1 + gradient) / 1e-3))
+        assert read_job_version() == kept
+    train_together(address)  # takes the scale from the cluster's schema
+    squares = np.load("m.npz")["weight_slots"][:, 1]
+    np.testing.assert_allclose(squares, 2 * gradient**2, rtol=0.01)
+    assert read_job_version() == kept
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_asynchronous_adam_warns_once_of_the_state_of_version_1(version):
+    adam = {"rule": "adam", "lr": 0.01}
+    save_untrained_model(adam, version, workers=2, sync="async")
+    assert ("up to 2 times smaller" in train(LOAD)) == (version == 1)
+    assert "times smaller" not in train(LOAD)
 
 
 @pytest.mark.parametrize("batch, workers", [(1, 1), (16, 4), (2048, 1)])
 def test_ftrl_follows_its_paper_at_any_batch_size(batch, workers):
     ftrl = {"rule": "ftrl", "lr": 1e-3, "l1": 0.2, "l2": 500}
     write(ftrl, batch, workers=workers)
-    assert "optimizer.beta" not in train()
+    train()
     # (|z| - l1) / ((beta + sqrt(n)) / lr + l2)
     assert_weights_have_size((0.5 - 0.2) / ((1 + 0.5) / 1e-3 + 500))
-
-
-def test_ftrl_of_version_1_gets_means_and_warns():
-    write({"rule": "ftrl", "lr": 1e-3}, 2, version=1)
-    assert "optimizer.beta" in train()
-    assert_weights_have_size(0.25 / ((1 + 0.25) / 1e-3))
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ def kill_at_point(faults, point, local, name):
 @pytest.mark.parametrize("sync", ["bsp", "async"])
 def test_an_undisturbed_job_leaves_no_tag_for_its_end(sync, name):
     for day in range(2):
-        write_day(name, day, sync=sync, version=3, epochs=day + 1)
+        write_day(name, day, sync=sync, epochs=day + 1)
         train(*[LOAD] * day)
         log = run(JOB, SAVE, "--log-level=debug")[1]
         assert "storing the keys' uses for model.l2: 0 batches" in log
@@ -206,7 +206,6 @@ def test_a_job_ignores_the_lists_of_another_job(local, cluster, name, faults):
     lists = cluster.table(f"{name}.use_lists")
     left_over = list(lists.scan())
     write_day(name, 1)
-    # A worker of release 0.9.0 creates a job without dropping these rows.
     kill_at_point(faults, "counted", local, name)
     cluster.drop(lists.name)
     lists = cluster.table(lists.name, dim=1024, seed=0x6C69737473)
@@ -254,9 +253,12 @@ def store_uses_as_release_9(cluster, name):
 
 
 @pytest.mark.leases_expire
-@pytest.mark.parametrize("was_ending", [False, True])
+@pytest.mark.parametrize(
+    "was_ending, killed_at",
+    [(False, None), (False, "frozen"), (False, "tagged"), (True, None)],
+)
 def test_an_unfinished_job_of_release_9_continues(
-    was_ending, local, cluster, name, faults
+    was_ending, killed_at, local, cluster, name, faults
 ):
     train_first_day(name, batch=100)
     shutil.copy("m.npz", "before.npz")
@@ -270,6 +272,10 @@ def test_an_unfinished_job_of_release_9_continues(
         final = final[: -8 - 16 * len(uses("m.npz"))]
         changes = {"worker/final-history": final, "worker/committing": b"1"}
         Records(cluster, f"{name}.model").commit(changes)
+    if killed_at:  # during the conversion, or after it
+        kill_at_point(faults, killed_at, local, name)
+        has_table = f"{name}.uses" in table_names(cluster)
+        assert has_table == (killed_at == "frozen")
     assert "model.l2:" not in run(JOB, SAVE)[1]
     if was_ending:
         saved, expected = uses("cluster.npz"), uses("m.npz")

@@ -318,5 +318,5 @@ def test_points_that_may_separate_thousands_give_a_warning(
 
 
 def test_an_unquoted_list_name_gets_advice():
-    Path("job.yaml").write_text("version: 1\ndata:\n  file: @live.txt\n")
+    Path("job.yaml").write_text("job: a\ndata:\n  file: @live.txt\n")
     assert "put quotes around" in run(JOB, "--reference", status=78)[1]

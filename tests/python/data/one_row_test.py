@@ -25,7 +25,7 @@ BEST = {"early_stopping": {"patience": 1, "keep": "best"}, "epochs": 4}
 
 
 def write_day(name, day, **keys):
-    job = {"version": 3, "model": DEEPFM, "optimizer": ADAM}
+    job = {"model": DEEPFM, "optimizer": ADAM}
     use_tags.write_day(name, day, **job | keys)
 
 
@@ -59,7 +59,6 @@ def keep_known_users(file):
     ("keys", "wanted"),
     [
         ({"optimizer": ADAM | {"clipping": {"value": 1}}}, ONE_ROW),
-        ({"version": 2}, TWO_TABLES),
         ({"model": {"kind": "logistic"}}, {"weight"}),
         ({"optimizer": ADAM | {"clipping": {"norm": 1}}}, TWO_TABLES),
         ({"optimizer": {"rule": "rowwise_adagrad", "lr": 0.1}}, TWO_TABLES),
@@ -72,11 +71,15 @@ def test_the_job_chooses_the_layout_of_a_new_model(cluster, name, keys, wanted):
     assert layout(cluster, name) == wanted
 
 
-@pytest.mark.parametrize(("first", "wanted"), [(2, TWO_TABLES), (3, ONE_ROW)])
-def test_a_model_keeps_its_layout(cluster, name, first, wanted):
-    write_day(name, 0, version=first)
-    run(JOB)
-    write_day(name, 1, version=5 - first)
+@pytest.mark.parametrize("wanted", [TWO_TABLES, ONE_ROW])
+def test_a_model_keeps_its_layout(cluster, name, wanted):
+    write_day(name, 0)
+    train()
+    if wanted == TWO_TABLES:
+        copy_as_two_tables("m.npz", "m.npz")
+    write_day(name, 3)
+    run(JOB, LOAD)
+    write_day(name, 1)
     assert "continuing the stored model" in run(JOB, SAVE)[1]
     assert layout(cluster, name) == wanted
     write_day(f"{name}-copy", 2)
@@ -176,7 +179,7 @@ def test_a_step_pulls_and_pushes_each_key_once(tmp_path, monkeypatch):
     data = {"format": "csv", "file": "all.csv", "test_file": "test.csv"}
     data |= {"categorical": names, "global_batch": batch}
     model = {"kind": "deepfm", "dim": DIM, "hidden": []}
-    job = {"version": 3, "epochs": 1, "sync": "async", "model": model}
+    job = {"epochs": 1, "sync": "async", "model": model}
     use_tags.worker_runs.write_job(data, **job)
     monkeypatch.setenv("PARAMO_SHM", "off")
     with StorageCluster(tmp_path / "cluster") as servers:

@@ -39,7 +39,6 @@ def write(text=CSV, *, kind="deepfm", job="t", workers=1, **keys):
     }
     data |= keys if "format" in keys else COLUMNS | keys
     spec = {
-        "version": 1,
         "job": job,
         "epochs": 3,
         "workers": workers,

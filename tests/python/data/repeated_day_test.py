@@ -13,7 +13,6 @@ faults = use_tags.faults
 
 DEEPFM = {"kind": "deepfm", "dim": 2, "hidden": [4], "l2": 1}
 ADAM = {
-    "version": 2,
     "model": DEEPFM,
     "epochs": 3,
     "optimizer": {"rule": "adam", "lr": 0.01},
@@ -46,7 +45,7 @@ def read_model(cluster, name):
     "keys",
     [
         {"sync": "bsp"} | BEST,
-        {"sync": "async", "version": 3},
+        {"sync": "async"},
         {"sync": "ssp:2"} | BEST,
         {"sync": "round:1"},
         {"compress": "topk:0.1"},

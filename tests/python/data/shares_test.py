@@ -43,7 +43,7 @@ class Job:
 
     def write(self, name: str, workers: int, data: dict, **keys) -> None:
         spec = {
-            "version": 1,
+            "version": 3,
             "job": name,
             "epochs": 1,
             "workers": workers,
@@ -174,7 +174,7 @@ def test_each_example_once_through_a_kill_and_a_restore(job, empty):
 
 
 def stored_schema(cluster, name):
-    """Reads the table as a worker of release 0.3.0 does."""
+    """Reads the table as docs/formats/model.md describes it."""
     table = cluster.table(name)
     area, count = map(int, table.pull([0])[0, :2])
     rows = table.pull([(area << 32) + row for row in range(count)])

@@ -41,7 +41,7 @@ def days(tmp_path, monkeypatch):
 
 def write_job(file, **keys):
     data = {"format": "csv", "file": file, "test_file": "test", "weight": "w"}
-    worker_runs.write_job(data, version=2, **keys)
+    worker_runs.write_job(data, **keys)
 
 
 def read_result(file="result.json"):

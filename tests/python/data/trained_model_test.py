@@ -49,7 +49,6 @@ def clicks(tmp_path, monkeypatch):
 def write(data=None, model=None, **keys):
     source = {"format": "csv", "file": "train.csv", "scaling": "standard"}
     job = {
-        "version": 1,
         "job": "t",
         "epochs": 2,
         "workers": 1,
@@ -167,8 +166,9 @@ def test_both_file_formats_predict_without_job_file_or_data(clicks):
     write()
     train("m.npz")
     train("m.safetensors")
-    assert "m.pt will hold NumPy's .npz" in (
-        run("--job=job.yaml", "--reference", "--save-weights=m.pt")[1]
+    assert (
+        "m.pt will hold NumPy's .npz"
+        in (run("--job=job.yaml", "--reference", "--save-weights=m.pt")[1])
     )
     expected = predict("train.csv", "--job=job.yaml", *SAVED)
     Path("job.yaml").unlink()
@@ -283,17 +283,18 @@ def test_the_rate_may_be_altered_on_all_tables(cluster, address, name, keys):
 def test_a_job_does_not_resume_without_its_tables(cluster, address, name):
     flags = ("--job=job.yaml", "--address", address)
     write(job=name, epochs=100_000)
-    Path("job.yaml").write_text(Path("job.yaml").read_text() + "\n# first")
+    settings = Path("job.yaml").read_text()[:-1]
+    Path("job.yaml").write_text(settings + ",\nseed: 1}")
     worker = start(*flags)
     next(line for line in worker.stderr if "after epoch" in line)
     worker.terminate()
     finish(worker, status=1)
-    cluster.drop(f"{name}.embedding")
+    cluster.drop(f"{name}.key_rows")
     for _ in range(2):  # the first attempt has created nothing
         message = run(*flags, status=1)[1]
-        assert f"its table {name}.embedding is gone" in message
-    Path("job.yaml").write_text(Path("job.yaml").read_text()[:-5] + "second")
-    assert "`# first` there, `# second` asked" in run(*flags, status=1)[1]
+        assert f"its table {name}.key_rows is gone" in message
+    Path("job.yaml").write_text(settings + ",\nseed: 2}")
+    assert "`seed: 1}` there, `seed: 2}` asked" in run(*flags, status=1)[1]
     long_lines = f"\n# {'x' * 300}\n# {'y' * 300}"
     Path("job.yaml").write_text(Path("job.yaml").read_text() + long_lines)
     assert f"`paramo job delete {name}`" in run(*flags, status=1)[1]
@@ -329,7 +330,7 @@ def test_unseen_values_add_nothing_and_are_reported(
         assert "(0.0 % in held-out data)" in err and "`u0` in row 1" in err
         assert "`ad`" not in err
     assert len(outputs) == 1
-    rows = cluster.table(f"{name}.weight").scan()
+    rows = cluster.table(f"{name}.key_rows").scan()
     assert sum(len(batch.keys) for batch in rows) == 40 + 8 + 1
 
     write({"test_file": "new.csv"})
@@ -432,17 +433,6 @@ def test_a_model_that_lost_its_schema_is_refused(cluster, address, name):
     cluster.drop(schema)
     follow_advice(run(*flags, status=1)[1], address)
     run(*flags)
-
-
-def test_the_schema_has_the_layout_that_0_3_0_reads(cluster, address, name):
-    write(model={"kind": "logistic"}, job=name)
-    run("--job=job.yaml", "--address", address)
-    table = cluster.table(f"{name}.schema")
-    assert table.dim == 1024
-    area, rows = table.pull([0])[0, :2].astype(int)
-    floats = table.pull((area << 32) + np.arange(rows))
-    text = floats.astype("<u4").view(np.uint8).reshape(-1, 4)[:, :3].tobytes()
-    assert json.loads(text.rstrip(b"\0"))["key_version"] == 2
 
 
 def test_a_model_of_release_0_2_0_keeps_its_scores(cluster, address, name):

@@ -1,4 +1,4 @@
-"""Version 3 of the job file: rare rows keep the full learning rate."""
+"""Under ssp and async, rare rows keep the full learning rate."""
 
 import contextlib
 import json
@@ -32,7 +32,7 @@ def users(tmp_path, monkeypatch):
 def write(name, optimizer=(), **keys):
     data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
     data |= {"categorical": "*", "global_batch": BATCH}
-    job = {"version": 3, "epochs": 1, "workers": WORKERS, "sync": "ssp:1"}
+    job = {"epochs": 1, "workers": WORKERS, "sync": "ssp:1"}
     job["optimizer"] = {"rule": "adam", "lr": RATE} | dict(optimizer)
     write_job(data, job=name, **job | keys)
 
@@ -78,26 +78,31 @@ def count_reduced(model):
 )
 def test_only_the_rates_of_rare_rows_change(address, name, optimizer, keys):
     keys = keys | {"model": {"kind": "deepfm", "l2": 0.01}}
-    write(f"{name}-old", optimizer, version=2, **keys)
-    old, _ = train_together(address)
+    # In these rounds, a user's row gets the same gradient at the reduced rate.
+    reduced = optimizer | {"lr": RATE * REDUCED}
+    write(f"{name}-rounds", reduced, **keys | {"sync": "bsp"})
+    rounds, _ = train_together(address)
     write(name, optimizer, **keys)
     new, _ = train_together(address)
     # With one row for each key, the weights do not start at zero.
     write(f"{name}-start", optimizer | {"lr": 1e-30}, **keys)
-    new["weight_values"] -= train_together(address)[0]["weight_values"]
+    start = train_together(address)[0]["weight_values"]
+    for model in rounds, new:
+        model["weight_values"] -= start
 
-    assert count_reduced(old) == USERS
+    assert count_reduced(rounds) == USERS
     assert FIRST_USERS <= count_reduced(new) <= WORKERS * FIRST_USERS
     users = is_user(new)
-    site = new["weight_values"][~users], old["weight_values"][~users]
-    np.testing.assert_allclose(*site, rtol=0.1)
-    np.testing.assert_allclose(new["bias_values"], old["bias_values"], rtol=0.1)
+    # A frequent row takes one step for each worker of a round.
+    for part, rows in ("weight_values", ~users), ("bias_values", 0):
+        wanted = WORKERS * rounds[part][rows]
+        np.testing.assert_allclose(new[part][rows], wanted, rtol=0.1)
     # Every row got its own gradient, and the embeddings took longer steps too.
     # The order of the steps can switch a few hidden units on or off.
     for slots in "weight_slots", "embedding_slots":
-        same = np.isclose(new[slots], old[slots], rtol=0.2, atol=0)
+        same = np.isclose(new[slots], rounds[slots], rtol=0.2, atol=0)
         assert same[users].mean() > 0.8
-    further = abs(new["embedding_values"] - old["embedding_values"])[users]
+    further = abs(new["embedding_values"] - rounds["embedding_values"])[users]
     assert np.median(further) == pytest.approx(RATE * (1 - REDUCED), rel=0.02)
 
 
@@ -155,24 +160,3 @@ def test_a_restarted_worker_begins_with_the_reduced_rate(
 def test_without_stale_peers_all_rows_have_the_full_rate(address, name, keys):
     write(name, **keys)
     assert count_reduced(train_together(address)[0]) == 0
-
-
-@pytest.mark.parametrize("rule", ["adam", "ftrl"])
-def test_models_continue_between_versions_2_and_3(rule):
-    write("a", {"rule": rule}, version=2)
-    train()
-    for version in 3, 2, 3:
-        write("a", {"rule": rule}, version=version)
-        assert "version:" not in train("--load-weights=m.npz")
-    write("a", {"rule": rule}, version=1)
-    assert "set `version: 3`" in train("--load-weights=m.npz", status=1)
-
-
-def test_a_stored_model_of_version_2_continues(address, name):
-    write(name, version=2)
-    train_together(address)
-    write(name)
-    model, log = train_together(address)
-    assert "version:" not in log
-    steps = abs(model["weight_values"][is_user(model)]) / RATE
-    assert np.median(steps) == pytest.approx(REDUCED + 1, rel=0.01)

@@ -390,7 +390,8 @@ def test_an_erasure_that_misses_a_row_gives_advice(local, name):
         assert done.returncode == 0
         return done.stderr
 
-    write_day(name, 0, model={"kind": "deepfm", "dim": 2, "hidden": [2]})
+    deepfm = {"kind": "deepfm", "dim": 2, "hidden": [2]}
+    write_day(name, 0, model=deepfm, tables={"storage": "bf16"})  # two tables
     run(JOB)
     assert "feature_key" in erase("weight", 42)
     assert f"{name}.embedding also holds" in erase("weight", FAN)
@@ -437,7 +438,7 @@ def test_lost_tags_are_reported(cluster, name):
     write_day(name, 0)
     run(JOB)
     table = cluster.table(f"{name}.weight")
-    for batch in table.scan(state=True):  # as in a restore by release 0.7.0
+    for batch in table.scan(state=True):  # as in an import
         table.assign(*batch)
     write_day(name, 1)
     assert "have lost their counts of uses" in run(JOB)[1]

@@ -41,7 +41,7 @@ def write(name, users=USERS, workers=1, **keys):
     Path("a.csv").write_text("y,user\n" + rows)
     data = {"format": "csv", "file": "a.csv", "test_file": "a.csv"}
     data |= {"global_batch": BATCH * workers, "partition": "contiguous"}
-    job = {"version": 3, "epochs": 1, "sync": "async", "workers": workers}
+    job = {"epochs": 1, "sync": "async", "workers": workers}
     job["prefetch"] = {"staleness": STALENESS}
     job["optimizer"] = {"rule": "adam", "lr": 0.01}  # counts a row's steps
     write_job(data, job=name, **job | keys)
@@ -233,7 +233,7 @@ def test_early_stopping_keeps_the_best_epoch(name, sync, workers):
 @pytest.mark.parametrize("sync", ["async", "ssp:3"])
 def test_a_dense_model_learns_as_without_staleness(job, sync):
     """At a low rate, only the division of that rate makes a difference."""
-    keys = {"epochs": 2, "workers": 1, "version": 3}
+    keys = {"epochs": 2, "workers": 1}
     extra = f"sync: {sync}\nprefetch: {{staleness: {STALENESS}}}"
     job.write("ps", rule="rule: sgd, lr: 0.004", extra=extra, **keys)
     stale = job.finish(job.start())
@@ -246,7 +246,7 @@ def test_a_dense_model_learns_as_without_staleness(job, sync):
 
 
 def test_l2_counts_the_same_uses(name):
-    keys = {"sync": "async", "version": 3, "prefetch": {"staleness": 8}}
+    keys = {"sync": "async", "prefetch": {"staleness": 8}}
     for day in range(2):
         use_tags.write_day(name, day, columns=1, **keys)
         job = json.loads(Path("job.yaml").read_text())

@@ -14,7 +14,6 @@ from support.waiting import TIMEOUT
 from paramo.local import binary
 
 
-
 class Job(contextlib.ExitStack):
     def __init__(self, root, images):
         super().__init__()
@@ -24,7 +23,6 @@ class Job(contextlib.ExitStack):
         (self.root / "job.yaml").write_text(
             json.dumps(
                 {
-                    "version": 1,
                     "job": "test",
                     "strategy": "gossip",
                     "workers": 3,
@@ -86,15 +84,14 @@ def job(tmp_path, data):
         yield job
 
 
-def test_asynchronous_peers_learn_in_version_2(job):
-    job.write(version=2, sync="async")
+def test_asynchronous_peers_learn(job):
+    job.write(sync="async")
     assert min(result(worker)["metric"] for worker in job.form()) > 0.9
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_ring_of_three_follows_the_reference(job, version):
+def test_ring_of_three_follows_the_reference(job):
     # This graph is complete. Only batches that 3 does not divide differ.
-    job.write(gossip={"topology": "ring"}, epochs=3, version=version)
+    job.write(gossip={"topology": "ring"}, epochs=3)
     results = [result(worker) for worker in job.form()]
     assert sum(one["examples"] for one in results) == 3 * 1003
     weights = job.weights()

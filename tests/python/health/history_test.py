@@ -20,7 +20,7 @@ import paramo
 from paramo.internal import Membership
 from paramo.local import binary
 
-JOB = """{version: 3, job: clicks, workers: 1, sync: bsp, epochs: %d,
+JOB = """{job: clicks, workers: 1, sync: bsp, epochs: %d,
   data: {format: csv, file: %s, label: clicked, categorical: [user],
          global_batch: 50},
   model: {kind: logistic}, optimizer: {rule: adagrad, lr: 0.1}}"""

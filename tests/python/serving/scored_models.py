@@ -51,7 +51,7 @@ def write_job(folder: Path, name: str, data: Any = COLUMNS, **keys: Any) -> str:
         file = write_csv(folder / "train.csv", draw_columns())
         data = {"format": "csv", "file": str(file), "label": "y"} | data
     job = {
-        "version": 1,
+        "version": 3,
         "job": name,
         "workers": 1,
         "epochs": 1,

@@ -65,11 +65,16 @@ def model(cluster: Any, address: str, name: str, tmp_path: Path) -> Model:
     "keys",
     [
         {
-            "version": 2,
             "model": DEEPFM | {"l2": 1},
+            # With a bound on the norm, the model has two tables.
+            "optimizer": {
+                "rule": "adagrad",
+                "lr": 0.1,
+                "clipping": {"norm": 9},
+            },
             "tables": {"admit_after": 11},
         },
-        {"version": 3, "tables": {"admit_after": 11}},  # one row for each key
+        {"tables": {"admit_after": 11}},  # one row for each key
         {"model": {"kind": "logistic", "task": "regression"}},
         {"strategy": "hybrid", "tables": {"storage": "bf16"}},
         # Many trained keys then have the weight zero.

@@ -17,7 +17,6 @@ def write_job(data: dict[str, Any] | None = None, **keys: Any) -> None:
     rows = "".join(f"a{row % 10},{row},{row % 2}\n" for row in range(400))
     Path("in.csv").write_text(f"ad,price,y\n{rows}")
     job = {
-        "version": 1,
         "job": "ads",
         "epochs": 1,
         "workers": 1,

@@ -26,7 +26,7 @@ needs_parquet = pytest.mark.skipif(
 def write_job(data: dict[str, Any], **keys: Any) -> None:
     columns = {"format": "parquet", "label": "y", "categorical": "user"}
     job = {
-        "version": 1,
+        "version": 3,
         "job": "daily",
         "epochs": 2,
         "workers": 1,

@@ -38,17 +38,16 @@ MLP = {"kind": "mlp", "layers": [784, 32, 10]}
 ADAM = {"rule": "adam", "lr": 0.01}
 ADAGRAD = {"rule": "adagrad", "lr": 0.05}
 MODELS = {
-    "deepfm": {"version": 3, "data": CLICKS, "model": DEEPFM},
-    "mlp": {"version": 2, "data": IMAGES, "model": MLP},
+    "deepfm": {"data": CLICKS, "model": DEEPFM},
+    "mlp": {"data": IMAGES, "model": MLP},
     "logistic": {
-        "version": 2,
         "data": CLICKS,
         "model": {"kind": "logistic"},
         "optimizer": ADAGRAD,
     },
-    "sign": {"version": 3, "data": IMAGES, "model": MLP, "compress": "sign"},
+    "sign": {"data": IMAGES, "model": MLP, "compress": "sign"},
     # These pulls cannot travel with a push.
-    "f16": {"version": 2, "data": CLICKS, "model": DEEPFM, "compress": "f16"},
+    "f16": {"data": CLICKS, "model": DEEPFM, "compress": "f16"},
 }
 
 
@@ -144,8 +143,7 @@ def test_one_worker_trains_the_same_model(expected, tmp_path, seed):
             name = f"job{turn}"
             write(model, job=name, sync=sync, tables={"durability": durability})
             evicts = MODELS[model]["model"] is DEEPFM and draw.random() < 0.7
-            rows = "key_rows" if MODELS[model]["version"] == 3 else "embedding"
-            table = f"{name}.{rows}" if evicts else None
+            table = f"{name}.key_rows" if evicts else None
 
             weights = train(nodes, shm=shm, evicted_table=table)
 

@@ -27,8 +27,7 @@ data = strategy_test.data
 EXAMPLES = 480
 ONCE = {1: EXAMPLES}
 MODES = ["bsp", "async", "ssp:2", "hybrid"]
-JOB = """version: 1
-job: {name}.m
+JOB = """job: {name}.m
 workers: 2
 {mode}
 epochs: 1
@@ -107,7 +106,8 @@ class Job(contextlib.ExitStack):
 
     def counts(self) -> dict[int, int]:
         """Returns how many rows have each number of gradients."""
-        table = self.client.table(f"{self._name}.m.weight")
+        rows = "weight" if self._is_ps else "key_rows"
+        table = self.client.table(f"{self._name}.m.{rows}")
         found = [batch.state["count"] for batch in table.scan(state=True)]
         return Counter(np.concatenate(found).tolist())
 

@@ -62,7 +62,7 @@ def write_job(
     data = description.format(json.dumps(str(folder / name)))
     path = folder / "job.yaml"
     path.write_text(
-        f"version: 1\njob: j{uuid.uuid4().hex}\nepochs: 2\n"
+        f"job: j{uuid.uuid4().hex}\nepochs: 2\n"
         f"workers: {workers}\ndata: {{{data}, global_batch: 60}}\n"
         f"model: {{kind: {model}, {options}}}\n"
         f"optimizer: {{rule: sgd, lr: 0.3}}\n{extra}\n"
@@ -91,7 +91,6 @@ def write_click_job(
 ) -> Path:
     """Writes job.yaml for those rows. `options` replace the job's own keys."""
     job = {
-        "version": 3,
         "job": f"j{uuid.uuid4().hex}",
         "workers": 1,
         "epochs": 1,
