@@ -447,10 +447,6 @@ class Cluster(GroupMethods, SnapshotMethods):
         self._unread.log_total()
         if self._local is not None and not self._core.forked:
             self._local.close()
-        for push in pushes:
-            if error := push.exception():
-                warnings.warn(f"a push of embedding gradients failed: {error}",
-                              RuntimeWarning, stacklevel=2)
 
     def __enter__(self) -> Cluster:
         return self
