@@ -25,6 +25,7 @@ import released_runs
 import released_scores
 import released_tags
 import released_versions
+import released_worker
 from data import shares_test
 from pytorch.life import released_models
 
@@ -49,6 +50,7 @@ def main(commit):
         "recovery": released_recovery.write,
         "conflict": released_recovery.write_conflict,
         "key_rows": released_key_rows.write,
+        "worker": released_worker.write,
         "job": shares_test.write_unfinished_job,
     }
     for name, write in writers.items():

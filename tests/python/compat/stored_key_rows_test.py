@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["57b2a58d"]
+RELEASES = ["57b2a58d", "1a8d40d2"]
 
 
 @pytest.fixture(params=RELEASES)

@@ -12,7 +12,7 @@ from support.waiting import TIMEOUT, wait_until
 
 import paramo
 
-RELEASES = ["236a64cd", "eea50de8", "5ddf7912", "57b2a58d"]
+RELEASES = ["236a64cd", "eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2"]
 
 
 @pytest.fixture(params=RELEASES)

@@ -12,7 +12,7 @@ import paramo
 
 pytestmark = pytest.mark.in_memory
 
-RELEASES = ["eea50de8", "5ddf7912", "57b2a58d"]
+RELEASES = ["eea50de8", "5ddf7912", "57b2a58d", "1a8d40d2"]
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -20,6 +20,7 @@ RELEASES = [
     "eea50de8",
     "5ddf7912",
     "57b2a58d",
+    "1a8d40d2",
 ]
 
 

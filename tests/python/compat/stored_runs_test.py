@@ -19,7 +19,14 @@ from released_runs import RUN_STEPS, STORED_STEPS  # noqa: E402
 
 from paramo.torch import RunFinished, attach  # noqa: E402
 
-RELEASES = ["c5e0233e", "236a64cd", "eea50de8", "5ddf7912", "57b2a58d"]
+RELEASES = [
+    "c5e0233e",
+    "236a64cd",
+    "eea50de8",
+    "5ddf7912",
+    "57b2a58d",
+    "1a8d40d2",
+]
 DAILY_RELEASES = RELEASES[1:]
 MARKS_RELEASES = RELEASES[2:]
 REMAINING_STEPS = RUN_STEPS - STORED_STEPS

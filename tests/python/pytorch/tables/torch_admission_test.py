@@ -30,26 +30,28 @@ def admitting(model, client, name, options):
 
 
 def test_frozen_rows_are_uploaded_despite_admission(client, name):
-    model = torch.nn.ModuleList([pretrained(freeze=True), torch.nn.Linear(1, 1)])
+    model = torch.nn.ModuleList(
+        [pretrained(freeze=True), torch.nn.Linear(1, 1)]
+    )
     with admitting(model, client, name, {"admit_after": 3}):
         assert model[0](KEY).item() == 7
 
 
-@pytest.mark.parametrize(
-    "more", [{}, {"init": paramo.Zeros(), "expire_after": 3600}], ids=str
-)
-def test_rows_that_admission_discards_give_a_warning(client, name, more):
+def test_rows_that_admission_discards_give_a_warning(client, name):
     model = pretrained(freeze=False)
     with pytest.warns(DifferenceWarning, match="with admit_after"):
-        run = admitting(model, client, name, {"admit_after": 3} | more)
+        run = admitting(model, client, name, {"admit_after": 3})
     with run:
         assert model(KEY).item() != 7
         model.load_state_dict({"weight": torch.full((3, 1), 7.0)})
         assert model(KEY).item() == 7
 
 
-def test_options_by_name_confirm_that_admission_discards_rows(client, name):
+@pytest.mark.parametrize("by_name", [False, True])
+def test_options_by_name_confirm_that_admission_discards_rows(
+    client, name, by_name
+):
     model = pretrained(freeze=False)
     options = {"admit_after": 3, "init": paramo.Zeros(), "expire_after": 3600}
-    with admitting(model, client, name, {"*": options}):
+    with admitting(model, client, name, {"*": options} if by_name else options):
         assert model(KEY).item() == 0
