@@ -1,7 +1,8 @@
 """Clusters of this build and the last release; run by deploy/dev/upgrade.
 
 PARAMO_RELEASED_BUILD names the build directory of the release, with its
-coordinator, server, worker and Python package.
+programs and its Python package. PARAMO_OLDER_BUILD names that of the release
+before it, with its coordinator, server and command line.
 """
 
 import json
@@ -12,11 +13,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import yaml
 from collectives import strategy_test
 from data import use_tags_test as use_tags
 from support import worker_runs
 from support.quotas import await_refusal, is_refused
 from support.recovery_cluster import RecoveryCluster
+from support.storage_cluster import CLI_PERIOD
 from support.versions import make_model
 from support.waiting import TIMEOUT, wait_until
 
@@ -26,7 +29,11 @@ from paramo.local import binary
 data = strategy_test.data
 
 RELEASED = Path(os.environ["PARAMO_RELEASED_BUILD"])
+OLDER_BIN = str(Path(os.environ["PARAMO_OLDER_BUILD"]) / "bin")
 BIN = {"released": str(RELEASED / "bin"), "current": os.environ["PARAMO_BIN"]}
+ALL_BIN = BIN | {"older": OLDER_BIN}
+# The refusal of an older process gives this upgrade step.
+UPGRADE_STEP = "stop the cluster and upgrade all processes together"
 SERVERS = ["server-1", "server-2", "server-3"]
 COORDINATOR_FLAGS = [
     "--failure-timeout=60s",
@@ -90,8 +97,18 @@ with paramo.connect(sys.argv[1], timeout=120) as client:
     versions.promote(client.models.publish("shop", sys.argv[2]))
     print([x.number for x in versions.list()])
 """
+# Searches with each kind of filter, and prints the keys that it finds.
+SEARCHER = """
+import sys
+import paramo
+with paramo.connect(sys.argv[1], timeout=120) as client:
+    table = client.table("t", dim=1)
+    table.assign([1, 2], [[1], [2]])
+    for options in {"allow": [1]}, {"exclude": [2]}, {"exclude": [[2]]}:
+        print(table.topk([[1]], 1, **options).keys.item())
+"""
+VERSION = {"version": 3}  # which the last release requires of a job file
 KEY_ROWS = {
-    "version": 3,
     "optimizer": {"rule": "adam", "lr": 0.01},
     "model": {"kind": "deepfm", "dim": 5, "hidden": [4], "l2": 1},
 }
@@ -105,11 +122,22 @@ RULES = [
 class MixedCluster(RecoveryCluster):
     def start_as(self, version, name, *flags):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("PARAMO_BIN", BIN[version])
+            patch.setenv("PARAMO_BIN", ALL_BIN[version])
             if name == "coordinator":
                 self.start_coordinator(*COORDINATOR_FLAGS, *flags)
             else:
                 self.start_servers(name)
+
+    def launch_refused(self, version, name):
+        """Starts a server, and waits for the upgrade step in its log."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PARAMO_BIN", ALL_BIN[version])
+            self.launch(name)
+        self.wait_for_log(name, UPGRADE_STEP)
+
+    def run_older(self, *words):
+        command = [f"{OLDER_BIN}/paramo", *words, f"--address={self.address}"]
+        return subprocess.run(command, capture_output=True, text=True)
 
     def create_as(self, coordinator, servers, replicas):
         self.start_as(
@@ -180,13 +208,18 @@ def test_mixed_replicas_are_identical(tmp_path, coordinator):
             assert contents(client) == before
 
 
-def train_with_decay(version, nodes, *names):
+def run_python(version, program, *arguments):
+    """Returns the lines that the program prints."""
     old = {"PYTHONPATH": str(RELEASED / "python")}
     return subprocess.check_output(
-        [sys.executable, "-c", TRAINER, nodes.address, *names],
+        [sys.executable, "-c", program, *arguments],
         env=os.environ | (old if version == "released" else {}),
         text=True,
     ).splitlines()
+
+
+def train_with_decay(version, nodes, *names):
+    return run_python(version, TRAINER, nodes.address, *names)
 
 
 @pytest.mark.parametrize("old", ["coordinator", "server-1"])
@@ -229,14 +262,13 @@ def test_rules_have_equal_mixed_replicas_after_a_kill(tmp_path):
                 nodes.cli("server", "undrain", server)
 
 
-def test_a_released_server_applies_a_filter(tmp_path):
+@pytest.mark.parametrize(
+    "client, server", [("released", "current"), ("current", "released")]
+)
+def test_a_filter_applies_across_releases(tmp_path, client, server):
     with MixedCluster(tmp_path) as nodes:
-        nodes.create_as("current", ["released"], replicas=1)
-        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
-            table = client.table("t", dim=1)
-            table.assign([1, 2], [[1], [2]])
-            for options in {"allow": [1]}, {"exclude": [2]}:
-                assert table.topk([1], 1, **options).keys.tolist() == [1]
+        nodes.create_as("current", [server], replicas=1)
+        assert run_python(client, SEARCHER, nodes.address) == ["1"] * 3
 
 
 @pytest.mark.parametrize("old", ["coordinator", "server-1"])
@@ -411,10 +443,7 @@ def test_a_released_publisher_keeps_the_archived_versions(tmp_path):
         versions = paramo.Versions("shop", store)
         for _ in range(34):
             versions.promote(client.models.publish("shop", store))
-        seen = subprocess.check_output(
-            [sys.executable, "-c", PUBLISHER, local.address, store],
-            env=os.environ | {"PYTHONPATH": str(RELEASED / "python")},
-        )
+        (seen,) = run_python("released", PUBLISHER, local.address, store)
         assert json.loads(seen) == list(range(1, 36))
         client.models.publish("shop")
         assert [x.number for x in versions.list()] == list(range(1, 37))
@@ -429,29 +458,96 @@ def start_worker(job, version):
         return job.start(count=1)
 
 
+def write_job(nodes, data, root, strategy, **keys):
+    job = strategy_test.Job(nodes.address, "job", data, root)
+    job.write(strategy, sparse=True, **keys)
+    file = root / "job.yaml"
+    file.write_text(json.dumps(yaml.safe_load(file.read_text()) | VERSION))
+    return job
+
+
 @pytest.mark.parametrize("strategy", ["ps", "hybrid"])
-def test_mixed_workers_finish_one_job(tmp_path, data, strategy):
+@pytest.mark.parametrize(
+    "first, second", [("released", "current"), ("current", "released")]
+)
+def test_a_worker_of_another_release_is_refused(
+    tmp_path, data, strategy, first, second
+):
     with MixedCluster(tmp_path / "nodes") as nodes:
         nodes.create_as("current", ["released", "current"], replicas=2)
-        job = strategy_test.Job(nodes.address, "mixed", data, tmp_path)
-        job.write(strategy, sparse=True, workers=2, epochs=2)
-        job.check(start_worker(job, "released") + start_worker(job, "current"))
+        job = write_job(nodes, data, tmp_path, strategy, workers=2, epochs=2)
+        workers = start_worker(job, first)
+        wait_until(
+            lambda: any(x["live"] for x in nodes.cli("job", "list")), CLI_PERIOD
+        )
+        (refused,) = start_worker(job, second)
+        assert refused.wait(TIMEOUT) != 0
+        assert "start them all with one release" in job.log(refused)
+        job.check(workers + start_worker(job, first))
 
 
-def test_a_worker_resumes_the_job_of_a_released_worker(tmp_path, data):
+@pytest.mark.parametrize("strategy", ["ps", "hybrid"])
+@pytest.mark.parametrize("ending", ["kill", "terminate"])
+def test_a_worker_resumes_the_job_of_a_released_worker(
+    tmp_path, data, strategy, ending
+):
     with MixedCluster(tmp_path / "nodes") as nodes:
-        nodes.create_as("current", ["current"], replicas=1)
-        job = strategy_test.Job(nodes.address, "resumed", data, tmp_path)
-        job.write("ps", sparse=True, workers=1, epochs=3)
+        nodes.create_as("released", ["released"], replicas=1)
+        job = write_job(nodes, data, tmp_path, strategy, workers=1, epochs=30)
         with job.in_mid_training(lambda: start_worker(job, "released")) as old:
-            old[0].kill()
-            old[0].wait()
-        job.check(start_worker(job, "current"))
+            getattr(old[0], ending)()
+        assert old[0].wait(TIMEOUT) != 0
+        for name in "coordinator", "server-1":
+            nodes.upgrade(name)
+        (worker,) = start_worker(job, "current")
+        job.check([worker])
+        assert "after epoch 1 of" not in job.log(worker)
+
+
+def test_an_older_server_is_refused(tmp_path):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as("current", ["current"], replicas=1)
+        nodes.push("rows")
+        nodes.launch_refused("older", "server-2")
+        assert len(nodes.cli("server", "list")) == 1
+        assert nodes.counts() == {"rows": {1}}
+
+
+def test_an_older_coordinator_is_refused(tmp_path):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.start_as("older", "coordinator", "--servers=1", "--replicas=1")
+        nodes.launch_refused("current", "server-1")
+
+
+def test_an_older_client_is_refused(tmp_path):
+    with MixedCluster(tmp_path) as nodes:
+        nodes.create_as("current", ["current"], replicas=1)
+        nodes.push("rows")
+        done = nodes.run_older("table", "erase", "rows", "--key=1")
+        assert done.returncode != 0
+        assert "upgrade the client" in done.stderr
+        assert nodes.counts() == {"rows": {1}}
+
+
+def test_an_older_cluster_upgrades_while_it_is_stopped(tmp_path):
+    np.savez(tmp_path / "rows.npz", keys=KEYS, values=np.float32(KEYS)[:, None])
+    with MixedCluster(tmp_path) as nodes:
+        nodes.start_as("older", "coordinator", "--servers=2", "--shards=4")
+        for name in nodes.servers:
+            nodes.start_as("older", name)
+        done = nodes.run_older("table", "import", "rows", tmp_path / "rows.npz")
+        assert done.returncode == 0, done.stderr
+        nodes.stop()
+        for name in "coordinator", *nodes.servers:
+            nodes.start_as("current", name)
+        nodes.settle()
+        with paramo.connect(nodes.address, timeout=TIMEOUT) as client:
+            assert (client.table("rows").pull(KEYS)[:, 0] == KEYS).all()
 
 
 def train_day(version, nodes, day, job, *flags):
     """Trains the model `daily` with l2."""
-    use_tags.write_day("daily", day, **job)
+    use_tags.write_day("daily", day, **VERSION | job)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PARAMO_BIN", BIN[version])
         worker_runs.run(worker_runs.JOB, f"--address={nodes.address}", *flags)
