@@ -166,9 +166,8 @@ def test_both_file_formats_predict_without_job_file_or_data(clicks):
     write()
     train("m.npz")
     train("m.safetensors")
-    assert (
-        "m.pt will hold NumPy's .npz"
-        in (run("--job=job.yaml", "--reference", "--save-weights=m.pt")[1])
+    assert "m.pt will hold NumPy's .npz" in (
+        run("--job=job.yaml", "--reference", "--save-weights=m.pt")[1]
     )
     expected = predict("train.csv", "--job=job.yaml", *SAVED)
     Path("job.yaml").unlink()

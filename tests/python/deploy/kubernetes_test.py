@@ -29,30 +29,19 @@ DEPLOY = Path(os.environ["PARAMO_SOURCE"]) / "deploy"
 CHART = DEPLOY / "helm/paramo"
 EXAMPLE = DEPLOY / "helm/example"
 JOB = {
-    "job": "clicks",
-    "workers": 2,
-    "epochs": 5,
+    "job": "clicks", "workers": 2, "epochs": 5,
     "data": {"format": "libsvm", "file": "/data/train", "global_batch": 64},
     "model": {"kind": "deepfm", "dim": 4, "hidden": [8]},
     "optimizer": {"rule": "adagrad", "lr": 0.1},
 }
-DATA = {
-    "volumes": [{"name": "data", "configMap": {"name": "data"}}],
-    "volumeMounts": [{"name": "data", "mountPath": "/data"}],
-}
+DATA = {"volumes": [{"name": "data", "configMap": {"name": "data"}}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
 # For the tests in which no server stops.
 ONE_SERVER = {
-    "shards": 2,
-    "replicationFactor": 1,
-    "server": {"replicas": 1},
-    "coordinator": {
-        "flags": {
-            "failure-timeout": "60s",
-            "heartbeat-interval": "500ms",
-            "worker-lease": "3s",
-        }
-    },
-}
+    "shards": 2, "replicationFactor": 1, "server": {"replicas": 1},
+    "coordinator": {"flags": {"failure-timeout": "60s",
+                              "heartbeat-interval": "500ms",
+                              "worker-lease": "3s"}}}
 ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/paramo"}
 
 # Pushes to every shard until its input ends. It exits with an error if a
@@ -137,55 +126,24 @@ def nodes(tmp_path_factory):
         stack.enter_context(inside(network.add_host(ETCD.split(":")[0])))
         api = stack.enter_context(contextlib.closing(ControlPlane(network)))
         for name in ("a1", "a2", "b1"):
-            api.call(
-                "POST",
-                "nodes",
-                {
-                    "metadata": {
-                        "name": name,
-                        "labels": {
-                            "kubernetes.io/hostname": name,
-                            "topology.kubernetes.io/zone": name[0],
-                        },
-                    },
-                    "status": {
-                        "capacity": {
-                            "cpu": 64,
-                            "memory": "256Gi",
-                            "ephemeral-storage": "1Ti",
-                            "pods": 100,
-                        }
-                    },
-                },
-            )
-        api.call(
-            "POST",
-            "/apis/storage.k8s.io/v1/storageclasses",
-            {
-                "metadata": {
-                    "name": "local",
-                    "annotations": {
-                        "storageclass.kubernetes.io/is-default-class": "true"
-                    },
-                },
-                "provisioner": "kubernetes.io/no-provisioner",
-                "allowVolumeExpansion": True,
-            },
-        )
+            api.call("POST", "nodes", {
+                "metadata": {"name": name, "labels": {
+                    "kubernetes.io/hostname": name,
+                    "topology.kubernetes.io/zone": name[0]}},
+                "status": {"capacity": {"cpu": 64, "memory": "256Gi",
+                                        "ephemeral-storage": "1Ti",
+                                        "pods": 100}}})
+        api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", {
+            "metadata": {"name": "local", "annotations": {
+                "storageclass.kubernetes.io/is-default-class": "true"}},
+            "provisioner": "kubernetes.io/no-provisioner",
+            "allowVolumeExpansion": True})
         for mode in ["ReadWriteOnce"] * 16 + ["ReadWriteMany"] * 2:
-            api.call(
-                "POST",
-                "persistentvolumes",
-                {
-                    "metadata": {"generateName": "volume-"},
-                    "spec": {
-                        "capacity": {"storage": "20Gi"},
-                        "accessModes": [mode],
-                        "storageClassName": "local",
-                        "hostPath": {"path": "/unused"},
-                    },
-                },
-            )
+            api.call("POST", "persistentvolumes", {
+                "metadata": {"generateName": "volume-"},
+                "spec": {"capacity": {"storage": "20Gi"}, "accessModes": [mode],
+                         "storageClassName": "local",
+                         "hostPath": {"path": "/unused"}}})
         yield Nodes(api, network, image.result().rootfs)
 
 
@@ -194,52 +152,25 @@ class Release:
 
     def __init__(self, nodes):
         self.nodes, self.api = nodes, nodes.api
-        self.namespace = self.api.call(
-            "POST",
-            "namespaces",
-            {
-                "metadata": {
-                    "generateName": "test-",
-                    "labels": {
-                        "pod-security.kubernetes.io/enforce": "restricted"
-                    },
-                }
-            },
-        )["metadata"]["name"]
+        self.namespace = self.api.call("POST", "namespaces", {"metadata": {
+            "generateName": "test-",
+            "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
+        }})["metadata"]["name"]
         self.path = f"namespaces/{self.namespace}"
-        self.create(
-            "configmaps",
-            "data",
-            data={
-                "train": "".join(
-                    f"{i % 2} {1 + i % 20}:1 {30 + i % 97}:1\n"
-                    for i in range(1024)
-                )
-            },
-        )
+        self.create("configmaps", "data", data={"train": "".join(
+            f"{i % 2} {1 + i % 20}:1 {30 + i % 97}:1\n" for i in range(1024))})
 
     def create(self, kind, name, **fields):
-        self.api.call(
-            "POST",
-            f"{self.path}/{kind}",
-            {"metadata": {"name": name}, **fields},
-        )
+        self.api.call("POST", f"{self.path}/{kind}",
+                      {"metadata": {"name": name}, **fields})
 
     def helm(self, **values):
         # The API server rejects unknown fields too, and does so faster.
         return self.api.helm(
-            "upgrade",
-            "--install",
-            "--reuse-values",
-            "paramo",
-            CHART,
+            "upgrade", "--install", "--reuse-values", "paramo", CHART,
             "--disable-openapi-validation",
-            "--namespace",
-            self.namespace,
-            "--values",
-            "-",
-            input=json.dumps(values),
-        )
+            "--namespace", self.namespace, "--values", "-",
+            input=json.dumps(values))
 
     def apply(self, **values):
         result = self.helm(**values)
@@ -262,7 +193,6 @@ class Release:
             time.sleep(0.3)  # Limits the load of polling.
             self.nodes.sync(self.namespace)
             return condition()
-
         return wait_until(step)
 
     def items(self, group, kind):
@@ -281,69 +211,47 @@ class Release:
         return f"/apis/apps/v1/{self.path}/statefulsets/paramo-{component}"
 
     def is_rolled_out(self):
-        if any(
-            not pod.ready and pod.spec["restartPolicy"] == "Always"
-            for pod in self.pods()
-        ):
+        if any(not pod.ready and pod.spec["restartPolicy"] == "Always"
+               for pod in self.pods()):
             return False  # This spares the API server two lists.
         return all(
             item["status"].get("observedGeneration")
             == item["metadata"]["generation"]
-            and all(
-                item["status"].get(key) == item["spec"]["replicas"]
-                for key in ("replicas", "updatedReplicas", "readyReplicas")
-            )
+            and all(item["status"].get(key) == item["spec"]["replicas"]
+                    for key in ("replicas", "updatedReplicas", "readyReplicas"))
             for kind in ("statefulsets", "deployments")
-            for item in self.items("apps", kind)
-        )
+            for item in self.items("apps", kind))
 
     def pods(self, prefix="", deleted=False):
-        return [
-            pod
-            for pod in self.nodes.pods.values()
-            if pod.namespace == self.namespace
-            and pod.deleted == deleted
-            and pod.name.startswith(f"paramo-{prefix}")
-        ]
+        return [pod for pod in self.nodes.pods.values()
+                if pod.namespace == self.namespace and pod.deleted == deleted
+                and pod.name.startswith(f"paramo-{prefix}")]
 
     def replace(self, pod):
         self.api.call("DELETE", f"{self.path}/pods/{pod.name}")
-        self.run_until(
-            lambda: (
-                pod.deleted
-                and any(
-                    new.name == pod.name and new.ready for new in self.pods()
-                )
-            )
-        )
+        self.run_until(lambda: pod.deleted and any(
+            new.name == pod.name and new.ready for new in self.pods()))
 
     def paramo(self, command):
-        output = self.pods("admin")[0].exec(
-            "paramo", *command.split(), "--output=json"
-        )
+        output = self.pods("admin")[0].exec("paramo", *command.split(),
+                                            "--output=json")
         assert output is not None, command
         return json.loads(output)
 
     def servers(self):
-        return {
-            server["name"]: server
-            for server in self.paramo("server list")
-            if server["status"] == "up"
-        }
+        return {server["name"]: server for server in self.paramo("server list")
+                if server["status"] == "up"}
 
     def await_training(self, total=0):
         """Waits for further steps, and for `total` examples since the start."""
-
         def examples():
             return sum(job["examples"] for job in self.paramo("job list"))
-
         goal = max(examples() + 256, total)
         self.run_until(lambda: examples() > goal)
 
     def await_workers(self):
-        self.run_until(
-            lambda: "completionTime" in self.items("batch", "jobs")[0]["status"]
-        )
+        self.run_until(lambda: "completionTime"
+                       in self.items("batch", "jobs")[0]["status"])
         assert len(self.pods("worker")) == 2
         [job] = self.paramo("job list")
         assert job["metric"] > 0.99  # The first feature determines the label.
@@ -353,16 +261,10 @@ class Release:
         python = guest_torch_python() if "torch" in script else [sys.executable]
         [admin] = self.pods("admin")
         client = admin.host.start(
-            "env",
-            f"PARAMO_ADDRESS={admin.env['PARAMO_ADDRESS']}",
-            f"PARAMO_TLS_DIR={admin.volumes.get('tls', '')}",
-            *variables,
-            *python,
-            "-c",
-            script,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        )
+            "env", f"PARAMO_ADDRESS={admin.env['PARAMO_ADDRESS']}",
+            f"PARAMO_TLS_DIR={admin.volumes.get('tls', '')}", *variables,
+            *python, "-c", script, stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE)
         assert client.stdout.readline() == b"started\n"
         yield
         client.communicate(timeout=TIMEOUT)
@@ -383,31 +285,18 @@ def release(nodes):
 
 
 def test_training_continues_through_a_rolling_restart(release):
-    release.create(
-        "persistentvolumeclaims",
-        "backups",
-        spec={
-            "accessModes": ["ReadWriteMany"],
-            "resources": {"requests": {"storage": "1Gi"}},
-        },
-    )
+    release.create("persistentvolumeclaims", "backups", spec={
+        "accessModes": ["ReadWriteMany"],
+        "resources": {"requests": {"storage": "1Gi"}}})
     release.upgrade(
-        shards=4,
-        snapshots={"claim": "backups", "every": "never"},
+        shards=4, snapshots={"claim": "backups", "every": "never"},
         server={"antiAffinity": "required"},
-        worker={
-            "job": JOB | {"epochs": 1000000},
-            "flags": {"slow-factor": 1000},
-            **DATA,
-        },
-    )
+        worker={"job": JOB | {"epochs": 1000000},
+                "flags": {"slow-factor": 1000}, **DATA})
     assert sorted(s["zone"] for s in release.servers().values()) == list("aab")
-    release.run_until(
-        lambda: all(
-            budget["status"]["disruptionsAllowed"] == 1
-            for budget in release.items("policy", "poddisruptionbudgets")
-        )
-    )
+    release.run_until(lambda: all(
+        budget["status"]["disruptionsAllowed"] == 1
+        for budget in release.items("policy", "poddisruptionbudgets")))
     release.await_training()
     old = release.pods("server") + release.pods("coordinator")
     ids = {name: server["server"] for name, server in release.servers().items()}
@@ -434,22 +323,16 @@ def test_training_continues_through_a_rolling_restart(release):
 
 
 def test_scaling_and_a_lost_volume_lose_no_push(release):
-    release.upgrade(
-        shards=4,
-        tls={"enabled": False},
-        server={"replicas": 2, "zoneFrom": "node"},
-        coordinator={"flags": {"balance-after": "100ms"}},
-    )
+    release.upgrade(shards=4, tls={"enabled": False},
+                    server={"replicas": 2, "zoneFrom": "node"},
+                    coordinator={"flags": {"balance-after": "100ms"}})
     with release.checked_client():
         release.upgrade(server={"replicas": 3})
         release.run_until(
-            lambda: release.servers()["paramo-server-2"]["shards"]
-        )
+            lambda: release.servers()["paramo-server-2"]["shards"])
 
-        release.api.call(
-            "DELETE",
-            f"{release.path}/persistentvolumeclaims/data-paramo-server-0",
-        )
+        release.api.call("DELETE", f"{release.path}/persistentvolumeclaims/"
+                                   "data-paramo-server-0")
         release.replace(*release.pods("server-0"))
         assert release.servers()["paramo-server-0"]["server"] == 4
 
@@ -466,16 +349,13 @@ def test_scaling_and_a_lost_volume_lose_no_push(release):
             release.api.call(
                 "PATCH",
                 f"{release.path}/persistentvolumeclaims/data-{pod.name}",
-                {"spec": {"resources": {"requests": {"storage": "50Gi"}}}},
-            )
+                {"spec": {"resources": {"requests": {"storage": "50Gi"}}}})
         release.orphan("server")
         result = release.helm_with_hook(
-            server={"replicas": 2, "storage": {"size": "50Gi"}}
-        )
+            server={"replicas": 2, "storage": {"size": "50Gi"}})
         assert result.returncode == 0, result.stderr
-        release.run_until(
-            lambda: release.is_rolled_out() and not release.pods("server-2")
-        )
+        release.run_until(lambda: release.is_rolled_out()
+                          and not release.pods("server-2"))
     assert set(release.pods("server-")) == set(kept)
     [claim] = release.set("server")["spec"]["volumeClaimTemplates"]
     assert claim["spec"]["resources"]["requests"] == {"storage": "50Gi"}
@@ -487,23 +367,16 @@ def test_coordinators_on_etcd_and_workers_that_connect_to_each_other(release):
     password = "a test password"
     release.create("secrets", "login", stringData={"password": password})
     release.upgrade(
-        shards=2,
-        server={"replicas": 2},
-        dashboard={"passwordSecret": "login"},
+        shards=2, server={"replicas": 2}, dashboard={"passwordSecret": "login"},
         coordinator={"replicas": 2, "etcd": {"endpoints": [ETCD]}},
-        worker={"job": JOB | {"strategy": "hybrid"}, **DATA},
-    )
+        worker={"job": JOB | {"strategy": "hybrid"}, **DATA})
     release.await_workers()
     login = "Basic " + base64.b64encode(f"me:{password}".encode()).decode()
     with release.checked_client():
         for pod in release.pods("coordinator"):
             assert pod.http_status("dashboard", "/") == 401
-            assert (
-                pod.http_status(
-                    "dashboard", "/", headers={"Authorization": login}
-                )
-                == 200
-            )
+            assert pod.http_status("dashboard", "/",
+                                   headers={"Authorization": login}) == 200
             release.replace(pod)
             assert len(release.servers()) == 2
 
@@ -515,32 +388,21 @@ def test_coordinators_on_etcd_and_workers_that_connect_to_each_other(release):
 
     # Neither does a worker that starts after the end.
     release.apply(worker={"backoffLimit": 1})
-    release.run_until(
-        lambda: any(
-            "job clicks has ended" in pod.log.read_text()
-            for pod in release.pods("worker")
-        )
-    )
+    release.run_until(lambda: any("job clicks has ended" in pod.log.read_text()
+                                  for pod in release.pods("worker")))
 
 
 def test_sharded_replicas_serve_through_a_rolling_restart(release):
-    release.create(
-        "persistentvolumeclaims",
-        "store",
-        spec={
-            "accessModes": ["ReadWriteMany"],
-            "resources": {"requests": {"storage": "1Gi"}},
-        },
-    )
-    release.upgrade(
-        **ONE_SERVER, snapshots={"claim": "store", "every": "never"}
-    )
+    release.create("persistentvolumeclaims", "store", spec={
+        "accessModes": ["ReadWriteMany"],
+        "resources": {"requests": {"storage": "1Gi"}}})
+    release.upgrade(**ONE_SERVER,
+                    snapshots={"claim": "store", "every": "never"})
     with release.checked_client(PUBLISHER):
         release.paramo("model publish shop --store /snapshots")
         release.paramo("model promote shop 1")
     release.upgrade(
-        serving={"shop": {"shards": 2, "flags": {"drain-time": "100ms"}}}
-    )
+        serving={"shop": {"shards": 2, "flags": {"drain-time": "100ms"}}})
     old = release.pods("serve-shop")
     address = old[0].get("configmaps/paramo-serve-shop")["data"]["address"]
     with release.checked_client(READER, f"REPLICAS={address}"):
@@ -567,43 +429,28 @@ def example(release, tmp_path):
     # A preloaded Python looks for the rest of the package at its first path.
     borrowed[str(package)] = str(root / "app/paramo")
     release.nodes.images["shop"] = Files(
-        root,
-        borrowed | {sys.prefix: sys.prefix},
-        f"{sys.prefix}/bin",
-        preloaded=True,
-    )
+        root, borrowed | {sys.prefix: sys.prefix}, f"{sys.prefix}/bin",
+        preloaded=True)
 
     minio = Minio(tmp_path, host=ETCD.split(":")[0])
     try:
         minio.start()
         minio.request("PUT", "/models")
-        release.create(
-            "secrets",
-            "s3",
-            stringData={
-                "AWS_ENDPOINT_URL": f"http://{minio.address}",
-                "AWS_ACCESS_KEY_ID": ACCESS_KEY,
-                "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
-            },
-        )
+        release.create("secrets", "s3", stringData={
+            "AWS_ENDPOINT_URL": f"http://{minio.address}",
+            "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET_KEY})
         yield yaml.safe_load((EXAMPLE / "values.yaml").read_text())
     finally:
         minio.kill()
 
 
 def test_pytorch_workers_come_and_go_and_their_model_is_served(
-    release, example
-):
+        release, example):
     def steps(pod):
         """Returns the first step, and the last step of each epoch."""
-        return [
-            *map(
-                int,
-                re.findall(
-                    r"(?:starting|ended) at step (\d+)", pod.log.read_text()
-                ),
-            )
-        ]
+        return [*map(int, re.findall(r"(?:starting|ended) at step (\d+)",
+                                     pod.log.read_text()))]
 
     def both_train():
         workers = release.pods("worker")
@@ -636,8 +483,7 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
     # A worker that resumes has the step of the save at SIGTERM.
     epochs = len(steps(survivor)) + 1
     release.apply(
-        worker={"replicas": 1, "command": [*command, f"--epochs={epochs}"]}
-    )
+        worker={"replicas": 1, "command": [*command, f"--epochs={epochs}"]})
     release.run_until(lambda: "completionTime" in job_status())
     [last] = release.pods("worker")
     assert steps(last)[0] >= steps(survivor)[-1]
@@ -645,9 +491,8 @@ def test_pytorch_workers_come_and_go_and_their_model_is_served(
 
     release.run_until(release.is_rolled_out)
     address = last.get("configmaps/paramo-serve-shop")["data"]["address"]
-    with release.checked_client(
-        SCORER, f"REPLICAS={address}", f"PROGRAM={EXAMPLE}/train.py"
-    ):
+    with release.checked_client(SCORER, f"REPLICAS={address}",
+                                f"PROGRAM={EXAMPLE}/train.py"):
         assert len(release.pods("serve-shop")) == 2
 
 
@@ -658,27 +503,15 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
         server={"storage": {"className": "fast"}},
         serviceAccount={"create": True, "annotations": ROLE},
         snapshots={"url": "s3://bucket/a", "credentialsSecret": "s3"},
-        coordinator={
-            "etcd": {
-                "endpoints": ["etcd:2379"],
-                "caSecret": "ca",
-                "clientSecret": "client",
-                "user": "paramo",
-                "passwordSecret": "login",
-            }
-        },
+        coordinator={"etcd": {"endpoints": ["etcd:2379"], "caSecret": "ca",
+                              "clientSecret": "client", "user": "paramo",
+                              "passwordSecret": "login"}},
         networkPolicy={"clients": peers, "metrics": peers, "dashboard": peers},
-        worker={
-            "job": JOB,
-            "gpus": 2,
-            "nodeSelector": {"pool": "gpu"},
-            "tolerations": [{"operator": "Exists"}],
-        },
-    )
+        worker={"job": JOB, "gpus": 2, "nodeSelector": {"pool": "gpu"},
+                "tolerations": [{"operator": "Exists"}]})
 
     def pods():
         return release.api.get(f"{release.path}/pods")["items"]
-
     wait_until(lambda: len(pods()) == 7, period=0.3)
     [worker] = pods()[-1]["spec"]["containers"]
     assert worker["image"].endswith("-cuda")
@@ -686,8 +519,7 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
     assert "--device=cuda:0,1" in worker["args"]
     assert "envFrom" not in worker
     assert [pod["spec"]["serviceAccountName"] for pod in pods()] == (
-        ["paramo"] * 5 + ["default"] * 2
-    )
+        ["paramo"] * 5 + ["default"] * 2)
     account = release.api.get(f"{release.path}/serviceaccounts/paramo")
     assert ROLE.items() <= account["metadata"]["annotations"].items()
     # A rule without peers would admit everyone.
@@ -696,15 +528,10 @@ def test_gpu_workers_and_optional_fields_are_admitted(release):
 
 
 def test_harmful_upgrades_are_refused_before_any_change(release):
-    release.apply(
-        replicationFactor=3,
-        server={"replicas": 6, "storage": {"size": "1.5Gi"}},
-    )
-    unsafe = {
-        "replicationFactor": 2,
-        "server": {"replicas": 4},
-        "tls": {"enabled": False},
-    }
+    release.apply(replicationFactor=3,
+                  server={"replicas": 6, "storage": {"size": "1.5Gi"}})
+    unsafe = {"replicationFactor": 2, "server": {"replicas": 4},
+              "tls": {"enabled": False}}
 
     def assert_refused(messages, **values):
         error = release.helm(image={"tag": "next"}, **values).stderr
@@ -712,38 +539,22 @@ def test_harmful_upgrades_are_refused_before_any_change(release):
             assert message in error
 
     assert_refused(
-        [
-            "would fall from 3 to 2",
-            "would turn TLS off",
-            "forceRevision=2",
-            "would remove paramo-server-4 paramo-server-5",
-        ],
-        **unsafe,
-    )
+        ["would fall from 3 to 2", "would turn TLS off", "forceRevision=2",
+         "would remove paramo-server-4 paramo-server-5"], **unsafe)
     assert_refused(
-        [
-            "that the coordinator chose",
-            "between a volume and etcd",
-            "patch pvc data-paramo-server-N",
-            "className cannot change",
-        ],
-        forceRevision=2,
-        shards=8,
+        ["that the coordinator chose", "between a volume and etcd",
+         "patch pvc data-paramo-server-N", "className cannot change"],
+        forceRevision=2, shards=8,
         server={"storage": {"size": "2Gi", "className": "fast"}},
-        coordinator={"etcd": {"endpoints": [ETCD]}},
-    )
-    assert_refused(
-        ["volumes do not shrink", "would delete the CA"],
-        coordinator={"storage": {"size": "1000M"}},
-        tls={"source": "external"},
-    )
+        coordinator={"etcd": {"endpoints": [ETCD]}})
+    assert_refused(["volumes do not shrink", "would delete the CA"],
+                   coordinator={"storage": {"size": "1000M"}},
+                   tls={"source": "external"})
     release.api.call("DELETE", f"{release.path}/secrets/paramo-tls-ca")
     assert_refused(["would create a new CA"])
-    assert {
-        item["metadata"]["generation"]
-        for kind in ("statefulsets", "deployments")
-        for item in release.items("apps", kind)
-    } == {1}
+    assert {item["metadata"]["generation"]
+            for kind in ("statefulsets", "deployments")
+            for item in release.items("apps", kind)} == {1}
 
     # Forcing holds for one revision.
     release.apply(forceRevision=2, **unsafe)
@@ -764,16 +575,14 @@ def test_a_rollback_works_once_a_recreated_job_is_deleted(release):
         release.api.call(
             "DELETE",
             f"/apis/batch/v1/{release.path}/jobs/{job['metadata']['name']}",
-            {"propagationPolicy": "Background"},
-        )
+            {"propagationPolicy": "Background"})
 
     release.apply(worker={"job": JOB}, image={"tag": "first"})
     delete_job()
     release.apply(image={"tag": "second"})
     delete_job()
-    result = release.api.helm(
-        "rollback", "paramo", "1", "--namespace", release.namespace
-    )
+    result = release.api.helm("rollback", "paramo", "1", "--namespace",
+                              release.namespace)
     assert result.returncode == 0, result.stderr
     [job] = release.items("batch", "jobs")
     [worker] = job["spec"]["template"]["spec"]["containers"]
@@ -782,30 +591,19 @@ def test_a_rollback_works_once_a_recreated_job_is_deleted(release):
 
 def test_a_deployment_replaces_evicted_workers_at_once(release):
     def workers():
-        return {
-            pod["metadata"]["name"]
-            for pod in release.api.get(
-                f"{release.path}/pods?labelSelector="
-                "app.kubernetes.io/component=worker"
-            )["items"]
-            if "deletionTimestamp" not in pod["metadata"]
-        }
+        return {pod["metadata"]["name"] for pod in release.api.get(
+            f"{release.path}/pods?labelSelector="
+            "app.kubernetes.io/component=worker")["items"]
+            if "deletionTimestamp" not in pod["metadata"]}
 
-    release.apply(
-        worker={"kind": "Deployment", "image": "shop:1", "command": ["train"]}
-    )
+    release.apply(worker={"kind": "Deployment", "image": "shop:1",
+                          "command": ["train"]})
     # A Job would wait ten minutes after the seventh eviction.
     for _ in range(8):
         [name] = wait_until(workers)
-        release.api.call(
-            "POST",
-            f"{release.path}/pods/{name}/eviction",
-            {
-                "apiVersion": "policy/v1",
-                "kind": "Eviction",
-                "metadata": {"name": name},
-            },
-        )
+        release.api.call("POST", f"{release.path}/pods/{name}/eviction", {
+            "apiVersion": "policy/v1", "kind": "Eviction",
+            "metadata": {"name": name}})
 
     # An upgrade changes neither the pods nor their PARAMO_LAUNCH.
     release.apply(image={"tag": "next"})

@@ -14,6 +14,7 @@ from support.waiting import TIMEOUT
 from paramo.local import binary
 
 
+
 class Job(contextlib.ExitStack):
     def __init__(self, root, images):
         super().__init__()

@@ -34,14 +34,8 @@ def final_progress(local, job):
     def report():
         return overview(local.dashboard_url, job).get("job")
 
-    wait_until(
-        lambda: (
-            (found := report())
-            and found["spec"]["name"] == job
-            and found["state"]["phase"] == "JOB_PHASE_DONE"
-        ),
-        period=0.1,
-    )
+    wait_until(lambda: (found := report()) and found["spec"]["name"] == job
+               and found["state"]["phase"] == "JOB_PHASE_DONE", period=0.1)
     return report()["workers"][0]["progress"]
 
 
@@ -81,9 +75,8 @@ def test_processes_export_the_metrics_that_alerts_and_checks_use():
     # Checks get the metrics of each table from the servers' admin service.
     by_table = (SOURCE / "server/admin/table_memory.cc").read_text()
     exported.update(re.findall(r"paramo_\w+", by_table))
-    checks = "".join(
-        file.read_text() for file in SOURCE.glob("common/health/*.cc")
-    )
+    checks = "".join(file.read_text()
+                     for file in SOURCE.glob("common/health/*.cc"))
     used = set(re.findall(r"paramo_\w+", RULES + checks))
     assert {x for x in used if not x.startswith("paramo_serve_")} <= exported
 
@@ -91,17 +84,12 @@ def test_processes_export_the_metrics_that_alerts_and_checks_use():
 def test_serving_processes_export_the_series_that_alerts_use(cluster, tmp_path):
     make_model(cluster, "scraped")
     cluster.models.publish("scraped", tmp_path)
-    with paramo.LocalReplicas(
-        "scraped",
-        tmp_path,
-        alias="latest",
-        flags=["--approximate=scraped.rows"],
-    ) as served:
+    with paramo.LocalReplicas("scraped", tmp_path, alias="latest",
+                              flags=["--approximate=scraped.rows"]) as served:
         page = request(f"http://{served.metrics_addresses[0]}/metrics")[1]
     promtool("check", "metrics", page=page)
     for name, label, values in re.findall(
-        r'(paramo_serve_\w+)(?:{(\w+)=~?"(.*?)"})?', RULES
-    ):
+            r'(paramo_serve_\w+)(?:{(\w+)=~?"(.*?)"})?', RULES):
         for value in values.split("|"):
             selector = f'{{.*{label}="{value}"' if label else r"\b"
             assert re.search(f"^{name}{selector}", page, re.MULTILINE)
@@ -133,21 +121,15 @@ def test_gauges_follow_snapshots_and_failures(tmp_path):
         return nodes.metric("coordinator", f"paramo_coordinator_{name}")
 
     def expect_shards(under_replicated, offline):
-        wait_until(
-            lambda: (
-                gauge("shards_under_replicated") == under_replicated
-                and gauge("shards_offline") == offline
-            )
-        )
+        wait_until(lambda: gauge("shards_under_replicated") == under_replicated
+                   and gauge("shards_offline") == offline)
 
     with StorageCluster(tmp_path, servers=2, failure_timeout=FAILOVER) as nodes:
         nodes.start()
         expect_shards(0, 0)
         assert nodes.metric("server-1", "paramo_resident_memory_bytes") == (
-            pytest.approx(
-                1024 * nodes.proc("server-1", "status", "VmRSS"), rel=0.3
-            )
-        )
+            pytest.approx(1024 * nodes.proc("server-1", "status", "VmRSS"),
+                          rel=0.3))
         assert math.isnan(gauge("snapshot_age_seconds"))
         with paramo.connect(nodes.address) as cluster:
             cluster.table("t", dim=1)
@@ -159,11 +141,8 @@ def test_gauges_follow_snapshots_and_failures(tmp_path):
         nodes.kill("coordinator")
         nodes.start()
         wait_until(lambda: gauge("snapshot_schedules_failing") == 1)
-        assert (
-            time.time() - ended
-            <= gauge("snapshot_age_seconds")
-            <= time.time() - began
-        )
+        assert (time.time() - ended <= gauge("snapshot_age_seconds")
+                <= time.time() - began)
         expect_shards(0, 0)
         nodes.kill("server-1")
         expect_shards(4, 0)
@@ -186,12 +165,7 @@ def test_python_worker_reports_and_traces(local, cluster, table, tmp_path):
             job.measure("lunch")
     assert [step["args"]["loss"] for step in steps] == [0.25] * 3
     assert {phase["name"] for phase in phases} == {
-        "input",
-        "pull",
-        "compute",
-        "push",
-        "wait",
-    }
+        "input", "pull", "compute", "push", "wait"}
     assert sum(p["dur"] for p in phases) == sum(s["dur"] for s in steps)
     progress = final_progress(local, "traced")
     assert (progress["loss"], progress["examples"]) == (0.25, "15")
@@ -200,10 +174,8 @@ def test_python_worker_reports_and_traces(local, cluster, table, tmp_path):
 
 def test_full_trace_stays_valid(local, cluster, tmp_path, monkeypatch):
     monkeypatch.setattr("paramo.trace._BYTES_MAX", 1000)
-    with (
-        cluster.job("long", sync=paramo.Async(), trace_dir=tmp_path) as job,
-        pytest.warns(RuntimeWarning, match="tracing stops"),
-    ):
+    with (cluster.job("long", sync=paramo.Async(), trace_dir=tmp_path) as job,
+          pytest.warns(RuntimeWarning, match="tracing stops")):
         for _ in range(20):
             job.report(loss=2)
     assert 0 < len(read_trace(tmp_path)[0]) < 20
@@ -224,26 +196,22 @@ def test_pytorch_reports_its_loss(cluster, tmp_path, monkeypatch):
     wrap = pytest.importorskip("paramo.torch").DistributedOptimizer
     monkeypatch.setenv("PARAMO_TRACE_DIR", str(tmp_path))
     weight = torch.tensor([3.0], requires_grad=True)
-    with wrap(
-        torch.optim.SGD([weight], lr=1), cluster, sync=paramo.BSP()
-    ) as optimizer:
+    with wrap(torch.optim.SGD([weight], lr=1), cluster,
+              sync=paramo.BSP()) as optimizer:
         weight.sum().backward()
         optimizer.step(loss=weight.sum())
         assert optimizer.step(weight.sum).item() == 2
     assert [step["args"]["loss"] for step in read_trace(tmp_path)[0]] == [3, 2]
 
 
-@pytest.mark.parametrize(
-    ("strategy", "sync_phase"), [("ps", "push"), ("allreduce", "wait")]
-)
+@pytest.mark.parametrize(("strategy", "sync_phase"),
+                         [("ps", "push"), ("allreduce", "wait")])
 def test_built_in_worker_traces(address, tmp_path, strategy, sync_phase):
     for part in ("train", "t10k"):
         (tmp_path / f"{part}-images-idx3-ubyte").write_bytes(
-            struct.pack(">4I", 0x803, 100, 1, 1) + bytes(range(100))
-        )
+            struct.pack(">4I", 0x803, 100, 1, 1) + bytes(range(100)))
         (tmp_path / f"{part}-labels-idx1-ubyte").write_bytes(
-            struct.pack(">2I", 0x801, 100) + bytes([0, 1] * 50)
-        )
+            struct.pack(">2I", 0x801, 100) + bytes([0, 1] * 50))
     (tmp_path / "job.yaml").write_text(f"""
         job: {strategy}
         strategy: {strategy}
@@ -254,30 +222,21 @@ def test_built_in_worker_traces(address, tmp_path, strategy, sync_phase):
         optimizer: {{rule: sgd, lr: 0.1}}
 """)
     command = [binary("paramo-worker"), "--job=job.yaml", "--address", address]
-    refused = subprocess.run(
-        [*command, "--trace-dir=job.yaml"],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    refused = subprocess.run([*command, "--trace-dir=job.yaml"], cwd=tmp_path,
+                             capture_output=True, text=True, check=False)
     assert refused.returncode == 1 and "--trace-dir: cannot" in refused.stderr
-    subprocess.run(
-        [*command, "--trace-dir=new/traces"], cwd=tmp_path, check=True
-    )
+    subprocess.run([*command, "--trace-dir=new/traces"], cwd=tmp_path,
+                   check=True)
     steps, phases = read_trace(tmp_path / "new/traces")
     assert len(steps) == 10
     assert {"input", "pull", "compute", sync_phase} <= {
-        phase["name"] for phase in phases
-    }
+        phase["name"] for phase in phases}
 
 
 def test_a_pull_that_times_out_at_its_gate_counts_as_waiting(local, cluster):
-    with (
-        paramo.connect(local.address) as other,
-        cluster.job("gated", sync=paramo.BSP(), workers=2) as job,
-        other.job("gated", sync=paramo.BSP(), workers=2) as peer,
-    ):
+    with (paramo.connect(local.address) as other,
+          cluster.job("gated", sync=paramo.BSP(), workers=2) as job,
+          other.job("gated", sync=paramo.BSP(), workers=2) as peer):
         table = cluster.table("gated", dim=1)
         assert job.rank != peer.rank
         job.clock()

@@ -54,9 +54,8 @@ def output_of(process):
 
 @pytest.mark.leases_expire
 @covering(at_once=[True, False], stop_at=[(4, 3), (3, 3)])
-def test_bsp_resumes_exactly_after_kill(
-    address, cluster, name, start, stop_at, at_once
-):
+def test_bsp_resumes_exactly_after_kill(address, cluster, name, start, stop_at,
+                                        at_once):
     """With (4, 3), rank 0 has an acknowledged step in the open round."""
     command = [*FORKED_PYTHON, "-c", WORKER, address, name]
     workers = [start(*command, *stop_at) for _ in range(2)]
@@ -65,61 +64,49 @@ def test_bsp_resumes_exactly_after_kill(
     for worker in workers:
         worker.kill()
     if not at_once:
-        wait_until(
-            lambda: summary(address, name)["phase"] == "waiting", CLI_PERIOD
-        )
+        wait_until(lambda: summary(address, name)["phase"] == "waiting",
+                   CLI_PERIOD)
 
     workers = [start(*command) for _ in range(2)]
     assert [output_of(worker) for worker in workers] == ["8\n", "8\n"]
     expected = 0
     for first in range(0, 15, 2):
-        expected -= 0.1 * (expected - np.mean(range(15)[first : first + 2]))
+        expected -= 0.1 * (expected - np.mean(range(15)[first:first + 2]))
     assert cluster.table(name).pull([0]).item() == pytest.approx(expected)
     assert summary(address, name)["phase"] == "done"
 
 
 @pytest.mark.leases_expire
 def test_a_worker_declared_dead_is_told_when_it_leaves(address, name, start):
-    worker = start(
-        *FORKED_PYTHON,
-        "-c",
-        f"""
+    worker = start(*FORKED_PYTHON, "-c", f"""
 import os, signal, paramo
 print(os.getpid(), flush=True)
 with paramo.connect("{address}").job("{name}", workers=2) as job:
     job.clock()
     signal.raise_signal(signal.SIGSTOP)
-""",
-    )
+""")
     wait_until(lambda: summary(address, name).get("deaths"), CLI_PERIOD)
     os.kill(int(worker.stdout.readline()), signal.SIGCONT)
     assert "were discarded" in worker.communicate(timeout=TIMEOUT)[1]
     assert worker.returncode == 1
 
 
-def test_sigterm_is_no_success_and_the_job_resumes(
-    address, name, start, tmp_path
-):
+def test_sigterm_is_no_success_and_the_job_resumes(address, name, start,
+                                                   tmp_path):
     rng = random.Random(1)
     data = tmp_path / "data.svm"
-    data.write_text(
-        "".join(
-            f"{rng.randrange(2)} {rng.randint(1, 9)}:1 {rng.randint(10, 19)}:1\n"
-            for _ in range(100)
-        )
-    )
+    data.write_text("".join(
+        f"{rng.randrange(2)} {rng.randint(1, 9)}:1 {rng.randint(10, 19)}:1\n"
+        for _ in range(100)))
     job_file = tmp_path / "job.yaml"
     job_file.write_text(JOB_FILE.format(name=name, data=data))
     command = [binary("paramo-worker"), "--job", job_file]
 
     # An epoch has 25 steps.
-    with (
-        FaultPoints() as faults,
-        faults.hold("worker.pull.after", allowed=35) as hold,
-    ):
-        worker = start(
-            *command, "--address", address, env=os.environ | faults.environment
-        )
+    with (FaultPoints() as faults,
+          faults.hold("worker.pull.after", allowed=35) as hold):
+        worker = start(*command, "--address", address,
+                       env=os.environ | faults.environment)
         hold.wait()
         worker.terminate()
     assert "stopped by a signal" in worker.communicate(timeout=TIMEOUT)[1]
@@ -136,9 +123,8 @@ def test_sigterm_is_no_success_and_the_job_resumes(
             np.testing.assert_allclose(got[key], expected[key], atol=1e-6)
 
 
-def test_the_built_in_worker_takes_its_lease_from_a_flag(
-    address, name, start, tmp_path
-):
+def test_the_built_in_worker_takes_its_lease_from_a_flag(address, name, start,
+                                                         tmp_path):
     data = tmp_path / "data.svm"
     data.write_text("0 1:1\n1 2:1\n" * 50)
     job_file = tmp_path / "job.yaml"
@@ -146,9 +132,8 @@ def test_the_built_in_worker_takes_its_lease_from_a_flag(
     command = [binary("paramo-worker"), "--job", job_file, "--address", address]
 
     with FaultPoints() as faults, faults.hold("worker.pull.after") as hold:
-        first = start(
-            *command, "--lease=1m", env=os.environ | faults.environment
-        )
+        first = start(*command, "--lease=1m",
+                      env=os.environ | faults.environment)
         hold.wait()
         _, errors = finish(start(*command, "--lease=2m"), 1)
         assert "lease_ms: 60000" in errors
