@@ -202,7 +202,7 @@ class TableSet:
             for rows in all_rows()
             if rows.cluster is self._cluster
             and rows.pusher.has_own_rule
-            and not rows.spec.is_copy
+            and not (rows.spec.is_copy or rows.is_served)
             and (not rows.spec.is_bounded or rows in self.names)
         ]
 

@@ -12,7 +12,6 @@ from torch import Tensor
 from paramo import rules
 from paramo.cluster import Cluster
 from paramo.internal import Link
-from paramo.torch import callers
 from paramo.torch.messages import invalid, needs_distribute, warn
 from paramo.torch.table.checks import RowChecks
 from paramo.torch.table.gradient import RowGradient
@@ -27,6 +26,7 @@ from paramo.torch.tensor.sparse_rows import constant_like
 from paramo.torch.tensor.virtual import (
     Virtual,
     aten,
+    refuse_plain_optimizer,
     view_refuses_data,
     virtuals,
     written,
@@ -117,7 +117,7 @@ class TableRows(TableSource):
     def rebind(self, tensor: Virtual, value: Tensor) -> None:
         if not isinstance(tensor, TableWeight):
             raise view_refuses_data()
-        self._refuse_plain_optimizer()
+        refuse_plain_optimizer()
         rows = self.rows
         new = TableRows(self.rows)
         is_view = isinstance(value, Virtual)
@@ -159,7 +159,7 @@ class TableRows(TableSource):
 
     def shortcut(self, func: Any, args: Any, kwargs: Any) -> Any:
         if any(x.source is self for x in virtuals(written(func, args, kwargs))):
-            self._refuse_plain_optimizer()
+            refuse_plain_optimizer()
         if (result := constant_like(func, args, kwargs)) is not NotImplemented:
             return result
         if func.overloadpacket in (
@@ -202,20 +202,14 @@ class TableRows(TableSource):
             return args[0] if self.rows.set_init(init) else NotImplemented
         return NotImplemented
 
-    def _refuse_plain_optimizer(self) -> None:
-        """Called before a write. An optimizer around Paramo's, such as
-        Lookahead, may write the weight, and shares its parameter group."""
-        if (optimizer := callers.stepping_optimizer()) is None:
-            return
-        rows = self.rows
-        weight = rows.gradient.handle
-        own = tables.groups().get(rows) if (tables := rows.owner()) else None
-        for group in optimizer.param_groups:
-            if group is not own and any(p is weight for p in group["params"]):
-                raise needs_distribute(
-                    "another optimizer than that of distribute steps "
-                    f"{self.name}"
-                )
+    def check_group(self, group: dict[str, Any]) -> None:
+        """An optimizer around Paramo's, such as Lookahead, may write the
+        weight, and shares its parameter group."""
+        tables = self.rows.owner()
+        if tables is None or tables.groups().get(self.rows) is not group:
+            raise needs_distribute(
+                f"another optimizer than that of distribute steps {self.name}"
+            )
 
     def _select(self, func: Any, args: Any, kwargs: Any) -> Any:
         """Runs an indexing operator on only the rows that its indices name."""

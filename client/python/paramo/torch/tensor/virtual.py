@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import torch
 from torch import Tensor
 
-from paramo.torch import private
+from paramo.torch import callers, private
 from paramo.torch.messages import invalid
 from paramo.torch.private import tree_leaves, tree_map_only
 
@@ -53,6 +53,9 @@ class Source:
     def stand_in(self) -> Tensor:
         """Warns, and returns a placeholder that does not reach the rows."""
         raise NotImplementedError
+
+    def check_group(self, group: dict[str, Any]) -> None:
+        """Raises if a step of this parameter group must not update it."""
 
     def too_large(self, count: int) -> Exception:
         raise NotImplementedError
@@ -249,6 +252,18 @@ def written(func: Any, args: Any, kwargs: Any) -> list[Any]:
     ]
 
 
+def refuse_plain_optimizer() -> None:
+    """Raises inside the step of an optimizer that must not step its tables.
+
+    Such a step writes a weight, or first uses a placeholder for its moments.
+    """
+    optimizer = callers.stepping_optimizer()
+    for group in optimizer.param_groups if optimizer else ():
+        for parameter in group["params"]:
+            if isinstance(parameter, Virtual) and parameter.requires_grad:
+                parameter.source.check_group(group)
+
+
 def _run_on_copies(func: Any, args: Any, kwargs: Any) -> Any:
     groups: dict[Source, list[Virtual]] = {}
     for tensor in virtuals((args, kwargs)):
@@ -259,6 +274,7 @@ def _run_on_copies(func: Any, args: Any, kwargs: Any) -> Any:
     for source, tensors in groups.items():
         # A collective changes its arguments after it has returned.
         if func.namespace == "c10d" or not source.is_exact:
+            refuse_plain_optimizer()
             rows = source.stand_in()
             copies |= {
                 id(x): x._within(rows, 0)
