@@ -1,7 +1,4 @@
-"""Code that reads a table's output without a PyTorch operator gets no NaN.
-
-Release 0.3.0 returned filled tensors from hand-built tables.
-"""
+"""Code that reads a table's output without a PyTorch operator gets no NaN."""
 
 import copy
 import ctypes
@@ -148,7 +145,7 @@ def test_the_profiler_may_record_an_outputs_address(table, capfd):
 
 
 @needs_guard
-def test_a_cpp_extension_gets_the_rows_of_hand_built_tables(address):
+def test_a_cpp_extension_gets_the_rows_without_deferring(address):
     program = Path(__file__).with_name("extension_program.py")
     command = [*processes.TORCH_PYTHON, program, address]
     with processes.started(command, **processes.PIPED) as process:

@@ -76,31 +76,16 @@ def count_pulls(cluster, tables):
 
 
 def main(cluster):
+    extension = load_extension()
     model, optimizer = build(cluster, "extension")
     with optimizer:
         assert count_pulls(cluster, model) == 1
-        extension = load_extension()
-
-        class Read(torch.autograd.Function):
-            @staticmethod
-            def forward(_, output):
-                return torch.tensor(extension.read(output))
-
-        for table in model[:2]:
-            with pytest.warns(remote.DifferenceWarning, match="raw_r.*defer="):
-                assert extension.read(table(IDS)) == EXPECTED
-            assert Read.apply(table(IDS)).tolist() == EXPECTED
-
-        # Release 0.3.0 deferred converted modules too, and gave NaN here.
-        output = model[2](IDS)
-        with pytest.raises(RuntimeError, match="defer=False"):
-            extension.read(output)
-        assert extension.read(output.clone()) == EXPECTED
-        assert extension.read(output) == EXPECTED
-
-    model, optimizer = build(cluster, "always", defer="always")
-    with optimizer:
-        assert count_pulls(cluster, model) == 1
+        for table in model:
+            output = table(IDS)
+            with pytest.raises(RuntimeError, match="defer=False"):
+                extension.read(output)
+            assert extension.read(output.clone()) == EXPECTED
+            assert extension.read(output) == EXPECTED
 
     model, optimizer = build(cluster, "never", defer=False)
     with optimizer:

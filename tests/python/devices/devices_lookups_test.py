@@ -249,23 +249,6 @@ def test_a_reused_buffer_keeps_its_address(client, name):
     assert ids.data_ptr() == address
 
 
-@needs_counts
-def test_bags_copy_their_features_together(client, name):
-    def count(features):
-        dims = {f"{name}-{features}-{i}": 2 for i in range(features)}
-        bags = remote.EmbeddingBags(
-            client, dims, rule=paramo.SGD(1), init=paramo.Constant(1)
-        )
-        ids = dict.fromkeys(dims, torch.tensor([[7, 7, -1]]).to(DEVICE))
-        sum(bags(ids).values()).sum().backward()
-        with counting() as counts:
-            sum(bags(ids).values()).sum().backward()
-        assert all(x.tolist() == [[-7, -7]] for x in bags(ids).values())
-        return counts
-
-    assert count(1) == count(4)
-
-
 def test_an_invalid_input_fails_only_its_own_output(client, name):
     model = nn.EmbeddingBag(5, 2, mode="sum").to(DEVICE)
     expected = model.weight.detach().sum(0, keepdim=True).cpu()

@@ -141,28 +141,27 @@ def test_bad_arrays_of_a_gpu_are_refused(table):
 
 @needs_gpu
 def test_embeddings_on_a_gpu_train_as_on_the_cpu(cluster, name):
-    from paramo.torch import DistributedOptimizer, EmbeddingBags
+    from paramo.torch import EmbeddingBag, distribute
 
     def train(device):
         table = f"{name}-{device}"
-        emb = EmbeddingBags(cluster, {table: 4}, rule=paramo.SGD(lr=0.5),
-                            init=paramo.Uniform(1), seed=3)
         torch.manual_seed(1)
-        model = torch.nn.Linear(4, 1).to(device)
-        optimizer = DistributedOptimizer(
-            torch.optim.SGD(model.parameters(), lr=0.1), cluster,
-            name=f"{table}-dense")
-        bags = {table: (torch.tensor([1, 9, 1, 4], device=device),
-                        torch.tensor([0, 1, 3], device=device))}
-        for _ in range(3):
-            out = emb(bags)[table]
-            assert out.device.type == device
-            model(out).pow(2).sum().backward()
-            optimizer.step()
-            optimizer.zero_grad()
-        emb.flush()
-        return (emb.tables[table].pull([1, 4, 9]),
-                model.weight.detach().cpu().numpy())
+        emb = EmbeddingBag.from_pretrained(
+            torch.rand(10, 4), False, mode="sum", cluster=cluster, name=table,
+            rule=paramo.SGD(lr=0.5))
+        model = torch.nn.ModuleList([emb, torch.nn.Linear(4, 1)]).to(device)
+        bags = (torch.tensor([1, 9, 1, 4], device=device),
+                torch.tensor([0, 1, 3], device=device))
+        with distribute(model, torch.optim.SGD(model.parameters(), lr=0.1),
+                        cluster, name=f"{table}-dense") as optimizer:
+            for _ in range(3):
+                out = emb(*bags)
+                assert out.device.type == device
+                model[1](out).pow(2).sum().backward()
+                optimizer.step()
+                optimizer.zero_grad()
+        return (cluster.table(table).pull([1, 4, 9]),
+                model[1].weight.detach().cpu().numpy())
 
     for ours, theirs in zip(train("cuda"), train("cpu")):
         np.testing.assert_allclose(ours, theirs, rtol=1e-5, atol=1e-6)

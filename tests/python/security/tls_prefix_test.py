@@ -25,7 +25,6 @@ from torch import distributed, nn  # noqa: E402
 from paramo.default_cluster import lazy_cluster  # noqa: E402
 from paramo.torch import (  # noqa: E402
     Embedding,
-    EmbeddingBags,
     Stream,
     attach,
     distribute,
@@ -182,18 +181,17 @@ def test_a_default_table_is_named_at_its_first_use(become, name):
     table = Embedding(None, 2, snapshots="backups")
     os.environ["PARAMO_ADDRESS"] = address
     with lazy_cluster() as cluster:
-        optimizer = torch.optim.SparseAdam(table.parameters())
-        step(table, optimizer)
-        saved, expected = table.state_dict(), table(IDS).detach().clone()
-        step(table, optimizer)
-        table.load_state_dict(saved)
-        torch.testing.assert_close(table(IDS), expected)
+        plain = torch.optim.SparseAdam(table.parameters())
+        with distribute(table, plain) as optimizer:
+            step(table, optimizer)
+            saved, expected = table.state_dict(), table(IDS).detach().clone()
+            step(table, optimizer)
+            table.load_state_dict(saved)
+            torch.testing.assert_close(table(IDS), expected)
         assert f"{name}.embedding.steps" in table_names(cluster)
 
 
-def test_features_and_replicas_get_default_names(team, name):
-    bags = EmbeddingBags(team, {"user": 2})
-    assert bags.tables["user"].name == f"{name}.user"
+def test_replicas_get_default_names(team, name):
     model = nn.Linear(2, 1)
     plain = torch.optim.SGD(model.parameters(), 0.1)
     with replicate(model, plain, team, workers=1) as optimizer:
@@ -262,7 +260,7 @@ def test_the_built_in_worker(team, name, strategy, compress):
     Path("data.csv").write_text(f"y,user\n{rows}")
     data = {"format": "csv", "file": "data.csv", "label": "y"}
     job = {
-        "version": 1,
+        "version": 3,
         "job": f"{name}.job",
         "strategy": strategy,
         "compress": compress,

@@ -294,14 +294,15 @@ def test_invalid_specs_are_refused(cluster: paramo.Cluster, name: str) -> None:
 def test_pytorch_modules_pass_the_storage_on(
         cluster: paramo.Cluster, name: str) -> None:
     modules = pytest.importorskip("paramo.torch")
-    bags = modules.EmbeddingBags(cluster, {name: 4}, storage="f16")
-    assert bags.tables[name].storage == "f16"
     model = torch.nn.Sequential(torch.nn.Embedding(5, 4, sparse=True))
+    model.append(modules.Embedding(None, 4, cluster=cluster, name=name,
+                                   storage="f16"))
     with modules.distribute(
             model, torch.optim.SGD(model.parameters(), lr=0.1), cluster,
             name=f"{name}.m", table_options={"storage": "bf16"}) as optimizer:
-        model(torch.arange(5)).sum().backward()
+        model[0](torch.arange(5)).sum().backward()
         optimizer.step()
+    assert cluster.table(name).storage == "f16"
     assert cluster.table(f"{name}.m.rows.0").storage == "bf16"
 
 
@@ -318,7 +319,7 @@ def test_the_job_file_sets_the_storage_of_embeddings(
         cluster: paramo.Cluster, name: str) -> None:
     def write_job(kind: str) -> None:
         Path("job.yaml").write_text(json.dumps({
-            "version": 1, "job": name, "epochs": 1, "workers": 1,
+            "version": 3, "job": name, "epochs": 1, "workers": 1,
             "data": {"format": "csv", "file": "data", "label": "y",
                      "categorical": ["ad"], "global_batch": 100},
             "model": {"kind": kind}, "optimizer": {"rule": "sgd", "lr": 0.1},

@@ -120,7 +120,7 @@ def test_prefetch_reads_further_ahead_and_gives_the_same_bits(
         ) as optimizer:
             train(model, optimizer, batches(2, seed=2))
             if evicts:
-                table = model.sets[0][0]._rows[""].source()
+                table = model.sets[0][0]._rows.source()
                 limit(servers, table.name, 100 * ROW_BYTES)
                 Background(servers).finish("eviction")  # on both replicas
                 wait_until(

@@ -135,20 +135,19 @@ def test_the_rows_of_a_snapshot_are_never_deleted(client, name, tmp_path):
         assert entry["options"]["max_rows"] == 2**63 - 1
 
 
-def test_the_features_of_embedding_bags_are_served(client, name):
+def test_a_table_with_its_own_rule_is_served_beside_optimizers(client, name):
     def build():
-        bags = paramo.torch.EmbeddingBags(
-            client, {name: 2}, init=paramo.Normal(1)
+        bag = paramo.torch.EmbeddingBag(
+            None, 2, mode="sum", cluster=client, name=name, rule=paramo.SGD(1)
         )
-        return nn.ModuleList([bags, nn.Linear(2, 1)])
+        return nn.Sequential(bag, nn.Linear(2, 1))
 
-    optimizer = distribute(model := build(), client, name)
-    model[0].tables[name].assign([0, 2], [[1, 2], [3, 4]])
-    attach(served := build(), name, client, unknown="zeros")
-    for batch in {name: ITEMS[:1]}, served[0].fetch({name: ITEMS[:1]}):
-        assert served[0](batch)[name].tolist() == [[4, 6]]
+    optimizer = distribute(model := build(), client, f"{name}-model")
+    client.table(name).assign([0, 2], [[1, 2], [3, 4]])
+    attach(served := build(), f"{name}-model", client, unknown="zeros")
+    assert served[0](ITEMS[:1]).tolist() == [[4, 6]]
     # Optimizers of the same connection leave the attached tables alone.
-    model[1](model[0]({name: ITEMS})[name]).sum().backward()
+    model(ITEMS).sum().backward()
     optimizer.step()
     optimizer.close()
     train(client, f"{name}-other")

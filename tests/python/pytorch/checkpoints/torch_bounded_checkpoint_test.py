@@ -57,7 +57,7 @@ class Run:
             existing=existing,
             table_options=options,
         )
-        self.table = self.model[0]._rows[""].table
+        self.table = self.model[0]._rows.table
         self.background.finish("trimming")
         assert len(self.keys()) <= options.get("max_rows", SIZE)
 

@@ -176,7 +176,7 @@ def test_reading_the_state_is_no_step_of_replicate(cluster, name):
 
 def test_a_checkpoint_may_lack_the_moments_on_the_workers(start, tmp_path):
     with start("hashed", optim.Adam, dense="allreduce") as first:
-        state = first.state()  # release 0.4.0 saved none before the first step
+        state = first.state()  # a stored checkpoint may have no moments
         state["optim_state_dict"]["state"] |= {"1.weight": {}, "1.bias": {}}
         dcp.save(state, checkpoint_id=tmp_path)
         expected = list(first.steps())

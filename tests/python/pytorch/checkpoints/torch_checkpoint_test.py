@@ -26,10 +26,10 @@ class Model(nn.Module):
         options = {"cluster": cluster, "name": name, "init": paramo.Constant(1)}
         if kind in ("plain", "converted"):
             self.rows = nn.EmbeddingBag(5, 2)
-        elif kind == "bags":
-            self.ids = {name: HASHES}
-            self.rows = remote.EmbeddingBags(
-                cluster, {name: 2}, rule=paramo.Adam(0.1), init=options["init"]
+        elif kind == "own rule":
+            self.ids = HASHES
+            self.rows = remote.EmbeddingBag(
+                None, 2, rule=paramo.Adam(0.1), **options
             )
         else:
             self.ids = HASHES
@@ -41,8 +41,7 @@ class Model(nn.Module):
             )
 
     def forward(self):
-        rows = self.rows(self.ids)
-        return self.top(rows.popitem()[1] if isinstance(rows, dict) else rows)
+        return self.top(self.rows(self.ids))
 
 
 class Run:
@@ -90,7 +89,7 @@ class Run:
         ("hashed", "hashed", optim.Adam),
         ("hashed with a size", "hashed with a size", optim.Adagrad),
         ("snapshots", "snapshots", optim.Adagrad),
-        ("bags", "bags", optim.SGD),
+        ("own rule", "own rule", optim.SGD),
     ],
 )
 def test_a_new_run_continues_from_a_checkpoint(
@@ -107,7 +106,7 @@ def test_a_new_run_continues_from_a_checkpoint(
             close(run.train(2), expected)
 
 
-@covering(kind=["hashed", "snapshots", "bags"], saver=savers.SAVERS)
+@covering(kind=["hashed", "snapshots", "own rule"], saver=savers.SAVERS)
 def test_a_direct_state_dict_loads_into_a_new_table(
     address, name, tmp_path, kind, saver
 ):
@@ -119,8 +118,6 @@ def test_a_direct_state_dict_loads_into_a_new_table(
         torch.save(saved, tmp_path / "file")
         loaded = torch.load(tmp_path / "file", weights_only=True)
         assert {type(x) for x in loaded.values()} == {torch.Tensor}
-        # The keys of EmbeddingBags contain the tables' names.
-        saved = dict(zip(state, saved.values(), strict=True))
         savers.start_save(saver, saved, first.folder)()
         dcp.load(state, checkpoint_id=first.folder)
         second.model.load_state_dict(state)

@@ -123,7 +123,7 @@ class RareHead(Factors):
 @contextlib.contextmanager
 def optimizer_of(model, address, name, style):
     with paramo.connect(address) as cluster, contextlib.ExitStack() as stack:
-        if style == "unwrapped":
+        if style == "hand-built":
             state = model.state_dict()
             model.users, model.items = (
                 remote.Embedding(ROWS, 4, cluster=cluster, name=name + x)
@@ -131,9 +131,9 @@ def optimizer_of(model, address, name, style):
             )
             model.load_state_dict(state)
         optimizer = torch.optim.SGD(model.parameters(), 0.1)
-        if style == "external":
+        if style != "plain":
             optimizer = remote.distribute(
-                model, optimizer, cluster, name=name, dense=style
+                model, optimizer, cluster, name=name, dense="external"
             )
             stack.push(optimizer)
         yield optimizer
@@ -192,7 +192,7 @@ def train_some_fields(address, name, style):
 
 
 @pytest.mark.parametrize("train", [train_rare_head, train_some_fields])
-@pytest.mark.parametrize("style", ["external", "unwrapped"])
+@pytest.mark.parametrize("style", ["external", "hand-built"])
 def test_a_rank_may_use_only_tables_or_none(ranks, address, name, style, train):
     expected = ranks.run(2, train, address, name, "plain")
     found = ranks.run(2, train, address, name, style)

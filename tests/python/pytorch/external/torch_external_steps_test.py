@@ -421,3 +421,19 @@ def test_pytorch_2_4_is_refused(monkeypatch):
     monkeypatch.setattr(torch, "__version__", type(torch.__version__)("2.4.1"))
     with pytest.raises(ValueError, match="needs PyTorch 2.5"):
         remote.distribute(model, plain, dense="external")
+
+
+def start_with_own_release(address, name):
+    release = f"0.{distributed.get_rank()}"
+    with (
+        mock.patch("paramo.torch.cpu_group._RELEASE", release),
+        pytest.raises(paramo.FailedPrecondition) as raised,
+        Stack("ddp", address, name),
+    ):
+        pass
+    return raised.value.message
+
+
+def test_ranks_of_different_releases_are_refused(ranks, address, name):
+    for message in ranks.run(2, start_with_own_release, address, name):
+        assert "another release" in message

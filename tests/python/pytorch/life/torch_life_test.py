@@ -27,7 +27,6 @@ from torch import nn, optim  # noqa: E402
 from paramo.torch import (  # noqa: E402
     DifferenceWarning,
     Embedding,
-    EmbeddingBags,
     attach,
     continue_run,
     distribute,
@@ -222,23 +221,18 @@ def test_a_copy_of_a_meta_table_has_the_same_initial_rows(client, name):
         assert other.rows["goods"](far).equal(source.rows["goods"](far))
 
 
-@pytest.mark.parametrize("kind", ["embedding", "bags"])
-def test_a_copy_has_its_own_explicitly_named_tables(client, name, kind):
+@pytest.mark.parametrize("rule", [None, paramo.SGD(1)], ids=["plain", "own"])
+def test_a_copy_has_its_own_explicitly_named_tables(client, name, rule):
     def run(model_name):
-        if kind == "bags":
-            model = EmbeddingBags(client, {name: 2}, rule=paramo.SGD(1))
-            look_up = lambda: model({name: IDS[:1, None]})[name]  # noqa: E731
-        else:
-            options = {"cluster": client, "name": name, "init": paramo.Zeros()}
-            model = Embedding(None, 2, **options)
-            look_up = lambda: model(IDS[:1])  # noqa: E731
+        options = {"cluster": client, "name": name, "init": paramo.Zeros()}
+        model = Embedding(None, 2, rule=rule, **options)
         whole = nn.ModuleList([model, nn.Linear(1, 1)])
         plain = optim.SGD(whole.parameters(), 1)
         options = {"name": model_name, "existing": "resume"}
         with distribute(whole, plain, client, **options) as optimizer:
-            look_up().sum().backward()
+            model(IDS[:1]).sum().backward()
             optimizer.step()
-            return look_up()[0, 0].item()
+            return model(IDS[:1])[0, 0].item()
 
     assert run(f"{name}-a") == -1
     client.models.copy(f"{name}-a", f"{name}-b")
@@ -585,7 +579,7 @@ def test_a_resumed_run_alters_the_limits_that_it_names(client, name):
         model(IDS[1:]).sum().backward()
         optimizer.step()
         trained = model(IDS).detach().clone()
-        [table] = [rows.table for rows in model._rows.values()]
+        table = model._rows.table
         client.alter(table.name, max_rows=640)
         wait_until(lambda: sum(len(x.keys) for x in table.scan()) <= 640)
         assert table.read([0]).state["count"] == 0
@@ -613,7 +607,7 @@ def test_a_later_row_limit_keeps_the_models_scale(client, name):
         ) as optimizer:
             model(IDS).sum().backward()
             optimizer.step()
-            table = model._rows[""].table
+            table = model._rows.table
             client.alter(table.name, max_rows=640)
             wait_until(lambda t=table: sum(len(x.keys) for x in t.scan()) < 641)
             assert 0.009 < model(torch.arange(5000)).std() < 0.011

@@ -674,12 +674,13 @@ def test_a_warm_up_by_hand_scales_the_rule(client, name):
     rows = remote.Embedding.from_pretrained(
         torch.zeros(1, 1), False, cluster=client, name=name, rule=paramo.SGD(1)
     )
-    optimizer = optim.SGD(rows.parameters(), 1)
-    for rate in (0.25, 0.5, 1):
-        optimizer.param_groups[0]["lr"] = rate
-        optimizer.zero_grad()
-        rows(torch.tensor(0)).backward()
-        optimizer.step()
+    plain = optim.SGD(rows.parameters(), 1)
+    with remote.distribute(rows, plain, client, name=f"{name}-m") as optimizer:
+        for rate in (0.25, 0.5, 1):
+            optimizer.param_groups[0]["lr"] = rate
+            optimizer.zero_grad()
+            rows(torch.tensor(0)).backward()
+            optimizer.step()
     assert rows(torch.tensor(0)).item() == -1.75
 
 

@@ -161,7 +161,6 @@ def test_a_later_run_on_the_connection_is_not_synced(cluster, name):
 def test_existing_tables_keep_their_durability(
     cluster, name, monkeypatch, capsys
 ):
-    """Release 0.8.0 synced only the tables that the program had named."""
     with monkeypatch.context() as patch:
         patch.setattr("paramo.torch.run.run.asks_for_synced", lambda _: False)
         train("servers", cluster, name, run="a", **SYNCED)

@@ -25,7 +25,6 @@ from paramo.torch.model.store import ModelStore  # noqa: E402
 from paramo.torch.run import heartbeat  # noqa: E402
 from paramo.torch.run.label import FIRST, Label  # noqa: E402
 from paramo.torch.run.recorder import RunRecorder  # noqa: E402
-from paramo.torch.team import team_of  # noqa: E402
 
 ROUND_TRIPS_MAX = 150
 # Opening the connections to the servers, the session and the group.
@@ -291,28 +290,9 @@ def test_the_workers_of_a_job_meet_once_for_all_tables(address, name, barriers):
                 return barriers(), rows
 
     with ThreadPoolExecutor(2) as pool:
-        few, many = (list(pool.map(work, [n, n])) for n in (6, 9))
+        few, many = (list(pool.map(work, [n, n])) for n in (2, 9))
     assert few[0] == few[1] and many[0] == many[1]
     assert few[0][0] == many[0][0]
-
-
-def test_a_worker_meets_one_of_release_0_4_0_for_each_table(
-    address, name, barriers
-):
-    def work(is_released):
-        with (
-            paramo.connect(address) as client,
-            client.job(name, workers=2, timeout=60) as job,
-        ):
-            if is_released:
-                for barrier in ("torch-before", "torch-after") * 7:
-                    job.barrier(barrier)
-            else:
-                team_of(client).once_for_tables(lambda: None, 7)
-            return barriers()
-
-    with ThreadPoolExecutor(2) as pool:
-        assert list(pool.map(work, [False, True])) == [14, 14]
 
 
 def test_reused_records_hide_no_commit_barrier_or_drop(client, name):

@@ -27,7 +27,6 @@ PLACEMENTS = {
     "averaged": {"sync": paramo.BSP()},
     "hybrid": {"dense": "allreduce"},
     "external": {"dense": "external"},
-    "unwrapped": None,
 }
 
 
@@ -56,19 +55,10 @@ def loss_of(model, examples, coupons):
 def train(address, name, placement):
     model = make_model()
     with paramo.connect(address) as cluster, contextlib.ExitStack() as stack:
-        if options := PLACEMENTS[placement]:
-            given = model, sparse_adam(model), cluster
-            optimizer = remote.distribute(
-                *given, name=name, workers=2, **options
-            )
-            stack.enter_context(optimizer)
-        else:
-            model = nn.ModuleList(
-                remote.EmbeddingBag(4, 2, cluster=cluster, name=name + x)
-                for x in "ab"
-            )
-            model.load_state_dict(make_model().state_dict())
-            optimizer = sparse_adam(model)
+        given = model, sparse_adam(model), cluster
+        options = PLACEMENTS[placement]
+        optimizer = remote.distribute(*given, name=name, workers=2, **options)
+        stack.enter_context(optimizer)
         for sizes in SIZES:
             optimizer.zero_grad()
             loss_of(model, *sizes[distributed.get_rank()]).backward()

@@ -7,7 +7,6 @@ import io
 import re
 import sys
 import traceback
-import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -34,7 +33,8 @@ class Loop:
         self.model = nn.Sequential(nn.Embedding(5, 2), nn.Linear(2, 1))
         if kind == "drop_in":
             self.model[0] = remote.Embedding.from_pretrained(
-                self.model[0].weight, freeze=False, cluster=cluster, name=name)
+                self.model[0].weight, freeze=False, cluster=cluster,
+                name=f"{name}.rows")
         self.parameters = list(self.model.parameters())
         self.optimizer = self.inner = optim.Adagrad(self.parameters, lr=0.1)
         self.wrap = functools.partial(remote.distribute, self.model,
@@ -42,7 +42,7 @@ class Loop:
         self.kind = kind
 
     def start(self):
-        if self.kind == "distribute":
+        if self.kind != "pytorch":
             self.optimizer = self.wrap(self.inner)
 
     def loss(self, batch):
@@ -168,11 +168,16 @@ def check_against_pytorch(loop, idiom):
 
 @pytest.mark.parametrize("idiom", [
     clip_an_earlier_list, freeze_the_weight, freeze_by_name, freeze_by_type,
-    freeze_after_forward, assign_gradients, backward_before_wrapping,
+    freeze_after_forward, assign_gradients,
     clip_and_zero_in_step_hooks, modify_and_load_the_state,
     penalize_and_hook_the_output, reinitialize])
 def test_idiom_matches_pytorch(loop, idiom):
     check_against_pytorch(loop, idiom)
+
+
+@only_distribute
+def test_a_gradient_from_before_the_conversion_is_applied(loop):
+    check_against_pytorch(loop, backward_before_wrapping)
 
 
 @only_distribute
@@ -225,66 +230,6 @@ def test_loading_moments_into_the_plain_optimizer_warns(loop):
         loop.train()
 
 
-def test_a_new_optimizer_warns_of_the_old_moments(loop):
-    loop.start()
-    loop.train()
-    loop.optimizer = optim.Adagrad(loop.parameters, lr=0.1)
-    with warns("keeps its moments"):
-        loop.train()
-
-
-@pytest.mark.filterwarnings("ignore:.*resets them")
-@pytest.mark.parametrize("closure", [False, True])
-def test_a_new_optimizer_has_fresh_moments(loop, closure):
-    def idiom(loop):
-        loop.start()
-        loop.train()
-        optimizer = optim.Adagrad(loop.parameters, lr=0.05)
-        for batch in BATCHES:
-            optimizer.zero_grad()
-            if closure:
-                optimizer.step(lambda x=batch: loop.loss(x).backward())
-            else:
-                loop.loss(batch).backward()
-                optimizer.step()
-
-    check_against_pytorch(loop, idiom)
-
-
-@pytest.mark.filterwarnings("ignore:.*(omits the|although the)")
-@pytest.mark.parametrize("loop", ["drop_in"], indirect=True)
-def test_a_new_optimizer_that_loads_the_state_keeps_the_moments(loop):
-    def idiom(loop):
-        loop.train()
-        saved = loop.optimizer.state_dict()
-        loop.optimizer = optim.Adagrad(loop.parameters, lr=0.1)
-        loop.optimizer.load_state_dict(saved)
-        loop.train()
-
-    check_against_pytorch(loop, idiom)
-
-
-def test_a_new_optimizer_of_another_kind_changes_nothing(loop):
-    def idiom(loop):
-        loop.start()
-        loop.train()
-        if loop.kind != "pytorch":
-            with pytest.raises(paramo.InvalidArgument, match="changed to"):
-                optim.RMSprop(loop.parameters).step()
-        loop.train()
-
-    check_against_pytorch(loop, idiom)
-
-
-@pytest.mark.parametrize("loop", ["drop_in"], indirect=True)
-def test_zeroing_the_plain_optimizers_moments_warns(loop):
-    loop.train()
-    for state in loop.optimizer.state.values():
-        state["sum"].zero_()
-    with warns("keeps its moments"):
-        loop.train()
-
-
 @only_distribute
 def test_using_the_state_attribute_warns(loop):
     loop.start()
@@ -294,11 +239,13 @@ def test_using_the_state_attribute_warns(loop):
         loop.optimizer.state = {}
 
 
-@only_distribute
-def test_stepping_the_wrapped_optimizer_warns(loop):
-    loop.start()
-    with warns("was wrapped"):
-        loop.inner.step()
+def test_stepping_the_wrapped_optimizer_warns(address, name):
+    model = nn.Linear(2, 1)
+    inner = optim.SGD(model.parameters())
+    with paramo.connect(address) as cluster:
+        with remote.distribute(model, inner, cluster, name=name):
+            with warns("was wrapped"):
+                inner.step()
 
 
 @only_distribute
@@ -343,15 +290,11 @@ def test_clamping_on_each_worker_warns(address, name, index, clamp):
 
 
 @pytest.fixture
-def global_hooks(monkeypatch):
+def global_hooks():
     """PyTorch's hooks on all optimizers, as they are in a new process."""
-    from paramo.torch.legacy import plain_step
-
     hooks = sys.modules["torch.optim.optimizer"]._global_optimizer_pre_hooks
     earlier = dict(hooks)
     hooks.clear()
-    monkeypatch.setattr(plain_step, "_hooks", [])
-    monkeypatch.setattr(plain_step, "_expected", weakref.WeakSet())
     yield hooks
     hooks.clear()
     hooks.update(earlier)
@@ -430,30 +373,12 @@ def test_the_main_path_inspects_only_in_a_load_and_hooks_nothing(
     assert not uses and not global_hooks
 
 
-def test_only_legacy_code_can_inspect_or_hook_the_process():
+def test_only_two_files_can_inspect_or_hook_the_process():
     pattern = re.compile(r"currentframe|_getframe|inspect\.stack|import gc|"
                          r"instances_of|register_(optimizer|module)_\w+_hook")
     assert not [path.name for path in Path(remote.__file__).parent.rglob("*.py")
-                if path.parent.name != "legacy" and path.name != "callers.py"
+                if path.name not in ("callers.py", "heap.py")
                 and pattern.search(path.read_text())]
-
-
-@only_distribute
-@pytest.mark.filterwarnings("ignore:.*was wrapped")
-def test_only_an_unwrapped_optimizer_needs_the_global_hook(loop, global_hooks):
-    reference = Loop("pytorch")
-    reference.optimizer = optim.SGD(reference.parameters, lr=0.1)
-    loop.optimizer = optim.SGD(loop.parameters, lr=0.1)
-    wrapper = loop.wrap(loop.optimizer)
-    loop.train()
-    reference.train()
-    close(loop.model.state_dict(), reference.model.state_dict())
-    wrapper.close()
-    assert not global_hooks
-    second = optim.SGD(loop.parameters, lr=0.1)
-    assert global_hooks
-    with loop.wrap(second, existing="resume"):
-        assert not global_hooks
 
 
 @pytest.mark.parametrize("placement", PLACEMENTS)

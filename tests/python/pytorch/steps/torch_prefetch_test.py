@@ -169,7 +169,7 @@ def test_a_table_without_a_prediction_is_reported_once(
                 lambda x: [model[0](x["ids"]), *use(model[1], x)],
             )
     [line] = capsys.readouterr().err.splitlines()
-    assert f"cannot predict the keys of {model[1]._rows[''].name}," in line
+    assert f"cannot predict the keys of {model[1]._rows.name}," in line
 
 
 def test_mispredicted_rows_are_no_longer_pulled(client, name, capsys):
@@ -201,7 +201,7 @@ def test_mispredicted_tables_share_one_warning(client, name):
             lambda ids: [table(ids[0] * 7 % ROWS) for table in model],
         )
     [warning] = caught
-    assert all(x._rows[""].name in str(warning.message) for x in model)
+    assert all(x._rows.name in str(warning.message) for x in model)
 
 
 def test_rows_that_every_step_changes_are_not_pulled_early(client, name):

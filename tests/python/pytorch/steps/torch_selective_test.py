@@ -213,7 +213,8 @@ def test_second_order_steps_match_or_are_refused(cluster, name, dense):
 @pytest.mark.filterwarnings("ignore:Using backward.. with create_graph")
 def test_the_graph_of_hashed_keys_lasts_until_it_is_cleared(cluster, name):
     table = remote.Embedding(None, 2, cluster=cluster, name=name)
-    sgd = torch.optim.SGD(table.parameters(), 0.1)
+    plain = torch.optim.SGD(table.parameters(), 0.1)
+    sgd = remote.distribute(table, plain, cluster, name=f"{name}-model")
     table(IDS).sin().sum().backward(create_graph=True)
     table.weight.grad = table.weight.grad * 2
     table(IDS - 9).sum().backward()
@@ -223,6 +224,7 @@ def test_the_graph_of_hashed_keys_lasts_until_it_is_cleared(cluster, name):
     sgd.zero_grad()
     table(IDS).sin().sum().backward()
     assert not table.weight.grad.requires_grad
+    sgd.close()
 
 
 def test_the_methods_of_sparse_gradients_name_a_remedy(models):
@@ -230,13 +232,3 @@ def test_the_methods_of_sparse_gradients_name_a_remedy(models):
     for method in table.weight.grad.coalesce, table.weight.grad._values:
         with pytest.raises(paramo.InvalidArgument, match="the grad itself"):
             method()
-
-
-def test_an_optimizer_that_takes_losses_is_refused_with_a_remedy(models):
-    class Balance(torch.optim.Optimizer):
-        def step(self, losses):
-            sum(losses).backward()
-
-    table = models[1][0]
-    with pytest.raises(paramo.InvalidArgument, match="only dense parameters"):
-        Balance(table.parameters(), {}).step([table(IDS).sum()])

@@ -548,14 +548,11 @@ def test_jagged_ids_match_pytorch(client, name, prefetch):
 
 
 def test_bags_take_jagged_ids(client, name):
-    bags = remote.EmbeddingBags(client, {name: 2}, init=paramo.Normal(1))
+    bag = remote.EmbeddingBag(None, 2, mode="sum", cluster=client, name=name)
     ids = histories(0)
-    torch.testing.assert_close(
-        bags({name: ids})[name],
-        bags({name: (ids.values(), ids.offsets()[:-1])})[name],
-    )
+    torch.testing.assert_close(bag(ids), bag(ids.values(), ids.offsets()[:-1]))
     with pytest.raises(paramo.InvalidArgument, match="same offsets"):
-        bags({name: (ids, None, torch.ones(5))})
+        bag(ids, None, torch.ones(5))
 
 
 @pytest.mark.parametrize(

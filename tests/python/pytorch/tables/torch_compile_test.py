@@ -169,7 +169,7 @@ def test_a_failed_pull_raises_its_own_error_from_a_graph(client, name):
         sine(model(torch.arange(3)))
         output = model(torch.arange(3))
         with paramo.connect(client.address) as other:
-            other.drop(model._rows[""].name)
+            other.drop(model._rows.name)
         with pytest.raises(paramo.NotFound):
             sine(output)
     assert counter.frame_count == 1

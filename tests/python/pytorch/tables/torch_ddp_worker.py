@@ -1,5 +1,6 @@
 """Run by torchrun: two DDP ranks must match one process on both batches."""
 
+import contextlib
 import warnings
 
 import pytest
@@ -9,34 +10,41 @@ from torch import distributed, nn
 import paramo.torch
 
 
-def train(embedding, share, wrap):
+def train(embedding, share):
     torch.manual_seed(1)
-    model = nn.Sequential(
+    model = wrapped = nn.Sequential(
         embedding.from_pretrained(torch.randn(9, 2), freeze=False),
         nn.Linear(2, 1))
-    wrapped = wrap(model)
     optimizers = [torch.optim.Adagrad(model[0].parameters(), lr=0.1),
                   torch.optim.NAdam(model[1].parameters(), lr=0.1)]
-    for ids in torch.randint(9, (4, 2, 3)):
-        wrapped.zero_grad()
-        wrapped(ids[share]).square().mean().backward()
-        nn.utils.clip_grad_norm_(wrapped.parameters(), 0.2)
-        for optimizer in optimizers:
-            optimizer.step()
-    return model.state_dict()
+    with contextlib.ExitStack() as stack:
+        if embedding is not nn.Embedding:
+            wrapped = nn.parallel.DistributedDataParallel(model)
+            with pytest.raises(paramo.InvalidArgument, match='"external"'):
+                model[0](torch.tensor([0])).sum().backward()
+            optimizers[0] = stack.enter_context(paramo.torch.distribute(
+                model, optimizers[0], dense="external", name="ddp"))
+        for ids in torch.randint(9, (4, 2, 3)):
+            wrapped.zero_grad()
+            wrapped(ids[share]).square().mean().backward()
+            for optimizer in optimizers:
+                optimizer.step()
+        return model.state_dict()
 
 
 if __name__ == "__main__":
     warnings.simplefilter("error", paramo.torch.DifferenceWarning)
     distributed.init_process_group("gloo")
-    torch.testing.assert_close(
-        train(paramo.torch.Embedding, distributed.get_rank(),
-              nn.parallel.DistributedDataParallel),
-        train(nn.Embedding, slice(None), lambda model: model))
+    if torch.__version__ >= "2.5":
+        torch.testing.assert_close(
+            train(paramo.torch.Embedding, distributed.get_rank()),
+            train(nn.Embedding, slice(None)))
     table = paramo.torch.Embedding(9, 2)
-    table(torch.tensor([distributed.get_rank()])).sum().backward()
-    with pytest.warns(paramo.torch.DifferenceWarning, match="per used key"):
-        distributed.all_reduce(table.weight.grad)
+    with paramo.torch.distribute(table, torch.optim.SGD(table.parameters()),
+                                 name="reduced"):
+        table(torch.tensor([distributed.get_rank()])).sum().backward()
+        with pytest.warns(paramo.torch.DifferenceWarning, match="per used key"):
+            distributed.all_reduce(table.weight.grad)
     model = nn.Linear(2, 1)
     with paramo.torch.distribute(model, torch.optim.SGD(model.parameters()),
                                  existing="reset"), \

@@ -104,24 +104,16 @@ def test_native_calls_do_not_grow_with_tables(
 
 
 def test_hashed_tables_and_bags_share_the_calls(client, name, native_calls):
-    names, ids = [f"{name}-{i}" for i in range(5)], torch.tensor([[-1, 2**50]])
+    ids = torch.tensor([[-1, 2**50]])
     hashed = nn.ModuleList(
-        remote.EmbeddingBag(None, 2, cluster=client, name=f"{x}h")
-        for x in names
+        remote.EmbeddingBag(None, 2, cluster=client, name=f"{name}-{i}")
+        for i in range(5)
     )
     with distributed(hashed, client, name):
-        bags = remote.EmbeddingBags(
-            client, dict.fromkeys(names, 2), init=paramo.Normal(1)
-        ).requires_grad_()
-        for forward in (
-            lambda: [table(ids) for table in hashed],
-            lambda: bags(dict.fromkeys(names, ids)).values(),
-        ):
-            native_calls.clear()
-            sum(forward()).sum().backward()
-            for call in ("serve", "pool", "sum_gradients"):
-                assert native_calls[call] == 1
-        bags.zero_grad()
+        native_calls.clear()
+        sum([table(ids) for table in hashed]).sum().backward()
+        for call in ("serve", "pool", "sum_gradients"):
+            assert native_calls[call] == 1
 
 
 PREFETCHED = {
@@ -195,7 +187,7 @@ def test_a_step_fetches_exactly_the_changed_rows(client, cluster, name, sync):
     data = [torch.arange(7 * i, 7 * i + 10) for i in range(6)]
     plain, rows = torch.optim.SGD(model.parameters(), 1), []
     with remote.distribute(model, plain, client, name=name, sync=sync) as run:
-        table, after = cluster.table(model._rows[""].name), client.stats
+        table, after = cluster.table(model._rows.name), client.stats
         for step, ids in enumerate(run.prefetch(data)):
             output = model(ids)
             if step:

@@ -2,7 +2,6 @@
 
 import copy
 import os
-import pickle
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -33,14 +32,17 @@ def warns(text):
     return pytest.warns(remote.DifferenceWarning, match=text)
 
 
+def wrap(model, plain, cluster, name):
+    return remote.distribute(model, plain, cluster, name=f"{name}-model")
+
+
 def step(model, optimizer, inputs=IDS):
     optimizer.zero_grad()
     optimizer.step(lambda: (model(inputs) - 1).square().mean().backward())
 
 
 @pytest.mark.parametrize("kind", ["Embedding", "EmbeddingBag"])
-@pytest.mark.parametrize("wrap", [False, True])
-def test_drop_in_matches_pytorch(cluster, name, kind, wrap):
+def test_drop_in_matches_pytorch(cluster, name, kind):
     ours = getattr(remote, kind)(5, 2, padding_idx=0, cluster=cluster,
                                  name=name)
     theirs = getattr(nn, kind)(5, 2, padding_idx=0)
@@ -48,7 +50,7 @@ def test_drop_in_matches_pytorch(cluster, name, kind, wrap):
     assert theirs.weight[1:].all() and not theirs.weight[0].any()
     for model in (ours, theirs):
         optimizer = optim.Adagrad(model.parameters(), lr=0.1)
-        if wrap and model is ours:
+        if model is ours:
             optimizer = remote.DistributedOptimizer(optimizer, cluster)
         for _ in range(3):
             step(model, optimizer)
@@ -59,7 +61,7 @@ def test_drop_in_matches_pytorch(cluster, name, kind, wrap):
 def test_checkpoints_and_copies_keep_rows(cluster, name, tmp_path, snapshot):
     model = remote.Embedding(None, 2, cluster=cluster, name=name.upper(),
                              snapshots=str(tmp_path) if snapshot else None)
-    optimizer = optim.SGD(model.parameters(), lr=1)
+    optimizer = wrap(model, optim.SGD(model.parameters(), lr=1), cluster, name)
     step(model, optimizer, HASHES[:2])
     before, saved = model(HASHES), model.state_dict()
     twin = copy.deepcopy(model)
@@ -75,56 +77,17 @@ def test_checkpoints_and_copies_keep_rows(cluster, name, tmp_path, snapshot):
 
 
 def test_bags_accumulate_and_leave_in_one_push(cluster, name):
-    bags = remote.EmbeddingBags(cluster, {name: 1}, rule=paramo.Adagrad(0.5))
+    bag = remote.EmbeddingBag(None, 1, mode="sum", cluster=cluster, name=name,
+                              rule=paramo.Adagrad(0.5), init=paramo.Zeros())
     weight = nn.Parameter(torch.ones(()))
     with remote.DistributedOptimizer(optim.SGD([weight]), cluster,
                                      name=name) as optimizer:
         before = cluster.stats["pushes"]
         for _ in range(3):
-            (weight * bags({name: IDS})[name]).sum().backward()
+            (weight * bag(IDS)).sum().backward()
         optimizer.step()
         assert cluster.stats["pushes"] == before + 1
-    assert bags.tables[name].pull([1, 2]).tolist() == [[-0.5], [0]]
-
-
-@pytest.mark.parametrize("batches", [1, 2])
-def test_bags_skip_the_steps_that_the_scaler_skips(cluster, name, batches):
-    results = []
-    for is_table in (False, True):
-        scaler = torch.amp.GradScaler("cpu", 1024.0)
-        weight = nn.Parameter(torch.ones(1))
-        bags = nn.EmbeddingBag.from_pretrained(torch.ones(4, 1), freeze=False,
-                                               mode="sum")
-        if is_table:
-            bags = remote.EmbeddingBags(cluster, {name: 1}, scaler=scaler,
-                                        rule=paramo.SGD(0.1),
-                                        init=paramo.Constant(1))
-        optimizer = optim.SGD([weight] if is_table else [weight, bags.weight],
-                              0.1)
-        for factor in (1, 100, 1):  # 100 overflows only the dense gradient
-            optimizer.zero_grad()
-            for _ in range(batches):
-                rows = bags({name: IDS})[name] if is_table else bags(IDS)
-                scaler.scale((rows + weight.half() * factor).sum()).backward()
-            scaler.step(optimizer)
-            scaler.update()
-        rows = bags.export({name: 4})[name] if is_table else bags
-        results.append([rows.weight, weight, scaler.get_scale()])
-    close(*results)
-    assert bags.skipped == batches
-    assert pickle.loads(pickle.dumps(scaler)).get_scale() == 512
-
-
-def test_bags_push_although_the_scaler_is_never_updated(address, cluster, name):
-    scaler = torch.amp.GradScaler("cpu")
-    with paramo.connect(address) as own:
-        bags = remote.EmbeddingBags(own, {name: 1}, rule=paramo.SGD(1),
-                                    scaler=scaler)
-        for count in range(2):
-            rows = bags({name: IDS[:1, :1]})[name]
-            assert rows == -count
-            scaler.scale(rows).backward()
-    assert cluster.table(name).pull([0]) == -2
+    assert cluster.table(name).pull([1, 2]).tolist() == [[-0.5], [0]]
 
 
 class Small:
@@ -209,7 +172,7 @@ def test_the_padding_row_outlives_its_expiry(cluster, name):
     with remote.distribute(model, optim.SGD(model.parameters()), cluster,
                            name=name, table_options={"expire_after": 3600}
                            ) as optimizer:
-        table = model._rows[""].table
+        table = model._rows.table
         table.delete([1])  # as expiry does
         step(model, optimizer)
         assert table.pull([1]).all()
@@ -272,11 +235,12 @@ def test_moments_move_both_ways(cluster, name, kind):
 
 
 def test_state_dict_warns_of_a_table_over_the_limit(cluster, name, monkeypatch):
-    bags = remote.EmbeddingBags(cluster, {name: 2})
-    bags({name: IDS})[name].sum().backward()
+    model = remote.Embedding(None, 2, cluster=cluster, name=name)
+    with wrap(model, optim.SGD(model.parameters()), cluster, name) as optimizer:
+        step(model, optimizer)
     monkeypatch.setattr("paramo.torch.table.checkpoint._INLINE_BYTES_MAX", 23)
     with warns("pass snapshots=URL"):
-        assert not bags.state_dict()
+        assert not model.state_dict()
 
 
 @pytest.mark.parametrize("affine", [True, False])
@@ -335,34 +299,25 @@ def test_one_cycle_schedule_needs_constant_momentum(cluster, name):
     close(ours.state_dict(), theirs.state_dict())
 
 
-def test_rows_that_cannot_leave_zero_are_reported(cluster, name):
-    bags = remote.EmbeddingBags(cluster, {name: 2})
-    with warns("init="):
-        bags({name: IDS})[name].square().sum().backward()
-    bags = remote.EmbeddingBags(cluster, {"U": 2, "u": 2}, seed=7,
-                                init=paramo.Normal(1))
-    assert torch.ne(*bags({"U": IDS, "u": IDS}).values()).all()
-
-
 def test_whole_table_operations_are_reported(cluster, name):
     model = remote.Embedding(None, 2, cluster=cluster, name=name)
     with warns("init="):
         nn.init.zeros_(model.weight)
     with warns("only in the rows"):
-        step(model, optim.Adam(model.parameters()))
+        step(model, wrap(model, optim.Adam(model.parameters()), cluster, name))
 
 
 def test_own_rule_and_schedule_work_with_any_optimizer(cluster, name):
     model = remote.Embedding(5, 1, cluster=cluster, name=name,
                              rule=paramo.SGD(1), init=paramo.Zeros(),
                              schedule=paramo.Schedule(warmup=4))
-    optimizer = optim.Adadelta(model.parameters())
-    with cluster.job(name) as job:
+    plain = optim.Adam(model.parameters())
+    with remote.distribute(model, plain, cluster, name=f"{name}-model",
+                           sync=paramo.BSP()) as optimizer:
         for _ in range(4):
             optimizer.zero_grad()
             model(IDS[0, 0]).backward()
             optimizer.step()
-            job.clock()
         assert model(IDS[0, 0]) == -(1 + 2 + 3 + 4) / 4
 
 
@@ -374,20 +329,6 @@ def test_numpy_pulls_and_pushes_several_tables(cluster, table, name):
     assert rows[other].tolist() == [[0], [-2]]
     with pytest.raises(paramo.InvalidArgument, match="not a table"):
         cluster.pull({name: [3]})
-
-
-@pytest.mark.filterwarnings("ignore")  # TorchRec uses deprecated functions
-def test_keyed_jagged_tensor_matches_torchrec(cluster):
-    torchrec = pytest.importorskip("torchrec")
-    batch = torchrec.KeyedJaggedTensor(
-        ["C1", "C2"], IDS.flatten(), weights=torch.rand(4),
-        lengths=torch.tensor([2, 0, 1, 1]))
-    theirs = torchrec.EmbeddingBagCollection(
-        [torchrec.EmbeddingBagConfig(5, 4, key, feature_names=[key])
-         for key in ("C1", "C2")], is_weighted=True)
-    ours = remote.EmbeddingBags(cluster, {"C1": 4, "C2": 4})
-    ours.load_state_dict(theirs.embedding_bags.state_dict())
-    close(ours(batch), theirs(batch).to_dict())
 
 
 def test_embedding_inside_ddp_under_torchrun(address):

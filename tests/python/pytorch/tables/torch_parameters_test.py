@@ -1,4 +1,4 @@
-"""Each use of parameters() reaches the embedding rows or gives a warning."""
+"""Each use of parameters() reaches the embedding rows."""
 
 import copy
 import io
@@ -49,93 +49,40 @@ def set_trains(request):
     return request.param
 
 
-def warns_of_omitted_rows():
-    return pytest.warns(remote.DifferenceWarning, match="omitted the rows")
+def bag_in_a_model(cluster, name):
+    bag = remote.EmbeddingBag(None, 2, mode="sum", cluster=cluster, name=name,
+                              rule=paramo.SGD(1), init=paramo.Zeros())
+    return bag, nn.ModuleList([nn.ModuleList([bag]), nn.Linear(2, 1)])
 
 
-def bags_in_a_model(cluster, name):
-    bags = remote.EmbeddingBags(cluster, {name: 2}, rule=paramo.SGD(1))
-    return bags, nn.ModuleList([nn.ModuleList([bags]), nn.Linear(2, 1)])
+def backward(bag):
+    (bag(IDS) * torch.ones(2, requires_grad=True)).sum().backward()
 
 
-def backward(bags, name):
-    (bags({name: IDS})[name] * torch.ones(2, requires_grad=True)
-     ).sum().backward()
-
-
-@pytest.mark.parametrize("trains", [False, True])
-def test_bags_warn_once_of_a_change_through_a_parent(cluster, name, set_trains,
-                                                     trains):
-    bags, model = bags_in_a_model(cluster, name)
-    bags.requires_grad_(not trains)
-    backward(bags, name)
-    set_trains(model, trains)
-    model[1].requires_grad_(True)
-    with warns_of_omitted_rows():
-        backward(bags, name)
-    set_trains(model, trains)
-    backward(bags, name)  # a second warning would fail the test
-
-
-@pytest.mark.parametrize("trains", [False, True])
-def test_requires_grad_of_the_bags_applies_without_a_warning(
-        cluster, name, set_trains, trains):
-    bags, model = bags_in_a_model(cluster, name)
-    set_trains(model, trains)
-    bags.requires_grad_(trains)
-    backward(bags, name)
-    assert bags.export({name: 1})[name].weight.tolist() == [[-trains] * 2]
-
-
-def test_bags_warn_of_a_list_that_is_older_than_the_optimizer(cluster, name):
-    bags, model = bags_in_a_model(cluster, name)
-    with remote.DistributedOptimizer(optim.SGD(listed(model)), cluster,
-                                     name=name) as optimizer:
-        with warns_of_omitted_rows():
-            backward(bags, name)
-        optimizer.step()
-
-
-def test_bags_warn_of_clipping_that_omits_them(cluster, name):
-    bags, model = bags_in_a_model(cluster, name)
-    backward(bags, name)
-    nn.utils.clip_grad_norm_(model.parameters(), 1)
-    with warns_of_omitted_rows():
-        backward(bags, name)
-
-
-def test_a_released_loop_trains_without_a_warning(cluster, name):
-    bags, model = bags_in_a_model(cluster, name)
-    optim.SGD(p for p in model.parameters() if p.requires_grad)
-    optimizer = optim.SGD(model.parameters())
-    assert optimizer.state_dict()["param_groups"][0]["params"] == [0, 1]
-    assert bags in model.to("cpu").train().modules()
-    model.zero_grad()
-    backward(bags, name)
-    assert bags.export({name: 1})[name].weight.tolist() == [[-1, -1]]
+def first_row(bag):
+    return bag(IDS[:1, :1]).tolist()
 
 
 def test_checkpoints_of_plain_optimizers_keep_their_sizes(cluster, name):
-    bags, model = bags_in_a_model(cluster, name)
-    inner = optim.SGD(model.parameters(), lr=1)
+    bag, model = bag_in_a_model(cluster, name)
+    inner = optim.SGD(model[1].parameters(), lr=1)
     saved = inner.state_dict()
     with remote.DistributedOptimizer(inner, cluster, name=name) as optimizer:
         inner.load_state_dict(saved)
         with pytest.warns(remote.DifferenceWarning, match="on the servers"):
             assert inner.state_dict() == saved
         scaler = torch.amp.GradScaler("cpu")
-        scaler.scale(bags({name: IDS})[name].sum()).backward()
+        scaler.scale(bag(IDS).sum()).backward()
         scaler.step(optimizer)
-    assert bags.export({name: 1})[name].weight.tolist() == [[-1, -1]]
-    assert optim.SGD(model.parameters(), lr=1).state_dict() == saved
+    assert first_row(bag) == [[-1, -1]]
 
 
 def test_whole_parameter_lists_can_be_flattened_and_saved(cluster, name):
-    bags, model = bags_in_a_model(cluster, name)
+    bag, model = bag_in_a_model(cluster, name)
     stream = io.BytesIO()
     with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
                                      name=name) as optimizer:
-        backward(bags, name)
+        backward(bag)
         optimizer.step()
         parameters, weight = listed(model), model[1].weight.clone()
         with pytest.warns(remote.DifferenceWarning):
@@ -146,28 +93,28 @@ def test_whole_parameter_lists_can_be_flattened_and_saved(cluster, name):
 
 
 def test_a_sent_gradient_stays_readable_and_counts_once(cluster, name):
-    bags, model = bags_in_a_model(cluster, name)
-    with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
+    bag, model = bag_in_a_model(cluster, name)
+    with remote.DistributedOptimizer(optim.SGD(model[1].parameters()), cluster,
                                      name=name) as optimizer:
         for _ in range(2):
-            backward(bags, name)
+            backward(bag)
             optimizer.step()
             optimizer.step()
             assert next(model.parameters()).grad.sum() == 8
-    assert bags.export({name: 1})[name].weight.tolist() == [[-2, -2]]
+    assert first_row(bag) == [[-2, -2]]
 
 
 @pytest.mark.parametrize("trains", [False, True])
 def test_a_parent_controls_bags_that_an_optimizer_drives(cluster, name,
                                                          set_trains, trains):
-    bags, model = bags_in_a_model(cluster, name)
+    bag, model = bag_in_a_model(cluster, name)
     with remote.DistributedOptimizer(optim.SGD(model.parameters()), cluster,
                                      name=name) as optimizer:
-        bags.requires_grad_(not trains)
+        bag.requires_grad_(not trains)
         set_trains(model, trains)
-        backward(bags, name)
+        backward(bag)
         optimizer.step()
-    assert bags.export({name: 1})[name].weight.tolist() == [[-trains] * 2]
+    assert first_row(bag) == [[-trains] * 2]
 
 
 @pytest.mark.parametrize("trains", [False, True])
@@ -178,6 +125,9 @@ def test_drop_in_matches_pytorch(cluster, name, set_trains, trains):
     theirs.load_state_dict(ours.state_dict())
     for model in (theirs, ours):
         optimizer = optim.SGD(by_module(model), lr=0.1)
+        if model is ours:
+            optimizer = remote.distribute(model, optimizer, cluster,
+                                          name=f"{name}-model")
         model.requires_grad_(not trains)
         set_trains(model, trains)
         model[1].requires_grad_(True)
@@ -189,8 +139,10 @@ def test_drop_in_matches_pytorch(cluster, name, set_trains, trains):
 @pytest.fixture
 def table_module(cluster, name):
     module = remote.Embedding(5, 2, cluster=cluster, name=name)
-    module(IDS).sum().backward()
-    return module
+    with remote.distribute(module, optim.SGD(module.parameters()), cluster,
+                           name=f"{name}-model"):
+        module(IDS).sum().backward()
+        yield module
 
 
 def test_metadata_and_gradients_of_a_weight_do_not_warn(table_module):

@@ -135,7 +135,6 @@ def test_a_round_decays_each_row_once(address, start):
 
 @pytest.mark.parametrize("decays", [(0, 0.3), (0.3, 0), (0.3, 0.1)])
 def test_a_resumed_table_follows_another_decay(start, decays):
-    """Release 0.4.0 created every table as if its decay were 0."""
     plain, parts = SeparateRows(), (STEPS[:3], STEPS[3:])
     reference = optim.Adagrad(plain.parameters(), lr=0.1)
     for decay, steps in zip(decays, parts, strict=True):
@@ -162,13 +161,9 @@ def test_changing_the_decay_of_several_workers_warns(address, start):
         run_workers(address, 2, work)
 
 
-def test_workers_apply_a_decay_that_the_cluster_refuses(start):
-    """It refuses this value, as one of release 0.4.0 refuses any."""
-    make = partial(optim.SGD, lr=1e-7, weight_decay=2e6)
-    model, optimizer = start(make)
-    with optimizer:
-        assert_close(train(model, optimizer, STEPS), in_pytorch(make))
-        assert list(table_of(model).rule_params) == ["lr"]
+def test_a_decay_beyond_the_limit_of_the_servers_is_refused(start):
+    with pytest.raises(paramo.InvalidArgument, match="weight_decay"):
+        start(partial(optim.SGD, lr=1e-7, weight_decay=2e6))
 
 
 def test_a_new_run_gives_a_table_its_decay(cluster, start):

@@ -153,7 +153,7 @@ def test_bsp_workers_share_the_count(address, name):
 
 
 def test_a_table_of_release_0_2_keeps_its_rule(cluster, name):
-    # That release gave SparseAdam the rule that Adam has.
+    # A stored table of that release has the rule of Adam for SparseAdam.
     for kind in (torch.optim.Adam, torch.optim.SparseAdam):
         rows = remote.Embedding(ROWS, 1, cluster=cluster, name=name,
                                 init=paramo.Zeros())

@@ -5,8 +5,7 @@ import pytest
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 import paramo  # noqa: E402
-from paramo.torch import (DistributedOptimizer, EmbeddingBags,  # noqa: E402
-                          prefetch)
+from paramo.torch import DistributedOptimizer, EmbeddingBag  # noqa: E402
 
 pytestmark = pytest.mark.two_servers
 
@@ -15,117 +14,106 @@ BAGS = {"a": (torch.tensor([3, 1, 3, 7]), torch.tensor([0, 2, 3])),
         "b": (torch.tensor([5, 5, 5]), torch.tensor([0, 3, 3]))}
 
 
-def names(name):
-    return {f"{name}-a": "a", f"{name}-b": "b"}
+@pytest.fixture
+def start(address, name):
+    """Returns a function that gives two hashed tables and their optimizer."""
+
+    def build(rule=None, mode="sum", init=None):
+        model = torch.nn.ModuleDict({
+            key: EmbeddingBag(None, 4, mode=mode, cluster=client,
+                              name=f"{name}-{key}", rule=rule or paramo.SGD(1),
+                              init=init or paramo.Zeros())
+            for key in BAGS})
+        plain = torch.optim.SGD(model.parameters())
+        return model, paramo.torch.distribute(model, plain, client, name=name)
+
+    with paramo.connect(address) as client:
+        yield build
 
 
-def bags_of(name, bags=None):
-    return {long: (bags or BAGS)[short] for long, short in names(name).items()}
+def pool(model):
+    return {key: model[key](*bag) for key, bag in BAGS.items()}
 
 
 @pytest.mark.parametrize("mode", ["sum", "mean"])
 @pytest.mark.parametrize("rule", ["SGD", "Adagrad"])
-def test_embeddings_train_as_torchs_do(cluster, name, mode, rule):
+def test_embeddings_train_as_torchs_do(cluster, name, start, mode, rule):
     """Three steps on bags with duplicates, here and in torch."""
-    emb = EmbeddingBags(cluster, dict.fromkeys(names(name), 4), mode=mode,
-                        rule=getattr(paramo, rule)(lr=0.1),
-                        init=paramo.Uniform(1))
-    plain = emb.export(dict.fromkeys(names(name), 10))
-    optimizer = getattr(torch.optim, rule)(plain.parameters(), lr=0.1)
+    def rows(key):
+        return torch.from_numpy(cluster.table(f"{name}-{key}").pull(range(10)))
+
+    model, ours = start(getattr(paramo, rule)(lr=0.1), mode, paramo.Uniform(1))
+    plain = torch.nn.ModuleDict({
+        key: torch.nn.EmbeddingBag.from_pretrained(rows(key), False, mode=mode)
+        for key in BAGS})
+    theirs = getattr(torch.optim, rule)(plain.parameters(), lr=0.1)
     weights = torch.linspace(-1, 1, 12).reshape(3, 4)
     for _ in range(3):
-        ours = emb(bags_of(name))
-        theirs = {table: plain[table](*bag)
-                  for table, bag in bags_of(name).items()}
-        for table in ours:
-            torch.testing.assert_close(ours[table], theirs[table])
-        for out in (ours, theirs):
+        outputs = pool(model), pool(plain)
+        torch.testing.assert_close(*outputs)
+        for out, optimizer in zip(outputs, (ours, theirs)):
             loss = sum((bag * weights).pow(2).sum() for bag in out.values())
             optimizer.zero_grad()
             loss.backward()
-        optimizer.step()
-    exported = emb.export(dict.fromkeys(names(name), 10))
-    for table in names(name):
-        torch.testing.assert_close(exported[table].weight, plain[table].weight)
+            optimizer.step()
+    for key in BAGS:
+        torch.testing.assert_close(rows(key), plain[key].weight)
 
 
-def test_evaluation_pushes_nothing(cluster, name):
-    emb = EmbeddingBags(cluster, dict.fromkeys(names(name), 4))
-    before = cluster.stats["pushes"]
+def test_evaluation_pushes_nothing(start):
+    model, _ = start()
+    client = model["a"].cluster
+    before = client.stats["pushes"]
     with torch.no_grad():
-        assert not emb(bags_of(name))[f"{name}-a"].requires_grad
-    emb.flush()
-    assert cluster.stats["pushes"] == before
+        output = pool(model)["a"]
+        assert not output.requires_grad and not output.any()
+    assert client.stats["pushes"] == before
 
 
-def test_a_table_that_the_loss_does_not_use_stops_nothing(cluster, name):
-    emb = EmbeddingBags(cluster, dict.fromkeys(names(name), 4),
-                        rule=paramo.SGD(lr=1))
-    emb(bags_of(name))[f"{name}-b"].sum().backward()
-    emb.flush()
+def test_a_table_that_the_loss_does_not_use_stops_nothing(cluster, name, start):
+    model, optimizer = start()
+    pool(model)["b"].sum().backward()
+    optimizer.step()
     assert (cluster.table(f"{name}-b").pull([5]) == -3).all()
     assert (cluster.table(f"{name}-a").pull([3]) == 0).all()
 
 
-def test_each_backward_pushes_what_it_reached(cluster, name):
-    emb = EmbeddingBags(cluster, dict.fromkeys(names(name), 4),
-                        rule=paramo.SGD(lr=1))
-    out = emb(bags_of(name))
-    out[f"{name}-a"].sum().backward(retain_graph=True)
-    (2 * out[f"{name}-b"]).sum().backward()
-    emb.flush()
+def test_each_backward_pushes_what_it_reached(cluster, name, start):
+    model, optimizer = start()
+    out = pool(model)
+    out["a"].sum().backward(retain_graph=True)
+    (2 * out["b"]).sum().backward()
+    optimizer.step()
     assert (cluster.table(f"{name}-a").pull([3]) == -2).all()
     assert (cluster.table(f"{name}-b").pull([5]) == -6).all()
 
 
-def test_prefetch_gives_every_batch_and_its_rows(cluster, name):
-    emb = EmbeddingBags(cluster, {name: 2}, rule=paramo.SGD(lr=1))
-    offsets = torch.tensor([0])
-    loader = [({name: (torch.tensor([i]), offsets)}, i) for i in range(7)]
+def test_prefetch_gives_every_batch_and_its_rows(cluster, name, start):
+    model, optimizer = start()
+    loader = [(torch.tensor([[i]]), i) for i in range(7)]
     seen = []
-    for (_, i), pulled in prefetch(loader, emb, depth=2):
-        emb(pulled)[name].sum().backward()
+    for ids, i in optimizer.prefetch(loader):
+        model["a"](ids).sum().backward()
+        optimizer.step()
+        optimizer.zero_grad()
         seen.append(i)
-    emb.flush()
     assert seen == list(range(7))
-    assert (cluster.table(name).pull(range(7)) == -1).all()
+    assert (cluster.table(f"{name}-a").pull(range(7)) == -1).all()
 
 
-class Scaler:
-    """What of torch.amp.GradScaler counts here; torch's own needs a GPU."""
-
-    def get_scale(self):
-        return 1024.0
-
-
-def test_scaled_gradients_are_unscaled_and_infinite_ones_skipped(cluster, name):
-    emb = EmbeddingBags(cluster, {name: 2}, rule=paramo.SGD(lr=1),
-                        scaler=Scaler())
-    bag = {name: (torch.tensor([1]), torch.tensor([0]))}
-    (emb(bag)[name].sum() * 1024).backward()
-    (emb(bag)[name].sum() * torch.inf).backward()
-    emb.flush()
-    assert emb.skipped == 1
-    assert (cluster.table(name).pull([1]) == -1).all()
-
-
-def test_without_a_scaler_an_infinite_gradient_is_an_error(cluster, name):
-    emb = EmbeddingBags(cluster, {name: 2})
-    bag = {name: (torch.tensor([1]), torch.tensor([0]))}
-    (emb(bag)[name].sum() * torch.inf).backward()
+def test_without_a_scaler_an_infinite_gradient_is_an_error(start):
+    model, optimizer = start()
+    (pool(model)["a"].sum() * torch.inf).backward()
     with pytest.raises(paramo.InvalidArgument, match="infinity"):
-        emb.flush()
+        optimizer.step()
 
 
-def test_refuses_what_is_no_key(cluster, name):
-    emb = EmbeddingBags(cluster, {name: 2})
-    offsets = torch.tensor([0])
+def test_refuses_what_is_no_key(start):
+    model, _ = start()
     with pytest.raises(paramo.InvalidArgument, match="float"):
-        emb({name: (torch.tensor([1.0]), offsets)})
-    with pytest.raises(paramo.InvalidArgument, match="no table"):
-        emb({"other": (torch.tensor([1]), offsets)})
+        model["a"](torch.tensor([[1.0]]))
     with pytest.raises(paramo.InvalidArgument, match="mode"):
-        EmbeddingBags(cluster, {name: 2}, mode="max")
+        EmbeddingBag(None, 2, mode="median")
 
 
 def test_tensors_are_arrays(cluster, name):
@@ -188,6 +176,14 @@ def test_refuses_other_optimizers_with_the_list(cluster, name, make):
     with pytest.raises(paramo.InvalidArgument) as error:
         DistributedOptimizer(make(mlp().parameters()), cluster, name=name)
     assert "AdamW" in error.value.hint
+
+
+def test_the_examples_of_a_step_need_their_keyword(cluster, name):
+    plain = torch.optim.SGD(mlp().parameters(), lr=1)
+    with DistributedOptimizer(plain, cluster, name=name) as optimizer:
+        with pytest.raises(paramo.InvalidArgument, match="examples=n"):
+            optimizer.step(32)
+        assert optimizer.steps == 0
 
 
 def test_a_changed_momentum_is_refused(cluster, name):

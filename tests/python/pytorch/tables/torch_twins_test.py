@@ -88,11 +88,6 @@ def test_sparse_adam_counts_one_step(client, name):
         close(train(model, optimizer), in_pytorch(make, sparse=True))
 
 
-def test_an_unwrapped_optimizer_takes_one_step(client, name):
-    model = Ranker(cluster=client, name=name, existing="resume")
-    close(train(model, ADAGRAD(model.parameters())), in_pytorch(ADAGRAD))
-
-
 def test_twins_with_different_rates_keep_them(client, name):
     def make(model):
         bag = {"params": [model.bag.weight], "lr": 0.3}

@@ -70,8 +70,15 @@ WRITES = {
 }
 
 
+def wrap(module, plain, client, name):
+    return remote.distribute(module, plain, client, name=f"{name}-model")
+
+
 def compare(client, name, run, created=True):
-    """Runs `run(module, optimizer)` on a local weight and on a table."""
+    """Runs `run(module, optimizer)` on a local weight and on a table.
+
+    Without `created`, that happens before `distribute` creates the table.
+    """
     results = []
     for kind, options in (
         (nn, {}),
@@ -79,20 +86,22 @@ def compare(client, name, run, created=True):
     ):
         module = kind.Embedding.from_pretrained(START.clone(), False, **options)
         optimizer = optim.SGD(module.parameters(), 0.5)
-        for step in range(2):
-            if step or created:
-                optimizer.zero_grad()
-                module(IDS).square().sum().backward()
-            if step:
-                results.append(state(module, optimizer))
-            elif created:
-                optimizer.step()
-                module(IDS + 1).sum().backward()
-            if not step:
-                torch.manual_seed(0)
-                result = run(module, optimizer)
-                results.append(result if result is None else result.clone())
-                optimizer.step()
+        if kind is remote and created:
+            optimizer = wrap(module, optimizer, client, name)
+        if created:
+            module(IDS).square().sum().backward()
+            optimizer.step()
+            module(IDS + 1).sum().backward()
+        torch.manual_seed(0)
+        result = run(module, optimizer)
+        results.append(result if result is None else result.clone())
+        if kind is remote and not created:
+            optimizer = wrap(module, optimizer, client, name)
+        optimizer.step()
+        optimizer.zero_grad()
+        module(IDS).square().sum().backward()
+        results.append(state(module, optimizer))
+    optimizer.close()
     close(results[2:], results[:2])
 
 
@@ -267,14 +276,14 @@ def test_a_huge_table_is_used_by_rows_or_refuses(client, name):
     module = remote.Embedding(HUGE, 8, cluster=client, name=name)
     weight, last = module.weight, torch.tensor([HUGE - 1])
     nn.init.uniform_(weight, -0.01, 0.01)
-    optimizer = optim.Adagrad(module.parameters(), 1)
+    plain = optim.Adagrad(module.parameters(), 1)
+    optimizer = wrap(module, plain, client, name)
     module(last).sum().backward()
     assert weight.shape == weight.grad.shape == (HUGE, 8)
     assert weight.grad[-1].eq(1).all() and weight.grad.mean() == 1 / HUGE
     close(nn.utils.clip_grad_norm_([weight], 1), torch.tensor(8.0).sqrt())
     optimizer.step()
-    with pytest.warns(remote.DifferenceWarning, match="omits"):
-        assert saved(optimizer.state_dict())["state"][0]["sum"][7, 0] == 0
+    assert saved(optimizer.state_dict())["state"][0]["keys"].equal(last)
     with torch.no_grad():
         weight[5:7] = 3
         assert module(torch.tensor([4, 5])).max(1)[0].gt(1).tolist() == [0, 1]
@@ -288,6 +297,7 @@ def test_a_huge_table_is_used_by_rows_or_refuses(client, name):
             weight.grad.std()
     with pytest.raises(paramo.InvalidArgument, match="call the module"):
         nn.functional.embedding(last, weight)
+    optimizer.close()
 
 
 @pytest.mark.parametrize("dense", ["servers", "allreduce"])
@@ -339,10 +349,11 @@ def test_the_indexed_rows_of_a_huge_table_train(address, name, dense):
 )
 def test_a_use_that_cannot_be_exact_warns(client, name, count, use, message):
     module = remote.Embedding(count, 2, cluster=client, name=name)
-    module(IDS).sum().backward()
-    assert module.weight.grad.flatten().abs().sum() == 8
-    with pytest.warns(remote.DifferenceWarning, match=message):
-        use(module.weight)
+    with wrap(module, optim.SGD(module.parameters()), client, name):
+        module(IDS).sum().backward()
+        assert module.weight.grad.flatten().abs().sum() == 8
+        with pytest.warns(remote.DifferenceWarning, match=message):
+            use(module.weight)
 
 
 def test_a_deferred_output_is_multiplied_with_the_weight(client, name):
