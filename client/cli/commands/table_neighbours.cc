@@ -95,7 +95,7 @@ int RunTableNeighbours(const Args& args) {
   if (auto status = config.ParseMain(args)) return *status;
   absl::StatusOr<Records> records = Answer(question, flags);
   if (!records.ok()) return Fail(records.status());
-  Print(flags.json() ? records->Json() + "\n" : records->Table());
+  Print(flags.json() ? records->Json().Dump() + "\n" : records->Table());
   return kExitOk;
 }
 
