@@ -12,7 +12,6 @@
 #include "client/model/version_operations.h"
 #include "client/model/version_store.h"
 #include "client/records/metadata.h"
-#include "client/snapshot/cluster_date.h"
 #include "client/snapshot/lost_limits.h"
 #include "client/snapshot/results.h"
 #include "common/base/log.h"
@@ -75,7 +74,6 @@ class VersionLoader {
             live->second.spec, now.tables().at(staging).spec, version.warnings);
       }
     }
-    PARAMO_RETURN_IF_ERROR(WarnOfExpiry(now, version));
     const std::string& own = staged_.at(TableName(target_, kStoreSuffix));
     PARAMO_RETURN_IF_ERROR(WriteRecords(now.tables().at(own), version, old));
     return Swap(std::move(publication), old);
@@ -141,25 +139,6 @@ class VersionLoader {
     return client::ToAbsl(RestoreSnapshot(cluster_, version.snapshot,
                                           version.snapshot_url, options)
                               .status());
-  }
-
-  // Rows keep their ages, and no row is younger than its version.
-  absl::Status WarnOfExpiry(const Catalog& catalog, VersionInfo& version) {
-    PARAMO_ASSIGN_OR_RETURN(const Date now, client::FetchClusterDate(cluster_));
-    const absl::Duration age =
-        now.time - absl::FromUnixMillis(version.created_unix_ms);
-    for (const auto& [name, staging] : staged_) {
-      const absl::Duration expiry =
-          absl::Seconds(catalog.tables().at(staging).spec.expire_after_seconds);
-      if (expiry == absl::ZeroDuration() || age < expiry) continue;
-      version.warnings.push_back(absl::StrCat(
-          "version ", version.number,
-          " is older than the expire_after of table ", name, " (",
-          absl::FormatDuration(expiry),
-          "), so the servers now delete all of its loaded rows; the version "
-          "itself keeps them, and can still be served"));
-    }
-    return absl::OkStatus();
   }
 
   absl::Status WriteRecords(const TableInfo& table, const VersionInfo& version,

@@ -406,23 +406,6 @@ def test_a_version_with_expiry_warns_of_its_figures(local, name, tmp_path):
     assert done.returncode == 0 and "have expired since" in done.stderr
 
 
-@pytest.mark.parametrize("expiry", ["1s", "1h"])
-def test_loading_a_version_warns_if_its_rows_expire(expiry, local, name):
-    write_day(name, 0)
-    run(JOB)
-    table = f"{name}.weight"
-    cli(local, "table", "alter", table, f"--expire-after={expiry}")
-    cli(local, "model", "publish", name, f"--store={os.getcwd()}/store")
-    published = time.time()
-    wait_until(lambda: time.time() > published + 1.1)
-    for command, last in ("resume", "--yes"), ("branch", f"{name}-b"):
-        done = snapshots.run(local, "model", command, name, "latest", last)
-        assert done.returncode == 0, done.stderr
-        assert ("older than the expire_after" in done.stderr) == (
-            expiry == "1s"
-        )
-
-
 def test_a_copy_of_an_unfinished_commit_warns(cluster, name):
     write_day(name, 0)
     run(JOB)
