@@ -16,12 +16,12 @@ namespace {
 // Opens the tensors as tables of blocks, so that no request needs a whole one.
 absl::StatusOr<std::vector<Table>> CreateBlockTables(Cluster& cluster,
                                                      const Workload& work) {
+  PARAMO_ASSIGN_OR_RETURN(
+      const std::vector<Tensor> tensors,
+      CreateModelTensors(cluster, work.job, work.model->tensors()));
   std::vector<Table> tables;
-  for (const TensorInfo& tensor : work.model->tensors()) {
-    PARAMO_ASSIGN_OR_RETURN(
-        const Tensor created,
-        CreateModelTensor(cluster, work.job, tensor, tables.size()));
-    Result<Table> table = cluster.OpenTable(created.name());
+  for (const Tensor& tensor : tensors) {
+    Result<Table> table = cluster.OpenTable(tensor.name());
     PARAMO_RETURN_IF_ERROR(FromClient(table.status()));
     tables.push_back(*std::move(table));
   }

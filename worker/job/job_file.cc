@@ -121,7 +121,7 @@ void ReadModel(YamlMap& model, JobFile& job) {
 
 void ReadBlock(YamlMap& tables, JobFile& job) {
   const YamlNode* node = tables.Find("block");
-  job.derives_blocks = node != nullptr && node->text == "auto";
+  job.derives_blocks = node == nullptr || node->text == "auto";
   if (job.derives_blocks) return;
   tables.Int("block", job.table_block, {1, int64_t{kDimMax}});
 }
@@ -237,6 +237,7 @@ absl::StatusOr<JobFile> ReadJob(const YamlNode& root, absl::string_view text) {
   map.Map("optimizer", [&](YamlMap& rule) { ReadOptimizer(rule, job); })
       .Required();
   map.Map("averaging", [&](YamlMap& part) { ReadAveraging(part, job); });
+  job.derives_blocks = job.dense();
   map.Map("tables", [&](YamlMap& tables) { ReadTables(tables, job); });
   ReadEarlyStopping(map, job);
   ReadStrategySettings(map, job);

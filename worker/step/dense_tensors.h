@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstddef>
+#include <vector>
 
 #include "absl/status/statusor.h"
 #include "paramo/cluster.h"
@@ -14,10 +15,10 @@ namespace paramo {
 TableSpec TensorSpecOf(const JobFile& file, const TensorInfo& tensor,
                        size_t index);
 
-// Creates or opens that table. With derived blocks, it starts from the same
-// weights as with the default ones. Call it before joining the job.
-absl::StatusOr<Tensor> CreateModelTensor(Cluster& cluster, const JobFile& file,
-                                         const TensorInfo& tensor,
-                                         size_t index);
+// Creates or opens all such tables. With derived blocks, they start from the
+// same weights as with blocks of 4,096. Call it before joining the job.
+absl::StatusOr<std::vector<Tensor>> CreateModelTensors(
+    Cluster& cluster, const JobFile& file,
+    const std::vector<TensorInfo>& infos);
 
 }  // namespace paramo

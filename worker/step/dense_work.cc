@@ -32,17 +32,18 @@ class DenseWork final : public StepWork {
   }
 
   absl::Status Open(Cluster& cluster) override {
-    const std::vector<TensorInfo>& infos = work_.model->tensors();
-    for (size_t t = 0; t < infos.size(); ++t) {
-      const auto tensor = CreateModelTensor(cluster, work_.job, infos[t], t);
-      if (!tensor.ok()) return tensor.status();
-      tensors_.push_back(*tensor);
+    auto created =
+        CreateModelTensors(cluster, work_.job, work_.model->tensors());
+    if (!created.ok()) return created.status();
+    for (size_t t = 0; t < created->size(); ++t) {
+      const Tensor& tensor = (*created)[t];
+      tensors_.push_back(tensor);
       for (int side = 0; side < sides_; ++side) {
         const auto values = values_[side % values_.size()].tensors()[t];
-        pull_parts_[side].emplace_back(*tensor, std::span<float>(values));
+        pull_parts_[side].emplace_back(tensor, std::span<float>(values));
         parameters_[side].emplace_back(values);
         const absl::Span<float> gradient = gradients_[side].tensors()[t];
-        push_parts_[side].emplace_back(*tensor,
+        push_parts_[side].emplace_back(tensor,
                                        std::span<const float>(gradient));
         gradient_spans_[side].push_back(gradient);
       }

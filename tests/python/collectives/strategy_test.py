@@ -238,11 +238,28 @@ def test_derived_blocks_match_the_reference(job, cluster, strategy):
         batch=256,
         layers=(16, 300, 3),
         rule="rule: adam, lr: 0.001",
-        extra="tables: {block: auto}",
     )
     job.check(workers := job.start())
     assert cluster.table(f"{job.name}.w0").dim <= 256
     assert not any("continuing" in job.log(worker) for worker in workers)
+
+
+def test_a_row_wise_rule_gets_the_blocks_of_the_reference(job, cluster):
+    job.write("ps", workers=1, epochs=1, rule="rule: rowwise_adagrad, lr: 0.01")
+    job.check(job.start())
+    assert cluster.table(f"{job.name}.b0").dim == 4096
+
+
+def test_top_k_gets_wide_blocks_only_for_new_tensors(job, cluster, name):
+    def train(extra):
+        job.write("ps", workers=1, epochs=1, layers=(16, 300), extra=extra)
+        job.finish(job.start())
+        return cluster.table(f"{job.name}.w0").dim
+
+    assert train("compress: 'topk:0.1'") == 4096
+    job.name = f"{name}-narrow"
+    assert train("tables: {block: 128}") == 128
+    assert train("compress: 'topk:0.1'") == 128
 
 
 @pytest.mark.parametrize("strategy", ["ps", "allreduce", "pipeline", "tensor"])

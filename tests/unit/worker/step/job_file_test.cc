@@ -125,6 +125,7 @@ TEST(JobFile, ReadsEveryKey) {
   EXPECT_THAT(job->rule_params, ElementsAre(Pair("lr", 0.05)));
   EXPECT_EQ(job->table_prefix, "fashion");
   EXPECT_EQ(job->table_block, 1024u);
+  EXPECT_FALSE(job->derives_blocks);
   EXPECT_EQ(job->text, kGood);
 }
 
@@ -152,6 +153,7 @@ TEST(JobFile, DefaultsAreThoseOfTheReference) {
   EXPECT_EQ(job->batches_per_data_shard, 4u);
   EXPECT_EQ(job->table_prefix, "a");
   EXPECT_EQ(job->table_block, 4096u);
+  EXPECT_TRUE(job->derives_blocks);
 }
 
 TEST(JobFile, ReadsAsyncAndHyperParameters) {
