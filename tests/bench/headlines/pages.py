@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from results import Results
+from results import Figure, Results
 
 ROOT = Path(__file__).parents[3]
 MANUAL = "docs/reference/benchmarks.md"
@@ -39,62 +39,75 @@ def machine(results: Results) -> Lines:
     )
 
 
-def headlines(results: Results) -> Lines:
+def list_comparisons(results: Results) -> list[tuple[str, str, Figure]]:
+    """Returns what Paramo trains, its peer, and its speed over the peer's."""
     case = results.case
-
-    cached, direct = case("evicted", "512"), case("evicted", "512-direct")
-    yield (
-        "- With 2.7 GB of rows and a memory limit of 512 MiB, "
-        f"{link('training keeps', 'tables-beyond-memory')} "
-        f"{cached.speed_ratio:.2fr} of its speed, or "
-        f"{direct.speed_ratio:.2fr} without the page cache."
+    paddle, tensorflow, single, replicated, torch = (
+        case("servers", system).train_wall
+        for system in (
+            "paddle",
+            "tensorflow",
+            "worker",
+            "worker+replicas",
+            "torch",
+        )
     )
-
-    def time_over(system: str, peer: str = "tensorflow") -> str:
-        own, other = case("servers", system), case("servers", peer)
-        return f"{own.train_wall / other.train_wall:.2fr}"
-
-    yield (
-        f"- `paramo-worker` trains a DeepFM in {time_over('worker')} of the "
-        "time of "
-        + link("TensorFlow's parameter server", "other-parameter-servers")
-        + f", and in {time_over('worker', 'paddle')} of PaddlePaddle's, "
-        "although only Paramo logs each push. With two replicas it takes "
-        f"{time_over('worker+replicas')} of TensorFlow's time, and a PyTorch "
-        f"program with one server takes {time_over('torch')}."
-    )
-
-    torchrec, single, replicated = (
+    torchrec, recommender, replicated_recommender = (
         case("recommender", system).examples_per_second
         for system in ("torchrec", "prefetch", "replicated-prefetch")
     )
-    yield (
-        f"- The recommender above trains at {single / torchrec:.2fr} of "
-        + link("TorchRec's speed", "a-recommender-beside-torchrec")
-        + f" with one server, and at {replicated / torchrec:.2fr} with two "
-        "replicas."
+    vw, logistic = (case("worker", x).seconds for x in ("vw", "logistic+bsp"))
+    to_paddle, to_tensorflow = (
+        link(f"{system}'s parameter server", "other-parameter-servers")
+        for system in ("PaddlePaddle", "TensorFlow")
     )
+    to_torchrec = link("TorchRec", "a-recommender-beside-torchrec")
+    return [
+        ("DeepFM in `paramo-worker`", to_paddle, paddle / single),
+        ("DeepFM in `paramo-worker`", to_tensorflow, tensorflow / single),
+        (
+            "DeepFM in `paramo-worker`, two replicas",
+            to_tensorflow,
+            tensorflow / replicated,
+        ),
+        ("DeepFM in PyTorch", to_tensorflow, tensorflow / torch),
+        (
+            "Logistic regression in `paramo-worker`",
+            link("Vowpal Wabbit", "paramo-worker-beside-its-peers"),
+            vw / logistic,
+        ),
+        ("The recommender above", to_torchrec, recommender / torchrec),
+        (
+            "The recommender above, two replicas",
+            to_torchrec,
+            replicated_recommender / torchrec,
+        ),
+        (
+            "2.7 GB of rows in 512 MiB of memory, without a page cache",
+            link("All rows in memory", "tables-beyond-memory"),
+            case("evicted", "512-direct").speed_ratio,
+        ),
+    ]
 
-    ratio = (
-        case("worker", "logistic+bsp").seconds / case("worker", "vw").seconds
-    )
-    yield (
-        "- `paramo-worker` and one server train a logistic regression on a "
-        f"million rows in {ratio:.2fr} times "
-        + link("Vowpal Wabbit's time", "paramo-worker-beside-its-peers")
-        + "."
-    )
+
+def headlines(results: Results) -> Lines:
+    case = results.case
+
+    yield head("Training", "Compared with", "Paramo is")
+    for training, peer, speed in list_comparisons(results):
+        yield row(training, peer, f"{speed:#.2g} times as fast")
+    yield ""
 
     yield (
         f"- {link('A step of 26 replicated tables', 'a-step-on-more-servers')} "
-        f"costs 2 servers {case('scale', 2).servers_cpu_ms:.0fr} ms of CPU "
+        f"costs 2 servers {case('scale', 2).servers_cpu_ms:.0f} ms of CPU "
         "time in total, and 32 servers "
-        f"{case('scale', 32).servers_cpu_ms:.0fr} ms."
+        f"{case('scale', 32).servers_cpu_ms:.0f} ms."
     )
 
     yield (
         f"- {link('When a server is killed', 'failover')}, the longest push "
-        f"takes {case('failover').after_s:.2fr} s, with the default failure "
+        f"takes {case('failover').after_s:.1f} s, with the default failure "
         "timeout of 2 s."
     )
 
