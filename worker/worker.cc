@@ -354,7 +354,6 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
   PARAMO_ASSIGN_OR_RETURN(spec.definition, ChooseDefinition(cluster, work));
   PARAMO_RETURN_IF_ERROR(Checkpoint::CheckReadable(cluster, work.job));
   PARAMO_RETURN_IF_ERROR(CheckJobTables(cluster, work));
-  PARAMO_ASSIGN_OR_RETURN(const auto missing, FindMissingTables(cluster, work));
   DeferStops();
   PARAMO_RETURN_IF_ERROR(claim.Take(spec.definition));
   PARAMO_RETURN_IF_ERROR(ConvertReleasedJob(cluster, work));
@@ -364,8 +363,6 @@ absl::StatusOr<bool> CreateWorkerJob(Cluster& cluster, const Workload& work,
   auto created = cluster.CreateJob(spec);
   if (!created.ok()) return FromClient(created.status());
   LogIfModelContinues(cluster, work);
-  // Any other worker may have looked while a peer was creating the tables.
-  if (*created) WarnOfNewTables(cluster, work.job, missing);
   PARAMO_RETURN_IF_ERROR(WarnOfDataLoss(cluster, work.job));
   return *created;
 }

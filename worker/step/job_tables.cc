@@ -4,6 +4,7 @@
 #include <set>
 #include <vector>
 
+#include "absl/status/statusor.h"
 #include "absl/strings/match.h"
 #include "absl/strings/str_cat.h"
 #include "absl/strings/str_join.h"
@@ -128,6 +129,29 @@ absl::StatusOr<std::vector<std::string>> ListBuiltInTables(
   return names;
 }
 
+// Workers create all tables before they write a row. So if a table is absent
+// after rows were seen, no living or killed peer was about to create it.
+absl::Status CheckNoTableLost(Cluster& cluster, const JobFile& job,
+                              const std::vector<TableSpec>& specs) {
+  const auto has_rows = [&cluster](const TableSpec& spec) {
+    return IsKnownToHaveRows(cluster, spec.name);
+  };
+  if (std::ranges::none_of(specs, has_rows)) return absl::OkStatus();
+  PARAMO_ASSIGN_OR_RETURN(const auto stored,
+                          ListBuiltInTables(cluster, job.table_prefix));
+  std::vector<std::string> lost;
+  for (const TableSpec& spec : specs) {
+    if (std::ranges::count(stored, spec.name) == 0) lost.push_back(spec.name);
+  }
+  if (lost.empty()) return absl::OkStatus();
+  return absl::FailedPreconditionError(absl::StrCat(
+      "model ", job.table_prefix, " is trained, but lacks its table(s) ",
+      absl::StrJoin(lost, ", "),
+      "; after a drop, restore the model from a snapshot or with `paramo model "
+      "resume`; to train a new model, set another tables.prefix, or run ",
+      StartOverCommands(cluster, job)));
+}
+
 }  // namespace
 
 // A worker that died may have trained before its first report.
@@ -154,10 +178,12 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
     return absl::OkStatus();  // the coordinator names the differences
   }
   const std::vector<TableSpec> specs = ModelSpecs(work);
+  bool lacks_table = false;
   for (TableSpec spec : specs) {
     const Result<Table> table = cluster.OpenTable(spec.name);
     Status status = table.status();
     if (status.code() == Code::kNotFound) {
+      lacks_table = true;
       if (!resumes) continue;
       return absl::FailedPreconditionError(absl::StrCat(
           "job ", job.job, " is unfinished, but its table ", spec.name,
@@ -175,7 +201,8 @@ absl::Status CheckJobTables(Cluster& cluster, const Workload& work) {
     }
     PARAMO_RETURN_IF_ERROR(FromClient(status));
   }
-  return absl::OkStatus();
+  if (!lacks_table || work.start_fingerprint != 0) return absl::OkStatus();
+  return CheckNoTableLost(cluster, job, specs);
 }
 
 absl::Status CheckLoadsFinished(Cluster& cluster, const std::string& prefix) {
@@ -204,37 +231,6 @@ void LogIfModelContinues(Cluster& cluster, const Workload& work) {
       "continuing the stored model %s; to start over, stop the workers and run "
       "%s",
       work.job.table_prefix, StartOverCommands(cluster, work.job));
-}
-
-absl::StatusOr<std::vector<std::string>> FindMissingTables(
-    Cluster& cluster, const Workload& work) {
-  std::vector<std::string> missing;
-  if (work.start_fingerprint != 0) return missing;
-  PARAMO_ASSIGN_OR_RETURN(const auto stored,
-                          ListBuiltInTables(cluster, work.job.table_prefix));
-  std::vector<std::string> present;
-  for (const TableSpec& spec : ModelSpecs(work)) {
-    const bool exists = std::ranges::count(stored, spec.name) > 0;
-    (exists ? present : missing).push_back(spec.name);
-  }
-  const auto has_rows = [&cluster](const std::string& name) {
-    return IsKnownToHaveRows(cluster, name);
-  };
-  if (!missing.empty() && std::ranges::none_of(present, has_rows)) {
-    missing.clear();
-  }
-  return missing;
-}
-
-void WarnOfNewTables(Cluster& cluster, const JobFile& job,
-                     const std::vector<std::string>& missing) {
-  for (const std::string& table : missing) {
-    LogWarning(
-        "table %s is new and untrained, while the rest of model %s is trained. "
-        "If the table was dropped, stop the workers, and restore the model or "
-        "start over with %s",
-        table, job.table_prefix, StartOverCommands(cluster, job));
-  }
 }
 
 absl::Status WarnOfDataLoss(Cluster& cluster, const JobFile& job) {

@@ -2,10 +2,8 @@
 #pragma once
 
 #include <string>
-#include <vector>
 
 #include "absl/status/status.h"
-#include "absl/status/statusor.h"
 #include "paramo/cluster.h"
 #include "paramo/job.h"
 #include "worker/step/workload.h"
@@ -17,21 +15,14 @@ bool HasProgress(const JobReport& job);
 
 // Call it before creating the job or its tables. It creates nothing. If `work`
 // has no data yet, it checks what it can.
-// Errors: FAILED_PRECONDITION  the job has progress, but a table is missing
+// Errors: FAILED_PRECONDITION  a table is missing, but the job has progress, or
+//                              the model has rows that no file replaces
 //         ALREADY_EXISTS       a table has other settings
 absl::Status CheckJobTables(Cluster& cluster, const Workload& work);
 
 // Logs how to start over if the model's tables hold trained rows, unless
 // --load-weights replaces them. Call it before joining the job.
 void LogIfModelContinues(Cluster& cluster, const Workload& work);
-
-// Returns the tables that the job needs and that its stored model lacks. There
-// are none if the whole model is new, or if --load-weights replaces it.
-// Errors: those of the cluster
-absl::StatusOr<std::vector<std::string>> FindMissingTables(
-    Cluster& cluster, const Workload& work);
-void WarnOfNewTables(Cluster& cluster, const JobFile& job,
-                     const std::vector<std::string>& missing);
 
 // Logs each unacknowledged data loss of the model's tables.
 // Errors: those of the cluster

@@ -244,6 +244,23 @@ def test_derived_blocks_match_the_reference(job, cluster, strategy):
     assert not any("continuing" in job.log(worker) for worker in workers)
 
 
+@pytest.mark.parametrize("strategy", ["ps", "allreduce", "pipeline"])
+def test_a_missing_tensor_is_created_only_if_no_tensor_has_rows(
+    job, cluster, name, strategy
+):
+    job.write(strategy, workers=2, epochs=1, batch=256, layers=(16, 30, 3))
+    job.finish(job.start())
+    cluster.drop(f"{name}.b1")
+    (worker,) = job.start(count=1)
+    assert worker.wait(TIMEOUT) == 1
+    assert f"lacks its table(s) {name}.b1;" in job.log(worker)
+
+    # This is what a worker leaves if it dies while it creates the tensors.
+    for table in (cluster.table(f"{name}.{x}") for x in ("w0", "b0", "w1")):
+        table.delete(np.concatenate([batch.keys for batch in table.scan()]))
+    job.check(job.start())
+
+
 def test_a_row_wise_rule_gets_the_blocks_of_the_reference(job, cluster):
     job.write("ps", workers=1, epochs=1, rule="rule: rowwise_adagrad, lr: 0.01")
     job.check(job.start())

@@ -302,6 +302,35 @@ def test_a_job_does_not_resume_without_its_tables(cluster, address, name):
     assert "first step 0" in run(*flags)[1]
 
 
+@pytest.mark.parametrize(
+    "kind, table",
+    [("deepfm", "key_rows"), ("logistic", "weight"), ("logistic", "bias")],
+)
+def test_a_model_that_has_lost_a_table_is_not_trained_or_published(
+    cluster, address, name, kind, table
+):
+    flags = ("--job=job.yaml", "--address", address)
+    write(job=name, model={"kind": kind})
+    run(*flags)
+    cluster.drop(f"{name}.{table}")
+    cause = f"lacks its table(s) {name}.{table};"
+    message = run(*flags, status=1)[1]
+    assert cause in message
+    command = ["model", "publish", name, f"--store={Path('store').absolute()}"]
+    publish = spawn([binary("paramo"), *command, "--address", address], **PIPED)
+    assert cause in finish(publish, status=1)[1]
+    follow_advice(message, address)
+    assert "continuing" not in run(*flags)[1]
+
+
+def test_a_file_replaces_a_model_that_has_lost_a_table(cluster, address, name):
+    flags = ("--job=job.yaml", "--address", address)
+    write(job=name)
+    run(*flags, "--save-weights=m.npz")
+    cluster.drop(f"{name}.key_rows")
+    assert "loading the saved model" in run(*flags, *SAVED)[1]
+
+
 def test_prediction_warns_of_odd_numeric_columns(clicks):
     write()
     train()
