@@ -95,8 +95,8 @@ void DeleteJob(const Handle& handle, const std::string& name) {
 
 void ReportEnd(const Handle& handle, const std::string& name,
                const std::string& error, const std::string& model,
-               const std::string& label, bool begins_run) {
-  const RunName run = {model, label, begins_run};
+               const std::string& label, bool begins_run, uint64_t id) {
+  const RunName run = {model, label, begins_run, id};
   RaiseUnlessOk(AwaitBlocking([use = handle->Open(), name, run, error] {
     return Job::ReportEnd(**use, name, run, error);
   }));
@@ -218,10 +218,12 @@ void BindJob(py::module_& module) {
       .def(
           "name_run",
           [](JobHandle& handle, const std::string& model,
-             const std::string& label, bool begins_run) {
-            RaiseUnlessOk(handle.job()->NameRun({model, label, begins_run}));
+             const std::string& label, bool begins_run, uint64_t id) {
+            RaiseUnlessOk(
+                handle.job()->NameRun({model, label, begins_run, id}));
           },
-          py::arg("model"), py::arg("label"), py::arg("begins_run") = false)
+          py::arg("model"), py::arg("label"), py::arg("begins_run") = false,
+          py::arg("id") = 0)
       .def("report_metric",
            [](JobHandle& handle, const std::string& name, double value) {
              RaiseUnlessOk(handle.job()->ReportMetric(name, value));
@@ -254,7 +256,9 @@ void BindJob(py::module_& module) {
                        py::is_method(module.attr("Cluster")));
   module.attr("Cluster").attr("report_end") =
       py::cpp_function(&ReportEnd, py::name("report_end"),
-                       py::is_method(module.attr("Cluster")));
+                       py::is_method(module.attr("Cluster")), py::arg("name"),
+                       py::arg("error"), py::arg("model"), py::arg("label"),
+                       py::arg("begins_run"), py::arg("id") = 0);
   module.attr("Cluster").attr("await_coordinator") =
       py::cpp_function(&AwaitCoordinator, py::name("await_coordinator"),
                        py::is_method(module.attr("Cluster")));

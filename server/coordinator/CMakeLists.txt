@@ -19,7 +19,8 @@ paramo_library(server/coordinator COLD
     leader/election.cc leader/leader_loop.cc leader/leadership.cc
     history/cluster_events.cc history/history.cc history/history_writer.cc
     history/job_facts.cc history/metric_repeats.cc jobs/worker_steps.cc
-    history/run_log.cc history/run_recorder.cc history/thinning.cc
+    history/run_guesses.cc history/run_log.cc
+    history/run_recorder.cc history/thinning.cc
     monitor/job_gauges.cc monitor/job_selection.cc monitor/monitor.cc
     monitor/placement_progress.cc monitor/quota_gauges.cc
     placement/balance.cc placement/liveness.cc placement/placement.cc

@@ -278,7 +278,11 @@ void Core::WorkerHeartbeat(const v1::WorkerHeartbeatRequest& request,
     if (request.listing().only_reports_end() ||
         (request.listing().is_failure() && !was_live)) {
       status = ValidateName("job name", name);
-      if (status.ok() && !was_live && !jobs_.HasLiveJob(name)) {
+      if (status.ok() && request.listing().is_starting()) {
+        history_.RecordStart(request);
+      } else if (status.ok() && !was_live && !jobs_.HasLiveJob(name)) {
+        // The last sample of the run's job must not follow the run's end.
+        if (request.progress().run_id() != 0) SampleJobs(now);
         history_.RecordEnd(request, has_model(), options_.read_date());
       }
       return Reply(std::move(done), status);
@@ -340,7 +344,21 @@ void Core::ListJobs(const v1::ListJobsRequest&, v1::ListJobsReply* reply,
 
 void Core::StopJob(const v1::StopJobRequest& request, v1::StopJobReply*,
                    absl::Duration now, Done done) {
-  Reply(std::move(done), jobs_.Stop(request.name(), now));
+  const std::string& name = request.name();
+  const absl::StatusOr<Job*> job = jobs_.Find(name);
+  const bool is_idle = !job.ok() || ((*job)->over() && !jobs_.HasLiveJob(name));
+  absl::Status status = jobs_.Stop(name, now);
+  if (is_idle && history_.StopStart(name, has_model(), options_.read_date())) {
+    status = absl::Status(
+        job.ok() ? absl::StatusCode::kFailedPrecondition
+                 : absl::StatusCode::kNotFound,
+        absl::StrCat("job ", name,
+                     " is not training, so only `paramo wait job` ends; a "
+                     "worker that is still reading or publishing needs a "
+                     "signal"));
+  }
+  history_.ForgetStart(name);
+  Reply(std::move(done), status);
 }
 
 void Core::DeleteJob(const v1::DeleteJobRequest& request, v1::DeleteJobReply*,

@@ -67,6 +67,13 @@ std::optional<RunEnd> FindEndOfJob(const v1::JobReport& job) {
     return FailedEnd(std::move(id), job.error());
   }
   if (phase == v1::JOB_PHASE_STOPPED) return StoppedEnd(std::move(id));
+  const auto reports_end = [](const v1::WorkerReport& worker) {
+    return worker.progress().reports_end();
+  };
+  if (std::ranges::any_of(job.workers(), reports_end) &&
+      phase == v1::JOB_PHASE_DONE) {
+    return std::nullopt;
+  }
   if (phase == v1::JOB_PHASE_DONE) return FinishedEnd(std::move(id));
   if (job.replaced_by().empty()) return std::nullopt;
   return RunEnd{std::move(id), kExitFailure,

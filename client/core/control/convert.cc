@@ -262,6 +262,7 @@ JobReport FromProto(const v1::JobReport& in) {
   report.data_shards = in.data_shards();
   report.resumes = in.resumes();
   report.suspended = in.suspended();
+  report.first_job = in.first_job();
   report.data_shards_finished = in.data_shards_finished();
   report.batches_repeated = in.batches_repeated();
   report.deaths = in.deaths();

@@ -64,6 +64,11 @@ Status Job::Withdraw(Cluster& cluster, const std::string& name) {
                   absl::StrCat("delete job ", name));
 }
 
+Status Job::ReportStart(Cluster& cluster, const std::string& name,
+                        const RunName& run) {
+  return client::JobCore::ReportStart(cluster.core(), name, run);
+}
+
 Status Job::ReportEnd(Cluster& cluster, const std::string& name,
                       const RunName& run, const std::string& error) {
   return client::JobCore::ReportEnd(cluster.core(), name, run, error);

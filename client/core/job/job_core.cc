@@ -67,6 +67,21 @@ std::string ErrorToSend(const std::string& error) {
   return IsUtf8(error) ? error : Readable(error, kErrorBytesMax);
 }
 
+// `action` precedes the job's name in an error.
+Status TellHistory(Core& core, const v1::Listing& listing, const RunName& run,
+                   const char* action) {
+  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
+  RunNotes notes;
+  if (Status named = notes.Name(run); !named.ok()) return named;
+  v1::WorkerHeartbeatRequest request;
+  notes.Fill(request);
+  *request.mutable_listing() = listing;
+  request.mutable_listing()->set_only_reports_end(true);
+  return FromAbsl(
+      core.control().WorkerHeartbeat(request, kReportEndTimeout).status(),
+      absl::StrCat(action, listing.name()));
+}
+
 // Returns whether a rank is free, or its holder was silent for all of `waited`.
 bool RankMayBecomeFree(const v1::JobReport& job, absl::Duration waited) {
   const absl::Duration limit =
@@ -167,21 +182,22 @@ std::unique_ptr<JobCore> JobCore::List(Core& core, const std::string& name) {
   return job;
 }
 
+Status JobCore::ReportStart(Core& core, const std::string& name,
+                            const RunName& run) {
+  v1::Listing listing;
+  listing.set_name(name);
+  listing.set_error("starting");
+  listing.set_is_starting(true);
+  return TellHistory(core, listing, run, "report the start of job ");
+}
+
 Status JobCore::ReportEnd(Core& core, const std::string& name,
                           const RunName& run, const std::string& error) {
-  if (Status refusal = CheckMayBlock(); !refusal.ok()) return refusal;
-  RunNotes notes;
-  if (Status named = notes.Name(run); !named.ok()) return named;
-  v1::WorkerHeartbeatRequest request;
-  notes.Fill(request);
-  v1::Listing& listing = *request.mutable_listing();
+  v1::Listing listing;
   listing.set_name(name);
   listing.set_error(ErrorToSend(error));
   listing.set_is_failure(!error.empty());
-  listing.set_only_reports_end(true);
-  return FromAbsl(
-      core.control().WorkerHeartbeat(request, kReportEndTimeout).status(),
-      absl::StrCat("report the end of job ", name));
+  return TellHistory(core, listing, run, "report the end of job ");
 }
 
 JobCore::~JobCore() {

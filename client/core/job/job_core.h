@@ -28,6 +28,8 @@ class JobCore {
   static Result<std::unique_ptr<JobCore>> Join(Core& core,
                                                const std::string& name);
   static std::unique_ptr<JobCore> List(Core& core, const std::string& name);
+  static Status ReportStart(Core& core, const std::string& name,
+                            const RunName& run);
   static Status ReportEnd(Core& core, const std::string& name,
                           const RunName& run, const std::string& error);
   ~JobCore();

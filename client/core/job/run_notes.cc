@@ -58,6 +58,8 @@ uint64_t RunNotes::Fill(v1::WorkerHeartbeatRequest& request) const {
   request.mutable_progress()->set_model(name_.model);
   request.mutable_progress()->set_run_label(name_.label);
   request.mutable_progress()->set_begins_run(name_.begins_run);
+  request.mutable_progress()->set_run_id(name_.id);
+  request.mutable_progress()->set_reports_end(name_.reports_end);
   for (const Metric& metric : metrics_) {
     v1::RunMetric& sent = *request.add_metrics();
     sent.set_name(metric.name);

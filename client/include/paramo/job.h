@@ -224,6 +224,8 @@ struct JobReport {
   uint64_t examples = 0;
   bool resumes = false;    // new workers skip data that is done
   bool suspended = false;  // stopped, and kept by Job::KeepProgress
+  // The cluster's number for this job, or for the stopped one it continues.
+  uint32_t first_job = 0;
 };
 
 // Says under which names `paramo history` shows a run. Either may be empty.
@@ -233,6 +235,11 @@ struct RunName {
   // The run starts from its beginning. Otherwise the worker continues the last
   // run of its job's name, if that run has the label and has not finished.
   bool begins_run = false;
+  // The same in all workers and restarts of the run, and in no other run.
+  // Unless it is 0, it decides in place of the label and `begins_run`.
+  uint64_t id = 0;
+  // The run finishes only with Job::ReportEnd, because work follows its job.
+  bool reports_end = false;
 };
 
 // Why a worker leaves its job with an error.
@@ -267,6 +274,11 @@ class Job {
   // As Delete, for a worker that gives up its job before the first step. The
   // history keeps all runs of the job's name.
   static Status Withdraw(Cluster& cluster, const std::string& name);
+  // Tells the history that a worker has started, before it creates the job.
+  // If the worker dies, `paramo job stop` can then still end the run.
+  // Errors: as ReportEnd
+  static Status ReportStart(Cluster& cluster, const std::string& name,
+                            const RunName& run);
   // Tells the history how a worker has ended that has neither joined the job
   // nor been listed. With an `error` the run has failed, and otherwise it has
   // finished. It has no effect while the job has live workers.

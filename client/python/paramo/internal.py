@@ -452,11 +452,12 @@ class Membership:
         self.job._record_step(loss, examples)
 
     def name_run(
-        self, model: str, label: str, begins_run: bool = False
+        self, model: str, label: str, begins_run: bool = False, run_id: int = 0
     ) -> None:
         """Says under which names the history shows the job's curves. With
-        `begins_run`, they do not continue those of an unfinished run."""
-        self.job._name_run(model, label, begins_run)
+        `begins_run`, they do not continue those of an unfinished run. A
+        `run_id` other than 0 decides that instead."""
+        self.job._name_run(model, label, begins_run, run_id)
 
     def abandon(self, error: BaseException) -> None:
         """Leaves the job now, although its `with` block has not ended."""

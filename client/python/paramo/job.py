@@ -101,7 +101,7 @@ class Job:
         # The job's steps, without those in which this worker only kept pace.
         self._steps_trained = 0
         self._knows_examples = False  # `_examples` is more than a default
-        self._run_name = ("", "", False)  # as the arguments of _name_run
+        self._run_name = ("", "", False, 0)  # as the arguments of _name_run
         self._metric_names: set[str] = set()  # that the history keeps
         self._timeout = min(timeout, _FOREVER)
         self._pushed = False  # in the current step
@@ -309,8 +309,10 @@ class Job:
                     return
             yield batch
 
-    def _name_run(self, model: str, label: str, begins_run: bool) -> None:
-        self._run_name = model, label, begins_run
+    def _name_run(
+        self, model: str, label: str, begins_run: bool, run_id: int
+    ) -> None:
+        self._run_name = model, label, begins_run, run_id
         if self._core is not None:
             self._core.name_run(*self._run_name)
 

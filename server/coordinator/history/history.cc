@@ -12,6 +12,7 @@
 #include "common/base/status.h"
 #include "common/text/unicode.h"
 #include "paramo/v1/control.pb.h"
+#include "server/coordinator/history/job_facts.h"
 #include "server/coordinator/validate.h"
 
 namespace paramo {
@@ -97,6 +98,10 @@ void History::Record(const v1::JobReport& job,
   const RunPtr failed =
       runs_.Observe(job, metrics, has_model, UnixSecondsOf(date));
   if (failed != nullptr) events_.AddFailure(*failed, UnixSecondsOf(date));
+  const v1::Run::State state = RunStateOf(job);
+  if (state != v1::Run::RUNNING && state != v1::Run::INTERRUPTED) {
+    ForgetStart(job.spec().name());
+  }
 }
 
 void History::RecordEnd(const v1::WorkerHeartbeatRequest& request,
@@ -114,7 +119,28 @@ void History::RecordEnd(const v1::WorkerHeartbeatRequest& request,
   naming.set_model(request.progress().model());
   naming.set_run_label(request.progress().run_label());
   naming.set_begins_run(request.progress().begins_run());
+  naming.set_run_id(request.progress().run_id());
   Record(job, {}, has_model, date);
+}
+
+void History::RecordStart(const v1::WorkerHeartbeatRequest& request) {
+  if (starts_.size() >= kJobsMax) starts_.erase(starts_.begin());
+  starts_[request.listing().name()] = {request.progress().model(),
+                                       request.progress().run_label()};
+}
+
+bool History::StopStart(const std::string& job, HasModel has_model,
+                        absl::Time date) {
+  const auto start = starts_.extract(job);
+  if (start.empty()) return false;
+  v1::JobReport report;
+  report.mutable_spec()->set_name(job);
+  report.mutable_state()->set_phase(v1::JOB_PHASE_STOPPED);
+  v1::WorkerProgress& naming = *report.add_workers()->mutable_progress();
+  naming.set_model(start.mapped().model);
+  naming.set_run_label(start.mapped().label);
+  runs_.AddStoppedStart(report, has_model, UnixSecondsOf(date));
+  return true;
 }
 
 void History::OnState(const v1::ClusterState& state, absl::Time date) {

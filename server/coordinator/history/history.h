@@ -59,6 +59,12 @@ class History {
   // member, for a job without live workers.
   void RecordEnd(const v1::WorkerHeartbeatRequest& request, HasModel has_model,
                  absl::Time date);
+  // Takes the heartbeat of a worker that has yet to create its job.
+  void RecordStart(const v1::WorkerHeartbeatRequest& request);
+  // If workers of `job` have started, and their run has not ended, it ends as
+  // stopped. Returns whether that was so. For a job that is absent or over.
+  bool StopStart(const std::string& job, HasModel has_model, absl::Time date);
+  void ForgetStart(const std::string& job) { starts_.erase(job); }
   void OnJobStarting(const std::string& job) { runs_.Outdate(job); }
   void OnState(const v1::ClusterState& state, absl::Time date);
 
@@ -81,7 +87,13 @@ class History {
   HistoryChanges TakeChanges(absl::Time date, bool all);
 
  private:
+  struct Start {
+    std::string model;
+    std::string label;
+  };
+
   RunLog runs_;
+  std::map<std::string, Start> starts_;  // by job, until the run has ended
   ClusterEvents events_;
   std::shared_ptr<const v1::ListEventsReply> taken_events_ = events_.Share();
   absl::Duration sample_at_;

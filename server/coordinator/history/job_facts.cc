@@ -47,8 +47,9 @@ v1::Run::State RunStateOf(const v1::JobReport& job) {
   }
   if (job.state().phase() == v1::JOB_PHASE_STOPPED) return v1::Run::STOPPED;
   if (!job.error().empty()) return v1::Run::FAILED;
-  return job.state().phase() == v1::JOB_PHASE_DONE ? v1::Run::FINISHED
-                                                   : v1::Run::INTERRUPTED;
+  const bool is_done = job.state().phase() == v1::JOB_PHASE_DONE &&
+                       !FindNaming(job).reports_end();
+  return is_done ? v1::Run::FINISHED : v1::Run::INTERRUPTED;
 }
 
 }  // namespace paramo

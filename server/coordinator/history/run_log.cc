@@ -1,12 +1,12 @@
 #include "server/coordinator/history/run_log.h"
 
 #include <algorithm>
-#include <cmath>
 #include <utility>
 
 #include "common/base/limits.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/history/job_facts.h"
+#include "server/coordinator/history/run_guesses.h"
 
 namespace paramo {
 namespace {
@@ -20,45 +20,31 @@ constexpr size_t kOldRunPoints = 32;
 constexpr double kUnsavedShare = 1.0 / 8;
 constexpr double kUnsavedSecondsMax = 60;
 constexpr double kAtOnce = 0;
-// The workers of one start fail within this time of each other.
-constexpr double kSameFailureSeconds = 60;
 constexpr char kModelJobSuffix[] = "-job";
 
+// Whether the run has failed, or was stopped, before its first step.
 bool IsFailedStart(const v1::Run& run) {
-  return run.state() == v1::Run::FAILED && run.source().job() == 0;
+  return (run.state() == v1::Run::FAILED || run.state() == v1::Run::STOPPED) &&
+         run.source().job() == 0;
+}
+
+bool HaveRunIds(const v1::Run& run, const v1::JobReport& job) {
+  return run.run_id() != 0 && FindNaming(job).run_id() != 0;
 }
 
 // Whether the job has given the run's last sample, and still trains that run.
-// The label of paramo-worker may differ between its releases.
 bool IsGoingOn(const RunRecorder& recorder, const v1::JobReport& job) {
-  const std::string& label = FindNaming(job).run_label();
-  return recorder.IsFedBy(job) && (label.empty() || IsOfWorkerProgram(job) ||
-                                   label == recorder.run()->label());
+  const v1::Run& run = *recorder.run();
+  if (!recorder.IsFedBy(job)) return false;
+  return HaveRunIds(run, job) ? run.run_id() == FindNaming(job).run_id()
+                              : SeemsToGoOn(run, job);
 }
 
-// Whether another job or listing continues the unfinished `run`. The label of
-// paramo-worker is only a file name, which can be the same on each day. Other
-// labels can be reused for another model, or after the run was undone.
+// Whether another job or listing continues the unfinished `run`.
 bool IsResumedBy(const v1::Run& run, const v1::JobReport& job) {
-  if (run.state() == v1::Run::FINISHED) return false;
-  if (IsOfWorkerProgram(job)) {
-    const v1::RunSource& source = run.source();
-    return job.first_job() ==
-           (source.first_job() != 0 ? source.first_job() : source.job());
-  }
-  const v1::WorkerProgress& naming = FindNaming(job);
-  return !BeginsRun(job) && !run.label().empty() &&
-         run.label() == naming.run_label() &&
-         (run.model().empty() || run.model() == naming.model());
-}
-
-// Whether `job`, which has failed without a step, has further workers of the
-// start that failed in `run`.
-bool IsSameFailure(const v1::Run& run, const v1::JobReport& job, double now) {
-  return run.state() == v1::Run::FAILED &&
-         std::abs(now - run.ended()) < kSameFailureSeconds &&
-         run.label() == FindNaming(job).run_label() &&
-         (IsFailedStart(run) || run.error() == job.error());
+  if (!HaveRunIds(run, job)) return SeemsToResume(run, job);
+  return run.state() != v1::Run::FINISHED &&
+         run.run_id() == FindNaming(job).run_id();
 }
 
 const std::string& OwnerOf(const v1::Run& run) {
@@ -95,6 +81,17 @@ RunPtr RunLog::Observe(const v1::JobReport& job,
   if (run->state() != v1::Run::RUNNING) Trim();
   const bool is_news = !run->error().empty() && run->error() != known_error;
   return is_news ? run : nullptr;
+}
+
+void RunLog::AddStoppedStart(const v1::JobReport& job, HasModel has_model,
+                             double now) {
+  if (RunRecorder* last = FindLastTrained(job.spec().name())) {
+    InterruptIfRunning(*last);
+  }
+  RunRecorder& added = Begin(job, has_model, now);
+  added.End(job, now);
+  NoteChange(*added.run(), now);
+  Trim();
 }
 
 void RunLog::Outdate(const std::string& job) {
@@ -228,7 +225,7 @@ RunRecorder* RunLog::SelectForEnd(const v1::JobReport& job, HasModel has_model,
     const bool confirms = newest != nullptr && newest->state() == state;
     return confirms ? &runs_.at(newest->id()) : nullptr;
   }
-  if (newest != nullptr && IsSameFailure(*newest, job, now)) {
+  if (newest != nullptr && SeemsSameFailure(*newest, job, now)) {
     return &runs_.at(newest->id());
   }
   if (last != nullptr) InterruptIfRunning(*last);
@@ -243,6 +240,7 @@ RunRecorder& RunLog::Begin(const v1::JobReport& job, HasModel has_model,
   run.set_job(job.spec().name());
   if (has_model(naming.model())) run.set_model(naming.model());
   run.set_label(naming.run_label());
+  run.set_run_id(naming.run_id());
   run.set_started(now);
   return runs_.emplace(last_id_, std::move(run)).first->second;
 }

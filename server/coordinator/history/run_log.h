@@ -25,8 +25,8 @@ using HasModel = absl::FunctionRef<bool(const std::string&)>;
 // Invariants
 //   1. Of the runs of one job name, only the newest can be running.
 //   2. At most kEndedRunsMax runs have ended.
-//   3. A run begins only with a step, an evaluation or a failure.
-//   4. A run that has failed before its first step is never continued. It is
+//   3. A run begins only with a step, an evaluation, a failure or a stop.
+//   4. A run that has ended before its first step is never continued. It is
 //      forgotten if the job's previous run continues.
 class RunLog {
  public:
@@ -37,6 +37,9 @@ class RunLog {
   RunPtr Observe(const v1::JobReport& job,
                  const std::vector<v1::RunMetric>& metrics, HasModel has_model,
                  double now);
+  // Adds the run of a stopped `job` whose workers have taken no step.
+  void AddStoppedStart(const v1::JobReport& job, HasModel has_model,
+                       double now);
   // Notes that the job was deleted, or starts again and may never take a step.
   void Outdate(const std::string& job);
   // Ends the runs of all jobs that are not named.

@@ -7,10 +7,8 @@
 #include <string_view>
 #include <utility>
 
-#include "absl/strings/str_cat.h"
 #include "common/base/clocks.h"
 #include "common/base/limits.h"
-#include "common/hash/hash128.h"
 #include "paramo/v1/control.pb.h"
 #include "server/coordinator/history/job_facts.h"
 #include "server/coordinator/history/thinning.h"
@@ -23,11 +21,6 @@ constexpr int kSourceWorkersMax = 4;
 // Samples are half a second apart, so a longer gap is a jump of the date.
 constexpr double kSampleGapSecondsMax = 60;
 
-uint64_t HashWorker(const v1::WorkerReport& worker) {
-  const std::string text = absl::StrCat(worker.host(), " ", worker.pid());
-  return HashBytes64(text.data(), text.size());
-}
-
 uint64_t FindFirstClock(const v1::JobReport& job) {
   std::optional<uint64_t> first;
   for (const v1::Member& member : job.state().members()) {
@@ -39,15 +32,17 @@ uint64_t FindFirstClock(const v1::JobReport& job) {
 
 // A count falls when its worker is replaced, which takes nothing back.
 void AddTotals(const v1::JobReport& job, v1::Run& run) {
+  if (const uint64_t id = FindNaming(job).run_id()) run.set_run_id(id);
   v1::RunSource& source = *run.mutable_source();
   uint64_t clock = source.clock();
   source.set_job(job.state().id());
   if (IsOfWorkerProgram(job)) source.set_first_job(job.first_job());
   source.clear_workers();
+  source.clear_join_ids();
   for (const v1::WorkerReport& worker : job.workers()) {
     clock = std::max(clock, CountSteps(worker.progress()));
-    if (worker.live() && source.workers_size() < kSourceWorkersMax) {
-      source.add_workers(HashWorker(worker));
+    if (worker.live() && source.join_ids_size() < kSourceWorkersMax) {
+      source.add_join_ids(worker.join_id());
     }
   }
   const uint64_t examples = std::max(source.examples(), job.examples());
@@ -95,11 +90,11 @@ bool RunRecorder::IsFedBy(const v1::JobReport& job) const {
   if (!job.is_listing()) return source.job() == job.state().id();
   if (!is_running) return false;
   if (sampled_at_) return source.job() == job.state().id();
-  // An earlier coordinator took the last sample. A restarted container has its
-  // old host and pid, but has counted from zero again.
+  // An earlier coordinator took the last sample. If that was one of release
+  // 0.10.0, the workers have trained on through its upgrade.
+  if (!source.workers().empty()) return true;
   return std::ranges::any_of(job.workers(), [&](const auto& worker) {
-    return 2 * worker.progress().clock() >= source.clock() &&
-           std::ranges::count(source.workers(), HashWorker(worker)) > 0;
+    return std::ranges::count(source.join_ids(), worker.join_id()) > 0;
   });
 }
 

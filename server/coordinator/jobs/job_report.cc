@@ -131,6 +131,7 @@ void Job::FillWorker(const Worker& worker, absl::Duration now,
   report->set_worker(worker.rank);
   report->set_host(worker.host);
   report->set_pid(worker.pid);
+  report->set_join_id(worker.request_id);
   report->set_live(!worker.left);
   report->set_unconfirmed(!worker.left && worker.unconfirmed);
   report->set_left_because(worker.left_because);

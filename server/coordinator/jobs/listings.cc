@@ -78,6 +78,7 @@ absl::Status Listings::Admit(const v1::Listing& listing, absl::Duration now) {
   v1::JoinJobRequest join;
   join.set_host(listing.host());
   join.set_pid(listing.pid());
+  join.set_request_id(listing.id());
   v1::JoinJobReply joined;
   absl::Status status = run.job->Join(join, sessions_, now, &joined);
   if (absl::IsFailedPrecondition(status)) {  // all ranks are taken

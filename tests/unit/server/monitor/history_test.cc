@@ -46,7 +46,7 @@ struct TrainingJob {
     for (const uint32_t rank : {0, 1}) {
       v1::WorkerReport& worker = *job.add_workers();
       worker.set_worker(rank);
-      worker.set_pid(pid + rank);
+      worker.set_join_id(pid + rank);
       worker.set_live(is_live);
       v1::WorkerProgress& progress = *worker.mutable_progress();
       progress.set_clock(steps);
@@ -55,6 +55,8 @@ struct TrainingJob {
       progress.set_model(model);
       progress.set_run_label(label);
       progress.set_begins_run(begins_run && rank == 1);
+      progress.set_run_id(run_id);
+      progress.set_reports_end(reports_end);
     }
     return job;
   }
@@ -71,6 +73,8 @@ struct TrainingJob {
   uint32_t first_job = 0;  // makes it a job of paramo-worker
   bool begins_run = false;
   std::string error = {};
+  uint64_t run_id = 0;
+  bool reports_end = false;
 };
 
 class HistoryTest : public ::testing::Test {
@@ -106,12 +110,13 @@ class HistoryTest : public ::testing::Test {
     history_->Record(job.Report(), {metric}, has_model_, date());
   }
 
-  // As a worker that fails before it has joined its job.
+  // As a worker that fails outside its job, or finishes without an `error`.
   void FailStart(const TrainingJob& job, const std::string& error) {
     v1::WorkerHeartbeatRequest request;
     request.mutable_listing()->set_name(job.name);
     request.mutable_listing()->set_error(error);
-    request.mutable_listing()->set_is_failure(true);
+    request.mutable_listing()->set_is_failure(!error.empty());
+    request.mutable_progress()->set_run_id(job.run_id);
     request.mutable_progress()->set_model(job.model);
     request.mutable_progress()->set_run_label(job.label);
     request.mutable_progress()->set_begins_run(job.begins_run);
@@ -248,6 +253,44 @@ TEST_F(HistoryTest, OnlyTheSuccessorOfAStoppedJobContinuesTheWorkersRun) {
               ElementsAre("live STOPPED 5 100", "live RUNNING 1 20"));
 }
 
+TEST_F(HistoryTest, ARunIdDecidesInPlaceOfTheLabel) {
+  TrainingJob job = {.label = "a", .begins_run = true, .run_id = 5};
+  Train(job, 3);
+  End(job, v1::JOB_PHASE_WAITING);
+  job = {.label = "b", .id = 2, .begins_run = true, .run_id = 5};
+  Train(job, 2);
+  End(job, v1::JOB_PHASE_WAITING);
+  job = {.label = "a", .id = 3, .run_id = 7};
+  Train(job, 1);
+  EXPECT_THAT(Summaries(),
+              ElementsAre("a INTERRUPTED 5 100", "a RUNNING 1 20"));
+}
+
+TEST_F(HistoryTest, ARunThatReportsItsEndOutlastsItsJob) {
+  TrainingJob job = {.label = "a", .run_id = 5, .reports_end = true};
+  Train(job, 3);
+  End(job);
+  EXPECT_THAT(Summaries(), ElementsAre("a INTERRUPTED 3 60"));
+  FailStart(job, "refused");
+  EXPECT_THAT(Summaries(), ElementsAre("a FAILED 3 60"));
+  FailStart(job, "");
+  EXPECT_THAT(Summaries(), ElementsAre("a FINISHED 3 60"));
+}
+
+TEST_F(HistoryTest, AStopEndsOnlyAStartWhoseRunHasNotEnded) {
+  TrainingJob job = {.label = "a"};
+  v1::WorkerHeartbeatRequest start;
+  start.mutable_listing()->set_name(job.name);
+  start.mutable_progress()->set_run_label("b");
+  history_->RecordStart(start);
+  Train(job, 1);
+  End(job);
+  EXPECT_FALSE(history_->StopStart(job.name, has_model_, date()));
+  history_->RecordStart(start);
+  EXPECT_TRUE(history_->StopStart(job.name, has_model_, date()));
+  EXPECT_THAT(Summaries(), ElementsAre("a FINISHED 1 20", "b STOPPED 0 0"));
+}
+
 TEST_F(HistoryTest, AFailedRunKeepsItsReasonUntilItContinues) {
   TrainingJob job = {.label = "monday"};
   Train(job, 3);
@@ -304,7 +347,8 @@ TEST_F(HistoryTest, ListedWorkersKeepTheirRunThroughARestart) {
   EXPECT_THAT(Summaries(), ElementsAre(" RUNNING 110 2200"));
   Store(/*all=*/true);
   Crash();
-  job.steps = 0;  // restarted containers, which have their old pids
+  job.steps = 0;  // restarted workers, which list themselves with new ids
+  job.pid += 2;
   Train(job, 2);
   EXPECT_THAT(Summaries(),
               ElementsAre(" INTERRUPTED 110 2200", " RUNNING 2 40"));
